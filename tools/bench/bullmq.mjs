@@ -1,5 +1,6 @@
 // Adds BullMQ jobs for some time, waits until all are completed, and prints the jobs per second.
-// Its last arguments are a server's URL and the time in milliseconds.
+// Its last arguments are a server's URL and the time in milliseconds. With rediss://, Node finds the
+// authority in NODE_EXTRA_CA_CERTS.
 
 import { once } from "node:events";
 import { Queue, Worker } from "bullmq";

@@ -1,26 +1,17 @@
-//! Measures what job queues and chat servers need beside Valkey: scripts, blocking commands and
-//! pub/sub.
+//! Measures what job queues and chat servers need beside Valkey: blocking commands and pub/sub.
 
-use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use crate::collections::{CLIENTS, load, numbered, start};
+use crate::collections::{CLIENTS, numbered, start};
 use crate::load::resp::put_command;
 use crate::resp_client::Connection;
 use crate::rows::{Cell, Floor, Row, Unit, median};
 use crate::servers::ours::Cluster;
-use crate::servers::{PATIENCE, Server, wait_for, writing};
+use crate::servers::{Server, wait_for, writing};
 use crate::table::number;
 use crate::{Outcome, Settings, too_many};
 
 const SUBSCRIBERS: usize = 100;
-
-const SCRIPT: &str = "
-    local id = redis.call('INCR', KEYS[1])
-    redis.call('HSET', KEYS[2], 'last', ARGV[1])
-    redis.call('LPUSH', KEYS[3], id)
-    redis.call('RPOP', KEYS[3])
-    return redis.call('HGET', KEYS[2], 'last')";
 
 /// Adds the figures of one round to a server's cell.
 type Round = fn(&Settings, &Server, &mut Cell) -> Outcome<()>;
@@ -28,20 +19,9 @@ type Round = fn(&Settings, &Server, &mut Cell) -> Outcome<()>;
 /// Measures all selected rows.
 pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let mut rows = Vec::new();
-    let title = "applications: a script of five calls on the same keys";
+    let title = "applications: deliveries to 100 subscribers";
     if settings.wants(title) {
-        let servers = start(settings, 3, true)?;
-        let model = compare(settings, "applications: SET", None, &servers, sets)?;
-        let goal = model.ratio().map(|it| (it * 80.0).round() / 100.0);
-        rows.extend([model, compare(settings, title, goal, &servers, scripts)?]);
-    }
-    for (title, round) in [
-        ("applications: BullMQ jobs, added and completed", bullmq as Round),
-        ("applications: deliveries to 100 subscribers", deliveries),
-    ] {
-        if settings.wants(title) {
-            rows.push(compare(settings, title, Some(0.7), &start(settings, 3, true)?, round)?);
-        }
+        rows.push(compare(settings, title, 0.7, &start(settings, 3, true)?, deliveries)?);
     }
     let title = "applications: from a push to a blocked client of another node";
     if settings.wants(title) {
@@ -61,7 +41,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
 fn compare(
     settings: &Settings,
     title: &str,
-    goal: Option<f64>,
+    goal: f64,
     servers: &[Server],
     round: Round,
 ) -> Outcome<Row> {
@@ -72,49 +52,13 @@ fn compare(
             round(settings, server, cell)?;
         }
     }
-    let floor = goal.map(Floor::Minimum);
+    let floor = Some(Floor::Minimum(goal));
     Ok(Row { title: title.to_owned(), unit: Unit::PerSecond, floor, cells })
 }
 
 /// Connects to the node that comes this many places after the leader.
 fn connect(server: &Server, offset: usize) -> Outcome<Connection> {
     Connection::open(server.addresses[(server.leader + offset) % server.addresses.len()])
-}
-
-fn sets(settings: &Settings, server: &Server, cell: &mut Cell) -> Outcome<()> {
-    repeat(settings, server, cell, "SET # ##")
-}
-
-fn scripts(settings: &Settings, server: &Server, cell: &mut Cell) -> Outcome<()> {
-    let digest = connect(server, 0)?.call(&["SCRIPT", "LOAD", SCRIPT])?;
-    repeat(settings, server, cell, &format!("EVALSHA {digest} 3 counter hash list ##"))
-}
-
-fn repeat(settings: &Settings, server: &Server, cell: &mut Cell, command: &str) -> Outcome<()> {
-    let (rate, cpu_us) = load(settings, server, command, settings.keys, cell.rounds.len())?;
-    cell.rounds.push(rate);
-    cell.cpu_us.push(cpu_us);
-    Ok(())
-}
-
-fn bullmq(settings: &Settings, server: &Server, cell: &mut Cell) -> Outcome<()> {
-    let Some(dir) = &settings.node_packages else {
-        cell.note = Some("skipped: BullMQ is not installed".to_owned());
-        return Ok(());
-    };
-    let output = Command::new("timeout")
-        .arg(PATIENCE.as_secs().to_string())
-        .args(["node", "--input-type=module", "--eval", include_str!("../bullmq.mjs")])
-        .arg(format!("redis://{}", server.addresses[server.leader]))
-        .arg(settings.duration.as_millis().to_string())
-        .current_dir(dir)
-        .stderr(Stdio::inherit())
-        .output()?;
-    if !output.status.success() {
-        return Err(format!("BullMQ failed on {} with {}", server.name, output.status).into());
-    }
-    cell.rounds.push(String::from_utf8(output.stdout)?.trim().parse()?);
-    Ok(())
 }
 
 /// Lets 50 clients of the leader publish one message after the other to subscribers at all nodes.
@@ -223,7 +167,7 @@ fn measure_idle_clients(
             false => idle[first..].iter_mut().try_for_each(|it| it.receive().map(drop))?,
         }
     }
-    compare(settings, title, Some(0.95), &servers, |settings, server, cell| {
+    compare(settings, title, 0.95, &servers, |settings, server, cell| {
         let work = writing(0..settings.keys, 16, settings.duration);
         let (tally, cpu) = server.measure(&[server.addresses[server.leader]], &work)?;
         cell.record(&tally, &tally.writes);

@@ -159,7 +159,7 @@ fn fill(server: &Server, (command, element): Filling, numbers: Range<u64>) -> Ou
 
 /// Lets each client send one command after the other, with scattered numbers below `size`. Returns
 /// the requests per second, and the processor time of each in µs. An error or a nil ends the run.
-pub fn load(
+fn load(
     settings: &Settings,
     server: &Server,
     command: &str,

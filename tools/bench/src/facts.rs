@@ -44,7 +44,7 @@ fn said_by(program: &str, args: &[&str]) -> String {
 }
 
 /// Returns the median time, in microseconds, that the disk takes to sync 4 KiB more of a file.
-fn sync_us(dir: &Path) -> Outcome<f64> {
+pub fn sync_us(dir: &Path) -> Outcome<f64> {
     let path = dir.join("sync");
     let mut file = File::create(&path)?;
     let mut times = Vec::new();

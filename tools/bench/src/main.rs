@@ -15,14 +15,21 @@
 //! WORK               an empty directory on the disk to measure
 //! RESULTS            the directory for the table, the JSON file and the chart
 //! QUICK              if set, the run is too short for figures and only shows that it works
-//! ONLY               measures only the rows whose title contains this text; "growth" draws
-//!                    charts of how the cost of a request grows, and "stability" counts the
-//!                    elections in an hour of slow syncs and pauses
+//! ONLY               measures only the rows whose title contains this text, such as "commands"
+//! ```
+//!
+//! These measurements run only if `ONLY` is their name:
+//!
+//! ```text
+//! growth             draws charts of how the cost of a request grows
+//! stability          counts the elections in an hour of slow syncs and pauses
 //! ```
 
 mod applications;
+mod bullmq;
 mod chart;
 mod collections;
+mod commands;
 mod delay;
 mod durability;
 mod facts;
@@ -36,6 +43,7 @@ mod large_delete;
 #[path = "../../cachecli/load/mod.rs"]
 mod load;
 mod many_keys;
+mod noise;
 mod ordering_thread;
 mod process;
 mod resp_client;
@@ -47,6 +55,7 @@ mod snapshots;
 mod stability;
 mod table;
 mod throughput;
+mod tls;
 
 use std::env;
 use std::error::Error;
@@ -82,6 +91,10 @@ pub struct Settings {
     pub rounds: usize,
     /// The duration of each measurement.
     pub duration: Duration,
+    /// Number of rounds in the rows about commands and zones, which have many servers.
+    pub paired_rounds: u64,
+    /// The duration of each measurement in the rows about commands.
+    pub command_load: Duration,
     pub keys: u64,
     /// Number of keys in the rows about memory, restarts and snapshots.
     pub many_keys: u64,
@@ -123,6 +136,8 @@ impl Settings {
             descriptors: raise_descriptor_limit(),
             rounds: if is_quick { 2 } else { 5 },
             duration: Duration::from_millis(if is_quick { 500 } else { 2000 }),
+            paired_rounds: if is_quick { 1 } else { 3 },
+            command_load: Duration::from_millis(if is_quick { 100 } else { 1250 }),
             keys: if is_quick { 10_000 } else { 100_000 },
             many_keys: if is_quick { 50_000 } else { 1_000_000 },
             kills: if is_quick { 3 } else { 20 },
@@ -138,7 +153,7 @@ impl Settings {
         title.contains(&self.only)
     }
 
-    /// Whether to make a measurement that takes as long as all rows together, and so has to be
+    /// Whether to make a measurement that takes long, and so has to be
     /// asked for by its name.
     fn wants_long(&self, name: &str) -> bool {
         self.only == name || (self.is_quick && self.only.is_empty())
@@ -162,6 +177,7 @@ fn raise_descriptor_limit() -> u64 {
 
 fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let mut rows = throughput::measure(settings)?;
+    rows.extend(commands::measure(settings)?);
     rows.extend(ordering_thread::measure(settings)?);
     rows.extend(slow_disk::measure(settings)?);
     if settings.wants(failover::KILLS) {

@@ -9,13 +9,13 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::load::Work;
 use crate::resp_client::{Connection, Deletion};
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::Cluster;
-use crate::servers::{PATIENCE, Server, filling, redis, run, wait_for, writing};
+use crate::servers::{Server, filling, redis, run, wait_for, writing};
 use crate::table::number;
 use crate::{Outcome, Settings};
 
@@ -66,15 +66,12 @@ impl Subject for Cluster {
     /// Adds the node while clients write.
     fn join(&mut self, keys: u64) -> Outcome<Option<Duration>> {
         let (speaks, addresses) = (self.server.speaks, self.server.addresses.clone());
-        let work = Work { clients: 10, ..writing(0..keys, VALUE_BYTES, PATIENCE / 10) };
+        let work = Work { clients: 10, ..writing(0..keys, VALUE_BYTES, Duration::from_secs(6)) };
         let time = thread::scope(|scope| {
             let load = scope.spawn(|| run(speaks, &addresses, &work));
             let begun = Instant::now();
             self.add()?;
-            let counts = |node: &Value| node["id"] == "node4" && node["role"] == "follower";
-            wait_for("the new node to become a voter", || {
-                self.status()?.iter().any(counts).then_some(())
-            })?;
+            self.wait_for_newest_voter()?;
             let time = begun.elapsed();
             load.join().expect("the generator does not panic")?;
             Outcome::Ok(time)
@@ -101,7 +98,7 @@ impl Subject for Server {
 }
 
 /// Kills a node and starts it again. Returns the time until it has answered a read.
-fn time_restart(server: &mut Server, node: usize) -> Outcome<Duration> {
+pub fn time_restart(server: &mut Server, node: usize) -> Outcome<Duration> {
     let address = server.addresses[node];
     server.nodes[node].kill();
     let begun = Instant::now();
@@ -212,7 +209,8 @@ fn delete_most(server: &Server, keys: u64) -> Outcome<()> {
     firsts.try_for_each(|first| connection.delete(&Deletion::of(first..keys.min(first + 1000))))
 }
 
-fn bytes_below(path: &Path) -> io::Result<u64> {
+/// Returns the size of all files in a directory and below it.
+pub fn bytes_below(path: &Path) -> io::Result<u64> {
     let mut sum = 0;
     for entry in fs::read_dir(path)? {
         let entry = entry?;

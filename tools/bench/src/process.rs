@@ -74,6 +74,12 @@ impl Process {
         Ok(time_in(&self.read(&format!("task/{}/stat", self.child.id()))?))
     }
 
+    /// Whether the process has a child, as Valkey does while it rewrites its log.
+    pub fn has_child(&self) -> bool {
+        let children = self.read(&format!("task/{}/children", self.child.id()));
+        children.is_ok_and(|children| !children.trim().is_empty())
+    }
+
     /// Returns the resident memory in bytes.
     pub fn resident_bytes(&self) -> io::Result<u64> {
         let status = self.read("status")?;

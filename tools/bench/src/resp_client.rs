@@ -3,14 +3,11 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::ops::Range;
-use std::time::Duration;
 
 use crate::Outcome;
 use crate::load::resp::put_command;
 use crate::load::values::{PREFIX, put_key};
-
-/// The time limit for a reply. `SAVE` of a large data set takes seconds.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::servers::PATIENCE;
 
 /// An encoded `DEL` of keys of the load generator.
 pub struct Deletion {
@@ -34,7 +31,7 @@ pub struct Connection(BufReader<TcpStream>);
 impl Connection {
     pub fn open(address: SocketAddr) -> Outcome<Self> {
         let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_read_timeout(Some(PATIENCE))?;
         Ok(Self(BufReader::new(stream)))
     }
 
@@ -74,6 +71,11 @@ impl Connection {
             put_command(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), &mut requests);
         }
         Ok(self.0.get_mut().write_all(&requests)?)
+    }
+
+    /// Sends requests that are encoded already.
+    pub fn send_encoded(&mut self, requests: &[u8]) -> Outcome<()> {
+        Ok(self.0.get_mut().write_all(requests)?)
     }
 
     /// Checks that these bytes come next, which is faster than parsing them.

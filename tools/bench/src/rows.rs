@@ -51,10 +51,14 @@ pub struct Cell {
     pub name: String,
     pub promise: Promise,
     pub rounds: Vec<f64>,
+    /// Each round's figure, divided by that of the server that this one is compared with. It is
+    /// empty unless the rounds are paired.
+    pub ratios: Vec<f64>,
     /// Processor time of all nodes per request.
     pub cpu_us: Vec<f64>,
     /// The median latency.
     pub p50_us: Vec<f64>,
+    pub p99_us: Vec<f64>,
     pub p999_us: Vec<f64>,
     /// Why there is no figure, or what was unusual.
     pub note: Option<String>,
@@ -66,8 +70,10 @@ impl Cell {
             name: name.into(),
             promise,
             rounds: Vec::new(),
+            ratios: Vec::new(),
             cpu_us: Vec::new(),
             p50_us: Vec::new(),
+            p99_us: Vec::new(),
             p999_us: Vec::new(),
             note: None,
         }
@@ -93,10 +99,16 @@ impl Cell {
         if !tally.errors.is_empty() {
             self.note = Some(format!("errors: {:?}", tally.errors));
         }
-        let [p50, p999] = [0.5, 0.999].map(|at| latencies_ns.value_at_quantile(at) as f64 / 1000.0);
+        let us = |quantile| latencies_ns.value_at_quantile(quantile) as f64 / 1000.0;
         self.rounds.push(tally.done() as f64 / tally.duration.as_secs_f64());
-        self.p50_us.push(p50);
-        self.p999_us.push(p999);
+        self.p50_us.push(us(0.5));
+        self.p99_us.push(us(0.99));
+        self.p999_us.push(us(0.999));
+    }
+
+    /// Divides the figure of each round by the other cell's figure of the same round.
+    pub fn ratios_to(&self, other: &Self) -> Vec<f64> {
+        self.rounds.iter().zip(&other.rounds).map(|(ours, theirs)| ours / theirs).collect()
     }
 
     pub fn median(&self) -> Option<f64> {
@@ -122,9 +134,13 @@ pub struct Row {
 }
 
 impl Row {
-    /// Returns the figure of the first server divided by that of the second.
+    /// Returns the figure of the first server divided by that of the second. If their rounds are
+    /// paired, it is the median of the rounds' ratios.
     pub fn ratio(&self) -> Option<f64> {
         let [ours, other, ..] = &self.cells[..] else { return None };
+        if !ours.ratios.is_empty() {
+            return median(&ours.ratios);
+        }
         Some(ours.median()? / other.median()?)
     }
 
@@ -145,8 +161,10 @@ impl Row {
                 "reads": cell.promise.reads,
                 "median": cell.median(),
                 "rounds": cell.rounds,
+                "ratios": cell.ratios,
                 "cpu_us_per_request": median(&cell.cpu_us),
                 "p50_us": median(&cell.p50_us),
+                "p99_us": median(&cell.p99_us),
                 "p99.9_us": median(&cell.p999_us),
                 "note": cell.note,
             })
@@ -190,6 +208,13 @@ mod tests {
         assert_eq!(row(Floor::Minimum(0.9)).is_met(), Some(false));
         assert_eq!(row(Floor::Maximum(0.7)).is_met(), Some(false));
         assert_eq!(row(Floor::Limit(8.0)).is_met(), Some(true));
+    }
+
+    #[test]
+    fn paired_rounds_are_divided_before_the_median_is_taken() {
+        let mut row = row(Floor::Minimum(2.0), &[2.0, 4.0, 9.0], &[1.0, 8.0, 3.0]);
+        row.cells[0].ratios = row.cells[0].ratios_to(&row.cells[1]);
+        assert_eq!(row.ratio(), Some(2.0));
     }
 
     #[test]

@@ -2,13 +2,11 @@
 //! does; they are measured in turn. A second row puts all keys under one hash tag. They then share
 //! one of Redis' slots, which must not make a snapshot's steps longer.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::net::SocketAddr;
 
 use crate::load::{Work, values};
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::Cluster;
+use crate::servers::ours::{Cluster, metric};
 use crate::servers::{filling, writing};
 use crate::{Outcome, Settings};
 
@@ -63,17 +61,6 @@ fn measure_one(settings: &Settings, title: &str, prefix: &'static str) -> Outcom
 }
 
 /// Returns the number of snapshots that these nodes have written.
-fn snapshots_of(nodes: &[SocketAddr]) -> Outcome<u64> {
-    const NAME: &str = "raftcache_snapshots_written_total ";
-    let mut sum = 0;
-    for node in nodes {
-        let mut stream = TcpStream::connect(node)?;
-        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text)?;
-        let count = text.lines().find_map(|line| line.strip_prefix(NAME)?.parse::<u64>().ok());
-        sum += count.ok_or("the metrics do not say how many snapshots there were")?;
-    }
-    Ok(sum)
+pub fn snapshots_of(nodes: &[SocketAddr]) -> Outcome<u64> {
+    nodes.iter().map(|&node| metric(node, "raftcache_snapshots_written_total")).sum()
 }

@@ -2,21 +2,33 @@
 
 use crate::rows::{Cell, Floor, Row, median};
 
-const HEADER: [&str; 9] =
-    ["", "writes are", "reads", "median", "from – to", "p50", "p99.9", "CPU/request", "floor"];
+const COLUMNS: usize = 10;
+
+const HEADER: [&str; COLUMNS] = [
+    "",
+    "writes are",
+    "reads",
+    "median",
+    "from – to",
+    "p50",
+    "p99",
+    "p99.9",
+    "CPU/request",
+    "floor",
+];
 
 /// Returns the facts, and a table with one line per server and row.
 pub fn draw(facts: &[(&'static str, String)], rows: &[Row]) -> String {
     let mut lines = vec![HEADER.map(str::to_owned)];
     for row in rows {
-        let mut title: [String; 9] = std::array::from_fn(|_| String::new());
+        let mut title: [String; COLUMNS] = std::array::from_fn(|_| String::new());
         title[0] = format!("**{}**", row.title);
         title[3] = row.unit.name().to_owned();
         lines.push(title);
         lines.extend(row.cells.iter().enumerate().map(|(at, cell)| line(row, at, cell)));
     }
     let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max();
-    let widths: [usize; 9] = std::array::from_fn(|column| width(column).unwrap_or(0));
+    let widths: [usize; COLUMNS] = std::array::from_fn(|column| width(column).unwrap_or(0));
     let mut text: String = facts.iter().map(|(name, fact)| format!("- {name}: {fact}\n")).collect();
     text.push('\n');
     for (at, line) in lines.iter().enumerate() {
@@ -29,14 +41,14 @@ pub fn draw(facts: &[(&'static str, String)], rows: &[Row]) -> String {
 }
 
 /// Returns the line below the header. A colon aligns a column to the right.
-fn rule(widths: &[usize; 9]) -> String {
+fn rule(widths: &[usize; COLUMNS]) -> String {
     let cell = |(column, width): (usize, &usize)| {
         format!("{}{}|", "-".repeat(width + 1), if column < 3 { '-' } else { ':' })
     };
     format!("|{}\n", widths.iter().enumerate().map(cell).collect::<String>())
 }
 
-fn drawn(line: &[String; 9], widths: &[usize; 9]) -> String {
+fn drawn(line: &[String; COLUMNS], widths: &[usize; COLUMNS]) -> String {
     let cells = line.iter().zip(widths).enumerate().map(|(column, (cell, &width))| {
         // Names are aligned to the left, numbers to the right.
         if column < 3 { format!(" {cell:<width$} |") } else { format!(" {cell:>width$} |") }
@@ -44,7 +56,7 @@ fn drawn(line: &[String; 9], widths: &[usize; 9]) -> String {
     format!("|{}\n", cells.collect::<String>())
 }
 
-fn line(row: &Row, at: usize, cell: &Cell) -> [String; 9] {
+fn line(row: &Row, at: usize, cell: &Cell) -> [String; COLUMNS] {
     let or_dash = |of: Option<f64>| of.map_or("–".to_owned(), number);
     let us = |of: &[f64]| median(of).map_or(String::new(), |us| format!("{} µs", number(us)));
     let (low, high) = (
@@ -67,17 +79,29 @@ fn line(row: &Row, at: usize, cell: &Cell) -> [String; 9] {
         or_dash(cell.median()),
         range,
         us(&cell.p50_us),
+        us(&cell.p99_us),
         us(&cell.p999_us),
         us(&cell.cpu_us),
-        if at == 0 { verdict(row) } else { String::new() },
+        if at == 0 { verdict(row) } else { paired_ratio(cell).unwrap_or_default() },
     ]
+}
+
+/// Formats the median and the range of a cell's ratios, if its rounds are paired.
+fn paired_ratio(cell: &Cell) -> Option<String> {
+    let middle = median(&cell.ratios)?;
+    let low = cell.ratios.iter().copied().fold(middle, f64::min);
+    let high = cell.ratios.iter().copied().fold(middle, f64::max);
+    Some(format!("{middle:.2} × ({low:.2} – {high:.2})"))
 }
 
 /// Formats the ratio, the floor, and whether it is met.
 fn verdict(row: &Row) -> String {
     let ratio = match row.floor {
         Some(Floor::Limit(_)) => None,
-        _ => row.ratio().map(|ratio| format!("{ratio:.2} ×")),
+        _ => {
+            let paired = row.cells.first().and_then(paired_ratio);
+            paired.or_else(|| row.ratio().map(|ratio| format!("{ratio:.2} ×")))
+        }
     };
     let floor = row.floor.map(|floor| floor.to_string());
     match (floor, row.is_met()) {

@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::load::Work;
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::Cluster;
-use crate::servers::redis::{REDIS, VALKEY};
+use crate::servers::redis::{Links, REDIS, VALKEY};
 use crate::servers::{Promise, Server, etcd, filling, memcached, reading_back, writing};
 use crate::{Outcome, Settings, too_many};
 
@@ -61,7 +61,7 @@ impl Who {
             }
             Self::OursAlone => Cluster::start(&settings.programs, dir, 1, &[])
                 .map(|cluster| Server { promise, ..cluster.server }),
-            Self::ValkeyReplicated => VALKEY.start_replicated(dir),
+            Self::ValkeyReplicated => VALKEY.start_replicated(dir, Links::Plain),
             Self::Valkey => VALKEY.start_durable(dir, &[]),
             Self::Redis => REDIS.start_durable(dir, &[]),
             Self::Memcached => memcached::start(dir),
@@ -100,7 +100,6 @@ fn specs(settings: &Settings) -> Vec<Spec> {
     let [small, page, large] = SIZES;
     vec![
         spec("SET", small, 50, 1, [1.3, 0.8], &[Redis, Etcd, Memcached, OursAlone, OursInBinary]),
-        spec("SET", small, 50, 16, [1.2, 0.8], &[]),
         spec("SET", small, 1, 1, [0.8, 1.5], &[]),
         spec("GET", small, 50, 1, [1.0, 1.0], &[Redis, Etcd, Memcached, OurFollower, OursInACrowd]),
         spec("GET", small, 50, 16, [1.2, 0.8], &[]),

@@ -1,12 +1,13 @@
 //! Three nodes of etcd, used through the `etcd-client` crate. It is a feature of this package,
 //! because building it needs `protoc`.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
+use std::time::Duration;
 
 use super::{Promise, Server, Speaks};
-use crate::Outcome;
 use crate::process::{Process, free_addresses, version_of};
+use crate::{Outcome, delay};
 
 const PROGRAM: &str = "etcd";
 
@@ -21,10 +22,23 @@ pub fn version() -> Outcome<String> {
 /// Starts etcd with its default settings: writes are synced on a majority, and reads are
 /// linearizable.
 pub fn start(dir: &Path) -> Outcome<Server> {
+    start_apart(dir, Duration::ZERO)
+}
+
+/// Does the same with nodes whose round trips to each other take this much longer.
+pub fn start_apart(dir: &Path, delay: Duration) -> Outcome<Server> {
     version()?;
     std::fs::create_dir_all(dir)?;
-    let [a, b, c, d, e, f] = free_addresses()?;
-    let (clients, peers) = ([a, b, c], [d, e, f]);
+    let [a, b, c, d, e, f, g, h, i] = free_addresses()?;
+    let (clients, listening) = ([a, b, c], [d, e, f]);
+    // The nodes reach each other at these addresses.
+    let mut peers = listening;
+    if !delay.is_zero() {
+        peers = [g, h, i];
+        for (proxy, node) in peers.into_iter().zip(listening) {
+            delay::serve(TcpListener::bind(proxy)?, node, delay);
+        }
+    }
     let url = |address: &SocketAddr| format!("http://{address}");
     let members = peers.iter().enumerate().map(|(node, peer)| format!("node{node}={}", url(peer)));
     let members = members.collect::<Vec<_>>().join(",");
@@ -37,7 +51,7 @@ pub fn start(dir: &Path) -> Outcome<Server> {
             ["--data-dir", &data],
             ["--listen-client-urls", &client],
             ["--advertise-client-urls", &client],
-            ["--listen-peer-urls", &peer],
+            ["--listen-peer-urls", &url(&listening[node])],
             ["--initial-advertise-peer-urls", &peer],
             ["--initial-cluster", &members],
         ];

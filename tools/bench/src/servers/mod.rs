@@ -15,8 +15,8 @@ use crate::load::wire::Wire;
 use crate::load::{self, Order, Plan, Tally, Work};
 use crate::process::Process;
 
-/// The time limit for each step. A healthy server needs far less.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The time limit for each step. A healthy server needs far less, even with twenty million keys.
+pub const PATIENCE: Duration = Duration::from_secs(300);
 
 /// The guarantees of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,11 +115,21 @@ impl Server {
     /// Waits until the nodes are nearly idle. They may still be writing a snapshot of the last
     /// writes.
     pub fn settle(&self) -> Outcome<()> {
-        const LOOK: Duration = Duration::from_millis(500);
+        self.wait_until_idle_for(Duration::from_millis(500))
+    }
+
+    /// Does the same with a shorter look, for measurements with many short turns.
+    pub fn settle_briefly(&self) -> Outcome<()> {
+        self.wait_until_idle_for(Duration::from_millis(120))
+    }
+
+    fn wait_until_idle_for(&self, look: Duration) -> Outcome<()> {
         wait_for("the nodes to be idle", || {
             let before = self.processor_time().ok()?;
-            std::thread::sleep(LOOK);
-            (self.processor_time().ok()? - before < LOOK / 10).then_some(())
+            std::thread::sleep(look);
+            let is_busy = self.processor_time().ok()? - before >= look / 10;
+            let has_forked = self.nodes.iter().any(Process::has_child);
+            (!is_busy && !has_forked).then_some(())
         })
     }
 

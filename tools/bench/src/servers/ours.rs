@@ -1,17 +1,22 @@
 //! A cluster of raftcache. Every node is a process with its own directory, and all share the disk
 //! of this machine.
 
-use std::net::SocketAddr;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{Promise, Server, Speaks, wait_for};
-use crate::Outcome;
+use super::{PATIENCE, Promise, Server, Speaks, wait_for};
 use crate::load::binary::Binary;
 use crate::load::resp::Resp;
 use crate::process::{Process, free_addresses, version_of};
+use crate::rows::Cell;
+use crate::{Outcome, delay};
+
+const NAME: &str = "raftcache";
 
 /// The maximum number of nodes.
 const MOST: usize = 8;
@@ -37,16 +42,29 @@ pub struct Cluster {
     programs: Programs,
     dir: PathBuf,
     flags: Vec<String>,
-    addresses: [[SocketAddr; 3]; MOST],
+    addresses: [[SocketAddr; 4]; MOST],
+    /// The delay that proxies add to a round trip between nodes. With zero, there are no proxies.
+    delay: Duration,
 }
 
 impl Cluster {
     /// Starts nodes with additional flags, and waits until all have applied every committed entry.
     pub fn start(programs: &Programs, dir: &Path, nodes: usize, flags: &[&str]) -> Outcome<Self> {
+        Self::start_apart(programs, dir, nodes, flags, Duration::ZERO)
+    }
+
+    /// Does the same with nodes whose round trips to each other take this much longer.
+    pub fn start_apart(
+        programs: &Programs,
+        dir: &Path,
+        nodes: usize,
+        flags: &[&str],
+        delay: Duration,
+    ) -> Outcome<Self> {
         std::fs::create_dir_all(dir)?;
-        let addresses = free_addresses::<{ 3 * MOST }>()?;
+        let addresses = free_addresses::<{ 4 * MOST }>()?;
         let server = Server {
-            name: "raftcache",
+            name: NAME,
             promise: Promise { writes: "on most disks", reads: "linearizable" },
             speaks: Speaks::Wire(&Resp { db: 0, stale: false }),
             nodes: Vec::new(),
@@ -59,6 +77,7 @@ impl Cluster {
             dir: dir.to_owned(),
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
             addresses: std::array::from_fn(|node| addresses.as_chunks().0[node]),
+            delay,
         };
         for _ in 0..nodes {
             cluster.add()?;
@@ -70,8 +89,8 @@ impl Cluster {
     /// Starts one more node. It joins the others if there are any.
     pub fn add(&mut self) -> Outcome<()> {
         let number = self.server.nodes.len();
-        let [client, peer, cluster] = self.addresses[number];
-        let dir = self.dir.join(format!("node{}", number + 1));
+        let [client, peer, cluster, proxy] = self.addresses[number];
+        let dir = self.data_dir(number);
         // The default assumes that a node has the machine to itself. Unlike a flag, the variable
         // can be overridden, and a release without that setting ignores it.
         let mut command = vec!["env".to_owned(), "CACHED_IO_THREADS=1".to_owned()];
@@ -80,6 +99,10 @@ impl Cluster {
         command.extend(["--id".to_owned(), format!("node{}", number + 1)]);
         command.extend(["--listen".to_owned(), client.to_string()]);
         command.extend(["--peer-listen".to_owned(), peer.to_string()]);
+        if !self.delay.is_zero() {
+            delay::serve(TcpListener::bind(proxy)?, peer, self.delay);
+            command.extend(["--peer-advertise".to_owned(), proxy.to_string()]);
+        }
         command.extend(["--data-dir".to_owned(), dir.display().to_string()]);
         let others = &self.server.addresses;
         command.extend(others.iter().flat_map(|other| ["--join".to_owned(), other.to_string()]));
@@ -91,6 +114,20 @@ impl Cluster {
         self.server.nodes.push(Process::start(command, &log)?);
         self.server.addresses.push(client);
         Ok(())
+    }
+
+    /// Returns the data directory of the node at this position.
+    pub fn data_dir(&self, node: usize) -> PathBuf {
+        self.dir.join(format!("node{}", node + 1))
+    }
+
+    /// Waits until the node that was added last is a voter.
+    pub fn wait_for_newest_voter(&self) -> Outcome<()> {
+        let id = format!("node{}", self.server.nodes.len());
+        let is_voter = |node: &Value| node["id"] == id && node["role"] == "follower";
+        wait_for("the new node to become a voter", || {
+            self.status()?.iter().any(is_voter).then_some(())
+        })
     }
 
     /// The address that the first node gets after the flag `--listen-cluster`.
@@ -144,4 +181,24 @@ impl Cluster {
             false => Speaks::Wire(&Resp { db: 0, stale: false }),
         };
     }
+}
+
+/// Returns the value of a node's metric that has no labels.
+pub fn metric(node: SocketAddr, name: &str) -> Outcome<u64> {
+    let mut stream = TcpStream::connect(node)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text)?;
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+    Ok(value.ok_or_else(|| format!("the metrics don't have {name}"))?)
+}
+
+/// Adds a note to the cell if the server is raftcache and another node leads than at its start. The
+/// requests for the leader have then gone to a follower.
+pub fn note_new_leader(server: &Server, cell: &mut Cell) -> Outcome<()> {
+    if server.name == NAME && metric(server.addresses[server.leader], "raftcache_is_leader")? == 0 {
+        cell.note = Some("INVALID: the leader has changed".to_owned());
+    }
+    Ok(())
 }

@@ -1,13 +1,17 @@
 //! A redis or valkey, either with an append-only file that is synced before each
 //! write is acknowledged, or without files.
 
+use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use super::{Promise, Server, Speaks, wait_for};
 use crate::Outcome;
+use crate::delay::delayed;
 use crate::load::resp::Resp;
 use crate::process::{Process, free_addresses, version_of};
 use crate::resp_client::Connection;
+use crate::tls::Certificate;
 
 /// A server with the flags and the protocol of redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +36,16 @@ pub const VALKEY: Flavour = Flavour {
 
 const DURABLE: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "always"];
 
+/// How replicas reach their primary.
+#[derive(Clone, Copy)]
+pub enum Links<'a> {
+    Plain,
+    /// A proxy adds this time to each round trip.
+    Delayed(Duration),
+    /// They use TLS. Clients can use it too, at [`tls_address`].
+    Tls(&'a Certificate),
+}
+
 impl Flavour {
     /// Returns the version if the server is installed.
     pub fn version(self) -> Outcome<String> {
@@ -46,18 +60,33 @@ impl Flavour {
     }
 
     /// Starts such a server with two replicas that sync as well. It doesn't wait for them.
-    pub fn start_replicated(self, dir: &Path) -> Outcome<Server> {
+    pub fn start_replicated(self, dir: &Path, links: Links) -> Outcome<Server> {
         let mut server = self.start_durable(dir, &[])?;
         let mut primary = Connection::open(server.addresses[0])?;
         // A replica that lags must not be dropped, which would spare the machine its work.
         primary.call(&["CONFIG", "SET", "client-output-buffer-limit", "replica 0 0 0"])?;
         primary.call(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
-        let port = server.addresses[0].port().to_string();
-        let flags = [&DURABLE[..], &["--replicaof", "127.0.0.1", &port]].concat();
+        // The backlog counts towards `maxmemory`, so its usual 10 MB would displace keys.
+        primary.call(&["CONFIG", "SET", "repl-backlog-size", "1mb"])?;
+        let source = match links {
+            Links::Plain => server.addresses[0],
+            Links::Delayed(delay) => delayed(server.addresses[0], delay)?,
+            Links::Tls(certificate) => {
+                let [address] = free_addresses()?;
+                use_certificate(&mut primary, certificate)?;
+                primary.call(&["CONFIG", "SET", "tls-port", &address.port().to_string()])?;
+                address
+            }
+        };
         for name in ["replica1", "replica2"] {
-            server
-                .nodes
-                .extend(start(self, name, server.promise, &dir.join(name), &[], &flags)?.nodes);
+            let replica = self.start_durable(&dir.join(name), &[])?;
+            let mut connection = Connection::open(replica.addresses[0])?;
+            if let Links::Tls(certificate) = links {
+                use_certificate(&mut connection, certificate)?;
+            }
+            connection.call(&["REPLICAOF", "127.0.0.1", &source.port().to_string()])?;
+            server.nodes.extend(replica.nodes);
+            server.addresses.extend(replica.addresses);
         }
         wait_for("the replicas", || {
             let info = primary.call(&["INFO", "replication"]).ok()?;
@@ -71,6 +100,26 @@ impl Flavour {
         let promise = Promise { writes: "in 1 memory", reads: "1 copy" };
         start(self, self.volatile_name, promise, dir, &[], &["--appendonly", "no"])
     }
+}
+
+/// Returns the address at which a primary takes TLS.
+pub fn tls_address(server: &Server) -> Outcome<SocketAddr> {
+    let address = server.addresses[0];
+    let reply = Connection::open(address)?.call(&["CONFIG", "GET", "tls-port"])?;
+    Ok(SocketAddr::new(address.ip(), reply.trim_start_matches("tls-port ").parse()?))
+}
+
+/// Gives a server its certificate. This fails if the server was built without TLS.
+fn use_certificate(server: &mut Connection, certificate: &Certificate) -> Outcome<()> {
+    let settings = [
+        ["tls-cert-file", &certificate.cert],
+        ["tls-key-file", &certificate.key],
+        ["tls-ca-cert-file", &certificate.authority],
+        ["tls-auth-clients", "no"],
+        ["tls-replication", "yes"],
+    ];
+    server.call(&[&["CONFIG", "SET"], settings.as_flattened()].concat())?;
+    Ok(())
 }
 
 fn start(

@@ -1,0 +1,157 @@
+//! A server in the comparison of commands: prepares it for a load, and measures one round.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::loads::{Command, Kind, Load};
+use super::template::{Template, VALUE_BYTES};
+use crate::load::{self, BeginTls, Order, Plan, Tally, Work};
+use crate::resp_client::Connection;
+use crate::rows::Cell;
+use crate::servers::{PATIENCE, Server, filling};
+use crate::tls::Certificate;
+use crate::{Outcome, Settings, bullmq};
+
+/// The user and the password of [`Kind::AsUser`].
+const LOGIN: [&str; 2] = ["shop", "the-password-of-the-benchmark"];
+
+/// The memory limit of the full cache allows this many bytes for each of the usual keys.
+const CACHE_BYTES_PER_KEY: u64 = VALUE_BYTES as u64 * 3 / 2;
+
+/// The lowest such limit. Valkey counts its clients' buffers, which must leave room for keys.
+const MIN_CACHE_BYTES: u64 = 12 << 20;
+
+/// The distance between the first new keys of two rounds.
+const NEW_KEYS_PER_ROUND: u64 = 1_000_000_000;
+
+/// A server, and the way to it.
+pub struct Contestant<'a> {
+    pub server: Server,
+    /// `None` if the load is sent without TLS. Other commands never use it.
+    pub tls: Option<Tls<'a>>,
+}
+
+/// The address at which a server takes TLS, and the certificate that it shows.
+#[derive(Clone, Copy)]
+pub struct Tls<'a> {
+    pub address: SocketAddr,
+    pub certificate: &'a Certificate,
+}
+
+impl Contestant<'_> {
+    /// Deletes the keys of the last load, and stores those of this one.
+    pub fn prepare(&self, settings: &Settings, load: &Load) -> Outcome<()> {
+        let mut connection = Connection::open(self.plain_address())?;
+        connection.call(&["FLUSHALL", "SYNC"])?;
+        if load.kind == Kind::AsUser {
+            let [user, password] = LOGIN;
+            let rules = format!("on >{password} ~key:* +@all -@dangerous +info");
+            connection.send_lines(&[format!("ACL SETUSER {user} {rules}")])?;
+            connection.receive()?;
+        }
+        let mut keys = key_count(settings);
+        if load.kind == Kind::FullCache {
+            let limit = MIN_CACHE_BYTES.max(keys * CACHE_BYTES_PER_KEY);
+            connection.call(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"])?;
+            connection.call(&["CONFIG", "SET", "maxmemory", &limit.to_string()])?;
+            // These values alone take as much as the limit.
+            keys = limit / VALUE_BYTES as u64;
+        }
+        if let Some(command) = load.filling {
+            self.run(&self.template(load, command)?, filling(0..keys, 0), || ())?;
+        }
+        if load.kind == Kind::FullCache
+            && connection.call(&["INFO", "stats"])?.lines().any(|line| line == "evicted_keys:0")
+        {
+            return Err("the cache has evicted no key, so it isn't full".into());
+        }
+        self.settle(settings)
+    }
+
+    /// Adds the figures of a round to the cell. Rounds are numbered from 1.
+    pub fn measure(
+        &self,
+        settings: &Settings,
+        load: &Load,
+        round: u64,
+        cell: &mut Cell,
+    ) -> Outcome<()> {
+        let duration = settings.command_load;
+        if load.kind == Kind::BullMq {
+            let target = match self.tls {
+                Some(tls) => bullmq::Target::Tls(tls.address, tls.certificate),
+                None => bullmq::Target::Plain(self.plain_address()),
+            };
+            bullmq::measure(settings, target, duration, cell)?;
+            return self.settle(settings);
+        }
+        let (keys, order) = match load.kind {
+            Kind::NewKeys | Kind::FullCache => (round * NEW_KEYS_PER_ROUND..u64::MAX, Order::Each),
+            _ => (0..key_count(settings), Order::Random),
+        };
+        let work = Work { pipeline: load.pipeline, order, duration, ..filling(keys, 0) };
+        let template = self.template(load, load.command)?;
+        let mut before = Ok(Duration::ZERO);
+        let tally = self.run(&template, work, || before = self.server.processor_time())?;
+        // The work that replicas do afterwards belongs to these requests.
+        self.settle(settings)?;
+        let time = self.server.processor_time()? - before?;
+        let requests = tally.done() as f64;
+        cell.rounds.push(requests / tally.duration.as_secs_f64());
+        cell.cpu_us.push(time.as_secs_f64() * 1e6 / requests);
+        if load.kind == Kind::FullCache {
+            let keys = Connection::open(self.plain_address())?.call(&["DBSIZE"])?;
+            cell.note = Some(format!("holds {keys} keys"));
+        }
+        Ok(())
+    }
+
+    /// Keeps replicas that catch up, or a snapshot, from slowing down the next server.
+    fn settle(&self, settings: &Settings) -> Outcome<()> {
+        if settings.is_quick { Ok(()) } else { self.server.settle_briefly() }
+    }
+
+    fn plain_address(&self) -> SocketAddr {
+        self.server.addresses[self.server.leader]
+    }
+
+    fn template(&self, load: &Load, command: Command) -> Outcome<Template> {
+        let mut words = command.words.to_owned();
+        if let Kind::Script(script) = load.kind {
+            let mut connection = Connection::open(self.plain_address())?;
+            words = words.replace("<digest>", &connection.call(&["SCRIPT", "LOAD", script])?);
+        }
+        let mut template = Template::new(&words, command.reply);
+        if load.kind == Kind::AsUser {
+            template.login = Some(LOGIN);
+        }
+        Ok(template)
+    }
+
+    /// Executes the work, and calls `begin` once all connections are ready. It fails if one reply
+    /// is an error or isn't the expected one.
+    fn run(&self, template: &Template, work: Work, mut begin: impl FnMut()) -> Outcome<Tally> {
+        let begin_tls = self.tls.map(|tls| move |_| tls.certificate.begin_session());
+        let plan = Plan {
+            wire: template,
+            addresses: vec![self.tls.map_or(self.plain_address(), |tls| tls.address)],
+            tls: begin_tls.as_ref().map(|closure| closure as BeginTls),
+            timeout: PATIENCE,
+            work,
+        };
+        let tally = load::run(&plan, |elapsed, _| {
+            if elapsed.is_zero() {
+                begin();
+            }
+        })?;
+        if let Some(error) = &tally.last_error {
+            return Err(format!("{:?}, the last one: {error}", tally.errors).into());
+        }
+        Ok(tally)
+    }
+}
+
+/// Returns the number of keys. A quick run has very few, because each load fills five servers.
+fn key_count(settings: &Settings) -> u64 {
+    if settings.is_quick { settings.keys / 10 } else { settings.keys }
+}

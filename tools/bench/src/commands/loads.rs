@@ -1,0 +1,93 @@
+//! The loads that applications send, and the goal of each.
+
+/// The definition of a row.
+#[derive(Clone, Copy)]
+pub struct Load {
+    pub title: &'static str,
+    /// The lowest ratio of our rate to Valkey's.
+    pub goal: f64,
+    pub kind: Kind,
+    pub pipeline: usize,
+    /// The command that is sent once for each key before the first round, if any.
+    pub filling: Option<Command>,
+    pub command: Command,
+}
+
+/// The words of a [`Template`](super::template::Template), and the beginning of its reply.
+#[derive(Clone, Copy)]
+pub struct Command {
+    pub words: &'static str,
+    pub reply: &'static str,
+}
+
+/// How a load differs from one command on random keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Plain,
+    /// The clients log in as a user who may use only some keys.
+    AsUser,
+    /// Each request has a key that was never used.
+    NewKeys,
+    /// Each request has such a key, and the server has to evict another one.
+    FullCache,
+    /// The word `<digest>` in the command names this script.
+    Script(&'static str),
+    /// BullMQ sends its own commands.
+    BullMq,
+}
+
+/// Counts a client's requests in a window that outlasts the measurement.
+const RATE_LIMITER: &str = "
+    local count = redis.call('INCR', KEYS[1])
+    if count == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
+    if count > tonumber(ARGV[2]) then return 0 end
+    return 1";
+
+const READER: &str = "return redis.call('GET', KEYS[1])";
+
+const SET: Command = Command { words: "SET <key> <value>", reply: "+OK" };
+const SET_NX: Command = Command { words: "SET <key> <value> NX", reply: "+OK" };
+const INCR: Command = Command { words: "INCR <key>", reply: ":" };
+const HSET: Command = Command { words: "HSET <key> field <element>", reply: ":" };
+const HGET: Command = Command { words: "HGET <key> field", reply: "$32\r" };
+const LPUSH: Command = Command { words: "LPUSH <key> <element>", reply: ":" };
+const ZADD: Command = Command { words: "ZADD <key> <score> <element>", reply: ":1\r" };
+const XADD: Command = Command { words: "XADD <key> * field <element>", reply: "$" };
+const LIMIT: Command = Command { words: "EVALSHA <digest> 1 <key> 600000 100", reply: ":" };
+const READ: Command = Command { words: "EVALSHA <digest> 1 <key>", reply: "$256\r" };
+const EMPTY_POP: Command = Command { words: "RPOP <key>", reply: "$-1" };
+const FREE_LOCK: Command = Command { words: "SET <key> <element> NX PX 600000", reply: "+OK" };
+const TAKEN_LOCK: Command = Command { reply: "$-1", ..FREE_LOCK };
+
+/// Returns a load without a pipeline, whose own command fills the keys.
+const fn single(title: &'static str, goal: f64, command: Command) -> Load {
+    Load { title, goal, kind: Kind::Plain, pipeline: 1, filling: Some(command), command }
+}
+
+const fn pipelined(title: &'static str, goal: f64, command: Command) -> Load {
+    Load { pipeline: 16, ..single(title, goal, command) }
+}
+
+/// The full cache comes last, because its limit stays in force.
+pub const LOADS: [Load; 16] = [
+    pipelined("SET", 1.4, SET),
+    Load { kind: Kind::AsUser, ..pipelined("SET as a user with a key pattern", 1.3, SET) },
+    Load { kind: Kind::NewKeys, filling: None, ..pipelined("SET NX of new keys", 1.2, SET_NX) },
+    pipelined("INCR", 1.2, INCR),
+    pipelined("HSET", 1.2, HSET),
+    pipelined("LPUSH", 1.2, LPUSH),
+    pipelined("ZADD", 1.2, ZADD),
+    pipelined("XADD", 1.2, XADD),
+    Load { filling: Some(HSET), ..pipelined("HGET", 1.0, HGET) },
+    single("HSET", 1.0, HSET),
+    Load { kind: Kind::Script(RATE_LIMITER), ..single("a rate limiter's script", 1.0, LIMIT) },
+    Load {
+        kind: Kind::Script(READER),
+        filling: Some(SET),
+        ..single("a script that only reads", 0.7, READ)
+    },
+    Load { filling: None, ..single("RPOP of an empty list", 0.9, EMPTY_POP) },
+    Load { filling: Some(FREE_LOCK), ..single("SET NX of a taken lock", 0.9, TAKEN_LOCK) },
+    Load { kind: Kind::BullMq, filling: None, ..single("BullMQ jobs", 1.0, SET) },
+    Load { kind: Kind::FullCache, ..pipelined("SET into a full LRU cache", 1.0, SET) },
+];

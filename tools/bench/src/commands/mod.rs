@@ -1,0 +1,138 @@
+//! Measures the commands that applications send, on three nodes beside a Valkey with two replicas.
+//! The last release is measured too, and so are both servers with TLS.
+//!
+//! The servers take turns, and each rate is divided by Valkey's of the same round. So a machine
+//! whose speed drifts affects both sides of a ratio alike.
+
+mod contestant;
+mod loads;
+mod template;
+
+use std::path::Path;
+
+use contestant::{Contestant, Tls};
+use loads::{LOADS, Load};
+
+use crate::rows::{Cell, Floor, Row, Unit};
+use crate::servers::ours::{Cluster, Programs, note_new_leader};
+use crate::servers::redis::{Links, VALKEY, tls_address};
+use crate::servers::{Promise, Server};
+use crate::tls::Certificate;
+use crate::{Outcome, Settings};
+
+/// The names of the cells in each row, in the order of their turns. The two servers of each ratio
+/// are neighbours.
+const NAMES: [&str; 5] = [
+    "raftcache",
+    "valkey with two replicas",
+    "raftcache, the last release",
+    "raftcache, TLS",
+    "valkey with two replicas, TLS",
+];
+
+/// The positions of these cells.
+const OURS: usize = 0;
+const PEER: usize = 1;
+const RELEASED: usize = 2;
+const OURS_TLS: usize = 3;
+const PEER_TLS: usize = 4;
+
+/// The servers in the order of [`NAMES`], or the reason why one is missing.
+type Field<'a> = [Outcome<Contestant<'a>>; 5];
+
+/// Measures all selected rows.
+pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
+    let loads: Vec<_> = LOADS.iter().filter(|load| settings.wants(&title(load))).collect();
+    if loads.is_empty() {
+        return Ok(Vec::new());
+    }
+    let dir = settings.dir.join("commands");
+    let certificate = Certificate::make(&settings.programs, &dir.join("certs"))?;
+    let field = start(settings, &dir, &certificate)?;
+    let rows = loads.into_iter().map(|load| measure_load(settings, &field, load));
+    let mut rows = rows.collect::<Outcome<Vec<_>>>()?;
+    rows.extend(worst_beside_release(&rows));
+    drop(field);
+    std::fs::remove_dir_all(dir)?;
+    Ok(rows)
+}
+
+fn title(load: &Load) -> String {
+    match load.pipeline {
+        1 => format!("commands: {}", load.title),
+        depth => format!("commands: pipeline {depth}, {}", load.title),
+    }
+}
+
+fn start<'a>(settings: &Settings, dir: &Path, certificate: &'a Certificate) -> Outcome<Field<'a>> {
+    let plain = |server| Contestant { server, tls: None };
+    let secure = |server, address| Contestant { server, tls: Some(Tls { address, certificate }) };
+    let cluster = |programs: &Programs, name: &str, flags: &[&str]| -> Outcome<Server> {
+        Ok(Cluster::start(programs, &dir.join(name), 3, flags)?.server)
+    };
+    let ours = plain(cluster(&settings.programs, "ours", &[])?);
+    let peer = VALKEY.start_replicated(&dir.join("valkey"), Links::Plain).map(plain);
+    let released = match &settings.released {
+        Some(programs) => Ok(plain(cluster(programs, "released", &[])?)),
+        None => Err("skipped: `make upgrades` builds it".into()),
+    };
+
+    let Certificate { cert, key, authority, .. } = certificate;
+    let flags = ["--tls-cert", cert, "--tls-key", key, "--tls-ca", authority, "--peer-tls", "only"];
+    let ours_tls = cluster(&settings.programs, "ours-tls", &flags)?;
+    let address = ours_tls.addresses[ours_tls.leader];
+    let ours_tls = secure(ours_tls, address);
+    let peer_tls = VALKEY.start_replicated(&dir.join("valkey-tls"), Links::Tls(certificate));
+    let peer_tls = peer_tls.and_then(|server| {
+        let address = tls_address(&server)?;
+        Ok(secure(server, address))
+    });
+    Ok([Ok(ours), peer, released, Ok(ours_tls), peer_tls])
+}
+
+fn measure_load(settings: &Settings, field: &Field, load: &Load) -> Outcome<Row> {
+    let title = title(load);
+    eprintln!("{title}");
+    let explain = |turn: usize, error| format!("{title}: {}: {error}", NAMES[turn]);
+    let mut cells = Vec::new();
+    for (turn, contestant) in field.iter().enumerate() {
+        let mut cell = Cell::new(NAMES[turn], Promise::NONE);
+        match contestant {
+            Ok(contestant) => {
+                contestant.prepare(settings, load).map_err(|error| explain(turn, error))?;
+                cell.promise = contestant.server.promise;
+            }
+            Err(reason) => cell.note = Some(reason.to_string()),
+        }
+        cells.push(cell);
+    }
+    for round in 1..=settings.paired_rounds {
+        for (turn, contestant) in field.iter().enumerate() {
+            let Ok(contestant) = contestant else { continue };
+            let result = contestant.measure(settings, load, round, &mut cells[turn]);
+            result.map_err(|error| explain(turn, error))?;
+            note_new_leader(&contestant.server, &mut cells[turn])?;
+        }
+    }
+    for (ours, peer) in [(OURS, PEER), (RELEASED, PEER), (OURS_TLS, PEER_TLS)] {
+        cells[ours].ratios = cells[ours].ratios_to(&cells[peer]);
+    }
+    Ok(Row { title, unit: Unit::PerSecond, floor: Some(Floor::Minimum(load.goal)), cells })
+}
+
+/// Returns a row for the load in which this version does worst beside the last release.
+fn worst_beside_release(rows: &[Row]) -> Option<Row> {
+    let beside_release = |row: &Row| {
+        let released = Cell { ratios: Vec::new(), ..row.cells[RELEASED].clone() };
+        let ours = Cell { ratios: row.cells[OURS].ratios_to(&released), ..row.cells[OURS].clone() };
+        let row = Row {
+            title: format!("{}: the worst row beside the last release", row.title),
+            unit: row.unit,
+            floor: Some(Floor::Minimum(0.95)),
+            cells: vec![ours, released],
+        };
+        Some((row.ratio()?, row))
+    };
+    let worst = rows.iter().filter_map(beside_release).min_by(|(a, _), (b, _)| a.total_cmp(b));
+    worst.map(|(_, row)| row)
+}

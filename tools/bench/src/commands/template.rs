@@ -1,0 +1,158 @@
+//! Lets the load generator send any command of Redis in the place of its SET.
+
+use std::cell::Cell;
+
+use crate::load::resp::{Resp, put_command};
+use crate::load::values::put_digits;
+use crate::load::wire::{Reply, Wire};
+use crate::noise;
+
+/// The size of a string's value, and of an element of a collection.
+pub const VALUE_BYTES: usize = 256;
+const ELEMENT_BYTES: usize = 32;
+
+/// A score has this many digits.
+const SCORE_DIGITS: u32 = 6;
+
+/// A command with placeholders, and the reply that it must get.
+///
+/// | word | stands for |
+/// |---|---|
+/// | `<key>` | the generator's key |
+/// | `<value>`, `<element>` | random bytes |
+/// | `<score>` | a random number |
+pub struct Template {
+    words: Vec<Word>,
+    /// The bytes with which every reply has to begin.
+    reply: &'static str,
+    /// The user and password that each connection logs in with, if any.
+    pub login: Option<[&'static str; 2]>,
+    /// Number of connections whose setup isn't answered yet. No request is sent before it is 0.
+    open_setups: Cell<usize>,
+}
+
+enum Word {
+    Fixed(String),
+    Key,
+    Noise { bytes: usize },
+    Score,
+}
+
+impl Template {
+    /// Parses a command whose words are separated by spaces.
+    pub fn new(command: &str, reply: &'static str) -> Self {
+        let parse = |word: &str| match word {
+            "<key>" => Word::Key,
+            "<value>" => Word::Noise { bytes: VALUE_BYTES },
+            "<element>" => Word::Noise { bytes: ELEMENT_BYTES },
+            "<score>" => Word::Score,
+            _ => Word::Fixed(word.to_owned()),
+        };
+        Self {
+            words: command.split(' ').map(parse).collect(),
+            reply,
+            login: None,
+            open_setups: Cell::new(0),
+        }
+    }
+}
+
+/// Appends the line that announces an array or a string of this length.
+fn put_length(kind: u8, length: usize, output: &mut Vec<u8>) {
+    output.push(kind);
+    put_digits(length as u64, 1, output);
+    output.extend_from_slice(b"\r\n");
+}
+
+impl Wire for Template {
+    fn put_setup(&self, output: &mut Vec<u8>) -> usize {
+        match self.login {
+            Some([user, password]) => {
+                put_command(&[b"AUTH", user.as_bytes(), password.as_bytes()], output);
+            }
+            // This changes nothing, but its reply shows that the connection is ready.
+            None => put_command(&[b"SELECT", b"0"], output),
+        }
+        self.open_setups.update(|count| count + 1);
+        1
+    }
+
+    fn is_setup_awaited(&self) -> bool {
+        true
+    }
+
+    fn put_get(&self, _key: &[u8], _output: &mut Vec<u8>) {
+        unreachable!("a template is run with a read share of 0");
+    }
+
+    fn put_set(&self, key: &[u8], _value: &[u8], output: &mut Vec<u8>) {
+        put_length(b'*', self.words.len(), output);
+        for word in &self.words {
+            match word {
+                Word::Fixed(text) => {
+                    put_length(b'$', text.len(), output);
+                    output.extend_from_slice(text.as_bytes());
+                }
+                Word::Key => {
+                    put_length(b'$', key.len(), output);
+                    output.extend_from_slice(key);
+                }
+                Word::Noise { bytes } => {
+                    put_length(b'$', *bytes, output);
+                    noise::put(*bytes, output);
+                }
+                Word::Score => {
+                    let digits = SCORE_DIGITS as usize;
+                    put_length(b'$', digits, output);
+                    put_digits(noise::number() % 10_u64.pow(SCORE_DIGITS), digits, output);
+                }
+            }
+            output.extend_from_slice(b"\r\n");
+        }
+    }
+
+    fn parse<'a>(&self, _: bool, input: &'a [u8]) -> Result<Option<(Reply<'a>, usize)>, String> {
+        let Some((reply, length)) = Resp::default().parse(false, input)? else { return Ok(None) };
+        if let Reply::Failed { .. } = reply {
+            return Ok(Some((reply, length)));
+        }
+        if self.open_setups.get() > 0 {
+            self.open_setups.update(|count| count - 1);
+            return Ok(Some((reply, length)));
+        }
+        if !input.starts_with(self.reply.as_bytes()) {
+            return Err(format!("an unexpected reply: {}", input[..length].escape_ascii()));
+        }
+        Ok(Some((Reply::Done, length)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholders_are_filled_anew_for_each_request() {
+        let template = Template::new("ZADD <key> <score> <element>", ":");
+        let [first, second] = [(); 2].map(|()| {
+            let mut request = Vec::new();
+            template.put_set(b"k", b"", &mut request);
+            request
+        });
+        let mut model = Vec::new();
+        put_command(&[b"ZADD", b"k", b"123456", &[0; ELEMENT_BYTES]], &mut model);
+        assert!(first.starts_with(b"*4\r\n$4\r\nZADD\r\n$1\r\nk\r\n$6\r\n"));
+        assert_eq!(first.len(), model.len());
+        assert_ne!(first, second);
+    }
+
+    #[test]
+    fn only_the_expected_reply_counts_as_done() {
+        let template = Template::new("RPOP <key>", "$-1");
+        assert_eq!(template.parse(false, b"$-1\r\n"), Ok(Some((Reply::Done, 5))));
+        assert_eq!(template.parse(false, b"$-"), Ok(None));
+        assert!(template.parse(false, b"$1\r\na\r\n").is_err());
+        let failed = Reply::Failed { kind: "OOM", message: "full" };
+        assert_eq!(template.parse(false, b"-OOM full\r\n"), Ok(Some((failed, 11))));
+    }
+}
