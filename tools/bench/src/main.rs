@@ -23,6 +23,7 @@
 //! ```text
 //! growth             draws charts of how the cost of a request grows
 //! stability          counts the elections in an hour of slow syncs and pauses
+//! zones              puts a round trip of 1 ms between the nodes
 //! ```
 
 mod applications;
@@ -56,6 +57,7 @@ mod stability;
 mod table;
 mod throughput;
 mod tls;
+mod zones;
 
 use std::env;
 use std::error::Error;
@@ -198,6 +200,9 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     rows.extend(shards::measure(settings)?);
     if settings.wants_long("stability") {
         rows.push(stability::measure(settings)?);
+    }
+    if settings.wants_long("zones") {
+        rows.extend(zones::measure(settings)?);
     }
     rows.push(durability::check(settings)?);
     Ok(rows)
