@@ -175,7 +175,7 @@ bench-build:
 	@$(MAKE) --no-print-directory build PROFILE=release
 	$(CARGO) build --locked --release $(COMPARISON) $(if $(PROTOBUF),--features etcd)
 
-bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=growth or ONLY=stability for long ones
+bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=commands for one table, ONLY=zones, scale, growth or stability for further ones
 	@CACHED='$(TARGET)/release/cached' CACHECLI='$(TARGET)/release/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
 		RELEASED='$(RELEASED)' RESULTS='$(TARGET)/bench-results' NODE_PACKAGES='$(TARGET)/clients/node' \
 		PATH="$(SERVERS)/redis/bin:$(SERVERS)/valkey/bin:$$PATH" \

@@ -24,6 +24,7 @@
 //! growth             draws charts of how the cost of a request grows
 //! stability          counts the elections in an hour of slow syncs and pauses
 //! zones              puts a round trip of 1 ms between the nodes
+//! scale              compares twenty million keys with two million
 //! ```
 
 mod applications;
@@ -49,6 +50,7 @@ mod ordering_thread;
 mod process;
 mod resp_client;
 mod rows;
+mod scale;
 mod servers;
 mod shards;
 mod slow_disk;
@@ -203,6 +205,9 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     }
     if settings.wants_long("zones") {
         rows.extend(zones::measure(settings)?);
+    }
+    if settings.wants_long("scale") {
+        rows.extend(scale::measure(settings)?);
     }
     rows.push(durability::check(settings)?);
     Ok(rows)
