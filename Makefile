@@ -50,7 +50,7 @@ help: ## list the commands
 demo: build ## start a cluster, kill its leader, and show that nothing is lost
 	@$(SETTINGS) bash tools/demo.sh
 
-test: ## run every test
+test: ## run the test suites; `make verify` has the long checks
 	@# Tests with real processes mostly wait, so more of them run at once than there are cores.
 	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(getconf _NPROCESSORS_ONLN) + 2))} $(CARGO) test --locked
 

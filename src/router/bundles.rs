@@ -148,35 +148,31 @@ fn is_quick_call(call: &Call) -> bool {
     let [(_, access)] = call.named_keys() else { return false };
     // A command that adds data, such as HINCRBY, reveals only a number.
     let returns_elements = access.reads() && !definition.has(Flags::GROWS);
-    let may_trim = definition.is_in(Category::Stream)
-        && (definition.spared_entries)(call.words()) < MAX_COMMANDS;
     call.is_write()
-        && !may_trim
         && definition.is_in(Category::Fast)
         && !returns_elements
         && definition.returns.is_none()
         && definition.blocking.is_none()
         && !definition.uses_reserve
         && call.visited_rows() == 0
+        && !(definition.trims_without_limit)(call.words())
 }
 
-/// The streams that a bundle writes. A blocked XREAD is served only between entries, so no later
-/// command of the bundle may remove what an earlier one has added.
+/// The streams that a bundle writes. A blocked XREAD has to get just what the first write adds, and
+/// it is served only between entries. So no later command of the bundle may use such a stream.
 #[derive(Default)]
 struct WrittenStreams<'a>(SmallVec<[&'a Key; 4]>);
 
 impl<'a> WrittenStreams<'a> {
     /// Notes the next command. Returns whether it can join the bundle.
     fn admit(&mut self, command: &'a Command) -> bool {
-        if let Command::Call(call) = command {
-            if call.declaration().is_in(Category::Stream) {
-                self.0.extend(call.named_keys().iter().map(|(key, _)| key));
-            }
-            // A quick call on a stream spares its entries, and any other fails on it.
-            return true;
+        let mut is_written = false;
+        command.each_key(&mut |key| is_written |= self.0.contains(&key));
+        if let Command::Call(call) = command
+            && call.declaration().is_in(Category::Stream)
+        {
+            self.0.extend(call.named_keys().iter().map(|(key, _)| key));
         }
-        let mut may_remove = false;
-        command.each_key(&mut |key| may_remove |= self.0.contains(&key));
-        !may_remove || mutants::on(Mutant::BundleHidesEntries)
+        !is_written || mutants::on(Mutant::BundleHidesEntries)
     }
 }

@@ -56,7 +56,7 @@ commands! {
      [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]"
     "xadd" -5 [GROWS] [Write Stream Fast] [UPDATE.at(1)] =>
         Change(xadd), options_since: Options::format, visits: Options::most_visited,
-        spared_entries: Options::spared_entries;
+        trims_without_limit: Options::trims_without_limit;
     /// Finds idle pending entries, and gives them to a consumer.
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]"
     "xautoclaim" -6 [] [Write Stream Fast] [DELETE_IF.at(1)] => Change(claims::xautoclaim),
@@ -226,12 +226,10 @@ impl Options {
         Self::policy_of(words).map_or(0, |policy| policy.most_visited(words))
     }
 
-    fn spared_entries(words: &Words) -> usize {
-        match Self::parse(words, Format::NEWEST) {
-            Ok(Self { keep: None, .. }) => usize::MAX,
-            Ok(Self { keep: Some(Keep::Newest(count)), is_rough: true, limit: None, .. }) => count,
-            _ => 0,
-        }
+    fn trims_without_limit(words: &Words) -> bool {
+        let Ok(options) = Self::parse(words, Format::NEWEST) else { return false };
+        let has_usual_limit = options.is_rough && options.limit.is_none();
+        options.keep.is_some() && !has_usual_limit
     }
 
     fn check(&self, words: &Words) -> Outcome<()> {

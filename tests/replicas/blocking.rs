@@ -325,8 +325,7 @@ fn a_blocked_reader_is_served_between_writes() {
     for (at, start) in [(0, "$"), (1, "$"), (0, "+"), (1, "+")] {
         let (mut cluster, nodes) = three();
         let reader = block(&mut cluster, nodes[at], &format!("XREAD BLOCK 0 STREAMS s {start}"));
-        let lines = ["XADD s 1 f v", "XADD s MAXLEN 1 2 f v", "XTRIM s MAXLEN 0"];
-        for (number, line) in (0..).zip(lines) {
+        for (number, line) in (0..).zip(["XADD s 1 f v", "XADD s 2 f v", "XTRIM s MAXLEN 0"]) {
             send_with_ticket(&mut cluster, nodes[0], Ticket { connection: 1, number }, line);
         }
         assert_eq!(told(&mut cluster, reader), "s 1-0 f v");

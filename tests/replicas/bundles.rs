@@ -104,7 +104,7 @@ fn a_blocked_reader_gets_an_entry_that_the_next_command_of_a_pipeline_removes() 
         assert!(matches!(&reply, Reply::Answers(it) if matches!(it[..], [Answer::Value(_)])));
     }
     let mut cluster = start(Format::V4, 1 << 30);
-    let adds = vec![call("XADD s * f v"), call("XADD s MAXLEN ~ 1000 * f v"), call("XADD s * f v")];
+    let adds = vec![call("XADD a * f v"), call("XADD b MAXLEN ~ 1000 * f v"), call("XADD c * f v")];
     assert_eq!(run_counted(&mut cluster, id(1), adds).1, 1);
 }
 

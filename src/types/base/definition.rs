@@ -82,9 +82,8 @@ pub struct Definition {
     /// Roughly the most elements that a write returns from one key. Without this function, it
     /// returns about one for each word, and only from the keys that it reads.
     pub returns: Option<fn(&Words) -> usize>,
-    /// The number of the newest entries of a stream that a write is sure to leave in it. It is 0 if
-    /// the write may remove any number of entries.
-    pub spared_entries: fn(&Words) -> usize,
+    /// Whether a write that counts as fast may remove any number of elements, as a trim does.
+    pub trims_without_limit: fn(&Words) -> bool,
     /// Whether the reply of a read may repeat an element any number of times.
     pub repeats: bool,
     /// The keyspace notification for each changed key, unless the function uses [`Data::notify`].
@@ -113,7 +112,7 @@ impl Definition {
             draws: false,
             has_absolute_deadline: |_| false,
             returns: None,
-            spared_entries: |_| 0,
+            trims_without_limit: |_| false,
             repeats: false,
             event: Some(facts.declaration.name),
             creates_anew: false,
