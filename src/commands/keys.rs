@@ -394,10 +394,11 @@ fn usage(call: &Invocation<'_>, frequency: bool) -> PlanResult {
         [Answer::Integer(idle_s), _] => out.integer(uptime_s.min(*idle_s)),
         _ => out.null(),
     }));
-    // The first request waits for the connection's earlier commands, and doesn't use the key.
-    let first = batch_request(vec![Command::Count { db: key.db }], consistency);
-    let second = (Request::Usage(key), Continuation::Write(format));
-    Ok(Plan::Request((first, Continuation::Then(0, Box::new(|_, _| Some(second))))))
+    // The first read waits for the connection's earlier commands. A follower may forward it behind
+    // them, so only the second is sure to wait until this node has applied them. Neither uses the key.
+    let read = batch_request(vec![Command::Count { db: key.db }], consistency);
+    let before = |next: Step| (read.clone(), Continuation::Then(0, Box::new(|_, _| Some(next))));
+    Ok(Plan::Request(before(before((Request::Usage(key), Continuation::Write(format))))))
 }
 
 fn memory_usage(call: &mut Invocation<'_>) -> PlanResult {
