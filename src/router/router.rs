@@ -35,6 +35,7 @@ use crate::raft::{NodeId, Time};
 use crate::request::client_list::ClientList;
 use crate::request::event::Event;
 use crate::request::sentinel::Directory;
+use crate::request::shards::SLOTS;
 use crate::request::{
     Availability, Batch, Consistency, ErrorKind, Health, Problem, Reply, Request, Status,
 };
@@ -95,6 +96,9 @@ impl Router {
         counts.history_since_ms = self.history_since_ms;
         counts.was_reached = self.monitor.was_reached;
         counts.is_unlisted = shards::unlisted(&self.group).is_some();
+        if shards::awaits_relink(&self.group) {
+            counts.slots_unavailable = SLOTS as u64;
+        }
         let (waiters, blocking_keys) = self.clients.waiters.counts();
         let (subscribers, tracked) = (self.subscribers.counts(), self.clients.trackers.counts());
         Counts { waiters, blocking_keys, subscribers, tracked, ..counts }

@@ -80,4 +80,4 @@ mod turns;
 mod warnings;
 
 pub(crate) use turns::Shards;
-pub(crate) use warnings::unlisted;
+pub(crate) use warnings::{awaits_relink, unlisted};

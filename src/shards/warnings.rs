@@ -32,6 +32,11 @@ pub fn unlisted(group: &Group) -> Option<&'static str> {
     if own.is_listed() { None } else { Some(NOT_ADDED) }
 }
 
+/// Whether a node serves no keys because its shard was restored, and isn't relinked yet.
+pub fn awaits_relink(group: &Group) -> bool {
+    unlisted(group) == Some(RESTORED)
+}
+
 /// All warnings about shards. None of them waits for another shard.
 pub fn all(group: &Group, net: &Net) -> Vec<String> {
     if let Some(reason) = unlisted(group).filter(|_| group.is_current()) {

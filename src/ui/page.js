@@ -34,7 +34,7 @@ const REMEDIES = [
   [/^no leader/, "Start the members that are down, and check their peer ports. If a majority is lost for good, run “cached recover”."],
   [/^not serving/, "Read this node's log. If its data differs, it copies the leader's by itself; start the members that are down."],
   [/can't resolve/, "Correct the name in DNS, or that member's --peer-advertise."],
-  [/certificate|unencrypted/, "Check the certificates and the TLS flags of the members that are named."],
+  [/^(?!.*between the shards).*(certificate|unencrypted)/, "Check the certificates and the TLS flags of the members that are named."],
   [/can't connect/, "Check that both run, and that the network and the peer port are open."],
 ];
 

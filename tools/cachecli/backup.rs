@@ -173,7 +173,13 @@ fn gather(
         // An upload can take long, and slots may move meanwhile.
         drop(hold);
         let Some((end, counts)) = writer.map(Writer::finish) else {
-            return attempt.finish(|| store(&parts)).map(|()| describe(&parts, "complete"));
+            // The metrics must not show one shard of several as a backup of the cluster.
+            if product == Product::OneShard && parts[0].others().next().is_some() {
+                store(&parts)?;
+            } else {
+                attempt.finish(|| store(&parts))?;
+            }
+            return Ok(describe(&parts, "complete"));
         };
         target.write(&end).map_err(not_written(name))?;
         return store(&parts).map(|()| export::describe(counts, parts[0].index, parts.len()));

@@ -80,7 +80,11 @@ impl Backups {
             (_, BackupStep::Read(_)) => core.reply(ticket, Reply::Backup(Box::default())),
             (Stage::Copying(SnapshotInfo { last, size_bytes }), _) => {
                 log::info!("{}: backed up {size_bytes} bytes at {last}", core.config.name);
-                core.counts.last_backup_ms = now.wall_ms;
+                // A shard that isn't added yet would bring the time of its empty backup along.
+                let is_listed = core.fsm.standing().is_some_and(|own| own.is_listed());
+                if is_listed || core.config.shard.is_none() {
+                    core.counts.last_backup_ms = now.wall_ms;
+                }
                 core.reply(ticket, Reply::Done);
                 self.end(core, connection);
             }

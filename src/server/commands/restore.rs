@@ -55,6 +55,8 @@ impl Restore {
         let (file, dir) = (self.file.display(), self.data_dir.display());
         let (source, name): (Box<dyn Read + Send>, _) = if self.file == Path::new("-") {
             (Box::new(io::stdin()), "standard input".to_owned())
+        } else if self.file.is_dir() {
+            return Err(format!("{file} is a directory: name the file of one shard in it"));
         } else {
             let source =
                 File::open(&self.file).map_err(|it| format!("cannot read {file}: {it}"))?;

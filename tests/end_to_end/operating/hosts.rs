@@ -83,6 +83,7 @@ fn all_nodes_know_the_time_of_the_last_backup_also_after_a_restart() {
     let metric = "\nraftcache_last_backup_timestamp_seconds ";
     // An upload that fails makes no backup, as far as the alert is concerned.
     shell(&cluster, "cachecli --addr $2 backup f --upload /dev/null/place", 4);
+    shell(&cluster, "cachecli --addr $2 backup f --upload s3bucket/cache", 2);
     wait_for(&cluster.nodes[1], "/metrics", &format!("{metric}0"));
     shell(&cluster, "cachecli --addr $2 backup f", 0);
     wait_for(&cluster.nodes[2], "/metrics", &format!("{metric}1"));
@@ -94,8 +95,12 @@ fn all_nodes_know_the_time_of_the_last_backup_also_after_a_restart() {
 fn each_shard_knows_the_time_of_a_backup_of_all() {
     let shards = Shards::start(2, 1, &[]);
     wait_for(&shards.all.nodes[1], "/metrics", "\nraftcache_shard_unlisted 1");
+    shards.says("cachecli --addr $2 backup empty", 0, "0 keys");
     shards.add(1);
     wait_for(&shards.all.nodes[1], "/metrics", "\nraftcache_shard_unlisted 0");
+    shards.says("cachecli --addr $2 backup --one-shard one", 0, "alone");
+    // Neither of those two has all data.
+    wait_for(&shards.all.nodes[1], "/metrics", "\nraftcache_last_backup_timestamp_seconds 0");
     shards.says("cachecli backup all", 0, "2 shards");
     for node in &shards.all.nodes {
         wait_for(node, "/metrics", "\nraftcache_last_backup_timestamp_seconds 1");

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::{Shards, ask, check};
 use crate::disks::disasters::shell;
 use crate::security::node_key::{PASSWORD, start, wait_voter};
+use crate::serving::text_and_http::get;
 use crate::support::processes::{Node, contents, eventually};
 
 /// Starts shards of one node each, with the 1,000 keys of `seed`.
@@ -32,6 +33,8 @@ impl Shards {
         shell(&self.all, &format!("rm -r {name} && cached restore {file} --data-dir {name}"), 0);
         self.all.nodes[shard].start();
         self.all.nodes[shard].wait_warning("shards relink");
+        let metrics = get(&self.all.nodes[shard], "/metrics").body;
+        assert!(metrics.contains("slots_unavailable 16384\n"), "{metrics}");
     }
 }
 

@@ -196,7 +196,7 @@ async fn watch(first: &mut Contact) -> Result<Map, Failure> {
         bar.set_length(total);
         bar.set_position(total - left);
         if map.problem != last.problem && !map.problem.is_empty() {
-            bar.suspend(|| eprintln!("cachecli: {}", map.problem));
+            bar.suspend(|| eprintln!("cachecli: waiting: {}", map.problem));
         }
         if map.is_balanced() {
             bar.finish_and_clear();
