@@ -132,9 +132,9 @@ upgrades: ## run this version beside the last release, or beside RELEASE=a436f22
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
 	RELEASED='$(RELEASED)' $(CARGO) test --locked --test end_to_end upgrades::from_$(RELEASE) -- --ignored --nocapture --test-threads=1
 
-hosts: dist ## run the package under systemd and the image under Docker, in an emulated guest; ONLY=docker selects one
+hosts: dist ## run the package under systemd, the image under Docker and the chart in Kubernetes, in guests; ONLY=docker selects one
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
-	RELEASE=$(RELEASE) RELEASED='$(RELEASED)' tools/dist/hosts/run.sh $(or $(ONLY),systemd docker)
+	RELEASE=$(RELEASE) RELEASED='$(RELEASED)' tools/dist/hosts/run.sh $(or $(ONLY),systemd docker kubernetes)
 
 check: lint test ## check format, lints, documentation and tests; changes no file
 	$(CARGO) test --locked $(COMPARISON)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# run.sh NAME…: runs the checks systemd or docker in a Debian guest; src/docs/testing.md describes them.
-# qemu emulates the guest's processor, and gives it no network card.
+# run.sh NAME…: runs the checks systemd, docker or kubernetes in Debian guests; src/docs/testing.md
+# describes them. No guest needs hardware virtualization, and none has a route out.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
@@ -8,6 +8,7 @@ built=$target/hosts
 work=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-hosts.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 job=$work/job
+stage=$work/stage
 mkdir -p "$built" "$job"
 mirror=${MIRROR:-$(apt-get indextargets --format "\$(REPO_URI)" 'Label: Debian' | sed -n 1p)}
 
@@ -48,29 +49,49 @@ prepare_systemd() {
     cp "$target/servers/rclone/bin/rclone" "$job/s3-server"
 }
 
-# The build stage needs a network, so its commands run here, in folders that become the image `build`.
-prepare_docker() {
-    local stage=$work/stage
-    mkdir -p "$stage" "$job/source/tools/dist"
+# The build stage needs a network, so its commands run here, in a folder that stands for its image.
+run_build_stage() {
+    if [[ -d $stage ]]; then return; fi
+    mkdir "$stage"
     sed -En "1,/^FROM.*slim/ { s,^RUN ,,; T; s, /(unpacked|rclone), $stage/\1,g; p }" tools/dist/Containerfile |
         while read -r line; do sh -ec "$line" </dev/null >/dev/null; done
     install -D -t "$stage/etc/ssl/certs" /etc/ssl/certs/ca-certificates.crt
+}
+
+prepare_docker() {
+    run_build_stage
     tar -cf "$job/build.tar" -C "$stage" .
+    mkdir -p "$job/source/tools/dist"
     sed -n '/^FROM.*slim/,$p' tools/dist/Containerfile >"$job/source/tools/dist/Containerfile"
     cp tools/dist/compose.yaml "$job/source/tools/dist"
     cp "$built/base.tar" "$target/servers/compose/bin/docker-compose" "$stage/unpacked/bin/cachecli" "$job"
 }
 
+# Runs the prepared checks in one guest without a network card.
+run_guest() {
+    cp tools/dist/hosts/{guest,expect,systemd,docker}.sh "$job"
+    mke2fs -q -t ext4 -d "$job" "$work/job.disk" 2G
+    timeout 40m qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 4096 -nic none -display none \
+        -serial "file:$built/console" -serial stdio -kernel "$built/kernel" -initrd "$built/initrd" \
+        -append 'root=/dev/vda rw console=ttyS0' \
+        -drive "file=$built/disk,format=raw,if=virtio,snapshot=on" \
+        -drive "file=$work/job.disk,format=raw,if=virtio,cache=unsafe" </dev/null | tee "$work/output"
+    grep -q '^All checks have passed' "$work/output"
+}
+
+# When the script ends, the system ends all processes of its namespace.
+run_kubernetes() {
+    run_build_stage
+    mkdir "$work/kubernetes"
+    TARGET=$target STAGE=$stage unshare --net --mount --pid --mount-proc --kill-child \
+        tools/dist/hosts/kubernetes/cluster.sh "$work/kubernetes"
+}
+
 [[ -e $built/disk ]] || build_guest
 for name in "${@:?name a check}"; do
+    if [[ $name == kubernetes ]]; then continue; fi
     "prepare_$name"
     echo "$name" >>"$job/checks"
 done
-cp tools/dist/hosts/{guest,systemd,docker}.sh "$job"
-mke2fs -q -t ext4 -d "$job" "$work/job.disk" 2G
-timeout 40m qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 4096 -nic none -display none \
-    -serial "file:$built/console" -serial stdio -kernel "$built/kernel" -initrd "$built/initrd" \
-    -append 'root=/dev/vda rw console=ttyS0' \
-    -drive "file=$built/disk,format=raw,if=virtio,snapshot=on" \
-    -drive "file=$work/job.disk,format=raw,if=virtio,cache=unsafe" </dev/null | tee "$work/output"
-grep -q '^All checks have passed' "$work/output"
+if [[ -e $job/checks ]]; then run_guest; fi
+if [[ " $* " == *' kubernetes '* ]]; then run_kubernetes; fi
