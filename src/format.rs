@@ -3,8 +3,8 @@
 //! This module has the values that all layers share. `group/members/upgrade.rs` raises the number,
 //! and `wal/identity.rs` keeps older programs away from newer files.
 //!
-#![doc = include_str!("docs/formats.md")]
-#![doc = include_str!("docs/upgrading.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("docs/formats.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("docs/upgrading.md"))]
 
 use std::fmt;
 

@@ -25,7 +25,7 @@
 //! careless programmer would have forgotten both, the mutant breaks both. Otherwise the tests show
 //! the second check at work, which is as good.
 //!
-#![doc = include_str!("docs/testing.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("docs/testing.md"))]
 
 mod list;
 

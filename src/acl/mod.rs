@@ -15,7 +15,7 @@
 //!
 //! The rest of this page is the manual for users.
 //!
-#![doc = include_str!("../docs/security.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/security.md"))]
 
 mod claim;
 #[cfg(test)]

@@ -8,8 +8,8 @@
 //!
 //! The rest of this text is the reference for programmers of clients, `src/docs/binary.md`.
 //!
-#![doc = include_str!("../docs/binary.md")]
-#![doc = include_str!("../docs/binary-admin.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/binary.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/binary-admin.md"))]
 
 mod cashe;
 mod decode;

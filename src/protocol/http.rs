@@ -15,7 +15,7 @@
 //!
 //! The rest of this text is the reference for users, `src/docs/http.md`.
 //!
-#![doc = include_str!("../docs/http.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/http.md"))]
 
 mod access;
 mod body;

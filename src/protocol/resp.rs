@@ -3,7 +3,7 @@
 //! The codec is a parser, which finds the words of each command, and a session of `commands`, which
 //! does everything else. The rest of this page is the reference for users.
 //!
-#![doc = include_str!("../docs/redis.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/redis.md"))]
 
 mod parse;
 #[cfg(test)]

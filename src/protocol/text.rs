@@ -4,7 +4,7 @@
 //!
 //! The rest of this text is the reference for users, `src/docs/text.md`.
 //!
-#![doc = include_str!("../docs/text.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/text.md"))]
 
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 //! The log holds the words as the client sent them, and every node runs the same function on them.
 //! [`Call::parse`] makes a call. The rest of this page is the reference for users.
 //!
-#![doc = include_str!("../docs/types.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/types.md"))]
 
 pub mod pubsub;
 

@@ -28,7 +28,7 @@
 //! | [`commands`] | has the subcommands of `cached`, which work on a stopped node |
 //! | [`system`] | calls the operating system: clocks, signals, memory, ports and the log |
 //!
-#![doc = include_str!("../docs/operations.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operations.md"))]
 
 pub mod commands;
 pub mod config;

@@ -57,7 +57,7 @@
 //!
 //! `slots` has the map, `request/shards` the orders, and `fsm/sharding` applies them.
 //!
-#![doc = include_str!("../docs/shards.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/shards.md"))]
 
 mod book;
 mod client_lists;

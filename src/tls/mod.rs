@@ -10,7 +10,7 @@
 //! | `authority` | issues certificates, for `cachecli cert` |
 //! | this one | has the flags, and reads the files again when they change |
 //!
-#![doc = include_str!("../docs/tls.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/tls.md"))]
 
 mod authority;
 mod credentials;

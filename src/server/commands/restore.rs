@@ -3,7 +3,7 @@
 //! Both only write the seed, a file with the data. The next start founds the cluster from it; see
 //! [`from_backup`]. Until that founding, deleting the file takes the command back.
 //!
-#![doc = include_str!("../../docs/disasters.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/disasters.md"))]
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 //!
 //! This folder reads the files that flags name. It opens no socket, and writes nothing.
 //!
-#![doc = include_str!("../../docs/configuration.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/configuration.md"))]
 
 pub(super) mod addresses;
 mod clients;

@@ -3,7 +3,7 @@
 //! This folder talks to other nodes outside of consensus, because the node may have no log yet. It
 //! may set the data directory aside, but only a leader's group changes the members.
 //!
-#![doc = include_str!("../../docs/deploy.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/deploy.md"))]
 
 pub(super) mod change_cluster;
 pub mod founding;

@@ -4,7 +4,7 @@
 //! [`accept`] serves a node that connects, [`enrol`] gives the key to a newcomer, and
 //! [`key_rotation`] gives a new one to the members. The leader's group decides when keys change.
 //!
-#![doc = include_str!("../../docs/node-key.md")]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/node-key.md"))]
 
 pub mod accept;
 pub mod access;
