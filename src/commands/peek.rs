@@ -14,7 +14,7 @@ pub struct Part {
     pub to: i64,
 }
 
-/// What was read of a key.
+/// The part of a key that a command has read.
 pub struct Peeked<'a> {
     /// The answer that `Get` would give, except for the bytes of a string.
     pub answer: &'a Answer,

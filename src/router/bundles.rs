@@ -15,7 +15,7 @@ use crate::acl::{Calls, Claim};
 use crate::format::Format;
 use crate::group::{Group, Input, Ticket};
 use crate::mutants::{self, Mutant};
-use crate::request::{Call, Category, Command, Condition, Declaration, Key, Reply, Request};
+use crate::request::{Batch, Call, Category, Command, Condition, Declaration, Key, Reply, Request};
 use crate::types::Flags;
 
 /// The largest number of commands in a bundle. It has to stay below the 64 expired keys that an
@@ -122,8 +122,15 @@ fn small_write_in<'a>(group: &Group, request: &'a Request, claim: &Claim) -> Opt
     let is_valid = is_small
         && command.format() <= group.fsm().format()
         && group.fsm().check(batch).is_ok()
-        && (claim.check_batch(group.users(), batch).is_ok() || mutants::on(Mutant::DenialShared));
+        && is_allowed(group, claim, batch);
     is_valid.then_some(command)
+}
+
+fn is_allowed(group: &Group, claim: &Claim, batch: &Batch) -> bool {
+    if mutants::on(Mutant::DenialShared) {
+        return true;
+    }
+    claim.check_batch(group.users(), batch).is_ok()
 }
 
 /// Whether the work and the reply of a write are small, whatever its keys hold. The commands of an
@@ -166,6 +173,9 @@ struct WrittenStreams<'a>(SmallVec<[&'a Key; 4]>);
 impl<'a> WrittenStreams<'a> {
     /// Notes the next command. Returns whether it can join the bundle.
     fn admit(&mut self, command: &'a Command) -> bool {
+        if mutants::on(Mutant::BundleHidesEntries) {
+            return true;
+        }
         let mut is_written = false;
         command.each_key(&mut |key| is_written |= self.0.contains(&key));
         if let Command::Call(call) = command
@@ -173,6 +183,6 @@ impl<'a> WrittenStreams<'a> {
         {
             self.0.extend(call.named_keys().iter().map(|(key, _)| key));
         }
-        !is_written || mutants::on(Mutant::BundleHidesEntries)
+        !is_written
     }
 }

@@ -334,7 +334,10 @@ impl Preview {
 
     /// Whether a batch names a key that an unapplied entry uses.
     fn uses_pending_key(&self, batch: &Batch) -> bool {
-        if self.keys.is_empty() || mutants::on(Mutant::UncommittedSeenWithoutEntry) {
+        if mutants::on(Mutant::UncommittedSeenWithoutEntry) {
+            return false;
+        }
+        if self.keys.is_empty() {
             return false;
         }
         let mut uses = false;

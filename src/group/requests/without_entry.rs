@@ -34,7 +34,7 @@ use crate::request::{Batch, Reply, Request};
 /// otherwise be slower than the leader.
 const LONGEST_WAIT: Duration = Duration::from_millis(100);
 
-/// What a write does next.
+/// The next step of a write.
 pub enum Next {
     /// It ends with this reply.
     Reply(Reply),
@@ -139,7 +139,10 @@ impl Group {
 
     /// Whether this node has applied the read index of the reads with this id.
     fn is_confirmed(&self, read_id: ReadId) -> bool {
-        mutants::on(Mutant::IdleWriteAsksNobody) || self.streams.confirmed >= Some(read_id)
+        if mutants::on(Mutant::IdleWriteAsksNobody) {
+            return true;
+        }
+        self.streams.confirmed >= Some(read_id)
     }
 
     /// Asks for a read index, unless the request has waited too long. Returns whether it has asked.

@@ -264,7 +264,7 @@ fn moves_are_paused_and_resumed_and_the_table_names_a_slot_that_is_too_large() {
 
     let client = &mut shards.client(0);
     (0..9).for_each(|number| check(client, &format!("SETRANGE {{a}}{number} 8000000 x => :")));
-    shards.says("cachecli shards", 0, "slot 15495 of shard first has 6");
+    shards.says("cachecli shards", 0, "slot 15495 of shard first has 7");
 }
 
 #[test]

@@ -182,7 +182,7 @@ undo_a_flush() {
 delete_by_mistake() { undo_a_flush 'Data was deleted by mistake'; }
 
 # The flush stands for an entry at which the nodes panic.
-go_back_before_an_entry() { undo_a_flush 'An entry ends every node'; }
+go_back_before_an_entry() { undo_a_flush 'An entry crashes every node'; }
 
 lose_the_secrets() {
     cp password lost-password
