@@ -5,7 +5,7 @@
 //! version 0.2 there is also a `backup`. The archives stand for the disks of users, so neither they
 //! nor their [`Release`] may ever change.
 //!
-//! The archives of version 0.3 describe themselves. The file `reads` has commands with the replies
+//! The archives since version 0.3 describe themselves. The file `reads` has commands with the replies
 //! that Redis 8.8 gave after the same writes, and `users` has the release's reply to `ACL LIST`.
 //!
 //! The nodes use real files, but no sockets, because the stored members have fixed ports. Their
@@ -66,6 +66,9 @@ const VERSION_0_2: Release = Release {
         ("shop-late", "ba4c26dc87d75f7cc4fb86f999ca86c35ace7521c95c46028a1e2e8b6a6d3203"),
     ],
 };
+
+/// The archive of a build with format 4.
+const VERSION_0_4: &str = "f5051f0-shards";
 
 /// The wall clocks at the first start: after the data was written, and before its first deadline.
 const WALL_MS: u64 = 1_800_000_000_000;
@@ -473,14 +476,34 @@ fn a_backup_of_version_0_3_is_restored_whole() {
     nodes.assert_users(&dir, Format::NEWEST);
 }
 
+/// This archive has the shards `first` with three nodes and `b` with one. It has every type, strings in
+/// chunks, the options of Redis 8, users, functions and scripts, in snapshots and in the journal. `n1`
+/// also has a history, which `tests/end_to_end/disks/history.rs` rewinds.
+#[test]
+fn the_data_of_version_0_4_is_whole() {
+    let dir = unpack(VERSION_0_4);
+    let mut nodes = Nodes::start(dir.path(), Format::V4);
+    nodes.run_until("the shards are known", |node| {
+        node.router.group().is_current() && node.map().is_some_and(|map| map.shards.len() == 2)
+    });
+    nodes.assert_reads(&dir);
+    nodes.assert_users(&dir, Format::V4);
+}
+
 /// Restored shards serve no keys until `cachecli` relinks them, which `make upgrades` tries. But a
 /// snapshot only loads if its keys have the hash that the release has stored.
 #[test]
-fn the_backups_of_the_shards_of_version_0_3_have_each_slot_and_each_key_once() {
-    let (dir, mut keys, mut slots) = (unpack("f89a6c44-shards"), 0, Vec::new());
+fn the_backups_of_shards_have_each_slot_and_each_key_once() {
+    for name in ["f89a6c44-shards", VERSION_0_4] {
+        assert_backups_of_shards_are_whole(&unpack(name));
+    }
+}
+
+fn assert_backups_of_shards_are_whole(dir: &TempDir) {
+    let (mut keys, mut slots) = (0, Vec::new());
     for name in ["backup/first.backup", "backup/b.backup"] {
-        let nodes = restore(&dir, name);
-        nodes.assert_users(&dir, Format::NEWEST);
+        let nodes = restore(dir, name);
+        nodes.assert_users(dir, Format::NEWEST);
         let fsm = nodes.nodes[&NodeId(1)].router.group().fsm();
         keys += fsm.keys();
         slots.extend((0..SLOTS).filter(|&slot| fsm.standing().unwrap().serves(slot)));

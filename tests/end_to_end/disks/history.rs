@@ -415,6 +415,19 @@ fn the_directories_of_all_releases_are_rewound_and_their_backups_imported() {
 }
 
 #[test]
+fn the_history_of_version_0_4_reaches_to_before_its_flushall() {
+    let cluster = Cluster::one(&[]);
+    let root = env!("CARGO_MANIFEST_DIR");
+    shell(&cluster, &format!("tar -xf {root}/tests/replicas/released-f5051f0-shards.tar.gz"), 0);
+    let flush = find(&cluster, "n1", "--command flushall");
+    let index = field(&flush, 0);
+    let rewind = format!("cached rewind --data-dir n1 --before {index}");
+    says(&cluster, &format!("{rewind} before && cachecli import before"), 0, "imported 25 keys");
+    assert_eq!(shell(&cluster, "cachecli call get flushed:24", 0), "24\n");
+    says(&cluster, &format!("rm -r n1/history && {rewind} again"), 1, "doesn't reach");
+}
+
+#[test]
 fn eviction_goes_on_while_a_backup_is_imported_and_after_the_tool_has_died() {
     let cluster = Cluster::one(&["--max-memory-policy=allkeys-lru"]);
     let many = Data { name: "many", keys: 2000, value_bytes: 3000 };
