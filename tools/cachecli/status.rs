@@ -108,7 +108,11 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
     }
     let stranger = status.as_ref().ok().filter(|it| it.node != member.node).cloned();
     if let Some(Status { name, node, .. }) = &stranger {
-        let found = format!("another node answers there, {name:?} with the identity {node:032x}");
+        let mut found =
+            format!("another node answers there, {name:?} with the identity {node:032x}");
+        if *name == member.name {
+            found += "; if it is to replace this member, its log says when it will";
+        }
         status = Err(Error::Unreachable(format!("{}: {found}", member.client_address)));
     }
     let (mut version, mut security) = (None, None);

@@ -106,6 +106,9 @@ async fn serve(stream: TcpStream, source: IpAddr, peers: Rc<Peers>, places: Rc<P
         Err(LinkError::Io(error)) if error.kind() != io::ErrorKind::PermissionDenied => {
             log::debug!("{subject}: {error}");
         }
+        Err(error @ LinkError::ReachedItself(_)) => {
+            peers.log_rate_limited(subject, log::Level::Info, &error.to_string());
+        }
         Err(error) => peers.log_rate_limited(subject, log::Level::Warn, &error.to_string()),
     }
 }
@@ -188,8 +191,17 @@ async fn welcome(
         None => talk.write(&welcome.encode()).await?,
     }
     invitation::note_claim(hello, source, peers);
+    if let Some(member) = hello.to.filter(|_| is_own_process(hello, peers)) {
+        return Err(LinkError::ReachedItself(peers.describe(member)));
+    }
     let name = hello.sender.name.escape_debug();
     checked.map_err(|refusal| LinkError::Refused(name.to_string(), explain(hello, refusal, peers)))
+}
+
+/// Whether this very process has sent a hello. A copy of its data directory would have another run.
+fn is_own_process(hello: &Hello, peers: &Peers) -> bool {
+    let own = peers.own();
+    hello.sender.node == own.node && hello.sender.run == own.run
 }
 
 async fn receive(
@@ -229,6 +241,11 @@ enum LinkError {
     PartialFrames(usize),
     #[error("refused node {0}: {1}")]
     Refused(String, String),
+    #[error(
+        "this node has reached itself at the address of {0}. That ends once it has replaced that \
+         member; if both are to stay, give each its own --peer-advertise"
+    )]
+    ReachedItself(String),
     #[error(transparent)]
     Peer(#[from] PeerError),
     #[error(transparent)]

@@ -243,5 +243,7 @@ fn a_node_without_an_id_returns_to_its_place_by_the_advice_in_its_log() {
     node.flags.push("--rebuild".to_owned());
     node.restart();
     wait_until_replaced(node);
+    // The node has dialled the member that it replaces, and has reached itself.
+    assert!(!node.log().contains("a copy of this node's data directory"), "{}", node.log());
     assert_has_key(&cluster);
 }

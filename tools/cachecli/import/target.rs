@@ -232,7 +232,9 @@ impl<'a> Target<'a> {
         if self.stored == self.position {
             Ok(())
         } else if was_first && Position::parse(&self.stored).is_none() {
-            Err(refused("--follow needs a cluster without keys"))
+            Err(refused(
+                "--follow needs a cluster without keys in any database: `cachecli flushall` deletes them",
+            ))
         } else {
             Err(refused("another command has ended this import, or has taken it over"))
         }
