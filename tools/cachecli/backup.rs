@@ -1,6 +1,6 @@
 //! `backup`: copies the state of the cluster into a file, or one for each shard, or checks them.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufReader, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -228,7 +228,7 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
         0 => stem.with_added_extension("tmp"),
         _ => stem.with_added_extension(format!("{number}.tmp")),
     };
-    // The files stay open, and so locked, until all have their names.
+    // The files stay open, and so locked, until all have their names and are uploaded.
     let files = Mutex::new(Vec::new());
     let target_after = |parts: &[Part]| {
         let (name, mut files) = (temporary(parts.len()), files.lock());
@@ -249,6 +249,7 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
             fs::create_dir(path)?;
             File::open(path.with_file_name("."))?.sync_all()?;
         }
+        names.iter().try_for_each(|name| refuse_if_in_use(name))?;
         for (number, name) in names.iter().enumerate() {
             if !is_export {
                 keep_other_cluster(name, &temporary(number))?;
@@ -289,6 +290,15 @@ fn keep_other_cluster(old: &Path, new: &Path) -> io::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Fails if an earlier backup still renames or uploads this file. Without this, its set could get
+/// the shards of two backups, between which slots have moved.
+fn refuse_if_in_use(path: &Path) -> io::Result<()> {
+    match File::open(path).map(|file| file.try_lock_shared()) {
+        Ok(Err(TryLockError::WouldBlock)) => Err(io::Error::other("another backup still uses it")),
+        _ => Ok(()),
+    }
 }
 
 /// Creates a private file, and locks it. It replaces one that an interrupted backup has left.

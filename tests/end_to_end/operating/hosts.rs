@@ -92,6 +92,20 @@ fn all_nodes_know_the_time_of_the_last_backup_also_after_a_restart() {
 }
 
 #[test]
+fn a_second_backup_replaces_no_file_that_the_first_still_uploads() {
+    let shards = Shards::start(2, 1, &[]);
+    shards.add(1);
+    // This stand-in for rclone starts the second backup in the middle of the upload.
+    let rclone = "ls -i all >before; cachecli backup all; ls -i all >after; exit 1";
+    let install =
+        format!("mkdir bin && echo '#!/bin/sh\n{rclone}' >bin/rclone && chmod +x bin/rclone");
+    shell(&shards.all, &install, 0);
+    shards.says("PATH=$PWD/bin:$PATH cachecli backup all --upload s3:cache", 4, "still uses it");
+    shell(&shards.all, "cmp before after", 0);
+    shards.says("cachecli backup all", 0, "2 shards");
+}
+
+#[test]
 fn each_shard_knows_the_time_of_a_backup_of_all() {
     let shards = Shards::start(2, 1, &[]);
     wait_for(&shards.all.nodes[1], "/metrics", "\nraftcache_shard_unlisted 1");
