@@ -1,17 +1,27 @@
 //! Two clients of the binary protocol: one for extended requests, one for classic ones.
 
+use std::io::{Read, Write};
+
 use raftcache::request::{Answer, Command, Condition, Expiry, Failure, Item, Key, Ttl};
 
 use crate::client::{Client, take};
+use crate::open_stream;
 use crate::suite::{Call, Outcome};
+use crate::support::processes::Cluster;
 
 const GOLDEN: &str = include_str!("../../src/protocol/binary_golden.txt");
+const GOLDEN_CALLS: &str = include_str!("../../src/protocol/call_golden.txt");
 
 /// A client that sends extended requests.
 pub struct Binary;
 
 /// A client that sends the classic SET and GET.
 pub struct Classic;
+
+fn from_hex(digits: &str) -> Vec<u8> {
+    let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
+    digits.trim().as_bytes().chunks(2).map(byte).collect()
+}
 
 /// A length and that many bytes.
 fn field(bytes: &[u8]) -> Vec<u8> {
@@ -200,9 +210,8 @@ impl Client for Binary {
 
     /// All requests in the file of golden bytes.
     fn fragments(&self) -> Vec<Vec<u8>> {
-        let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
         let hex = GOLDEN.lines().filter_map(|line| line.strip_prefix("request")?.split('|').nth(2));
-        hex.map(|hex| hex.trim().as_bytes().chunks(2).map(byte).collect()).collect()
+        hex.map(from_hex).collect()
     }
 
     fn reply_to_long_key(&self) -> &'static str {
@@ -292,5 +301,23 @@ impl Client for Classic {
 
     fn reply_to_long_value(&self) -> &'static str {
         ""
+    }
+}
+
+#[test]
+fn a_node_answers_the_golden_calls_with_the_golden_replies() {
+    let cluster = Cluster::one(&[]);
+    let mut stream = open_stream(&cluster.nodes[0].address);
+    for line in GOLDEN_CALLS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        match line.split(" | ").collect::<Vec<_>>()[..] {
+            ["request", digits, _] => stream.write_all(&from_hex(digits)).unwrap(),
+            ["reply", digits, meaning] => {
+                let expected = from_hex(digits);
+                let mut found = vec![0; expected.len()];
+                stream.read_exact(&mut found).expect(meaning);
+                assert_eq!(found, expected, "{meaning}");
+            }
+            _ => panic!("this is neither a request nor a reply: {line}"),
+        }
     }
 }
