@@ -118,7 +118,10 @@ impl Group {
             _ if raft.is_transferring() => Route::Queue,
             // A new leader may not have applied the last change of rights yet.
             Some(leader) if leader == raft.id() => {
-                let is_new = self.core.applied.term < raft.term();
+                let mut is_new = self.core.applied.term < raft.term();
+                if mutants::on(Mutant::ChangeBeforeOwnCommit) {
+                    is_new &= !matches!(pending.request, Request::Leave { .. });
+                }
                 if is_new && self.core.latest_format() >= Format::V2 {
                     Route::Queue
                 } else if let Request::Secure(SecurityChange::RequireTls(true)) = pending.request
