@@ -273,9 +273,21 @@ impl World {
         if !self.run_until(TIMEOUT_US, Self::is_formed) {
             // A snapshot in tiny chunks on a lossy network may be outdated each time it arrives.
             self.rest_all(true);
-            self.wait_for("a cluster", TIMEOUT_US, Self::is_formed);
+            // Each lost chunk costs a second, so the wait goes on while the new node's disk fills.
+            let mut copied = self.bytes_of_shortest_log();
+            while !self.run_until(self.now + TIMEOUT_US, Self::is_formed) {
+                let before = std::mem::replace(&mut copied, self.bytes_of_shortest_log());
+                assert!(copied > before, "the cluster doesn't form:\n{}", self.states());
+            }
             self.rest_all(false);
         }
+    }
+
+    /// The bytes on the disk of the running node that is furthest behind.
+    fn bytes_of_shortest_log(&self) -> Option<u64> {
+        let end = |machine: &Machine| Some(machine.process.as_ref()?.raft().last().index);
+        let running = self.machines.iter().filter(|machine| machine.process.is_some());
+        running.min_by_key(|machine| end(machine)).map(|machine| machine.disk.used_bytes())
     }
 
     /// Lets the clients finish, and then reads all keys at each node that serves.
@@ -498,6 +510,11 @@ fn a_replacement_may_end_just_after_the_timeout_if_it_kept_advancing() {
 #[test]
 fn a_follower_that_is_cut_off_from_its_leader_takes_no_testimony_for_a_proof() {
     assert!(!run(2_001_798_577_700_048, false).failed);
+}
+
+#[test]
+fn a_cluster_may_form_late_if_the_snapshot_for_its_last_node_keeps_arriving() {
+    assert!(!run(2_001_798_610_000_125, false).failed);
 }
 
 #[test]
