@@ -335,6 +335,8 @@ mutants! {
     SessionsNotMoved,
     /// A refused request is sent again after a later one for its slot has taken effect.
     RefusedRequestOvertaken,
+    /// A request leaves for another shard while the router has an earlier one from before the shards.
+    UnroutedRequestOvertaken,
     /// Keys expire by the clock of each node, not by log time.
     ExpiryByLocalClock,
     /// A new leader stamps entries with its own clock, even if that is behind the log.

@@ -175,6 +175,7 @@ impl Router {
             let Clients { waiters, trackers, closed, .. } = &mut self.clients;
             waiters.requests().for_each(|pending| self.shards.adopt(pending));
             trackers.on_events(&[Event::Gap], closed);
+            self.shards.await_unrouted(self.windows.busy_connections());
         }
         self.clients.waiters.look_ahead(&inbox);
         let mut inputs = inbox.drain(..);
@@ -241,6 +242,7 @@ impl Router {
             effects.wake_at = Some(now.time);
         }
         if self.shards.is_active() {
+            self.shards.follow_unrouted(|connection| self.windows.is_busy(connection));
             self.shards.end_turn(group, self.monitor.availability(group, now.time), &mut effects);
         }
         effects

@@ -186,6 +186,11 @@ impl Windows {
         window.is_some_and(|window| !window.charges.is_empty() || window.pause.is_some())
     }
 
+    /// The connections that have a request without a reply.
+    pub fn busy_connections(&self) -> impl Iterator<Item = u64> {
+        self.by_connection.keys().copied().filter(|&connection| self.is_busy(connection))
+    }
+
     /// Lets a new request begin, unless it has to be [held](Self::hold). Returns whether it may.
     #[inline]
     pub fn admit(

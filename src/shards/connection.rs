@@ -4,6 +4,10 @@
 //! So effects keep their order within a slot. Any other request waits for those, and they for it.
 //! After a refusal or a new map, nothing is sent until all requests under way have ended.
 //!
+//! A node that is new or lags learns of shards late, and its router takes requests directly until then.
+//! Such a request may wait there until its slot has moved to this shard. So the later requests of its
+//! connection leave the node only after it has ended.
+//!
 //! A shard pauses a pipeline whose replies are large, and this layer passes that on to the front end.
 //! It also pauses the requests that wait here, which no shard knows yet.
 
@@ -414,9 +418,12 @@ impl Connection {
         if self.block_of(pending.ticket).is_some_and(|block| block.ending == Some(Unblock::Close)) {
             return Step::Fails(pending, unreachable());
         }
+        let follows_unrouted = net.unrouted.contains(&stream);
         match self.client.way(net, &pending) {
+            // The router keeps the order of those that stay here.
+            Way::To(shard, _) if follows_unrouted && shard != net.own.id => Step::Waits(pending),
             Way::To(shard, target) => self.send(ledger, net, pending, shard, target),
-            Way::Task(_) if !self.sent.is_empty() => Step::Waits(pending),
+            Way::Task(_) if follows_unrouted || !self.sent.is_empty() => Step::Waits(pending),
             Way::Task(begin) => {
                 let task = begin(TaskContext {
                     shared: Rc::clone(shared),

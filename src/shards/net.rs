@@ -99,6 +99,8 @@ pub struct Net {
     /// The streams that can go on.
     pub woken: BTreeSet<u64>,
 
+    /// The clients that may still have a request in the router which hasn't passed this layer.
+    pub unrouted: BTreeSet<u64>,
     /// The shard of the last write of each client.
     pub written: BTreeMap<u64, ShardId>,
     /// The shard of the last request of each client that may have sent a message.

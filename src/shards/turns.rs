@@ -18,6 +18,7 @@ use crate::acl::Claim;
 use crate::format::Format;
 use crate::group::requests::pending::PendingRequest;
 use crate::group::{Counts, Effects, Group, Input, Now, SharedPush, Ticket, TunnelEnd};
+use crate::mutants::{self, Mutant};
 use crate::raft::NodeId;
 use crate::request::call::pubsub::changes_of;
 use crate::request::client_list::ClientList;
@@ -28,7 +29,8 @@ use crate::types::Unblock;
 /// What the router has to do at the beginning of a turn.
 #[derive(Debug, Default)]
 pub struct News {
-    /// All requests pass this layer from now on, so it has to adopt the blocked clients.
+    /// All requests pass this layer from now on, so it has to adopt the blocked clients, and to
+    /// await the other requests that the router already has.
     pub begins_routing: bool,
     /// The subscribers to keyspace notifications have to subscribe again, in more shards.
     pub has_more_notifiers: bool,
@@ -196,6 +198,20 @@ impl Shards {
         }
     }
 
+    /// Notes the connections whose requests the router has got before this node knew of shards.
+    pub fn await_unrouted(&mut self, connections: impl Iterator<Item = u64>) {
+        if mutants::on(Mutant::UnroutedRequestOvertaken) {
+            return;
+        }
+        self.net.borrow_mut().unrouted.extend(connections);
+    }
+
+    /// Wakes those of these connections for which the router has no request any more.
+    pub fn follow_unrouted(&mut self, is_busy: impl Fn(u64) -> bool) {
+        let Net { unrouted, woken, .. } = &mut *self.net.borrow_mut();
+        woken.extend(unrouted.extract_if(.., |&connection| !is_busy(connection)));
+    }
+
     /// Whether the requests of a connection pass this layer.
     #[inline]
     fn is_routed(&self, connection: u64) -> bool {
@@ -271,7 +287,7 @@ impl Shards {
     }
 
     /// Ends a connection. The last requests of a client that doesn't wait for replies are still sent,
-    /// except for a blocking command.
+    /// unless they would block, or have to wait for an earlier one.
     fn close(&mut self, group: &Group, id: u64) {
         self.connections.entry(id).and_modify(|connection| connection.unblock(Unblock::Close));
         self.wake(group, id);

@@ -351,7 +351,7 @@ impl World {
         }
     }
 
-    fn heal(&mut self) {
+    pub fn heal(&mut self) {
         self.blocked.clear();
         self.severed.clear();
         self.scenarios.end();

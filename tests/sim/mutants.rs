@@ -204,6 +204,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::MapReplacesAnyRevision, "sim", "shards::tests"),
     (Mutant::ScriptIgnoresPendingMap, "sim", "shards::tests"),
     (Mutant::RefusedRequestOvertaken, "sim", "shards::tests"),
+    (Mutant::UnroutedRequestOvertaken, "sim", "shards::tests"),
     (Mutant::UnreceivedSlotsServed, "sim", "shards::tests"),
     (Mutant::ProofIgnored, "sim", "shards::tests"),
     (Mutant::OlderMapTaken, "sim", "shards::tests"),

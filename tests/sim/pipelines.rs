@@ -66,6 +66,13 @@ impl Pipelines {
 }
 
 impl World {
+    pub fn pipeline_reply(&mut self, ticket: Ticket, reply: &Reply) {
+        if self.pipelines.0.iter().any(|counter| counter.contains_key(&ticket)) {
+            self.trace.log(self.now, || format!("{ticket:?} gets {reply:?}"));
+        }
+        self.pipelines.reply(ticket, reply);
+    }
+
     pub fn send_pipeline(&mut self) {
         if !self.has_faults {
             return;
@@ -92,6 +99,7 @@ impl World {
         let ticket = Ticket { connection, number: self.next_number() };
         if self.machines[machine].process.is_some() {
             self.pipelines.0[counter].insert(ticket, None);
+            self.trace.log(self.now, || format!("{ticket:?} increments counter {counter}"));
             self.input(machine, input_for(ticket, Batch::of(command)));
         }
     }

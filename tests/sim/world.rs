@@ -1166,7 +1166,7 @@ impl World {
             self.operator_reply(ticket, &reply);
             self.console_reply(ticket, &reply);
             self.split_reply(ticket, &reply);
-            self.pipelines.reply(ticket, &reply);
+            self.pipeline_reply(ticket, &reply);
             self.worker_reply(ticket, reply);
         }
     }

@@ -19,11 +19,17 @@ impl World {
         Self::with_spares(shards, 0)
     }
 
+    /// Returns clusters that know nothing of each other yet.
+    fn unlinked(clusters: usize) -> Self {
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
+        let mut world = Self::with_plan(Plan::calm(&mut rng, clusters), rng, false);
+        world.in_each_shard(Self::wait_until_formed);
+        world
+    }
+
     /// Returns balanced shards, beside clusters that aren't added.
     fn with_spares(shards: usize, spares: usize) -> Self {
-        let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
-        let mut world = Self::with_plan(Plan::calm(&mut rng, shards + spares), rng, false);
-        world.in_each_shard(Self::wait_until_formed);
+        let mut world = Self::unlinked(shards + spares);
         world.shards.wanted.extend(1..shards);
         world.reshard();
         world.wait_for_balance();
@@ -98,6 +104,36 @@ fn a_write_that_an_aborted_move_refuses_is_not_seen_by_a_script_or_repeated_out_
     world.increment(CLIENT + 1, true);
     world.pass(SECOND);
     assert_eq!(Vec::from_iter(world.pipelines.0[0].values().copied()), [1, 2, 3].map(Some));
+}
+
+#[test]
+fn a_write_from_before_the_shards_is_not_overtaken_while_its_slot_leaves_and_comes_back() {
+    let mut world = World::unlinked(2);
+    world.enter(0);
+    let mut names = (0..).map(|number| format!("k{number}"));
+    let key = names.find(|name| slot_of(name.as_bytes()) == SLOTS - 1).unwrap();
+    // The follower learns of all moves, but its first write doesn't reach the leader.
+    let follower = (world.leader().unwrap() + 1) % world.machines.len();
+    world.block_links(|from, _| from == follower);
+    world.pipe(follower, CLIENT, 0, increment(&key, false));
+    let is_served_by = |shard: usize| {
+        move |world: &World| {
+            world.shards.committed.get(&shard).is_some_and(|(_, own)| own.serves(SLOTS - 1))
+        }
+    };
+    world.shards.wanted.insert(1);
+    world.reshard();
+    world.wait_for("the move", TIMEOUT_US, is_served_by(1));
+    world.pass(2 * world.plan.heartbeat_ms * MS);
+    world.enter(0);
+    world.pipe(follower, CLIENT, 0, increment(&key, false));
+    world.pass(50 * MS);
+    world.shards.wanted.clear();
+    world.wait_for("the move back", TIMEOUT_US, is_served_by(0));
+    world.enter(0);
+    world.heal();
+    world.pass(5 * SECOND);
+    assert_eq!(Vec::from_iter(world.pipelines.0[0].values().copied()), [1, 2].map(Some));
 }
 
 #[test]
