@@ -205,12 +205,8 @@ pub async fn show(session: &mut Session) -> Outcome {
         };
         nodes.extend(found.into_iter().map(|it| Node { shard: Some(shard.name.clone()), ..it }));
     }
-    let hearsay = outside::complete(&session.options, &mut nodes, &shards).await;
-    let is_denied = |error: &&Error| matches!(error, Error::Refused(ErrorKind::NoPermission, _));
-    if let Some(denial) = nodes.iter().filter_map(|node| node.status.as_ref().err()).find(is_denied)
-    {
-        return Err(denial.clone().into());
-    }
+    refuse_if_denied(nodes.iter().map(|node| &node.status))?;
+    let hearsay = outside::complete(&session.options, &mut nodes, &shards).await?;
     let (mut rows, mut json, mut reports) = (Vec::new(), Vec::new(), Vec::new());
     let (mut note, mut latest, mut has_leader) = (String::new(), None, true);
     for nodes in nodes.chunk_by(|a, b| a.shard == b.shard) {
@@ -240,6 +236,17 @@ pub async fn show(session: &mut Session) -> Outcome {
     Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&note).exiting(exit))
 }
 
+/// Fails if a node has denied its status to this user, because that node isn't unreachable.
+fn refuse_if_denied<'a>(
+    answers: impl Iterator<Item = &'a Result<Status, Error>>,
+) -> Result<(), Error> {
+    let is_denial = |error: &&Error| matches!(error, Error::Refused(ErrorKind::NoPermission, _));
+    match answers.filter_map(|answer| answer.as_ref().err()).find(is_denial) {
+        Some(denial) => Err(denial.clone()),
+        None => Ok(()),
+    }
+}
+
 /// Whether the leader of each shard finds that all shards serve. If not, its warnings say why.
 async fn reach_all_slots(options: &Options, nodes: &[Node]) -> bool {
     let ask = |node: &Node| {
@@ -254,16 +261,25 @@ async fn reach_all_slots(options: &Options, nodes: &[Node]) -> bool {
     healths.all(|health| !health.is_down && !health.is_in_doubt())
 }
 
+/// Asks for a status at each address, and returns the addresses with their answers.
+async fn answers_at(
+    options: &Options,
+    addresses: impl Iterator<Item = &String>,
+) -> Vec<(String, Result<Status, Error>)> {
+    let ask = |address: &String| {
+        let mut client = options.client(&[address]).with_timeout(options.timeout().min(PATIENCE));
+        async move { (client.address().to_owned(), client.status().await) }
+    };
+    addresses.map(ask).collect::<JoinSet<_>>().join_all().await
+}
+
 /// Returns the addresses at which a node tells its status, each with that status.
 pub async fn statuses(
     options: &Options,
     addresses: impl Iterator<Item = &String>,
 ) -> Vec<(String, Status)> {
-    let ask = |address: &String| {
-        let mut client = options.client(&[address]).with_timeout(options.timeout().min(PATIENCE));
-        async move { Some((client.address().to_owned(), client.status().await.ok()?)) }
-    };
-    addresses.map(ask).collect::<JoinSet<_>>().join_all().await.into_iter().flatten().collect()
+    let answers = answers_at(options, addresses).await.into_iter();
+    answers.filter_map(|(address, answer)| Some((address, answer.ok()?))).collect()
 }
 
 /// Warns if the addresses of `--addr` lead to different clusters, and returns whether they do.

@@ -25,14 +25,17 @@ fn wait_for(node: &Node, path: &str, text: &str) {
     });
 }
 
+/// Lets a node advertise a port at which nothing listens.
+fn hide_address(node: &mut Node) {
+    node.flags.push(format!("--advertise={}", node.address.replace(":300", ":390")));
+}
+
 #[test]
 fn a_status_from_outside_the_network_shows_what_the_reached_node_knows() {
     let mut cluster = Cluster::of(3, &[]);
     for number in 0..3 {
-        let node = &mut cluster.nodes[number];
-        // Nothing listens at that port.
-        node.flags.push(format!("--advertise={}", node.address.replace(":300", ":390")));
-        node.restart();
+        hide_address(&mut cluster.nodes[number]);
+        cluster.nodes[number].restart();
         cluster.wait_serving(number);
     }
     let wait_for_roles = |cluster: &Cluster, expected: &str| {
@@ -52,6 +55,43 @@ fn a_status_from_outside_the_network_shows_what_the_reached_node_knows() {
     assert!(!complete.contains("knows") && !complete.contains("unreachable"), "{complete}");
     cluster.nodes[2].kill9();
     wait_for_roles(&cluster, "follower leader unreachable");
+}
+
+#[test]
+fn from_outside_a_restricted_user_sees_all_shards_or_the_permission_that_it_lacks() {
+    let mut shards = Shards { all: Cluster::empty(&[]), size: 1 };
+    for (number, shard_flag) in [None, Some("--shard=b")].into_iter().enumerate() {
+        shards.all.add();
+        let node = &mut shards.all.nodes[number];
+        node.join.clear();
+        node.flags.extend(shard_flag.map(str::to_owned));
+        hide_address(node);
+        node.start();
+        shards.leader(number);
+    }
+    shards.add(1);
+    for user in ["viewer +info +leader", "lister +leader", "planner +shards"] {
+        let create = format!("echo 'acl setuser {user} on >secret' | cachecli");
+        shell(&shards.all, &format!("echo secret >password && {create}"), 0);
+    }
+    let as_user = |user: &str, command: &str| {
+        format!("cachecli --user {user} --password-file password {command}")
+    };
+    let wait_until_said = |shards: &Shards, line: &str, texts: &[&str]| {
+        eventually(line, || {
+            let said = shell(&shards.all, &format!("{line}; echo exit $?"), 0);
+            let words = Vec::from_iter(said.split_whitespace()).join(" ");
+            if texts.iter().all(|text| words.contains(text)) { Ok(()) } else { Err(said) }
+        })
+    };
+    let status = as_user("viewer", "status");
+    let table = as_user("planner", "shards");
+    wait_until_said(&shards, &status, &[":390", "unknown", "what node1 knows", "exit 0"]);
+    shards.says(&as_user("lister", "status"), 4, "NOPERM");
+    wait_until_said(&shards, &table, &["b active 8192 1 0 ", "--addr knows", "exit 0"]);
+    shards.all.nodes[1].kill9();
+    wait_until_said(&shards, &status, &["unreachable", "exit 4"]);
+    wait_until_said(&shards, &table, &["active 8192", "b down 8192", "exit 4"]);
 }
 
 #[test]

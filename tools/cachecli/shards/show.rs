@@ -1,9 +1,9 @@
 //! `shards` without a further word: the table of shards.
 
-use raftcache::client::Error;
+use raftcache::client::{Client, Error};
 use raftcache::request::ErrorKind;
 use raftcache::request::shards::{
-    Details, MAX_SLOT_BYTES, Map, Order, Overview, Report, Shard, Stage,
+    Details, MAX_SLOT_BYTES, Map, Order, Overview, Report, Shard, ShardId, Stage, Survey,
 };
 use serde_json::{Value, json};
 
@@ -26,13 +26,27 @@ struct Row<'a> {
     details: Option<Details>,
     /// Whether the node of `--addr` gets no answer from it.
     is_cut_off: bool,
+    /// Its last answer to the node of `--addr`, if this machine reaches only that node.
+    survey: Option<&'a Survey>,
+}
+
+/// How much a shard holds.
+struct Usage {
+    keys: u64,
+    memory_bytes: u64,
+    limit_bytes: u64,
 }
 
 impl<'a> Row<'a> {
-    async fn ask(options: &Options, shard: &'a Shard, view: &Overview) -> Result<Self, Error> {
+    async fn ask(
+        options: &Options,
+        client: Client,
+        shard: &'a Shard,
+        view: &Overview,
+    ) -> Result<Self, Error> {
         let is_cut_off = view.is_down(shard.id);
         let timeout = if is_cut_off { options.timeout().min(PATIENCE) } else { options.timeout() };
-        let client = &mut client_of(options, shard).with_timeout(timeout);
+        let client = &mut client.with_timeout(timeout);
         let report = match order_once::<Report>(client, &Order::Report).await {
             Err(error @ Error::Refused(ErrorKind::NoPermission | ErrorKind::Refused, _)) => {
                 return Err(error);
@@ -43,11 +57,14 @@ impl<'a> Row<'a> {
         if report.is_some() {
             details = order_once(client, &Order::Details).await.ok();
         }
-        Ok(Self { shard, report, details, is_cut_off })
+        Ok(Self { shard, report, details, is_cut_off, survey: None })
     }
 
     /// The reason why the shard doesn't serve all its slots.
     fn fault(&self) -> Option<&'static str> {
+        if let Some(survey) = self.survey {
+            return survey.is_in_doubt.then_some("in doubt");
+        }
         let Some(report) = &self.report else { return Some("down") };
         if report.shard.id != self.shard.id {
             return Some("unlinked");
@@ -64,6 +81,16 @@ impl<'a> Row<'a> {
 
     fn leader(&self) -> Option<&str> {
         Some(&self.report.as_ref()?.shard.nodes.first()?.client_address)
+    }
+
+    fn usage(&self) -> Option<Usage> {
+        match (&self.report, self.survey) {
+            (&Some(Report { keys, memory_bytes, limit_bytes, .. }), _)
+            | (None, Some(&Survey { keys, memory_bytes, limit_bytes, .. })) => {
+                Some(Usage { keys, memory_bytes, limit_bytes })
+            }
+            (None, None) => None,
+        }
     }
 
     /// The slots that have keys, each with its size in bytes.
@@ -89,25 +116,25 @@ impl<'a> Row<'a> {
             nodes.len().to_string(),
             self.leader().unwrap_or_default().to_owned(),
         ];
-        cells.extend(self.report.iter().flat_map(|report| {
-            [report.keys.to_string(), size(report.memory_bytes), size(report.limit_bytes)]
-        }));
+        if let Some(Usage { keys, memory_bytes, limit_bytes }) = self.usage() {
+            cells.extend([keys.to_string(), size(memory_bytes), size(limit_bytes)]);
+        }
         cells.extend(self.largest_slot().map(|(slot, bytes)| format!("{slot}: {}", size(bytes))));
         cells.resize(HEADER.len(), String::new());
         cells
     }
 
     fn json(&self) -> Value {
-        let report = self.report.as_ref();
+        let usage = self.usage();
         json!({
             "name": self.shard.name,
             "state": self.state(),
             "slots": self.shard.slots.count(),
             "voters": self.shard.nodes.len(),
             "leader": self.leader(),
-            "keys": report.map(|report| report.keys),
-            "memory_bytes": report.map(|report| report.memory_bytes),
-            "memory_limit_bytes": report.map(|report| report.limit_bytes),
+            "keys": usage.as_ref().map(|usage| usage.keys),
+            "memory_bytes": usage.as_ref().map(|usage| usage.memory_bytes),
+            "memory_limit_bytes": usage.as_ref().map(|usage| usage.limit_bytes),
             "largest_slot": self.largest_slot().map(|(slot, _)| slot),
             "largest_slot_bytes": self.largest_slot().map(|(_, bytes)| bytes),
             "slots_too_large_to_move": Vec::from_iter(self.immovable_slots().map(|(slot, _)| slot)),
@@ -120,8 +147,10 @@ pub async fn run(session: &mut Session) -> Outcome {
     let view = overview_at(&mut session.client).await.ok().flatten().unwrap_or_default();
     let mut rows = Vec::new();
     for shard in &map.shards {
-        rows.push(Row::ask(&session.options, shard, &view).await?);
+        let client = client_of(&session.options, shard);
+        rows.push(Row::ask(&session.options, client, shard, &view).await?);
     }
+    let has_hearsay = complete_from_outside(session, own, &view, &mut rows).await?;
     let is_healthy = rows.iter().all(|row| row.fault().is_none());
     let of_first = rows.first().and_then(|row| row.details.as_ref());
     let note = if map.get(own).is_some_and(|shard| shard.stage == Stage::Gone) {
@@ -136,6 +165,10 @@ pub async fn run(session: &mut Session) -> Outcome {
         "note": note,
     });
     let mut lines = format!("{note}\n");
+    if has_hearsay {
+        lines += "This machine doesn't reach the shards' own addresses, so a row without a leader \
+                  shows what the node of --addr knows.\n";
+    }
     for row in &rows {
         for (slot, bytes) in row.immovable_slots() {
             let (name, size) = (&row.shard.name, size(bytes));
@@ -145,6 +178,31 @@ pub async fn run(session: &mut Session) -> Outcome {
     let cells = Vec::from_iter(rows.iter().map(Row::cells));
     let exit = if is_healthy { 0 } else { UNHEALTHY };
     Ok(Shown::rows(&HEADER, &cells, json).with_note(&lines).exiting(exit))
+}
+
+/// Completes the rows behind a forwarded port, which shows when the `own` shard answers only at the
+/// session's address. Returns whether a row now rests on the word of that node.
+async fn complete_from_outside<'a>(
+    session: &Session,
+    own: ShardId,
+    view: &'a Overview,
+    rows: &mut [Row<'a>],
+) -> Result<bool, Error> {
+    let is_missed = |row: &&mut Row| row.shard.id == own && row.report.is_none();
+    let Some(own_row) = rows.iter_mut().find(is_missed) else { return Ok(false) };
+    let address = session.client.address();
+    if own_row.shard.nodes.iter().any(|node| node.client_address == address) {
+        return Ok(false);
+    }
+    let client = session.options.client(&[address]);
+    *own_row = Row::ask(&session.options, client, own_row.shard, view).await?;
+    if own_row.report.is_none() {
+        return Ok(false);
+    }
+    for row in rows.iter_mut().filter(|row| row.report.is_none() && !row.is_cut_off) {
+        row.survey = view.health_of(row.shard.id).and_then(|health| health.survey.as_ref());
+    }
+    Ok(rows.iter().any(|row| row.survey.is_some()))
 }
 
 /// The line that says whether slots move, and why not.

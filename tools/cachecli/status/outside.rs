@@ -4,23 +4,31 @@
 //! advertise lead nowhere. That shows when a member answers at an address of `--addr`, but not at its
 //! own. The rows of the other members then say what that node knows of them.
 
+use raftcache::client::Error;
 use raftcache::request::shards::Shard;
 use raftcache::request::{MemberInfo, Problem, Reply, Request, Severity, Status};
 
-use super::{Node, PATIENCE, ask, statuses};
+use super::{Node, PATIENCE, answers_at, ask, refuse_if_denied};
 use crate::args::Options;
 use crate::shards::overview_at;
 
 /// Asks members at the addresses of `--addr` if they haven't answered at their own, and takes the word
 /// of the first such member for the others. Returns a line that says so, if it has.
-pub async fn complete(options: &Options, nodes: &mut [Node], shards: &[Shard]) -> String {
+pub async fn complete(
+    options: &Options,
+    nodes: &mut [Node],
+    shards: &[Shard],
+) -> Result<String, Error> {
     let is_advertised = |address: &&String| nodes.iter().any(|it| it.address == **address);
     let given = Vec::from_iter(options.addr.iter().filter(|address| !is_advertised(address)));
     if nodes.iter().all(|node| node.answer().is_some()) {
-        return String::new();
+        return Ok(String::new());
     }
+    let answers = answers_at(options, given.into_iter()).await;
+    refuse_if_denied(answers.iter().map(|(_, answer)| answer))?;
     let mut witness = None;
-    for (address, status) in statuses(options, given.into_iter()).await {
+    for (address, answer) in answers {
+        let Ok(status) = answer else { continue };
         let is_missed = |node: &&mut Node| node.member.node == status.node && node.status.is_err();
         let Some(node) = nodes.iter_mut().find(is_missed) else { continue };
         let moved = MemberInfo { client_address: address.clone(), ..node.member.clone() };
@@ -28,11 +36,11 @@ pub async fn complete(options: &Options, nodes: &mut [Node], shards: &[Shard]) -
         *node = Node { member, shard, ..ask(options.clone(), moved).await };
         witness.get_or_insert((address, status));
     }
-    let Some((address, status)) = witness else { return String::new() };
+    let Some((address, status)) = witness else { return Ok(String::new()) };
 
     let mut client = options.client(&[&address]).with_timeout(options.timeout().min(PATIENCE));
     let Ok(Reply::Problems(problems)) = client.call(Request::Problems).await else {
-        return String::new();
+        return Ok(String::new());
     };
     let mut serving = Vec::new();
     if let (false, Ok(Some(overview))) = (shards.is_empty(), overview_at(&mut client).await) {
@@ -46,13 +54,13 @@ pub async fn complete(options: &Options, nodes: &mut [Node], shards: &[Shard]) -
         };
     }
     if nodes.iter().all(|node| node.reported_role.is_none()) {
-        return String::new();
+        return Ok(String::new());
     }
-    format!(
+    Ok(format!(
         "This machine doesn't reach the members' own addresses, so a row without figures shows what \
          {} knows.\n",
         status.name
-    )
+    ))
 }
 
 /// The role of a member, if the leader of the witness hears it.
