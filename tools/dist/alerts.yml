@@ -26,10 +26,14 @@ groups:
           description: Run cachecli shards, and start the nodes of that shard or follow its warning.
       - alert: RaftcacheSeveralLeaders
         # Each shard has a leader. One that waits to be added doesn't count, and version 0.3 doesn't
-        # tell the number of shards.
+        # tell the number of shards. A leader that knows of no other shard has to be the only one,
+        # or its cluster was founded in the place of a shard.
         expr: >-
           count by (job) (raftcache_is_leader == 1 unless on (job, instance) raftcache_shard_unlisted == 1)
-          > on (job) (max by (job) (raftcache_shards) or group by (job) (raftcache_is_leader))
+          > on (job) (
+          group by (job) (raftcache_shards == 1 and on (job, instance) raftcache_is_leader == 1
+          unless on (job, instance) raftcache_shard_unlisted == 1)
+          or max by (job) (raftcache_shards) or group by (job) (raftcache_is_leader))
         for: 1m
         labels: {severity: critical}
         annotations:
