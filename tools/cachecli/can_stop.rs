@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use crate::across;
 use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
-use crate::status::{PATIENCE, ask, ask_members, statuses};
+use crate::status::{PATIENCE, ask, ask_members, is_outside, statuses};
 
 /// The pause between two rounds of questions.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -27,6 +27,10 @@ const GRACE: Duration = Duration::from_millis(1500);
 
 /// The beginnings of the warnings by which every version says that its node doesn't count.
 const UNFIT: [&str; 3] = ["not serving", "the disk is full", "this node doesn't vote"];
+
+/// The addition to a refusal behind a forwarded port.
+const FROM_OUTSIDE: &str = "This machine doesn't reach the members' own addresses, so those that it \
+    couldn't ask may be healthy: name them all in --addr, or run this beside a node.";
 
 /// The result of one round of questions.
 #[derive(Default)]
@@ -187,6 +191,16 @@ fn explain_unfit(
 
 /// `can-stop`
 pub async fn run(session: &mut Session, name: &str, wait: Duration) -> Outcome {
+    match survey_until(session, name, wait).await {
+        Err(Failure::Condition(reason)) if is_outside(session).await? => {
+            Err(Failure::Condition(format!("{reason}\n{FROM_OUTSIDE}")))
+        }
+        outcome => outcome,
+    }
+}
+
+/// Asks the members until the node can stop, or until the time is over.
+async fn survey_until(session: &mut Session, name: &str, wait: Duration) -> Outcome {
     let begun = Instant::now();
     loop {
         let failure = match members_around(session, name).await {

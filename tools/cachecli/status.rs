@@ -6,6 +6,8 @@
 
 mod outside;
 
+pub use outside::is_outside;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

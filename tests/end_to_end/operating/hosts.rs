@@ -53,22 +53,27 @@ fn a_status_from_outside_the_network_shows_what_the_reached_node_knows() {
     assert!(said.contains("what node1 knows"), "{said}");
     let complete = shell(&cluster, "cachecli --addr $1,$2,$3 status", 0);
     assert!(!complete.contains("knows") && !complete.contains("unreachable"), "{complete}");
+    let refusal = shell(&cluster, "cachecli can-stop node2", 4);
+    assert!(refusal.contains("name them all in --addr"), "{refusal}");
+    shell(&cluster, "cachecli --addr $1,$2,$3 can-stop node2 --wait 60", 0);
     cluster.nodes[2].kill9();
     wait_for_roles(&cluster, "follower leader unreachable");
 }
 
 #[test]
 fn from_outside_a_restricted_user_sees_all_shards_or_the_permission_that_it_lacks() {
-    let mut shards = Shards { all: Cluster::empty(&[]), size: 1 };
-    for (number, shard_flag) in [None, Some("--shard=b")].into_iter().enumerate() {
-        shards.all.add();
-        let node = &mut shards.all.nodes[number];
-        node.join.clear();
-        node.flags.extend(shard_flag.map(str::to_owned));
-        hide_address(node);
-        node.start();
-        shards.leader(number);
+    let mut shards = Shards { all: Cluster::empty(&[]), size: 2 };
+    (0..4).for_each(|_| _ = shards.all.add());
+    for (nodes, shard_flag) in shards.all.nodes.chunks_mut(2).zip([None, Some("--shard=b")]) {
+        let list = Vec::from_iter(nodes.iter().map(|node| node.address.clone()));
+        for node in nodes {
+            node.join.clone_from(&list);
+            node.flags.extend(shard_flag.map(str::to_owned));
+            hide_address(node);
+            node.start();
+        }
     }
+    (0..2).for_each(|shard| _ = shards.leader(shard));
     shards.add(1);
     for user in ["viewer +info +leader", "lister +leader", "planner +shards"] {
         let create = format!("echo 'acl setuser {user} on >secret' | cachecli");
@@ -88,10 +93,17 @@ fn from_outside_a_restricted_user_sees_all_shards_or_the_permission_that_it_lack
     let table = as_user("planner", "shards");
     wait_until_said(&shards, &status, &[":390", "unknown", "what node1 knows", "exit 0"]);
     shards.says(&as_user("lister", "status"), 4, "NOPERM");
-    wait_until_said(&shards, &table, &["b active 8192 1 0 ", "--addr knows", "exit 0"]);
+    shards.says(&as_user("lister", "can-stop node1"), 4, "NOPERM");
+    wait_until_said(&shards, &table, &["b active 8192 2 0 ", "--addr knows", "exit 0"]);
+
+    // The first shard loses its majority. Each shard still has a node that knows about the other.
     shards.all.nodes[1].kill9();
-    wait_until_said(&shards, &status, &["unreachable", "exit 4"]);
-    wait_until_said(&shards, &table, &["active 8192", "b down 8192", "exit 4"]);
+    let at_second = as_user("viewer", "--addr $3 status");
+    wait_until_said(&shards, &at_second, &["unreachable", "exit 4"]);
+    for node in ["$1", "$3"] {
+        let table = as_user("planner", &format!("--addr {node} shards"));
+        wait_until_said(&shards, &table, &["first down", "b active", "exit 4"]);
+    }
 }
 
 #[test]

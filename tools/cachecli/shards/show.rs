@@ -180,8 +180,9 @@ pub async fn run(session: &mut Session) -> Outcome {
     Ok(Shown::rows(&HEADER, &cells, json).with_note(&lines).exiting(exit))
 }
 
-/// Completes the rows behind a forwarded port, which shows when the `own` shard answers only at the
-/// session's address. Returns whether a row now rests on the word of that node.
+/// Completes the rows behind a forwarded port, which shows when the session has reached the `own`
+/// shard, but that doesn't answer at its addresses. Returns whether a row now rests on the word of the
+/// session's node, which probes the other shards even without a leader.
 async fn complete_from_outside<'a>(
     session: &Session,
     own: ShardId,
@@ -196,9 +197,6 @@ async fn complete_from_outside<'a>(
     }
     let client = session.options.client(&[address]);
     *own_row = Row::ask(&session.options, client, own_row.shard, view).await?;
-    if own_row.report.is_none() {
-        return Ok(false);
-    }
     for row in rows.iter_mut().filter(|row| row.report.is_none() && !row.is_cut_off) {
         row.survey = view.health_of(row.shard.id).and_then(|health| health.survey.as_ref());
     }
