@@ -11,6 +11,7 @@
 //! A shard pauses a pipeline whose replies are large, and this layer passes that on to the front end.
 //! It also pauses the requests that wait here, which no shard knows yet.
 
+mod block;
 #[cfg(test)]
 mod tests;
 
@@ -19,15 +20,15 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::task::Poll;
 
+use self::block::Block;
 use super::errors::{Outcome, is_elsewhere, is_interrupted, is_unserved, unreachable};
 use super::ledger::Ledger;
 use super::net::{Net, Paused, RETRY_AFTER};
 use super::route::{Client, Finish, KnownSession, Way};
-use super::task::{Principal, Target, Task, TaskContext, poll, run_call};
+use super::task::{Principal, Target, Task, TaskContext, poll};
 use crate::group::Ticket;
 use crate::group::requests::pending::PendingRequest;
 use crate::mutants::{self, Mutant};
-use crate::raft::Time;
 use crate::request::shards::{ShardId, elsewhere};
 use crate::request::{Answer, Command, ErrorKind, Reply, Request, Value};
 use crate::types::Unblock;
@@ -73,16 +74,6 @@ impl Sent {
     fn ticket(&self) -> Option<Ticket> {
         if let Progress::UnderWay(pending) = &self.progress { Some(pending.ticket) } else { None }
     }
-}
-
-/// A blocking command, which is always the last request of its connection.
-#[derive(Debug)]
-struct Block {
-    ticket: Ticket,
-    /// The end of its timeout.
-    ends_at: Time,
-    /// How the front end has asked it to end, if it has.
-    ending: Option<Unblock>,
 }
 
 /// What has become of the next request of a connection.
@@ -478,23 +469,13 @@ impl Connection {
         if !self.sent.is_empty() && (self.lane != Some(lane) || block.is_some()) {
             return Step::Waits(pending);
         }
-        let shortened = block.and_then(|block| with_time_left(&pending, block, net.now));
+        let shortened = block.and_then(|block| block.with_time_left(&pending, net.now));
         let request = shortened.unwrap_or_else(|| pending.request.clone());
         let ticket = net.send(pending.ticket.connection, shard, request, pending.claim.clone());
         self.note_sent(ticket.number, shard, target, pending);
         self.lane = Some(lane);
         Step::Started
     }
-}
-
-/// Returns a blocking command with the rest of its timeout, if some of that has passed here. Only its
-/// shard can end it, because nil is true only after an attempt that has found nothing.
-fn with_time_left(pending: &PendingRequest, block: &Block, now: Time) -> Option<Request> {
-    let (call, timeout) = pending.claim.blocking_call(&pending.request)?;
-    if now + timeout <= block.ends_at {
-        return None;
-    }
-    call.with_timeout(block.ends_at.max(now).since(now)).map(run_call)
 }
 
 fn lacks_script(answer: &Answer) -> bool {

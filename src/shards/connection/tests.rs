@@ -3,6 +3,7 @@
 use super::*;
 use crate::acl::Claim;
 use crate::group::Input;
+use crate::raft::Time;
 
 fn ticket(number: u64) -> Ticket {
     Ticket { connection: 1, number }

@@ -30,7 +30,7 @@ struct Row<'a> {
     survey: Option<&'a Survey>,
 }
 
-/// How much a shard holds.
+/// The size of a shard's data, and its limit.
 struct Usage {
     keys: u64,
     memory_bytes: u64,
