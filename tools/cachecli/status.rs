@@ -263,14 +263,23 @@ async fn reach_all_slots(options: &Options, nodes: &[Node]) -> bool {
     healths.all(|health| !health.is_down && !health.is_in_doubt())
 }
 
+/// Asks the node at an address for its status.
+async fn status_at(options: &Options, address: &str) -> Result<Status, Error> {
+    options.client(&[address]).with_timeout(options.timeout().min(PATIENCE)).status().await
+}
+
 /// Asks for a status at each address, and returns the addresses with their answers.
 async fn answers_at(
     options: &Options,
     addresses: impl Iterator<Item = &String>,
 ) -> Vec<(String, Result<Status, Error>)> {
     let ask = |address: &String| {
-        let mut client = options.client(&[address]).with_timeout(options.timeout().min(PATIENCE));
-        async move { (client.address().to_owned(), client.status().await) }
+        let options = options.clone();
+        let address = address.clone();
+        async move {
+            let answer = status_at(&options, &address).await;
+            (address, answer)
+        }
     };
     addresses.map(ask).collect::<JoinSet<_>>().join_all().await
 }

@@ -62,18 +62,7 @@ fn a_status_from_outside_the_network_shows_what_the_reached_node_knows() {
 
 #[test]
 fn from_outside_a_restricted_user_sees_all_shards_or_the_permission_that_it_lacks() {
-    let mut shards = Shards { all: Cluster::empty(&[]), size: 2 };
-    (0..4).for_each(|_| _ = shards.all.add());
-    for (nodes, shard_flag) in shards.all.nodes.chunks_mut(2).zip([None, Some("--shard=b")]) {
-        let list = Vec::from_iter(nodes.iter().map(|node| node.address.clone()));
-        for node in nodes {
-            node.join.clone_from(&list);
-            node.flags.extend(shard_flag.map(str::to_owned));
-            hide_address(node);
-            node.start();
-        }
-    }
-    (0..2).for_each(|shard| _ = shards.leader(shard));
+    let mut shards = Shards::start_prepared(2, 2, &[], hide_address);
     shards.add(1);
     for user in ["viewer +info +leader", "lister +leader", "planner +shards"] {
         let create = format!("echo 'acl setuser {user} on >secret' | cachecli");

@@ -9,7 +9,7 @@ mod operating;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::support::processes::{CACHED, Cluster, Node, eventually};
+use crate::support::processes::{Cluster, Node, eventually};
 use crate::support::resp_client::RespClient;
 
 /// The nodes of all shards, in one directory. The shards after the first are named `b`, `c` and so on.
@@ -22,18 +22,28 @@ pub struct Shards {
 impl Shards {
     /// Starts clusters of which none is added yet.
     pub fn start(count: usize, size: usize, flags: &[&str]) -> Self {
-        Self::start_with(Path::new(CACHED), count, size, flags)
+        Self::start_prepared(count, size, flags, |_| {})
     }
 
     /// Like [`Shards::start`], with another build of `cached`.
     pub fn start_with(program: &Path, count: usize, size: usize, flags: &[&str]) -> Self {
+        Self::start_prepared(count, size, flags, |node| node.program = program.to_owned())
+    }
+
+    /// Like [`Shards::start`], with a change to each node before its first start.
+    pub fn start_prepared(
+        count: usize,
+        size: usize,
+        flags: &[&str],
+        prepare: impl Fn(&mut Node),
+    ) -> Self {
         let mut all = Cluster::empty(flags);
         (0..count * size).for_each(|_| _ = all.add());
         for (nodes, name) in all.nodes.chunks_mut(size).zip('a'..) {
             let list =
                 Vec::from_iter(nodes.iter().map(|it| it.address.clone()).filter(|_| size > 1));
             for node in nodes {
-                node.program = program.to_owned();
+                prepare(node);
                 node.join.clone_from(&list);
                 node.flags.push(format!("--listen-cluster={}", cluster_address(node)));
                 node.flags.extend((name > 'a').then(|| format!("--shard={name}")));

@@ -14,6 +14,11 @@ use crate::plan::Plan;
 
 const CLIENT: u64 = 10;
 
+fn key_in_last_slot() -> String {
+    let mut names = (0..).map(|number| format!("k{number}"));
+    names.find(|name| slot_of(name.as_bytes()) == SLOTS - 1).unwrap()
+}
+
 impl World {
     fn balanced(shards: usize) -> Self {
         Self::with_spares(shards, 0)
@@ -110,8 +115,7 @@ fn a_write_that_an_aborted_move_refuses_is_not_seen_by_a_script_or_repeated_out_
 fn a_write_from_before_the_shards_is_not_overtaken_while_its_slot_leaves_and_comes_back() {
     let mut world = World::unlinked(2);
     world.enter(0);
-    let mut names = (0..).map(|number| format!("k{number}"));
-    let key = names.find(|name| slot_of(name.as_bytes()) == SLOTS - 1).unwrap();
+    let key = key_in_last_slot();
     // The follower learns of all moves, but its first write doesn't reach the leader.
     let follower = (world.leader().unwrap() + 1) % world.machines.len();
     world.block_links(|from, _| from == follower);
@@ -189,8 +193,7 @@ fn a_hold_stops_a_move_that_was_already_chosen_and_ends_by_itself() {
 fn an_outage_of_the_target_is_not_added_to_deadlines() {
     const TTL_MS: u64 = 60_000;
     let mut world = World::balanced(2);
-    let mut names = (0..).map(|number| format!("k{number}"));
-    let key = Key::new(names.find(|name| slot_of(name.as_bytes()) == SLOTS - 1).unwrap());
+    let key = Key::new(key_in_last_slot());
     let (expiry, condition) = (Expiry::AfterMs(TTL_MS), Condition::Always);
     let written_at = world.now;
     world.insist(

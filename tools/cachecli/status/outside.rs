@@ -8,7 +8,7 @@ use raftcache::client::Error;
 use raftcache::request::shards::Shard;
 use raftcache::request::{MemberInfo, Problem, Reply, Request, Severity, Status};
 
-use super::{Node, PATIENCE, answers_at, ask, refuse_if_denied, statuses};
+use super::{Node, PATIENCE, answers_at, ask, refuse_if_denied, status_at};
 use crate::args::Options;
 use crate::commands::Session;
 use crate::shards::overview_at;
@@ -66,14 +66,13 @@ pub async fn complete(
 
 /// Whether the node of the session answers there, but not at the address that it advertises.
 pub async fn is_outside(session: &Session) -> Result<bool, Error> {
-    let address = session.client.address().to_owned();
-    let answers = answers_at(&session.options, [&address].into_iter()).await;
-    refuse_if_denied(answers.iter().map(|(_, answer)| answer))?;
-    let Some((_, Ok(status))) = answers.first() else { return Ok(false) };
+    let answer = status_at(&session.options, session.client.address()).await;
+    refuse_if_denied(std::iter::once(&answer))?;
+    let Ok(status) = answer else { return Ok(false) };
     let Some(member) = status.members.iter().find(|member| member.node == status.node) else {
         return Ok(false);
     };
-    Ok(statuses(&session.options, [&member.client_address].into_iter()).await.is_empty())
+    Ok(status_at(&session.options, &member.client_address).await.is_err())
 }
 
 /// The role of a member, if the leader of the witness hears it.
