@@ -35,8 +35,10 @@ impl Format {
     pub const V3: Self = Self(3);
     /// The format that version 0.4 has added.
     pub const V4: Self = Self(4);
+    /// The format that version 0.5 has added.
+    pub const V5: Self = Self(5);
     /// The highest format that this program reads. New clusters start with it.
-    pub const NEWEST: Self = Self::V4;
+    pub const NEWEST: Self = Self::V5;
 
     /// Names the versions that read this format, for messages.
     pub fn readers(self) -> &'static str {
@@ -45,6 +47,7 @@ impl Format {
             Self::V2 => "0.2 or later",
             Self::V3 => "0.3 or later",
             Self::V4 => "0.4 or later",
+            Self::V5 => "0.5 or later",
             _ => "a later version",
         }
     }

@@ -71,7 +71,7 @@
 //! ```text
 //! /// Removes a member from a set, and returns the number of members that are left.
 //! "SDROP key member"
-//! "sdrop" 3 [] [Write Set Fast] [DELETE_IF.at(1)], since: Format::V4 => Change(sdrop);
+//! "sdrop" 3 [] [Write Set Fast] [DELETE_IF.at(1)], since: Format::V5 => Change(sdrop);
 //! ```
 //!
 //! ```text
