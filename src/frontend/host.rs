@@ -30,10 +30,9 @@ pub trait Host {
         Counts::default()
     }
 
-    /// The format by which commands are planned; see [`Counts::may_have_older_shard`].
+    /// The format by which commands are planned; see [`Counts::usable_format`].
     fn usable_format(&self) -> Format {
-        let counts = self.counts();
-        usable_format(counts.format, counts.may_have_older_shard)
+        self.counts().usable_format
     }
 
     /// The memory limit that is in force.
@@ -76,9 +75,4 @@ pub trait Host {
 
     /// Loads keys into the processor's caches, because the next requests will use them.
     fn prefetch<'a>(&self, _find_keys: &dyn Fn() -> Expected<'a>) {}
-}
-
-/// The format that all shards have, given that of the own one. Shards came with format 3.
-pub(crate) fn usable_format(own: Format, may_have_older_shard: bool) -> Format {
-    if may_have_older_shard { own.min(Format::V3) } else { own }
 }

@@ -96,7 +96,6 @@ use parking_lot::MutexGuard;
 use siphasher::sip128::SipHasher13;
 
 pub use host::Host;
-pub(crate) use host::usable_format;
 pub use limits::ClientLimits;
 pub use listener::ACCEPT_RETRY_DELAY;
 pub use metrics::{DiskSpace, Durations};

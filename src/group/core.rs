@@ -51,8 +51,8 @@ pub struct Counts {
     pub notifies_all_shards: bool,
     /// The cluster format at the last entry that it has applied.
     pub format: Format,
-    /// Whether another shard isn't known to have format 4, so that requests must not need it.
-    pub may_have_older_shard: bool,
+    /// The highest format that all shards are known to have. Requests must not need a higher one.
+    pub usable_format: Format,
     /// The shortest election timeout that it uses.
     pub election_timeout: Duration,
     /// The keyspace notifications that the cluster sends.

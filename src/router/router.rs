@@ -25,6 +25,7 @@ use super::subscribers::Subscribers;
 use super::waiters::Waiters;
 use super::windows::Windows;
 use crate::acl::Claim;
+use crate::format::Format;
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, reads_of};
 use crate::group::{Counts, Effects, Group, Input, Now, Outcome, ReadPermit, Ticket};
@@ -89,6 +90,7 @@ impl Router {
     pub fn counts(&self) -> Counts {
         let mut counts = self.group.counts(self.forwarding.total);
         self.shards.count(&mut counts);
+        counts.usable_format = self.format_of_all_shards();
         counts.history_since_ms = self.history_since_ms;
         counts.was_reached = self.monitor.was_reached;
         counts.is_unlisted = shards::unlisted(&self.group).is_some();
@@ -100,9 +102,9 @@ impl Router {
         Counts { waiters, blocking_keys, subscribers, tracked, ..counts }
     }
 
-    /// See [`Counts::may_have_older_shard`].
-    pub(crate) fn may_have_older_shard(&self) -> bool {
-        self.shards.may_have_older_shard()
+    /// The highest format that all shards are known to have; see [`Counts::usable_format`].
+    pub(crate) fn format_of_all_shards(&self) -> Format {
+        self.shards.common_format(self.group.fsm().format())
     }
 
     /// Whether clients should use this node.

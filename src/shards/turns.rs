@@ -72,17 +72,17 @@ impl Shards {
         warnings::all(group, &self.net.borrow())
     }
 
-    /// Whether another shard of the map isn't known to have format 4.
-    pub fn may_have_older_shard(&self) -> bool {
+    /// The highest format that all shards of the map are known to have, given that of this one.
+    pub fn common_format(&self, own: Format) -> Format {
         let net = self.net.borrow();
         let format_of = |shard| Some(net.probes.get(&shard)?.survey.as_ref()?.format);
-        let mut others = net.standing().map.shards.iter().filter(|shard| shard.id != net.own.id);
-        others.any(|shard| format_of(shard.id) < Some(Format::V4))
+        let others = net.standing().map.shards.iter().filter(|shard| shard.id != net.own.id);
+        // A shard that hasn't answered a probe yet may have format 3, the first one with shards.
+        others.map(|shard| format_of(shard.id).unwrap_or(Format::V3)).fold(own, Format::min)
     }
 
     /// Adds what the probes have found to the node's counts.
     pub fn count(&self, counts: &mut Counts) {
-        counts.may_have_older_shard = self.may_have_older_shard();
         let net = self.net.borrow();
         for (&shard, probes) in &net.probes {
             let slots = net.standing().map.get(shard).map_or(0, |listed| listed.slots.count());

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use crate::acl::Claim;
 use crate::format::Format;
 use crate::frontend::Host;
-use crate::frontend::usable_format;
 use crate::group::{Counts, ReadPermit};
 use crate::protocol::node_context::ProcessUsage;
 use crate::request::sentinel::Directory;
@@ -35,7 +34,7 @@ impl Host for Router {
     }
 
     fn usable_format(&self) -> Format {
-        usable_format(self.group().fsm().format(), self.may_have_older_shard())
+        self.format_of_all_shards()
     }
 
     fn memory_limit(&self) -> MemoryLimit {
