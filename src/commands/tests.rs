@@ -26,11 +26,13 @@ fn every_command_is_found_by_its_name() {
     assert!(table::find(&[b'x'; 100]).is_none());
 }
 
-/// A node of 0.3 would fail on a call that it doesn't know, at every start.
+/// A node of a released version would fail on a call that it doesn't know, at every start.
 #[test]
-fn format_3_has_only_the_calls_that_were_released_with_it() {
-    let of_format_3 = types::all().filter(|call| call.since <= Format::V3);
-    assert_eq!(of_format_3.count(), 188, "the row of a new call needs `since: Format::NEWEST`");
+fn a_frozen_format_has_only_the_calls_that_were_released_with_it() {
+    for (format, released) in [(Format::V3, 188), (Format::V4, 195)] {
+        let count = types::all().filter(|call| call.since <= format).count();
+        assert_eq!(count, released, "{format}: the row of a new call needs `since: Format::V5`");
+    }
 }
 
 #[test]

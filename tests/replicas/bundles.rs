@@ -69,7 +69,8 @@ fn different_writes_share_an_entry_and_get_the_replies_that_they_would_get_alone
         .concat()
     };
     for role in 0..2 {
-        let (mut alone, mut bundled) = (start(Format::V4, 1 << 30), start(Format::V4, 1 << 30));
+        let (mut alone, mut bundled) =
+            (start(Format::NEWEST, 1 << 30), start(Format::NEWEST, 1 << 30));
         let node = alone.roles()[role];
         let expected = pipeline().into_iter().map(|request| alone.call(node, 1, request));
         let expected = Vec::from_iter(expected);
@@ -82,7 +83,7 @@ fn a_full_cache_takes_bundles_only_if_it_can_evict_any_key() {
     for (eviction, entries) in [(EvictionPolicy::AllKeysLru, 2), (EvictionPolicy::VolatileLru, 40)]
     {
         let mut cluster = Cluster::with(3, |it| {
-            it.format = Format::V4;
+            it.format = Format::NEWEST;
             it.memory.bytes = 16 << 20;
             it.memory.eviction = eviction;
         });
@@ -95,7 +96,7 @@ fn a_full_cache_takes_bundles_only_if_it_can_evict_any_key() {
 #[test]
 fn a_blocked_reader_gets_an_entry_that_the_next_command_of_a_pipeline_removes() {
     for remover in [delete("s"), call("XADD s MAXLEN 0 2 f v"), call("XDEL s 1")] {
-        let mut cluster = start(Format::V4, 1 << 30);
+        let mut cluster = start(Format::NEWEST, 1 << 30);
         let [leader, follower, _] = cluster.roles();
         let reader = send(&mut cluster, follower, vec![call("XREAD BLOCK 0 STREAMS s 0")])[0];
         cluster.run_ms(50);
@@ -103,7 +104,7 @@ fn a_blocked_reader_gets_an_entry_that_the_next_command_of_a_pipeline_removes() 
         let reply = cluster.wait_for(reader);
         assert!(matches!(&reply, Reply::Answers(it) if matches!(it[..], [Answer::Value(_)])));
     }
-    let mut cluster = start(Format::V4, 1 << 30);
+    let mut cluster = start(Format::NEWEST, 1 << 30);
     let adds = vec![call("XADD a * f v"), call("XADD b MAXLEN ~ 1000 * f v"), call("XADD c * f v")];
     assert_eq!(run_counted(&mut cluster, id(1), adds).1, 1);
 }

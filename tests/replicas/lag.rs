@@ -14,7 +14,7 @@ use crate::health::availability;
 use crate::{all_agree, error, get, is_stored, set, value, warnings};
 
 /// The formats of this release and of the one before.
-const FORMATS: [Format; 2] = [Format::V3, Format::V4];
+const FORMATS: [Format; 3] = [Format::V3, Format::V4, Format::NEWEST];
 
 /// A call that goes to the worker thread.
 const LONG_CALL: &str = "SUNIONSTORE copy s";
@@ -85,7 +85,7 @@ fn long_calls_start_a_snapshot_every_few_seconds_so_a_start_is_short() {
 
 #[test]
 fn calls_on_the_ordering_thread_start_snapshots_but_as_many_plain_writes_do_not() {
-    let mut cluster = with_set(1, Format::V4, |it| {
+    let mut cluster = with_set(1, Format::NEWEST, |it| {
         it.applied_bytes_per_turn = 1 << 20;
         it.snapshot_replay_time = Duration::from_millis(10);
     });
@@ -109,7 +109,7 @@ fn a_node_that_is_killed_during_a_long_replay_does_not_begin_it_again() {
 
 #[test]
 fn a_large_backlog_does_not_start_one_snapshot_after_the_other() {
-    let mut cluster = with_set(3, Format::V4, |it| it.snapshot_log_bytes = 10_000);
+    let mut cluster = with_set(3, Format::NEWEST, |it| it.snapshot_log_bytes = 10_000);
     let [leader, slow, _] = cluster.roles();
     fall_behind(&mut cluster, slow, 15);
     cluster.call(leader, 1, set("k", &"v".repeat(20_000)));
@@ -151,8 +151,9 @@ fn a_node_that_has_just_begun_a_long_replay_lets_the_other_one_lead() {
 
 #[test]
 fn lag_that_all_voters_share_delays_no_failover() {
-    let mut cluster =
-        with_set(3, Format::V4, |it| it.long_call_ms = (1..=3).map(|n| (id(n), 4000)).collect());
+    let mut cluster = with_set(3, Format::NEWEST, |it| {
+        it.long_call_ms = (1..=3).map(|n| (id(n), 4000)).collect()
+    });
     cluster.send(cluster.leader().unwrap(), 1, call(LONG_CALL));
     cluster.run_ms(2000);
     assert!(fail_over(&mut cluster).1 < 150);
@@ -170,7 +171,7 @@ fn a_lagging_node_with_the_only_whole_log_is_elected_and_then_hands_over() {
         let (winner, took_ms) = fail_over(&mut cluster);
         assert_eq!(winner, slow);
         assert!((1000..2000).contains(&took_ms), "{format}: {took_ms} ms");
-        if format == Format::V4 {
+        if format >= Format::V4 {
             cluster.run_ms(200);
             assert_eq!(cluster.leader(), Some(fast));
         }
@@ -195,7 +196,7 @@ fn a_leader_that_stops_hands_over_to_the_follower_that_does_not_lag() {
 
 #[test]
 fn a_leader_hands_over_once_it_is_seconds_behind_a_follower() {
-    let mut cluster = with_set(3, Format::V4, |_| {});
+    let mut cluster = with_set(3, Format::NEWEST, |_| {});
     let leader = cluster.leader().unwrap();
     cluster.long_call_ms.insert(leader, 2000);
     run_long_calls(&mut cluster, 3);
@@ -276,7 +277,7 @@ fn a_follower_skips_minutes_of_work_by_a_snapshot() {
 /// The snapshot would turn the result into "may or may not have been applied".
 #[test]
 fn a_former_leader_skips_no_pop_that_its_client_waits_for() {
-    let mut cluster = with_set(3, Format::V4, |_| {});
+    let mut cluster = with_set(3, Format::NEWEST, |_| {});
     let [slow, ..] = cluster.roles();
     cluster.call(slow, 1, call("RPUSH jobs first"));
     cluster.long_call_ms.insert(slow, 15_000);
@@ -289,7 +290,7 @@ fn a_former_leader_skips_no_pop_that_its_client_waits_for() {
 
 #[test]
 fn followers_that_need_a_little_longer_for_one_long_entry_keep_their_state() {
-    let mut cluster = with_set(3, Format::V4, |_| {});
+    let mut cluster = with_set(3, Format::NEWEST, |_| {});
     let [leader, one, another] = cluster.roles();
     cluster.long_call_ms.extend([(leader, 8000), (one, 11_000), (another, 11_000)]);
     run_long_calls(&mut cluster, 1);

@@ -439,6 +439,26 @@ fn the_data_and_the_backup_of_the_first_build_with_format_3_are_whole() {
     }
 }
 
+/// Checks an archive that describes itself: in its own format, after the upgrade, and after a restart.
+fn assert_whole_before_and_after_the_upgrade(name: &str, format: Format, shards: usize) {
+    let dir = unpack(name);
+    let assert_whole = |nodes: &mut Nodes, format| {
+        nodes.run_until("the slots are balanced", |node| {
+            let is_balanced = |map: &Map| map.shards.len() == shards && map.is_balanced();
+            node.router.group().is_current() && node.map().map_or(shards == 0, is_balanced)
+        });
+        nodes.assert_reads(&dir);
+        nodes.assert_users(&dir, format);
+    };
+    let mut nodes = Nodes::start(dir.path(), format);
+    assert_whole(&mut nodes, format);
+    nodes.upgrade(format);
+    assert_whole(&mut nodes, Format::NEWEST);
+    drop(nodes);
+
+    assert_whole(&mut Nodes::start(dir.path(), Format::NEWEST), Format::NEWEST);
+}
+
 /// Both archives have every type, users, functions and scripts, in snapshots and in the journal.
 ///
 /// The second has the shards `first` and `b` with three nodes each, and `c` with one. All were killed
@@ -446,22 +466,7 @@ fn the_data_and_the_backup_of_the_first_build_with_format_3_are_whole() {
 #[test]
 fn the_data_of_version_0_3_is_whole_before_and_after_the_upgrade() {
     for (name, shards) in [("f89a6c44", 0), ("f89a6c44-shards", 3)] {
-        let dir = unpack(name);
-        let assert_whole = |nodes: &mut Nodes, format| {
-            nodes.run_until("the slots are balanced", |node| {
-                let is_balanced = |map: &Map| map.shards.len() == shards && map.is_balanced();
-                node.router.group().is_current() && node.map().map_or(shards == 0, is_balanced)
-            });
-            nodes.assert_reads(&dir);
-            nodes.assert_users(&dir, format);
-        };
-        let mut nodes = Nodes::start(dir.path(), Format::V3);
-        assert_whole(&mut nodes, Format::V3);
-        nodes.upgrade(Format::V3);
-        assert_whole(&mut nodes, Format::NEWEST);
-        drop(nodes);
-
-        assert_whole(&mut Nodes::start(dir.path(), Format::NEWEST), Format::NEWEST);
+        assert_whole_before_and_after_the_upgrade(name, Format::V3, shards);
     }
 }
 
@@ -480,14 +485,8 @@ fn a_backup_of_version_0_3_is_restored_whole() {
 /// chunks, the options of Redis 8, users, functions and scripts, in snapshots and in the journal. `n1`
 /// also has a history, which `tests/end_to_end/disks/history.rs` rewinds.
 #[test]
-fn the_data_of_version_0_4_is_whole() {
-    let dir = unpack(VERSION_0_4);
-    let mut nodes = Nodes::start(dir.path(), Format::V4);
-    nodes.run_until("the shards are known", |node| {
-        node.router.group().is_current() && node.map().is_some_and(|map| map.shards.len() == 2)
-    });
-    nodes.assert_reads(&dir);
-    nodes.assert_users(&dir, Format::V4);
+fn the_data_of_version_0_4_is_whole_before_and_after_the_upgrade() {
+    assert_whole_before_and_after_the_upgrade(VERSION_0_4, Format::V4, 2);
 }
 
 /// Restored shards serve no keys until `cachecli` relinks them, which `make upgrades` tries. But a

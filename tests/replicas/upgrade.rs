@@ -51,9 +51,10 @@ fn only_an_upgrade_raises_the_format_and_a_second_one_changes_nothing() {
 #[test]
 fn a_member_that_is_not_ready_blocks_the_upgrade_and_is_named() {
     type Fault = fn(&mut Cluster, NodeId);
+    let too_old = format!("runs 0.1.0, which can't read {}", Format::NEWEST);
     let faults: [(Fault, &str); 5] = [
         (|cluster, node| cluster.stuck_disks.extend([node]), "lags behind"),
-        (go_back, "runs 0.1.0, which can't read format 4"),
+        (go_back, &too_old),
         (|cluster, node| drop(cluster.kill(node)), "doesn't respond"),
         (
             |cluster, node| cluster.input(cluster.leader().unwrap(), Input::PeerDisconnected(node)),
@@ -282,7 +283,8 @@ fn format_2_is_raised_once_version_0_2_is_gone_and_keeps_its_secret_and_settings
     let [leader, follower, _] = cluster.roles();
     assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
     go_back(&mut cluster, follower);
-    assert_refused(cluster.call(leader, 1, UPGRADE), "runs 0.2.0, which can't read format 4");
+    let too_old = format!("runs 0.2.0, which can't read {}", Format::NEWEST);
+    assert_refused(cluster.call(leader, 1, UPGRADE), &too_old);
     cluster.old = [id(4)].into();
     cluster.restart(follower);
     let kept = |cluster: &Cluster| {

@@ -58,6 +58,7 @@ macro_rules! reexports {
 }
 
 mod added_in_0_3;
+mod added_in_0_4;
 mod binary;
 mod client;
 mod request;
