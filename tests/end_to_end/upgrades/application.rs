@@ -88,3 +88,33 @@ pub fn assert_works(node: &Node) {
         ],
     );
 }
+
+/// Like [`assert_works`], and uses what format 4 has added to the log. Both versions have to apply
+/// these entries alike, or their state hashes differ.
+pub fn assert_works_in_format_4(node: &Node) {
+    assert_works(node);
+    let page = &"x".repeat(10_000);
+    let draw = "return #redis.call('spop', KEYS[1], 2)";
+    for tag in ["{a}", "{b}"] {
+        let [text, stream, set, bits] =
+            &["text", "stream", "set", "bits"].map(|name| format!("{tag}{name}"));
+        expect_replies(
+            node,
+            &[
+                (&["DEL", text, stream, set, bits], ":"),
+                // A string of this length is kept in chunks, and is read in parts.
+                (&["APPEND", text, page], ":10000"),
+                (&["APPEND", text, page], ":20000"),
+                (&["SETRANGE", text, "16383", "ab"], ":20000"),
+                (&["GETRANGE", text, "16382", "16385"], "$xabx"),
+                (&["BITOP", "ONE", bits, text], ":20000"),
+                (&["XADD", stream, "1-1", "job", "first"], "$1-1"),
+                (&["XDELEX", stream, "DELREF", "IDS", "1", "1-1"], "*[:1]"),
+                // The entry of a script has the seed for its random choices.
+                (&["SADD", set, "a", "b", "c", "d", "e"], ":5"),
+                (&["EVAL", draw, "1", set], ":2"),
+                (&["SCARD", set], ":3"),
+            ],
+        );
+    }
+}

@@ -60,9 +60,7 @@ fn each_version_rebuilds_a_node_of_the_other_and_old_members_block_the_upgrade()
     rollout.rebuild_from_snapshot(0, 1, CACHED.into());
     rollout.rebuild_from_snapshot(1, 2, released("cached"));
     for node in &rollout.cluster.nodes {
-        assert!(
-            cli(CACHECLI, node, "upgrade", 4).contains("runs 0.2.0, which can't read format 4")
-        );
+        assert!(cli(CACHECLI, node, "upgrade", 4).contains(&too_old(OLD)));
     }
     rollout.expect([OLD, VERSION, OLD], 2);
     rollout.verify();

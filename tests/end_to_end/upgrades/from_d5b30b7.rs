@@ -11,7 +11,7 @@ fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
     let forward = rollout.roll(new);
     assert!(
         cli(CACHECLI, &rollout.cluster.nodes[0], "upgrade --check", 0)
-            .contains("all members read format 4")
+            .contains(&format!("all members read {}", Format::NEWEST))
     );
     rollout.expect([VERSION; 3], 1);
     let back = rollout.roll(&old);
@@ -81,7 +81,7 @@ fn a_new_cluster_admits_no_old_node_and_its_disks_refuse_the_old_program() {
     cluster.nodes[node].start();
     eventually("the old node is told why", || {
         let log = cluster.nodes[node].log();
-        if log.contains("node2 runs 0.1.0, which can't read format 4") { Ok(()) } else { Err(log) }
+        if log.contains(&format!("node2 {}", too_old("0.1.0"))) { Ok(()) } else { Err(log) }
     });
     assert_eq!(cluster.nodes[0].user().status().unwrap().members.len(), 1);
     cluster.nodes[node].program = CACHED.into();

@@ -1,11 +1,14 @@
 //! Runs this version beside a release, which `make upgrades` builds from the history of the
 //! repository. Without that program, these tests are ignored. Each release has a module that is
-//! named after its commit.
+//! named after its commit. The releases since 0.3 share the scenarios in `one_cluster` and `shards`.
 
 mod application;
 mod from_a436f22;
 mod from_d5b30b7;
+mod from_eec5430d;
 mod from_f89a6c44;
+mod one_cluster;
+mod shards;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -31,6 +34,25 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The words that a leader logs when it steps down, in the first release and in this version.
 const STEPPED_DOWN: [&str; 2] = ["leader -> follower", "no longer leads"];
+
+/// A release that has shards.
+struct Release {
+    version: &'static str,
+    /// The format of the clusters that it creates.
+    format: Format,
+    /// Checks that a node serves an application which uses the features of that format.
+    assert_works: fn(&Node),
+}
+
+/// The words that name a node of an earlier version as too old for the newest format.
+fn too_old(version: &str) -> String {
+    format!("runs {version}, which can't read {}", Format::NEWEST)
+}
+
+/// The words with which `cachecli upgrade` reports its success.
+fn upgraded() -> String {
+    format!("has {} now", Format::NEWEST)
+}
 
 fn released(program: &str) -> PathBuf {
     Path::new(&std::env::var_os("RELEASED").expect("`make upgrades` sets RELEASED")).join(program)
@@ -109,10 +131,8 @@ fn assert_refuses_old_program(node: &mut Node) {
     node.start();
     assert_eq!(node.wait_for_end().code(), Some(1));
     let said = node.log().split_off(logged);
-    assert!(
-        said.contains("format 4") && said.contains(" later") && !said.contains("rebuild"),
-        "{said}"
-    );
+    assert!(said.contains(&Format::NEWEST.to_string()), "{said}");
+    assert!(said.contains(" later") && !said.contains("rebuild"), "{said}");
     assert_eq!(said.lines().count(), 1, "{said}");
     assert!(contents(&node.data_dir) == files, "the old program has changed a file");
     node.program = CACHED.into();
@@ -157,7 +177,7 @@ fn assert_new_cluster_refuses(version: &str) {
     let node = cluster.add_joining();
     cluster.nodes[node].program = released("cached");
     cluster.nodes[node].start();
-    cluster.nodes[node].wait_log(&format!("node2 runs {version}, which can't read format 4"));
+    cluster.nodes[node].wait_log(&format!("node2 {}", too_old(version)));
     cluster.nodes[node].program = CACHED.into();
     cluster.nodes[node].restart();
     cluster.wait_voter(node);
@@ -265,14 +285,18 @@ impl Rollout {
     fn upgrade(&mut self) -> Cost {
         let upgrade = self.under_load(|cluster, _| {
             let follower = &cluster.nodes[(cluster.wait_leader() + 1) % 3];
-            assert!(cli(CACHECLI, follower, "upgrade", 0).contains("has format 4 now"));
+            assert!(cli(CACHECLI, follower, "upgrade", 0).contains(&upgraded()));
         });
-        self.expect([VERSION; 3], 4);
+        let Format(newest) = Format::NEWEST;
+        self.expect([VERSION; 3], newest);
         self.cluster.nodes.iter().for_each(assert_executes_new_command);
-        assert!(http_get(&self.cluster.nodes[0], "/status").contains(r#""cluster_format":4"#));
-        assert!(
-            http_get(&self.cluster.nodes[0], "/metrics").contains("raftcache_cluster_format 4")
-        );
+        for (path, expected) in [
+            ("/status", format!(r#""cluster_format":{newest}"#)),
+            ("/metrics", format!("raftcache_cluster_format {newest}")),
+        ] {
+            let response = http_get(&self.cluster.nodes[0], path);
+            assert!(response.contains(&expected), "{response}");
+        }
         for node in 0..3 {
             self.under_load(|cluster, _| {
                 assert_refuses_old_program(&mut cluster.nodes[node]);

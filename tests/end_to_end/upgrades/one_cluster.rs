@@ -1,0 +1,54 @@
+//! One cluster whose nodes run different versions.
+
+use super::*;
+
+/// Starts three nodes of the release, with the application's data.
+fn start(release: &Release) -> Rollout {
+    let rollout = Rollout::start(release.assert_works);
+    application::install(&rollout.cluster.nodes[0]);
+    rollout.cluster.nodes.iter().for_each(release.assert_works);
+    rollout
+}
+
+/// Replaces the programs under load, in both directions, and then raises the format.
+pub(super) fn go_forward_and_back(release: &Release) {
+    let mut rollout = start(release);
+    let (old, new) = (released("cached"), Path::new(CACHED));
+    let restart = rollout.roll(&old);
+    let forward = rollout.roll(new);
+    rollout.expect([VERSION; 3], release.format.0);
+    // Until the upgrade, the release can read the backups of this version.
+    let backup = rollout.cluster.dir.path().join("backup");
+    let [take, check] = ["backup", "backup --check"].map(|it| format!("{it} {}", backup.display()));
+    for args in
+        ["status", "members", "can-stop node1 --wait 60s", "set a 1", "get a", &take, &check]
+    {
+        cli(released("cachecli"), &rollout.cluster.nodes[0], args, 0);
+    }
+    let back = rollout.roll(&old);
+    rollout.expect([release.version; 3], release.format.0);
+    rollout.cluster.nodes.iter().for_each(release.assert_works);
+    let (again, upgrade) = (rollout.roll(new), rollout.upgrade());
+    rollout.cluster.nodes.iter().for_each(release.assert_works);
+    assert_cost_no_more(
+        &restart,
+        &[("forward", forward), ("back", back), ("forward again", again), ("upgrade", upgrade)],
+    );
+}
+
+/// Lets each version send its snapshot to the other, and checks that the upgrade is refused.
+pub(super) fn rebuild_each_other(release: &Release) {
+    let mut rollout = start(release);
+    for (leader, rebuilt, program) in [(0, 1, CACHED.into()), (1, 2, released("cached"))] {
+        rollout.rebuild_from_snapshot(leader, rebuilt, program);
+        // Only the leader runs scripts, and it runs them from its own copy of the texts.
+        cli(CACHECLI, &rollout.cluster.nodes[0], &format!("transfer node{}", rebuilt + 1), 0);
+        for node in &rollout.cluster.nodes {
+            (release.assert_works)(node);
+            let refusal = cli(CACHECLI, node, "upgrade", 4);
+            assert!(refusal.contains(&too_old(release.version)), "{refusal}");
+        }
+    }
+    rollout.expect([release.version, VERSION, release.version], release.format.0);
+    rollout.verify();
+}
