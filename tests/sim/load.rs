@@ -48,7 +48,6 @@ pub struct Load {
     /// The limit of a cache that clients fill; `None` if they overload the cluster instead.
     pub memory: Option<MemoryLimit>,
     pub has_faults: bool,
-    pub format: Format,
     reserve_bytes: u64,
     backlog_bytes: u64,
     /// The time for a byte of work on the fastest machine.
@@ -64,11 +63,16 @@ impl Load {
         Self {
             memory: is_full.then_some(memory),
             has_faults: seed % 2 == 1,
-            format: if is_full && rng.random_bool(0.3) { Format::V3 } else { Format::NEWEST },
             reserve_bytes: rng.random_range(8_000..40_000),
             backlog_bytes: rng.random_range(200_000..500_000),
             nanos_per_byte: if is_full { 50 } else { rng.random_range(500..=1000) },
         }
+    }
+
+    /// The oldest format for this load. A cache is filled with collections, and only from format 4 on
+    /// is every outcome known during an overload.
+    pub fn oldest_format(&self) -> Format {
+        if self.memory.is_some() { Format::V3 } else { Format::V4 }
     }
 
     /// The time for a byte of work on a machine. With faults, some machines are slower.

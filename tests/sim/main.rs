@@ -21,7 +21,7 @@
 //!  shards     adds and removes shards         tunnels     the connections between shards
 //!  pipelines  the order within a slot         load        overload and full caches
 //!  costs      the time that applying takes    trackers    clients that cache a key
-//!  splits     commands on several slots
+//!  splits     commands on several slots       starts      the format of a new cluster
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -55,6 +55,7 @@ mod queues;
 mod scenarios;
 mod shards;
 mod splits;
+mod starts;
 mod subscribers;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/templates.rs"]
@@ -75,7 +76,7 @@ use std::time::Instant;
 use checkers::{exactly_once, linearizability, stale, ttl};
 use faulty_disk::Crash;
 use node::{Machine, StateFault};
-use plan::{LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS};
+use plan::{LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS};
 use raftcache::wal::Disk;
 use world::{Event, World};
 
@@ -480,7 +481,7 @@ fn every_check_passes_for_all_seeds() {
         return;
     }
     let count = setting("SEEDS").unwrap_or(100);
-    let first = setting("FIRST").unwrap_or(1);
+    let first = setting("FIRST").unwrap_or(UNLISTED_SEEDS + 1);
     let (mut failed, counts) = run_all(first, count);
     let shard_count = setting("SHARD_SEEDS").unwrap_or(count.div_ceil(10));
     let (shard_failed, shard_counts) = run_all(SHARD_SEEDS + first, shard_count);

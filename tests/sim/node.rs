@@ -233,7 +233,7 @@ pub fn boot(
             };
             let founding = || Founding {
                 member,
-                format: if plan.mixes_versions {
+                format: if plan.start.is_upgraded {
                     machine.program.reads
                 } else {
                     plan.first_format()

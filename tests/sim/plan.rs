@@ -9,6 +9,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 
 use super::load::Load;
 use super::shards::Disaster;
+use super::starts::Start;
 
 pub const MS: u64 = 1000;
 pub const SECOND: u64 = 1_000_000;
@@ -167,8 +168,12 @@ pub const SHARD_SEEDS: u64 = 2 * SLOW_APPLY_SEEDS;
 /// fill its memory.
 pub const LOAD_SEEDS: u64 = SLOW_APPLY_SEEDS / 2;
 
-/// The seeds with pipelined SETs. The others stay as they are, because the list of mutants names them.
-const BUNDLE_SEEDS: std::ops::Range<u64> = 1_000_000..SLOW_APPLY_SEEDS;
+/// The list of mutants names lower seeds than this, also among those with shards, so their plans stay
+/// as they are. All other runs of the simulator use higher ones.
+pub const UNLISTED_SEEDS: u64 = 1_000_000;
+
+/// The seeds with pipelined SETs.
+const BUNDLE_SEEDS: std::ops::Range<u64> = UNLISTED_SEEDS..SLOW_APPLY_SEEDS;
 
 /// The plan of one seed.
 #[derive(Debug, Clone)]
@@ -211,12 +216,7 @@ pub struct Plan {
     wants_queues: bool,
     /// The number of SETs at the end of each pipeline.
     pub pipelined_sets: u64,
-    /// Whether the cluster starts with format 2. Every fifth seed does.
-    starts_with_format_2: bool,
-    /// Whether the cluster starts with format 3. About every fifth seed does.
-    starts_with_format_3: bool,
-    /// Whether the cluster starts with an earlier release, and is upgraded while faults happen.
-    pub mixes_versions: bool,
+    pub start: Start,
     /// What happens to one shard after the other faults.
     pub disaster: Option<Disaster>,
     /// The longest time between two faults.
@@ -260,14 +260,9 @@ impl Plan {
         self.wants_queues && self.first_format() >= Format::V3
     }
 
-    /// The format in which the cluster is founded. It stays unless versions are mixed.
+    /// The format in which the cluster is bootstrapped. It stays unless the cluster is upgraded.
     pub fn first_format(&self) -> Format {
-        match (self.starts_with_format_2, self.mixes_versions) {
-            (true, _) => Format::V2,
-            (false, _) if self.starts_with_format_3 => Format::V3,
-            (false, true) => Format::V1,
-            (false, false) => self.load.map_or(Format::NEWEST, |load| load.format),
-        }
+        self.start.format
     }
 
     /// How far TTLs may differ from real time. `None` if they can't be checked against it, because
@@ -366,18 +361,18 @@ impl Plan {
             wants_collections: seed % 7 == 3,
             wants_queues: matches!(seed % 7, 0 | 3),
             pipelined_sets: if BUNDLE_SEEDS.contains(&seed) { seed % 4 } else { 0 },
-            starts_with_format_2: seed.is_multiple_of(5),
-            starts_with_format_3: seed % 5 == 1,
-            mixes_versions: has_restarts && rng.random_bool(0.35),
+            start: Start::of_cluster(seed),
         };
+        // All seeds draw this, because some tests name high ones, whose later numbers must stay.
+        let upgrades_if_listed = has_restarts && rng.random_bool(0.35);
         if (LOAD_SEEDS..SLOW_APPLY_SEEDS).contains(&seed) {
-            // A load draws its format itself.
-            plan.starts_with_format_3 = false;
             return plan.with_load(Load::draw(rng, seed));
         }
-        // The list of mutants names low seeds, which have to go on upgrading from format 1.
-        if plan.mixes_versions && seed < BUNDLE_SEEDS.start {
-            plan.starts_with_format_3 = false;
+        if seed < UNLISTED_SEEDS {
+            plan.start = Start::of_listed_cluster(seed, upgrades_if_listed);
+        } else if !has_restarts {
+            // An upgrade would restart the nodes. Format 1 is simulated only with an upgrade.
+            plan.start = Start::staying_in(plan.start.format.max(Format::V2));
         }
         if seed < SHARD_SEEDS {
             return plan;
@@ -394,9 +389,7 @@ impl Plan {
             applies_slowly: seed % 10 == 9,
             wants_collections: seed.is_multiple_of(3),
             wants_queues: seed.is_multiple_of(2),
-            starts_with_format_2: false,
-            // Each shard is upgraded for itself, so their formats differ for a while.
-            mixes_versions: seed % 10 == 1,
+            start: Start::of_shards(seed),
             disaster: match seed % 10 {
                 1 | 4 => Some(Disaster::Restored),
                 2 | 7 => Some(Disaster::PutBack),
@@ -417,8 +410,7 @@ impl Plan {
             append_bytes: self.append_bytes.max(4_000),
             disk_lag_bytes: 5 * self.disk_lag_bytes,
             wants_queues: true,
-            starts_with_format_2: false,
-            mixes_versions: false,
+            start: Start::staying_in(self.start.format.max(load.oldest_format())),
             ..self
         };
         if load.has_faults {

@@ -115,7 +115,7 @@ impl World {
         self.in_each_shard(|world| {
             assert!(!world.invariants.logs.has_doubt, "a node that lags has raised a false alarm");
         });
-        if self.plan.mixes_versions {
+        if self.plan.start.is_upgraded {
             self.in_each_shard(Self::finish_upgrade);
         }
         if let Some(disaster) = self.plan.disaster {

@@ -34,7 +34,7 @@ impl World {
 
     /// Takes the operator's next step.
     pub fn roll_out(&mut self) {
-        if !self.plan.mixes_versions || !self.has_faults {
+        if !self.plan.start.is_upgraded || !self.has_faults {
             return;
         }
         // With shards, the time of faults is short.
@@ -89,7 +89,8 @@ impl World {
     /// Upgrades a healthy cluster of two versions, which has to succeed.
     pub fn finish_upgrade(&mut self) {
         self.install_everywhere();
-        let goal = if self.plan.mixes_versions { Format::NEWEST } else { self.plan.first_format() };
+        let goal =
+            if self.plan.start.is_upgraded { Format::NEWEST } else { self.plan.first_format() };
         let is_upgraded = |world: &Self| {
             let mut processes = world.machines.iter().filter_map(|it| it.process.as_ref());
             world.is_healthy() && processes.all(|it| it.router.group().fsm().format() == goal)

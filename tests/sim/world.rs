@@ -346,7 +346,7 @@ impl World {
             for number in 0..world.plan.nodes {
                 world.add_machine();
                 world.machines[number].founder = number == 0;
-                if world.plan.mixes_versions {
+                if world.plan.start.is_upgraded {
                     world.machines[number].program = world.old_program();
                 }
             }

@@ -2,6 +2,7 @@
 
 use raftcache::acl::Claim;
 use raftcache::encoding::Wire;
+use raftcache::format::Format;
 use raftcache::request::shards::{HOLD_MS, Move, SLOTS, slot_of};
 use raftcache::request::{Answer, Command, Condition, ErrorKind, Expiry, Key, Request};
 use rand::SeedableRng;
@@ -11,6 +12,7 @@ use super::*;
 use crate::faulty_disk::Crash;
 use crate::pipelines::increment;
 use crate::plan::Plan;
+use crate::starts::Start;
 
 const CLIENT: u64 = 10;
 
@@ -26,8 +28,14 @@ impl World {
 
     /// Returns clusters that know nothing of each other yet.
     fn unlinked(clusters: usize) -> Self {
+        Self::unlinked_from(Start::staying_in(Format::NEWEST), clusters)
+    }
+
+    fn unlinked_from(start: Start, clusters: usize) -> Self {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
-        let mut world = Self::with_plan(Plan::calm(&mut rng, clusters), rng, false);
+        let mut plan = Plan::calm(&mut rng, clusters);
+        plan.start = start;
+        let mut world = Self::with_plan(plan, rng, false);
         world.in_each_shard(Self::wait_until_formed);
         world
     }
@@ -64,6 +72,27 @@ impl World {
     fn increment(&mut self, connection: u64, by_script: bool) {
         self.pipe(self.leader().unwrap(), connection, 0, increment(&self.own_key(), by_script));
         self.pass(10 * MS);
+    }
+}
+
+/// Otherwise a shard would refuse a command that it can execute in its older form.
+#[test]
+fn commands_are_planned_for_the_oldest_format_among_the_shards() {
+    for oldest in [Format::V3, Format::V4] {
+        let mut world = World::unlinked_from(Start::upgraded_from(oldest), 2);
+        world.shards.wanted.insert(1);
+        world.reshard();
+        world.wait_for_balance();
+        for (upgraded, usable) in [(1, oldest), (0, Format::NEWEST)] {
+            world.in_shard(upgraded, World::finish_upgrade);
+            // In this time, each node probes the other shard again.
+            world.pass(5 * SECOND);
+            world.in_each_shard(|world| {
+                for process in world.machines.iter().filter_map(|it| it.process.as_ref()) {
+                    assert_eq!(process.router.counts().usable_format, usable, "from {oldest}");
+                }
+            });
+        }
     }
 }
 
