@@ -1,6 +1,6 @@
 //! Tests of the client with fake nodes: pipelines, sessions, and when it tries the next address.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ::bytes::Bytes;
 use raftcache::client::{Client, Error, SetOutcome};
@@ -12,9 +12,13 @@ fn key(name: &str) -> Key {
     Key::new(name.to_owned())
 }
 
+/// The timeout of a client that is meant to give up on a node.
+const SHORT: Duration = Duration::from_millis(500);
+
+/// A client whose timeout no working node misses.
 fn client(fakes: &[Fake]) -> Client {
     let client = Client::new(fakes.iter().map(|fake| &fake.address));
-    client.with_timeout(Duration::from_millis(500))
+    client.with_timeout(Duration::from_secs(60))
 }
 
 /// How often INCR n was executed, whatever the client was told.
@@ -111,7 +115,7 @@ async fn by_default_a_write_outlasts_the_timeout_only_while_its_node_answers_pin
     let (at_busy, at_hung, with_timeout) = tokio::join!(
         increment(Client::new([&busy[0].address])),
         increment(Client::new([&hung[0].address])),
-        increment(client(&busy)),
+        increment(client(&busy).with_timeout(SHORT)),
     );
     assert!(at_busy.is_ok(), "{at_busy:?}");
     assert!(matches!(at_hung, Err(Error::Unknown(_))), "{at_hung:?}");
@@ -147,6 +151,9 @@ async fn a_read_is_sent_to_the_next_address() {
         let fakes = cluster(2);
         fakes[0].set_mode(mode);
         let mut client = client(&fakes);
+        if mode == Mode::Hang {
+            client = client.with_timeout(SHORT);
+        }
         assert_eq!(client.get(key("a")).await, Ok(None), "{mode:?}");
         assert_eq!(client.address(), fakes[1].address);
     }
@@ -254,12 +261,11 @@ async fn a_request_to_a_hanging_node_times_out() {
     let fakes = cluster(1);
     fakes[0].set_mode(Mode::Hang);
     let mut client = client(&fakes).with_timeout(Duration::from_millis(100));
-    let start = Instant::now();
+    let is_timeout = |why: &str| why.contains("no reply in 100 ms");
     let read = client.get(key("a")).await;
-    assert!(matches!(read, Err(Error::Unreachable(_))), "{read:?}");
+    assert!(matches!(&read, Err(Error::Unreachable(why)) if is_timeout(why)), "{read:?}");
     let write = client.set(key("a"), "1".into()).await;
-    assert!(matches!(write, Err(Error::Unknown(_))), "{write:?}");
-    assert!(start.elapsed() < Duration::from_secs(2));
+    assert!(matches!(&write, Err(Error::Unknown(why)) if is_timeout(why)), "{write:?}");
 }
 
 /// The unread reply of a dropped call must not become the reply to the next one.
@@ -296,16 +302,12 @@ async fn a_pipeline_can_be_kept_full() {
 #[tokio::test]
 async fn a_closed_idle_connection_is_replaced() {
     let fakes = cluster(1);
-    let mut client = Client::connect([&fakes[0].address]).await.unwrap();
-    let hang_up = || {
-        std::thread::sleep(Duration::from_millis(50));
-        fakes[0].hang_up();
-        std::thread::sleep(Duration::from_millis(150));
-    };
-    hang_up();
-    assert_eq!(client.increment(key("n"), 1).await, Ok(1));
-    hang_up();
-    assert_eq!(client.increment(key("n"), 1).await, Ok(2));
+    let mut client = client(&fakes);
+    client.ping().await.unwrap();
+    for count in 1..=2 {
+        fakes[0].hang_up().await;
+        assert_eq!(client.increment(key("n"), 1).await, Ok(count));
+    }
 }
 
 /// The node may have restarted in the meantime.

@@ -15,7 +15,7 @@ use raftcache::protocol::{Codec, Decoded};
 use raftcache::request::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
 /// How a fake node treats requests.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -56,7 +56,8 @@ pub struct Fake {
     pub address: String,
     pub state: Arc<Mutex<State>>,
     mode: Arc<Mutex<Mode>>,
-    hang_up: Arc<Notify>,
+    /// Each open connection has a receiver.
+    hang_up: watch::Sender<()>,
     name: String,
     /// The cluster that it claims to belong to: 1, unless a test changes it.
     cluster: Arc<Mutex<u128>>,
@@ -92,7 +93,7 @@ fn start(state: &Arc<Mutex<State>>, number: usize) -> Fake {
         durable: None,
     });
     let mode = Arc::new(Mutex::new(Mode::Serve));
-    let (hang_up, cluster) = (Arc::default(), Arc::new(Mutex::new(1)));
+    let (hang_up, cluster) = (watch::Sender::new(()), Arc::new(Mutex::new(1)));
     let fake = Fake { address, state: state.clone(), mode, hang_up, name, cluster };
     let serving = fake.clone();
     std::thread::spawn(move || serve(listener, &serving));
@@ -107,7 +108,9 @@ fn serve(listener: std::net::TcpListener, fake: &Fake) {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             let fake = fake.clone();
-            tokio::spawn(async move { fake.converse(stream).await });
+            // The receiver outlives the socket, so that `hang_up` returns only after it is closed.
+            let mut hang_up = fake.hang_up.subscribe();
+            tokio::spawn(async move { fake.converse(stream, &mut hang_up).await });
         }
     });
 }
@@ -122,12 +125,17 @@ impl Fake {
         *self.cluster.lock().unwrap() = cluster;
     }
 
-    /// Closes all idle connections.
-    pub fn hang_up(&self) {
-        self.hang_up.notify_waiters();
+    /// Closes all accepted connections, each as soon as it is idle, and waits for that.
+    pub async fn hang_up(&self) {
+        self.hang_up.send_replace(());
+        self.hang_up.closed().await;
     }
 
-    async fn converse(&self, mut stream: TcpStream) -> Option<()> {
+    async fn converse(
+        &self,
+        mut stream: TcpStream,
+        hang_up: &mut watch::Receiver<()>,
+    ) -> Option<()> {
         let mut codec = BinaryCodec::default();
         let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
         loop {
@@ -163,7 +171,7 @@ impl Fake {
             stream.write_all_buf(&mut output).await.ok()?;
             tokio::select! {
                 read = stream.read_buf(&mut input) => if read.ok()? == 0 { return None },
-                () = self.hang_up.notified() => return None,
+                _ = hang_up.changed() => return None,
             }
         }
     }

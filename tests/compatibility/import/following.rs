@@ -86,11 +86,12 @@ fn followed_keys_neither_expire_nor_are_evicted_before_the_switch() {
     cluster.nodes[0].wait_warning("no key expires");
     // The tool stands still, so it sees each renewal long after the deadline before it.
     import.signal("-STOP");
-    run(
-        &mut client,
-        "MULTI; SET renewed v PX 1000; HSETEX h PX 1000 FIELDS 1 f1 v; SET lapsed v PX 1; EXEC",
-    );
-    run(&mut client, "PEXPIRE renewed 900000; HPERSIST h FIELDS 1 f1");
+    // In one pipeline, the renewals come in time however slow this test is.
+    let pipeline = "MULTI\r\nSET renewed v PX 1000\r\nHSETEX h PX 1000 FIELDS 1 f1 v\r\n\
+                    SET lapsed v PX 1\r\nEXEC\r\nPEXPIRE renewed 900000\r\nHPERSIST h FIELDS 1 f1\r\n";
+    client.send(pipeline.as_bytes());
+    let replies = Vec::from_iter(pipeline.lines().map(|_| client.receive().text()));
+    assert_eq!(replies[4..], ["*[+OK :1 +OK]", ":1", "*[:1]"]);
     run(ours, "SET own v PX 1200");
     eventually("the deadlines have passed", || {
         (ask(ours, "PTTL own").integer() == Some(0)).then_some(()).ok_or(String::new())

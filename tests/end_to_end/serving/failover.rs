@@ -1,106 +1,118 @@
 //! What the clients of the other nodes notice when a leader is killed.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::thread;
-
 use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::{Reply, RespClient};
 
 const CLIENTS: usize = 2000;
-const KILLS: u64 = 20;
+const KILLS: usize = 20;
 
-/// What the threads of the clients share with the one that kills.
-#[derive(Default)]
-struct Shared {
-    /// Number of times that all counting clients have had their replies.
-    rounds: AtomicU64,
-    /// Number of requests that were refused as "not applied".
-    refusals: AtomicU64,
-    is_over: AtomicBool,
+/// The number of the node that has the clients, and is never killed.
+const SURVIVOR: usize = 2;
+
+/// A client that counts a key of its own up.
+struct Counter {
+    client: RespClient,
+    key: usize,
+    count: u64,
 }
 
-impl Shared {
-    /// Receives a reply. `None` if the request was refused, and so had no effect.
-    fn receive(&self, client: &mut RespClient) -> Option<Reply> {
-        let reply = client.receive();
-        let is_refused =
-            matches!(reply, Reply::Line(b'-', _)) && reply.text().contains("not applied");
-        self.refusals.fetch_add(is_refused.into(), Relaxed);
-        (!is_refused).then_some(reply)
+impl Counter {
+    fn connect(address: &str, key: usize) -> Self {
+        let mut client = RespClient::to(address);
+        // After this, plain lines count as RESP.
+        assert_eq!(client.ask(&["SELECT", "0"]).text(), "+OK");
+        Self { client, key, count: 0 }
+    }
+
+    fn uses_transaction(&self) -> bool {
+        self.key % 2 == 1
+    }
+
+    fn send(&mut self) {
+        let mut request = format!("INCR {}\r\n", self.key);
+        if self.uses_transaction() {
+            request = format!("MULTI\r\n{request}EXEC\r\n");
+        }
+        self.client.send(request.as_bytes());
+    }
+
+    /// Checks that the increment has counted once, unless it was refused.
+    fn receive(&mut self, refusals: &mut Vec<Reply>) {
+        let mut expected = format!(":{}", self.count + 1);
+        if self.uses_transaction() {
+            assert_eq!(self.client.receive().text(), "+OK");
+            assert_eq!(self.client.receive().text(), "+QUEUED");
+            expected = format!("*[{expected}]");
+        }
+        if let Some(reply) = receive(&mut self.client, refusals) {
+            assert_eq!(reply.text(), expected);
+            self.count += 1;
+        }
     }
 }
 
-/// Lets each client count a key of its own up, every second one in a transaction.
-fn count(address: &str, shared: &Shared) {
-    let mut clients: Vec<_> = (0..CLIENTS).map(|_| (RespClient::to(address), 0)).collect();
-    let starts = |number: usize| if number.is_multiple_of(2) { "" } else { "MULTI\r\n" };
-    clients
-        .iter_mut()
-        .for_each(|(client, _)| assert_eq!(client.ask(&["SELECT", "0"]).text(), "+OK"));
-    while !shared.is_over.load(Relaxed) {
-        for (number, (client, _)) in clients.iter_mut().enumerate() {
-            let end = if starts(number).is_empty() { "" } else { "EXEC\r\n" };
-            client.send(format!("{}INCR {number}\r\n{end}", starts(number)).as_bytes());
-        }
-        for (number, (client, count)) in clients.iter_mut().enumerate() {
-            let mut expected = format!(":{}", *count + 1);
-            if !starts(number).is_empty() {
-                assert_eq!([client.receive().text(), client.receive().text()], ["+OK", "+QUEUED"]);
-                expected = format!("*[{expected}]");
-            }
-            if let Some(reply) = shared.receive(client) {
-                assert_eq!(reply.text(), expected);
-                *count += 1;
-            }
-        }
-        shared.rounds.fetch_add(1, Relaxed);
+/// Receives a reply. `None` if the request was refused, and so had no effect.
+fn receive(client: &mut RespClient, refusals: &mut Vec<Reply>) -> Option<Reply> {
+    let reply = client.receive();
+    if matches!(reply, Reply::Line(b'-', _)) && reply.text().contains("not applied") {
+        refusals.push(reply);
+        return None;
     }
+    Some(reply)
 }
 
-/// Clients of a node that is never killed work all the time. Just before each kill, one more asks
-/// for a value of 10 MB and deletes it.
+/// Waits until another node than the survivor leads, and returns its number.
+fn wait_for_other_leader(cluster: &Cluster) -> usize {
+    eventually("another node leads", || match cluster.wait_leader() {
+        SURVIVOR => Err(format!("{:?}", cluster.user().ask(async |it| it.transfer(None).await))),
+        leader => Ok(leader),
+    })
+}
+
+/// Each kill comes at another point of a round in which all clients send a write. Just before it, one
+/// more client asks for a value of 10 MB and deletes it.
+///
+/// The nodes set the pace: a round begins only when all of them have applied the one before it. So a
+/// slow node has no more to catch up on than a fast one, and no write is in flight while the test
+/// moves the leadership away from the survivor.
 #[test]
 fn clients_of_a_follower_notice_only_a_pause_when_leaders_are_killed() {
     raftcache::server::system::os::raise_descriptor_limit();
     let mut cluster = Cluster::of(3, &["--request-timeout-ms=60000"]);
-    let (address, shared) = (cluster.nodes[2].address.clone(), Shared::default());
-    let term = |cluster: &Cluster| cluster.nodes[2].user().status().expect("a status").term;
-    let mut planned_term = term(&cluster) + KILLS;
+    let address = cluster.nodes[SURVIVOR].address.clone();
+    let term = |cluster: &Cluster| cluster.nodes[SURVIVOR].user().status().expect("a status").term;
+    let mut counters = Vec::from_iter((0..CLIENTS).map(|key| Counter::connect(&address, key)));
     let (mut taker, value) = (RespClient::to(&address), "v".repeat(10_000_000));
-    thread::scope(|scope| {
-        let counter = scope.spawn(|| count(&address, &shared));
-        let _stop = StopOnDrop(&shared.is_over);
-        for _ in 0..KILLS {
-            let round = shared.rounds.load(Relaxed);
-            while cluster.wait_leader() == 2 {
-                cluster.user().ask(async |client| client.transfer(None).await).ok();
-                planned_term += 1;
-            }
-            let leader = cluster.wait_leader();
-            assert_eq!(taker.ask(&["SET", "large", &value]).text(), "+OK");
-            eventually("the clients count", || {
-                let goes_on = shared.rounds.load(Relaxed) > round || counter.is_finished();
-                goes_on.then_some(()).ok_or("they wait".to_owned())
-            });
-            taker.send(b"GETDEL large\r\n");
-            cluster.nodes[leader].kill9();
-            let taken = shared.receive(&mut taker);
-            assert!(taken.is_none_or(|taken| taken == Reply::Bulk(b'$', value.clone().into())));
-            cluster.nodes[leader].start();
-            cluster.wait_serving(leader);
+    for kill in 1..=KILLS {
+        // As a leader, the survivor could be deposed during this write.
+        wait_for_other_leader(&cluster);
+        assert_eq!(taker.ask(&["SET", "large", &value]).text(), "+OK");
+        cluster.wait_caught_up();
+        let leader = wait_for_other_leader(&cluster);
+        let first_term = term(&cluster);
+
+        let (before, after) = counters.split_at_mut(CLIENTS * kill / KILLS);
+        before.iter_mut().for_each(Counter::send);
+        taker.send(b"GETDEL large\r\n");
+        cluster.nodes[leader].kill9();
+        after.iter_mut().for_each(Counter::send);
+
+        let mut refusals = Vec::new();
+        counters.iter_mut().for_each(|counter| counter.receive(&mut refusals));
+        let taken = receive(&mut taker, &mut refusals);
+        assert!(taken.is_none_or(|taken| taken == Reply::Bulk(b'$', value.clone().into())));
+        // A leader that is deposed refuses the writes whose entries were replaced. On a busy machine,
+        // that can happen to the survivor, but only with a second election.
+        let had_second_election = term(&cluster) > first_term + 1;
+        if let Some(first) = refusals.first() {
+            assert!(had_second_election, "{} requests were refused: {first:?}", refusals.len());
         }
-    });
-    // On a busy machine, the clients' node may have been deposed in the short times that it led.
-    let refusals = shared.refusals.load(Relaxed);
-    assert!(refusals == 0 || term(&cluster) > planned_term, "{refusals} requests were refused");
-}
-
-/// Ends the clients' thread, also if the test fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
+        cluster.nodes[leader].start();
+        cluster.wait_serving(leader);
+    }
+    // No write of the last round has been repeated after its reply.
+    for Counter { client, key, count } in &mut counters {
+        assert_eq!(client.ask(&["GET", &key.to_string()]).text(), format!("${count}"));
     }
 }
 

@@ -16,13 +16,18 @@ pub fn connect<const N: usize>(cluster: &Cluster, nodes: [usize; N]) -> [RespCli
 }
 
 /// Runs lines of the form `client command => a part of the reply`. The command may be missing.
+/// Parts that ` & ` separates belong to as many replies, which may come in any order.
 pub fn check(clients: &mut [RespClient], script: &str) {
     for line in script.lines().map(str::trim) {
         let (command, expected) = line[1..].split_once(" => ").unwrap();
         let client = &mut clients[line[..1].parse::<usize>().unwrap()];
         client.send(format!("{}\r\n", command.trim()).trim_start().as_bytes());
-        let found = client.receive().text();
-        assert!(found.contains(expected), "{line}: {found}\n{script}");
+        let mut missing = Vec::from_iter(expected.split(" & "));
+        while !missing.is_empty() {
+            let found = client.receive().text();
+            let position = missing.iter().position(|part| found.contains(part));
+            missing.remove(position.unwrap_or_else(|| panic!("{line}: {found}\n{script}")));
+        }
     }
 }
 

@@ -33,11 +33,11 @@ const MODES: [&str; 8] = [
      0 GET b => _
      1 MSET a 1 b 1 => +OK
      0 => *[$b]",
+    // The key may expire before the reply to its SET is sent, and an invalidation passes that reply.
     "0 CLIENT TRACKING ON NOLOOP => +OK
      0 MGET a b => *[_ _]
      0 SET a 1 => +OK
-     0 SET b 1 PX 1 => +OK
-     0 => *[$b]
+     0 SET b 1 PX 1 => +OK & *[$b]
      1 DEL a => :1
      0 => *[$a]",
     "0 CLIENT TRACKING ON BCAST PREFIX a PREFIX c NOLOOP => +OK
