@@ -172,7 +172,7 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
 /// Asks for the cluster's format. Before format 4, it neither keeps out nor counts the writes of other
 /// clients.
 async fn has_format_4(session: &mut Session, plan: &Import) -> Result<bool, Failure> {
-    let advice = "needs format 4: run `cachecli upgrade` once all nodes run version 0.4";
+    let advice = "needs format 4: run `cachecli upgrade` once all nodes run 0.4 or later";
     match session.client.version().await {
         Ok(version) if version.format >= Format::V4 => Ok(true),
         Ok(_) if plan.read_only => Err(Failure::Condition(format!("--read-only {advice}"))),
