@@ -38,7 +38,7 @@
 //! | [`raft`] | consensus: elections, replication, commits, membership, leases | `encoding` |
 //! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
 //! | [`wal`] | the files: the write-ahead log, called the journal, and snapshots | `raft` `encoding` |
-//! | [`group`] | what the cluster decides: `raft`, `fsm`, log time, snapshots, admission and eviction | `raft` `fsm` `lua` `request` `encoding` |
+//! | [`group`] | what the cluster decides: `raft`, `fsm`, log time, snapshots, admission and eviction | `raft` `fsm` `lua` `commands` `request` `encoding` |
 //! | `shards` | several clusters as one: routing by slot, tunnels, and the coordinator of moves | `group` `fsm` `raft` `commands` `request` `collection` `encoding` |
 //! | [`router`] | what a client hears, and when: queued and forwarded requests, deadlines | `shards` `group` `raft` `request` |
 //! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `commands` `request` `encoding`; `peer` also `raft` `group` |
@@ -106,8 +106,11 @@
 //! - **Spend before you work,** and before the first edit. `Data::spend` counts rows. If they are
 //!   many, the function ends there, and runs again on a worker thread.
 //! - **State the cost.** The leader bounds a write's memory and work by its row. If the command adds
-//!   or visits more than its words, name `size`, `uses_reserve` or `visits` there, and `returns` if it
-//!   replies with more. The work may grow with the size of its keys, but not with that times its words.
+//!   or visits more than its words, name `size`, `uses_reserve` or `visits` there, `returns` if it
+//!   replies with more, and `removes` if it trims. If the size of its keys doesn't bound its steps and
+//!   its reply, say so in `reach`. A test compares these bounds with what its templates really use.
+//! - **Declare a limit's error** in `types/base/limit_errors.rs`, if Redis lacks that limit. It then
+//!   cancels the whole transaction or script.
 //! - **Name the event.** Each edited key gets a keyspace notification with the name of the command.
 //!   If Redis sends another one, or not always, set `event` in the row or call `Data::notify`.
 //! - **Never panic.** That would stop all nodes at every start.
@@ -155,7 +158,8 @@
 //! | How does a message reach its subscribers? | `types/hidden/subscriptions.rs`, `router/subscribers.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
 //! | When does a key expire? | `group/time/log_clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/time/ticks.rs` advance an idle log |
-//! | When does a write wait, or get OOM? | `group/capacity/admission.rs`, by the cost from `fsm/costs/forecast.rs` or from `group/requests/scripts/trial.rs` |
+//! | When does a write wait, or get OOM? | `group/capacity/admission.rs`, by the cost from `fsm/costs/forecast.rs` or from `group/requests/scripts/dry_run.rs` |
+//! | Why is a transaction that exceeds a limit refused whole? | `group/requests/transactions.rs`, by the bounds of `fsm/costs/demand.rs` or by a dry run |
 //! | Which keys are evicted when memory is full? | `group/capacity/victims.rs`, `group/capacity/eviction.rs`, `request/eviction.rs` |
 //! | Where does the memory limit come from? | `group/capacity/settings.rs`, `fsm/entries/memory.rs` |
 //! | How is a write forwarded to the leader? | `router/forward.rs`; `router/path.rs` finds a relay if the link is lost |
@@ -193,7 +197,7 @@
 //! | log time | The clock by which keys expire. The leader writes it into the log, so all nodes agree on it. Its *offset* is the wall clock minus log time. |
 //! | mutant | A rule that is broken on purpose, to prove that a test notices. `mutants::on(…)` in the code marks the place. In a normal build it is the constant `false`. |
 //! | node key, ring | The secret that members prove to each other. A node's ring holds it, and during a change also the next one. |
-//! | preview, trial | The preview has the keys as they will be once the leader's whole log is applied. Scripts run on it. So does the trial of a write, which shows how much memory that needs. |
+//! | preview, dry run | The preview has the keys as they will be once the leader's whole log is applied. Scripts run on it. So does the dry run of a write, which shows how much memory that needs and whether it exceeds a limit. |
 //! | promise | After a node hears from a leader, it votes for no other node for a while. The leader's lease relies on these promises. |
 //! | relay | A follower that passes requests and replies on, for a node that has lost only its link to the leader. |
 //! | replica | A router with its group: one node without its sockets, disks and clocks. |

@@ -48,7 +48,12 @@ impl Leaf {
     }
 
     pub fn len(&self) -> usize {
-        self.0.first_chunk().map_or(0, |&it| usize::from(u16::from_le_bytes(it)) / OFFSET_BYTES)
+        Self::count_rows(&self.0)
+    }
+
+    #[inline]
+    pub fn count_rows(bytes: &[u8]) -> usize {
+        bytes.first_chunk().map_or(0, |&it| usize::from(u16::from_le_bytes(it)) / OFFSET_BYTES)
     }
 
     /// The offset of a row, or the end of the leaf.

@@ -37,6 +37,7 @@ pub struct Rows {
     len: usize,
     /// `None` while the rows are flat.
     totals: Option<Totals>,
+    longest_row_bytes: usize,
 }
 
 impl Default for Rows {
@@ -49,7 +50,19 @@ impl Rows {
     /// Reads the result of [`Rows::flat`].
     pub fn from_flat(bytes: &[u8]) -> Self {
         let leaf = Leaf(bytes.to_vec());
-        Self { len: leaf.len(), root: Arc::new(Node::Leaf(leaf)), totals: None }
+        let longest_row_bytes = bytes.len();
+        Self { len: leaf.len(), root: Arc::new(Node::Leaf(leaf)), totals: None, longest_row_bytes }
+    }
+
+    /// The number of rows in the result of [`Rows::flat`].
+    pub(crate) fn count_flat(bytes: &[u8]) -> usize {
+        Leaf::count_rows(bytes)
+    }
+
+    /// An upper bound on the bytes in the name and the value of any row. It doesn't fall when rows are
+    /// removed, so it differs between nodes and no result may depend on it.
+    pub(crate) fn longest_row_bytes(&self) -> usize {
+        self.longest_row_bytes
     }
 
     /// Whether bytes from outside are fit for [`Rows::from_flat`].
@@ -141,6 +154,7 @@ impl Rows {
 
     /// Adds a row or replaces its value. Returns whether it is new.
     pub fn put(&mut self, name: Name, value: &[u8]) -> bool {
+        self.longest_row_bytes = self.longest_row_bytes.max(name.bytes.len() + value.len());
         !self.write(name, Some(value))
     }
 

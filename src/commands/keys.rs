@@ -16,6 +16,7 @@ use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, parse_cursor};
 use crate::request::{
     Answer, Command, Consistency, EvictionOrder, Expiry, Key, Only, Request, Verb,
 };
+use crate::types::base::limit_errors::{TOO_MANY_KEYS_TO_LIST, TOO_MANY_KEYS_TO_SCAN};
 use crate::types::{Route, commands};
 
 /// Redis calls a string up to this length embedded.
@@ -54,13 +55,16 @@ commands! {
             let scan = Command::Scan { db, cursor: 0, count: MAX_KEYS_IN_TRANSACTION, pattern };
             let format = Format::of(|answer, out| match answer {
                 Answer::Names { cursor: 0, names } => out.list(names),
-                _ => out.error("ERR too many keys for KEYS in a transaction, use SCAN"),
+                _ => out.error(TOO_MANY_KEYS_TO_SCAN),
             });
             return execute(scan, format);
         }
         let search = Search { db, pattern, found: Vec::new(), max_bytes: call.limits.reply_bytes };
         Ok(Plan::Request(search.step(0, 0, call.state.settings.consistency)))
-    };
+    }, answer_limit: Some(|answers| match answers {
+        [Answer::Names { cursor: 1.., .. }] => Err(TOO_MANY_KEYS_TO_SCAN),
+        _ => Ok(()),
+    });
     /// Moves a key to another database.
     "MOVE key db"
     "move" 3 [] [Keyspace Write Fast] [MODIFY.at(1)] => |call| {
@@ -181,8 +185,9 @@ commands! {
 /// About how many keys KEYS examines per request.
 const KEYS_PER_STEP: u32 = 4096;
 
-/// About how many keys KEYS examines in a transaction, where it can't continue later.
-const MAX_KEYS_IN_TRANSACTION: u32 = 100_000;
+/// About how many keys KEYS examines in a transaction, where it can't continue later. No scan
+/// examines more.
+const MAX_KEYS_IN_TRANSACTION: u32 = 10_000;
 
 /// About how many keys RANDOMKEY chooses from.
 const RANDOMKEY_CHOICES: u32 = 64;
@@ -326,9 +331,7 @@ impl Search {
             let [answer @ Answer::Names { cursor, names }] = answers else { return mismatch(out) };
             self.found.extend_from_slice(names);
             match bytes + answer.size_bytes() {
-                sum if sum > self.max_bytes => {
-                    out.error("ERR too many keys for one reply, use SCAN")
-                }
+                sum if sum > self.max_bytes => out.error(TOO_MANY_KEYS_TO_LIST),
                 _ if *cursor == 0 => out.list(&self.found),
                 sum => return Some(self.step(*cursor, sum, consistency)),
             }

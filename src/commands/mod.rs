@@ -27,11 +27,14 @@
 //! | `rights` | the one function that judges a user's rights to a command |
 //! | `connection`, `node` | the commands about connections, and about the node |
 //! | `describe`, `table` | `COMMAND`; the table, which finds commands by their words |
+//! | `answer_limits` | the limits of `LCS` and `KEYS`, which the leader checks for a transaction |
 //! | `effect` | what a command may do, for clients that want to send it again |
 //! | `exec`, `continuation` | the reply to `EXEC`; what follows the reply to a request |
 //! | `session` | all of this for one client |
 //! | `native` | the requests of the other protocols under the names of commands, for statistics |
 
+#[cfg(feature = "server")]
+pub mod answer_limits;
 pub mod before_lua;
 mod connection;
 pub mod context;

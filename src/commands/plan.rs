@@ -23,6 +23,9 @@ use crate::types::{Definition, Facts, Flags, Words};
 /// The function that plans a command.
 pub type Planner = fn(&mut Invocation<'_>) -> PlanResult;
 
+/// Checks whether the reply of a command can be made of these answers, or returns the error of a limit.
+pub type AnswerLimit = fn(&[Answer]) -> Result<(), &'static str>;
+
 /// The row of a command or a subcommand, as the table has it.
 #[derive(Clone, Copy)]
 pub struct Spec {
@@ -34,6 +37,11 @@ pub struct Spec {
     pub verb: Option<Verb>,
     /// The commands that a transaction executes for this one, if it has [`Flags::AT_EXEC`].
     pub at_exec: fn(&Invocation<'_>) -> Vec<Command>,
+    /// Checks the limits of such a command while it is queued, because it runs too late to cancel
+    /// its transaction.
+    pub check_limits: fn(&Invocation<'_>) -> Result<(), CommandError>,
+    /// The limit that a read meets only when its reply is made.
+    pub answer_limit: Option<AnswerLimit>,
     /// The reply in a script, if that is another than for a client.
     pub in_script: Option<fn(&ShownToScript) -> Value>,
     pub subcommands: &'static [Spec],
@@ -58,6 +66,8 @@ impl Spec {
             call: None,
             verb: None,
             at_exec: |_| Vec::new(),
+            check_limits: |_| Ok(()),
+            answer_limit: None,
             in_script: None,
             subcommands: &[],
         }

@@ -17,7 +17,7 @@ use super::pending_commands::{Length, PendingCommands};
 use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request};
 use super::reply::format::Format;
 use super::reply::writer::{Dialect, Writer};
-use super::state::State;
+use super::state::{State, Transaction};
 use super::{continuation, exec, rights, table, transaction};
 use crate::acl::{Calls, User};
 use crate::request::shards::Slots;
@@ -380,7 +380,7 @@ impl Session {
 
     /// The memory of the commands that wait, and of the keys that are watched or gathered.
     pub fn buffered_bytes(&self) -> usize {
-        let queued = self.state.transaction.as_ref().map_or(0, |transaction| transaction.bytes);
+        let queued = self.state.transaction.as_ref().map_or(0, Transaction::memory_bytes);
         let watched = self.state.watched.iter();
         let watched: usize = watched.map(|guard| size_of_val(guard) + guard.key.name.len()).sum();
         let gathered = match self.pending.back().map(|pending| &pending.continuation) {

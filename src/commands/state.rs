@@ -44,14 +44,29 @@ pub struct Transaction {
     pub queued: Vec<Queued>,
     /// The queued commands, each with its number of `commands`.
     pub calls: Vec<(&'static Declaration, u32)>,
-    /// The memory that the transaction takes, in bytes.
-    pub bytes: usize,
+    /// The size that counts for the limit on a request: the arguments, and a little for each command.
+    pub request_bytes: usize,
+    /// The memory that the elements of the three lists point to.
+    pub heap_bytes: usize,
     /// Number of commands that take long while the reply to EXEC is written.
     pub slow_commands: usize,
+    /// Number of channels and patterns that the queued changes of subscriptions name.
+    pub topics: usize,
     /// Whether a command was refused, so that EXEC fails.
     pub failed: bool,
     /// The settings before MULTI. They return if EXEC fails.
     pub previous_settings: ConnectionSettings,
+}
+
+impl Transaction {
+    /// The memory that the transaction takes, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let list_bytes = size_of_val(&self.commands[..])
+            + size_of_val(&self.queued[..])
+            + size_of_val(&self.calls[..]);
+        // A list that grows leaves its smaller blocks to the allocator.
+        list_bytes + list_bytes / 2 + self.heap_bytes
+    }
 }
 
 /// A transaction that is being executed.
@@ -176,7 +191,7 @@ impl State {
             db: self.settings.db,
             resp: if self.dialect.has_resp3_shapes() { 3 } else { 2 },
             queued: self.transaction.as_ref().map(|transaction| transaction.queued.len()),
-            queued_bytes: self.transaction.as_ref().map_or(0, |transaction| transaction.bytes),
+            queued_bytes: self.transaction.as_ref().map_or(0, Transaction::memory_bytes),
             watched: self.watched.len(),
             redirect: self.tracking.as_ref().map(|it| it.mode.redirect.unwrap_or(0)),
             subscriptions: self.subscription_counts,

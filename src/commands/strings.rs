@@ -5,13 +5,14 @@ use bytes::Bytes;
 use super::peek::{Part, peek_string};
 use super::plan::{Invocation, Plan, PlanResult, Spec, execute};
 use super::reply::format::Format;
-use super::reply::lcs::Lcs;
+use super::reply::lcs::{self, Lcs};
 use super::reply::writer::Writer;
 use crate::encoding::{digest, parse_i64};
 use crate::request::Condition::{Always, IfAbsent, IfPresent};
 use crate::request::decimal::Decimal;
-use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, failed, wrong_arity};
-use crate::request::{Access, Answer, Command, Condition, Expiry, Failure, Key, Test, Verb};
+use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, wrong_arity};
+use crate::request::{Access, Answer, Command, Condition, Expiry, Key, Test, Verb};
+use crate::types::base::limit_errors::STRING_TOO_LONG;
 use crate::types::{Route, commands};
 
 commands! {
@@ -88,7 +89,8 @@ commands! {
     "incrbyfloat" 3 [GROWS] [Write String Fast] [MODIFY.at(1)] => increment_float;
     /// Finds the longest common subsequence of two strings.
     "LCS key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]"
-    "lcs" -3 [] [Read String] [READ.several(1, 2)] => lcs;
+    "lcs" -3 [] [Read String] [READ.several(1, 2)] => lcs,
+        answer_limit: Some(lcs::check_answers);
     /// Returns several values.
     "MGET key [key ...]"
     "mget" -2 [] [Read String Fast] [READ.rest(1, 1)], route: Route::Split =>
@@ -140,6 +142,9 @@ commands! {
 
 /// The options with which DELEX looks at the value.
 const COMPARISONS: &[&str] = &["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
+
+/// The maximum length of a string in Redis.
+const REDIS_STRING_BYTES: u64 = 512 << 20;
 
 /// Reads the key in word `i`. The format makes the reply of its value.
 fn get(call: &Invocation<'_>, i: usize, format: Format) -> PlanResult {
@@ -296,7 +301,11 @@ fn setrange(call: &mut Invocation<'_>) -> PlanResult {
         Ok(offset) if offset as usize + value.len() <= call.limits.value_bytes => {
             execute(Command::SetRange { key: call.key(1), offset, value }, Format::Integer)
         }
-        _ => Err(failed(call.spec.name, Failure::TooLong)),
+        // Redis refuses this too, so it cancels no transaction.
+        _ if offset.saturating_add(value.len() as u64) > REDIS_STRING_BYTES => {
+            call.reply(|out| out.error(STRING_TOO_LONG))
+        }
+        _ => Err(STRING_TOO_LONG.into()),
     }
 }
 

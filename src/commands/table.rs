@@ -18,6 +18,7 @@ use crate::format;
 use crate::request::operation;
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
 use crate::request::{Category, Command, Declaration, Operation};
+use crate::types::base::limit_errors::TOO_MANY_COMMAND_NAMES;
 use crate::types::{self, Definition, Facts, Flags, Words, commands};
 
 /// No name in the table is longer.
@@ -216,6 +217,6 @@ fn named_or_all(call: &Invocation<'_>) -> Result<Vec<Option<&'static Spec>>, Com
     match call.len() {
         ..=2 => Ok(ALL.iter().map(Some).collect()),
         3..=MAX_WORDS => Ok((2..call.len()).map(|i| find(&call[i])).collect()),
-        _ => Err(format!("ERR too many names, the limit is {}", MAX_WORDS - 2).into()),
+        _ => Err(TOO_MANY_COMMAND_NAMES.into()),
     }
 }

@@ -7,8 +7,10 @@ use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_reques
 use super::reply::format::Format;
 use super::state::{Exec, Queued, State, Transaction};
 use crate::acl::Calls;
+use crate::mutants::{self, Mutant};
 use crate::request::syntax::CommandError;
-use crate::request::{Batch, Category, Consistency, Guard, Key, MAX_PARTS, Request};
+use crate::request::{Batch, Category, Command, Consistency, Guard, Key, MAX_PARTS, Request};
+use crate::types::base::limit_errors;
 use crate::types::hidden::import;
 use crate::types::{Flags, Words, commands};
 
@@ -57,6 +59,12 @@ const MAX_COPIED_BYTES: usize = 64 << 10;
 /// written. An LCS takes about a millisecond, and a CLIENT KILL that compares thousands of clients
 /// takes longer. The node does nothing else meanwhile.
 const MAX_SLOW_COMMANDS: usize = 32;
+
+/// About the memory that the allocator adds to a block, or that `Bytes` needs for sharing it.
+const BLOCK_BYTES: usize = 24;
+
+/// The blocks of a queued command: its arguments, their shared header, and its call or reply format.
+const BLOCKS_PER_COMMAND: usize = 3;
 
 fn multi(call: &mut Invocation<'_>) -> PlanResult {
     if call.state.is_in_transaction() {
@@ -130,7 +138,8 @@ pub fn is_multi(spec: &Spec) -> bool {
 }
 
 /// Queues a command. If its arguments are invalid, the error becomes its reply in EXEC, as in
-/// Redis, which checks arguments only when it executes a command.
+/// Redis, which checks arguments only when it executes a command. If they exceed one of our limits,
+/// EXEC fails.
 pub fn queue(call: &mut Invocation<'_>) -> PlanResult {
     if call.memory_bytes() > MAX_COPIED_BYTES {
         return queue_without_copy(call);
@@ -147,6 +156,7 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
     }
     let known = |reply| (Vec::new(), Queued::Planned(spec.name, Format::Encoded(reply)));
     let (commands, queued) = if spec.has(Flags::AT_EXEC) {
+        (spec.check_limits)(call).map_err(|error| reject(call.state, call.words, error))?;
         let commands = (spec.at_exec)(call);
         let queued = Queued::AtExec(Box::new(call.compact()), commands.len());
         (commands, queued)
@@ -156,6 +166,9 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
             Ok(Plan::Reply(reply)) => known(reply),
             Ok(Plan::Pending) => return Ok(Plan::Pending),
             Ok(_) => unreachable!("commands with such a plan are not queued"),
+            Err(error) if cancels_transaction(&error) => {
+                return Err(reject(call.state, call.words, error));
+            }
             // An import has to learn of every error, also if the reply to its EXEC is lost.
             Err(error) if is_import(call.state) => {
                 return Err(reject(call.state, call.words, error));
@@ -169,6 +182,9 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
         Queued::Planned(_, format) => (0, matches!(format, Format::Lcs(_))),
     };
     let transaction = call.state.transaction.as_mut().expect("MULTI has begun a transaction");
+    if spec.has(Flags::SUBSCRIBES) {
+        transaction.topics += call.words.len() - 1;
+    }
     transaction.slow_commands += usize::from(is_slow);
     if transaction.slow_commands > MAX_SLOW_COMMANDS {
         let most = format!("at most {MAX_SLOW_COMMANDS} LCS and commands about the node");
@@ -181,12 +197,15 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
     let batch = Batch::all(commands);
     // A key or a value shares its memory with all words, also with an option that is overridden.
     let shared_bytes = if batch.commands.is_empty() { 0 } else { call.words.size_bytes() };
-    transaction.bytes += batch.size_bytes().max(shared_bytes) + bytes + size_of::<Queued>();
+    transaction.request_bytes += batch.size_bytes().max(shared_bytes) + bytes + size_of::<Queued>();
+    transaction.heap_bytes += shared_bytes + bytes + BLOCKS_PER_COMMAND * BLOCK_BYTES;
+    transaction.heap_bytes += batch.commands.iter().map(heap_bytes_of).sum::<usize>();
     let count = transaction.queued.len() + transaction.commands.len() + batch.commands.len();
     let request_bytes = call.limits.request_bytes;
-    if transaction.bytes > request_bytes || count > 2 * MAX_PARTS {
+    if transaction.request_bytes > request_bytes || count > 2 * MAX_PARTS {
         // EXEC will fail, so the queued commands needn't stay in memory.
         (transaction.commands, transaction.queued, transaction.calls) = Default::default();
+        transaction.heap_bytes = 0;
         let limit = format!("{request_bytes} bytes or {MAX_PARTS} commands");
         return Err(reject(
             call.state,
@@ -201,6 +220,26 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
     transaction.queued.push(queued);
     call.state.publish_description(call.node);
     Ok(Plan::Reply(call.state.dialect.status("+QUEUED\r\n")))
+}
+
+/// The memory that a command points to, besides its arguments.
+fn heap_bytes_of(command: &Command) -> usize {
+    match command {
+        Command::Call(call) => call.overhead_bytes(),
+        Command::When { tests, then } | Command::Chain { tests, then } => {
+            size_of_val(&tests[..]) + size_of_val(&then[..])
+        }
+        Command::Many(many) => many.list().len(),
+        Command::Operation(_) => command.size_bytes(),
+        _ => 0,
+    }
+}
+
+fn cancels_transaction(error: &CommandError) -> bool {
+    if mutants::on(Mutant::QueuedLimitIgnored) {
+        return false;
+    }
+    limit_errors::is_limit(&error.0)
 }
 
 fn is_import(state: &State) -> bool {

@@ -237,7 +237,7 @@ impl Connection {
             && self.has_unsent()
             && !self.pipeline.is_closing
             && !cx.is_paused()
-            && self.pipeline.buffered_bytes() < cx.common.limits.buffers_per_client_bytes()
+            && self.pipeline.waiting_bytes() < cx.common.limits.buffers_per_client_bytes()
             // The node is catching up to judge the requests that have arrived. Later ones must not
             // be judged by that, because rights may have changed in between.
             && !self.pipeline.awaits_verdict()

@@ -473,13 +473,17 @@ impl Pipeline {
 
     /// Bytes of all requests and replies that the pipeline holds.
     pub fn buffered_bytes(&self) -> usize {
-        let in_codec = self.codec.as_ref().map_or(0, |(_, codec)| codec.buffered_bytes());
+        self.waiting_bytes() + self.codec.as_ref().map_or(0, |(_, codec)| codec.buffered_bytes())
+    }
+
+    /// Bytes of the requests and replies that wait. An open transaction has a limit of its own.
+    pub fn waiting_bytes(&self) -> usize {
         let delayed = self.delayed.as_ref().map_or(0, |delayed| match delayed {
             Delayed::Verdict => self.held.as_ref().map_or(0, |request| request.size_bytes()),
             Delayed::Request(request, _) => request.size_bytes(),
             Delayed::Reply(bytes, _) => bytes.len(),
         });
-        self.input.len() + self.unsent_bytes() + in_codec + delayed
+        self.input.len() + self.unsent_bytes() + delayed
     }
 }
 

@@ -58,7 +58,7 @@
 //! | `sharding/` | the slots that a shard serves, and the data of those that move |
 //! | [`apply`], `query`, `without_effect` | applying an entry, at once or in parts; answering a read, and a write that would change nothing |
 //! | [`snapshot`] | encoding the state, restoring it, and exporting it as an RDB file |
-//! | [`costs`] | what a request will cost, and the preview on which scripts and trials run |
+//! | [`costs`] | what a request will cost, and the preview on which scripts and dry runs work |
 
 pub mod apply;
 pub mod costs;

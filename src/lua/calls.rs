@@ -23,8 +23,10 @@ use crate::commands::reply::writer::{Dialect, Writer, value_of};
 use crate::commands::state::State;
 use crate::commands::{rights, table};
 use crate::format::Format;
+use crate::mutants::{self, Mutant};
 use crate::request::syntax::{CommandError, OUT_OF_MEMORY};
 use crate::request::{Answer, Batch, Call, Category, Command, Consistency, Reply, Request, Value};
+use crate::types::base::limit_errors::{self, REPLY_TOO_LARGE};
 use crate::types::hidden::scripts::NO_SCRIPT;
 use crate::types::{Flags, Script, Words};
 
@@ -73,7 +75,19 @@ impl NodeContext for Leader {
 }
 
 fn error(error: impl Into<CommandError>) -> Result<Value, Stop> {
-    Ok(Value::Error(error.into().0.into_owned()))
+    stop_at_limit(Value::Error(error.into().0.into_owned()))
+}
+
+/// Passes the reply of a command on to the script, unless it is the error of one of our limits. Then
+/// the script stops without effect, because `pcall` would let it go on.
+fn stop_at_limit(reply: Value) -> Result<Value, Stop> {
+    match reply {
+        Value::Error(_) if mutants::on(Mutant::ScriptPassesLimit) => Ok(reply),
+        Value::Error(error) if limit_errors::is_limit(&error) => {
+            Err(Stop(format!("{error}; the script was not applied")))
+        }
+        reply => Ok(reply),
+    }
 }
 
 fn denied(denial: &Denial) -> Value {
@@ -117,7 +131,9 @@ impl Caller {
     /// Takes all steps of a plan.
     fn execute(&self, spec: &'static Spec, plan: PlanResult) -> Result<Value, Stop> {
         let mut step = match plan {
-            Err(error) => return Ok(value_of(Dialect::Tokens.encode(|out| out.error(&error.0)))),
+            Err(error) => {
+                return stop_at_limit(value_of(Dialect::Tokens.encode(|out| out.error(&error.0))));
+            }
             Ok(Plan::Reply(tokens)) => return Ok(value_of(tokens)),
             Ok(Plan::Execute(commands, format)) => {
                 Some((batch_request(commands, Consistency::Stale), Continuation::Write(format)))
@@ -136,10 +152,12 @@ impl Caller {
                 (Ok(Reply::Answers(answers)), Continuation::Then(_, resume)) => {
                     step = resume(&answers, out);
                 }
+                // A batch without guards fails as a whole only if its answers are too large.
+                (Ok(Reply::Error(..)), _) => return error(REPLY_TOO_LARGE),
                 (Ok(reply), _) => write_error(&reply, out),
             }
         }
-        Ok(value_of(tokens.freeze()))
+        stop_at_limit(value_of(tokens.freeze()))
     }
 
     /// Whether a command is refused, because it needs memory and there is none.
@@ -152,13 +170,13 @@ impl Caller {
 }
 
 /// Takes the value out of the reply to one call.
-fn only_value(reply: Reply) -> Value {
+fn only_value(reply: Reply) -> Result<Value, Stop> {
     if let Reply::Answers(mut answers) = reply
         && let Some(Answer::Value(value)) = answers.pop()
     {
-        return value;
+        return stop_at_limit(value);
     }
-    Value::Error("ERR the reply is too large".to_owned())
+    error(REPLY_TOO_LARGE)
 }
 
 impl Host for Caller {
@@ -190,14 +208,14 @@ impl Host for Caller {
         };
         let db = self.state.borrow().settings.db;
         match Call::of(definition, db, mode.resp3, words) {
-            Ok(call) => self.run.execute(Batch::of(Command::Call(call))).map(only_value),
+            Ok(call) => self.run.execute(Batch::of(Command::Call(call))).and_then(only_value),
             Err(text) => error(text),
         }
     }
 
     fn own(&self, words: Words) -> Result<Value, Stop> {
         match Call::new(0, true, words) {
-            Ok(call) => self.run.execute(Batch::of(Command::Call(call))).map(only_value),
+            Ok(call) => self.run.execute(Batch::of(Command::Call(call))).and_then(only_value),
             Err(text) => error(text),
         }
     }

@@ -17,6 +17,7 @@ use super::shebang;
 use crate::format::Format;
 use crate::request::syntax::{NOT_AN_INTEGER, OUT_OF_MEMORY};
 use crate::request::{Call, Value};
+use crate::types::base::limit_errors::{LIBRARIES_TOO_LARGE, SOURCE_TOO_LONG};
 use crate::types::hidden::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT_FOUND};
 use crate::types::hidden::scripts::{Digest, NO_SCRIPT, key_count, parse_digest};
 use crate::types::{Flags, Script, Words};
@@ -100,7 +101,7 @@ impl Interpreter {
 
     fn digest(&self, text: &[u8]) -> Result<Digest> {
         if text.len() > MAX_TEXT_BYTES {
-            return refuse("ERR the text of a script or a library has at most 1 MiB");
+            return refuse(SOURCE_TOO_LONG);
         }
         sha1(self.sandbox.guard(), text).as_bytes().try_into().or_else(refuse)
     }
@@ -209,7 +210,7 @@ impl Interpreter {
             loaded.cache.insert([&digest[..], &name.to_ascii_lowercase()].concat(), compiled);
         }
         let fits = loaded.size_bytes <= functions::MAX_BYTES;
-        if fits { Ok(library) } else { refuse(functions::TOO_LARGE) }
+        if fits { Ok(library) } else { refuse(LIBRARIES_TOO_LARGE) }
     }
 
     fn store(&mut self, policy: &[u8], loaded: Loaded) -> Result<Value> {

@@ -25,6 +25,9 @@ const SLOTS: c_int = 4 * MAX_LEVELS as c_int;
 /// An error or a status is cut to this length.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
+const TOO_DEEP: &str = "ERR reached lua stack limit: the reply has more than 15 nested tables, \
+                        and the script had no effect";
+
 /// Makes the text of an error or a status.
 pub fn one_line(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(MAX_LINE_BYTES)]).replace(['\r', '\n'], " ")
@@ -211,7 +214,8 @@ unsafe fn encode_table(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
         } else if has(c"verbatim_string", LUA_TTABLE) && has(c"string", LUA_TSTRING) {
             return Token::Bytes(string_at(state, -1)).encode(out);
         } else if level == MAX_LEVELS {
-            return Token::Error("ERR reached lua stack limit").encode(out);
+            Guard::of(state).halt(TOO_DEEP);
+            return Token::Null.encode(out);
         }
         let (start, mut count, is_map) = (out.len(), 0, has(c"map", LUA_TTABLE));
         Token::List(0).encode(out);

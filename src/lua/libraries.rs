@@ -21,9 +21,13 @@ use std::rc::Rc;
 use mlua::Lua;
 
 /// Installs the functions in a state whose globals are still those of Lua. They call `tick` after
-/// about 20 µs of work, and pass its error on.
-pub(super) fn install(lua: &Lua, tick: Rc<dyn Fn() -> mlua::Result<()>>) -> mlua::Result<()> {
-    let context = call::Context::new(lua, tick.clone())?;
+/// about 20 µs of work, and pass its error on. At a limit that Redis lacks, they call `halt`.
+pub(super) fn install(
+    lua: &Lua,
+    tick: Rc<dyn Fn() -> mlua::Result<()>>,
+    halt: Box<dyn Fn(&str) -> mlua::Error>,
+) -> mlua::Result<()> {
+    let context = call::Context::new(lua, tick.clone(), halt)?;
     let tick = lua.create_function(move |_, ()| tick())?;
     stack::install(lua, &tick)?;
     strings::install(lua, &context)?;

@@ -47,7 +47,8 @@ impl Sandbox {
         let state = Guarded::new(Lua::new_with(stock, LuaOptions::new())?)?;
         let (lua, guard) = (&state.lua, state.guard.clone());
         let tick = move || if guard.tick() { Ok(()) } else { Err(Error::runtime("stopped")) };
-        libraries::install(lua, Rc::new(tick))?;
+        let guard = state.guard.clone();
+        libraries::install(lua, Rc::new(tick), Box::new(move |reason| guard.halt(reason)))?;
         let natives = natives::table(&state, host.clock().as_nanos() as u64)?;
         natives.set("BAD_NAME", BAD_NAME)?;
         let bits = lua.create_table_from((0..FLAGS.len()).map(|bit| (FLAGS[bit], 1 << bit)))?;

@@ -100,7 +100,7 @@ fn values_and_errors_are_converted_as_in_redis() {
         EVAL | return 1 | 1 => ERR Number of keys can't be greater than number of args
         return {-1.9, true, false, {ok='a\r\nb'}, {double=.5}, nil, 7} => [-1 1 nil a  b 0.5]
         return {{map={a=1}}, {set={b=1}}, {big_number='12'}} => [[a 1] [b] 12]
-        local t = {} t[1] = t return t => [[[[[[[[[[[[[[[ERR reached lua stack limit]…
+        local t = {} t[1] = t return t => STOP ERR reached lua stack limit: the reply has more…
         return redis.call('zadd', 'z', 7314925614284801, 0.1) => 1
         return server.call('zrange', 'z', 0, -1, 'withscores') => [0.1 7314925614284801]
         redis.setresp(3) return redis.call('zscore', 'z', 0.1).double => 7314925614284801

@@ -371,6 +371,14 @@ mutants! {
     PendingGrowthIgnored,
     /// A stored result is admitted without a trial although its bound doesn't fit.
     ResultNotTried,
+    /// A transaction is proposed without a dry run although its bounds exceed a limit.
+    TransactionNotBounded,
+    /// A command that exceeds a limit while it is queued fails alone, and its transaction runs.
+    QueuedLimitIgnored,
+    /// A script goes on after a command has exceeded a limit.
+    ScriptPassesLimit,
+    /// The retry of a transaction that has succeeded gets a dry run, and can be refused.
+    RetryRefusedForLimit,
     /// The reserve counts from the present size of the data set, so it never ends.
     ReserveGrantedAnew,
     /// A victim is spared whenever it was written meanwhile.

@@ -22,6 +22,7 @@ use super::key::{Expiry, Key};
 use super::syntax::{CommandError, wrong_arity};
 use super::value::Value;
 use crate::encoding::Malformed;
+use crate::types::base::limit_errors::REPLY_TOO_LARGE;
 
 /// The error for a type and number that this version doesn't know.
 pub const UNKNOWN: Malformed = Malformed("unknown operation");
@@ -125,6 +126,6 @@ impl Operation {
     /// Computes the reply, and leaves the writes in `scope`. After an error they must be dropped.
     pub fn apply(&self, scope: &mut Scope<'_>) -> Result<Value, CommandError> {
         let value = self.definition.code.apply(&self.arguments, scope)?;
-        if value.is_within_limits() { Ok(value) } else { Err("ERR the reply is too large".into()) }
+        if value.is_within_limits() { Ok(value) } else { Err(REPLY_TOO_LARGE.into()) }
     }
 }

@@ -162,7 +162,7 @@ fn is_quick_call(call: &Call) -> bool {
         && definition.blocking.is_none()
         && !definition.uses_reserve
         && call.visited_rows() == 0
-        && !(definition.trims_without_limit)(call.words())
+        && (definition.removes)(call.words()) < usize::MAX
 }
 
 /// The streams that a bundle writes. A blocked XREAD has to get just what the first write adds, and

@@ -14,7 +14,7 @@ use std::ops::Range;
 use super::base::data::{Data, Outcome};
 use super::base::declaration::Access;
 use super::base::definition::Code::{Change, Query};
-use super::base::definition::Definition;
+use super::base::definition::{Definition, Reach};
 use super::base::facts::commands;
 use super::base::key::GROWN_VALUE_BYTES;
 use super::base::reply::count;
@@ -35,8 +35,9 @@ commands! {
     "BITFIELD key [<GET encoding offset | SET encoding offset value | INCRBY encoding offset \
      increment | OVERFLOW <WRAP | SAT | FAIL>> ...]"
     "bitfield" -2 [GROWS] [Write Bitmap] [MODIFY.at(1).without(&["SET", "INCRBY"], Access::READ)] =>
-        Change(bitfield), size: |words| size(parse_steps(words).map(|steps| needed_len(&steps))),
-        event: Some("setbit");
+        Change(bitfield), size: |words| size(length_for_fields(words)),
+        event: Some("setbit"),
+        reach: |words| reach(length_for_fields(words));
     /// Reads integers of any width from a string.
     "BITFIELD_RO key [GET encoding offset ...]"
     "bitfield_ro" -2 [] [Read Bitmap Fast] [READ.at(1)] => Query(bitfield_ro);
@@ -53,12 +54,27 @@ commands! {
     /// Writes the bit at an offset, and returns the old one.
     "SETBIT key offset value"
     "setbit" 4 [GROWS] [Write Bitmap] [MODIFY.at(1)] =>
-        Change(setbit), size: |words| size(parse_offset(&words[2], 1).map(|at| at / 8 + 1));
+        Change(setbit), size: |words| size(length_for_bit(words)),
+        reach: |words| reach(length_for_bit(words));
 }
 
 /// The memory for a string that grows to `len` bytes. A call that will fail needs none.
 fn size(len: Outcome<usize>) -> u64 {
     len.ok().filter(|&len| len <= GROWN_VALUE_BYTES).unwrap_or(0) as u64
+}
+
+fn reach(len: Outcome<usize>) -> Reach {
+    if len.is_ok_and(|len| len > GROWN_VALUE_BYTES) { Reach::Unbounded } else { Reach::EachRow }
+}
+
+/// The length that SETBIT needs its string to have.
+fn length_for_bit(words: &Words) -> Outcome<usize> {
+    parse_offset(&words[2], 1).map(|at| at / 8 + 1)
+}
+
+/// The length that BITFIELD needs its string to have.
+fn length_for_fields(words: &Words) -> Outcome<usize> {
+    parse_steps(words).map(|steps| needed_len(&steps))
 }
 
 /// Parses an offset that counts in units of this many bits.

@@ -10,6 +10,7 @@ use super::base::definition::{Code, Definition};
 use super::base::event::Events;
 use super::base::facts::{Flags, Route};
 use super::base::key::{DATABASES, HIDDEN, Key};
+use super::base::limit_errors::TOO_MANY_KEYS;
 use super::base::notices;
 use super::base::syntax::{CommandError, wrong_arity};
 use super::base::value::Value;
@@ -76,7 +77,7 @@ impl Call {
             keys.len() <= MAX_KEYS
         });
         if !fits {
-            return Err(format!("ERR this command takes at most {MAX_KEYS} keys").into());
+            return Err(TOO_MANY_KEYS.into());
         }
         for &name in definition.hidden {
             let reads = matches!(definition.code, Code::Query(_));
@@ -137,6 +138,14 @@ impl Call {
         queries.into_iter().flat_map(|words| Self::new(self.db(), true, words)).collect()
     }
 
+    /// The memory that the call takes besides the bytes of its words.
+    pub(crate) fn overhead_bytes(&self) -> usize {
+        let Parts { words, keys, .. } = &*self.0;
+        let key_bytes =
+            if keys.spilled() { keys.capacity() * size_of::<(Key, Access)>() } else { 0 };
+        size_of::<Parts>() + words.memory_bytes() - words.size_bytes() + key_bytes
+    }
+
     /// Whether the reply has the shape of RESP3.
     pub(crate) fn resp3(&self) -> bool {
         self.0.resp3
@@ -167,6 +176,33 @@ impl Call {
         let is_fast_query =
             || !self.is_write() && self.declaration().categories.contains(&Category::Fast);
         if rows > 0 && is_fast_query() { 0 } else { rows }
+    }
+
+    /// The most rows that the call spends steps for, besides those that it returns or removes.
+    pub(crate) fn most_rows_with_steps(&self) -> usize {
+        // A read whose words limit its reply finds those rows by their ranks.
+        let is_range = !self.is_write() && self.0.definition.returns.is_some();
+        if is_range { 0 } else { self.visited_rows() }
+    }
+
+    /// The most elements that the call returns from each of its keys.
+    pub(crate) fn returned_rows(&self) -> usize {
+        let definition = self.definition();
+        let mut accesses = self.keys().iter().map(|&(_, access)| access);
+        if let Some(returns) = definition.returns {
+            return returns(self.words());
+        }
+        if definition.has(Flags::STORES) {
+            let has_target = accesses.any(|access| access == Access::REPLACE);
+            return if has_target { 0 } else { usize::MAX };
+        }
+        let is_fast = definition.is_in(Category::Fast);
+        if !is_fast && !self.is_write() {
+            return usize::MAX;
+        }
+        // A fast command that adds data, such as HINCRBY, reveals only a number.
+        let is_number = is_fast && definition.has(Flags::GROWS);
+        if !is_number && accesses.any(Access::reads) { self.words().len() } else { 0 }
     }
 
     /// Whether the call names a deadline by the wall clock.

@@ -27,13 +27,16 @@ commands! {
     "geoadd" -5 [GROWS] [Write Geo] [UPDATE.at(1)] => Change(geoadd);
     /// Measures how far two members are apart.
     "GEODIST key member1 member2 [M | KM | FT | MI]"
-    "geodist" -4 [] [Read Geo] [READ.at(1)] => Query(geodist);
+    "geodist" -4 [] [Read Geo] [READ.at(1)] => Query(geodist),
+        returns: Some(Words::len);
     /// Returns the positions of members as geohashes.
     "GEOHASH key [member ...]"
-    "geohash" -2 [] [Read Geo] [READ.at(1)] => Query(geohash);
+    "geohash" -2 [] [Read Geo] [READ.at(1)] => Query(geohash),
+        returns: Some(Words::len);
     /// Returns the positions of members in degrees.
     "GEOPOS key [member ...]"
-    "geopos" -2 [] [Read Geo] [READ.at(1)] => Query(geopos);
+    "geopos" -2 [] [Read Geo] [READ.at(1)] => Query(geopos),
+        returns: Some(Words::len);
     /// Returns or stores the members near a position.
     "GEORADIUS key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
      [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]"

@@ -23,8 +23,9 @@ pub(crate) use field::put_shifted;
 use super::base::data::{Data, Outcome};
 use super::base::decimal::Decimal;
 use super::base::definition::Code::{Change, Query};
-use super::base::definition::Definition;
+use super::base::definition::{Definition, UNBOUNDED};
 use super::base::facts::commands;
+use super::base::members::reach_of_draw;
 use super::base::members::{Page, random_count, random_positions};
 use super::base::reply::{count, ok};
 use super::base::syntax::wrong_arity;
@@ -118,10 +119,12 @@ commands! {
     "hpttl" -5 [] [Read Hash Fast] [READ.at(1)] => Query(|words, data| httl(words, data, PX));
     /// Returns random fields.
     "HRANDFIELD key [count [WITHVALUES]]"
-    "hrandfield" -2 [] [Read Hash] [READ.at(1)] => Query(hrandfield), repeats: true;
+    "hrandfield" -2 [] [Read Hash] [READ.at(1)] => Query(hrandfield), repeats: true,
+        reach: reach_of_draw;
     /// Returns the fields of a hash in several steps.
     "HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]"
-    "hscan" -3 [] [Read Hash] [READ.at(1)] => Query(hscan);
+    "hscan" -3 [] [Read Hash] [READ.at(1)] => Query(hscan),
+        reach: UNBOUNDED;
     /// Writes fields, and counts the new ones.
     "HSET key field value [field value ...]"
     "hset" -4 [GROWS] [Write Hash Fast] [UPDATE.at(1)] => Change(hset);

@@ -28,7 +28,8 @@ commands! {
     group "list"
     /// Returns the element at an index.
     "LINDEX key index"
-    "lindex" 3 [] [Read List] [READ.at(1)] => Query(lindex);
+    "lindex" 3 [] [Read List] [READ.at(1)] => Query(lindex),
+        returns: Some(|_| 1);
     /// Adds an element beside another.
     "LINSERT key <BEFORE | AFTER> pivot element"
     "linsert" 5 [GROWS] [Write List] [EXTEND.at(1)] => Change(linsert), visits: ALL_ROWS;
@@ -62,7 +63,8 @@ commands! {
         Change(|words, data| pushx(words, data, Left)), event: Some("lpush");
     /// Returns the elements between two indexes.
     "LRANGE key start stop"
-    "lrange" 4 [] [Read List] [READ.at(1)] => Query(lrange);
+    "lrange" 4 [] [Read List] [READ.at(1)] => Query(lrange),
+        returns: Some(Words::spanned);
     /// Removes the elements that equal a value.
     "LREM key count element"
     "lrem" 4 [] [Write List] [DELETE_IF.at(1)] => Change(lrem), visits: ALL_ROWS;
@@ -71,7 +73,8 @@ commands! {
     "lset" 4 [GROWS] [Write List] [UPDATE.at(1)] => Change(lset);
     /// Keeps only the elements between two indexes.
     "LTRIM key start stop"
-    "ltrim" 4 [] [Write List] [DELETE_IF.at(1)] => Change(ltrim);
+    "ltrim" 4 [] [Write List] [DELETE_IF.at(1)] => Change(ltrim),
+        removes: ALL_ROWS;
     /// Removes and returns the last elements.
     "RPOP key [count]"
     "rpop" -2 [] [Write List Fast] [TAKE.at(1)] => Change(|words, data| pop(words, data, Right)),

@@ -43,7 +43,7 @@ use hashbrown::HashMap;
 pub use base::data::Content;
 #[cfg(feature = "server")]
 pub use base::data::{Budget, Context, Object, Slot};
-pub use base::definition::{Definition, Script};
+pub use base::definition::{Definition, Reach, Script};
 pub(crate) use base::facts::commands;
 pub use base::facts::{Facts, Flags, Route};
 pub use base::words::{Span, Spans, Words};

@@ -25,8 +25,9 @@ use crc::{CRC_64_REDIS, Crc, Table};
 
 use super::base::data::{Data, Object, Outcome};
 use super::base::definition::Code::{Change, Query};
-use super::base::definition::Definition;
+use super::base::definition::{Definition, Reach};
 use super::base::facts::commands;
+use super::base::limit_errors::PAYLOAD_TOO_LARGE;
 use super::base::reply::ok;
 use super::base::syntax::{CommandError, SYNTAX};
 use super::base::value::Value;
@@ -44,7 +45,8 @@ commands! {
     "RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
     "restore" -4 [GROWS] [Keyspace Write Dangerous] [REPLACE.at(1)] => Change(restore),
         size: |words| most_restored(&words[3]) as u64, has_absolute_deadline: has_absolute_deadline,
-        creates_anew: true;
+        creates_anew: true,
+        reach: |words| reach(&words[3]);
 }
 
 /// The codes for the types of values, with their encodings.
@@ -97,8 +99,7 @@ const MAX_MEMORY_BYTES: usize = 512 << 20;
 const MAX_EXPANSION: usize = 1024;
 
 const DAMAGED: CommandError = CommandError(Cow::Borrowed("ERR Bad data format"));
-const TOO_LARGE: CommandError =
-    CommandError(Cow::Borrowed("ERR the value in the payload is too large"));
+const TOO_LARGE: CommandError = CommandError(Cow::Borrowed(PAYLOAD_TOO_LARGE));
 
 static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
@@ -192,6 +193,13 @@ fn room_for(payload: &[u8], estimated_bytes: usize) -> usize {
 fn most_restored(payload: &[u8]) -> usize {
     let Estimate { memory_bytes, is_exact } = estimate(payload);
     if is_exact { memory_bytes } else { room_for(payload, memory_bytes) }
+}
+
+/// A payload has bounds if it was measured whole, and neither is damaged nor may be too large.
+fn reach(payload: &[u8]) -> Reach {
+    let Estimate { memory_bytes, is_exact } = estimate(payload);
+    let is_known = is_exact && memory_bytes < MAX_STRING_BYTES.min(memory_limit(payload));
+    if is_known { Reach::EachRow } else { Reach::Unbounded }
 }
 
 /// Checks the checksum, the syntax and the size of a payload, and spends for both passes.

@@ -6,8 +6,9 @@
 
 use super::base::data::{Data, Outcome};
 use super::base::definition::Code::{Change, Query};
-use super::base::definition::Definition;
+use super::base::definition::{Definition, Reach, UNBOUNDED};
 use super::base::facts::commands;
+use super::base::members::reach_of_draw;
 use super::base::members::{Page, random_rows, signed_count};
 use super::base::reply::count;
 use super::base::syntax::SYNTAX;
@@ -31,11 +32,13 @@ commands! {
     /// Returns the members of the first set that no other has.
     "SDIFF key [key ...]"
     "sdiff" -2 [] [Read Set] [READ.rest(1, 1)] =>
-        Query(|words, data| combine(words, data, difference));
+        Query(|words, data| combine(words, data, difference)),
+        reach: |_| Reach::EachRowPerKey;
     /// Stores the members of the first set that no other has.
     "SDIFFSTORE destination key [key ...]"
     "sdiffstore" -3 [GROWS STORES] [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
-        Change(|words, data| store(words, data, difference));
+        Change(|words, data| store(words, data, difference)),
+        reach: |_| Reach::EachRowPerKey;
     /// Returns the members that all sets have.
     "SINTER key [key ...]"
     "sinter" -2 [] [Read Set] [READ.rest(1, 1)] =>
@@ -68,13 +71,15 @@ commands! {
         returns: Some(Words::popped);
     /// Returns random members.
     "SRANDMEMBER key [count]"
-    "srandmember" -2 [] [Read Set] [READ.at(1)] => Query(srandmember), repeats: true;
+    "srandmember" -2 [] [Read Set] [READ.at(1)] => Query(srandmember), repeats: true,
+        returns: Some(Words::popped), reach: reach_of_draw;
     /// Removes members from a set.
     "SREM key member [member ...]"
     "srem" -3 [] [Write Set Fast] [DELETE_IF.at(1)] => Change(srem);
     /// Returns the members of a set in several steps.
     "SSCAN key cursor [MATCH pattern] [COUNT count]"
-    "sscan" -3 [] [Read Set] [READ.at(1)] => Query(sscan);
+    "sscan" -3 [] [Read Set] [READ.at(1)] => Query(sscan),
+        reach: UNBOUNDED;
     /// Returns the members of all sets.
     "SUNION key [key ...]"
     "sunion" -2 [] [Read Set] [READ.rest(1, 1)] => Query(|words, data| combine(words, data, union));

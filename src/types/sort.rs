@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 
 use super::base::data::{Budget, Content, Data, Outcome};
 use super::base::definition::Code::{Change, Query};
-use super::base::definition::Definition;
+use super::base::definition::{Definition, Reach};
 use super::base::facts::commands;
 use super::base::reply::count;
 use super::base::syntax::{SYNTAX, WRONG_TYPE};
@@ -25,11 +25,13 @@ commands! {
     "sort" -2 [GROWS STORES] [Write Set SortedSet List Dangerous]
         [READ.at(1), REPLACE.after("STORE", 2)] =>
         Change(sort), reads_other_keys: reads_other_keys, size: most_stored_by_get,
-        event: Some("sortstore");
+        event: Some("sortstore"),
+        returns: Some(most_returned), reach: reach;
     /// Returns the elements of a list, a set or a sorted set in order.
     "SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]"
     "sort_ro" -2 [] [Read Set SortedSet List Dangerous] [READ.at(1)] =>
-        Query(|words, data| Sort::parse(words, false)?.reply(data)), reads_other_keys: reads_other_keys;
+        Query(|words, data| Sort::parse(words, false)?.reply(data)), reads_other_keys: reads_other_keys,
+        reach: reach;
 }
 
 /// The rows that finding a key by a pattern counts for.
@@ -191,6 +193,16 @@ impl<'a> Sort<'a> {
 fn reads_other_keys(words: &Words) -> bool {
     let is_key = |pattern: &Pattern| matches!(pattern, Pattern::Key { .. });
     Sort::parse(words, true).is_ok_and(|sort| is_key(&sort.by) || sort.gets.iter().any(is_key))
+}
+
+/// The size of the source bounds neither the values of other keys nor the repetitions of `GET #`.
+fn reach(words: &Words) -> Reach {
+    let has_gets = Sort::parse(words, true).is_ok_and(|sort| sort.gets != [Pattern::Element]);
+    if has_gets || reads_other_keys(words) { Reach::Unbounded } else { Reach::EachRow }
+}
+
+fn most_returned(words: &Words) -> usize {
+    Sort::parse(words, true).ok().filter(|sort| sort.target.is_none()).map_or(0, |sort| sort.limit)
 }
 
 /// The most that a result takes which GET has made of other things than the elements. Only the

@@ -19,8 +19,9 @@ pub(super) use score::{NOT_A_FLOAT, Score, parse_score};
 
 use super::base::data::{Data, Outcome};
 use super::base::definition::Code::{Change, Query};
-use super::base::definition::Definition;
+use super::base::definition::{ALL_ROWS, Definition, Reach, UNBOUNDED};
 use super::base::facts::commands;
+use super::base::members::reach_of_draw;
 use super::base::members::{Page, random_count, random_rows};
 use super::base::reply::count;
 use super::base::syntax::{SYNTAX, wrong_arity};
@@ -51,11 +52,13 @@ commands! {
     /// Returns the members of the first sorted set that no other has.
     "ZDIFF numkeys key [key ...] [WITHSCORES]"
     "zdiff" -3 [] [Read SortedSet] [READ.counted(1, 1)] =>
-        Query(|words, data| combine::list(words, data, Difference));
+        Query(|words, data| combine::list(words, data, Difference)),
+        reach: |_| Reach::EachRowPerKey;
     /// Stores the members of the first sorted set that no other has.
     "ZDIFFSTORE destination numkeys key [key ...]"
     "zdiffstore" -4 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
-        Change(|words, data| combine::store(words, data, Difference));
+        Change(|words, data| combine::store(words, data, Difference)),
+        reach: |_| Reach::EachRowPerKey;
     /// Adds a number to the score of a member.
     "ZINCRBY key increment member"
     "zincrby" 4 [GROWS] [Write SortedSet Fast] [MODIFY.at(1)] =>
@@ -96,19 +99,23 @@ commands! {
         Change(|words, data| zpop(words, data, Ascending)), returns: Some(Words::popped);
     /// Returns random members.
     "ZRANDMEMBER key [count [WITHSCORES]]"
-    "zrandmember" -2 [] [Read SortedSet] [READ.at(1)] => Query(zrandmember), repeats: true;
+    "zrandmember" -2 [] [Read SortedSet] [READ.at(1)] => Query(zrandmember), repeats: true,
+        returns: Some(Words::popped), reach: reach_of_draw;
     /// Returns the members between two ranks, scores or strings.
     "ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]"
     "zrange" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, None));
+        Query(|words, data| range::zrange(words, data, None)),
+        returns: Some(range::most_in_range);
     /// Returns the members between two strings.
     "ZRANGEBYLEX key min max [LIMIT offset count]"
     "zrangebylex" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, Some((By::Member, Ascending))));
+        Query(|words, data| range::zrange(words, data, Some((By::Member, Ascending)))),
+        returns: Some(range::most_by_limit);
     /// Returns the members between two scores.
     "ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]"
     "zrangebyscore" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, Some((By::Score, Ascending))));
+        Query(|words, data| range::zrange(words, data, Some((By::Score, Ascending)))),
+        returns: Some(range::most_by_limit);
     /// Stores the members between two ranks, scores or strings.
     "ZRANGESTORE destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]"
     "zrangestore" -5 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.at(2)] =>
@@ -123,34 +130,41 @@ commands! {
     /// Removes the members between two strings.
     "ZREMRANGEBYLEX key min max"
     "zremrangebylex" 4 [] [Write SortedSet] [DELETE_IF.at(1)] =>
-        Change(|words, data| range::zremrange(words, data, By::Member));
+        Change(|words, data| range::zremrange(words, data, By::Member)),
+        removes: ALL_ROWS;
     /// Removes the members between two ranks.
     "ZREMRANGEBYRANK key start stop"
     "zremrangebyrank" 4 [] [Write SortedSet] [DELETE_IF.at(1)] =>
-        Change(|words, data| range::zremrange(words, data, By::Rank));
+        Change(|words, data| range::zremrange(words, data, By::Rank)),
+        removes: ALL_ROWS;
     /// Removes the members between two scores.
     "ZREMRANGEBYSCORE key min max"
     "zremrangebyscore" 4 [] [Write SortedSet] [DELETE_IF.at(1)] =>
-        Change(|words, data| range::zremrange(words, data, By::Score));
+        Change(|words, data| range::zremrange(words, data, By::Score)),
+        removes: ALL_ROWS;
     /// Returns the members between two ranks, the highest first.
     "ZREVRANGE key start stop [WITHSCORES]"
     "zrevrange" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, Some((By::Rank, Descending))));
+        Query(|words, data| range::zrange(words, data, Some((By::Rank, Descending)))),
+        returns: Some(range::most_in_range);
     /// Returns the members between two strings, the highest first.
     "ZREVRANGEBYLEX key max min [LIMIT offset count]"
     "zrevrangebylex" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, Some((By::Member, Descending))));
+        Query(|words, data| range::zrange(words, data, Some((By::Member, Descending)))),
+        returns: Some(range::most_by_limit);
     /// Returns the members between two scores, the highest first.
     "ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]"
     "zrevrangebyscore" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, Some((By::Score, Descending))));
+        Query(|words, data| range::zrange(words, data, Some((By::Score, Descending)))),
+        returns: Some(range::most_by_limit);
     /// Counts the members after a member.
     "ZREVRANK key member [WITHSCORE]"
     "zrevrank" -3 [] [Read SortedSet Fast] [READ.at(1)] =>
         Query(|words, data| zrank(words, data, Descending));
     /// Returns the members of a sorted set and their scores in several steps.
     "ZSCAN key cursor [MATCH pattern] [COUNT count]"
-    "zscan" -3 [] [Read SortedSet] [READ.at(1)] => Query(zscan);
+    "zscan" -3 [] [Read SortedSet] [READ.at(1)] => Query(zscan),
+        reach: UNBOUNDED;
     /// Returns the score of a member.
     "ZSCORE key member"
     "zscore" 3 [] [Read SortedSet Fast] [READ.at(1)] =>

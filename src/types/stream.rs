@@ -29,7 +29,7 @@ pub(super) use layout::{Consumer, Counters, Entry, Group, Pending};
 
 use super::base::data::{Data, Outcome};
 use super::base::definition::Code::{Change, Query};
-use super::base::definition::Definition;
+use super::base::definition::{Definition, Reach, UNBOUNDED};
 use super::base::facts::commands;
 use super::base::reply::{count, ok};
 use super::base::syntax::{SYNTAX, wrong_arity};
@@ -56,7 +56,7 @@ commands! {
      [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]"
     "xadd" -5 [GROWS] [Write Stream Fast] [UPDATE.at(1)] =>
         Change(xadd), options_since: Options::format, visits: Options::most_visited,
-        trims_without_limit: Options::trims_without_limit;
+        removes: Options::most_removed, reach: Options::reach;
     /// Finds idle pending entries, and gives them to a consumer.
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]"
     "xautoclaim" -6 [] [Write Stream Fast] [DELETE_IF.at(1)] => Change(claims::xautoclaim),
@@ -86,44 +86,52 @@ commands! {
     /// Removes a consumer, and forgets its pending entries.
     "XGROUP DELCONSUMER key group consumer"
     "xgroup|delconsumer" 5 [] [Write Stream] [DELETE_IF.at(2)] => Change(groups::delconsumer),
-        event: Some("xgroup-delconsumer");
+        event: Some("xgroup-delconsumer"),
+        reach: UNBOUNDED;
     /// Removes a group with its consumers.
     "XGROUP DESTROY key group"
     "xgroup|destroy" 4 [] [Write Stream] [DELETE_IF.at(2)] => Change(groups::destroy),
-        event: Some("xgroup-destroy");
+        event: Some("xgroup-destroy"),
+        reach: UNBOUNDED;
     /// Sets the id after which a group goes on reading.
     "XGROUP SETID key group <id | $> [ENTRIESREAD entries-read]"
     "xgroup|setid" -5 [] [Write Stream] [UPDATE.at(2)] => Change(groups::setid),
         uses_reserve: true, event: Some("xgroup-setid");
     /// Describes the consumers of a group.
     "XINFO CONSUMERS key group"
-    "xinfo|consumers" 4 [] [Read Stream] [READ.at(2)] => Query(info::consumers);
+    "xinfo|consumers" 4 [] [Read Stream] [READ.at(2)] => Query(info::consumers),
+        reach: UNBOUNDED;
     /// Describes the groups of a stream.
     "XINFO GROUPS key"
-    "xinfo|groups" 3 [] [Read Stream] [READ.at(2)] => Query(info::groups);
+    "xinfo|groups" 3 [] [Read Stream] [READ.at(2)] => Query(info::groups),
+        reach: UNBOUNDED;
     /// Describes a stream.
     "XINFO STREAM key [FULL [COUNT count]]"
-    "xinfo|stream" -3 [] [Read Stream] [READ.at(2)] => Query(info::stream);
+    "xinfo|stream" -3 [] [Read Stream] [READ.at(2)] => Query(info::stream),
+        reach: UNBOUNDED;
     /// Counts the entries of a stream.
     "XLEN key"
     "xlen" 2 [] [Read Stream Fast] [INSPECT.at(1)] =>
         Query(|words, data| Ok(count(Entry::all(data.get(&words[1], Stream)?).len())));
     /// Describes the entries that a group has read but not acknowledged.
     "XPENDING key group [[IDLE min-idle-time] start end count [consumer]]"
-    "xpending" -3 [] [Read Stream] [READ.at(1)] => Query(info::xpending);
+    "xpending" -3 [] [Read Stream] [READ.at(1)] => Query(info::xpending),
+        reach: UNBOUNDED;
     /// Returns the entries between two ids.
     "XRANGE key start end [COUNT count]"
-    "xrange" -4 [] [Read Stream] [READ.at(1)] => Query(|words, data| xrange(words, data, 2, 3));
+    "xrange" -4 [] [Read Stream] [READ.at(1)] => Query(|words, data| xrange(words, data, 2, 3)),
+        returns: Some(most_in_range);
     /// Returns the entries after an id, for each of several streams.
     "XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"
     "xread" -4 [] [Read Stream Blocking] [READ.streams(1)] =>
-        Query(delivery::xread), blocking: delivery::BLOCKING;
+        Query(delivery::xread), blocking: delivery::BLOCKING,
+        returns: Some(delivery::most_delivered);
     /// Delivers new entries to a consumer, or its pending ones again.
     "XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] \
      [NOACK] STREAMS key [key ...] id [id ...]"
     "xreadgroup" -7 [] [Write Stream Blocking] [MODIFY.streams(4)] =>
         Change(delivery::xreadgroup), blocking: delivery::BLOCKING, uses_reserve: true,
-        visits: delivery::most_read, event: None, returns: Some(delivery::most_delivered),
+        reach: delivery::reach_of_group_read, visits: delivery::most_read, event: None, returns: Some(delivery::most_delivered),
         options_since: delivery::format_of_read, due_queries: delivery::due_queries;
     /// Returns the milliseconds until a pending entry of a group has been idle for a given time.
     "_XDUE key group min-idle-time"
@@ -136,19 +144,24 @@ commands! {
     "_xready" -3 [INTERNAL] [Read Stream] [READ.at(1)] => Query(delivery::ready);
     /// Returns the entries between two ids, the newest first.
     "XREVRANGE key end start [COUNT count]"
-    "xrevrange" -4 [] [Read Stream] [READ.at(1)] => Query(|words, data| xrange(words, data, 3, 2));
+    "xrevrange" -4 [] [Read Stream] [READ.at(1)] => Query(|words, data| xrange(words, data, 3, 2)),
+        returns: Some(most_in_range);
     /// Sets the last id and the counters of a stream.
     "XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]"
     "xsetid" -3 [GROWS] [Write Stream Fast] [UPDATE.at(1)] => Change(xsetid);
     /// Removes the oldest entries.
     "XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]"
     "xtrim" -4 [] [Write Stream] [DELETE_IF.at(1)] =>
-        Change(xtrim), options_since: Options::format, visits: Options::most_visited;
+        Change(xtrim), options_since: Options::format, visits: Options::most_visited,
+        removes: Options::most_removed, reach: Options::reach;
 }
 
 /// Redis keeps entries in blocks up to this number and size. A trim with `~` removes whole blocks.
 pub(super) const BLOCK_ENTRIES: usize = 100;
 pub(super) const BLOCK_BYTES: usize = 4096;
+
+/// The most entries that a trim with `~` and without LIMIT removes.
+const USUAL_TRIM_ENTRIES: usize = 100 * BLOCK_ENTRIES;
 
 fn existing<'a>(data: &'a Data, key: &[u8]) -> Outcome<&'a Rows> {
     Ok(Some(data.get(key, Stream)?).filter(|it| !it.is_empty()).ok_or("ERR no such key")?)
@@ -226,10 +239,19 @@ impl Options {
         Self::policy_of(words).map_or(0, |policy| policy.most_visited(words))
     }
 
-    fn trims_without_limit(words: &Words) -> bool {
-        let Ok(options) = Self::parse(words, Format::NEWEST) else { return false };
-        let has_usual_limit = options.is_rough && options.limit.is_none();
-        options.keep.is_some() && !has_usual_limit
+    /// The most entries that the trim removes. Any LIMIT counts as none.
+    fn most_removed(words: &Words) -> usize {
+        match Self::parse(words, Format::NEWEST) {
+            Ok(Self { keep: None, .. }) | Err(_) => 0,
+            Ok(Self { is_rough: true, limit: None, .. }) => USUAL_TRIM_ENTRIES,
+            Ok(_) => usize::MAX,
+        }
+    }
+
+    /// With ACKED, a trim asks all groups again for each batch of entries.
+    fn reach(words: &Words) -> Reach {
+        let repeats = Self::policy_of(words) == Some(Policy::OnlyAcknowledged);
+        if repeats { Reach::Unbounded } else { Reach::EachRow }
     }
 
     fn check(&self, words: &Words) -> Outcome<()> {
@@ -263,7 +285,7 @@ impl Options {
     fn roughly(&self, stream: &Rows, excess: usize, len: usize) -> usize {
         let limit = match self.limit {
             Some(0) => usize::MAX,
-            limit => limit.unwrap_or(100 * BLOCK_ENTRIES),
+            limit => limit.unwrap_or(USUAL_TRIM_ENTRIES),
         };
         let entry_bytes = Entry::all(stream).next().map_or(0, |oldest| oldest.body.len());
         let block_entries = (BLOCK_BYTES / (entry_bytes + 1)).clamp(1, BLOCK_ENTRIES);
@@ -340,6 +362,10 @@ fn xdel(words: &Words, data: &mut Data) -> Outcome {
     let stream = data.edit(&words[1], Stream);
     Counters { deleted: counters.deleted.max(highest), ..counters }.save(stream);
     Ok(count(ids.into_iter().filter(|&id| Entry::remove(stream, id)).count()))
+}
+
+fn most_in_range(words: &Words) -> usize {
+    words.highest_after("count", 4, 1).unwrap_or(usize::MAX)
 }
 
 /// The words `low` and `high` are the ends of the range.

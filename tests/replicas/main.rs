@@ -40,6 +40,7 @@ mod scripts;
 mod slow_links;
 mod snapshots;
 mod tracking;
+mod transactions;
 mod turns;
 mod upgrade;
 mod users;

@@ -64,7 +64,7 @@ const LAYERS: [(&str, &str); 19] = [
     ("raft", "encoding format"),
     ("fsm", "encoding format collection types request acl old_paths"),
     ("wal", "encoding format raft"),
-    ("group", "encoding format types request acl lua raft fsm old_paths"),
+    ("group", "encoding format types request acl commands lua raft fsm old_paths"),
     ("shards", "encoding format collection types request acl commands raft fsm group"),
     ("router", "format types request acl raft group shards"),
     ("protocol", "encoding format units collection types request acl commands old_paths"),
@@ -84,7 +84,7 @@ const FOLDERS: [(&str, &str); 7] = [
          execution/view execution/answer_size execution/job execution/execute execution/edit \
          execution/operation execution/call execution/notify execution/import state \
          sharding/hidden sharding/moves sharding/maps sharding/shard apply query without_effect snapshot \
-         costs/growth costs/estimate costs/forecast costs/changes costs/preview costs/reply_forecast costs/checks",
+         costs/growth costs/sizes costs/demand costs/estimate costs/forecast costs/changes costs/preview costs/reply_forecast costs/checks",
     ),
     (
         "shards",
@@ -104,7 +104,7 @@ const FOLDERS: [(&str, &str); 7] = [
          members/tasks members/lag integrity/state_check snapshots/take snapshots/backups \
          snapshots/skip snapshots/transfer \
          capacity/victims capacity/admission requests/deadlines requests/streams time/ticks \
-         requests/apply requests/scripts requests/prepare group status requests/committed \
+         requests/apply requests/scripts requests/transactions requests/prepare group status requests/committed \
          requests/lease_reads requests/without_entry requests/pacing requests/submit",
     ),
     (
@@ -127,7 +127,7 @@ const FOLDERS: [(&str, &str); 7] = [
          peek strings keys transaction connection/subscriptions rights \
          connection/clients connection/tracking connection/settings \
          node/sentinel node/cluster node/server node/info node/redis_settings node/config node/slow \
-         node/acl describe table effect exec continuation session native",
+         node/acl describe table answer_limits effect exec continuation session native",
     ),
     ("lua/libraries", "stack call pattern strings bit structs message_pack json"),
 ];

@@ -22,6 +22,7 @@
 //!  pipelines  the order within a slot         load        overload and full caches
 //!  costs      the time that applying takes    trackers    clients that cache a key
 //!  splits     commands on several slots       starts      the format of a new cluster
+//!  transactions  those near a limit, which have to be applied whole or not at all
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -62,6 +63,7 @@ mod subscribers;
 mod templates;
 mod trace;
 mod trackers;
+mod transactions;
 mod tunnels;
 mod versions;
 mod world;

@@ -90,6 +90,9 @@ impl World {
             self.pipelines.1.insert(ticket, None);
             self.input(machine, input_for(ticket, Batch::of(set)));
         }
+        if self.plan.pipelined_sets % 2 == 1 {
+            self.send_transaction_near_limit(machine, connection);
+        }
         let longest = if self.shards.map().moving.is_some() { 150 * MS } else { 600 * MS };
         let pause = self.within((100, longest));
         self.after(pause, Event::Pipeline);

@@ -832,6 +832,7 @@ impl World {
                 reply => reply,
             };
             self.client_is_told(ticket, &reply, applied);
+            super::transactions::check_is_whole(ticket, &reply);
             self.check_reply_under_load(ticket, &reply);
             self.reply(ticket, reply);
         }

@@ -33,7 +33,8 @@ commands! {
     /// Closes connections.
     "CLIENT KILL <ip:port | <ID client-id | TYPE <NORMAL | PUBSUB> | USER username | ADDR ip:port \
      | LADDR ip:port | SKIPME <YES | NO> | MAXAGE maxage> ...>"
-    "client|kill" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => client_kill;
+    "client|kill" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => client_kill,
+        check_limits: |call| call.check_word_limit();
     /// Delays the commands of the node's clients.
     "CLIENT PAUSE timeout [WRITE | ALL]"
     "client|pause" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => |call| {

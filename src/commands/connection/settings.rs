@@ -11,6 +11,7 @@ use crate::encoding::parse_i64;
 use crate::request::Consistency;
 use crate::request::security::DEFAULT_USER;
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
+use crate::types::base::limit_errors::NAME_TOO_LONG;
 use crate::types::{Words, commands};
 
 commands! {
@@ -63,7 +64,7 @@ commands! {
             }
         }
         Err(format!("ERR Unrecognized option '{}'", call.text(2)).into())
-    };
+    }, check_limits: |call| check_name_length(&call[3]);
     /// Names the connection.
     "CLIENT SETNAME connection-name"
     "client|setname" 3 [LOCAL NO_SCRIPT] [Connection] => |call| {
@@ -150,11 +151,13 @@ fn auth(call: &mut Invocation<'_>) -> PlanResult {
     if verdict.is_pending() { Ok(Plan::Pending) } else { call.ok() }
 }
 
+fn check_name_length(name: &[u8]) -> Result<(), CommandError> {
+    if name.len() <= MAX_NAME_BYTES { Ok(()) } else { Err(NAME_TOO_LONG.into()) }
+}
+
 /// Accepts printable ASCII characters without spaces, as Redis does for names.
 fn check_name(name: &[u8], what: &str) -> Result<(), CommandError> {
-    if name.len() > MAX_NAME_BYTES {
-        return Err(format!("ERR {what} exceed the limit of {MAX_NAME_BYTES} bytes").into());
-    }
+    check_name_length(name)?;
     if name.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
         return Ok(());
     }

@@ -25,7 +25,8 @@ commands! {
     /// Subscribes to the channels that match patterns.
     "PSUBSCRIBE pattern [pattern ...]"
     "psubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
-        |call| change(call, TopicKind::Pattern, true);
+        |call| change(call, TopicKind::Pattern, true),
+        check_limits: |call| check_limits(call, TopicKind::Pattern);
     /// Unsubscribes from some patterns, or from all.
     "PUNSUBSCRIBE [pattern ...]"
     "punsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
@@ -34,11 +35,13 @@ commands! {
     "SSUBSCRIBE shardchannel [shardchannel ...]"
     "ssubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub],
         shard_channels: Some(Access::CHANNEL.rest(1, 1)) =>
-        |call| change(call, TopicKind::Shard, true);
+        |call| change(call, TopicKind::Shard, true),
+        check_limits: |call| check_limits(call, TopicKind::Shard);
     /// Subscribes to channels.
     "SUBSCRIBE channel [channel ...]"
     "subscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
-        |call| change(call, TopicKind::Channel, true);
+        |call| change(call, TopicKind::Channel, true),
+        check_limits: |call| check_limits(call, TopicKind::Channel);
     /// Unsubscribes from some shard channels, or from all.
     "SUNSUBSCRIBE [shardchannel ...]"
     "sunsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub],
@@ -53,6 +56,17 @@ commands! {
 /// The maximum number of subscriptions of a connection.
 const MAX_SUBSCRIPTIONS: usize = 100_000;
 
+/// Checks that the connection can subscribe to the topics that a command names.
+fn check_limits(call: &Invocation<'_>, kind: TopicKind) -> Result<(), CommandError> {
+    call.from(1).try_for_each(|name| kind.check(name))?;
+    let queued = call.state.transaction.as_ref().map_or(0, |transaction| transaction.topics);
+    if call.state.subscriptions.len() + queued + call.len() - 1 > MAX_SUBSCRIPTIONS {
+        let most = format!("at most {MAX_SUBSCRIPTIONS} subscriptions");
+        return Err(format!("ERR a connection can have {most}").into());
+    }
+    Ok(())
+}
+
 fn change(call: &mut Invocation<'_>, kind: TopicKind, is_on: bool) -> PlanResult {
     // In a transaction, the user may have lost a right since the command was judged.
     if let (true, Some(client)) = (is_on, call.node.own_client())
@@ -60,6 +74,9 @@ fn change(call: &mut Invocation<'_>, kind: TopicKind, is_on: bool) -> PlanResult
     {
         let is_pattern = kind == TopicKind::Pattern;
         (1..call.len()).try_for_each(|i| user.check_channel(&call[i], is_pattern))?;
+    }
+    if is_on {
+        check_limits(call, kind)?;
     }
     let State { subscriptions, subscription_counts: counts, dialect, .. } = &mut *call.state;
     let names: Vec<Bytes> = match call.words.len() {
@@ -69,13 +86,6 @@ fn change(call: &mut Invocation<'_>, kind: TopicKind, is_on: bool) -> PlanResult
         }
         count => (1..count).map(|i| Bytes::copy_from_slice(&call.words[i])).collect(),
     };
-    if is_on {
-        names.iter().try_for_each(|name| kind.check(name))?;
-        if subscriptions.len() + names.len() > MAX_SUBSCRIPTIONS {
-            let most = format!("at most {MAX_SUBSCRIPTIONS} subscriptions");
-            return Err(format!("ERR a connection can have {most}").into());
-        }
-    }
     let mut changes = Changes::new();
     let reply = dialect.encode(|out| {
         for name in names.iter().map(Some).chain(names.is_empty().then_some(None)) {

@@ -8,6 +8,7 @@ use crate::commands::state::Tracking;
 use crate::request::Category;
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::tracking::{Mode, Note};
+use crate::types::base::limit_errors::TOO_MANY_PREFIXES;
 use crate::types::commands;
 
 commands! {
@@ -112,8 +113,7 @@ fn tracking(call: &mut Invocation<'_>) -> PlanResult {
 fn check_prefixes(new: &[&[u8]], old: &Mode) -> Result<(), CommandError> {
     let count = new.len() + old.prefixes.len();
     if count > MAX_PREFIXES || new.iter().any(|it| it.len() > MAX_PREFIX_BYTES) {
-        let most = format!("{MAX_PREFIXES} prefixes of up to {MAX_PREFIX_BYTES} bytes");
-        return Err(format!("ERR a connection can track at most {most}").into());
+        return Err(TOO_MANY_PREFIXES.into());
     }
     for (i, &prefix) in new.iter().enumerate() {
         let existing = old.prefixes.iter().map(|it| (&it[..], "an existing"));

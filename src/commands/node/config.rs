@@ -31,7 +31,8 @@ commands! {
     group "server"
     /// Returns settings of the node.
     "CONFIG GET parameter [parameter ...]"
-    "config|get" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin] => config_get;
+    "config|get" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin] => config_get,
+        check_limits: check_limits;
     /// Resets the counters of INFO.
     "CONFIG RESETSTAT"
     "config|resetstat" 2 [LOCAL AT_EXEC NO_SCRIPT] [Admin] => |call| {
@@ -45,7 +46,8 @@ commands! {
     /// Changes settings of the node, and those of the cluster.
     "CONFIG SET parameter value [parameter value ...]"
     "config|set" -4 [LOCAL AT_EXEC NO_SCRIPT] [Admin],
-        route: Route::OwnShard, shown_words: Some(|_| 2) => config_set, at_exec: commands_of;
+        route: Route::OwnShard, shown_words: Some(|_| 2) => config_set, at_exec: commands_of,
+        check_limits: check_limits;
 }
 
 /// Returns all settings and their values.
@@ -87,11 +89,14 @@ fn settings(call: &Invocation<'_>) -> Vec<(&'static str, String)> {
     effective.into_iter().chain(fixed).chain(ignored).collect()
 }
 
-fn config_get(call: &mut Invocation<'_>) -> PlanResult {
+/// Limits the number and the length of the names, patterns and values of settings.
+fn check_limits(call: &Invocation<'_>) -> Result<(), CommandError> {
     call.check_word_limit()?;
-    if (2..call.len()).any(|i| call[i].len() > MAX_SETTING_BYTES) {
-        return Err(SYNTAX);
-    }
+    if call.from(2).any(|word| word.len() > MAX_SETTING_BYTES) { Err(SYNTAX) } else { Ok(()) }
+}
+
+fn config_get(call: &mut Invocation<'_>) -> PlanResult {
+    check_limits(call)?;
     let patterns: Vec<Vec<u8>> = (2..call.len()).map(|i| call[i].to_ascii_lowercase()).collect();
     // If a pattern is the whole name, the reply repeats it in the client's own case.
     let name_to_report = |name: &'static str| {

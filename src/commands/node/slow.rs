@@ -62,7 +62,7 @@ commands! {
         events.retain(|event, _| !is_named(event));
         let forgotten = before - events.len();
         call.reply(|out| out.integer(forgotten as i64))
-    };
+    }, check_limits: |call| call.check_word_limit();
     /// Shows the commands that the clients of this node send from now on.
     "MONITOR"
     "monitor" 1 [LOCAL NO_MULTI NO_SCRIPT NEEDS_RESP]

@@ -4,6 +4,8 @@
 //! so the size of the table is limited.
 
 use super::writer::Writer;
+use crate::request::Answer;
+use crate::types::base::limit_errors::LCS_TOO_LONG;
 
 /// The maximum number of cells. Such a table takes 1 MiB and about a millisecond.
 const MAX_TABLE_CELLS: usize = 256 << 10;
@@ -28,7 +30,7 @@ impl Lcs {
     /// Writes the reply for the values `a` and `b`.
     pub fn write(&self, a: &[u8], b: &[u8], out: &mut Writer<'_>) {
         let Some(table) = Table::of(a, b) else {
-            return out.error("ERR the product of both lengths exceeds the limit of 262144");
+            return out.error(LCS_TOO_LONG);
         };
         let number = |number: usize| i64::try_from(number).expect("a value fits into memory");
         if self.length_only {
@@ -59,6 +61,20 @@ impl Lcs {
     }
 }
 
+/// The size of the table for two values, or `None` if that exceeds the limit.
+fn count_cells(a: &[u8], b: &[u8]) -> Option<usize> {
+    if a.is_empty() || b.is_empty() {
+        return Some(1);
+    }
+    (a.len() + 1).checked_mul(b.len() + 1).filter(|&cells| cells <= MAX_TABLE_CELLS)
+}
+
+/// Checks that the two values which LCS has read are short enough.
+pub fn check_answers(answers: &[Answer]) -> Result<(), &'static str> {
+    let [Answer::Item(Some(a)), Answer::Item(Some(b))] = answers else { return Ok(()) };
+    count_cells(&a.value, &b.value).map(drop).ok_or(LCS_TOO_LONG)
+}
+
 /// `cells[i * width + j]` is the length of the longest common subsequence of the first `i` bytes of
 /// one value and the first `j` bytes of the other.
 struct Table {
@@ -71,9 +87,7 @@ impl Table {
         if a.is_empty() || b.is_empty() {
             return Some(Self { cells: vec![0; 1], width: 1 });
         }
-        let size =
-            (a.len() + 1).checked_mul(b.len() + 1).filter(|&size| size <= MAX_TABLE_CELLS)?;
-        let mut table = Self { cells: vec![0; size], width: b.len() + 1 };
+        let mut table = Self { cells: vec![0; count_cells(a, b)?], width: b.len() + 1 };
         for (i, x) in (1..).zip(a) {
             for (j, y) in (1..).zip(b) {
                 table.cells[i * table.width + j] = if x == y {

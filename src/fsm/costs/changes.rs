@@ -1,4 +1,4 @@
-//! What a script or a trial has done on the [preview](super::preview), and the commands for its entry.
+//! What a script or a dry run has done on the [preview](super::preview), and the commands for its entry.
 
 use super::forecast::{Basis, Cost, Reserve};
 use super::growth::Growth;
@@ -13,7 +13,7 @@ const MAX_NOTES_BYTES: i64 = 4096;
 /// After this many deleted keys, the further ones are packed into lists, like those of a long DEL.
 const PLAIN_DELETES: usize = 1000;
 
-/// What the running script or trial has done so far.
+/// What the running script or dry run has done so far.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// The commands that have changed or published something, except for those in `packed`.
@@ -36,6 +36,10 @@ pub struct Changes {
     pub(crate) peak_bytes: u64,
     /// Their work, with that of their jobs.
     pub(crate) work_bytes: usize,
+    /// The work of a dry run on opening its keys, which its entry won't have.
+    pub(crate) opening_bytes: usize,
+    /// Whether the batch changes more than its opened keys: it flushes, or is the step of an import.
+    pub(super) is_wide: bool,
     /// Whether one of them has freed memory, or is allowed to use the reserve.
     pub(super) takes_something: bool,
     /// The part of `growth_bytes` that comes from commands which are not allowed to use it.
@@ -115,6 +119,6 @@ impl Changes {
         let likely_bytes = self.growth_bytes.max(0) as u64;
         let growth = Growth { likely_bytes, max_bytes: self.peak_bytes };
         let work_bytes = (COMMAND_COST_BYTES + self.work_bytes + self.bytes) as u64;
-        Cost { growth, basis: Basis::Final, reserve, work_bytes }
+        Cost { growth, basis: Basis::Final, reserve, work_bytes, may_exceed_limit: false }
     }
 }

@@ -1,6 +1,5 @@
 //! Checks a write against the limits on memory, work and answers, before it is proposed.
 
-use super::estimate::WorkEstimate;
 use super::forecast;
 use super::growth::Growth;
 use crate::fsm::entries::command::Action;
@@ -33,14 +32,7 @@ impl Fsm {
     /// the client, whose request fails with `ErrorKind::Invalid`. Entries of the log are not
     /// checked again.
     pub fn check(&self, batch: &Batch) -> Result<(), String> {
-        self.limits.check(batch)?;
-        // A single command copies or changes at most one value, whose size is limited. For the
-        // commands in a single `When` or `Chain`, only the limit of the entry applies.
-        let altered = match batch.commands.len() {
-            0 | 1 => 0,
-            _ => WorkEstimate::of(batch, &self.store).altered_bytes,
-        };
-        self.limits.check_altered(altered)
+        self.limits.check(batch)
     }
 
     /// Returns the error for a batch whose answers would exceed a limit if it were applied now.

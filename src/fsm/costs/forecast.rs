@@ -1,44 +1,36 @@
 //! Estimates what a write costs in memory and work, before the leader proposes it.
 //!
 //! For most writes, the cost follows from their words. But that of COPY or SUNIONSTORE follows from
-//! the sizes of their sources, which the writes before them in the log may still change. So the
-//! leader notes how much each pending write can add to each key.
+//! the [sizes](super::sizes) of their sources, which the writes before them in the log may still change.
 //!
 //! [`Growth::max_bytes`] is a true upper bound, because the ceiling of memory rests on it. It takes
 //! no credit for what a write replaces or a pending write removes: that memory may be freed earlier,
 //! and be given to another write. All other figures are estimates.
 
-use std::collections::VecDeque;
-
-use hashbrown::HashMap;
-
-use super::growth::{Growth, growth_of};
-use crate::encoding::digest;
+use super::demand::{Demand, Keys};
+use super::growth::{Growth, gap_bytes, growth_of};
+use super::sizes::{
+    Addition, Bound, Change, LEAST_ROW_BYTES, MAX_BYTES, SMALL_BYTES, Size, Sizes, in_chunks,
+    split_bytes,
+};
 use crate::format::Format;
-use crate::fsm::data::form::Form;
-use crate::fsm::data::item::{DEADLINE_BYTES, Item};
+use crate::fsm::data::item::DEADLINE_BYTES;
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::fsm::execution::call::ROW_COST_BYTES;
-use crate::fsm::execution::edit::WHOLE_STRING_BYTES;
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::execution::view::View;
 use crate::fsm::state::Fsm;
-use crate::mutants::{self, Mutant};
-use crate::request::{Access, Batch, Call, Command, DATABASES, Key, Verb};
+use crate::request::{Access, Batch, Call, Category, Command, DATABASES, Key, Verb};
 use crate::types::{Budget, Flags};
-
-/// No bound for a key or a command is higher, so that sums of bounds can't overflow.
-const MAX_BYTES: u64 = 1 << 40;
-
-/// Every key is assumed to have at least this size, so a SET of a smaller value isn't noted. It is
-/// also the most that a small collection counts for once its rows have become a tree.
-const SMALL_BYTES: u64 = 4096;
 
 /// A write counts as known by its words if its sources add at most this much to its bound.
 const NEGLIGIBLE_BYTES: u64 = 32 << 10;
 
 /// The most that a word becomes in rows, besides two copies of its bytes.
 const WORD_BYTES: u64 = 32;
+
+/// The most rows that a word becomes, as a member of a sorted set does.
+const WORD_ROWS: u64 = 2;
 
 /// The most that the delivery of a stream's entry to a consumer adds.
 const DELIVERY_BYTES: u64 = 96;
@@ -74,7 +66,7 @@ pub enum Basis {
     Words,
     /// The write stores a result. Only its bound is known, which may be far too high.
     Sources,
-    /// Nothing better can be had: the write has run on the preview, or it can't run there.
+    /// Nothing better can be had: the write has run on the preview, or that took too long.
     Final,
 }
 
@@ -86,6 +78,8 @@ pub struct Cost {
     pub reserve: Reserve,
     /// The time that applying takes, as the bytes that could be copied in that time.
     pub work_bytes: u64,
+    /// Whether the write is a transaction whose bounds don't show that it stays within the limits.
+    pub may_exceed_limit: bool,
 }
 
 impl Cost {
@@ -95,6 +89,7 @@ impl Cost {
         basis: Basis::Words,
         reserve: Reserve::Whole,
         work_bytes: 0,
+        may_exceed_limit: false,
     };
 
     /// The cost of adding this many bytes without much work.
@@ -123,6 +118,8 @@ struct Sum {
     cost: Cost,
     /// The part of the bound that the words don't explain.
     unsure_bytes: u64,
+    /// The growth that is expected of that part.
+    guessed_bytes: u64,
 }
 
 impl Sum {
@@ -131,34 +128,27 @@ impl Sum {
         self.cost.reserve = self.cost.reserve.min(reserve);
     }
 
-    fn add_unsure(&mut self, bytes: u64) {
-        self.cost.growth.max_bytes += bytes;
-        self.unsure_bytes += bytes;
+    fn add_unsure(&mut self, Growth { likely_bytes, max_bytes }: Growth) {
+        self.cost.growth.max_bytes += max_bytes;
+        self.unsure_bytes += max_bytes;
+        self.guessed_bytes += likely_bytes;
+    }
+
+    fn finish(mut self) -> Cost {
+        // A large guess may be far too high, so no key is evicted and no write is refused for it.
+        if self.unsure_bytes > NEGLIGIBLE_BYTES {
+            self.cost.basis = Basis::Sources;
+        } else {
+            self.cost.growth.likely_bytes += self.guessed_bytes;
+        }
+        self.cost
     }
 }
 
-/// The growth of a key by a pending write.
-#[derive(Debug, Clone, Copy)]
-struct Note {
-    /// The index of the entry; `None` until it is proposed.
-    index: Option<u64>,
-    key_hash: u64,
-    growth: Growth,
-}
-
-/// Stands for every key, in the note of a list that has too many keys to note them one by one.
-const ANY_KEY: u64 = 0;
-
-/// Turns the hash of a key into that under which its extensions are noted.
-const EXTENSIONS: u64 = 1 << 63;
-
-/// What the pending writes add to each key. Keys with the same hash get each other's notes.
+/// Estimates the costs of the writes that a leader proposes, one after the other.
 #[derive(Debug, Clone, Default)]
 pub struct Forecast {
-    /// The notes, in the order of their entries.
-    notes: VecDeque<Note>,
-    /// The sums of the notes, unless they are 0.
-    by_key: HashMap<u64, Growth, foldhash::fast::FixedState>,
+    sizes: Sizes,
     rows_in_turn: usize,
 }
 
@@ -166,29 +156,57 @@ impl Forecast {
     /// Estimates the cost of a batch that follows the pending writes. Later estimates count with
     /// it after [`Self::on_proposed`].
     pub fn cost(&mut self, fsm: &Fsm, batch: &Batch, measuring: Measuring) -> Cost {
-        self.drop_notes(fsm.applied);
-        let mut sum = Sum { cost: Cost::NOTHING, unsure_bytes: 0 };
+        self.follow_batch(fsm, batch, measuring, None)
+    }
+
+    /// Does the same for a transaction, and finds out whether it may exceed a limit.
+    pub fn cost_with_limits(
+        &mut self,
+        fsm: &Fsm,
+        batch: &Batch,
+        measuring: Measuring,
+        max_answer_bytes: usize,
+    ) -> Cost {
+        let mut demand = Demand::default();
+        let cost = self.follow_batch(fsm, batch, measuring, Some(&mut demand));
+        Cost { may_exceed_limit: !demand.fits(&fsm.limits, max_answer_bytes), ..cost }
+    }
+
+    /// Estimates the cost of a batch, and adds its commands to `demand`.
+    pub(in crate::fsm) fn follow_batch<'a>(
+        &mut self,
+        fsm: &Fsm,
+        batch: &'a Batch,
+        measuring: Measuring,
+        mut demand: Option<&mut Demand<'a>>,
+    ) -> Cost {
+        self.sizes.drop_notes(fsm.applied);
+        let mut sum = Sum { cost: Cost::NOTHING, unsure_bytes: 0, guessed_bytes: 0 };
         for command in &batch.commands {
+            if let Some(demand) = &mut demand {
+                demand.add_tests(self.keys(fsm), command);
+            }
             if let Command::When { tests, .. } | Command::Chain { tests, .. } = command {
-                let hashed = tests.iter().filter(|test| test.condition.hashes());
-                sum.cost.work_bytes +=
-                    hashed.map(|it| self.string_bytes(fsm, &it.key)).sum::<u64>();
+                for test in tests.iter().filter(|test| test.condition.hashes()) {
+                    sum.cost.work_bytes += self.size(fsm, &test.key).likely_string_bytes();
+                }
             }
             for step in command.steps() {
+                // A command meets the sizes that the commands before it have left.
+                if let Some(demand) = &mut demand {
+                    demand.add(self.keys(fsm), step);
+                }
                 sum.cost.work_bytes += COMMAND_COST_BYTES as u64;
                 self.follow(fsm, step, measuring, &mut sum);
+                self.sizes.follow(&fsm.store, fsm.format, step);
             }
         }
-        if sum.unsure_bytes > NEGLIGIBLE_BYTES {
-            sum.cost.basis = Basis::Sources;
-        }
-        sum.cost
+        sum.finish()
     }
 
     /// Notes that the batch of the last estimate has this index in the log.
     pub fn on_proposed(&mut self, index: u64) {
-        let new = self.notes.iter_mut().rev().take_while(|note| note.index.is_none());
-        new.for_each(|note| note.index = Some(index));
+        self.sizes.on_proposed(index);
     }
 
     /// Renews the rows for measuring calls.
@@ -196,29 +214,16 @@ impl Forecast {
         self.rows_in_turn = 0;
     }
 
-    /// Drops the notes of the applied entries, and those of a batch that wasn't proposed.
-    fn drop_notes(&mut self, applied: u64) {
-        while let Some(note) = self.notes.pop_back_if(|note| note.index.is_none()) {
-            self.subtract(note);
-        }
-        while let Some(note) = self.notes.pop_front_if(|note| note.index <= Some(applied)) {
-            self.subtract(note);
-        }
-    }
-
-    /// Adds the cost of a command that contains no others, and notes what it adds to its keys.
+    /// Adds the cost of a command that contains no others.
     fn follow(&mut self, fsm: &Fsm, command: &Command, measuring: Measuring, sum: &mut Sum) {
-        let likely_bytes = growth_of(command);
+        let likely_bytes = growth_of(command) - gap_bytes(command);
         let by_words = Growth { likely_bytes, max_bytes: likely_bytes + DEADLINE_BYTES };
         sum.cost.work_bytes += likely_bytes;
         match command {
             Command::Set { key, condition, .. } => {
                 sum.add(by_words, Reserve::None);
                 if condition.hashes() {
-                    sum.cost.work_bytes += self.string_bytes(fsm, key);
-                }
-                if likely_bytes >= SMALL_BYTES {
-                    self.note(hash_of(key), by_words);
+                    sum.cost.work_bytes += self.size(fsm, key).likely_string_bytes();
                 }
             }
             Command::Call(call) => self.follow_call(fsm, call, likely_bytes, measuring, sum),
@@ -226,39 +231,33 @@ impl Forecast {
                 sum.add(by_words, Reserve::None);
             }
             Command::Append { key, .. } | Command::SetRange { key, .. } => {
-                self.follow_part(fsm, key, by_words, sum);
+                self.follow_part(fsm, key, by_words, gap_bytes(command), sum);
             }
             Command::Expire { .. } | Command::ExpireOnly { .. } => {
                 sum.add(by_words, Reserve::Whole)
             }
-            Command::Rename { from, to, .. } => {
+            Command::Rename { from, .. } => {
                 sum.add(Growth::exactly(likely_bytes), Reserve::Whole);
-                sum.cost.work_bytes += self.string_bytes(fsm, from);
-                self.note_replaced(fsm, to, self.size(fsm, from));
+                sum.cost.work_bytes += self.size(fsm, from).likely_string_bytes();
             }
-            Command::Copy { from, to, .. } => {
-                let copied = self.size(fsm, from);
+            Command::Copy { from, .. } => {
+                let Size { likely_bytes, most, .. } = self.size(fsm, from);
                 sum.add(by_words, Reserve::None);
-                sum.add(Growth::exactly(copied.likely_bytes), Reserve::None);
-                sum.add_unsure(copied.max_bytes - copied.likely_bytes);
+                sum.add_unsure(Growth { likely_bytes, max_bytes: most.bytes });
                 // The copy of a tree shares its rows, but removing them again is work.
-                sum.cost.work_bytes += copied.likely_bytes;
-                self.note_replaced(fsm, to, copied);
+                sum.cost.work_bytes += likely_bytes;
             }
             Command::Operation(operation) if operation.is_write() => {
                 let reserve = if likely_bytes > 0 { Reserve::None } else { Reserve::Whole };
                 for key in operation.keys() {
                     sum.add(by_words, reserve);
-                    sum.cost.work_bytes += self.string_bytes(fsm, key);
-                    self.note(hash_of(key), by_words);
+                    sum.cost.work_bytes += self.size(fsm, key).likely_string_bytes();
                 }
             }
             Command::Many(many) => {
                 sum.cost.work_bytes += (many.count() * COMMAND_COST_BYTES) as u64;
                 if many.verb() == Verb::Set {
                     sum.add(by_words, Reserve::None);
-                    let [_, longest_value] = many.longest();
-                    self.note(ANY_KEY, Growth { likely_bytes: 0, max_bytes: longest_value as u64 });
                 }
             }
             // There is no arm for all others, so that a new write has to state its cost.
@@ -279,27 +278,22 @@ impl Forecast {
         }
     }
 
-    /// Adds the cost of writing a part of a string. Chunks take up to a quarter more memory than
-    /// their bytes, and a whole string may have to be split into them.
-    fn follow_part(&mut self, fsm: &Fsm, key: &Key, by_words: Growth, sum: &mut Sum) {
-        let key_hash = hash_of(key);
-        let pending = self.pending(key_hash);
-        let is_copied = |item: &Item| !item.form().is_tree() || fsm.format < Format::V4;
-        let whole_bytes = fsm.find(key).filter(is_copied).map_or(0, Item::string_len) as u64;
-        sum.cost.work_bytes += (whole_bytes + pending.likely_bytes).min(GROWN_VALUE_BYTES as u64);
+    /// Adds the cost of writing a part of a string, which may begin after `gap_bytes` of zeros.
+    fn follow_part(&self, fsm: &Fsm, key: &Key, by_words: Growth, gap_bytes: u64, sum: &mut Sum) {
+        let size = self.size(fsm, key);
+        let copied_bytes =
+            if fsm.format < Format::V4 { size.most.string_bytes } else { size.whole_string_bytes };
+        let likely_gap_bytes = gap_bytes.saturating_sub(size.likely_string_bytes());
+        sum.cost.work_bytes += size.likely_bytes.min(copied_bytes) + likely_gap_bytes;
 
-        let most_whole_bytes =
-            whole_bytes.max(SMALL_BYTES) + pending.max_bytes + self.pending(ANY_KEY).max_bytes;
-        let may_be_split = most_whole_bytes + by_words.max_bytes > WHOLE_STRING_BYTES as u64;
-        let split_bytes =
-            if may_be_split { most_whole_bytes.min(GROWN_VALUE_BYTES as u64) / 4 } else { 0 };
-        let added = Growth { max_bytes: by_words.max_bytes * 5 / 4, ..by_words };
-        sum.add(added, Reserve::None);
-        sum.add_unsure(split_bytes);
-        self.note(key_hash, added);
-        self.note(key_hash ^ EXTENSIONS, Growth { likely_bytes: 0, max_bytes: split_bytes });
+        sum.add(Growth { max_bytes: in_chunks(by_words.max_bytes), ..by_words }, Reserve::None);
+        // The bound counts the whole gap, because a pending write may delete the string.
+        let split_bytes = split_bytes(&size, fsm.format, gap_bytes + by_words.max_bytes);
+        let max_bytes = in_chunks(gap_bytes) + split_bytes;
+        sum.add_unsure(Growth { likely_bytes: likely_gap_bytes, max_bytes });
     }
 
+    /// Adds the cost of a call, and notes what it does to its keys.
     fn follow_call(
         &mut self,
         fsm: &Fsm,
@@ -312,66 +306,97 @@ impl Forecast {
         let named_bytes = (definition.size)(words);
         let visit_bytes = self.visit_bytes(fsm, call, named_bytes, measuring);
         sum.cost.work_bytes += (words.len() * ROW_COST_BYTES) as u64 + visit_bytes;
+        if !definition.hidden.is_empty() {
+            self.note_hidden(fsm, call);
+        }
         if !definition.has(Flags::GROWS) && !definition.uses_reserve {
             return;
         }
         let reserve = if definition.uses_reserve { Reserve::Whole } else { Reserve::None };
         sum.add(Growth { likely_bytes, max_bytes: 0 }, reserve);
-        let word_bytes = words.size_bytes() as u64 * 9 / 4 + words.len() as u64 * WORD_BYTES;
         let keys = call.named_keys();
+        // These may each go through all arguments, so they aren't computed for each key.
+        let by_words = change_by_words(call);
+        let result = self.result(fsm, call, named_bytes);
+        let delivered_rows = if definition.uses_reserve { call.visited_rows() as u64 } else { 0 };
         for (place, (key, _)) in keys.iter().enumerate().filter(|(_, (_, access))| access.writes())
         {
-            let result_bytes = self.result_bytes(fsm, call, named_bytes);
-            let extension_bytes = self.extension_bytes(fsm, call, key, named_bytes);
-            sum.cost.growth.max_bytes += word_bytes + SMALL_BYTES;
-            sum.add_unsure(result_bytes + extension_bytes);
-            // An element that moves here takes no more memory than before, but it enlarges this key.
-            let is_target = definition.uses_reserve && place > 0 && call.visited_rows() == 0;
-            let moved_bytes = if is_target { self.size(fsm, &keys[0].0).max_bytes } else { 0 };
-            let max_bytes = word_bytes + result_bytes + moved_bytes;
-            let mut added = Growth { likely_bytes, max_bytes };
-            if result_bytes > 0 || named_bytes > 0 {
+            let mut change = by_words;
+            sum.cost.growth.max_bytes += change.added.bytes + SMALL_BYTES;
+            change.added.likely_bytes = likely_bytes;
+
+            if delivered_rows > 0 {
+                change.added.extension_bytes = self.delivery_bytes(fsm, key, delivered_rows);
+                change.added.rows += change.added.extension_bytes / LEAST_ROW_BYTES;
+            } else if named_bytes > 0 && !replaces(call) {
+                change.added.extension_bytes = self.lengthening_bytes(fsm, key, named_bytes);
+            }
+            let max_bytes = result.bytes + change.added.extension_bytes;
+            sum.add_unsure(Growth { likely_bytes: 0, max_bytes });
+            if result != Bound::default() {
+                change.replacement = Some(result);
                 // A result is expected to be as large as the part of its sources that is visited.
                 let made_bytes = named_bytes.min(visit_bytes).max(visit_bytes / VISIT_FACTOR);
-                added.likely_bytes += made_bytes.saturating_sub(self.size(fsm, key).likely_bytes);
+                change.added.likely_bytes +=
+                    made_bytes.saturating_sub(self.size(fsm, key).likely_bytes);
             }
-            let key_hash = hash_of(key);
-            self.note(key_hash, added);
-            self.note(
-                key_hash ^ EXTENSIONS,
-                Growth { likely_bytes: 0, max_bytes: extension_bytes },
-            );
+            // An element that moves here takes no more memory than before, but it enlarges this key.
+            if definition.uses_reserve && place > 0 && delivered_rows == 0 {
+                let moved_bytes = self.size(fsm, &keys[0].0).most.longest_row_bytes;
+                change.added.bytes += moved_bytes + moved_bytes / 8;
+                change.longest_row_bytes = change.longest_row_bytes.max(moved_bytes);
+            }
+            self.sizes.note(key, change);
         }
     }
 
-    /// The most that a call stores in place of a key's value.
-    fn result_bytes(&self, fsm: &Fsm, call: &Call, named_bytes: u64) -> u64 {
-        if !call.definition().has(Flags::STORES) {
+    /// Notes what a call adds to the hidden database, as far as the limits of PUBLISH depend on it.
+    fn note_hidden(&mut self, fsm: &Fsm, call: &Call) {
+        // A message can enlarge only the outbox, which is its last key. Only a shard has one.
+        let is_kept = if call.publishes() { fsm.standing().is_some() } else { call.is_write() };
+        if let (true, Some((key, _))) = (is_kept, call.keys().last()) {
+            self.sizes.note(key, change_by_words(call));
+        }
+    }
+
+    /// The most that a call stores in place of a key's value. A string that it only lengthens counts
+    /// by its length, and its memory as an extension.
+    fn result(&self, fsm: &Fsm, call: &Call, named_bytes: u64) -> Bound {
+        let is_stored = call.definition().has(Flags::STORES);
+        if !is_stored && named_bytes == 0 {
+            return Bound::default();
+        }
+        if !replaces(call) {
+            return Bound { string_bytes: named_bytes, ..Bound::default() };
+        }
+        if !is_stored {
             // The size that RESTORE names leaves out a few bytes of each row.
-            return if named_bytes > 0 && replaces(call) {
-                named_bytes + named_bytes / 4
-            } else {
-                0
+            return Bound::of_memory(named_bytes + named_bytes / 4);
+        }
+        let mut result = Bound::default();
+        for (key, _) in call.keys().iter().filter(|(_, access)| !access.writes()) {
+            let source = self.size(fsm, key).most;
+            result = Bound {
+                bytes: (result.bytes + source.bytes * RESULT_FACTOR).min(MAX_BYTES),
+                rows: (result.rows + source.rows * WORD_ROWS).min(MAX_BYTES),
+                ..result.or(source)
             };
         }
-        let sources = call.keys().iter().filter(|(_, access)| !access.writes());
-        let source_bytes: u64 = sources.map(|(key, _)| self.size(fsm, key).max_bytes).sum();
-        named_bytes.max(source_bytes.saturating_mul(RESULT_FACTOR)).min(MAX_BYTES)
+        // A member of a set gains a score.
+        result.longest_row_bytes += size_of::<f64>() as u64;
+        result.or(Bound::of_memory(named_bytes))
     }
 
-    /// The most that a call adds to a key's value besides its words: deliveries to a stream, or
-    /// bytes to a bitmap.
-    fn extension_bytes(&self, fsm: &Fsm, call: &Call, key: &Key, named_bytes: u64) -> u64 {
-        if call.definition().uses_reserve && call.visited_rows() > 0 {
-            let by_count = (call.visited_rows() as u64).saturating_mul(DELIVERY_BYTES);
-            let by_size = self.size_unextended(fsm, key).max_bytes * DELIVERY_FACTOR;
-            return by_count.min(by_size).min(MAX_BYTES);
-        }
-        if named_bytes == 0 || replaces(call) {
-            return 0;
-        }
+    /// The most that the delivery of this many entries adds to a stream.
+    fn delivery_bytes(&self, fsm: &Fsm, key: &Key, rows: u64) -> u64 {
+        let by_size = self.size(fsm, key).unextended_bytes() * DELIVERY_FACTOR;
+        rows.saturating_mul(DELIVERY_BYTES).min(by_size).min(MAX_BYTES)
+    }
+
+    /// The most that a bitmap or a HyperLogLog gains by growing to `named_bytes`.
+    fn lengthening_bytes(&self, fsm: &Fsm, key: &Key, named_bytes: u64) -> u64 {
         // A string that becomes rows grows by less than a quarter.
-        let string_bytes = self.size_unextended(fsm, key).max_bytes.min(GROWN_VALUE_BYTES as u64);
+        let string_bytes = self.size(fsm, key).unextended_bytes().min(GROWN_VALUE_BYTES as u64);
         named_bytes + (named_bytes + string_bytes) / 4
     }
 
@@ -407,63 +432,36 @@ impl Forecast {
         let measured_rows = view.count_rows(call, rows);
         self.rows_in_turn += measured_rows.unwrap_or(rows);
         let Some(measured_rows) = measured_rows else { return bound_bytes };
-        let pending_bytes = keys().map(|key| self.pending(hash_of(key)).likely_bytes).sum();
+        let pending_bytes = keys().map(|key| self.sizes.likely_added_bytes(key)).sum();
         (measured_rows * ROW_COST_BYTES) as u64 + by_size(pending_bytes)
     }
 
     /// The size of a key's value after the pending writes.
-    fn size(&self, fsm: &Fsm, key: &Key) -> Growth {
-        let mut size = self.size_unextended(fsm, key);
-        size += self.pending(hash_of(key) ^ EXTENSIONS);
-        Growth { max_bytes: size.max_bytes.min(MAX_BYTES), ..size }
+    fn size(&self, fsm: &Fsm, key: &Key) -> Size {
+        self.sizes.of(&fsm.store, key)
     }
 
-    /// The same without the pending extensions. One extension doesn't enlarge the next, and a bound
-    /// that counted them would grow exponentially in a pipeline.
-    fn size_unextended(&self, fsm: &Fsm, key: &Key) -> Growth {
-        let stored_bytes = fsm.find(key).map_or(0, |item| match item.form() {
-            Form::PLAIN => item.string_len() as u64,
-            _ => item.memory_bytes(),
-        });
-        let pending = self.pending(hash_of(key));
-        let added_bytes = pending.max_bytes + self.pending(ANY_KEY).max_bytes;
-        let max_bytes = (stored_bytes.max(SMALL_BYTES) + added_bytes).min(MAX_BYTES);
-        Growth { likely_bytes: (stored_bytes + pending.likely_bytes).min(max_bytes), max_bytes }
+    fn keys<'a>(&'a self, fsm: &'a Fsm) -> Keys<'a> {
+        Keys { store: &fsm.store, sizes: &self.sizes, format: fsm.format }
     }
+}
 
-    /// The likely length of a key's value after the pending writes, if that is a string.
-    fn string_bytes(&self, fsm: &Fsm, key: &Key) -> u64 {
-        let stored_bytes = fsm.find(key).map_or(0, |item| item.string_len() as u64);
-        (stored_bytes + self.pending(hash_of(key)).likely_bytes).min(GROWN_VALUE_BYTES as u64)
+/// The most that the words of a call add to a key.
+fn change_by_words(call: &Call) -> Change {
+    let words = call.words();
+    let (count, size_bytes) = (words.len() as u64, words.size_bytes() as u64);
+    let bytes = size_bytes * 9 / 4 + count * WORD_BYTES;
+    // A row holds a field and its value, or all fields of a stream's entry. Only the words of a long
+    // call are worth measuring.
+    let mut longest_row_bytes = size_bytes;
+    if size_bytes > SMALL_BYTES && !call.declaration().is_in(Category::Stream) {
+        let longest_word_bytes = words.from(1).map(<[u8]>::len).max().unwrap_or(0) as u64;
+        longest_row_bytes = size_bytes.min(2 * longest_word_bytes);
     }
-
-    fn pending(&self, key_hash: u64) -> Growth {
-        if mutants::on(Mutant::BoundMissesPendingWrites) {
-            return Growth::default();
-        }
-        self.by_key.get(&key_hash).copied().unwrap_or_default()
-    }
-
-    /// Notes that a key may be replaced by a value of this size.
-    fn note_replaced(&mut self, fsm: &Fsm, key: &Key, size: Growth) {
-        let likely_bytes = size.likely_bytes.saturating_sub(self.size(fsm, key).likely_bytes);
-        self.note(hash_of(key), Growth { likely_bytes, ..size });
-    }
-
-    fn note(&mut self, key_hash: u64, growth: Growth) {
-        if growth != Growth::default() {
-            self.notes.push_back(Note { index: None, key_hash, growth });
-            *self.by_key.entry(key_hash).or_default() += growth;
-        }
-    }
-
-    fn subtract(&mut self, Note { key_hash, growth, .. }: Note) {
-        if let hashbrown::hash_map::Entry::Occupied(mut sum) = self.by_key.entry(key_hash) {
-            *sum.get_mut() -= growth;
-            if *sum.get() == Growth::default() {
-                sum.remove();
-            }
-        }
+    Change {
+        added: Addition { bytes, rows: count * WORD_ROWS, ..Addition::default() },
+        longest_row_bytes: longest_row_bytes + WORD_BYTES,
+        replacement: None,
     }
 }
 
@@ -478,8 +476,4 @@ fn clearing_bytes(fsm: &Fsm, only: Option<u8>) -> u64 {
 /// Whether a call overwrites a key, whatever that holds.
 fn replaces(call: &Call) -> bool {
     call.keys().iter().any(|&(_, access)| access == Access::REPLACE)
-}
-
-fn hash_of(key: &Key) -> u64 {
-    digest(&key.name) ^ u64::from(key.db)
 }

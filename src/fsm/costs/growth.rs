@@ -67,13 +67,26 @@ pub fn growth_bytes(batch: &Batch) -> u64 {
     batch.commands.iter().flat_map(Command::steps).map(growth_of).sum()
 }
 
+/// The part of [`growth_bytes`] that the arguments contain themselves.
+pub(crate) fn argument_bytes(batch: &Batch) -> u64 {
+    let steps = batch.commands.iter().flat_map(Command::steps);
+    steps.map(|step| growth_of(step) - gap_bytes(step)).sum()
+}
+
+/// The zeros that SETRANGE writes in front of its part, if the string is absent.
+pub(super) fn gap_bytes(command: &Command) -> u64 {
+    match command {
+        Command::SetRange { offset, .. } => u64::from(*offset).min(GROWN_VALUE_BYTES as u64),
+        _ => 0,
+    }
+}
+
 pub(super) fn growth_of(command: &Command) -> u64 {
     match command {
         Command::Set { key, value, .. } => OVERHEAD_BYTES + (key.name.len() + value.len()) as u64,
         Command::Append { key, value } => OVERHEAD_BYTES + (key.name.len() + value.len()) as u64,
-        Command::SetRange { key, offset, value } => {
-            let gap = u64::from(*offset).min(GROWN_VALUE_BYTES as u64);
-            OVERHEAD_BYTES + gap + (key.name.len() + value.len()) as u64
+        Command::SetRange { key, value, .. } => {
+            OVERHEAD_BYTES + gap_bytes(command) + (key.name.len() + value.len()) as u64
         }
         Command::Increment { key, .. } => OVERHEAD_BYTES + key.name.len() as u64 + INTEGER_BYTES,
         Command::IncrementFloat { key, .. } => {

@@ -3,7 +3,7 @@
 //! A script has to see the writes before it, but waiting for their commit would cost each script a
 //! sync of its own. So the leader executes them in advance, on a scratch store into which their keys
 //! are copied. The script's commands run there too, with the same code that later applies them. So
-//! does the *trial* of a batch whose growth has no bound that fits into memory.
+//! does the dry run of a batch whose bounds don't show that it fits into memory and the limits.
 //!
 //! Invariant: once `unknown_until` is applied, no entry between the last applied one and `seen`
 //! changes a key that isn't in `keys`. Such a key is read from the real store. A key that is in
@@ -13,7 +13,8 @@
 //! Nothing expires in the scratch store. That changes no result, because commands don't see what has
 //! expired.
 
-use std::collections::BTreeSet;
+pub(crate) mod dry_run;
+
 use std::vec;
 
 use bytes::Bytes;
@@ -27,10 +28,10 @@ use crate::fsm::entries::import_step::step_of;
 use crate::fsm::execution::call::ROW_COST_BYTES;
 use crate::fsm::execution::execute::{Execution, Progress};
 use crate::fsm::execution::job::{Job, LongCall};
-use crate::fsm::execution::view::{Use, Uses, View};
+use crate::fsm::execution::view::{Beneath, Use, Uses, View};
 use crate::fsm::state::Fsm;
 use crate::mutants::{self, Mutant};
-use crate::request::{Answer, Batch, Command, Condition, Expected, Key, MAX_PARTS, Reply};
+use crate::request::{Batch, Command, Condition, Expected, Key, MAX_PARTS, Reply};
 use crate::types::base::key::HIDDEN;
 
 /// The preview starts anew after this many entries. Otherwise it would come to hold a second copy
@@ -166,7 +167,7 @@ impl Preview {
                     session.is_none() && is_predictable(batch) && self.knows_keys_of(batch);
                 if is_known {
                     each_key(batch, |key| self.open(fsm, key, self.seen));
-                    let mut execution = self.execution(fsm, *budget_bytes);
+                    let mut execution = self.execution(fsm, self.seen, *budget_bytes);
                     is_known = execution.run(batch).is_some();
                     *budget_bytes = budget_bytes.saturating_sub(execution.work_bytes);
                 }
@@ -204,7 +205,10 @@ impl Preview {
         self.seen = index.unwrap_or(self.seen);
         let is_known = is_certain && index.is_some();
         let is_known = if mutants::on(Mutant::DiscardedScriptIsSeen) { true } else { is_known };
-        let opened = std::mem::take(&mut self.changes).keys;
+        let Changes { keys: opened, is_wide, .. } = std::mem::take(&mut self.changes);
+        if is_wide {
+            self.unknown_until = self.seen;
+        }
         (self.progress, self.store.events.0, self.seed) = Default::default();
         if opened.len() > MAX_PARTS {
             return self.forget_all_keys(opened);
@@ -242,12 +246,11 @@ impl Preview {
         }
     }
 
-    /// Runs the commands of one `redis.call` or of a trial, until their work reaches `max_bytes`.
+    /// Runs the commands of one `redis.call`, until their work reaches `max_bytes`.
     pub fn run(&mut self, fsm: &Fsm, batch: &Batch, max_bytes: usize) -> Result<Reply, Delay> {
         self.release(fsm);
         let needs_all = self.seen > fsm.applied && steps(batch).any(reads_unnamed_keys);
-        let awaits_job = matches!(self.progress.long_call, Some(LongCall::Running));
-        if fsm.is_applying() || needs_all || awaits_job || !self.knows_keys_of(batch) {
+        if self.must_wait(fsm) || needs_all || !self.knows_keys_of(batch) {
             return Err(Delay::Wait);
         }
         if self.changes.is_empty() && !self.changes.rests_on_log {
@@ -263,14 +266,10 @@ impl Preview {
             self.progress.seed = self.seed;
         }
         let before_bytes = self.store.totals().memory_bytes;
-        let mut execution = self.execution(fsm, max_bytes);
+        let mut execution = self.execution(fsm, self.seen + 1, max_bytes);
         let reply = execution.run(batch);
         let Execution { mut progress, work_bytes, .. } = execution;
-        let added_bytes = self.store.totals().memory_bytes as i64 - before_bytes as i64;
-        self.changes.growth_bytes += added_bytes;
-        self.changes.peak_bytes =
-            self.changes.peak_bytes.max(self.changes.growth_bytes.max(0) as u64);
-        self.changes.work_bytes += work_bytes;
+        let added_bytes = self.count_changes(before_bytes, work_bytes);
         self.changes.freed_bytes -= added_bytes.min(0);
         let may_use_reserve = batch.commands.iter().any(uses_reserve);
         if !may_use_reserve {
@@ -291,7 +290,22 @@ impl Preview {
         Ok(reply)
     }
 
-    /// Opens the keys of a batch that the running script or trial is about to write.
+    /// Whether nothing can run, because an entry is applied in part or a worker has the last command.
+    fn must_wait(&self, fsm: &Fsm) -> bool {
+        fsm.is_applying() || matches!(self.progress.long_call, Some(LongCall::Running))
+    }
+
+    /// Counts the work of the last commands, and the memory that they have added. Returns the latter.
+    fn count_changes(&mut self, before_bytes: u64, work_bytes: usize) -> i64 {
+        let added_bytes = self.store.totals().memory_bytes as i64 - before_bytes as i64;
+        self.changes.growth_bytes += added_bytes;
+        self.changes.peak_bytes =
+            self.changes.peak_bytes.max(self.changes.growth_bytes.max(0) as u64);
+        self.changes.work_bytes += work_bytes;
+        added_bytes
+    }
+
+    /// Opens the keys of a batch that the running script is about to write.
     fn open_for_script(&mut self, fsm: &Fsm, batch: &Batch) {
         self.new_keys = 0;
         let only_deletes = batch.commands.iter().all(|it| matches!(it, Command::Delete(_)));
@@ -347,8 +361,12 @@ impl Preview {
 
     fn knows_keys_of(&self, batch: &Batch) -> bool {
         let mut knows = true;
-        each_key(batch, |key| knows &= self.keys.get(key).is_none_or(|last| last.is_known));
+        each_key(batch, |key| knows &= self.knows(key));
         knows
+    }
+
+    fn knows(&self, key: &Key) -> bool {
+        self.keys.get(key).is_none_or(|last| last.is_known)
     }
 
     /// Notes that an entry uses a known key, and copies the key if it is the first to do so.
@@ -371,10 +389,11 @@ impl Preview {
         }
     }
 
-    fn execution<'a>(&'a mut self, fsm: &'a Fsm, max_bytes: usize) -> Execution<'a> {
+    /// Prepares the execution of the entry with this index.
+    fn execution<'a>(&'a mut self, fsm: &'a Fsm, index: u64, max_bytes: usize) -> Execution<'a> {
         self.store.grace_ms = fsm.store.grace_ms;
         Execution {
-            beneath: Some((&fsm.store, &self.keys)),
+            beneath: Some(Beneath { store: &fsm.store, opened: &self.keys, cleared_dbs: 0 }),
             progress: std::mem::take(&mut self.progress),
             format: fsm.format,
             max_work_bytes: max_bytes,
@@ -383,7 +402,7 @@ impl Preview {
                 &mut self.store,
                 self.now_ms,
                 fsm.wall_offset_ms,
-                fsm.version_at(self.seen),
+                fsm.version_at(index),
             )
         }
     }
@@ -392,14 +411,12 @@ impl Preview {
         if let Some(LongCall::Finished(job)) = self.progress.long_call.take() {
             return Ok(job.into_reply());
         }
-        let real = fsm.view(self.now_ms);
-        let beneath = Some((&fsm.store, &self.keys));
-        let view = View { store: &self.store, beneath, ..fsm.view(self.now_ms) };
+        let beneath = Beneath { store: &fsm.store, opened: &self.keys, cleared_dbs: 0 };
+        let view = View { store: &self.store, beneath: Some(beneath), ..fsm.view(self.now_ms) };
         if let [command] = &batch.commands[..]
-            && let Some(db) = command.database()
+            && let Some(answer) = view.read_database(beneath, command)
         {
-            let own = self.keys.keys().filter(|key| key.db == db);
-            return Ok(Reply::Answers(Vec::from_iter(read_database(command, &real, &view, own))));
+            return Ok(Reply::Answers(vec![answer]));
         }
         self.reads += 1;
         view.try_query(batch, self.reads, &mut (max_bytes / ROW_COST_BYTES)).map_err(|job| {
@@ -407,33 +424,6 @@ impl Preview {
             Delay::Job(job)
         })
     }
-}
-
-/// Counts or scans the real store, and corrects the answer for the script's own keys.
-fn read_database<'a>(
-    command: &Command,
-    real: &View,
-    view: &View,
-    own: impl Iterator<Item = &'a Key>,
-) -> Option<Answer> {
-    let (mut answer, db) = (real.read(command)?, command.database()?);
-    let (mut was_listed, mut is_listed) = (real.filter_of(command), view.filter_of(command));
-    let mut was = |key: &Key| real.find_live(key).is_some_and(&mut was_listed);
-    let mut is = |key: &Key| view.find_live(key).is_some_and(&mut is_listed);
-    match &mut answer {
-        Answer::Integer(count) => {
-            own.for_each(|it| *count += i64::from(is(it)) - i64::from(was(it)))
-        }
-        Answer::Names { cursor, names } => {
-            names.retain(|name| is(&Key { db, name: name.clone() }));
-            if *cursor == 0 {
-                let new: BTreeSet<_> = own.filter(|key| is(key) && !was(key)).collect();
-                names.extend(new.into_iter().map(|key| key.name.clone()));
-            }
-        }
-        _ => {}
-    }
-    Some(answer)
 }
 
 fn steps(batch: &Batch) -> impl Iterator<Item = &Command> {
@@ -476,22 +466,4 @@ fn tests_version(batch: &Batch) -> bool {
 /// Whether the effect of a batch follows from the values of its keys.
 fn is_predictable(batch: &Batch) -> bool {
     batch.guards.is_empty() && !tests_version(batch) && !steps(batch).any(reads_unnamed_keys)
-}
-
-/// Whether a trial can show the growth of a batch. All of its keys are opened in one turn.
-pub(crate) fn can_try(batch: &Batch) -> bool {
-    let clears = steps(batch).any(|command| matches!(command, Command::Clear { .. }));
-    !clears && !tests_version(batch) && batch.work() <= MAX_PARTS
-}
-
-/// The batch for a trial. It lacks the guards and the step of an import, which decide only whether
-/// the commands run at all.
-pub(crate) fn for_trial(batch: &Batch) -> Batch {
-    Batch::all(batch.commands.iter().filter(|it| step_of(it).is_none()).cloned().collect())
-}
-
-/// Whether the entry of a batch will have the effect of its trial, and not none at all.
-pub(crate) fn runs_as_tried(fsm: &Fsm, batch: &Batch) -> bool {
-    let has_step = batch.commands.first().and_then(step_of).is_some();
-    batch.guards.is_empty() && !has_step && !fsm.refuses(batch)
 }

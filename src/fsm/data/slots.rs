@@ -41,6 +41,11 @@ const GROUP_SLOTS: usize = 128;
 /// In a scan, a name counts as one more key for each time that it has this many bytes.
 const LONG_NAME_BYTES: usize = 128;
 
+/// The further keys that a name counts as in a scan, because a long one makes the answer larger.
+pub(in crate::fsm) fn extra_weight(name: &[u8]) -> u32 {
+    (name.len() / LONG_NAME_BYTES) as u32
+}
+
 /// The size of a line of the processor's caches, and how many lines of a value are loaded in
 /// advance. The processor loads the rest of a longer value by itself.
 const CACHE_LINE_BYTES: usize = 64;
@@ -412,8 +417,7 @@ impl Slots {
             let is_ahead = |item: &Item| self.hasher.key_hash(item.name()).scan_order() >= from;
             for item in leaf.items(&self.heap).filter(is_ahead) {
                 show(item);
-                // Long names make the answer larger, so they count as several keys.
-                shown = shown.saturating_add((item.name().len() / LONG_NAME_BYTES) as u32);
+                shown = shown.saturating_add(extra_weight(item.name()));
             }
             shown = shown.saturating_add((leaf.entries.len() as u32).max(1));
             let end =

@@ -10,8 +10,7 @@ pub use crate::types::base::key::GROWN_VALUE_BYTES;
 pub const SCANNED_KEYS: u32 = 10_000;
 
 /// The maximum number of bytes of values that an entry may copy or change. A part of the log's
-/// format. Batches are checked against an estimate before they are proposed, and this limit applies
-/// if the estimate was too low. Without it, every node could need minutes to apply an entry, and
+/// format. The leader proposes no transaction that exceeds it. Without it, every node could need minutes to apply an entry, and
 /// again at each start.
 pub const ENTRY_WORK_BYTES: usize = 64 << 20;
 
@@ -39,7 +38,7 @@ pub struct Limits {
     pub batch_commands: usize,
     /// The maximum length of all names and values in a batch together.
     pub batch_bytes: usize,
-    /// The maximum size of the existing values that a batch changes.
+    /// A transaction that may copy or change more bytes of strings gets a dry run.
     pub batch_altered_bytes: usize,
     /// The limits on sessions.
     pub sessions: SessionLimits,
@@ -145,12 +144,6 @@ impl Limits {
         };
         let scanned = batch.commands.iter().flat_map(Command::steps).map(scanned).sum();
         check_limit("keys to scan in a batch", scanned, BATCH_SCANNED_KEYS)
-    }
-
-    /// Checks how many bytes of values a batch with several commands may change.
-    pub(in crate::fsm) fn check_altered(&self, bytes: u64) -> Result<(), String> {
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        check_limit("bytes altered in a batch", bytes, self.batch_altered_bytes)
     }
 
     fn check_command(&self, command: &Command) -> Result<usize, String> {

@@ -48,6 +48,8 @@ pub struct Progress {
     pub(in crate::fsm) seed: u64,
     /// During an import, the hash of the clients' keys before the first command.
     pub(super) keys_hash_before: u64,
+    /// A bit for each database that the batch has flushed. A preview has to hide its real keys.
+    pub(in crate::fsm) cleared_dbs: u32,
 }
 
 impl Progress {
@@ -138,6 +140,7 @@ impl<'a> Execution<'a> {
 
     pub(super) fn view(&self) -> View<'_> {
         let Self { now_ms, grace_ms, beneath, format, .. } = *self;
+        let beneath = beneath.map(|it| Beneath { cleared_dbs: self.progress.cleared_dbs, ..it });
         View { now_ms, grace_ms, beneath, format, ..View::new(self.store, 0, self.offset_ms) }
     }
 
@@ -152,7 +155,9 @@ impl<'a> Execution<'a> {
             if !self.view().guards_hold(&batch.guards) || !self.allows_step(batch) {
                 return Some(Reply::GuardFailed);
             }
-            let is_limited = self.format >= Format::V2 && !self.progress.is_previewed;
+            // From format 5 on, the leader has checked this, and by no bound that may be too high.
+            let is_checked_here = (Format::V2..Format::V5).contains(&self.format);
+            let is_limited = is_checked_here && !self.progress.is_previewed;
             if is_limited && !answers_fit(batch, &self.view(), limit_bytes) {
                 return Some(Reply::too_large_to_answer(limit_bytes));
             }
@@ -271,6 +276,10 @@ impl<'a> Execution<'a> {
             && let Some(answer) = self.view().read(command)
         {
             self.work_bytes += command.work() * COMMAND_COST_BYTES;
+            // The scan of a dry run also goes through all opened keys.
+            if let (Some(beneath), Answer::Names { .. }) = (self.beneath, &answer) {
+                self.work_bytes += beneath.opened.len() * COMMAND_COST_BYTES;
+            }
             return Some(self.count_answer(answer));
         }
         self.work_bytes += COMMAND_COST_BYTES;
@@ -448,6 +457,7 @@ impl<'a> Execution<'a> {
     /// Clears one database or all. After a pause, it continues with the keys that are left.
     fn clear(&mut self, db: Option<u8>) -> Option<Answer> {
         for db in (0..DATABASES).filter(|&other| db.is_none_or(|db| db == other)) {
+            self.progress.cleared_dbs |= 1 << db;
             while let Some(freed_bytes) = self.store.clear_some(db) {
                 self.work_bytes += COMMAND_COST_BYTES + freed_bytes;
                 if self.work_bytes >= self.max_work_bytes {

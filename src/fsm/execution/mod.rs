@@ -7,7 +7,7 @@
 //! | file | content |
 //! |---|---|
 //! | [`view`] | reads, which don't see expired keys |
-//! | [`answer_size`] | refusing a batch before it runs, if its reply would be too large |
+//! | [`answer_size`] | in formats 2 to 4, refusing a batch whose reply could be too large |
 //! | [`job`] | a long call with its keys, for a worker thread |
 //! | [`execute`] | running a batch, with pauses; the plain writes |
 //! | [`edit`] | the writes that change a string in place, or move a value |

@@ -1,10 +1,11 @@
 //! Answers reads at one log time. A key whose deadline is not after it is absent.
 
+mod beneath;
+
 use std::cell::Cell;
 use std::ops::Range;
 
-use foldhash::fast::FixedState;
-use hashbrown::HashMap;
+pub(in crate::fsm) use beneath::{Beneath, Use, Uses};
 
 use crate::collection::{Kind, joined, joined_part};
 use crate::encoding::digest;
@@ -22,18 +23,6 @@ use crate::request::{
     Ttl, max_answer_bytes,
 };
 use crate::types::{Content, encoding_of};
-
-/// In a preview, the last entry that uses a key.
-#[derive(Debug, Clone, Copy)]
-pub(in crate::fsm) struct Use {
-    pub(in crate::fsm) index: u64,
-    pub(in crate::fsm) is_known: bool,
-}
-
-pub(in crate::fsm) type Uses = HashMap<Key, Use, FixedState>;
-
-/// The real store, and the keys that must not be read from it.
-pub(super) type Beneath<'a> = (&'a Store, &'a Uses);
 
 /// The store at one log time, as reads see it.
 pub struct View<'a> {
@@ -84,7 +73,7 @@ impl<'a> View<'a> {
             return self.store.find(key);
         }
         let store = match self.beneath {
-            Some((real, previewed)) if !previewed.contains_key(key) => real,
+            Some(beneath) if beneath.has(key) => beneath.store,
             _ => self.store,
         };
         store.find(key).filter(|item| item.is_live(self.now_ms))
@@ -152,6 +141,9 @@ impl<'a> View<'a> {
             Command::Scan { db, cursor, count, .. }
             | Command::ScanKind { db, cursor, count, .. } => {
                 let count = (*count).min(SCANNED_KEYS);
+                if let Some(beneath) = self.beneath.filter(|beneath| beneath.has_db(*db)) {
+                    return self.scan_both(beneath, command, count);
+                }
                 let (cursor, names) = self.store.scan(*db, *cursor, count, self.filter_of(command));
                 Answer::Names { cursor, names }
             }

@@ -11,7 +11,7 @@ use crate::request::{Call, Many, Verb};
 use crate::templates;
 
 /// Draws a command that adds far more than the constants in a bound can hide.
-fn large_command(rng: &mut SmallRng) -> Option<Command> {
+pub fn large_command(rng: &mut SmallRng) -> Option<Command> {
     let keys: Vec<_> = templates::keys().collect();
     let [from, to] = [(); 2].map(|()| keys.choose(rng).unwrap().as_str());
     let [a, b] = [(); 2].map(|()| rng.random_range(0..3));

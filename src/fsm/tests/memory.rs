@@ -2,6 +2,7 @@
 
 use super::random::Generator;
 use super::*;
+use crate::fsm::costs::forecast::{Forecast, Measuring};
 use crate::request::{ErrorKind, Test, Ttl};
 
 #[test]
@@ -100,6 +101,12 @@ fn the_estimate_for_a_copy_includes_earlier_writes() {
     assert!((3 << 20..5 << 20).contains(&growth), "{growth}");
 }
 
+/// Whether a leader would give a batch a dry run, because it may exceed a limit.
+fn may_exceed_limit(node: &Node, batch: &Batch) -> bool {
+    let cost = Forecast::default().cost_with_limits(&node.fsm, batch, Measuring::NEVER, 64 << 20);
+    cost.may_exceed_limit
+}
+
 /// Without this limit, a small batch that appends to a large value ten thousand times would take
 /// minutes.
 #[test]
@@ -108,9 +115,8 @@ fn a_batch_may_change_a_limited_number_of_bytes() {
     node.run(1, set("a", &"v".repeat(1 << 20), Expiry::Never));
     let append = || Command::Append { key: key("a"), value: "w".into() };
     let batch = |count| Batch::all(vec![append(); count]);
-    assert_eq!(node.fsm.check(&batch(60)), Ok(()));
-    let refused = node.fsm.check(&batch(70)).unwrap_err();
-    assert!(refused.contains("bytes altered in a batch exceed the limit of 67108864"), "{refused}");
+    assert!(!may_exceed_limit(&node, &batch(60)));
+    assert!(may_exceed_limit(&node, &batch(70)));
 }
 
 /// Without this limit, a batch that hashes 16 MiB ten thousand times would take every node half a
@@ -125,13 +131,12 @@ fn a_batch_may_hash_a_limited_number_of_bytes() {
     let set = |to: &str| set_if(to, "v", Expiry::Never, condition.clone());
     for command in [when, set("a")] {
         let batch = |count| Batch::all(vec![command.clone(); count]);
-        assert_eq!(node.fsm.check(&batch(60)), Ok(()));
-        let refused = node.fsm.check(&batch(70)).unwrap_err();
-        assert!(refused.contains("bytes altered in a batch"), "{refused}");
+        assert!(!may_exceed_limit(&node, &batch(60)));
+        assert!(may_exceed_limit(&node, &batch(70)));
     }
     let small = set_if("b", "v", Expiry::Never, condition.clone());
     let many = Batch::all(vec![small; 5000]);
-    assert_eq!(node.fsm.check(&many), Ok(()), "small values count as small");
+    assert!(!may_exceed_limit(&node, &many), "small values count as small");
     let test = Test { key: key("a"), condition: condition.clone() };
     let reads = Command::When { tests: vec![test], then: vec![Command::Get(key("a"))] };
     assert!(node.fsm.check(&Batch::of(reads)).is_err(), "reads may not hash values");
@@ -200,14 +205,14 @@ fn the_estimate_covers_copies_of_copies() {
     let batch = |count| Batch::all((0..count).map(copy).collect());
     let action = Action::Run { batch: batch(20), session: None };
     assert!(node.fsm.growth(&action).max_bytes > 20 << 20);
-    assert!(node.fsm.check(&batch(20)).is_err(), "the batch changes too many bytes");
+    assert!(!may_exceed_limit(&node, &batch(20)) && may_exceed_limit(&node, &batch(70)));
     let rename = Command::Rename { from: key("0"), to: key("a"), replace: true };
     let append = || Command::Append { key: key("a"), value: "w".into() };
     let commands: Vec<_> = std::iter::once(rename).chain((0..70).map(|_| append())).collect();
-    assert!(node.fsm.check(&Batch::all(commands)).is_err(), "a renamed value counts as well");
+    assert!(may_exceed_limit(&node, &Batch::all(commands)), "a renamed value counts as well");
 }
 
-/// This limit applies even if the estimate was too low. Without it, every node could need minutes
+/// This limit also applies to what a leader of an older version has proposed. Without it, every node could need minutes
 /// for an entry, and again at each start.
 #[test]
 fn an_entry_may_do_a_limited_amount_of_work() {

@@ -4,6 +4,7 @@
 
 mod calls;
 mod conditions;
+mod demand;
 mod edit;
 mod forecast;
 mod formats;

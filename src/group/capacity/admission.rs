@@ -39,7 +39,7 @@ pub enum Verdict {
     WaitForWork,
     /// It waits until memory is freed, or until the pending writes have shown their true size.
     WaitForMemory,
-    /// Its bound doesn't fit, but its true growth may. It has to run on the preview first.
+    /// Its bounds don't fit into memory or the limits, but it may fit. It needs a dry run first.
     Try,
     /// There is no memory for it.
     Refuse,
@@ -51,7 +51,13 @@ pub fn judge(core: &Core, now: Now, cost: Cost) -> Verdict {
         && (core.backlog.is_full_for(cost.work_bytes)
             || core.backlog.is_overdue(&core.config, core.raft.commit(), now.time));
     let is_busy = if mutants::on(Mutant::BacklogUnbounded) { false } else { is_busy };
-    if is_busy { Verdict::WaitForWork } else { judge_memory(core, cost) }
+    if is_busy {
+        return Verdict::WaitForWork;
+    }
+    match judge_memory(core, cost) {
+        Verdict::Admit if cost.may_exceed_limit => Verdict::Try,
+        verdict => verdict,
+    }
 }
 
 /// Judges the memory that the next write needs.

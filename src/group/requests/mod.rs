@@ -20,5 +20,6 @@ pub(super) mod reads;
 pub(super) mod scripts;
 pub(super) mod streams;
 pub(super) mod submit;
+pub(super) mod transactions;
 pub(crate) mod without_entry;
 pub(super) mod writes;

@@ -5,12 +5,12 @@
 
 use super::pending::{KeptReply, PendingRequest};
 use super::scripts::{Scripts, Tried};
+use super::transactions;
 use crate::acl::Calls;
 use crate::format::Format;
 use crate::fsm::Proposal;
 use crate::fsm::costs::forecast::{Basis, Cost, Measuring, Reserve};
-use crate::fsm::costs::growth::growth_bytes;
-use crate::fsm::costs::preview;
+use crate::fsm::costs::growth::argument_bytes;
 use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out, is_read_only_step};
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::sessions::SESSION_BYTES;
@@ -51,7 +51,7 @@ impl ScriptReply {
 pub enum Prepared {
     /// It is admitted at this cost.
     Admitted(Cost),
-    /// It is admitted after its trial, and still has the end of the log.
+    /// It is admitted after its dry run, and still has the end of the log.
     Tried { cost: Cost, stamp_ms: u64 },
     /// Its scripts have made this proposal, which is admitted. It still has the end of the log.
     Scripted { cost: Cost, proposal: Box<Proposal> },
@@ -78,7 +78,7 @@ pub fn prepare(
             denial.map_or(Reply::Error(ErrorKind::Refused, reason), Reply::from),
         ));
     }
-    // The last cost spares a new estimate or trial in each turn of the wait.
+    // The last cost spares a new estimate or dry run in each turn of the wait.
     if let Some(cost) = pending.cost
         && must_wait(core, judge(core, now, cost), cost)
     {
@@ -102,7 +102,7 @@ pub fn prepare(
         return Some(Prepared::Ended(Reply::Error(kind, reason.to_owned())));
     }
     if verdict == Verdict::Try {
-        if let Some(batch) = batch_of(&pending.request).filter(|batch| preview::can_try(batch)) {
+        if let Some(batch) = batch_of(&pending.request) {
             if !scripts.may_begin() {
                 return None;
             }
@@ -115,7 +115,7 @@ pub fn prepare(
     // In a full cache, a script may still read and remove. Its own commands are refused one by one.
     let is_full = verdict == Verdict::Refuse;
     if let Some(batch) = script_batch
-        && (verdict == Verdict::Admit || (is_full && growth_bytes(batch) == 0))
+        && (verdict == Verdict::Admit || (is_full && argument_bytes(batch) == 0))
     {
         if !scripts.may_begin() {
             return None;
@@ -148,57 +148,105 @@ fn continue_on_preview(
     pending: &mut PendingRequest,
     script_reply: ScriptReply,
 ) -> Option<Prepared> {
-    let batch = batch_of(&pending.request).expect("only a batch gets the end of the log");
-    let (verdict, cost) = if scripts.is_trying() {
-        let tried = scripts.continue_trial(core, now)?;
-        // Later estimates need to know which keys the batch enlarges.
-        core.backlog.forecast.cost(&core.fsm, batch, Measuring::NEVER);
-        match tried {
-            Tried::Measured { cost, stamp_ms } => match judge_memory(core, cost) {
-                Verdict::Admit => return Some(Prepared::Tried { cost, stamp_ms }),
-                verdict => (verdict, cost),
-            },
-            Tried::GivenUp(cost) => match judge_memory(core, cost) {
-                Verdict::Refuse => {
-                    scripts.end(core, None, false);
-                    let error = Reply::Error(ErrorKind::OutOfMemory, TOO_LONG_TO_TRY.to_owned());
-                    return Some(Prepared::Ended(error));
-                }
-                verdict => (verdict, cost),
-            },
-            Tried::TooLarge => (Verdict::Refuse, Cost::NOTHING),
-        }
-    } else {
-        let finished = match scripts.continue_scripts(core, now, pending, batch)? {
-            Ok(reply)
-                if scripts.needs_no_entry(batch) && script_reply.allows(reply.size_bytes()) =>
-            {
-                scripts.end_without_effect(core);
-                return end_without_entry(core, pending, reply, script_reply);
-            }
-            result => result.and_then(|reply| scripts.proposal(core, batch, &reply)),
-        };
-        let (proposal, cost) = match finished {
-            Ok(finished) => finished,
-            Err(refusal) => {
-                scripts.end(core, None, false);
-                return Some(Prepared::Ended(refusal));
-            }
-        };
-        match judge_after_scripts(core, cost) {
-            Verdict::Admit => {
-                return Some(Prepared::Scripted { cost, proposal: Box::new(proposal) });
-            }
-            Verdict::Refuse => {
-                scripts.end(core, None, false);
-                return Some(Prepared::Ended(super::scripts::out_of_memory(batch)));
-            }
-            // The scripts have had no effect, so they can run again.
-            verdict => (verdict, cost),
-        }
+    let progress = match scripts.is_trying() {
+        true => continue_dry_run(core, scripts, now, pending)?,
+        false => continue_scripts(core, scripts, now, pending, script_reply)?,
     };
-    scripts.end(core, None, false);
-    conclude(core, pending, verdict, cost)
+    match progress {
+        Finished::Prepared(prepared) => Some(prepared),
+        Finished::Refused(reply) => {
+            scripts.end(core, None, false);
+            Some(Prepared::Ended(reply))
+        }
+        // The batch has had no effect, so it can run again after its wait.
+        Finished::NotAdmitted(verdict, cost) => {
+            scripts.end(core, None, false);
+            conclude(core, pending, verdict, cost)
+        }
+    }
+}
+
+/// What becomes of a batch that has finished on the preview.
+enum Finished {
+    Prepared(Prepared),
+    Refused(Reply),
+    NotAdmitted(Verdict, Cost),
+}
+
+/// Continues the dry run of a batch. Returns `None` if it needs another turn.
+fn continue_dry_run(
+    core: &mut Core,
+    scripts: &mut Scripts,
+    now: Now,
+    pending: &PendingRequest,
+) -> Option<Finished> {
+    let Request::Run { batch, session, .. } = &pending.request else {
+        unreachable!("only a batch gets a dry run")
+    };
+    let tried = scripts.continue_trial(core, now, batch, *session)?;
+    // Later estimates need to know which keys the batch enlarges.
+    core.backlog.forecast.cost(&core.fsm, batch, Measuring::NEVER);
+    let calls = &pending.claim.calls;
+    Some(match tried {
+        Tried::Measured { cost, reply, stamp_ms } => {
+            if transactions::is_transaction(batch, calls)
+                && let Err(refusal) = transactions::check_reply(core, calls, &reply)
+            {
+                return Some(Finished::Refused(refusal));
+            }
+            match judge_memory(core, cost) {
+                Verdict::Admit => Finished::Prepared(Prepared::Tried { cost, stamp_ms }),
+                verdict => Finished::NotAdmitted(verdict, cost),
+            }
+        }
+        Tried::Skipped => Finished::NotAdmitted(Verdict::Admit, Cost::NOTHING),
+        Tried::GivenUp(cost) if cost.may_exceed_limit => {
+            Finished::Refused(transactions::too_long_to_check())
+        }
+        Tried::GivenUp(cost) => match judge_memory(core, cost) {
+            Verdict::Refuse => {
+                Finished::Refused(Reply::Error(ErrorKind::OutOfMemory, TOO_LONG_TO_TRY.to_owned()))
+            }
+            verdict => Finished::NotAdmitted(verdict, cost),
+        },
+        Tried::TooLarge => Finished::NotAdmitted(Verdict::Refuse, Cost::NOTHING),
+    })
+}
+
+/// Continues the scripts of a batch. Returns `None` if they need another turn, or their reply waits.
+fn continue_scripts(
+    core: &mut Core,
+    scripts: &mut Scripts,
+    now: Now,
+    pending: &mut PendingRequest,
+    script_reply: ScriptReply,
+) -> Option<Finished> {
+    let batch = batch_of(&pending.request).expect("only a batch has scripts");
+    let reply = match scripts.continue_scripts(core, now, pending, batch)? {
+        Ok(reply) => reply,
+        Err(refusal) => return Some(Finished::Refused(refusal)),
+    };
+    // A script stops at a limit by itself, but the other commands of its transaction don't.
+    if batch.commands.len() > 1
+        && let Err(refusal) = transactions::check_reply(core, &pending.claim.calls, &reply)
+    {
+        return Some(Finished::Refused(refusal));
+    }
+    if scripts.needs_no_entry(batch) && script_reply.allows(reply.size_bytes()) {
+        scripts.end_without_effect(core);
+        return end_without_entry(core, pending, reply, script_reply).map(Finished::Prepared);
+    }
+    let (proposal, cost) = match scripts.proposal(core, batch, &reply) {
+        Ok(proposed) => proposed,
+        Err(refusal) => return Some(Finished::Refused(refusal)),
+    };
+    Some(match judge_after_scripts(core, cost) {
+        Verdict::Admit => {
+            Finished::Prepared(Prepared::Scripted { cost, proposal: Box::new(proposal) })
+        }
+        Verdict::Refuse => Finished::Refused(super::scripts::out_of_memory(batch)),
+        verdict => Finished::NotAdmitted(verdict, cost),
+    })
 }
 
 /// Returns the reply of scripts that have changed nothing, or keeps it until it is due.
@@ -261,8 +309,12 @@ fn batch_of(request: &Request) -> Option<&Batch> {
 fn estimate(core: &mut Core, pending: &PendingRequest) -> Cost {
     match &pending.request {
         Request::Run { batch, .. } => {
-            let measuring = core.backlog.measuring(&core.config);
-            let cost = core.backlog.forecast.cost(&core.fsm, batch, measuring);
+            let cost = if transactions::is_transaction(batch, &pending.claim.calls) {
+                transactions::estimate(core, batch, &pending.claim.calls)
+            } else {
+                let measuring = core.backlog.measuring(&core.config);
+                core.backlog.forecast.cost(&core.fsm, batch, measuring)
+            };
             if matches!(pending.claim.calls, Calls::Exempt) {
                 return Cost { work_bytes: 0, ..cost };
             }
@@ -279,7 +331,7 @@ fn estimate(core: &mut Core, pending: &PendingRequest) -> Cost {
 
 /// The cost by which a batch is judged before its scripts run: a short write that adds a little.
 fn cost_before_scripts(batch: &Batch) -> Cost {
-    let bytes = Cost::of_bytes(growth_bytes(batch).max(1));
+    let bytes = Cost::of_bytes(argument_bytes(batch).max(1));
     Cost {
         basis: Basis::Final,
         reserve: Reserve::None,

@@ -8,9 +8,9 @@
 //! While a batch takes several turns, its request and all other writes wait in the router's queue. If
 //! the request leaves the queue in another way, as at its deadline, the batch ends without effect.
 //!
-//! A batch without scripts gets the end of the log in the same way for a [trial](trial).
+//! A batch without scripts gets the end of the log in the same way for a [dry run](dry_run).
 
-mod trial;
+mod dry_run;
 
 use std::hash::BuildHasher;
 use std::rc::Rc;
@@ -18,15 +18,15 @@ use std::time::Duration;
 
 use foldhash::quality::FixedState;
 
-use trial::Trial;
-pub use trial::Tried;
+use dry_run::Trial;
+pub use dry_run::Tried;
 
 use super::long_calls::Work;
 use super::pending::{PendingRequest, Ticket};
 use crate::acl::Calls;
 use crate::format::Format;
 use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
-use crate::fsm::costs::growth::growth_bytes;
+use crate::fsm::costs::growth::argument_bytes;
 use crate::fsm::costs::preview::{Delay, Preview};
 use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out};
 use crate::fsm::{Action, Job, Proposal, to_wall_ms};
@@ -166,7 +166,7 @@ impl Scripts {
         } else if batch.work() > MAX_PARTS {
             return invalid("too many keys for a transaction with a script");
         }
-        check_log(core, now, growth_bytes(batch))
+        check_log(core, now, argument_bytes(batch))
             .map_err(|(kind, reason)| Reply::Error(kind, reason.to_owned()))?;
         if self.stack.is_none() {
             let Some(interpreter) = core.config.interpreter else {

@@ -8,7 +8,7 @@ use super::writes::PendingWrite;
 use crate::acl::{Calls, Users};
 use crate::format::Format;
 use crate::fsm::costs::forecast::Cost;
-use crate::fsm::costs::preview;
+use crate::fsm::costs::preview::dry_run;
 use crate::fsm::{Action, Origin, Proposal};
 use crate::group::auth::key_rotation;
 use crate::group::capacity::admission::{check_log, explain};
@@ -253,7 +253,7 @@ impl Group {
             Some(Prepared::Tried { cost, stamp_ms }) => {
                 // The write of a session may be a retry, which has no effect.
                 let is_certain = matches!(&pending.request, Request::Run { batch, session: None, .. }
-                    if preview::runs_as_tried(&self.core.fsm, batch));
+                    if dry_run::runs_as_tried(&self.core.fsm, batch));
                 let entry = self.start(now, pending, origin, cost, Some(stamp_ms));
                 self.scripts.end(&mut self.core, entry, is_certain);
             }
@@ -316,11 +316,10 @@ impl Group {
                 self.core.refuse(ticket, ErrorKind::SessionExpired, reason);
             }
             Request::Run { batch, session, .. } => {
-                // From format 2 on, the state machine checks this against the limit of RESP. The
-                // other protocols keep the limit of format 1.
-                let is_checked_later =
-                    self.core.fsm.format() >= Format::V2 && pending.claim.calls != Calls::Implied;
-                if !is_checked_later
+                // The reply to a transaction is checked already. The state machine checks that to a
+                // list of reads, but only against the limit of RESP.
+                if batch.many().is_some()
+                    && pending.claim.calls == Calls::Implied
                     && !session.is_some_and(|stamp| self.core.fsm.is_retry(stamp))
                     && let Err(error) =
                         self.core.fsm.check_answers(&batch, max_answer_bytes(Format::V1))

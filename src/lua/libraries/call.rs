@@ -20,6 +20,8 @@ pub enum Failure {
     Message(usize, String),
     /// The value that a callback has raised.
     Raised(Value),
+    /// The call exceeds this limit, which Redis lacks. The script stops without effect.
+    Limit(&'static str),
     /// The script was stopped, or is out of memory.
     Fatal(Error),
 }
@@ -58,12 +60,13 @@ pub fn as_number(value: &Value) -> Option<f64> {
 /// Adds a result, unless there are too many.
 pub fn add_result(results: &mut MultiValue, value: Value) -> Result<()> {
     results.push_back(value);
-    if results.len() > MAX_VALUES { fail("stack overflow (too many results)") } else { Ok(()) }
+    if results.len() > MAX_VALUES { Err(Failure::Limit("has too many results")) } else { Ok(()) }
 }
 
 /// The state that all library functions of an interpreter share.
 pub struct Context {
     tick: Rc<dyn Fn() -> mlua::Result<()>>,
+    halt: Box<dyn Fn(&str) -> Error>,
     steps: Cell<usize>,
     buffered_bytes: Cell<usize>,
     /// Lua's own `pcall`. Unlike a call by `mlua`, it keeps the value of an error.
@@ -73,10 +76,14 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(lua: &Lua, tick: Rc<dyn Fn() -> mlua::Result<()>>) -> mlua::Result<Rc<Self>> {
+    pub fn new(
+        lua: &Lua,
+        tick: Rc<dyn Fn() -> mlua::Result<()>>,
+        halt: Box<dyn Fn(&str) -> Error>,
+    ) -> mlua::Result<Rc<Self>> {
         let pcall = lua.globals().get("pcall")?;
         let format = lua.globals().get::<Table>("string")?.get("format")?;
-        Ok(Rc::new(Self { tick, steps: 0.into(), buffered_bytes: 0.into(), pcall, format }))
+        Ok(Rc::new(Self { tick, halt, steps: 0.into(), buffered_bytes: 0.into(), pcall, format }))
     }
 
     /// Creates a function that returns its failure in the form that [`raising`] expects.
@@ -86,9 +93,16 @@ impl Context {
         body: impl Fn(&mut Call) -> Result + 'static,
     ) -> mlua::Result<Function> {
         let context = self.clone();
-        lua.create_function(move |lua, arguments| {
-            match body(&mut Call { lua, context: &context, arguments }) {
+        lua.create_function(move |lua, arguments: MultiValue| {
+            let result = match arguments.len() {
+                0..=MAX_VALUES => body(&mut Call { lua, context: &context, arguments }),
+                _ => Err(Failure::Limit("has too many arguments")),
+            };
+            match result {
                 Ok(results) => Ok(results),
+                Err(Failure::Limit(what)) => Err((context.halt)(&format!(
+                    "ERR a library function {what}, and the script had no effect"
+                ))),
                 Err(Failure::Message(number, text)) => (FAILED, text, number).into_lua_multi(lua),
                 Err(Failure::Raised(value)) => (FAILED, value, Value::Nil).into_lua_multi(lua),
                 Err(Failure::Fatal(error)) => Err(error),

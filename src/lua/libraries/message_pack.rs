@@ -9,7 +9,7 @@ use mlua::ffi::*;
 use mlua::{Function, Lua, Table, Value};
 
 use super::call::{Buffer, Call, Context, MAX_DEPTH, Result, VALUE_STEPS, fail};
-use super::stack::{MAX_VALUES, STEPS_PER_TICK, closure, tick};
+use super::stack::{STEPS_PER_TICK, closure, tick};
 use crate::lua::convert::{push_string, string_at};
 
 /// Tables at this depth are packed as nil, which also ends cycles.
@@ -109,9 +109,6 @@ unsafe fn unpack(state: *mut lua_State, limit: i64, offset: i64) -> c_int {
         while !reader.rest.is_empty() && (all || i64::from(count) < limit) {
             reader.push(0);
             count += 1;
-            if count as usize > MAX_VALUES {
-                reader.fail(c"stack overflow (too many results)");
-            }
         }
         let read = data.len() - reader.rest.len();
         lua_pushnumber(state, if reader.rest.is_empty() { -1.0 } else { read as f64 });

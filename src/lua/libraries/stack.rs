@@ -65,10 +65,9 @@ unsafe extern "C-unwind" fn call_and_raise(state: *mut lua_State) -> c_int {
             lua_settop(state, 0);
             lua_pushvalue(state, BOUND);
         }
-        let count = lua_gettop(state);
-        if count as usize > MAX_VALUES {
-            return luaL_error(state, c"too many arguments".as_ptr());
-        }
+        // One argument beyond the limit is enough for the function to notice that it has too many.
+        let count = lua_gettop(state).min(MAX_VALUES as c_int + 1);
+        lua_settop(state, count);
         lua_pushvalue(state, INNER);
         lua_insert(state, 1);
         lua_call(state, count, LUA_MULTRET);

@@ -11,7 +11,7 @@ fn interpreter(ticks: u64) -> Lua {
         left.set(left.get().checked_sub(1).ok_or_else(|| Error::runtime("stopped"))?);
         Ok(())
     };
-    install(&lua, Rc::new(tick)).unwrap();
+    install(&lua, Rc::new(tick), Box::new(|reason| mlua::Error::runtime(reason))).unwrap();
     lua.set_memory_limit(64 << 20).unwrap();
     lua
 }

@@ -608,6 +608,50 @@ fn the_size_of_a_transaction_is_limited() {
 }
 
 #[test]
+fn a_limit_that_is_met_while_queueing_cancels_the_transaction() {
+    let long = "x".repeat(70_000);
+    let too_much: [&[&str]; 6] = [
+        &[&["SUNIONSTORE", "target"][..], &["source"; 10_000]].concat(),
+        &["SETRANGE", "key", "20000000", "part"],
+        &["CLIENT", "SETNAME", &long],
+        &["CLIENT", "SETINFO", "LIB-NAME", &long],
+        &["SUBSCRIBE", &long],
+        &["CONFIG", "GET", &long],
+    ];
+    for words in too_much {
+        let mut codec = codec();
+        reply_of(&mut codec, &["MULTI"]);
+        assert!(reply_of(&mut codec, words).starts_with("-ERR"), "{}", words[0]);
+        assert_eq!(reply_of(&mut codec, &["DEL", "source"]), "+QUEUED\r\n");
+        assert!(reply_of(&mut codec, &["EXEC"]).starts_with("-EXECABORT"), "{}", words[0]);
+    }
+    let (mut subscriber, channels) = (codec(), [&["SUBSCRIBE"][..], &["news"; 20_000]].concat());
+    reply_of(&mut subscriber, &["MULTI"]);
+    let refused = (0..6).find(|_| reply_of(&mut subscriber, &channels) != "+QUEUED\r\n");
+    assert_eq!(refused, Some(5), "the queued subscriptions count too");
+
+    // Redis gives these errors too, and only in the reply to EXEC.
+    for words in [["SETRANGE", "key", "600000000", "part"], ["SETRANGE", "key", "-1", "part"]] {
+        let mut codec = codec();
+        reply_of(&mut codec, &["MULTI"]);
+        assert_eq!(reply_of(&mut codec, &words), "+QUEUED\r\n");
+        request_of(&mut codec, &["EXEC"]);
+    }
+}
+
+/// The memory of a queued command is far more than its arguments, but only those count for the limit.
+#[test]
+fn the_longest_transaction_fits_and_counts_its_allocations() {
+    let mut codec = codec();
+    reply_of(&mut codec, &["MULTI"]);
+    let value = "v".repeat(120);
+    for _ in 0..100_000 {
+        assert_eq!(reply_of(&mut codec, &["HSET", "hash", "field", &value]), "+QUEUED\r\n");
+    }
+    assert!(codec.buffered_bytes() > 100_000 * 550, "{}", codec.buffered_bytes());
+}
+
+#[test]
 fn a_transaction_counts_the_words_that_its_keys_keep_in_memory() {
     let limits = Limits { request_bytes: 10_000, ..Limits::default() };
     let mut codec = RespCodec::new(limits, 1, 1);

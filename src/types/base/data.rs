@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::event::{Event, Events};
 use super::key::{Key, to_log_ms, to_wall_ms};
+use super::limit_errors::{TOO_MANY_ELEMENTS, TOO_MANY_STEPS};
 use super::notification::Classes;
 use super::syntax::{CommandError, SYNTAX, WRONG_TYPE};
 use super::value::Value;
@@ -22,7 +23,7 @@ use crate::format::Format;
 pub type Outcome<T = Value> = Result<T, CommandError>;
 
 /// Copying or comparing this many bytes counts as one row. A part of the log's format.
-const ROW_BYTES: usize = 1024;
+pub const ROW_BYTES: usize = 1024;
 
 /// The value of a key.
 #[derive(Debug, Clone)]
@@ -233,7 +234,7 @@ impl<'a> Data<'a> {
         if self.has_edited {
             return Ok(());
         } else if spent / ROW_BYTES > self.budget.rows {
-            return Err("ERR too many elements for one command or transaction".into());
+            return Err(TOO_MANY_STEPS.into());
         }
         self.spent.set(spent);
         if spent / ROW_BYTES > self.budget.short_rows { Err("LONG".into()) } else { Ok(()) }
@@ -242,7 +243,7 @@ impl<'a> Data<'a> {
     /// Fails if a reply of this size couldn't be sent. After an edit, it is too late to fail.
     pub fn check_reply(&self, bytes: usize) -> Outcome<()> {
         let fits = bytes <= self.budget.reply_bytes || self.has_edited;
-        if fits { Ok(()) } else { Err("ERR the reply is too large, ask for fewer elements".into()) }
+        if fits { Ok(()) } else { Err(TOO_MANY_ELEMENTS.into()) }
     }
 
     /// A random number below `bound`, which is the same on all nodes.

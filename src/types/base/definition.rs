@@ -10,6 +10,21 @@ use crate::format::Format;
 /// Says that a call may visit all rows of its keys.
 pub const ALL_ROWS: fn(&Words) -> usize = |_| usize::MAX;
 
+/// Says that only a dry run can show whether a call stays within the limits.
+pub const UNBOUNDED: fn(&Words) -> Reach = |_| Reach::Unbounded;
+
+/// How the sizes of a call's keys bound its steps and its reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// It takes a few steps for each row that it visits, and returns a row at most once for each word.
+    EachRow,
+    /// It may look each row up in all its other keys.
+    EachRowPerKey,
+    /// They don't, or its words may exceed a limit of their own. A transaction with writes and such
+    /// a call gets a dry run.
+    Unbounded,
+}
+
 /// The function of a command.
 #[derive(Debug, Clone, Copy)]
 pub enum Code {
@@ -79,11 +94,13 @@ pub struct Definition {
     pub draws: bool,
     /// Whether a call names a deadline by the wall clock.
     pub has_absolute_deadline: fn(&Words) -> bool,
-    /// Roughly the most elements that a write returns from one key. Without this function, it
-    /// returns about one for each word, and only from the keys that it reads.
+    /// The most elements that a call returns from one key. Without this function, a write or a fast
+    /// read returns one for each word, and any other read may return all.
     pub returns: Option<fn(&Words) -> usize>,
-    /// Whether a write that counts as fast may remove any number of elements, as a trim does.
-    pub trims_without_limit: fn(&Words) -> bool,
+    /// The most rows that a write removes besides those that it names or returns, as a trim does, or
+    /// [`ALL_ROWS`].
+    pub removes: fn(&Words) -> usize,
+    pub reach: fn(&Words) -> Reach,
     /// Whether the reply of a read may repeat an element any number of times.
     pub repeats: bool,
     /// The keyspace notification for each changed key, unless the function uses [`Data::notify`].
@@ -112,7 +129,8 @@ impl Definition {
             draws: false,
             has_absolute_deadline: |_| false,
             returns: None,
-            trims_without_limit: |_| false,
+            removes: |_| 0,
+            reach: |_| Reach::EachRow,
             repeats: false,
             event: Some(facts.declaration.name),
             creates_anew: false,

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::data::{Data, Outcome};
+use super::definition::Reach;
 use super::glob::Pattern;
+use super::limit_errors::SCAN_PATTERN_TOO_LONG;
 use super::syntax::{SYNTAX, parse_cursor};
 use super::value::Value;
 use super::words::Words;
@@ -64,7 +66,7 @@ impl<'a> Page<'a> {
         }
         let pattern_bytes = pattern.map_or(0, <[u8]>::len);
         if pattern_bytes > MAX_PATTERN_BYTES {
-            return Err(format!("ERR a pattern has at most {MAX_PATTERN_BYTES} bytes").into());
+            return Err(SCAN_PATTERN_TOO_LONG.into());
         }
         let (mut pattern, len) = (pattern.map(Pattern::new), rows.section(MEMBERS).end);
         page.is_whole = len <= SMALL + rows.due(data.now_ms).len();
@@ -97,6 +99,11 @@ impl<'a> Page<'a> {
 pub fn signed_count(words: &Words, i: usize) -> Outcome<i64> {
     let error = || format!("ERR value is out of range, value must between -{0} and {0}", i64::MAX);
     Ok(Some(words.integer(i)?).filter(|&count| count != i64::MIN).ok_or_else(error)?)
+}
+
+/// The reach of a random choice. With a negative count, it may repeat a member any number of times.
+pub fn reach_of_draw(words: &Words) -> Reach {
+    if words[2].starts_with(b"-") { Reach::Unbounded } else { Reach::EachRow }
 }
 
 /// Parses `count [option]` from word 2 on, for HRANDFIELD and ZRANDMEMBER. Also returns whether

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use super::answer::Failure;
 use super::key::Expiry;
+use super::limit_errors::{STRING_TOO_LONG, TOO_MUCH_COPIED};
 use crate::encoding::parse_i64;
 
 /// Why a command had no effect: the text of its error reply, which begins with a code word.
@@ -58,7 +59,8 @@ pub fn wrong_arity(command: &str) -> CommandError {
 pub fn failed(command: &str, failure: Failure) -> CommandError {
     match failure {
         Failure::InvalidExpiry => format!("ERR invalid expire time in '{command}' command").into(),
-        Failure::TooLong => "ERR string exceeds maximum allowed size (proto-max-bulk-len)".into(),
+        Failure::TooLong => STRING_TOO_LONG.into(),
+        Failure::TooMuch => TOO_MUCH_COPIED.into(),
         Failure::WrongType => WRONG_TYPE,
         failure => format!("ERR {failure}").into(),
     }

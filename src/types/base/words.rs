@@ -164,10 +164,20 @@ impl Words {
         Ok(self.at_least(i, 0).ok_or("ERR value is out of range, must be positive")?)
     }
 
-    /// The number after the option COUNT, whether or not the other words are valid.
-    pub fn count_option(&self) -> Option<usize> {
-        let option = (2..self.len()).find(|&i| self.is(i, "count"))?;
-        self.at_least(option + 1, 0)
+    /// The highest number behind a keyword, from word `first` on and whether or not the other words
+    /// are valid. `distance` is 1 if the number follows the keyword at once. A word that is no count
+    /// stands for any number.
+    pub fn highest_after(&self, keyword: &str, first: usize, distance: usize) -> Option<usize> {
+        let options = (first..self.len()).filter(|&i| self.is(i, keyword));
+        options.map(|i| self.at_least(i + distance, 0).unwrap_or(usize::MAX)).max()
+    }
+
+    /// The most elements between the positions in words 2 and 3, as LRANGE takes them.
+    pub fn spanned(&self) -> usize {
+        match (self.integer(2), self.integer(3)) {
+            (Ok(start), Ok(stop)) => most_positions(start, stop),
+            _ => 0,
+        }
     }
 
     /// The most elements that LPOP or one of its relatives returns.
@@ -175,9 +185,9 @@ impl Words {
         self.at_least(2, 0).unwrap_or(1)
     }
 
-    /// Roughly the most elements that LMPOP or one of its relatives returns.
+    /// The most elements that LMPOP or one of its relatives returns.
     pub fn popped_by_option(&self) -> usize {
-        self.count_option().unwrap_or(self.len())
+        self.highest_after("count", 2, 1).unwrap_or(1).max(1)
     }
 
     /// Parses `numkeys key … end [COUNT count]` of LMPOP and ZMPOP. Returns the positions of the
@@ -202,6 +212,17 @@ pub fn positions(start: i64, stop: i64, len: usize) -> Range<usize> {
     let absolute = |index: i64| if index < 0 { index + len as i64 } else { index };
     let end = absolute(stop).saturating_add(1).clamp(0, len as i64);
     absolute(start).clamp(0, end) as usize..end as usize
+}
+
+/// The most [`positions`] from `start` to `stop`, whatever the length is.
+pub fn most_positions(start: i64, stop: i64) -> usize {
+    let count = match (start < 0, stop < 0) {
+        (false, true) => return usize::MAX,
+        (true, false) => start.unsigned_abs().min(stop.unsigned_abs() + 1),
+        _ if start > stop => 0,
+        _ => stop.abs_diff(start) + 1,
+    };
+    usize::try_from(count).unwrap_or(usize::MAX)
 }
 
 impl Index<usize> for Words {

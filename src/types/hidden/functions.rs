@@ -17,6 +17,7 @@ use crate::types::base::definition::Code::{Change, Lua, Query};
 use crate::types::base::definition::{Definition, Script};
 use crate::types::base::facts::{Route, commands};
 use crate::types::base::glob::Pattern;
+use crate::types::base::limit_errors::LIBRARIES_TOO_LARGE;
 use crate::types::base::reply::{count, ok};
 use crate::types::base::syntax::SYNTAX;
 use crate::types::base::value::Value;
@@ -81,7 +82,6 @@ const OWNERS: u8 = 2;
 
 /// The maximum memory of all libraries. A part of the log's format.
 pub const MAX_BYTES: usize = 16 << 20;
-pub const TOO_LARGE: &str = "ERR the libraries would exceed 16 MiB, use FUNCTION DELETE";
 pub const NOT_FOUND: &str = "ERR Function not found";
 
 /// The flags of scripts and functions, from the lowest bit on.
@@ -157,7 +157,7 @@ fn put(words: &Words, data: &mut Data) -> Outcome {
             }
         }
         if rows.totals().memory_bytes > MAX_BYTES as u64 {
-            return Err(TOO_LARGE.into());
+            return Err(LIBRARIES_TOO_LARGE.into());
         }
     }
     data.store(KEY, Kind::Set, rows);

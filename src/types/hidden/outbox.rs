@@ -23,6 +23,7 @@ use crate::types::base::definition::Code::{Change, Query};
 use crate::types::base::definition::Definition;
 use crate::types::base::event::Event;
 use crate::types::base::facts::commands;
+use crate::types::base::limit_errors::OUTBOX_FULL;
 use crate::types::base::reply::{count, ok};
 use crate::types::base::syntax::SYNTAX;
 use crate::types::base::value::Value;
@@ -49,7 +50,7 @@ pub const MESSAGES: u8 = 0;
 const NEXT: u8 = 1;
 
 /// The size at which an outbox takes no more. A part of the log's format.
-const OUTBOX_BYTES: usize = 15 << 20;
+pub const OUTBOX_BYTES: usize = 15 << 20;
 
 /// The call that asks a shard for its slots.
 pub fn slots_query() -> Call {
@@ -80,7 +81,7 @@ pub(super) fn post(words: &Words, data: &mut Data, is_shard: bool) -> Option<Out
     let rows = data.get(OUTBOX.as_bytes(), Kind::Set).ok()?;
     let number = rows.at(rows.len().checked_sub(1)?)?.name.number;
     if rows.totals().memory_bytes as usize + words.size_bytes() > OUTBOX_BYTES {
-        return Some(Err("ERR the messages that wait for the first shard exceed 15 MiB".into()));
+        return Some(Err(OUTBOX_FULL.into()));
     }
     let (rows, message) =
         (data.edit(OUTBOX.as_bytes(), Kind::Set), (words.bytes(1), words.bytes(2)));

@@ -12,6 +12,7 @@ use crate::types::base::data::{Data, Outcome};
 use crate::types::base::definition::Code::{Change, Lua, Query};
 use crate::types::base::definition::{Definition, Script};
 use crate::types::base::facts::{Route, commands};
+use crate::types::base::limit_errors::SCRIPTS_TOO_LARGE;
 use crate::types::base::reply::{count, ok};
 use crate::types::base::value::Value;
 use crate::types::base::words::Words;
@@ -230,7 +231,7 @@ fn put(words: &Words, data: &mut Data) -> Outcome {
     rows.put(new.name, new.value);
     if is_loaded {
         if old.totals().memory_bytes + new.memory_bytes() > MAX_LOADED_BYTES + evictable_bytes {
-            return Err("ERR the loaded scripts would exceed 32 MiB, use SCRIPT FLUSH".into());
+            return Err(SCRIPTS_TOO_LARGE.into());
         } else if let Some(mark) = mark {
             rows.remove(mark.name);
         }

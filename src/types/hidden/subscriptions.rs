@@ -21,11 +21,13 @@ use crate::types::Call;
 use crate::types::base::data::{Content, Data, Object, Outcome};
 use crate::types::base::declaration::Access;
 use crate::types::base::definition::Code::{Change, Query};
+use crate::types::base::definition::Reach;
 use crate::types::base::definition::{ALL_ROWS, Definition};
 use crate::types::base::event::Event;
 use crate::types::base::facts::{Route, commands};
 use crate::types::base::glob::Pattern;
 use crate::types::base::key::{HIDDEN, Key};
+use crate::types::base::limit_errors::{CHANNEL_PATTERN_TOO_LONG, CHANNEL_TOO_LONG};
 use crate::types::base::reply::{count, ok};
 use crate::types::base::syntax::SYNTAX;
 use crate::types::base::words::Words;
@@ -38,7 +40,8 @@ commands! {
     "PUBLISH channel message"
     "publish" 3 [PUBLISHES] [PubSub Fast] =>
         Change(|words, data| publish(words, data, TopicKind::Channel)), hidden: &[KEYS[0], OUTBOX],
-        visits: ALL_ROWS;
+        visits: ALL_ROWS,
+        reach: reach_of_message;
     /// Lists the channels that have subscribers.
     "PUBSUB CHANNELS [pattern]"
     "pubsub|channels" -2 [] [PubSub], route: Route::First =>
@@ -63,7 +66,8 @@ commands! {
     "SPUBLISH shardchannel message"
     "spublish" 3 [PUBLISHES] [PubSub Fast], shard_channels: Some(Access::CHANNEL.at(1)) =>
         Change(|words, data| publish(words, data, TopicKind::Shard)), hidden: &[KEYS[0], OUTBOX],
-        visits: ALL_ROWS;
+        visits: ALL_ROWS,
+        reach: reach_of_message;
     /// Adds and removes subscriptions of a connection.
     "_SUBSCRIPTIONS owner [mark topic ...]"
     "_subscriptions" -2 [INTERNAL] [] => Change(change), hidden: KEYS;
@@ -101,8 +105,8 @@ impl TopicKind {
     /// Checks the length of a name. The limits are a part of the log's format.
     pub(crate) fn check(self, name: &[u8]) -> Outcome<()> {
         match self {
-            Self::Pattern if name.len() > 1 << 10 => Err("ERR a pattern has at most 1 KiB".into()),
-            _ if name.len() > 64 << 10 => Err("ERR a channel's name has at most 64 KiB".into()),
+            Self::Pattern if name.len() > 1 << 10 => Err(CHANNEL_PATTERN_TOO_LONG.into()),
+            _ if name.len() > 64 << 10 => Err(CHANNEL_TOO_LONG.into()),
             _ => Ok(()),
         }
     }
@@ -257,6 +261,15 @@ fn end_run(words: &Words, data: &mut Data) -> Outcome {
         data.emit(|| Event::RunEnded(run));
     }
     Ok(ok())
+}
+
+/// The number of rows that PUBLISH doesn't go through.
+pub(crate) fn rows_besides_patterns(rows: &Rows) -> usize {
+    rows.len() - rows.section(PATTERNS).len()
+}
+
+fn reach_of_message(words: &Words) -> Reach {
+    if TopicKind::Channel.check(&words[1]).is_ok() { Reach::EachRow } else { Reach::Unbounded }
 }
 
 fn publish(words: &Words, data: &mut Data, kind: TopicKind) -> Outcome {

@@ -122,6 +122,17 @@ fn select<'a>(
     Ok((order.walk(slice(data.get(&words[key], SortedSet)?, ranks)), with_scores))
 }
 
+/// The most members that ZRANGE or ZREVRANGE returns.
+pub fn most_in_range(words: &Words) -> usize {
+    let is_by_rank = !(4..words.len()).any(|i| words.is(i, "byscore") || words.is(i, "bylex"));
+    if is_by_rank { words.spanned() } else { most_by_limit(words) }
+}
+
+/// The most members that a range of scores or of members returns.
+pub fn most_by_limit(words: &Words) -> usize {
+    words.highest_after("limit", 4, 2).unwrap_or(usize::MAX)
+}
+
 pub fn zrange(words: &Words, data: &Data, fixed: Option<(By, Order)>) -> Outcome {
     let (entries, with_scores) = select(words, data, fixed, false)?;
     reply(data, entries, with_scores)

@@ -18,7 +18,7 @@ pub fn most_visited_to_claim(words: &Words) -> usize {
 
 /// The most entries that XAUTOCLAIM returns.
 pub fn most_claimed(words: &Words) -> usize {
-    words.count_option().unwrap_or(DEFAULT_CLAIMS)
+    words.highest_after("count", 6, 1).unwrap_or(DEFAULT_CLAIMS)
 }
 
 fn claim_reply(data: &Data, entries: Vec<Entry>, only_ids: bool) -> Outcome {

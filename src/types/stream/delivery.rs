@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use super::info::idle_ms;
 use super::*;
+use crate::types::Reach;
 use crate::types::base::definition::{ALL_ROWS, Blocking};
 use crate::types::base::reply::Element;
 use crate::types::base::syntax::CommandError;
@@ -124,7 +125,16 @@ pub fn format_of_read(words: &Words) -> Format {
 
 /// The most entries that XREADGROUP returns from one stream.
 pub fn most_delivered(words: &Words) -> usize {
-    words.count_option().filter(|&count| count > 0).unwrap_or(usize::MAX)
+    Read::of(words).map_or(0, |read| read.limit)
+}
+
+/// The names of the group and the consumer count as a reply for each stream. Short ones are within
+/// the bound for an entry.
+pub fn reach_of_group_read(words: &Words) -> Reach {
+    const SHORT_BYTES: usize = 256;
+    let at = Read::of(words).and_then(|read| read.group);
+    let name_bytes = at.map_or(0, |at| words[at].len() + words[at + 1].len());
+    if name_bytes <= SHORT_BYTES { Reach::EachRow } else { Reach::Unbounded }
 }
 
 /// Makes `_XREADY key id [group]` for each stream.

@@ -19,3 +19,4 @@ mod scripts;
 mod sentinel;
 pub mod text_and_http;
 mod tracking;
+mod transactions;

@@ -1,0 +1,160 @@
+//! Runs a batch without scripts on the preview, as its entry would run at the end of the log.
+//!
+//! The dry run has the limits of an entry, so its answers show whether the entry would exceed one.
+//! It ignores guards and the step of an import, which decide only whether the commands run at all.
+
+use super::{Delay, Preview, RUNNING, reads_unnamed_keys, steps, tests_version};
+use crate::fsm::entries::import_step::step_of;
+use crate::fsm::execution::execute::{COMMAND_COST_BYTES, Execution};
+use crate::fsm::execution::job::LongCall;
+use crate::fsm::state::Fsm;
+use crate::request::{Answer, Batch, Command, Condition, Key, MAX_PARTS, Reply};
+
+/// The most that the step of an import takes from the budget of its entry.
+const STEP_ROWS: usize = 8;
+const STEP_REPLY_BYTES: usize = 128;
+
+/// A dry run, and how far it has come with opening its keys. There may be a million of them.
+#[derive(Debug)]
+pub struct DryRun {
+    /// The commands without the step of an import, which would change the rules of the scratch store.
+    batch: Batch,
+    has_step: bool,
+    /// Whether the result depends on more than the values of the named keys. The preview doesn't
+    /// predict that, so all earlier entries have to be applied first.
+    needs_applied_log: bool,
+    /// The command whose keys are opened next, and the offset in its list if it is a `Many`.
+    next_command: usize,
+    next_offset: usize,
+}
+
+impl DryRun {
+    /// Prepares the dry run of a batch.
+    pub fn of(batch: &Batch) -> Self {
+        let has_step = batch.commands.first().and_then(step_of).is_some();
+        let batch = Batch::all(batch.commands[usize::from(has_step)..].to_vec());
+        let is_wide = |step| reads_unnamed_keys(step) || flushes(step);
+        let needs_applied_log = tests_version(&batch) || steps(&batch).any(is_wide);
+        Self { batch, has_step, needs_applied_log, next_command: 0, next_offset: 0 }
+    }
+
+    /// Whether each command fits into a turn. A scan goes through all opened keys without a pause.
+    pub fn is_possible(batch: &Batch) -> bool {
+        let scans = |step| matches!(step, &Command::Scan { .. } | &Command::ScanKind { .. });
+        !steps(batch).any(scans) || batch.work() <= 2 * MAX_PARTS
+    }
+}
+
+fn flushes(command: &Command) -> bool {
+    matches!(command, Command::Clear { .. })
+}
+
+impl Preview {
+    /// Continues a dry run that has begun with [`Preview::begin`], until its work reaches `max_bytes`.
+    pub fn dry_run(
+        &mut self,
+        fsm: &Fsm,
+        run: &mut DryRun,
+        max_bytes: usize,
+    ) -> Result<Reply, Delay> {
+        self.release(fsm);
+        if self.must_wait(fsm) || (run.needs_applied_log && self.seen > fsm.applied) {
+            return Err(Delay::Wait);
+        }
+        if self.progress.lists.is_empty() {
+            self.store.events.0 = None;
+            self.open_keys(fsm, run, max_bytes)?;
+            self.changes.bytes = run.batch.size_bytes();
+            self.changes.is_wide = run.has_step || steps(&run.batch).any(flushes);
+            if run.has_step {
+                self.progress.budget.rows -= STEP_ROWS;
+                self.progress.budget.reply_bytes -= STEP_REPLY_BYTES;
+            }
+        }
+        let before_bytes = self.store.totals().memory_bytes;
+        let mut execution = self.execution(fsm, self.seen + 1, max_bytes);
+        let reply = execution.run(&run.batch);
+        let Execution { progress, work_bytes, .. } = execution;
+        self.progress = progress;
+        self.count_changes(before_bytes, work_bytes);
+        let Some(mut reply) = reply else {
+            let job = self.progress.long_call.as_mut().and_then(LongCall::take_job);
+            return Err(job.map_or(Delay::Pause, Delay::Job));
+        };
+        if let (true, Reply::Answers(answers)) = (run.has_step, &mut reply) {
+            answers.insert(0, Answer::Done);
+        }
+        Ok(reply)
+    }
+
+    /// Copies further keys of the batch into the scratch store. Returns a delay unless all are there.
+    fn open_keys(&mut self, fsm: &Fsm, run: &mut DryRun, max_bytes: usize) -> Result<(), Delay> {
+        let until_bytes = self.changes.opening_bytes + max_bytes;
+        while let Some(command) = run.batch.commands.get(run.next_command) {
+            if self.changes.opening_bytes > until_bytes {
+                return Err(Delay::Pause);
+            }
+            let mut offset = run.next_offset;
+            let listed = match command {
+                Command::Many(many) => Command::next_of(many, &mut offset),
+                _ => None,
+            };
+            let single = listed.as_ref().unwrap_or(command);
+            let mut is_known = true;
+            single.each_key(&mut |key| is_known &= self.knows(key));
+            if !is_known {
+                return Err(Delay::Wait);
+            }
+            single.each_key(&mut |key| self.open(fsm, key, RUNNING));
+            self.changes.opening_bytes += single.parts() * COMMAND_COST_BYTES;
+            if listed.is_some() {
+                run.next_offset = offset;
+            } else {
+                run.next_command += 1;
+                run.next_offset = 0;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a finished dry run shows what the entry will do if it gets this index.
+    pub fn is_reliable(&self, fsm: &Fsm, run: &DryRun, index: u64) -> bool {
+        // Versions and the random choices of reads follow from the index, which a change of the
+        // members may have taken meanwhile.
+        let draws =
+            |step: &Command| matches!(step, Command::Call(call) if call.definition().repeats);
+        if index != self.seen + 1 && (tests_version(&run.batch) || steps(&run.batch).any(draws)) {
+            return false;
+        }
+        // The entry may begin by removing an expired field, which changes the version of its hash.
+        let has_expired_field =
+            |key: &Key| fsm.find(key).is_some_and(|item| item.member_deadline_ms() <= self.now_ms);
+        let mut is_reliable = true;
+        for command in &run.batch.commands {
+            command.each_condition(&mut |key, condition| {
+                is_reliable &=
+                    !(matches!(condition, Condition::IfVersion(_)) && has_expired_field(key));
+            });
+        }
+        is_reliable
+    }
+
+    /// The progress of the last dry run, which has what is left of its limits.
+    #[cfg(test)]
+    pub fn progress(&self) -> &crate::fsm::execution::execute::Progress {
+        &self.progress
+    }
+}
+
+/// Whether the entry of a batch will have the effect of its dry run, and not none at all.
+pub fn runs_as_tried(fsm: &Fsm, batch: &Batch) -> bool {
+    let has_step = batch.commands.first().and_then(step_of).is_some();
+    batch.guards.is_empty() && !has_step && !tests_version(batch) && !fsm.refuses(batch)
+}
+
+/// Whether the state machine will skip a batch, because it is for another shard or repeats the step of
+/// an import. No pending entry may change the map or the import's position.
+pub fn is_skipped(fsm: &Fsm, batch: &Batch) -> bool {
+    let step = batch.commands.first().and_then(step_of);
+    step.is_some_and(|[old, _]| fsm.store.import().position != old) || fsm.refuses(batch)
+}

@@ -1,0 +1,96 @@
+//! The real store beneath a preview, whose scratch store has only the keys that were opened.
+
+use std::collections::BTreeSet;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+
+use super::View;
+use crate::fsm::data::slots::{LEAF_KEYS, extra_weight};
+use crate::fsm::data::store::Store;
+use crate::request::{Answer, Command, Key};
+
+/// In a preview, the last entry that uses a key.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::fsm) struct Use {
+    pub(in crate::fsm) index: u64,
+    pub(in crate::fsm) is_known: bool,
+}
+
+pub(in crate::fsm) type Uses = HashMap<Key, Use, FixedState>;
+
+/// The real store, and the keys that must not be read from it.
+#[derive(Clone, Copy)]
+pub(in crate::fsm) struct Beneath<'a> {
+    pub(in crate::fsm) store: &'a Store,
+    pub(in crate::fsm) opened: &'a Uses,
+    /// A bit for each database that the running batch has flushed.
+    pub(in crate::fsm) cleared_dbs: u32,
+}
+
+impl Beneath<'_> {
+    pub(super) fn has_db(&self, db: u8) -> bool {
+        self.cleared_dbs >> db & 1 == 0
+    }
+
+    /// Whether the real store has the present value of a key.
+    pub(super) fn has(&self, key: &Key) -> bool {
+        self.has_db(key.db) && !self.opened.contains_key(key)
+    }
+}
+
+impl<'a> View<'a> {
+    /// Counts or scans the real store, and corrects the answer for the opened keys.
+    pub(in crate::fsm) fn read_database(
+        &self,
+        beneath: Beneath<'a>,
+        command: &Command,
+    ) -> Option<Answer> {
+        let db = command.database()?;
+        let real = View { now_ms: self.now_ms, ..View::new(beneath.store, 0, self.offset_ms) };
+        let opened = || beneath.opened.keys().filter(|key| key.db == db);
+        let (mut was_listed, mut is_listed) = (real.filter_of(command), self.filter_of(command));
+        let mut was = |key: &Key| real.find_live(key).is_some_and(&mut was_listed);
+        let mut is = |key: &Key| self.find_live(key).is_some_and(&mut is_listed);
+        let mut answer = real.read(command)?;
+        match &mut answer {
+            Answer::Integer(count) => {
+                opened().for_each(|key| *count += i64::from(is(key)) - i64::from(was(key)))
+            }
+            Answer::Names { cursor, names } => {
+                names.retain(|name| is(&Key { db, name: name.clone() }));
+                if *cursor == 0 {
+                    let new: BTreeSet<_> = opened().filter(|key| is(key) && !was(key)).collect();
+                    names.extend(new.into_iter().map(|key| key.name.clone()));
+                }
+            }
+            _ => {}
+        }
+        Some(answer)
+    }
+
+    /// Answers the scan of a dry run. The entry will find the new keys among the others, so they count
+    /// towards the keys that the scan may look at.
+    pub(super) fn scan_both(
+        &self,
+        beneath: Beneath<'a>,
+        command: &Command,
+        count: u32,
+    ) -> Option<Answer> {
+        let mut answer = self.read_database(beneath, command)?;
+        let db = command.database()?;
+        let is_new = |key: &&Key| {
+            key.db == db && self.store.find(key).is_some() && beneath.store.find(key).is_none()
+        };
+        let new_count: u32 =
+            beneath.opened.keys().filter(is_new).map(|key| 1 + extra_weight(&key.name)).sum();
+        if let (Answer::Names { cursor: cursor @ 0, .. }, 1..) = (&mut answer, new_count) {
+            let is_complete = |count| beneath.store.scan(db, 0, count, |_| false).0 == 0;
+            // A scan always finishes its leaf, which need not be the last one any more.
+            if !count.checked_sub(new_count + LEAF_KEYS as u32).is_some_and(is_complete) {
+                *cursor = 1;
+            }
+        }
+        Some(answer)
+    }
+}

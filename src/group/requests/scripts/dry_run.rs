@@ -1,0 +1,118 @@
+//! Gives a batch without scripts a dry run, to learn how much memory it really needs and whether it
+//! exceeds a limit.
+//!
+//! The batch holds back other writes meanwhile, as a script does, and its entry gets the stamp of the
+//! dry run. So the entry is applied to the state that the dry run saw. Unlike that of a script, the
+//! entry has the batch as the client sent it, and the reply is made when it is applied.
+
+use super::{Running, Scripts, time_limit};
+use crate::fsm::costs::forecast::{Basis, Cost};
+use crate::fsm::costs::preview::Delay;
+use crate::fsm::costs::preview::dry_run::{self, DryRun};
+use crate::group::core::Core;
+use crate::group::requests::pending::Ticket;
+use crate::group::time::log_clock::Now;
+use crate::mutants::{self, Mutant};
+use crate::request::{Batch, Reply, SessionStamp};
+
+/// Dry runs get the work of this many turns in one turn, which takes about as long as scripts get.
+const TURNS_OF_WORK: usize = 8;
+
+/// The state of a dry run.
+pub(super) struct Trial {
+    run: DryRun,
+    /// The cost by the estimate, which is the result if the dry run takes too long.
+    estimate: Cost,
+    has_begun: bool,
+}
+
+/// The result of a dry run.
+pub enum Tried {
+    /// The batch has this cost and this reply if its entry gets this stamp.
+    Measured { cost: Cost, reply: Reply, stamp_ms: u64 },
+    /// The entry won't execute the batch, and will say why.
+    Skipped,
+    /// The dry run has taken too long or shows nothing certain, so only the estimate is known.
+    GivenUp(Cost),
+    /// The batch adds more than memory can be found for.
+    TooLarge,
+}
+
+impl Scripts {
+    /// Holds back other writes for the dry run of a batch. [`Self::may_begin`] has to allow that.
+    pub fn begin_trial(&mut self, core: &mut Core, ticket: Ticket, batch: &Batch, estimate: Cost) {
+        let estimate = Cost { basis: Basis::Final, ..estimate };
+        let trial = Trial { run: DryRun::of(batch), estimate, has_begun: false };
+        self.begin(core, Running { trial: Some(trial), ..Running::new(ticket) });
+    }
+
+    /// Whether the running batch is a dry run.
+    pub fn is_trying(&self) -> bool {
+        self.running.as_ref().is_some_and(|running| running.trial.is_some())
+    }
+
+    /// Continues the dry run of a batch. Returns `None` if it needs another turn.
+    pub fn continue_trial(
+        &mut self,
+        core: &Core,
+        now: Now,
+        batch: &Batch,
+        session: Option<SessionStamp>,
+    ) -> Option<Tried> {
+        let Self { running, preview, .. } = self;
+        let Running { trial, ran_at, spent, stamp_ms, .. } = running.as_mut()?;
+        let trial = trial.as_mut()?;
+        self.was_continued = true;
+        if let Some(at) = ran_at.take() {
+            *spent += now.time.since(at);
+        }
+        if !trial.has_begun {
+            preview.release(&core.fsm);
+            *stamp_ms = preview.begin(&core.fsm, core.log_time_ms(now))?;
+            trial.has_begun = true;
+        }
+        // A retry would run on its own effects, and could be refused although it has succeeded. Its
+        // first attempt may be pending, but the dry run waits for that because it has the same keys.
+        let is_retry = session.is_some_and(|stamp| core.fsm.is_retry(stamp));
+        let is_retry = if mutants::on(Mutant::RetryRefusedForLimit) { false } else { is_retry };
+        if is_retry || dry_run::is_skipped(&core.fsm, batch) {
+            return Some(Tried::Skipped);
+        }
+        if *spent >= time_limit(core) || !DryRun::is_possible(batch) {
+            return Some(Tried::GivenUp(trial.estimate));
+        }
+        let turn_bytes = core.config.applied_bytes_per_turn;
+        let reply = loop {
+            if self.has_tried_enough {
+                *ran_at = Some(now.time);
+                self.wants_turn = true;
+                return None;
+            }
+            let work_before = preview.changes.work_bytes + preview.changes.opening_bytes;
+            let result = preview.dry_run(&core.fsm, &mut trial.run, turn_bytes);
+            self.tried_bytes +=
+                preview.changes.work_bytes + preview.changes.opening_bytes - work_before;
+            self.has_tried_enough = self.tried_bytes >= turn_bytes.saturating_mul(TURNS_OF_WORK);
+            match result {
+                Ok(reply) => break reply,
+                // The result of the last command may be larger, because nothing follows it.
+                Err(_) if super::is_too_large(core, preview) => return Some(Tried::TooLarge),
+                Err(Delay::Pause) => {}
+                Err(Delay::Wait) => {
+                    *ran_at = self.is_worker_busy.then_some(now.time);
+                    return None;
+                }
+                Err(Delay::Job(job)) => {
+                    self.job = Some(job);
+                    *ran_at = Some(now.time);
+                    return None;
+                }
+            }
+        };
+        if !preview.is_reliable(&core.fsm, &trial.run, core.raft.last().index.0 + 1) {
+            return Some(Tried::GivenUp(trial.estimate));
+        }
+        let cost = preview.changes.cost(trial.estimate.reserve);
+        Some(Tried::Measured { cost, reply, stamp_ms: *stamp_ms })
+    }
+}
