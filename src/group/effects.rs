@@ -77,6 +77,9 @@ pub enum Input {
         /// The size of entries for which the disk has space; `u64::MAX` unless it is full.
         room_bytes: u64,
     },
+    /// The term and the vote of this write are durable, although entries in it or before it still
+    /// wait for disk space.
+    VoteDurable(WriteSeq),
     /// The journal was compacted, or its free space has changed.
     JournalChanged {
         /// The size of the journal since the last snapshot.

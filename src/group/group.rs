@@ -156,6 +156,7 @@ impl Group {
                 core.raft.durable(seq);
                 self.update_journal(now.time, journal_bytes, room_bytes);
             }
+            Input::VoteDurable(seq) => core.raft.vote_durable(seq),
             Input::JournalChanged { journal_bytes, room_bytes } => {
                 self.snapshots.own.awaits_compaction = false;
                 self.update_journal(now.time, journal_bytes, room_bytes);

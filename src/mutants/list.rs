@@ -355,8 +355,14 @@ mutants! {
     DamagedItemsWritten,
     /// A node serves reads while it loads the keys of a snapshot.
     ReadsWhileLoading,
-    /// A node keeps uncommitted entries that its full disk can't store, so its votes wait too.
+    /// A node keeps uncommitted entries that its full disk can't store, so a no-op waits too.
     OversizedEntryKept,
+    /// Commands in flight use the space that a full disk keeps for votes.
+    CommandsUseReserve,
+    /// A vote waits behind a command for which the disk has no room.
+    VoteWaitsForSpace,
+    /// A write that has waited for space replaces the vote that was written ahead of it.
+    WaitingWriteUndoesVote,
     /// A script doesn't see the writes that are in the log but not applied.
     ScriptMissesPendingWrites,
     /// The next script sees the writes of one that has ended without effect.

@@ -15,7 +15,8 @@ pub struct WriteSeq(pub u64);
 
 /// Data that the journal has to make durable, as a whole or not at all.
 ///
-/// The journal handles writes in order. If one is durable, all earlier ones are durable, too.
+/// The journal handles writes in order. If one is durable, all earlier ones are durable, too. On a
+/// full disk, a term and a vote may become durable ahead of the entries before them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskWrite {
     /// The number of this write. The journal returns it when the write is durable.
@@ -137,6 +138,19 @@ impl Durability {
         }
     }
 
+    /// Notes that the term and the vote of a write are durable. This confirms no entry.
+    pub fn complete_vote(&mut self, seq: WriteSeq) {
+        let Some(position) = self.in_flight.iter().position(|write| write.seq == seq) else {
+            return;
+        };
+        let HardState { term, vote, .. } = self.in_flight[position].hard_state;
+        self.durable_state = HardState { term, vote, ..self.durable_state };
+        // The journal stores the earlier writes with this term and vote too.
+        for write in self.in_flight.range_mut(..position) {
+            write.hard_state = HardState { term, vote, ..write.hard_state };
+        }
+    }
+
     /// Notes that the log was truncated after `index`. A write in flight that contains deleted
     /// entries must not confirm those that replace them.
     pub fn truncate_after(&mut self, index: Index) {
@@ -179,6 +193,22 @@ mod tests {
         assert_eq!(durability.durable_index(), Index(4), "5 to 9 were replaced");
         durability.complete(new);
         assert_eq!(durability.durable_index(), Index(8));
+    }
+
+    #[test]
+    fn a_vote_ahead_of_entries_confirms_none_and_stays_durable_when_they_follow() {
+        let mut durability = Durability::default();
+        let entries = issue(&mut durability, 5);
+        let [voted, later] =
+            [2, 3].map(|term| HardState { term: crate::raft::Term(term), ..HardState::default() });
+        let seq = durability.issue(voted, Index(5), 0, Time::ZERO);
+        durability.issue(later, Index(5), 0, Time::ZERO);
+        durability.complete_vote(seq);
+        assert!(durability.has_synced(&voted) && !durability.has_synced(&later));
+        assert_eq!(durability.durable_index(), Index(0));
+        durability.complete(entries);
+        assert!(durability.has_synced(&voted));
+        assert_eq!(durability.durable_index(), Index(5));
     }
 
     #[test]

@@ -272,6 +272,12 @@ impl Raft {
         self.core.durability.complete(seq);
     }
 
+    /// Notes that the term and the vote of a write are durable, ahead of entries that wait for
+    /// disk space.
+    pub fn vote_durable(&mut self, seq: WriteSeq) {
+        self.core.durability.complete_vote(seq);
+    }
+
     /// Notes how many bytes of entries still fit on the disk; `u64::MAX` unless it is full. A
     /// leader whose disk is full hands over if a majority has room.
     pub fn set_room(&mut self, now: Time, bytes: u64) {

@@ -34,8 +34,8 @@ impl Core {
         disk.min(limit.saturating_sub(self.log.bytes()))
     }
 
-    /// The first command that doesn't fit on the disk, unless it is committed. It was appended
-    /// before the disk was known to be full, and all later writes wait behind it, even votes.
+    /// The first uncommitted entry that can't be stored: a command that doesn't fit on the disk, or
+    /// an entry behind one. It was appended before the disk was known to be full.
     pub fn oversized_entry(&self) -> Option<Index> {
         let mut bytes = 0;
         let mut unsynced = self.log.iter_from(self.durability.durable_index().next());
@@ -43,9 +43,9 @@ impl Core {
             if matches!(entry.payload, Payload::Command(_)) {
                 bytes += entry.size() as u64;
             }
-            bytes > self.room_bytes
+            bytes > self.room_bytes && entry.id.index > self.commit()
         });
-        first.map(|entry| entry.id.index).filter(|&index| index > self.commit())
+        first.map(|entry| entry.id.index)
     }
 
     /// Whether the disk is so far behind that it should get no more commands.

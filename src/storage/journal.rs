@@ -5,13 +5,14 @@
 //! [`JournalWorker::do_idle_work`] and then `flush`.
 //!
 //! A full disk is not an error: the writes stay queued, and jobs that free space are still done.
+//! The newest term and vote are written ahead of the queue, so that no election waits for space.
 //! After any error that is returned, the disk can't be trusted, and the process has to end.
 
 use std::time::Duration;
 
 use crate::group::Input;
 use crate::mutants::{self, Mutant};
-use crate::raft::{DiskWrite, Entry, EntryId, Fetch, Index};
+use crate::raft::{DiskWrite, Entry, EntryId, Fetch, HardState, Index};
 use crate::wal::{Disk, Result, SECTOR_BYTES, Wal, WalError};
 
 /// How long the queue must be empty before idle work begins.
@@ -49,6 +50,8 @@ pub struct JournalWorker<D: Disk> {
     /// Writes that are not durable yet. They only stay here from one turn to the next while the
     /// disk is full.
     writes: Vec<DiskWrite>,
+    /// Whether the journal had no room for the first of these writes at the last attempt.
+    is_refused: bool,
     /// The last entry of a new snapshot of this node that the journal doesn't list yet.
     unrecorded_snapshot: Option<EntryId>,
     /// How long to wait before a full disk is tried again.
@@ -76,6 +79,7 @@ impl<D: Disk> JournalWorker<D> {
         Self {
             wal,
             writes: Vec::new(),
+            is_refused: false,
             unrecorded_snapshot: None,
             full_retry: FULL_RETRY,
             reported_room_bytes: u64::MAX,
@@ -128,7 +132,7 @@ impl<D: Disk> JournalWorker<D> {
     pub fn flush(&mut self, report: &mut impl FnMut(Input)) -> Result<()> {
         self.write_queued(report)?;
         self.record_snapshot(report)?;
-        if self.wal.room_bytes() != self.reported_room_bytes {
+        if self.room_bytes() != self.reported_room_bytes {
             self.report_space(report);
         }
         Ok(())
@@ -175,6 +179,7 @@ impl<D: Disk> JournalWorker<D> {
     }
 
     fn write_queued(&mut self, report: &mut impl FnMut(Input)) -> Result<()> {
+        self.is_refused = false;
         while !self.writes.is_empty() {
             let ready = self.mark_identity();
             match ready.and_then(|count| self.wal.write_and_sync(&self.writes[..count])) {
@@ -187,12 +192,40 @@ impl<D: Disk> JournalWorker<D> {
                     log::error!(
                         "{file}: the disk is full, so writes have to wait; free some disk space"
                     );
-                    return Ok(());
+                    self.is_refused = true;
+                    return self.write_vote_ahead(report);
                 }
                 Err(error) => return Err(error),
             }
         }
         self.prepare()
+    }
+
+    /// Makes the newest term and vote durable, although the entries before them wait for space.
+    ///
+    /// Raft can't withdraw an entry that is committed, and this node's vote may be needed to elect a
+    /// leader that has it. The order is safe, because the waiting entries were never acknowledged:
+    /// after a crash, the node is one that has voted and never received them.
+    fn write_vote_ahead(&mut self, report: &mut impl FnMut(Input)) -> Result<()> {
+        if mutants::on(Mutant::VoteWaitsForSpace) {
+            return Ok(());
+        }
+        let Some(newest) = self.writes.last() else { return Ok(()) };
+        let (seq, HardState { term, vote, .. }) = (newest.seq, newest.hard_state);
+        match self.wal.save_vote(term, vote) {
+            Ok(true) => {}
+            Ok(false) | Err(WalError::Full { .. }) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        report(Input::VoteDurable(seq));
+        if mutants::on(Mutant::WaitingWriteUndoesVote) {
+            return Ok(());
+        }
+        // Each batch ends with a hard state, so an earlier write would take the vote back.
+        for write in &mut self.writes {
+            write.hard_state = HardState { term, vote, ..write.hard_state };
+        }
+        Ok(())
     }
 
     /// Marks the identity if a queued entry raises the cluster format. Without this, an older
@@ -232,8 +265,15 @@ impl<D: Disk> JournalWorker<D> {
 
     /// The size of the log and the free space, for the next report to the replica.
     fn next_report(&mut self) -> (u64, u64) {
-        self.reported_room_bytes = self.wal.room_bytes();
+        self.reported_room_bytes = self.room_bytes();
         (self.wal.log_bytes(), self.reported_room_bytes)
+    }
+
+    /// The bytes of commands that could be stored now. There are none behind a refused write. Raft
+    /// counts neither headers nor padding, so it might otherwise wait for a command that seems to
+    /// fit, and never withdraw it.
+    fn room_bytes(&self) -> u64 {
+        if self.is_refused { 0 } else { self.wal.room_bytes() }
     }
 
     fn prepare(&mut self) -> Result<()> {
@@ -268,7 +308,7 @@ mod tests {
     use super::*;
     use crate::faulty_disk::{Crash, FaultyDisk};
     use crate::format::Format;
-    use crate::raft::{ClusterId, HardState, NodeId, Payload, Recovered, Term, WriteSeq};
+    use crate::raft::{ClusterId, NodeId, Payload, Recovered, Term, WriteSeq};
     use crate::wal::{Config, Identity};
 
     fn config(create: bool) -> Config {
@@ -366,7 +406,11 @@ mod tests {
         loop {
             worker.accept_job(write(last + 1), &mut |_| ()).unwrap();
             let settled = reported(|mut report| worker.flush(&mut report).unwrap());
-            let Some(&(durable, told)) = settled.first() else { break };
+            let [(durable, told)] = settled[..] else {
+                // The refusal changes nothing, because no room was left.
+                assert_eq!((settled, room), (vec![], 0));
+                break;
+            };
             assert!(durable == last + 1 && told <= room);
             (last, room) = (durable, told);
         }
@@ -409,6 +453,121 @@ mod tests {
             }
             let found = after_a_power_cut(&disk);
             assert_eq!((found.hard_state.term, found.entries.len() as u64), (Term(2), entries));
+        }
+    }
+
+    /// A write with one entry of this size, in term 1.
+    fn command(number: u64, bytes: usize) -> DiskWrite {
+        let JournalJob::Write(mut write) = write(number) else { unreachable!() };
+        write.entries[0].payload = Payload::Command(Bytes::from(vec![7; bytes]));
+        write
+    }
+
+    /// A write without entries.
+    fn vote(seq: u64, term: u64, vote: Option<u128>) -> DiskWrite {
+        let hard_state = HardState { term: Term(term), vote: vote.map(NodeId), commit: Index(0) };
+        DiskWrite { seq: WriteSeq(seq), hard_state, base: None, entries: Vec::new() }
+    }
+
+    /// Queues the writes together, and returns the reports of the flush.
+    fn flush(worker: &mut JournalWorker<FaultyDisk>, writes: Vec<DiskWrite>) -> Vec<Input> {
+        let mut reports = Vec::new();
+        for write in writes {
+            worker.accept_job(JournalJob::Write(write), &mut |_| ()).unwrap();
+        }
+        worker.flush(&mut |input| reports.push(input)).unwrap();
+        reports
+    }
+
+    #[test]
+    fn commands_in_flight_leave_the_reserve_for_an_election_after_a_restart() {
+        for bytes in (100..60_000).step_by(1500) {
+            let disk = FaultyDisk::default();
+            let mut worker = worker(&disk);
+            disk.set_capacity(Some(disk.used_bytes()));
+            flush(&mut worker, (1..=20).map(|number| command(number, bytes)).collect());
+            assert!(worker.has_writes(), "{bytes} bytes: not all commands fit");
+
+            let disk = disk.crash(Crash::Lost);
+            disk.set_capacity(Some(disk.used_bytes()));
+            let (mut wal, found) = Wal::open(disk, config(false)).unwrap();
+            let id = EntryId::new(2, found.entries.len() as u64 + 1);
+            let entries = vec![Entry { id, payload: Payload::Noop }];
+            for write in [vote(1, 2, Some(1)), DiskWrite { entries, ..vote(2, 2, Some(1)) }] {
+                assert!(wal.write_and_sync(&[write]).is_ok(), "{bytes} bytes");
+            }
+        }
+    }
+
+    /// The start deletes the prepared segment, and another program takes a part of its space.
+    #[test]
+    fn a_reserve_that_commands_used_while_the_next_segment_was_ready_is_restored() {
+        let disk = FaultyDisk::default();
+        let mut worker = worker(&disk);
+        for number in 1..=13 {
+            flush(&mut worker, vec![command(number, 3000)]);
+        }
+        assert_eq!(worker.wal.disk_bytes(), 64 << 10, "the commands have filled one segment");
+        drop(worker);
+        disk.set_capacity(Some(disk.used_bytes() - 8000));
+        let mut wal = Wal::open(disk.clone(), config(false)).unwrap().0;
+        wal.write_and_sync(&[vote(1, 2, Some(1))]).unwrap();
+        assert!(!wal.has_room());
+        assert_eq!(after_a_power_cut(&disk).hard_state.term, Term(2));
+    }
+
+    /// Raft would otherwise keep the command, because its entry alone is smaller than the room.
+    #[test]
+    fn no_room_is_reported_for_as_long_as_a_command_is_refused() {
+        let disk = FaultyDisk::default();
+        let mut worker = worker(&disk);
+        disk.set_capacity(Some(disk.used_bytes()));
+        worker.do_idle_work().unwrap();
+        let room_bytes = worker.wal.room_bytes();
+        let large = command(1, room_bytes as usize - 50);
+        assert!(large.entries[0].size() as u64 <= room_bytes);
+        worker.accept_job(JournalJob::Write(large), &mut |_| ()).unwrap();
+        assert_eq!(reported(|mut report| worker.flush(&mut report).unwrap()), [(0, 0)]);
+        worker.accept_job(JournalJob::Withdraw(Index(0)), &mut |_| ()).unwrap();
+        let settled = reported(|mut report| worker.flush(&mut report).unwrap());
+        assert_eq!(settled, [(1, room_bytes - SECTOR_BYTES as u64)]);
+    }
+
+    #[test]
+    fn a_vote_is_durable_ahead_of_a_refused_command_and_is_never_taken_back() {
+        let disk = FaultyDisk::default();
+        let mut worker = worker(&disk);
+        flush(&mut worker, vec![command(1, 100)]);
+        disk.set_capacity(Some(disk.used_bytes()));
+        // The leader of term 2 has replaced entry 1, and has committed its own.
+        let mut replacement = command(1, 45_000);
+        replacement.seq = WriteSeq(2);
+        replacement.entries[0].id = EntryId::new(2, 1);
+        replacement.hard_state = HardState { term: Term(2), vote: None, commit: Index(1) };
+        let mut huge = DiskWrite { seq: WriteSeq(3), ..replacement.clone() };
+        huge.entries[0] = Entry { id: EntryId::new(2, 2), ..command(2, 1 << 20).entries.remove(0) };
+        let mut granted = vote(4, 2, Some(3));
+        granted.hard_state.commit = Index(1);
+
+        let reports = flush(&mut worker, vec![replacement, huge, granted]);
+        assert!(matches!(reports[..], [Input::VoteDurable(WriteSeq(4)), _]), "{reports:?}");
+        let found = after_a_power_cut(&disk);
+        assert_eq!(found.entries[0].id, EntryId::new(1, 1));
+        assert_eq!(found.hard_state, vote(0, 2, Some(3)).hard_state, "it isn't committed");
+
+        // Another attempt takes nothing from the reserve.
+        let free_bytes = worker.wal.room_bytes();
+        assert!(flush(&mut worker, Vec::new()).is_empty());
+        assert_eq!(worker.wal.room_bytes(), free_bytes);
+
+        // Now there is space for the first of the waiting writes only.
+        let first = disk.operations();
+        disk.set_capacity(Some(disk.used_bytes() + (100 << 10)));
+        flush(&mut worker, Vec::new());
+        assert_eq!(after_a_power_cut(&disk).entries[0].id, EntryId::new(2, 1));
+        for at in first..=disk.operations() {
+            let found = after_a_power_cut(&disk.image(at, Crash::Kept));
+            assert_eq!(found.hard_state.vote, Some(NodeId(3)), "{at}");
         }
     }
 

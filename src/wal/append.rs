@@ -22,13 +22,30 @@ use super::{Identity, Wal, snapshot_file};
 use crate::format::Format;
 use crate::mutants::{self, Mutant};
 use crate::raft::entry::encode_id;
-use crate::raft::{DiskWrite, EntryId, HardState, WriteSeq};
+use crate::raft::{DiskWrite, EntryId, HardState, NodeId, Payload, Term, WriteSeq};
 
 /// An upper bound for the payload of a record that is not an entry.
 const SMALL_PAYLOAD_BYTES: usize = 64;
 
 /// Batches of at least this size are written without zeros behind them.
 const LARGE_BATCH_BYTES: usize = 32 << 10;
+
+/// The content of a batch, which decides whether it may use the reserve of a full disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    /// The batch has at least one command, so it has to leave the reserve free.
+    Commands,
+    /// The batch has only what consensus itself needs, such as a vote or a no-op.
+    Consensus,
+}
+
+impl Content {
+    fn of(writes: &[DiskWrite]) -> Self {
+        let mut entries = writes.iter().flat_map(|write| &write.entries);
+        let has_command = entries.any(|entry| matches!(entry.payload, Payload::Command(_)));
+        if has_command { Self::Commands } else { Self::Consensus }
+    }
+}
 
 impl<D: Disk> Wal<D> {
     /// Makes writes durable as one batch, and returns the last write that is durable. It and all
@@ -60,7 +77,7 @@ impl<D: Disk> Wal<D> {
             hard_state = self.contents.hard_state;
         }
         let seq = last.seq;
-        self.append_batch(bound, hard_state, |wal, batch| {
+        self.append_batch(bound, Content::of(writes), hard_state, |wal, batch| {
             for write in writes {
                 wal.put_write(write, batch);
             }
@@ -69,18 +86,35 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
+    /// Makes a term and a vote durable ahead of writes that wait for space. Returns false if the
+    /// journal has them already.
+    ///
+    /// The commit index stays as it is. A later one may cover entries that are still waiting, and
+    /// after a crash it would commit the old entries that those were to replace.
+    pub(crate) fn save_vote(&mut self, term: Term, vote: Option<NodeId>) -> Result<bool> {
+        self.check_running()?;
+        let hard_state = HardState { term, vote, commit: self.contents.hard_state.commit };
+        if hard_state == self.contents.hard_state {
+            return Ok(false);
+        }
+        self.append_batch(0, Content::Consensus, hard_state, |_, _| {})?;
+        self.sync_batch()?;
+        Ok(true)
+    }
+
     /// Writes one batch with the records that `fill` adds. `bound` is the largest size they may
     /// have.
     fn append_batch(
         &mut self,
         bound: usize,
+        content: Content,
         hard_state: HardState,
         fill: impl FnOnce(&mut Self, &mut Batch),
     ) -> Result<()> {
         assert!(self.unsynced_seq.is_none(), "the previous batch must be synced first");
         assert!(hard_state.term >= self.contents.hard_state.term, "the term must not decrease");
         let bound = round_up(bound + HEADER_BYTES + SMALL_PAYLOAD_BYTES);
-        let made = self.make_room(bound as u64);
+        let made = self.make_room(bound as u64, content);
         self.stop_on_error(made)?;
         let mut batch = Batch::new(self.current().header.tag(), self.position, bound);
         fill(self, &mut batch);
@@ -136,7 +170,9 @@ impl<D: Disk> Wal<D> {
     /// Records which snapshots are kept, in a batch of its own, and syncs it.
     pub(super) fn save_kept_snapshots(&mut self, kept: KeptSnapshots) -> Result<()> {
         let (bound, hard_state) = (HEADER_BYTES + SMALL_PAYLOAD_BYTES, self.contents.hard_state);
-        self.append_batch(bound, hard_state, |wal, batch| wal.put_kept_snapshots(kept, batch))?;
+        self.append_batch(bound, Content::Consensus, hard_state, |wal, batch| {
+            wal.put_kept_snapshots(kept, batch);
+        })?;
         self.sync_batch()
     }
 
@@ -289,7 +325,7 @@ impl<D: Disk> Wal<D> {
     /// up the reserve while the next segment is ready. Once that is given up, the node could
     /// otherwise neither vote nor list the snapshot that frees space.
     fn restore_reserve(&mut self) -> Result<()> {
-        if self.current().header.size - self.end >= self.least_reserve_bytes() {
+        if self.free_bytes() >= self.least_reserve_bytes() {
             return Ok(());
         }
         let started = self.start_segment(self.next_segment_bytes() / 2);
@@ -304,24 +340,39 @@ impl<D: Disk> Wal<D> {
     /// Makes room for a batch, in the current segment or in a new one. Also prepares the next
     /// segment when the current one is filled up to its reserve. So a full disk is noticed while
     /// the reserve is still free.
-    fn make_room(&mut self, bytes: u64) -> Result<()> {
-        let free = self.current().header.size - self.end;
-        if bytes > free {
-            let had_next =
-                self.spare.as_ref().is_some_and(|it| it.size >= self.next_segment_bytes());
-            let rotated = self.rotate(bytes);
-            if had_next && matches!(rotated, Err(WalError::Full { .. })) {
-                self.restore_reserve()?;
-            }
-            return rotated;
+    fn make_room(&mut self, bytes: u64, content: Content) -> Result<()> {
+        let Some(left_bytes) = self.free_bytes().checked_sub(bytes) else {
+            return self.make_room_in_next_segment(bytes, content);
+        };
+        // Raft stops sending commands once it knows that the disk is full, but those in flight can
+        // be larger than the whole reserve. They get it only if the next segment can replace it.
+        let needs_next = content == Content::Commands && left_bytes < self.vote_reserve_bytes();
+        let needs_next = if mutants::on(Mutant::CommandsUseReserve) { false } else { needs_next };
+        if needs_next {
+            return self.prepare(self.next_segment_bytes());
         }
-        if free - bytes < self.config.reserve_bytes && !self.disk_full {
+        if left_bytes < self.config.reserve_bytes && !self.disk_full {
             match self.prepare(self.next_segment_bytes()) {
                 Err(WalError::Full { .. }) => {}
                 other => return other,
             }
         }
         Ok(())
+    }
+
+    /// Makes room for a batch that doesn't fit into the current segment.
+    fn make_room_in_next_segment(&mut self, bytes: u64, content: Content) -> Result<()> {
+        let had_next = self.spare.as_ref().is_some_and(|it| it.size >= self.next_segment_bytes());
+        let full = match self.rotate(bytes) {
+            Err(full @ WalError::Full { .. }) => full,
+            other => return other,
+        };
+        // Commands may have used up the reserve while a next segment was ready. That segment is
+        // gone now, either through this attempt or through a restart.
+        if had_next || content == Content::Consensus {
+            self.restore_reserve()?;
+        }
+        if content == Content::Consensus && bytes <= self.free_bytes() { Ok(()) } else { Err(full) }
     }
 
     /// Prepares the whole next segment. A batch waits for this.

@@ -69,15 +69,17 @@
 //! After a failed write or sync ([`WalError::Io`], [`WalError::Sync`]) it is unknown what the disk
 //! holds. The journal refuses all further calls, and the process has to end.
 //!
-//! A full disk is not such a failure. The journal takes new space only when it prepares a segment,
-//! so a batch that fits into the current segment always succeeds. If no segment can be prepared,
-//! [`Wal::has_room`] returns false while `reserve_bytes` of the current one are still free. From
-//! then on this node stores only the client writes that still fit beside the reserve, which is kept
-//! for hard states, no-ops and membership changes. The cluster goes on, unless the disks of a
-//! majority are full. A batch that is larger than both the next segment and the free space has to
-//! wait, with all later ones, until there is space or Raft withdraws its entries. On a file system
-//! that promises more space than it has, such as a thin-provisioned volume, a write fails, and the
-//! process ends.
+//! A full disk is not such a failure. The journal takes new space only when it prepares a segment.
+//! If it can't, [`Wal::has_room`] returns false while `reserve_bytes` of the current one are still
+//! free. Commands that are in flight by then may take a part of that. The rest is the *reserve* for
+//! hard states, no-ops and membership changes: no command enters it unless the next segment is
+//! ready. The cluster goes on, unless the disks of a majority are full.
+//!
+//! A batch that gets no room fails with [`WalError::Full`]. Its entries wait, with all later ones,
+//! until there is space or Raft withdraws them. Terms and votes are written ahead of them.
+//!
+//! All this needs a file system that can overwrite the space of a prepared segment. On one that
+//! can't, such as ZFS, or that promises more space than it has, a write fails and the process exits.
 //!
 //! # Not implemented on purpose
 //!
@@ -135,8 +137,8 @@ pub struct Config {
     /// as the one before. A segment is larger if a single batch needs more space, and smaller if the
     /// prepared one had to be given up on a full disk.
     pub segment_bytes: u64,
-    /// The part of the current segment that is kept free for the writes that a node needs even when
-    /// the disk is full.
+    /// The free space in the current segment below which the next one has to be prepared. On a
+    /// full disk, up to half of it is kept for terms, votes, no-ops and membership changes.
     pub reserve_bytes: u64,
     /// The number of batches after which a mark is written. When the journal is idle, it writes one
     /// earlier. Rare marks make batches cheaper, because a mark is one more page to sync. But if
@@ -328,12 +330,23 @@ impl<D: Disk> Wal<D> {
     /// and 0 after a failure. On a full disk, it is the free part of the current segment, without a
     /// reserve for hard states, which the node needs to vote.
     pub fn room_bytes(&self) -> u64 {
-        let kept = (self.config.reserve_bytes / 2).min(self.next_segment_bytes() / 4);
         match self.has_room() {
             true => u64::MAX,
             false if self.stopped => 0,
-            false => (self.current().header.size - self.end).saturating_sub(kept),
+            false => self.free_bytes().saturating_sub(self.vote_reserve_bytes()),
         }
+    }
+
+    /// The free part of the current segment.
+    fn free_bytes(&self) -> u64 {
+        self.current().header.size - self.end
+    }
+
+    /// The end of the current segment that commands leave free while no next segment is ready. It
+    /// has whole sectors, as batches do, so that a small command fits whenever there is any room.
+    fn vote_reserve_bytes(&self) -> u64 {
+        let bytes = (self.config.reserve_bytes / 2).min(self.next_segment_bytes() / 4);
+        bytes.next_multiple_of(SECTOR_BYTES as u64)
     }
 
     /// The size of the next segment, unless a batch needs more.

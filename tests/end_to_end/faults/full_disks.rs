@@ -1,12 +1,14 @@
 //! Clusters with full disks.
 
+use std::thread;
+
 use raftcache::client::Error;
 use raftcache::request::ErrorKind;
 
 use super::clients::{Clients, PATIENT, seed};
 use super::partitions::{finish_and_check, term, wait_successor};
 use crate::support::processes::disk::is_permitted;
-use crate::support::processes::{Cluster, eventually};
+use crate::support::processes::{Cluster, Node, eventually};
 
 /// The size of a disk. It is enough for everything that a test writes, so the disk is full only
 /// when the test fills it.
@@ -100,4 +102,49 @@ fn a_majority_with_full_disks_still_serves_reads() {
         wait_written(&cluster);
     }
     finish_and_check(&cluster, clients);
+}
+
+/// Writes values of this size until one isn't acknowledged. Returns the keys of the others.
+fn write_until_refused(node: &Node, writer: usize, bytes: usize) -> Vec<String> {
+    let mut user = node.user();
+    let keys = (0..).map(|number| format!("{writer}-{number}"));
+    keys.take_while(|key| user.set(key, vec![b'x'; bytes]).is_ok()).collect()
+}
+
+/// Far more is in flight than a segment holds when the disks turn out to be full. Those writes used
+/// to take the space for votes, so that no leader could be elected again.
+#[test]
+fn three_disks_that_fill_together_under_load_serve_reads_after_each_election() {
+    if !is_permitted() {
+        return;
+    }
+    let flags = [&PATIENT[..], &["--segment-bytes", "512kb"]].concat();
+    let mut cluster = Cluster::on_disks(&[Some("8m"); 3], &flags);
+    cluster.user().set("before", "value").expect("the disks have room");
+    cluster.nodes.iter().for_each(|node| node.disk().fill());
+    let mut acknowledged = vec!["before".to_owned()];
+    thread::scope(|scope| {
+        let nodes = &cluster.nodes;
+        let write = |writer: usize| {
+            scope.spawn(move || write_until_refused(&nodes[writer % 3], writer, 1500 * writer))
+        };
+        let writers: Vec<_> = (1..=30).map(write).collect();
+        acknowledged.extend(writers.into_iter().flat_map(|it| it.join().expect("no panic")));
+    });
+    for _ in 0..3 {
+        cluster.nodes.iter_mut().for_each(Node::kill9);
+        cluster.nodes.iter_mut().for_each(Node::start);
+        for (number, node) in cluster.nodes.iter().enumerate() {
+            cluster.wait_serving(number);
+            let mut user = node.user();
+            for key in &acknowledged {
+                let value = eventually("a read", || user.get(key).map_err(|it| it.to_string()));
+                assert!(value.is_some(), "{} has lost {key}", node.name);
+            }
+        }
+    }
+    cluster.nodes.iter().for_each(|node| node.disk().make_room());
+    wait_written(&cluster);
+    cluster.wait_caught_up();
+    cluster.assert_equal_state_hashes();
 }
