@@ -60,6 +60,10 @@ mutants! {
     // Founding.
     /// The nodes of a list found a cluster although a member of another one calls them.
     FoundingIgnoresCalls,
+    /// A node with an unused cluster serves before another cluster has had the time to call.
+    UnusedNodeServesAtOnce,
+    /// A node with an unused cluster serves although a member of another one calls it.
+    CalledNodeServes,
     /// A restored node founds a cluster although a member of another one answers.
     RestoreIgnoresCluster,
     /// A restored node forgets that it has seen another cluster with a leader.

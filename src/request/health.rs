@@ -8,7 +8,8 @@ pub enum Availability {
     /// The node serves clients, or has lost its leader only a moment ago.
     #[default]
     Serving,
-    /// The node has had no leader for an election timeout, or leads without a majority.
+    /// The node has had no leader for an election timeout, leads without a majority, or is new and
+    /// listens for another cluster. Requests wait meanwhile.
     Interrupted,
     /// The node hasn't caught up with a leader since its start, or isn't a committed voter.
     Loading,

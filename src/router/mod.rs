@@ -125,3 +125,4 @@ mod windows;
 
 pub(crate) use problems::{STALLED_AFTER, stalled};
 pub use router::Router;
+pub(crate) use router::hold::Hold;

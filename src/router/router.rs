@@ -8,6 +8,7 @@
 mod dispatch;
 mod from_clients;
 mod from_peers;
+pub(super) mod hold;
 mod listeners;
 
 use std::sync::Arc;
@@ -37,6 +38,7 @@ use crate::request::sentinel::Directory;
 use crate::request::shards::SLOTS;
 use crate::request::{Availability, Batch, Consistency, Health, Problem, Reply, Request, Status};
 use crate::shards::{self, Shards};
+use hold::Hold;
 
 /// How long a connection waits for its node to catch up. After that, it is judged by the users that
 /// the node has, so that operators can log in to a node without a leader.
@@ -56,6 +58,7 @@ pub struct Router {
     shards: Shards,
     bundles: Bundles,
     windows: Windows,
+    hold: Option<Hold>,
     history_since_ms: u64,
 }
 
@@ -77,6 +80,7 @@ impl Router {
             shards: Shards::default(),
             bundles: Bundles::default(),
             windows: Windows::default(),
+            hold: None,
             history_since_ms: 0,
         }
     }
@@ -109,7 +113,10 @@ impl Router {
 
     /// Whether clients should use this node.
     pub fn availability(&self, now: Time) -> Availability {
-        let own = || self.monitor.availability(&self.group, now);
+        let own = || match self.hold {
+            Some(hold) => hold.availability(),
+            None => self.monitor.availability(&self.group, now),
+        };
         shards::unlisted(&self.group).map_or_else(own, |_| Availability::Unlisted)
     }
 
@@ -275,6 +282,7 @@ impl Router {
         let ReadPermit::Granted(view) = *permit else { return None };
         let is_behind = self.clients.queue.has(connection) || self.forwarding.has(connection);
         if is_behind
+            || self.hold.is_some()
             || self.windows.is_paused(connection)
             || !self.shards.lets_pass(connection, batch)
         {
@@ -366,6 +374,9 @@ impl Router {
                 clients.tell(ticket, Outcome::Overtaken, group.applied());
             }
         }
-        patience.advance(group, clients, now);
+        // Requests that are held back don't wait for a busy leader.
+        if self.hold.is_none() {
+            patience.advance(group, clients, now);
+        }
     }
 }

@@ -109,6 +109,8 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ReplacedTailIsLoss, "replicas", "wrong_disks"),
     (Mutant::SecondRunAdmitted, "replicas", "wrong_disks"),
     (Mutant::FoundingIgnoresCalls, "lib", "founding::"),
+    (Mutant::UnusedNodeServesAtOnce, "end_to_end", "lost_first_node::"),
+    (Mutant::CalledNodeServes, "end_to_end", "lost_first_node::"),
     (Mutant::RestoreIgnoresCluster, "lib", "founding::"),
     (Mutant::RestoreForgetsLeader, "lib", "founding::"),
     (Mutant::RestoreIgnoresSilence, "lib", "founding::"),

@@ -33,6 +33,9 @@ pub const PATIENCE: Duration = Duration::from_secs(1);
 /// refused write.
 const UNHEALTHY: u8 = 4;
 
+/// The words by which a node of any version warns that another cluster takes it for its member.
+const IS_CALLED: &str = "calls this node, which belongs to another cluster";
+
 const HEADER: [&str; 11] =
     ["id", "client", "peer", "role", "term", "commit", "applied", "log", "keys", "memory", "lag"];
 
@@ -234,7 +237,9 @@ pub async fn show(session: &mut Session) -> Outcome {
         + &note;
     let is_split = warn_of_several_clusters(&session.options, &nodes, &shards).await;
     let is_whole = shards.len() < 2 || reach_all_slots(&session.options, &nodes).await;
-    let exit = if has_leader && is_whole && !is_split { 0 } else { UNHEALTHY };
+    let mut reported = nodes.iter().filter_map(Node::answer).flat_map(|status| &status.warnings);
+    let is_called = reported.any(|warning| warning.contains(IS_CALLED));
+    let exit = if has_leader && is_whole && !is_split && !is_called { 0 } else { UNHEALTHY };
     Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&note).exiting(exit))
 }
 

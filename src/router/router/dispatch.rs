@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::Router;
+use super::hold::{self, Hold};
 use crate::acl::Claim;
 use crate::group::requests::pending::{PendingRequest, Route, reads_of};
 use crate::group::requests::without_entry::Next;
@@ -31,12 +32,17 @@ impl Router {
         claim: Claim,
         timeout: Duration,
     ) {
+        let begins_at = match self.hold {
+            None => now.time,
+            Some(Hold::WaitUntil(end)) => end.max(now.time),
+            Some(Hold::Refuse) => return self.clients.reply(&self.group, ticket, hold::refusal()),
+        };
         let (queue, sent) = (&self.clients.queue, &self.forwarding.sent);
         let waiting = (queue.len() + sent.len(), queue.bytes() + sent.bytes());
         if let Err((kind, reason)) = self.group.admit(&request, waiting) {
             return self.clients.reply(&self.group, ticket, Reply::Error(kind, reason));
         }
-        let deadline = now.time + timeout.min(self.group.config().request_timeout);
+        let deadline = begins_at + timeout.min(self.group.config().request_timeout);
         let mut pending = PendingRequest::new(ticket, request, claim, deadline);
         if is_from_peer(ticket) && reads_of(&pending.request).is_some() {
             // A read also waits in the group, and its BUSY has to reach the follower in time too.
@@ -47,8 +53,10 @@ impl Router {
         if !is_from_peer(ticket) && !self.clients.waiters.has(ticket) {
             pending.shortcut = self.group.shortcut_for(&pending);
         }
-        let queue = &mut self.clients.queue;
-        if queue.has(ticket.connection) { queue.push(pending) } else { self.dispatch(now, pending) }
+        if self.hold.is_some() || self.clients.queue.has(ticket.connection) {
+            return self.clients.queue.push(pending);
+        }
+        self.dispatch(now, pending);
     }
 
     fn dispatch(&mut self, now: Now, mut pending: PendingRequest) {
@@ -125,9 +133,10 @@ impl Router {
         self.clients.queue.len() < count_before
     }
 
-    /// Whether the queued requests have to wait for the next leader, or for the next turn.
+    /// Whether the queued requests have to wait for the end of a hold, the next leader or the next
+    /// turn.
     fn is_queue_paused(&self) -> bool {
-        self.group.raft().is_transferring() || self.group.is_turn_full()
+        self.hold.is_some() || self.group.raft().is_transferring() || self.group.is_turn_full()
     }
 
     /// Dispatches the requests of a connection that only wait for a write to do without an entry.

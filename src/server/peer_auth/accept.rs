@@ -92,9 +92,9 @@ pub async fn open(
     peers: &Peers,
 ) -> io::Result<Opening> {
     let access = &peers.access;
-    let note_call = || peers.founding.note_call(hello, source, access.cluster());
+    let note_call = |intent| peers.founding.calls.note(hello, intent, source, access.cluster());
     if let Some(too_old) = hello.sender.program.explain_too_old("it", Format::V2) {
-        note_call();
+        note_call(Intent::Link);
         if access.trusts_unproved(hello) && !peers.founding.is_restored() {
             return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
         }
@@ -104,10 +104,7 @@ pub async fn open(
     }
     let binding = talk.exchange_keys(hello, None).await?;
     let Step::Open(intent, proofs) = talk.receive().await? else { return Err(out_of_turn()) };
-    // Another shard is another cluster by design, and doesn't take this node for its member.
-    if intent != Intent::Tunnel {
-        note_call();
-    }
+    note_call(intent);
     if access.requires_tls() && !talk.has_tls() && intent != Intent::Inspect {
         return talk.fail(NEEDS_TLS).await;
     }

@@ -2,5 +2,6 @@
 
 mod founding;
 mod invitations;
+mod lost_first_node;
 mod membership;
 mod rebuilds;

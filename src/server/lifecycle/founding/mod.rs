@@ -20,10 +20,12 @@
 //! |---|---|
 //! | [`decision`] | decides from the answers whether to found, join, wait or start over |
 //! | [`questions`] | asks and answers, and offers and stores the node key |
+//! | `calls` | notices that another cluster expects a member at this address |
 //! | [`name`] | names a node that has no `--id` |
 //! | `restored` | waits and founds after `cached restore` or `cached recover` |
 //! | this one | repeats the question, and carries out the decisions |
 
+mod calls;
 pub mod decision;
 pub mod name;
 pub mod questions;
@@ -33,7 +35,6 @@ mod tests;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -42,10 +43,9 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::join::Joiner;
-use crate::address;
 use crate::format::Format;
 use crate::group::{Group, Input, KeyReport, KeyRing, Now, Ticket};
-use crate::protocol::peer::{Hello, Stage, Standing};
+use crate::protocol::peer::{Stage, Standing};
 use crate::raft::{ClusterId, Membership};
 use crate::request::{ErrorKind, Reply};
 use crate::router::Router;
@@ -57,9 +57,8 @@ use crate::server::peers::dial::explain_failure;
 use crate::server::start;
 use crate::server::system::os;
 use crate::storage::backup::SEED;
-use decision::{
-    Answer, Decision, HOLD_FOR, Holdings, Own, Restored, Review, decide, first_present, review,
-};
+use calls::Calls;
+use decision::{Answer, Decision, Holdings, Own, Restored, Review, decide, first_present, review};
 use questions::{offer, survey};
 
 /// The pause between two surveys. It grows as long as nothing changes.
@@ -76,19 +75,6 @@ const LOG_AFTER: Duration = Duration::from_secs(1);
 /// second cluster long after the operator has forgotten it.
 const FORCED_FOR: Duration = Duration::from_secs(30);
 
-/// A node with a list founds nothing for this long after its start. Members try to reach a missing
-/// node once a second, so it would have been called by then.
-const LISTEN_FOR: Duration = Duration::from_millis(1500);
-
-/// The last connection from a member of another cluster.
-struct Call {
-    cluster: ClusterId,
-    /// One of its members, and that member's last call. It stays the same for as long as it calls,
-    /// because a reason to wait is shown only once it has lasted.
-    caller: (String, Instant),
-    at: Instant,
-}
-
 /// The state that the tasks of this module share with the event loop and with connections.
 #[derive(Default)]
 pub struct Shared {
@@ -97,9 +83,8 @@ pub struct Shared {
     list: RefCell<String>,
     /// The addresses of a founding list, each with the name of the node that was last found there.
     listed: RefCell<BTreeMap<String, String>>,
-    last_call: RefCell<Option<Call>>,
-    /// The cluster that this node ignores, because it was restored with `--copy`.
-    original: Cell<Option<ClusterId>>,
+    /// The calls of other clusters.
+    pub(crate) calls: Calls,
     has_log: Cell<bool>,
     has_leader: Cell<bool>,
     /// The addresses to leave out, and until when.
@@ -131,36 +116,6 @@ impl Shared {
         matches!(*self.stage.borrow(), Stage::Restored { .. })
     }
 
-    /// Notes a hello if it comes from another cluster than `own`. It needs no proof, because a node
-    /// that has lost its disk can check none.
-    pub(crate) fn note_call(&self, hello: &Hello, source: IpAddr, own: Option<ClusterId>) {
-        let Hello { sender, to, .. } = hello;
-        if let Some(cluster) = sender.cluster
-            && ![own, self.original.get()].contains(&sender.cluster)
-            && (to.is_some() || (sender.member && own.is_none()))
-        {
-            let address = address::with_host(&sender.client_address, source);
-            let (name, address) = (&sender.name, address.escape_debug());
-            let caller = format!("the member {name:?} of cluster {cluster}, at {address},");
-            let (at, known) =
-                (Instant::now(), self.last_call.take().filter(|it| it.cluster == cluster));
-            let other =
-                known.map(|it| it.caller).filter(|it| it.0 != caller && at < it.1 + HOLD_FOR);
-            self.last_call.replace(Some(Call {
-                cluster,
-                caller: other.unwrap_or((caller, at)),
-                at,
-            }));
-        }
-    }
-
-    /// Describes the last caller of another cluster than `own`, unless that call is long ago.
-    fn caller(&self, own: Option<ClusterId>) -> Option<String> {
-        let call = self.last_call.borrow();
-        let call = call.as_ref().filter(|it| it.at.elapsed() < HOLD_FOR && Some(it.cluster) != own);
-        call.map(|it| it.caller.0.clone())
-    }
-
     /// Ends the warning that this node waits for a cluster.
     pub fn end_waiting(&self) {
         self.warning.take();
@@ -175,14 +130,7 @@ impl Shared {
         for (_, reply) in replies {
             if let Reply::Status(status) = reply {
                 status.warnings.extend(self.warning.borrow().clone());
-                let caller = self.caller(Some(ClusterId(status.cluster)));
-                status.warnings.extend(caller.filter(|_| status.cluster != 0).map(|caller| {
-                    format!(
-                        "{caller} calls this node, which belongs to another cluster: stop that one \
-                         if it was replaced, or else start this node with a new, empty data \
-                         directory and that address in --join"
-                    )
-                }));
+                status.warnings.extend(self.calls.warning(group));
                 let listed = self.listed.borrow();
                 if status.leader.is_some() && listed.values().any(|name| *name == status.name) {
                     status.warnings.extend(short_list(&listed, group.raft().membership()));
@@ -222,7 +170,6 @@ pub fn holdings(group: &Group) -> Holdings {
 pub struct Founder {
     config: ServerConfig,
     own: Own,
-    started_at: Instant,
     peers: Rc<Peers>,
     journal: Rc<Journal>,
     router: Rc<RefCell<Router>>,
@@ -251,8 +198,8 @@ impl Founder {
             true => Restored::default().stage(0),
             false => decide(own, &[], &[], None).1,
         });
-        let (config, started_at) = (config.clone(), Instant::now());
-        let founder = Rc::new(Self { config, own, started_at, peers, journal, router });
+        peers.founding.calls.begin_listening();
+        let founder = Rc::new(Self { config: config.clone(), own, peers, journal, router });
         let task = Rc::clone(&founder);
         spawn_local(async move {
             if is_restored && !task.use_seed().await {
@@ -273,7 +220,7 @@ impl Founder {
 
     /// Asks the list, and leaves out the original of a copy.
     async fn survey(&self) -> Vec<Answer> {
-        let original = self.peers.founding.original.get();
+        let original = self.peers.founding.calls.original.get();
         let is_original = |node: &Standing| matches!(node.stage, Stage::Joined { cluster, .. } if Some(ClusterId(cluster)) == original);
         let mut answers = survey(&self.config.join, &self.peers).await;
         answers.retain(|it| !it.nodes.as_ref().is_ok_and(|nodes| nodes.iter().all(is_original)));
@@ -282,7 +229,7 @@ impl Founder {
 
     /// Whether a cluster that knows this address has had the time to call.
     fn has_listened(&self) -> bool {
-        self.config.join.is_empty() || self.started_at.elapsed() >= LISTEN_FOR
+        self.config.join.is_empty() || !self.peers.founding.calls.is_listening()
     }
 
     async fn wait_for_cluster(&self, joiner: &Joiner) {
@@ -297,7 +244,7 @@ impl Founder {
                 *until <= Instant::now() || first_present(&answers, without).is_some()
             });
             let without = shared.without.borrow().clone().map_or(Vec::new(), |it| it.0);
-            let caller = shared.caller(None);
+            let caller = shared.calls.caller(None);
             let (decision, stage) = decide(self.own, &answers, &without, caller.as_deref());
             shared.stage.replace(stage);
             last.take_if(|(last, _)| *last != decision);
@@ -422,7 +369,7 @@ impl Founder {
         if let Some(address) = first_present(&answers, &without) {
             return Err(format!("a node answers at {address}, so it can't be left out"));
         }
-        match decide(self.own, &answers, &without, shared.caller(None).as_deref()).0 {
+        match decide(self.own, &answers, &without, shared.calls.caller(None).as_deref()).0 {
             Decision::Found(_) | Decision::Agree(_) => {}
             Decision::Join(at) => return Err(format!("this node joins the cluster of {}", at[0])),
             Decision::Unlisted => return Err("--join doesn't name this node itself".to_owned()),

@@ -52,12 +52,12 @@ impl Founder {
             if known.replace(restored) != Some(restored) {
                 (seen, began_at) = (Sightings::default(), Instant::now());
                 shared.stage.replace(restored.stage(0));
-                shared.original.set(restored.is_copy.then_some(original));
+                shared.calls.original.set(restored.is_copy.then_some(original));
             }
             let mut answers = old_members::survey(original, &old_members).await;
             answers.extend(super::survey(&self.config.join, &self.peers).await);
             let caller =
-                shared.caller(shared.original.get()).filter(|_| !self.config.join.is_empty());
+                shared.calls.caller(shared.calls.original.get()).filter(|_| !self.config.join.is_empty());
             let (step, stage) = restored.decide(
                 self.own.node,
                 &answers,

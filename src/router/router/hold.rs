@@ -1,0 +1,48 @@
+//! Holds back the requests of a node whose cluster may exist only because the node has lost its disk.
+//!
+//! The server decides when that is so. Only requests that the router answers by itself, such as
+//! those for the status, go on meanwhile. Any other could read or write the wrong data, or could
+//! make the cluster a used one, which its node never leaves.
+
+use super::Router;
+use crate::raft::Time;
+use crate::request::{Availability, ErrorKind, Reply};
+
+const REFUSAL: &str = "another cluster calls this node, which may have lost its disk, not applied: \
+                       use another node, and see the status of this one";
+
+/// The treatment of requests while the node can't rely on its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hold {
+    /// Requests wait in the queue. Their timeout begins at this time, when the hold is due to end.
+    WaitUntil(Time),
+    /// Requests are refused.
+    Refuse,
+}
+
+impl Hold {
+    /// The state that PING and the health checks report.
+    pub(super) fn availability(self) -> Availability {
+        match self {
+            Self::WaitUntil(_) => Availability::Interrupted,
+            Self::Refuse => Availability::NotServing,
+        }
+    }
+}
+
+/// The reply to a request under [`Hold::Refuse`].
+pub(super) fn refusal() -> Reply {
+    Reply::Error(ErrorKind::NotServing, REFUSAL.to_owned())
+}
+
+impl Router {
+    /// Sets or ends the hold. A turn has to follow, which answers or dispatches what has waited.
+    pub(crate) fn set_hold(&mut self, hold: Option<Hold>) {
+        self.hold = hold;
+        if hold == Some(Hold::Refuse) {
+            for pending in self.clients.queue.take(|_| true) {
+                self.clients.reply(&self.group, pending.ticket, refusal());
+            }
+        }
+    }
+}

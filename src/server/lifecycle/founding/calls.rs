@@ -1,0 +1,146 @@
+//! Notices the calls of another cluster, which show that this node may have lost its disk.
+//!
+//! The members of a cluster keep connecting to the address of one that is missing. An empty node at
+//! that address must not serve beside them, because it would grant a lock that they have granted.
+//!
+//! | this node has | after its start | while another cluster calls |
+//! |---|---|---|
+//! | no cluster | it listens before it bootstraps one | it bootstraps none |
+//! | an unused cluster | it listens, and requests wait | it [moves](crate::server::lifecycle::invitation), or refuses requests |
+//! | data or other members | it serves at once | it serves, and its status has a warning |
+//!
+//! An unused node listens after every start, because it may have stopped before the first call.
+//! Calls need no proof, because a node that has lost its disk can check none.
+
+use std::cell::{Cell, RefCell};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::decision::HOLD_FOR;
+use crate::address;
+use crate::group::Group;
+use crate::mutants::{self, Mutant};
+use crate::protocol::peer::{Hello, Intent};
+use crate::raft::{ClusterId, Time};
+use crate::router::Hold;
+use crate::server::start;
+use crate::server::system::os;
+
+/// The time for which a node listens. Members try to reach a missing node once a second, so it
+/// would have been called by then.
+const LISTEN_FOR: Duration = Duration::from_millis(1500);
+
+/// The last connection from a member of another cluster.
+struct Call {
+    cluster: ClusterId,
+    /// One of its members, and that member's last call. It stays the same for as long as it calls,
+    /// because a reason to wait is shown only once it has lasted.
+    caller: (String, Instant),
+    at: Instant,
+}
+
+/// What this node has heard of other clusters.
+#[derive(Default)]
+pub(crate) struct Calls {
+    last: RefCell<Option<Call>>,
+    /// The cluster that this node ignores, because it was restored with `--copy`.
+    pub(super) original: Cell<Option<ClusterId>>,
+    listens_until: Cell<Time>,
+    /// The hold of the last turn.
+    hold: Cell<Option<Hold>>,
+}
+
+impl Calls {
+    /// Begins the time for which the node listens. Its port for nodes has to be open.
+    pub(super) fn begin_listening(&self) {
+        self.listens_until.set(os::now().time + LISTEN_FOR);
+    }
+
+    /// Whether a cluster that knows this address may not have had the time to call yet.
+    pub(super) fn is_listening(&self) -> bool {
+        os::now().time < self.listens_until.get()
+    }
+
+    /// Notes a hello if it is a call of another cluster than `own`.
+    pub fn note(&self, hello: &Hello, intent: Intent, source: IpAddr, own: Option<ClusterId>) {
+        let sender = &hello.sender;
+        let Some(cluster) = sender.cluster else { return };
+        if [own, self.original.get()].contains(&sender.cluster) || !self.is_call(hello, intent, own)
+        {
+            return;
+        }
+        let address = address::with_host(&sender.client_address, source);
+        let (name, address) = (&sender.name, address.escape_debug());
+        let caller = format!("the member {name:?} of cluster {cluster}, at {address},");
+        let at = Instant::now();
+        let known = self.last.take().filter(|call| call.cluster == cluster);
+        let other = known.map(|it| it.caller).filter(|it| it.0 != caller && at < it.1 + HOLD_FOR);
+        self.last.replace(Some(Call { cluster, caller: other.unwrap_or((caller, at)), at }));
+    }
+
+    /// Whether a hello of another cluster suggests that it has a member at this address.
+    fn is_call(&self, hello: &Hello, intent: Intent, own: Option<ClusterId>) -> bool {
+        // Another shard is another cluster by design, and doesn't take this node for its member.
+        if intent == Intent::Tunnel {
+            return false;
+        }
+        if hello.to.is_some() {
+            return true;
+        }
+        // A probe names no addressee, and may also come from an operator's mistaken JOIN. So it
+        // doesn't stop a node that serves. But it is the only call that comes every second, while a
+        // link may pause for longer than this node listens.
+        let is_probe_of_held_node = intent == Intent::Link && self.hold.get().is_some();
+        hello.sender.member && (own.is_none() || is_probe_of_held_node)
+    }
+
+    /// Describes the last caller of another cluster than `own`, unless that call is long ago.
+    pub(super) fn caller(&self, own: Option<ClusterId>) -> Option<String> {
+        let call = self.last.borrow();
+        let call = call.as_ref().filter(|it| it.at.elapsed() < HOLD_FOR && Some(it.cluster) != own);
+        call.map(|it| it.caller.0.clone())
+    }
+
+    /// Decides before a turn whether the router holds back requests.
+    pub fn update_hold(&self, group: &Group) -> Option<Hold> {
+        let hold = self.due_hold(group);
+        let before = self.hold.replace(hold);
+        if hold == Some(Hold::Refuse)
+            && before != hold
+            && let Some(warning) = self.warning(group)
+        {
+            log::warn!("{}: {warning}", group.config().name);
+        }
+        hold
+    }
+
+    fn due_hold(&self, group: &Group) -> Option<Hold> {
+        // A node that hasn't applied its log yet counts as unused until it knows better.
+        if start::is_unused(group) == Some(false) {
+            return None;
+        }
+        let is_called = self.caller(group.config().cluster).is_some();
+        let is_called = if mutants::on(Mutant::CalledNodeServes) { false } else { is_called };
+        if is_called {
+            return Some(Hold::Refuse);
+        }
+        if mutants::on(Mutant::UnusedNodeServesAtOnce) {
+            return None;
+        }
+        self.is_listening().then_some(Hold::WaitUntil(self.listens_until.get()))
+    }
+
+    /// The warning of a node that has a cluster, while another one calls. `cachecli status` knows
+    /// it by its words up to the colon, which are those of earlier versions.
+    pub(super) fn warning(&self, group: &Group) -> Option<String> {
+        let caller = self.caller(Some(group.config().cluster?))?;
+        let prefix = if self.hold.get() == Some(Hold::Refuse) { "not serving: " } else { "" };
+        Some(format!(
+            "{prefix}{caller} calls this node, which belongs to another cluster: stop that one if \
+             it was replaced, or else start this node with a new, empty data directory and that \
+             address in --join"
+        ))
+    }
+}
