@@ -8,6 +8,7 @@
 //!   cut may keep or lose any of its sectors.
 //! - The name of a file is durable when `sync_dir` has returned. This applies to created, renamed
 //!   and removed names, even if the file itself was synced.
+//! - A write within the size of a file takes no new space, so it succeeds on a full disk.
 //! - `rename` replaces its target atomically.
 //! - After a failed sync, the content of the disk is unknown. A second sync may succeed and prove
 //!   nothing.
@@ -92,13 +93,16 @@ pub trait DiskFile: Send {
 /// and a fifth of its processor time. A larger one would need a large copy.
 const DIRECT_BYTES: usize = 512 << 10;
 
-/// File operations that not every operating system offers. Without them the journal is slower, but
-/// works the same.
+/// File operations that not every operating system offers. Without them the journal is slower, and
+/// a full disk may stop it.
 #[derive(Debug, Clone, Copy)]
 pub struct SystemCalls {
     /// Opens the same file again, for writes that bypass the operating system's cache. With
     /// `syncs`, each of them is durable when it returns (`O_DSYNC`).
     pub open_direct: fn(&File, syncs: bool) -> Option<File>,
+    /// Asks the file system to overwrite an empty file in place from now on, if it would otherwise
+    /// take new space for each write.
+    pub overwrite_in_place: fn(&File),
     /// See [`DiskFile::reserve`].
     pub reserve: fn(&File, end: u64, bytes: u64) -> io::Result<bool>,
     /// See [`DiskFile::zeros_from`].
@@ -117,6 +121,7 @@ impl Default for SystemCalls {
         };
         Self {
             open_direct: |_, _| None,
+            overwrite_in_place: |_| {},
             reserve: |_, _, _| Ok(false),
             zeros_from: |_| None,
             discard: drop,
@@ -317,7 +322,9 @@ impl Disk for StdDisk {
 
     fn create(&self, name: &str) -> io::Result<StdFile> {
         let create = || create_private(&self.shared.root, name, true);
-        Ok(self.file(with_space(self.archive(), create)?))
+        let file = with_space(self.archive(), create)?;
+        (self.shared.calls.overwrite_in_place)(&file);
+        Ok(self.file(file))
     }
 
     fn open(&self, name: &str) -> io::Result<StdFile> {

@@ -350,7 +350,7 @@ pub fn file_calls() -> SystemCalls {
     use std::os::fd::AsRawFd;
     use std::os::unix::fs::OpenOptionsExt;
 
-    use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
+    use rustix::fs::{FallocateFlags, IFlags, SeekFrom, fallocate, ioctl_getflags, ioctl_setflags, seek};
     use rustix::io::{Errno, retry_on_intr};
 
     /// Opens the file by its descriptor, because its name may have changed.
@@ -358,6 +358,13 @@ pub fn file_calls() -> SystemCalls {
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let flags = libc::O_DIRECT | if syncs { libc::O_DSYNC } else { 0 };
         OpenOptions::new().write(true).custom_flags(flags).open(path).ok()
+    }
+
+    /// Turns off copy-on-write, as `chattr +C` does. Without this, btrfs needs new space for each
+    /// mark and for each batch that replaces zeros. It accepts the flag only for an empty file.
+    fn overwrite_in_place(file: &File) {
+        // Other file systems refuse the flag or ignore it.
+        let _ = ioctl_getflags(file).and_then(|flags| ioctl_setflags(file, flags | IFlags::NOCOW));
     }
 
     fn reserve(file: &File, end: u64, bytes: u64) -> io::Result<bool> {
@@ -379,7 +386,7 @@ pub fn file_calls() -> SystemCalls {
         }
     }
 
-    SystemCalls { open_direct, reserve, zeros_from, discard, in_parallel }
+    SystemCalls { open_direct, overwrite_in_place, reserve, zeros_from, discard, in_parallel }
 }
 
 /// Other systems use only portable calls.

@@ -69,6 +69,32 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
     assert!(cluster.nodes[0].sigterm().success());
 }
 
+/// On btrfs, a write into space that the journal had reserved used to fail, so that the node exited
+/// and couldn't start again.
+#[test]
+fn a_node_reads_and_restarts_on_each_supported_file_system_when_it_is_full() {
+    for kind in ["btrfs", "ext4", "xfs"] {
+        let mut cluster = Cluster::empty(&["--segment-bytes", "1mb"]);
+        cluster.add();
+        if !cluster.nodes[0].use_file_system(kind) {
+            println!("skipped: {kind} needs root, a loop device and mkfs.{kind}");
+            continue;
+        }
+        cluster.nodes[0].start();
+        cluster.wait_serving(0);
+        cluster.nodes[0].disk().fill();
+        let written = write_until_full(&cluster, 0);
+        assert_eq!(count(&cluster.nodes[0], Consistency::Linearizable), written, "{kind}");
+        cluster.nodes[0].restart();
+        cluster.wait_serving(0);
+        assert_eq!(count(&cluster.nodes[0], Consistency::Linearizable), written, "{kind}");
+        cluster.nodes[0].disk().make_room();
+        eventually("writes succeed again", || {
+            cluster.user().set("after", "value").map_err(|error| error.to_string())
+        });
+    }
+}
+
 /// One of three disks is full. If it is the leader's, another node becomes the leader. Writes
 /// continue, and the node catches up when it has space again.
 #[test]

@@ -1,13 +1,14 @@
 //! Small disks that can be filled up.
 //!
 //! Each is a file system in memory, in a mount namespace of its own. This needs no privileges on
-//! systems that let users create namespaces. On others, the tests say so and pass.
+//! systems that let users create namespaces. On others, the tests say so and pass. A disk with a real
+//! file system is an image on a loop device, which only root can mount.
 //!
 //! An idle process keeps the namespace, so the files survive when the node is killed. This process
 //! ends with the test, however the test ends.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -35,15 +36,37 @@ pub fn is_permitted() -> bool {
 pub struct Disk {
     dir: PathBuf,
     keeper: Child,
+    /// Whether the keeper has a user namespace of its own.
+    is_unprivileged: bool,
 }
 
 impl Disk {
     /// Creates a disk at this directory. `size` is in the format of `mount`. Returns `None` if the
     /// system doesn't permit it.
     fn at(dir: &Path, size: &str) -> Option<Self> {
-        let script = r#"mount -t tmpfs -o size="$1" tmpfs "$2" && echo mounted && exec cat"#;
+        Self::mount(dir, true, &["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
+    }
+
+    /// Creates a disk with a file system such as `btrfs`, in an image beside this directory. Returns
+    /// `None` if the system lacks the permission, the file system or its `mkfs`.
+    fn with_file_system(dir: &Path, kind: &str) -> Option<Self> {
+        let image = dir.with_extension("image");
+        // This is about the least that XFS accepts. The file is sparse.
+        File::create(&image).and_then(|file| file.set_len(320 << 20)).expect("an image");
+        let made = Command::new(format!("mkfs.{kind}")).arg(&image).output().ok()?;
+        let image = image.to_str().expect("a path in UTF-8");
+        made.status.success().then(|| Self::mount(dir, false, &["-o", "loop", image]))?
+    }
+
+    /// Runs `mount` with these arguments in a new namespace. The mount and its loop device end with
+    /// the namespace.
+    fn mount(dir: &Path, is_unprivileged: bool, arguments: &[&str]) -> Option<Self> {
+        let script = r#"mount "$@" && echo mounted && exec cat"#;
+        let as_root: &[&str] = if is_unprivileged { &["--user", "--map-root-user"] } else { &[] };
         let mut keeper = Command::new("unshare")
-            .args(["--user", "--map-root-user", "--mount", "sh", "-c", script, "sh", size])
+            .args(as_root)
+            .args(["--mount", "sh", "-c", script, "sh"])
+            .args(arguments)
             .arg(dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -53,7 +76,7 @@ impl Disk {
         let mut said = String::new();
         let stdout = keeper.stdout.take().expect("standard output is a pipe");
         let read = BufReader::new(stdout).read_line(&mut said);
-        let disk = Self { dir: dir.to_owned(), keeper };
+        let disk = Self { dir: dir.to_owned(), keeper, is_unprivileged };
         (read.is_ok() && said == "mounted\n").then_some(disk)
     }
 
@@ -61,7 +84,10 @@ impl Disk {
     pub fn inside(&self, command: &Command) -> Command {
         let mut inside = Command::new("nsenter");
         inside.args(["--target", &self.keeper.id().to_string()]);
-        inside.args(["--user", "--mount", "--preserve-credentials"]);
+        inside.arg("--mount");
+        if self.is_unprivileged {
+            inside.args(["--user", "--preserve-credentials"]);
+        }
         inside.arg(command.get_program()).args(command.get_args());
         for (name, value) in command.get_envs() {
             match value {
@@ -81,6 +107,17 @@ impl Disk {
     /// Fills the disk completely.
     pub fn fill(&self) {
         let mut file = File::create(self.path_of("filler")).expect("a file");
+        // Reserving most of the space is faster than writing it, and leaves an image sparse.
+        for step_bytes in [16 << 20, 1 << 20] {
+            let reserve = || {
+                let end = file.metadata().expect("the file exists").len().to_string();
+                let mut command = Command::new("fallocate");
+                command.args(["--offset", &end, "--length", &step_bytes.to_string()]);
+                command.arg(self.path_of("filler")).output().is_ok_and(|it| it.status.success())
+            };
+            while reserve() {}
+        }
+        file.seek(SeekFrom::End(0)).expect("the file has an end");
         let block = [0; 4096];
         while file.write_all(&block).is_ok() {}
     }
@@ -110,6 +147,14 @@ impl Node {
             std::fs::write(disk.path_of(name), bytes.to_string()).expect("a file");
         }
         self.disk = Some(disk);
+    }
+
+    /// Gives the node a disk with a file system such as `btrfs`. Returns false if the system doesn't
+    /// permit it.
+    pub fn use_file_system(&mut self, kind: &str) -> bool {
+        std::fs::create_dir_all(&self.data_dir).expect("a directory");
+        self.disk = Disk::with_file_system(&self.data_dir, kind);
+        self.disk.is_some()
     }
 
     /// The disk that this node was given.
