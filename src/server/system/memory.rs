@@ -39,9 +39,19 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(32);
 pub fn system_bytes() -> u64 {
     static BYTES: LazyLock<u64> = LazyLock::new(|| {
         let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
-        os::machine_memory_bytes().min(cgroup_limit(Path::new("/sys/fs/cgroup"), &groups))
+        let (meminfo, root) = (Path::new("/proc/meminfo"), Path::new("/sys/fs/cgroup"));
+        os::machine_memory_bytes().min(container_limit(meminfo, root, &groups))
     });
     *BYTES
+}
+
+/// The lowest limit that a container shows in its files, or `u64::MAX` if they have none.
+fn container_limit(meminfo: &Path, root: &Path, groups: &str) -> u64 {
+    // LXC hides the control group that has the limit, and shows that as the total memory instead.
+    // The system call for the total still tells that of the host.
+    let total_kib = number_in(meminfo, "MemTotal:").filter(|&kib| kib > 0);
+    let total_bytes = total_kib.map_or(u64::MAX, |kib| kib.saturating_mul(1024));
+    total_bytes.min(cgroup_limit(root, groups))
 }
 
 /// The largest data set that a machine can hold: half of its memory, unless `--max-memory-bytes`
@@ -97,7 +107,7 @@ fn limited_cgroups(root: &Path, groups: &str) -> Vec<LimitedCgroup> {
             "" => ("", &["memory.max", "memory.high"]),
             // In version 1, each controller has a tree of its own.
             _ if controllers.split(',').any(|it| it == "memory") => {
-                ("memory", &["memory.limit_in_bytes"])
+                ("memory", &["memory.limit_in_bytes", "memory.stat"])
             }
             _ => continue,
         };
@@ -106,7 +116,12 @@ fn limited_cgroups(root: &Path, groups: &str) -> Vec<LimitedCgroup> {
         }
     }
     let limited = |file: PathBuf| {
-        let limit_bytes = read_to_string(&file).ok()?.trim().parse().ok()?;
+        let limit_bytes = if file.ends_with("memory.stat") {
+            // This includes the groups above that are out of sight, such as that of a task in ECS.
+            number_in(&file, "hierarchical_memory_limit")?
+        } else {
+            read_to_string(&file).ok()?.trim().parse().ok()?
+        };
         Some(LimitedCgroup { folder: file.parent()?.to_owned(), limit_bytes })
     };
     files.into_iter().filter_map(limited).collect()
@@ -156,6 +171,32 @@ mod tests {
     fn a_flag_raises_the_limit_of_a_machine_as_far_as_it_has_memory() {
         let limits = [None, Some(10), Some(80), Some(101)].map(|flag| machine_limit(100, flag));
         assert_eq!(limits, [50, 50, 80, 50]);
+    }
+
+    #[test]
+    fn the_limit_of_a_group_that_is_out_of_sight_counts() {
+        const HOST: &str = "MemTotal:       67108864 kB\nMemFree:         1024 kB\n";
+        const LXC: &str = "MemTotal:        1048576 kB\nMemFree:         1024 kB\n";
+        const NO_LIMIT: u64 = 9_223_372_036_854_771_712;
+        for (meminfo, of_parents, expected) in [
+            (LXC, NO_LIMIT, 1 << 30),
+            (HOST, 2 << 30, 2 << 30),
+            (LXC, 1 << 29, 1 << 29),
+            (HOST, NO_LIMIT, 64 << 30),
+            ("MemTotal: 0 kB\n", 2 << 30, 2 << 30),
+            ("MemTotal: many\n", 2 << 30, 2 << 30),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let write = |name, text: &str| std::fs::write(root.path().join(name), text).unwrap();
+            std::fs::create_dir(root.path().join("memory")).unwrap();
+            write("meminfo", meminfo);
+            write("memory/memory.limit_in_bytes", &NO_LIMIT.to_string());
+            let stat = format!("cache 7\nhierarchical_memory_limit {of_parents}\ntotal_rss 9\n");
+            write("memory/memory.stat", &stat);
+            let groups = "4:memory:/ecs/task/container\n";
+            let found = container_limit(&root.path().join("meminfo"), root.path(), groups);
+            assert_eq!(found, expected, "{meminfo} {of_parents}");
+        }
     }
 
     #[test]
