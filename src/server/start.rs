@@ -488,6 +488,23 @@ mod tests {
         }
     }
 
+    #[test]
+    fn what_belongs_to_a_volume_counts_as_empty_and_is_left_alone() {
+        use std::os::unix::fs::PermissionsExt;
+
+        for name in ["lost+found", ".snapshot", ".zfs", ".DS_Store"] {
+            let temp = tempfile::tempdir().unwrap();
+            let (dir, found) = (temp.path(), temp.path().join(name));
+            std::fs::create_dir(&found).unwrap();
+            std::fs::set_permissions(&found, PermissionsExt::from_mode(0o755)).unwrap();
+            drop(start(dir, &[]).unwrap());
+            set_aside::move_aside(dir).unwrap();
+            assert_eq!(found.metadata().unwrap().permissions().mode() & 0o777, 0o755, "{name}");
+            std::fs::write(dir.join(".profile"), "").unwrap();
+            assert!(matches!(start(dir, &[]), Err(StartError::Occupied(..))), "{name}");
+        }
+    }
+
     /// Otherwise the link itself would be renamed, and the new journal would be on the small disk
     /// that holds the link.
     #[test]

@@ -15,6 +15,25 @@ const SETGID: u32 = 0o2000;
 const GROUP: u32 = 0o070;
 const OTHERS: u32 = 0o007;
 
+/// The names that file systems, storage servers and macOS create at the top of a volume.
+const OF_VOLUME: [&str; 9] = [
+    "lost+found",
+    ".snap",
+    ".snapshot",
+    ".snapshots",
+    ".zfs",
+    ".DS_Store",
+    ".fseventsd",
+    ".Spotlight-V100",
+    ".Trashes",
+];
+
+/// Whether a name in a data directory belongs to its volume. A node can't move or change most of
+/// these, and leaves all of them alone.
+pub(super) fn belongs_to_volume(name: &str) -> bool {
+    OF_VOLUME.contains(&name)
+}
+
 /// Takes the rights of other users from a directory and its entries, where this process owns them.
 /// A failure is only a warning, because some file systems have no modes.
 pub fn restrict(dir: &Path) {
@@ -44,6 +63,10 @@ fn try_restrict(dir: &Path) -> io::Result<()> {
     restrict(dir, found)?;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
+        // A folder of snapshots is read-only, and the error would leave the remaining files open.
+        if entry.file_name().to_str().is_some_and(belongs_to_volume) {
+            continue;
+        }
         restrict(&entry.path(), entry.metadata()?)?;
     }
     Ok(())

@@ -31,8 +31,9 @@ pub(crate) const HELD: &str = "restored-held";
 /// Whether a file may exist in an unused directory. Such files stay there when a rebuild moves the
 /// others away.
 pub fn may_remain(name: &str) -> bool {
-    matches!(name, StdDisk::LOCK | SEED | HELD | REBUILT | LEAVING | INVITED | "lost+found")
+    matches!(name, StdDisk::LOCK | SEED | HELD | REBUILT | LEAVING | INVITED)
         || name.starts_with(OLD)
+        || permissions::belongs_to_volume(name)
 }
 
 /// Returns a file that keeps a node from using a directory without an identity. Temporary files
