@@ -113,9 +113,9 @@ impl Router {
 
     /// Whether clients should use this node.
     pub fn availability(&self, now: Time) -> Availability {
-        let own = || match self.hold {
-            Some(hold) => hold.availability(),
-            None => self.monitor.availability(&self.group, now),
+        let own = || {
+            let usual = self.monitor.availability(&self.group, now);
+            self.hold.map_or(usual, |hold| hold.availability(usual))
         };
         shards::unlisted(&self.group).map_or_else(own, |_| Availability::Unlisted)
     }

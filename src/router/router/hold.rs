@@ -21,10 +21,11 @@ pub(crate) enum Hold {
 }
 
 impl Hold {
-    /// The state that PING and the health checks report.
-    pub(super) fn availability(self) -> Availability {
+    /// The state that PING and the health checks report, if it would be `usual` without the hold.
+    pub(super) fn availability(self, usual: Availability) -> Availability {
         match self {
-            Self::WaitUntil(_) => Availability::Interrupted,
+            Self::WaitUntil(_) if usual == Availability::Serving => Availability::Interrupted,
+            Self::WaitUntil(_) => usual,
             Self::Refuse => Availability::NotServing,
         }
     }

@@ -350,7 +350,9 @@ pub fn file_calls() -> SystemCalls {
     use std::os::fd::AsRawFd;
     use std::os::unix::fs::OpenOptionsExt;
 
-    use rustix::fs::{FallocateFlags, IFlags, SeekFrom, fallocate, ioctl_getflags, ioctl_setflags, seek};
+    use rustix::fs::{
+        FallocateFlags, IFlags, SeekFrom, fallocate, ioctl_getflags, ioctl_setflags, seek,
+    };
     use rustix::io::{Errno, retry_on_intr};
 
     /// Opens the file by its descriptor, because its name may have changed.

@@ -33,7 +33,8 @@ fn lose_disk(node: &mut Node) {
 fn call_from_other_cluster(node: &Node, addressee: Option<u128>) {
     let (mut hello, access) = (hello(5, addressee), Access::default());
     hello.sender.member = true;
-    let dialled = node.user().ask(async |_| dial(&node.peer_address, &hello, &access, PATIENCE).await);
+    let dialled =
+        node.user().ask(async |_| dial(&node.peer_address, &hello, &access, PATIENCE).await);
     assert!(dialled.is_err(), "the caller has no node key");
 }
 
@@ -72,7 +73,8 @@ fn with_a_password_it_serves_no_data_until_it_is_told_to_join() {
             reply => Err(reply),
         });
         // A second member would make the cluster a used one.
-        let join = Request::Join { name: "new".to_owned(), peer_address: node.peer_address.clone() };
+        let join =
+            Request::Join { name: "new".to_owned(), peer_address: node.peer_address.clone() };
         assert!(call(node, join).unwrap_err().contains("another cluster calls"));
         let said = shell(&cluster, "cachecli --password-file node1.password status", 4);
         assert!(said.contains("not serving: the member") && said.contains("--join"), "{said}");

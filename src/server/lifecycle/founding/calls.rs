@@ -117,19 +117,21 @@ impl Calls {
     }
 
     fn due_hold(&self, group: &Group) -> Option<Hold> {
-        // A node that hasn't applied its log yet counts as unused until it knows better.
-        if start::is_unused(group) == Some(false) {
+        let is_unused = start::is_unused(group);
+        if is_unused == Some(false) {
             return None;
         }
         let is_called = self.caller(group.config().cluster).is_some();
         let is_called = if mutants::on(Mutant::CalledNodeServes) { false } else { is_called };
+        let wait = Hold::WaitUntil(self.listens_until.get());
         if is_called {
-            return Some(Hold::Refuse);
+            // A node that hasn't applied its log yet may have data, so it refuses nothing so far.
+            return Some(if is_unused.is_some() { Hold::Refuse } else { wait });
         }
         if mutants::on(Mutant::UnusedNodeServesAtOnce) {
             return None;
         }
-        self.is_listening().then_some(Hold::WaitUntil(self.listens_until.get()))
+        self.is_listening().then_some(wait)
     }
 
     /// The warning of a node that has a cluster, while another one calls. `cachecli status` knows

@@ -117,7 +117,8 @@ async fn find_harmless(address: &str, peers: &Peers) -> Option<Standing> {
     if peers.probe_address(address).await.is_ok_and(|peer| peer.cluster.is_none()) {
         return Some(Standing::default());
     }
-    let (original, (name, client_address)) = (peers.founding.calls.original.get()?, Default::default());
+    let (original, (name, client_address)) =
+        (peers.founding.calls.original.get()?, Default::default());
     let member = Member { name, client_address, peer_address: address.to_owned(), voter: false };
     Some(old_members::ask(original, member).await?.standing(original, false))
 }

@@ -56,8 +56,10 @@ impl Founder {
             }
             let mut answers = old_members::survey(original, &old_members).await;
             answers.extend(super::survey(&self.config.join, &self.peers).await);
-            let caller =
-                shared.calls.caller(shared.calls.original.get()).filter(|_| !self.config.join.is_empty());
+            let caller = shared
+                .calls
+                .caller(shared.calls.original.get())
+                .filter(|_| !self.config.join.is_empty());
             let (step, stage) = restored.decide(
                 self.own.node,
                 &answers,
