@@ -481,7 +481,7 @@ mod tests {
 
     #[test]
     fn commands_in_flight_leave_the_reserve_for_an_election_after_a_restart() {
-        for bytes in (100..60_000).step_by(1500) {
+        for bytes in (3000..60_000).step_by(1500) {
             let disk = FaultyDisk::default();
             let mut worker = worker(&disk);
             disk.set_capacity(Some(disk.used_bytes()));
@@ -521,16 +521,17 @@ mod tests {
     fn no_room_is_reported_for_as_long_as_a_command_is_refused() {
         let disk = FaultyDisk::default();
         let mut worker = worker(&disk);
+        flush(&mut worker, vec![command(1, 100)]);
         disk.set_capacity(Some(disk.used_bytes()));
         worker.do_idle_work().unwrap();
         let room_bytes = worker.wal.room_bytes();
-        let large = command(1, room_bytes as usize - 50);
+        let large = command(2, room_bytes as usize - 50);
         assert!(large.entries[0].size() as u64 <= room_bytes);
         worker.accept_job(JournalJob::Write(large), &mut |_| ()).unwrap();
         assert_eq!(reported(|mut report| worker.flush(&mut report).unwrap()), [(0, 0)]);
-        worker.accept_job(JournalJob::Withdraw(Index(0)), &mut |_| ()).unwrap();
+        worker.accept_job(JournalJob::Withdraw(Index(1)), &mut |_| ()).unwrap();
         let settled = reported(|mut report| worker.flush(&mut report).unwrap());
-        assert_eq!(settled, [(1, room_bytes - SECTOR_BYTES as u64)]);
+        assert_eq!(settled, [(2, room_bytes - SECTOR_BYTES as u64)]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A node without `--join` that has lost its disk doesn't serve beside its old cluster.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use raftcache::request::Request;
@@ -8,15 +9,20 @@ use raftcache::server::peer_auth::access::Access;
 use raftcache::server::peers::dial::dial;
 
 use crate::disks::disasters::shell;
-use crate::security::node_key::{PASSWORD, call, closed, hello, wait_status};
+use crate::security::node_key::{PASSWORD, call, closed, hello, wait_voter};
 use crate::support::processes::{Cluster, Node, PATIENCE, eventually};
 use crate::support::resp_client::RespClient;
 
 /// Connects at the first moment at which the node has opened its port.
-fn connect(node: &Node, password: Option<&str>) -> RespClient {
+fn first_connection(node: &Node) -> TcpStream {
     eventually("the port is open", || {
         TcpStream::connect(&node.address).map_err(|error| error.to_string())
-    });
+    })
+}
+
+/// Connects as early, and logs in if there is a password.
+fn connect(node: &Node, password: Option<&str>) -> RespClient {
+    drop(first_connection(node));
     let mut client = RespClient::to(&node.address);
     if let Some(password) = password {
         assert_eq!(client.ask(&["AUTH", password]).text(), "+OK");
@@ -27,6 +33,22 @@ fn connect(node: &Node, password: Option<&str>) -> RespClient {
 fn lose_disk(node: &mut Node) {
     node.kill9();
     fs::remove_dir_all(&node.data_dir).unwrap();
+}
+
+/// Lets the first node take its old place, for which it would otherwise wait a minute. Then checks
+/// that it has the lock of the old cluster.
+fn rejoin(cluster: &Cluster, password: Option<&str>) {
+    let node = &cluster.nodes[0];
+    node.wait_log("a member called");
+    let (old, peer_address) = (node.name.clone(), node.peer_address.clone());
+    let replace = Request::Replace { old, peer_address };
+    eventually("the request is accepted", || call(&cluster.nodes[1], replace.clone()));
+    wait_voter(node);
+    let mut client = connect(node, password);
+    eventually("the node has the old data", || match client.ask(&["GET", "lock"]).text() {
+        reply if reply == "$a" => Ok(()),
+        reply => Err(reply),
+    });
 }
 
 /// Connects like a member of another cluster. With an addressee it is a link, otherwise a probe.
@@ -42,15 +64,14 @@ fn call_from_other_cluster(node: &Node, addressee: Option<u128>) {
 fn it_grants_no_lock_that_is_held_and_rejoins() {
     let mut cluster = Cluster::of(3, &[]);
     assert_eq!(connect(&cluster.nodes[0], None).ask(&["SET", "lock", "a", "NX"]).text(), "+OK");
-    let old = cluster.nodes[0].user().status().unwrap().cluster;
     lose_disk(&mut cluster.nodes[0]);
     cluster.nodes[0].start();
-    // The reply is an error, or the connection ends because the node starts over.
-    let said = shell(&cluster, "cachecli call set lock b NX || true", 0);
-    assert!(!said.contains("OK"), "{said}");
-    wait_status(&cluster.nodes[0], |status| status.cluster == old);
-    cluster.wait_serving(0);
-    assert_eq!(cluster.nodes[0].user().get("lock").unwrap().unwrap(), "a");
+    let (mut stream, mut reply) = (first_connection(&cluster.nodes[0]), String::new());
+    // The connection may end instead, because the node starts over.
+    let _ = stream.write_all(b"*4\r\n$3\r\nSET\r\n$4\r\nlock\r\n$1\r\nb\r\n$2\r\nNX\r\n");
+    let _ = BufReader::new(stream).read_line(&mut reply);
+    assert!(reply.is_empty() || reply.starts_with("-CLUSTERDOWN"), "{reply}");
+    rejoin(&cluster, None);
 }
 
 /// The old cluster doesn't prove the password with its calls, so the node doesn't move by itself.
@@ -82,12 +103,7 @@ fn with_a_password_it_serves_no_data_until_it_is_told_to_join() {
     }
     cluster.nodes[0].join = vec![cluster.nodes[1].address.clone()];
     cluster.nodes[0].start();
-    wait_status(&cluster.nodes[0], |status| status.members.len() > 1 && status.leader.is_some());
-    let mut client = connect(&cluster.nodes[0], Some(PASSWORD));
-    eventually("the node has the old data", || match client.ask(&["GET", "lock"]).text() {
-        reply if reply == "$a" => Ok(()),
-        reply => Err(reply),
-    });
+    rejoin(&cluster, Some(PASSWORD));
 }
 
 #[test]

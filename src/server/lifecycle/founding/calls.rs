@@ -146,3 +146,46 @@ impl Calls {
         ))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::Program;
+    use crate::group::Peer;
+    use crate::protocol::peer::LinkClass;
+    use crate::raft::NodeId;
+
+    fn hello_of_member(cluster: u128, to: Option<NodeId>) -> Hello {
+        let sender = Peer {
+            node: NodeId(2),
+            cluster: Some(ClusterId(cluster)),
+            name: "b".to_owned(),
+            client_address: "b:1".to_owned(),
+            rebuild: false,
+            member: true,
+            program: Program::current(),
+            run: Default::default(),
+            machine_limit_bytes: None,
+        };
+        Hello { class: LinkClass::Urgent, sender, peer_address: "b:2".to_owned(), to }
+    }
+
+    #[test]
+    fn a_link_is_always_a_call_and_a_probe_only_until_the_node_serves() {
+        let (own, link) = (Some(ClusterId(1)), Some(NodeId(7)));
+        let listens = Some(Hold::WaitUntil(Time::MAX));
+        for (cluster, to, intent, hold, is_call) in [
+            (5, link, Intent::Link, None, true),
+            (5, None, Intent::Link, listens, true),
+            (5, None, Intent::Link, Some(Hold::Refuse), true),
+            (5, None, Intent::Link, None, false),
+            (5, None, Intent::Ask, listens, false),
+            (5, link, Intent::Tunnel, listens, false),
+            (1, link, Intent::Link, listens, false),
+        ] {
+            let calls = Calls { hold: Cell::new(hold), ..Calls::default() };
+            calls.note(&hello_of_member(cluster, to), intent, [127, 0, 0, 1].into(), own);
+            assert_eq!(calls.caller(own).is_some(), is_call, "{to:?} {intent:?} {hold:?}");
+        }
+    }
+}
