@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::mutants::{self, Mutant};
 use crate::request::glob::Pattern;
 use crate::request::security::{KeyAccess, PasswordHash, Rule, Target};
 use crate::request::{Declaration, ErrorKind, Reply};
@@ -180,6 +181,9 @@ impl User {
 
     /// Whether the user may run a command, given the rights to its keys.
     pub fn may_run(&self, command: &Declaration) -> bool {
+        if mutants::on(Mutant::WriterSteersImport) && command.name == "import|step" {
+            return self.may_run(super::claim::SET);
+        }
         let last = self.exceptions.iter().rfind(|(_, target)| target.includes(command));
         // A backup holds all keys, and rules that were written for Redis can't have forbidden it.
         let is_in_all =

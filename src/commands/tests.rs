@@ -2,10 +2,12 @@
 
 use super::plan::Spec;
 use super::*;
+use crate::acl::{NATIVE_COMMANDS, Users};
 use crate::format::Format;
 use crate::protocol::Limits;
 use crate::protocol::node_context::NoNode;
-use crate::request::Call;
+use crate::request::security::{Rule, Target};
+use crate::request::{Call, Category, SecurityChange};
 use crate::types::{self, Flags, Words};
 
 /// Returns the name of a command, with `1` for each argument that it needs.
@@ -79,4 +81,24 @@ fn a_request_needs_the_format_in_the_row_of_its_command() {
         }
     }
     assert!(count > 200, "only {count} commands have made a request");
+}
+
+/// Categories add up, so `+@write` would otherwise let a confined user administer the cluster.
+#[test]
+fn no_category_for_data_permits_an_administrative_command() {
+    // Redis puts its own administrative commands into these too.
+    let others = ["@admin", "@dangerous", "@fast", "@slow", "@connection"];
+    let for_data = Category::ALL.iter().filter(|(_, name)| !others.contains(name));
+    let rules = for_data.map(|&(category, _)| Rule::Commands(true, Target::Category(category)));
+    let change = SecurityChange::SetUser { name: "app".to_owned(), rules: rules.collect() };
+    let users = Users::default().changed(1, &change).unwrap();
+    let app = users.find(b"app").unwrap();
+
+    let all = table::each().map(|spec| &spec.declaration).chain(NATIVE_COMMANDS.iter().copied());
+    let administrative = Vec::from_iter(all.filter(|command| command.is_in(Category::Admin)));
+    assert!(administrative.iter().any(|command| command.name == "import|step"));
+    for command in administrative {
+        assert!(!app.may_run(command), "{}", command.name);
+    }
+    assert!(app.may_run(table::find(b"set").unwrap()));
 }

@@ -215,6 +215,8 @@ mutants! {
     IdleWriteHoldsLane,
     /// A write without the right to its key joins a bundle, whose other commands then fail too.
     DenialShared,
+    /// A plain line such as `SET lock a NX` succeeds, and stores its options as a part of the value.
+    OptionsStoredAsValue,
     /// A bundle adds an entry to a stream and removes it, so a blocked XREAD misses it.
     BundleHidesEntries,
     /// A backup begins before its node has applied all that is committed.
@@ -297,6 +299,8 @@ mutants! {
     ImportStepRepeated,
     /// A write of a client is taken while an import is to keep them out.
     ReadOnlyImportWritten,
+    /// A user who may write keys may also begin and end an import.
+    WriterSteersImport,
     /// A rewind applies an entry that a later leader has replaced.
     ReplacedEntryRewound,
     /// A rewind applies the uncommitted entries before a gap, which the gap may have replaced.
@@ -427,6 +431,10 @@ mutants! {
     ReplyBeforeInvalidation,
     /// The invalidation for a client's own write follows the reply if it has to wait for a read.
     OwnInvalidationWaitsForRead,
+    /// EXEC succeeds although a watched key that was absent has been created and deleted.
+    WatchMissesDeletedKey,
+    /// A watched key counts as still absent although a snapshot has replaced entries since WATCH.
+    WatchSurvivesSnapshot,
     /// The leader executes the attempts of blocked clients in the order in which they arrive.
     NearestWaiterWins,
     /// The subscriptions of a process that has ended are never deleted.

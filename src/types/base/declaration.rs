@@ -123,7 +123,8 @@ pub enum Category {
     Write,
     /// Works on strings.
     String,
-    /// Is meant for operators. This implies `Dangerous`.
+    /// Is meant for operators. This implies `Dangerous`. A rule for any one category permits a
+    /// command, so such a command must not be in a category for data, not even in `Write`.
     Admin,
     /// Takes constant time for each key.
     Fast,

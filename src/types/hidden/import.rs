@@ -24,7 +24,7 @@ commands! {
     "import|state" 2 [NO_SCRIPT] [Admin], route: Route::ImportState => Query(state), hidden: &[KEY];
     /// Moves an import from one position to the next, or cancels the transaction.
     "IMPORT STEP old-position new-position"
-    "import|step" 4 [NO_SCRIPT] [Admin Write] => Change(step), hidden: &[KEY];
+    "import|step" 4 [NO_SCRIPT] [Admin] => Change(step), hidden: &[KEY];
 }
 
 /// The name of the hidden key.
