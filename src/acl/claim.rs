@@ -37,6 +37,14 @@ pub enum Calls {
     Exempt,
 }
 
+impl Calls {
+    /// Whether the request is that of WATCH, the only command about transactions that has keys.
+    #[inline]
+    pub(crate) fn is_watch(&self) -> bool {
+        matches!(self, Self::One(command) if command.is_in(Category::Transaction) && !command.keys.is_empty())
+    }
+}
+
 impl Claim {
     /// The claim of a request that a node makes itself.
     pub const OF_NODE: Self = Self { login: Login::ANONYMOUS, calls: Calls::Exempt };

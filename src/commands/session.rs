@@ -79,7 +79,7 @@ pub struct Session {
     awaits_reply: bool,
     /// The last command. Most often the next one is the same, which saves a search.
     last_spec: Option<&'static Spec>,
-    /// The command that waits for its verdict, or for a change of subscriptions.
+    /// The command that waits for its verdict, or for the replies to earlier commands.
     held: Option<Input>,
 }
 
@@ -139,6 +139,11 @@ impl Session {
         let words = &input.words;
         let found = self.look_up(words);
         if self.has_to_follow_subscriptions(found.as_ref().ok().copied()) {
+            self.awaits_reply = true;
+            return None;
+        }
+        // The client's own writes since WATCH count too, so they have to end before its transaction.
+        if !self.pending.is_empty() && self.state.guards_absent_key() {
             self.awaits_reply = true;
             return None;
         }

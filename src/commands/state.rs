@@ -164,6 +164,14 @@ impl State {
         self.transaction.is_some()
     }
 
+    /// Whether a transaction has begun that has to see every earlier write, because a watched key was
+    /// absent. Such a key has no version, so only the node can notice that it has existed meanwhile.
+    pub fn guards_absent_key(&self) -> bool {
+        let Some(transaction) = &self.transaction else { return false };
+        transaction.previous_settings.consistency != Consistency::Stale
+            && self.watched.iter().any(|guard| guard.version == 0)
+    }
+
     /// Whether the client expects only messages, as a subscriber does in RESP2.
     pub fn only_listens(&self) -> bool {
         !self.subscriptions.is_empty() && self.dialect == Dialect::Resp2

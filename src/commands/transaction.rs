@@ -9,7 +9,9 @@ use super::state::{Exec, Queued, State, Transaction};
 use crate::acl::Calls;
 use crate::mutants::{self, Mutant};
 use crate::request::syntax::CommandError;
-use crate::request::{Batch, Category, Command, Consistency, Guard, Key, MAX_PARTS, Request};
+use crate::request::{
+    Batch, Category, Command, Consistency, Guard, Key, MAX_PARTS, MAX_WATCHED_KEYS, Request,
+};
 use crate::types::base::limit_errors;
 use crate::types::hidden::import;
 use crate::types::{Flags, Words, commands};
@@ -47,9 +49,6 @@ commands! {
     "watch" -2 [LOCAL IMMEDIATE NO_SCRIPT NEEDS_RESP] [Fast Transaction] [INSPECT.rest(1, 1)] =>
         watch;
 }
-
-/// The maximum number of keys that a connection can watch.
-const MAX_WATCHED_KEYS: usize = 1000;
 
 /// The words of a queued command are copied up to this size. Otherwise a short command would keep
 /// the whole input buffer in memory until EXEC.
@@ -111,6 +110,11 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
     };
     if call.state.transaction.as_ref().is_some_and(administers) && call.node.catch_up().is_pending()
     {
+        return Ok(Plan::Pending);
+    }
+    // A follower has to apply the acknowledged writes first, or it could miss that a watched key
+    // was created and deleted.
+    if call.state.guards_absent_key() && call.node.catch_up().is_pending() {
         return Ok(Plan::Pending);
     }
     let transaction = call.state.transaction.take().ok_or("ERR EXEC without MULTI")?;

@@ -9,16 +9,21 @@ use super::monitors::show_batch;
 use crate::acl::{Calls, User};
 use crate::address::has_password;
 use crate::group::Input;
+use crate::mutants::{self, Mutant};
 use crate::protocol::binary::{BinaryCodec, CasheCodec};
 use crate::protocol::calls::Caller;
 use crate::protocol::http::HttpCodec;
 use crate::protocol::node_context::{Judgement, LoginScope, NodeContext};
-use crate::protocol::plain_lines::{PlainLines, ends_in_option};
+use crate::protocol::plain_lines::{PlainLines, ends_in_option, is_word_with_options};
 use crate::protocol::resp::RespCodec;
 use crate::protocol::text::TextCodec;
 use crate::protocol::{Codec, Protocol};
 use crate::request::security::DEFAULT_USER;
 use crate::request::{Command, ErrorKind, Reply, Request};
+
+const NO_OPTIONS: &str = "SET has no options in the text protocol, not applied: start the nodes with \
+                          --plain-lines redis if these are options, or with --plain-lines text if \
+                          they are a part of the value";
 
 /// Creates the codec for a client that speaks this protocol.
 pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> {
@@ -95,13 +100,21 @@ fn names_password(request: &Request) -> bool {
 }
 
 /// Warns if a permitted request of the text protocol is a SET that was probably meant for Redis.
-pub fn check_text_set(request: &Request, cx: &mut Context) {
-    if cx.common.limits.plain_lines == PlainLines::Text
-        && let Request::Run { batch, .. } = request
-        && let [Command::Set { value, .. }] = &batch.commands[..]
-        && ends_in_option(value)
-    {
+/// Returns its refusal if that is almost certain: a lock with NX would be granted to every caller.
+pub fn check_text_set(request: &Request, cx: &mut Context) -> Option<Reply> {
+    let Request::Run { batch, .. } = request else { return None };
+    let [Command::Set { value, .. }] = &batch.commands[..] else { return None };
+    if cx.common.limits.plain_lines != PlainLines::Text {
+        return None;
+    }
+    let is_refused = is_word_with_options(value);
+    // A refusal is a warning too, because a script that sends plain lines may ignore the replies.
+    if is_refused || ends_in_option(value) {
         let client = cx.client().address;
         cx.shared.warn_of_options(client, cx.now);
     }
+    if mutants::on(Mutant::OptionsStoredAsValue) {
+        return None;
+    }
+    is_refused.then(|| Reply::Error(ErrorKind::Invalid, NO_OPTIONS.to_owned()))
 }

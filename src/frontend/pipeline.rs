@@ -184,7 +184,11 @@ impl Pipeline {
             && let Decoded::Request(request) = &mut decoded
         {
             match judge(request, &codec.calls(), cx) {
-                Poll::Ready(None) if *protocol == Protocol::Text => check_text_set(request, cx),
+                Poll::Ready(None) if *protocol == Protocol::Text => {
+                    if let Some(refusal) = check_text_set(request, cx) {
+                        decoded = Decoded::Reply(refusal);
+                    }
+                }
                 Poll::Ready(None) => {}
                 Poll::Ready(Some(reply)) => decoded = Decoded::Reply(reply),
                 Poll::Pending => {
@@ -249,6 +253,10 @@ impl Pipeline {
         let is_timed = !is_blocked && request.blocking_call().is_none();
         let requested_at = is_timed.then_some(client.last_active_at);
         let calls = self.codec.as_ref().map_or(Calls::Implied, |(_, codec)| codec.calls());
+        if calls.is_watch() {
+            // EXEC has to catch up with the writes after this WATCH, even if they arrived together.
+            client.gate.is_caught_up = None;
+        }
         let claim = Claim { login: client.gate.login, calls };
         let number = self.replies.add_slot(Some(&request), label, requested_at);
         let follows_read = matches!(permit, ReadPermit::Granted(_));

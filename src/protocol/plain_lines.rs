@@ -5,18 +5,21 @@
 //! one side sends, before the first is executed. PING has the same reply in both, so as the first
 //! line it needs no search.
 
+use super::resp::split_words;
 use super::text::MAX_LINE_BYTES;
 use super::{Protocol, is_request_line};
+use crate::encoding::parse_i64;
 
 /// The protocol of a connection that sends only lines that both protocols know.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum PlainLines {
-    /// The text protocol, with a warning if a SET ends in options of Redis.
+    /// The text protocol. It refuses a SET whose value is one word with options of Redis, and warns
+    /// if a longer value ends in one.
     #[default]
     Text,
     /// Redis' protocol.
     Redis,
-    /// The text protocol without that warning, because the operator has chosen it.
+    /// The text protocol without that refusal and that warning, because the operator has chosen it.
     ChosenText,
 }
 
@@ -37,6 +40,11 @@ pub enum Finding {
 const SHARED_WRITES: [&str; 3] = ["SET", "DEL", "EXPIRE"];
 const OTHER_SHARED_WORDS: [&str; 5] = ["GET", "TTL", "PING", "AUTH", ""];
 const TEXT_WORDS: [&str; 3] = ["JOIN", "LEAVE", "HELP"];
+
+/// The options of SET in Redis: those with a number, those with any word, and those without either.
+const TIME_OPTIONS: [&str; 4] = ["EX", "PX", "EXAT", "PXAT"];
+const COMPARISONS: [&str; 4] = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
+const SINGLE_OPTIONS: [&str; 4] = ["NX", "XX", "GET", "KEEPTTL"];
 
 /// Searches the lines at the beginning of a connection.
 #[derive(Debug, Default)]
@@ -87,14 +95,37 @@ impl LineScanner {
     }
 }
 
+/// Whether Redis would take this value of a text SET for one word and its options. A lone GET
+/// doesn't count, because it also ends ordinary values, such as `HTTP GET`.
+pub(crate) fn is_word_with_options(value: &[u8]) -> bool {
+    // To Redis, a text in quotes is one word. With unbalanced quotes, it refuses the line.
+    let Ok(words) = split_words(value) else { return false };
+    if words.len() < 2 || (words.len() == 2 && words.is(1, "GET")) {
+        return false;
+    }
+    let mut rest = words.from(1);
+    while let Some(word) = rest.next() {
+        let is_option = if is_among(word, &TIME_OPTIONS) {
+            rest.next().and_then(parse_i64).is_some()
+        } else if is_among(word, &COMPARISONS) {
+            rest.next().is_some()
+        } else {
+            is_among(word, &SINGLE_OPTIONS)
+        };
+        if !is_option {
+            return false;
+        }
+    }
+    true
+}
+
 /// Whether Redis would take the end of this value of a text SET for an option.
 pub(crate) fn ends_in_option(value: &[u8]) -> bool {
     let mut words = value.rsplit(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     let (Some(last), Some(before)) = (words.next(), words.next()) else { return false };
-    let is_deadline =
-        is_among(before, &["EX", "PX", "EXAT", "PXAT"]) && last.iter().all(u8::is_ascii_digit);
-    let has_argument = is_deadline || is_among(before, &["IFEQ", "IFNE", "IFDEQ", "IFDNE"]);
-    is_among(last, &["NX", "XX", "GET", "KEEPTTL"]) || (has_argument && words.next().is_some())
+    let is_deadline = is_among(before, &TIME_OPTIONS) && last.iter().all(u8::is_ascii_digit);
+    let has_argument = is_deadline || is_among(before, &COMPARISONS);
+    is_among(last, &SINGLE_OPTIONS) || (has_argument && words.next().is_some())
 }
 
 fn first_word(line: &[u8]) -> &[u8] {
@@ -148,6 +179,27 @@ mod tests {
         }
         for value in ["NX", "EX 60", "a NX b", "my ex wife", "a EX", "a LYNX", "route 66"] {
             assert!(!ends_in_option(value.as_bytes()), "{value}");
+        }
+    }
+
+    #[test]
+    fn one_word_counts_as_a_value_with_options_only_if_nothing_else_follows() {
+        for value in [
+            "a NX",
+            "a nx ex 30",
+            "a\tPX 100 XX ",
+            "a EX -1",
+            "a KEEPTTL",
+            "a GET NX",
+            "a IFEQ b GET",
+            "'a b' EXAT 1",
+        ] {
+            assert!(is_word_with_options(value.as_bytes()), "{value}");
+        }
+        for value in
+            ["NX", "EX 60", "HTTP GET", "a b NX", "a NX b", "my ex wife", "a EX", "it's NX"]
+        {
+            assert!(!is_word_with_options(value.as_bytes()), "{value}");
         }
     }
 

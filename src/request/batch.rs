@@ -16,6 +16,9 @@ pub struct Guard {
     pub version: u64,
 }
 
+/// The maximum number of keys that a connection can watch.
+pub(crate) const MAX_WATCHED_KEYS: usize = 1000;
+
 /// The maximum number of [parts](Batch::parts) of a batch in format 1.
 pub const FORMAT_1_PARTS: usize = 10_000;
 

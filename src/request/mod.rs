@@ -62,6 +62,7 @@ use std::time::Duration;
 
 pub use answer::{Answer, Collection, Encoding, Failure, Item, Ttl};
 pub use backup::{BackupChunk, BackupStep};
+pub(crate) use batch::MAX_WATCHED_KEYS;
 pub use batch::{Batch, FORMAT_1_PARTS, Guard, MAX_PARTS, max_answer_bytes};
 pub use call::Call;
 pub use command::{Command, Condition, DATABASES, Expiry, Key, Only, Test};

@@ -12,6 +12,7 @@ use super::seniority::Seniority;
 use super::trackers::Trackers;
 use super::unsettled::Unsettled;
 use super::waiters::Waiters;
+use super::watches::Watches;
 use crate::format::Format;
 use crate::group::requests::pending::{NO_LEADER, OUTCOME_UNKNOWN};
 use crate::group::{Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, SharedPush, Ticket};
@@ -26,6 +27,7 @@ pub struct Clients {
     pub waiters: Waiters,
     pub seniority: Seniority,
     pub trackers: Trackers,
+    pub watches: Watches,
     pub unsettled: Unsettled,
     pub received: ReceivedForwards,
     pub receipts: Receipts,
@@ -142,6 +144,7 @@ impl Clients {
         self.seniority.on_reply(ticket, &reply);
         if !is_from_peer(ticket) {
             self.unsettled.on_reply(ticket, &reply);
+            self.watches.on_reply(ticket, &reply, applied.index);
         }
         if self.waiters.has(ticket) {
             let reply = self.waiters.on_reply(ticket.connection, reply, applied);

@@ -82,6 +82,7 @@
 //! | `held_messages` | the messages that wait until a SUBSCRIBE is confirmed |
 //! | `trackers` | the keys that clients have cached, and their invalidations |
 //! | `delayed_replies` | the leader's replies that wait for such an invalidation |
+//! | `watches` | the absent keys that clients watch, which have no version for EXEC to check |
 //! | `waiters`, `waiter`, `wait_queues` | clients in a blocking command, and their attempts |
 //! | `claims` | the waiters that time alone can serve |
 //! | `seniority` | the leader's order among the waiters of all nodes |
@@ -121,6 +122,7 @@ mod unsettled;
 mod wait_queues;
 mod waiter;
 mod waiters;
+mod watches;
 mod windows;
 
 pub(crate) use problems::{STALLED_AFTER, stalled};

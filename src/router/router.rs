@@ -24,6 +24,7 @@ use super::seniority::Seniority;
 use super::sentinel::Sentinel;
 use super::subscribers::Subscribers;
 use super::waiters::Waiters;
+use super::watches::Watches;
 use super::windows::Windows;
 use crate::acl::Claim;
 use crate::format::Format;
@@ -283,6 +284,7 @@ impl Router {
         let is_behind = self.clients.queue.has(connection) || self.forwarding.has(connection);
         if is_behind
             || self.hold.is_some()
+            || Watches::concern(claim, batch)
             || self.windows.is_paused(connection)
             || !self.shards.lets_pass(connection, batch)
         {
@@ -329,6 +331,7 @@ impl Router {
                 self.clients.waiters.remove(connection, self.group.applied());
                 self.clients.seniority.remove(connection);
                 self.clients.trackers.close(connection);
+                self.clients.watches.close(connection);
                 self.forwarding.close(connection);
                 self.bundles.close(connection);
                 self.windows.close(connection);

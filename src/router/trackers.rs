@@ -236,7 +236,7 @@ impl Trackers {
         for event in if self.listens() { events } else { &[] } {
             let own_keys = own_writes.last_mut().filter(|_| is_own).map(|write| &mut write.keys);
             match event {
-                Event::Changed(key) if key.db != HIDDEN => {
+                Event::Changed(key) | Event::Removed(key) if key.db != HIDDEN => {
                     changes.push((&key.name, skipped));
                     if let Some(Some(keys)) = own_keys {
                         keys.push(&key.name);

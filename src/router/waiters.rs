@@ -321,7 +321,7 @@ impl Waiters {
             all.into_iter().for_each(|connection| self.unblock(connection, Unblock::Close));
         }
         for event in events {
-            if let Event::Changed(key) = event
+            if let Event::Changed(key) | Event::Removed(key) = event
                 && self.queues.has(key)
             {
                 self.to_check.insert((EntryId::ZERO, key.clone()));

@@ -45,6 +45,7 @@ mod turns;
 mod upgrade;
 mod users;
 mod waiting;
+mod watches;
 mod windows;
 mod without_entry;
 mod wrong_disks;

@@ -109,7 +109,7 @@ const FOLDERS: [(&str, &str); 7] = [
     ),
     (
         "router",
-        "bundles peers path problems monitor queue windows wait_queues claims waiter waiters seniority trackers \
+        "bundles peers path problems monitor queue windows wait_queues claims waiter waiters seniority trackers watches \
          forward_ids receipts unsettled clients audiences topics held_messages subscription_starts subscribers sentinel delayed_replies \
          forward patience router",
     ),

@@ -79,8 +79,8 @@ impl Pipeline {
             static WARNING: Once = Once::new();
             WARNING.call_once(|| {
                 log::warn!(
-                    "the plain lines of {cx} go to the text protocol, in which `SET k v EX 60` \
-                     stores `v EX 60`; if they are meant for Redis, as with redis-cli --pipe, send \
+                    "the plain lines of {cx} go to the text protocol, in which SET has no \
+                     options; if they are meant for Redis, as with redis-cli --pipe, send \
                      them again behind the line SELECT 0, or use --plain-lines redis"
                 );
             });

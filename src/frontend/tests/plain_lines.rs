@@ -29,7 +29,7 @@ fn a_word_of_redis_behind_a_ping_shows_a_redis_client() {
 #[test]
 fn writes_wait_for_resp_behind_them_until_the_client_is_silent() {
     let (mut server, wait) = patient();
-    let (pipe, text) = (server.connect("SET a 1 EX 60\n"), server.connect("SET b 1 EX 60\n"));
+    let (pipe, text) = (server.connect("SET a 1 EX 60\n"), server.connect("SET b 1 and 2\n"));
     server.wait(wait / 2);
     assert_eq!(server.ask(&pipe, "GET a") + &text.read(), "");
     server.wait(wait / 2);
@@ -37,7 +37,7 @@ fn writes_wait_for_resp_behind_them_until_the_client_is_silent() {
     pipe.write("\r\n*2\r\n$4\r\nECHO\r\n$1\r\n.\r\n");
     assert_eq!(server.read_all(&pipe), "+OK\r\n$1\r\n1\r\n$1\r\n.\r\n");
     // Once a line was executed, the protocol stays.
-    assert_eq!(server.ask(&text, "GET b\nINCR b"), "1 EX 60\nInvalid command in message\n");
+    assert_eq!(server.ask(&text, "GET b\nINCR b"), "1 and 2\nInvalid command in message\n");
 }
 
 #[test]
@@ -88,9 +88,33 @@ fn a_text_set_with_options_is_a_warning_unless_the_protocol_was_chosen() {
         let (client, now) = (server.connect("SET k two words\n"), server.host.now.unwrap());
         assert_eq!(server.read_all(&client), "Success\n");
         assert_eq!(server.frontend.shared.warnings(now).count(), 0);
-        assert_eq!(server.ask(&client, "SET lock a NX\nGET lock"), "Success\na NX\n");
+        assert_eq!(server.ask(&client, "SET lock a b NX\nGET lock"), "Success\na b NX\n");
         let address = server.frontend.common().clients.values().next().unwrap().address.to_string();
         let shown = |at| server.frontend.shared.warnings(at).filter(|it| it.contains(&address));
         assert_eq!([now, now + OPTIONS_SHOWN_FOR].map(|at| shown(at).count()), [count, 0]);
+    }
+}
+
+/// Otherwise every caller would get the lock, and it would never expire.
+#[test]
+fn a_word_with_options_is_refused_unless_a_protocol_was_chosen() {
+    let lines = "SET lock a NX EX 30\nGET lock\nSET method HTTP GET\n";
+    let mut server = Server::start();
+    let client = server.connect(lines);
+    let replies = server.read_all(&client);
+    let (refusal, later) = replies.split_once('\n').unwrap();
+    assert!(refusal.starts_with("ERR "), "{refusal}");
+    assert!(refusal.contains("--plain-lines redis") && refusal.contains("--plain-lines text"));
+    assert_eq!(later, "\nSuccess\n");
+    assert_eq!(server.frontend.shared.warnings(server.host.now.unwrap()).count(), 1);
+
+    for (plain_lines, start) in [
+        (PlainLines::ChosenText, "Success\na NX EX 30\n"),
+        (PlainLines::Redis, "+OK\r\n$1\r\na\r\n"),
+    ] {
+        let mut server = Server::with(ClientLimits { plain_lines, ..Default::default() });
+        let client = server.connect(lines);
+        let replies = server.read_all(&client);
+        assert!(replies.starts_with(start), "{replies}");
     }
 }

@@ -65,7 +65,7 @@ pub struct Store {
     pub(in crate::fsm) defers_compaction: bool,
     /// The steps of compaction that [`Store::reclaim`] has to make up for.
     deferred_steps: usize,
-    /// Whether no listener needs [`Event::Changed`].
+    /// Whether no listener needs [`Event::Changed`] and [`Event::Removed`].
     pub(in crate::fsm) omits_changes: bool,
     pub(in crate::fsm) events: Events,
     /// A copy of the hidden setting for keyspace notifications.
@@ -87,12 +87,12 @@ pub struct Store {
 }
 
 impl Store {
-    fn note_change(&mut self, db: u8, name: &[u8]) {
+    fn note_change(&mut self, db: u8, name: &[u8], event: impl FnOnce(Key) -> Event) {
         if db == HIDDEN {
             self.update_grace(name);
         }
         if !self.omits_changes {
-            self.events.emit(|| Event::Changed(Key { db, name: Bytes::copy_from_slice(name) }));
+            self.events.emit(|| event(Key { db, name: Bytes::copy_from_slice(name) }));
         }
     }
 
@@ -157,7 +157,7 @@ impl Store {
             None => database.slots.insert(key_hash, new_item),
         };
         database.register(db, key_hash, found);
-        self.note_change(db, new_item.name);
+        self.note_change(db, new_item.name, Event::Changed);
     }
 
     /// Deletes a key. Returns whether it existed.
@@ -179,7 +179,7 @@ impl Store {
         } else {
             database.slots.compact(COMPACTION_STEPS_PER_WRITE);
         }
-        self.note_change(db, name);
+        self.note_change(db, name, Event::Removed);
         true
     }
 
@@ -192,7 +192,7 @@ impl Store {
         unregister(database, key.db, key_hash, found, self.walk.as_mut());
         database.slots.set_deadline(found, deadline_ms, version);
         database.register(key.db, key_hash, found);
-        self.note_change(key.db, &key.name);
+        self.note_change(key.db, &key.name, Event::Changed);
     }
 
     /// Takes a step towards an empty database. Returns the memory that this has freed, or `None`

@@ -258,7 +258,7 @@ const TOO_LONG_LENGTH: ProtocolError = ProtocolError::Resp("too big bulk count s
 const UNBALANCED: ProtocolError = ProtocolError::Resp("unbalanced quotes in request");
 
 /// Splits a line into words like a shell. Between double quotes, the escapes of C are allowed.
-pub(super) fn split_words(line: &[u8]) -> Result<Words, ProtocolError> {
+pub(in crate::protocol) fn split_words(line: &[u8]) -> Result<Words, ProtocolError> {
     let (mut bytes, mut spans, mut at) = (Vec::with_capacity(line.len()), Spans::new(), 0);
     loop {
         at += line[at..].iter().take_while(|byte| is_space(**byte)).count();

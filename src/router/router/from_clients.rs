@@ -62,6 +62,9 @@ impl Router {
             let Some((ticket, request)) = own else { return };
             return self.accept(now, ticket, request, Claim::OF_NODE, Duration::MAX);
         }
+        if !self.clients.watches.admit(ticket, &request, &claim) {
+            return self.clients.reply(&self.group, ticket, Reply::GuardFailed);
+        }
         // Every node answers these itself, even without a leader. During a long entry, `Usage`
         // waits in the queue, which moves only while a leader is known.
         let reply = match request {

@@ -1,4 +1,4 @@
-//! Lets the group apply entries, and tells the waiters, trackers and subscribers what these did.
+//! Lets the group apply entries, and tells the parts of the router that listen what these did.
 
 use super::Router;
 use crate::group::requests::interests::Interests;
@@ -30,11 +30,12 @@ impl Router {
     pub(super) fn serve(&mut self, now: Now, turn: &mut Turn) {
         let Self { group, clients, forwarding, subscribers, .. } = self;
         let tracks = clients.trackers.listens();
+        let watches = clients.watches.listens();
         group.listen(Interests {
             messages: subscribers.listens(),
-            keys: tracks || !clients.waiters.is_empty(),
+            keys: tracks || watches || !clients.waiters.is_empty(),
             writers: tracks,
-            entries: !subscribers.starts.is_empty(),
+            entries: watches || !subscribers.starts.is_empty(),
         });
         group.serve(now, turn, &mut WhileApplying { forwarding, clients });
         self.pass_on_events(now.time);
@@ -45,6 +46,7 @@ impl Router {
         let mut events = group.take_events();
         subscribers.find_gaps(group, now, &mut events);
         clients.waiters.on_events(&events);
+        clients.watches.on_events(&events, group.applied().index);
         let Clients { trackers, pushes, closed, .. } = clients;
         trackers.on_events(&events, closed);
         trackers.send(|connection| subscribers.is_subscriber(connection), pushes, closed);

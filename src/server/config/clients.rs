@@ -41,8 +41,8 @@ pub struct ClientFlags {
     /// The protocol of plain lines: text or redis.
     ///
     /// It applies to a connection that sends only lines that both the text protocol and Redis know,
-    /// such as `SET k v EX 60`. To `text`, the value is `v EX 60`. Default: text, with a warning
-    /// about such a line.
+    /// such as `SET k v EX 60`. To `text`, the value is `v EX 60`. Default: text, but such a
+    /// line is refused.
     #[arg(long, env = "CACHED_PLAIN_LINES", value_name = "PROTOCOL",
           value_parser = ["text", "redis"])]
     plain_lines: Option<String>,

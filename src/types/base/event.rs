@@ -16,15 +16,17 @@ pub(crate) const MAX_PUSHED_BYTES: usize = 32 << 20;
 /// Something that has happened in the order of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// An entry begins. It is recorded only while a new subscriber waits for it.
+    /// An entry begins. It is recorded only while a new subscriber or a WATCH needs its index.
     Entry {
         /// Its index.
         index: u64,
         /// The time of its proposal by the leader's wall clock, in milliseconds since 1970.
         wall_ms: u64,
     },
-    /// A key was written or removed, or has a new deadline.
+    /// A key was written, or has a new deadline.
     Changed(Key),
+    /// A key was deleted or evicted, or was removed after it had expired.
+    Removed(Key),
     /// The next changes are made by this client, or by none of this node.
     Writer(Option<Writer>),
     /// One database was cleared, or all.

@@ -222,17 +222,8 @@ impl QueuedCommands {
     }
 }
 
-/// Whether only the node has executed a transaction. For Redis, a watched key has changed if it was
-/// absent, was set and deleted, and is absent again.
-fn is_watch_deviation(words: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
-    words[0].eq_ignore_ascii_case(b"EXEC")
-        && matches!(ours, Reply::Many(..))
-        && theirs.text() == "*-1"
-}
-
-/// Sends a stream to both servers and panics at the first reply that differs. Returns false if the
-/// stream ended early, because the databases differ after an allowed difference.
-fn compare(seed: u64, ours: &str, theirs: &str) -> bool {
+/// Sends a stream to both servers and panics at the first reply that differs.
+fn compare(seed: u64, ours: &str, theirs: &str) {
     let (mut ours, mut theirs) = (RespClient::to(ours), RespClient::to(theirs));
     for client in [&mut ours, &mut theirs] {
         assert_eq!(client.ask(&["FLUSHALL"]).text(), "+OK");
@@ -244,33 +235,23 @@ fn compare(seed: u64, ours: &str, theirs: &str) -> bool {
         let pipeline: Vec<u8> = commands.iter().flat_map(|words| command(words)).collect();
         ours.send(&pipeline);
         theirs.send(&pipeline);
-        // Take all replies first. If the stream ends early, none of its writes may still be under
-        // way, or they would be applied after the FLUSHALL of the next stream.
-        let replies: Vec<_> = commands.iter().map(|_| (ours.receive(), theirs.receive())).collect();
-        for (words, (our, their)) in commands.into_iter().zip(replies) {
+        for words in commands {
+            let (our, their) = (ours.receive(), theirs.receive());
             let shown: Vec<_> = words.iter().map(|word| word.escape_ascii().to_string()).collect();
             before.push(format!("{} -> {}", shown.join(" "), their.text()));
-            if is_watch_deviation(&words, &our, &their) {
-                return false;
-            }
             if !queue.compare(&words, &our, &their) {
                 let tail = before.len().saturating_sub(40);
                 panic!("seed {seed}:\n{}\nours: {}", before[tail..].join("\n"), our.text());
             }
         }
     }
-    true
 }
 
 #[test]
 fn random_commands_get_the_replies_of_redis() {
     let Some(redis) = Redis::start() else { return };
     let (_cluster, ours) = follower();
-    let finished = seeds().filter(|&seed| compare(seed, &ours, &redis.address)).count();
-    assert!(
-        finished * 4 >= seeds().count() * 3,
-        "only {finished} streams were compared completely"
-    );
+    seeds().for_each(|seed| compare(seed, &ours, &redis.address));
 }
 
 #[test]

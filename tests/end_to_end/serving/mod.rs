@@ -20,3 +20,4 @@ mod sentinel;
 pub mod text_and_http;
 mod tracking;
 mod transactions;
+mod watch;

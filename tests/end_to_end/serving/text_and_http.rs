@@ -159,7 +159,7 @@ fn a_file_of_100_mb_in_plain_lines_is_read_as_redis_reads_it() {
 #[test]
 fn the_log_names_the_flag_when_many_plain_lines_go_to_the_text_protocol() {
     let cluster = Cluster::one(&[]);
-    let (node, lines) = (&cluster.nodes[0], "SET k v EX 60\n".repeat(1500));
+    let (node, lines) = (&cluster.nodes[0], "SET k a value\n".repeat(1500));
     assert_reply(&mut Wire::to(node), &lines, &"Success\n".repeat(1500));
     node.wait_log("--plain-lines redis");
 }
