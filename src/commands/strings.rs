@@ -39,7 +39,7 @@ commands! {
     "DELIFEQ key value"
     "delifeq" 3 [] [Write String Fast] [DELETE_IF.at(1)] => |call| {
         // DELIFEQ is Valkey's form of `DELEX key IFEQ value`.
-        delete_if(call, Condition::IfValue(call.bytes(2)))
+        execute(delete_if(call, Condition::IfValue(call.bytes(2))), Format::Integer)
     };
     /// Returns a digest of a value, for comparisons.
     "DIGEST key"
@@ -228,18 +228,28 @@ fn compare(call: &Invocation<'_>, i: usize) -> Result<Option<Condition>, Command
     }))
 }
 
-/// Deletes a key if the condition holds.
-fn delete_if(call: &Invocation<'_>, condition: Condition) -> PlanResult {
+/// The command that deletes a key if the condition holds.
+fn delete_if(call: &Invocation<'_>, condition: Condition) -> Command {
     let key = call.key(1);
     let tests = vec![Test { key: key.clone(), condition }];
-    execute(Command::When { tests, then: vec![Command::Delete(key)] }, Format::Integer)
+    Command::When { tests, then: vec![Command::Delete(key)] }
+}
+
+/// Writes the reply to DELEX with a condition. Unlike other commands, it gives no WRONGTYPE in Redis.
+fn write_delex(answer: &Answer, out: &mut Writer<'_>) {
+    match answer {
+        Answer::Failed(Failure::WrongType) => {
+            out.error("ERR Key should be of string type if conditions are specified")
+        }
+        _ => Format::Integer.write("delex", &mut std::slice::from_ref(answer).iter(), out),
+    }
 }
 
 fn delex(call: &mut Invocation<'_>) -> PlanResult {
     match call.len() {
         2 => execute(Command::Delete(call.key(1)), Format::Integer),
         4 => match compare(call, 2)? {
-            Some(condition) => delete_if(call, condition),
+            Some(condition) => execute(delete_if(call, condition), Format::of(write_delex)),
             None => Err("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE".into()),
         },
         _ => Err(wrong_arity("delex")),

@@ -429,7 +429,12 @@ fn values_are_compared_by_digest() {
     assert_reply(&mut client, "MGET k new", "*[$1 $2]");
     assert_reply(&mut client, "TTL new", ":100");
     assert_reply(&mut client, "COMMAND GETKEYS MSETEX 2 k 1 new 2 NX", "*[$k $new]");
+    assert_reply(&mut client, "HSET h f v", ":1");
+    let no_string = "-ERR Key should be of string type if conditions are specified";
     for (wrong, why) in [
+        ("DELEX h IFEQ v", no_string),
+        ("DELEX h IFDNE 0123456789abcdef", no_string),
+        ("DELIFEQ h v", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
         ("DELEX k IFDEQ 123", "-ERR digest must be exactly 16 hexadecimal characters"),
         ("DELEX k IF v", "-ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"),
         ("DELEX k IFEQ", "-ERR wrong number of arguments for 'delex' command"),
