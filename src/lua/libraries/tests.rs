@@ -80,6 +80,19 @@ fn long_calls_can_be_stopped() {
     }
 }
 
+/// Lua's `luaH_getnum` subtracts 1 from an index, which overflows for the lowest (CVE-2025-46817).
+/// This fails if the C compiler has made an access to the table's array of that.
+#[test]
+fn the_lowest_index_of_a_table_is_an_ordinary_key() {
+    let script = "local lowest, list = -2^31, {'a', 'b', 'c'}
+        assert(list[lowest] == nil and rawget(list, lowest) == nil)
+        assert(unpack(list, lowest, lowest) == nil)
+        list[lowest] = 'x'
+        assert(list[lowest] == 'x' and unpack(list, lowest, lowest) == 'x')
+        assert(table.concat(list, '', lowest, lowest) == 'x' and table.concat(list) == 'abc')";
+    interpreter(u64::MAX).load(script).exec().unwrap();
+}
+
 #[test]
 fn limits_raise_strings_and_leave_room_on_the_stack() {
     let cases = [
