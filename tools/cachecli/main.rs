@@ -5,6 +5,10 @@
 //! returns an [`output::Shown`], which is printed in the format that the user chose, or a
 //! [`commands::Failure`], which determines the exit code.
 
+// This comes first, because its macros apply only to the modules after it.
+#[macro_use]
+mod stderr;
+
 mod across;
 mod args;
 mod backup;

@@ -152,12 +152,7 @@ pub fn item_json(item: &Item) -> Value {
 fn for_terminal(text: &[u8]) -> Vec<u8> {
     const SHOWN_BYTES: usize = 256;
     match std::str::from_utf8(text) {
-        Ok(text) if !text.contains(is_unsafe) => text.into(),
-        Ok(text) => {
-            let escape =
-                |c: char| if is_unsafe(c) { c.escape_default().collect() } else { c.to_string() };
-            text.chars().map(escape).collect::<String>().into()
-        }
+        Ok(text) => escaped(text).into(),
         Err(_) => {
             // The last line end belongs to the output, not to the value.
             let value = text.strip_suffix(b"\n").unwrap_or(text);
@@ -169,6 +164,19 @@ fn for_terminal(text: &[u8]) -> Vec<u8> {
             .into()
         }
     }
+}
+
+/// Escapes the control characters of a text, other than line feeds and tabs.
+pub fn escaped(text: &str) -> String {
+    let mut safe = String::with_capacity(text.len());
+    for c in text.chars() {
+        if is_unsafe(c) {
+            safe.extend(c.escape_default());
+        } else {
+            safe.push(c);
+        }
+    }
+    safe
 }
 
 fn is_unsafe(c: char) -> bool {

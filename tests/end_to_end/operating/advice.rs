@@ -49,6 +49,18 @@ fn http_and_cachecli_give_the_same_advice() {
 }
 
 #[test]
+fn cachecli_escapes_the_control_characters_of_an_error() {
+    let cluster = Cluster::one(&[]);
+    let script = "return redis.error_reply('ERR \\27[2Jcleared')";
+    for words in [&["get", "\x1b[2Jcleared"][..], &["eval", script, "0"]] {
+        let mut tool = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+        let output = tool.args(["--addr", &cluster.nodes[0].address]).args(words).output().unwrap();
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(error.contains("\\u{1b}[2Jcleared") && !error.contains('\x1b'), "{error:?}");
+    }
+}
+
+#[test]
 fn a_class_of_notifications_that_sends_nothing_is_a_warning() {
     let cluster = Cluster::one(&[]);
     let (node, operator) = (&cluster.nodes[0], &mut RespClient::to(&cluster.nodes[0].address));
