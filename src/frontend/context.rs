@@ -160,6 +160,7 @@ impl NodeContext for Context<'_> {
             notified: counts.notified,
             notifies_all_shards: counts.notifies_all_shards,
             history_since_ms: counts.history_since_ms,
+            is_tls_only: common.tls.as_ref().is_some_and(|tls| tls.is_only()),
             was_reached: counts.was_reached,
             tracked: counts.tracked,
             shards: counts.shards,

@@ -63,6 +63,8 @@ pub struct Shared {
     ignored_settings: Mutex<BTreeMap<&'static str, String>>,
     /// The last warning about options in a text SET, and its time.
     options_warning: Mutex<Option<(Instant, String)>>,
+    /// The server's warnings about this node's own settings, by their subject.
+    lasting_warnings: Mutex<BTreeMap<&'static str, Vec<String>>>,
     /// The last reply to TIME, in microseconds.
     last_time_us: AtomicU64,
     accepted: AtomicU64,
@@ -86,6 +88,7 @@ impl Shared {
             denials: Mutex::default(),
             ignored_settings: Mutex::default(),
             options_warning: Mutex::default(),
+            lasting_warnings: Mutex::default(),
             last_time_us: 0.into(),
             accepted: 0.into(),
             open: 0.into(),
@@ -179,12 +182,17 @@ impl Shared {
         if last.as_ref().is_none_or(|(at, _)| now >= *at + OPTIONS_INTERVAL) {
             let warning = format!(
                 "client {client} has sent a SET that ends in options of Redis, such as NX or EX, \
-                 which the text protocol stores as a part of the value: start the nodes with \
-                 --plain-lines redis, or with --plain-lines text if that is meant"
+                 which the text protocol doesn't have: start the nodes with --plain-lines redis, \
+                 or with --plain-lines text if they are a part of the value"
             );
             log::warn!("{warning}");
             *last = Some((now, warning));
         }
+    }
+
+    /// Replaces the warnings about a subject, which the status shows until the next call.
+    pub(crate) fn set_warnings(&self, subject: &'static str, warnings: Vec<String>) {
+        self.lasting_warnings.lock().insert(subject, warnings);
     }
 
     /// The warnings that the front ends add to the node's status.
@@ -192,7 +200,10 @@ impl Shared {
         let events = self.ignored_setting(EVENTS_SETTING).filter(|it| !it.is_empty());
         let options = self.options_warning.lock().clone();
         let options = options.filter(|(at, _)| now < *at + OPTIONS_SHOWN_FOR);
-        events.map(|_| NO_EVENTS.to_owned()).into_iter().chain(options.map(|(_, text)| text))
+        let mut warnings = Vec::from_iter(events.map(|_| NO_EVENTS.to_owned()));
+        warnings.extend(options.map(|(_, text)| text));
+        warnings.extend(self.lasting_warnings.lock().values().flatten().cloned());
+        warnings.into_iter()
     }
 }
 

@@ -20,12 +20,14 @@ pub const MAX_PASSWORD_BYTES: usize = 4 << 10;
 pub struct Password(pub Bytes);
 
 impl Password {
-    /// Returns the password in a file with this content. A byte order mark and line ends around it
-    /// are left out, because editors add them.
+    /// Returns the password in a file with this content. A byte order mark before it, and its line
+    /// end and blank lines behind it are left out, because editors add them.
     pub fn of_file(content: &[u8]) -> Self {
         let mut text = content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(content);
-        while let [rest @ .., b'\r' | b'\n'] = text {
-            text = rest;
+        // Spaces in the line of the password belong to it.
+        let blank_from = text.trim_ascii_end().len();
+        if let Some(line_end) = memchr::memchr2(b'\r', b'\n', &text[blank_from..]) {
+            text = &text[..blank_from + line_end];
         }
         Self(Bytes::copy_from_slice(text))
     }
@@ -207,5 +209,25 @@ wire_structs! {
     Security {
         login, anonymous_clients, anonymous_requests, failed_logins, requires_tls,
         certificate_days_left
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blank_lines_behind_a_password_are_ignored_but_its_own_spaces_stay() {
+        for (content, password) in [
+            ("sesame", "sesame"),
+            ("\u{feff}sesame\r\n\r\n", "sesame"),
+            ("sesame\n  \n", "sesame"),
+            ("sesame\r\n\t ", "sesame"),
+            (" sesame \n \n", " sesame "),
+            ("open\nsesame\n", "open\nsesame"),
+            ("\n ", ""),
+        ] {
+            assert_eq!(Password::of_file(content.as_bytes()).0, password, "{content:?}");
+        }
     }
 }

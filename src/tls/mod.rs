@@ -91,6 +91,8 @@ pub enum TlsMode {
 pub struct Tls {
     flags: TlsFlags,
     current: RwLock<Arc<Credentials>>,
+    /// The reason why the files on the disk aren't loaded, if they differ from the current ones.
+    files_problem: RwLock<Option<String>>,
 }
 
 impl fmt::Debug for Tls {
@@ -106,11 +108,21 @@ impl Tls {
             return Ok(None);
         }
         let current = RwLock::new(Arc::new(Credentials::new(Files::read(&flags)?)?));
-        Ok(Some(Arc::new(Self { flags, current })))
+        Ok(Some(Arc::new(Self { flags, current, files_problem: RwLock::default() })))
     }
 
     fn current(&self) -> Arc<Credentials> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Says what is wrong with the files, if the node keeps an older certificate in their place. Its
+    /// next start would then fail, or serve a certificate that clients refuse.
+    pub(crate) fn files_problem(&self) -> Option<String> {
+        self.files_problem.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_files_problem(&self, problem: Option<String>) {
+        *self.files_problem.write().unwrap_or_else(PoisonError::into_inner) = problem;
     }
 
     /// Whether clients without TLS are refused.
@@ -178,11 +190,13 @@ impl Watch {
             return None;
         }
         if files.as_ref() == Ok(&tls.current().files) {
+            tls.set_files_problem(None);
             return None;
         }
         let problem = match files.and_then(Credentials::new) {
             Ok(new) if new.can_replace(&tls.current(), now_s()) => {
                 *tls.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
+                tls.set_files_problem(None);
                 log::info!("loaded the new TLS certificate; days left: {}", tls.days_left());
                 return None;
             }
@@ -191,6 +205,7 @@ impl Watch {
             }
             Err(error) => error.0,
         };
+        tls.set_files_problem(Some(problem.clone()));
         let is_news = !std::mem::replace(&mut self.has_warned_of_files, true);
         is_news.then(|| format!("keeping the old TLS certificate: {problem}"))
     }

@@ -150,6 +150,7 @@ fn bad_files_keep_the_old_certificate_and_each_warning_comes_once() {
         site.install(&files);
         let warnings: Vec<_> = (0..4).filter_map(|_| watch.reload(&tls)).collect();
         assert!((days - 1..=days).contains(&tls.days_left()));
+        assert_eq!(tls.files_problem().is_some(), days == 100, "{warning}");
         // This moves the expiry to the middle of a day, so that no day ends during the test.
         Arc::get_mut(&mut tls.current.write().unwrap()).unwrap().expires_at_s -= 3600;
         let warnings = [warnings, (0..4).filter_map(|_| watch.expiry(&tls)).collect()].concat();

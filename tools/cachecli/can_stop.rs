@@ -106,6 +106,12 @@ impl Survey {
         self.members.iter().filter(|it| it.voter).map(|it| it.node).collect()
     }
 
+    /// The warnings about single members. These still count, but might not after a restart.
+    fn warnings(&self) -> BTreeSet<String> {
+        let is_of_member = |it: &&Problem| it.severity == Severity::Warning && it.node == it.peer;
+        self.problems.iter().filter(is_of_member).map(|problem| problem.text.clone()).collect()
+    }
+
     /// Checks that the cluster survives the stop of a node. An error tells whether waiting may help.
     fn judge(&self, name: &str) -> Result<(), (String, bool)> {
         let is_meant = |it: &&MemberInfo| is_called(it, name);
@@ -191,7 +197,12 @@ fn explain_unfit(
 
 /// `can-stop`
 pub async fn run(session: &mut Session, name: &str, wait: Duration) -> Outcome {
-    match survey_until(session, name, wait).await {
+    let mut warnings = BTreeSet::new();
+    let outcome = survey_until(session, name, wait, &mut warnings).await;
+    for warning in warnings {
+        eprintln!("cachecli: warning: {warning}");
+    }
+    match outcome {
         Err(Failure::Condition(reason)) if is_outside(session).await? => {
             Err(Failure::Condition(format!("{reason}\n{FROM_OUTSIDE}")))
         }
@@ -199,14 +210,22 @@ pub async fn run(session: &mut Session, name: &str, wait: Duration) -> Outcome {
     }
 }
 
-/// Asks the members until the node can stop, or until the time is over.
-async fn survey_until(session: &mut Session, name: &str, wait: Duration) -> Outcome {
+/// Asks the members until the node can stop, or until the time is over. `warnings` gets those of
+/// the last survey.
+async fn survey_until(
+    session: &mut Session,
+    name: &str,
+    wait: Duration,
+    warnings: &mut BTreeSet<String>,
+) -> Outcome {
     let begun = Instant::now();
     loop {
         let failure = match members_around(session, name).await {
             Ok(members) => {
                 let ends = |it: &Survey| !matches!(it.judge(name), Err((_, true)));
-                match Survey::take(&session.options, members, ends).await.judge(name) {
+                let survey = Survey::take(&session.options, members, ends).await;
+                *warnings = survey.warnings();
+                match survey.judge(name) {
                     Ok(()) => return Ok(done(&format!("the cluster goes on without {name}"))),
                     Err((reason, true)) => Failure::Condition(reason),
                     Err((reason, false)) => return Err(Failure::Condition(reason)),

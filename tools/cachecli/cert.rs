@@ -13,6 +13,9 @@ use serde_json::json;
 use crate::commands::{Failure, Outcome};
 use crate::output::Shown;
 
+/// The flags with which a node refuses clients and other nodes that don't use TLS.
+const ONLY: &str = "--tls only --peer-tls only";
+
 #[derive(Debug, Clone, clap::Args)]
 pub struct Cert {
     /// Each node, with the host names and IP addresses at which clients reach it, such as
@@ -69,9 +72,13 @@ pub fn run(Cert { nodes, dir, days }: &Cert) -> Outcome {
         replace(&paths(name), &authority.issue(name, hosts, *days)?).map_err(failed)?;
         let [cert, key] = shown(name);
         text += &format!("\n{name}, valid for {}:\n", hosts.join(", "));
-        text += &format!("  cached --tls-cert {cert} --tls-key {key} --tls-ca {ca}\n");
+        text += &format!("  cached --tls-cert {cert} --tls-key {key} --tls-ca {ca} {ONLY}\n");
         listed.push(json!({ "id": name, "hosts": hosts, "cert": cert, "key": key }));
     }
+    text += &format!(
+        "\nWithout {ONLY}, passwords and data can still travel unencrypted. In a\n\
+         running cluster, add these two flags once all clients and nodes use TLS.\n"
+    );
     text += &format!("\nClients:\n  cachecli --tls-ca {ca} status");
     Ok(Shown::text(text, json!({ "ca": ca, "nodes": listed })))
 }

@@ -56,6 +56,8 @@ pub struct Node {
     pub policy: Option<EvictionPolicy>,
     /// The time from which on its history has every state, if it has one and has told it.
     history_since: Option<Timestamp>,
+    /// Whether it has a certificate, and has told that it also serves clients without TLS.
+    is_tls_optional: bool,
     /// The name of its shard, in the status of a cluster with shards.
     shard: Option<String>,
 }
@@ -133,10 +135,14 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         let asked = tokio::time::timeout(timeout, memory::ask_policy(&member.client_address));
         policy = asked.await.ok().flatten();
     }
-    let mut history_since = None;
+    let mut info = String::new();
     if version.as_ref().is_some_and(|it| it.program.reads >= Format::V4) {
-        history_since = ask_history(&mut client).await;
+        info = ask_info(&mut client).await.unwrap_or_default();
     }
+    let since_s = number_in(&info, "raft_history_since").filter(|&seconds| seconds > 0);
+    let history_since = since_s.and_then(|seconds| Timestamp::from_second(seconds).ok());
+    let has_certificate = security.is_some_and(|it| it.certificate_days_left.is_some());
+    let is_tls_optional = has_certificate && number_in(&info, "raft_tls_only") == Some(0);
     let address = member.client_address.clone();
     Node {
         member,
@@ -148,15 +154,29 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         security,
         policy,
         history_since,
+        is_tls_optional,
         shard: None,
     }
 }
 
-async fn ask_history(client: &mut Client) -> Option<Timestamp> {
+async fn ask_info(client: &mut Client) -> Option<String> {
     let info = client.run_call(0, &["INFO", "raftcache"]).await.ok()?;
-    let mut lines = str::from_utf8(info.text()?).ok()?.lines();
-    let seconds = lines.find_map(|line| line.strip_prefix("raft_history_since:")?.parse().ok())?;
-    Timestamp::from_second(seconds).ok().filter(|_| seconds > 0)
+    String::from_utf8(info.text()?.to_vec()).ok()
+}
+
+/// The value of a field of INFO, if the node's version has it.
+fn number_in(info: &str, field: &str) -> Option<i64> {
+    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok())
+}
+
+/// A line that names the nodes whose clients may omit TLS. This is no warning, because a cluster
+/// may serve some clients on a trusted network.
+fn optional_tls(nodes: &[Node]) -> String {
+    let names = Vec::from_iter(nodes.iter().filter(|node| node.is_tls_optional).map(Node::name));
+    if names.is_empty() {
+        return String::new();
+    }
+    format!("clients may omit TLS at {}; --tls only refuses them\n", names.join(", "))
 }
 
 /// A line for each node that has a history.
@@ -232,6 +252,7 @@ pub async fn show(session: &mut Session) -> Outcome {
         has_leader &= nodes.iter().any(|node| knows_leader(node) || node.reported_role.is_some());
     }
     let note = security::summary(&reports, latest.map(|(_, security)| security))
+        + &optional_tls(&nodes)
         + &histories(&nodes)
         + &hearsay
         + &note;

@@ -48,6 +48,8 @@ pub struct NodeInfo {
     pub notifies_all_shards: bool,
     /// The time from which on the history has every state, in milliseconds since 1970, or 0.
     pub history_since_ms: u64,
+    /// Whether the node refuses clients without TLS.
+    pub is_tls_only: bool,
     /// Whether the node has been connected with every living voter since its start.
     pub was_reached: bool,
     /// The counts about CLIENT TRACKING.

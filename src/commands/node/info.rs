@@ -297,6 +297,7 @@ fn raftcache(Facts { status, node, .. }: &Facts<'_>, text: &mut String) {
         ("raft_applied", &status.applied),
         ("raft_members", &status.members.len()),
         ("raft_history_since", &(node.history_since_ms / 1000)),
+        ("raft_tls_only", &u8::from(node.is_tls_only)),
     ];
     put(text, fields);
 }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::mistakes;
 use crate::acl::Users;
 use crate::request::security::{
     DEFAULT_USER, MAX_PASSWORD_BYTES, Password, PasswordHash, SecurityChange,
@@ -75,10 +76,12 @@ impl Credentials {
             }
             (None, None) => return Ok(None),
         };
-        if password.0 != password.0.trim_ascii() {
-            log::warn!(
-                "the password begins or ends with a space or tab, which clients have to send"
-            );
+        // Only the log gets these warnings. In the status, they would help to guess the login.
+        if let Some(mistake) = mistakes::in_password(&String::from_utf8_lossy(&password.0)) {
+            log::warn!("the password {mistake}");
+        }
+        if let Some(mistake) = mistakes::in_text(&flags.user) {
+            log::warn!("--user {:?} {mistake}", flags.user);
         }
         Self::new(flags.user.clone(), password).map(Some)
     }

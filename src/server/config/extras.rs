@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 use clap::{Arg, CommandFactory};
 
-use super::Flags;
+use super::{Flags, mistakes};
 use crate::command_line::variable;
 use crate::storage::history::retention::Limits;
 
@@ -23,6 +23,8 @@ pub struct Extras {
     pub files: Vec<PathBuf>,
     /// The sign that the node was meant to get a password, if it has got none.
     pub missing_password: Option<&'static str>,
+    /// The warnings about flags that were probably mistyped.
+    pub mistakes: Vec<String>,
     /// The value of `--sentinel-name`.
     pub sentinel_name: Option<String>,
     /// The value of `--listen-cluster`.
@@ -37,7 +39,8 @@ pub struct Extras {
 
 impl Extras {
     /// Takes the settings from the flags of a node.
-    pub fn of_flags(Flags { tls, credentials, log_file, clients, .. }: &Flags) -> Self {
+    pub fn of_flags(flags: &Flags) -> Self {
+        let Flags { tls, credentials, log_file, clients, .. } = flags;
         let files =
             [log_file, &credentials.password_file, &tls.tls_cert, &tls.tls_key, &tls.tls_ca];
         let files = files.into_iter().flatten().cloned().collect();
@@ -49,6 +52,7 @@ impl Extras {
         Self {
             files,
             missing_password,
+            mistakes: mistakes::of_flags(flags),
             sentinel_name,
             listen_cluster,
             shard,

@@ -10,6 +10,7 @@ pub mod credentials;
 pub(super) mod extras;
 mod flags;
 mod history;
+mod mistakes;
 mod peer_limits;
 mod site;
 pub mod variables;
@@ -122,6 +123,9 @@ impl TryFrom<Flags> for ServerConfig {
         let extras = Extras::of_flags(&flags);
         if let Some(reason) = extras.missing_password {
             log::warn!("{reason}, so this node has no password and founds no cluster");
+        }
+        for warning in &extras.mistakes {
+            log::warn!("{warning}");
         }
         let bootstrap = flags.bootstrap == BootstrapFlag::Auto && extras.missing_password.is_none();
         extras.register(&flags.data_dir);

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 
 use super::discard;
 use super::folder::PlainFile;
+use crate::frontend::Shared;
 use crate::raft::Index;
 use crate::router::Router;
 use crate::server::system::os;
@@ -47,6 +48,8 @@ pub struct Keeper {
     headers: Mutex<BTreeMap<u64, Index>>,
     /// The time from which on all states are within reach, in milliseconds since 1970, or 0.
     since_ms: AtomicU64,
+    /// The warning that a lack of room has cut the history short, until it has its length again.
+    shortfall: Mutex<Option<String>>,
 }
 
 impl Keeper {
@@ -67,6 +70,7 @@ impl Keeper {
             new_gaps: Mutex::default(),
             headers: Mutex::default(),
             since_ms: AtomicU64::default(),
+            shortfall: Mutex::default(),
         });
         let weak = Arc::downgrade(&keeper);
         let run = move || {
@@ -85,10 +89,11 @@ impl Keeper {
         Some(keeper)
     }
 
-    /// Tells the router how far the history reaches, for as long as the node runs.
-    pub async fn report(self: Arc<Self>, router: Rc<RefCell<Router>>) {
+    /// Tells the status how far the history reaches, for as long as the node runs.
+    pub async fn report(self: Arc<Self>, router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
         loop {
             router.borrow_mut().set_history_since(self.since_ms.load(Relaxed));
+            shared.set_warnings("history", Vec::from_iter(self.shortfall.lock().clone()));
             tokio::time::sleep(INTERVAL / 2).await;
         }
     }
@@ -104,14 +109,6 @@ impl Keeper {
         let room_bytes =
             inventory.retired_bytes().saturating_add(free_bytes).saturating_sub(reserve_bytes);
         let plan = self.plan(&inventory, room_bytes);
-        if plan.is_cut_short {
-            let advice = if room_bytes < self.limits.bytes {
-                "free disk space"
-            } else {
-                "raise --history-bytes"
-            };
-            log::warn!("the history is shorter than --history asks for: {advice}");
-        }
         for name in &plan.deleted {
             let path = self.folder.join(name);
             let file = File::options().write(true).open(&path);
@@ -131,7 +128,25 @@ impl Keeper {
         let limits = Limits { bytes: self.limits.bytes.min(room_bytes), ..self.limits };
         let plan = inventory.plan(limits, os::now().wall_ms);
         self.since_ms.store(plan.since_ms.unwrap_or(0), Relaxed);
+        self.note_shortfall(&plan, room_bytes);
         plan
+    }
+
+    /// Warns if a plan cuts the history short. Only the plan that deletes the files says so, and the
+    /// warning has to last until the history reaches back far enough again.
+    fn note_shortfall(&self, plan: &Plan, room_bytes: u64) {
+        if plan.is_cut_short {
+            let lacks_disk = room_bytes < self.limits.bytes;
+            let advice = if lacks_disk { "free disk space" } else { "raise --history-bytes" };
+            let warning = format!("the history is shorter than --history asks for: {advice}");
+            log::warn!("{warning}");
+            *self.shortfall.lock() = Some(warning);
+            return;
+        }
+        let length_ms = plan.since_ms.map_or(0, |since| os::now().wall_ms.saturating_sub(since));
+        if Duration::from_millis(length_ms) >= self.limits.duration {
+            *self.shortfall.lock() = None;
+        }
     }
 
     fn store_gaps(&self) {

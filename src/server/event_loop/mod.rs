@@ -57,6 +57,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::commands::password_reset;
 use super::config::PeerLimits;
+use super::config::extras::Extras;
 use super::disk::clock_file;
 use super::disk::evidence_file::EvidenceFile;
 use super::disk::journal::Journal;
@@ -207,8 +208,9 @@ impl EventLoop {
         let (tls, file) = (config.tls.clone(), config.data_dir.join(clock_file::NAME));
         spawn_local(checks::run(Rc::clone(&router), Rc::clone(&peers), tls, file));
         spawn_local(client_lists::run(Rc::clone(&router), Rc::clone(&peers), Arc::clone(&shared)));
+        shared.set_warnings("flags", Extras::of(&config.data_dir).mistakes);
         if let Some(history) = started.history {
-            spawn_local(history.report(Rc::clone(&router)));
+            spawn_local(history.report(Rc::clone(&router), Arc::clone(&shared)));
         }
         spawn_local(backup_notes::run(Rc::clone(&router), Rc::clone(&own_requests)));
         spawn_local(memory::return_unused(Rc::clone(&router)));

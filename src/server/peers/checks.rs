@@ -78,6 +78,13 @@ pub async fn run(
             let text = format!("the TLS certificate of {} has expired: renew it", own.name);
             problems.push(Problem::new([own.node.0; 2], severity, &text));
         }
+        if let Some(why) = tls.as_ref().and_then(|tls| tls.files_problem()) {
+            let name = &own.name;
+            let text = format!(
+                "{name} can't use its TLS certificate files, so repair them before its next start: {why}"
+            );
+            problems.push(Problem::new([own.node.0; 2], Severity::Warning, &text));
+        }
         router.borrow_mut().set_checked(problems);
         router.borrow_mut().set_linked(os::now().time, &linked);
         sleep(LOOK_INTERVAL).await;

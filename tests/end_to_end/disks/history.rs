@@ -298,6 +298,8 @@ fn the_history_keeps_to_its_size() {
         let bytes: u64 = files.flat_map(|file| file.metadata()).map(|it| it.len()).sum();
         if (1..=2 << 20).contains(&bytes) { Ok(()) } else { Err(format!("{bytes} bytes")) }
     });
+    // The warning lasts although nothing is deleted any more.
+    cluster.nodes[0].wait_warning("the history is shorter than --history asks for");
 }
 
 #[test]

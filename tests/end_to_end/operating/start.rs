@@ -215,10 +215,33 @@ fn a_missing_or_surprising_password_is_reported() {
         (("CACHED_USER", ""), "--bootstrap=never"),
         (("CACHED_PASSWORD", "sesame\n"), "line end"),
         (("CACHED_PASSWORD", "sesame "), "a space"),
+        (("CACHED_PASSWORD", "${sesame}"), "the password has a variable"),
+        (("CACHED_PASSWORD", "/run/secrets/sesame"), "the password looks like a path"),
     ] {
         let text = printed(variable, &[]);
         assert!(text.contains(words) && !text.contains("sesame"), "{variable:?}: {text}");
     }
+}
+
+#[test]
+fn the_status_repeats_the_warnings_about_flags_but_not_about_the_password() {
+    let mut cluster = Cluster::empty(&["--history", "24"]);
+    cluster.add();
+    let (file, node) = (cluster.dir.path().join("password"), &mut cluster.nodes[0]);
+    fs::write(&file, "${SECRET}\n  \n").expect("a file");
+    node.flags.push(format!("--password-file={}", file.display()));
+    node.data_dir.set_file_name("${VOLUME}");
+    node.start();
+    let mut user = node.user();
+    user.client = user.client.with_login("default", "${SECRET}");
+    eventually("the node serves", || user.get("k").map_err(|error| error.to_string()));
+    let status = user.status().expect("a status").warnings.join("\n");
+    for warning in ["write 24h", "${VOLUME}\" has a variable"] {
+        assert!(status.contains(warning), "{status}");
+        node.wait_log(warning);
+    }
+    node.wait_log("the password has a variable");
+    assert!(!status.contains("password"), "{status}");
 }
 
 #[test]

@@ -65,7 +65,8 @@ fn a_large_value_is_the_same_with_tls_and_without() {
 fn tls_only_serves_cachecli_and_explains_itself_in_every_protocol() {
     let cluster = start("only");
     let address = &cluster.nodes[0].address;
-    assert!(cachecli(&cluster, "--tls-ca a/ca.crt status", 0).contains("leader"));
+    let status = cachecli(&cluster, "--tls-ca a/ca.crt status", 0);
+    assert!(status.contains("leader") && !status.contains("may omit TLS"), "{status}");
     cachecli(&cluster, &format!("--addr rediss://{address} seed --keys 3000"), 0);
     cachecli(&cluster, "--tls bench --keys 50 --clients 2 --pipeline 2000 --duration 100ms", 0);
     for line in ["get k", "set k v", "status"] {
@@ -98,11 +99,33 @@ fn a_replaced_link_changes_the_certificate_for_new_connections() {
 }
 
 #[test]
+fn optional_tls_is_a_note_and_files_that_would_fail_the_next_start_are_a_warning() {
+    let cluster = start("optional");
+    let (node, dir) = (&cluster.nodes[0], cluster.dir.path());
+    assert!(cachecli(&cluster, "status", 0).contains("\nclients may omit TLS at node1;"));
+    assert_eq!(node.user().status().unwrap().warnings, [""; 0]);
+
+    // A renewal has replaced the certificate, but not its key.
+    let old = fs::read(dir.join("a/node1.crt")).unwrap();
+    fs::copy(dir.join("b/node1.crt"), dir.join("a/node1.crt")).unwrap();
+    node.wait_warning("doesn't match the certificate");
+    assert!(cachecli(&cluster, "can-stop node1", 4).contains("before its next start"));
+
+    fs::write(dir.join("a/node1.crt"), old).unwrap();
+    eventually("the warning ends", || {
+        let warnings = node.user().status().unwrap().warnings;
+        if warnings.is_empty() { Ok(()) } else { Err(warnings.join("\n")) }
+    });
+}
+
+#[test]
 fn cert_renews_nodes_and_never_replaces_an_authority() {
     let cluster = Cluster::one(&[]);
     let path = |name| cluster.dir.path().join("certs").join(name);
     let files = || ["ca.crt", "node1.crt"].map(|name| fs::read(path(name)).unwrap());
-    assert!(cachecli(&cluster, "cert node1", 0).contains("--tls-key certs/node1.key"));
+    let advice = "--tls-key certs/node1.key --tls-ca certs/ca.crt --tls only --peer-tls only\n";
+    assert!(cachecli(&cluster, "cert node1", 0).contains(advice));
+    assert!(!cachecli(&cluster, "status", 0).contains("TLS"));
     let before = files();
     cachecli(&cluster, "cert node1 node2=cache2.example,10.0.0.2", 0);
     assert_eq!([mode(&path("ca.key")), mode(&path("node1.key"))], [0o600; 2]);
