@@ -131,6 +131,7 @@ clients: build ## run the installed Redis and HTTP clients against a cluster; ON
 upgrades: ## run this version beside the last release, or beside RELEASE=f89a6c44, a436f22 or d5b30b7
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
 	RELEASED='$(RELEASED)' $(CARGO) test --locked --test end_to_end upgrades::from_$(RELEASE) -- --ignored --nocapture --test-threads=1
+	$(if $(filter eec5430d,$(RELEASE)),RELEASED='$(RELEASED)' $(CARGO) test --locked --test compatibility import::backlogs -- --ignored)
 
 hosts: dist ## run the package under systemd, the image under Docker and the chart in Kubernetes, in guests; ONLY=docker selects one
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'

@@ -301,6 +301,14 @@ mutants! {
     ReadOnlyImportWritten,
     /// A user who may write keys may also begin and end an import.
     WriterSteersImport,
+    /// An import reads whichever node of a Redis Cluster answers at an address.
+    ImportTrustsAddress,
+    /// An import that follows ends on the word of an old connection, although the address has moved.
+    FollowTrustsOldLink,
+    /// An import splits a refused step within a transaction of its source.
+    SourceTransactionSplit,
+    /// An import drops the XX of `HEXPIRE … XX LT`, so a field without an expiry time gets one.
+    LastingFieldExpires,
     /// A rewind applies an entry that a later leader has replaced.
     ReplacedEntryRewound,
     /// A rewind applies the uncommitted entries before a gap, which the gap may have replaced.

@@ -122,12 +122,15 @@ fn open<S>(payload: &[u8], sink: S) -> Option<Decoder<&[u8], S>> {
     (version <= REDIS_8_8 || is_valkey).then_some(Decoder { source, sink, is_valkey })
 }
 
+fn has_right_checksum(payload: &[u8]) -> bool {
+    let Some((body, sum)) = payload.split_last_chunk() else { return false };
+    // A Redis whose checksums are turned off writes 0.
+    [0, CHECKSUM.checksum(body)].contains(&u64::from_le_bytes(*sum))
+}
+
 /// Like [`open`], but also checks the checksum.
 fn open_intact<S>(payload: &[u8], sink: S) -> Outcome<Decoder<&[u8], S>> {
-    // A Redis whose checksums are turned off writes 0.
-    let is_intact =
-        |(body, sum): (_, &_)| [0, CHECKSUM.checksum(body)].contains(&u64::from_le_bytes(*sum));
-    let decoder = open(payload, sink).filter(|_| payload.split_last_chunk().is_some_and(is_intact));
+    let decoder = open(payload, sink).filter(|_| has_right_checksum(payload));
     Ok(decoder.ok_or("ERR DUMP payload version or checksum are wrong")?)
 }
 

@@ -6,25 +6,37 @@
 //! | file | content |
 //! |---|---|
 //! | `link`, `server` | a connection; the address and the login of a running source |
-//! | `copy`, `files` | reading a running source; reading an RDB file or a backup |
+//! | `nodes`, `cluster` | the nodes of a Redis Cluster; the masters to read |
+//! | `copy`, `seen`, `files` | reading a running source; the repeats of a scan; reading an RDB file or a backup |
 //! | `selection`, `examine` | the keys to take; the reasons not to trust a source |
 //! | `source` | opening and reading any of them |
-//! | `position`, `target` | the steps, and their repetition after a failure |
-//! | `writer` | the commands for each record |
-//! | `stream`, `follow` | the commands of a replication stream; the cut-over |
-//! | `verify` | comparing instead of writing |
+//! | `position`, `step`, `target` | the steps, and their repetition or splitting after a failure |
+//! | `writer` | the commands for each record, and the counts |
+//! | `stream`, `limits` | the commands of a replication stream; how many may share a step |
+//! | `translate`, `field_expiry` | the commands that nodes accept only in another form |
+//! | `observer`, `follow` | the stream at the source's address; the cut-over |
+//! | `verify`, `pages` | comparing instead of writing; reading a large value in parts |
 
+mod cluster;
 mod copy;
 mod examine;
+mod field_expiry;
 mod files;
 mod follow;
+mod limits;
 mod link;
+mod nodes;
+mod observer;
+mod pages;
 mod position;
+mod seen;
 mod selection;
 mod server;
 mod source;
+mod step;
 mod stream;
 mod target;
+mod translate;
 mod verify;
 mod writer;
 
@@ -34,6 +46,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use raftcache::client::Client;
 use raftcache::format::Format;
 use raftcache::request::call::ImportMode;
 use raftcache::request::shards::{Map, Shard};
@@ -43,13 +56,14 @@ use crate::across;
 use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
 use crate::output::Shown;
+use crate::shards::client_of;
 use follow::Follower;
 use position::{Place, Position};
 use selection::{Selection, Share};
 use server::{Info, Server};
 use source::{Kind, Source, Stop};
 use target::Target;
-use writer::Writer;
+use writer::{KeyCounts, Writer};
 
 /// The time for which a silent source, or a cluster without a leader, is waited for.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -157,6 +171,7 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
     let members = session.client.members().await.unwrap_or_default();
     let (_, shards) = across::shards(session).await.unwrap_or_default();
     let has_format_4 = has_format_4(session, plan).await?;
+    let is_refused_whole = plan.follow && has_format_5(session, &shards).await;
     let options = &session.options;
     let addresses =
         options.addr.iter().cloned().chain(members.into_iter().map(|it| it.client_address));
@@ -164,6 +179,7 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
     let progress = ProgressBar::no_length().with_style(style.expect("the template is valid"));
     let mut writer = Writer::new(Target::new(options, addresses.collect()), progress.clone());
     writer.has_format_4 = has_format_4;
+    writer.is_refused_whole = is_refused_whole;
     let outcome = crate::backup::on_own_thread(|| Job { plan, options, shards, writer }.run());
     progress.finish_and_clear();
     outcome
@@ -183,6 +199,26 @@ async fn has_format_4(session: &mut Session, plan: &Import) -> Result<bool, Fail
         Err(error) if plan.read_only => Err(error.into()),
         Ok(_) | Err(_) => Ok(false),
     }
+}
+
+/// Whether all shards are known to have format 5, so that no node of version 0.4 can lead one.
+async fn has_format_5(session: &mut Session, shards: &[Shard]) -> bool {
+    let has_it = async |client: &mut Client| {
+        client.version().await.is_ok_and(|version| version.format >= Format::V5)
+    };
+    for shard in shards.iter().filter(|shard| !shard.slots.is_empty()) {
+        if !has_it(&mut client_of(&session.options, shard)).await {
+            return false;
+        }
+    }
+    has_it(&mut session.client).await
+}
+
+/// The error for an import with `--follow` that can't go on.
+fn ended(reason: impl std::fmt::Display) -> Failure {
+    Failure::Condition(format!(
+        "{reason}. To begin anew, run `cachecli import --finish` and `cachecli flushall`"
+    ))
 }
 
 /// The wall clock, in milliseconds since 1970.
@@ -206,12 +242,12 @@ fn explain_stop(stop: Stop, name: &str, writer: &mut Writer) -> Failure {
         Stop::Unreadable(error) => error,
         Stop::Failed(failure) => return failure,
     };
-    let has_sent = writer.counts.keys > 0 || writer.next.step > 1;
+    let has_sent = writer.counts.keys.sent > 0 || writer.next.step > 1;
     writer.drop_large();
     if has_sent && let Err(failure) = writer.flush() {
         return failure;
     }
-    let written = match writer.counts.keys {
+    let written = match writer.counts.keys.sent {
         0 => "nothing was written".to_owned(),
         keys => format!("up to {keys} keys were written, and stay"),
     };
@@ -256,7 +292,7 @@ impl Job<'_> {
         let place = self.begin(&source)?;
         let result = match &source.kind {
             Kind::Servers(servers, _) if plan.follow => {
-                Follower::new(plan, &source, servers[0].server.clone(), &mut self.writer).run(place)
+                Follower::new(plan, &source, &servers[0], &mut self.writer).run(place)
             }
             _ => self.copy(&mut source),
         };
@@ -285,7 +321,7 @@ impl Job<'_> {
                 return Err(Failure::Condition(format!("{reason}, or give {flags} as it did")));
             }
             if self.plan.follow && failures > 0 {
-                return Err(stream::ended(
+                return Err(ended(
                     "another client has written here during the earlier import, or a command of the \
                      source has failed, so the data differs",
                 ));
@@ -362,7 +398,8 @@ impl Job<'_> {
             Info::of(&reply).inspect(examine::warn_of_eviction);
         }
         let counts = &self.writer.counts;
-        if counts.keys + counts.lost + counts.commands == 0 && !self.writer.selection.is_all() {
+        let KeyCounts { sent, expired, filtered, left_out } = counts.keys;
+        if sent + left_out + counts.commands == 0 && !self.writer.selection.is_all() {
             examine::warn(NOTHING_CHOSEN);
         }
         let (failures, foreign_writes) = match self.plan.follow {
@@ -370,14 +407,23 @@ impl Job<'_> {
             true => (0, counted + counts.foreign_library_changes),
             false => (counted.saturating_sub(counts.explained_failures), 0),
         };
-        let (keys, lost) = (counts.keys.saturating_sub(failures), counts.lost + failures);
+        let (keys, left_out) = (sent.saturating_sub(failures), left_out + failures);
         let (libraries, commands) = (counts.libraries.len(), counts.commands);
         let seconds = start.elapsed().as_secs_f64();
         let followed =
             if self.plan.follow { format!(", {commands} commands") } else { String::new() };
         let mut text = format!(
-            "imported {keys} keys, {libraries} libraries{followed} in {seconds:.1} s; {lost} left out"
+            "imported {keys} keys, {libraries} libraries{followed} in {seconds:.1} s; {left_out} left out"
         );
+        for (count, kind) in [(expired, "expired"), (filtered, "filtered")] {
+            if count > 0 {
+                text += &format!(", {count} {kind}");
+            }
+        }
+        let other_losses = counts.other_losses;
+        if other_losses > 0 {
+            text += &format!("; besides keys, {other_losses} libraries or other data are missing");
+        }
         if foreign_writes > 0 {
             text += &format!(
                 "; but other clients have written here {foreign_writes} times, so the data may \
@@ -385,9 +431,11 @@ impl Job<'_> {
             );
         }
         let json = json!({
-            "keys": keys, "libraries": libraries, "commands": commands, "left_out": lost,
+            "keys": keys, "libraries": libraries, "commands": commands, "left_out": left_out,
+            "expired": expired, "filtered": filtered, "other_left_out": other_losses,
             "seconds": seconds, "other_writes": foreign_writes,
         });
-        Ok(Shown::text(text, json).exiting(if lost + foreign_writes > 0 { 4 } else { 0 }))
+        let is_complete = left_out + other_losses + foreign_writes == 0;
+        Ok(Shown::text(text, json).exiting(if is_complete { 0 } else { 4 }))
     }
 }

@@ -10,6 +10,7 @@
 
 mod digest;
 mod parts;
+mod version_15;
 
 use std::io::{self, Read};
 
@@ -19,11 +20,13 @@ use super::read::{Decoder, Part, Sink};
 use super::{CHECKSUM, DAMAGED, Outcome, REDIS_8_8, TOO_LARGE, VALKEY_9};
 use super::{build, code, ensure, memory_limit, open_intact, seal};
 use crate::slots::slot_of;
-use digest::Digester;
 use parts::Parts;
+use version_15::{COMPACT_HASHES, HAS_COMPACT, HASH_TEMPLATE, REDIS_8_10};
 
 pub use super::libraries::from_payload as libraries_in;
 pub use crate::types::base::key::MAX_TIME_MS;
+pub use digest::Digester;
+pub use version_15::downgraded;
 
 /// The limits of a collection that becomes a RESTORE: in the file, and in memory.
 const WHOLE_BYTES: u64 = 256 << 10;
@@ -49,14 +52,15 @@ const DEADLINE_S: u8 = 253;
 pub(super) const DATABASE: u8 = 254;
 pub(super) const END: u8 = 255;
 
-/// A piece of a source.
+/// A piece of a source. Each key begins with exactly one record: `Key`, `LargeKey`, `Digest`,
+/// `LostKey`, `Filtered` or `Expired`.
 #[derive(Debug)]
 pub enum Record<'a> {
     /// A key that the next command writes.
     Key(&'a Key<'a>),
     /// A key that the next commands build under this temporary name.
     LargeKey(&'a Key<'a>, &'a str),
-    /// The end of those commands. If a loss comes instead, the value is incomplete.
+    /// The end of those commands. If `LostKey` comes instead, the value is incomplete.
     LargeKeyEnd,
     /// A key, and a hash of its value that doesn't depend on the encoding. It is `None` if all its
     /// fields have expired.
@@ -65,7 +69,13 @@ pub enum Record<'a> {
     Command(&'a [&'a [u8]], usize),
     /// The text of a library of functions.
     Library(&'a [u8]),
-    /// A description of data that can't be imported.
+    /// A key that can't be imported, and the reason.
+    LostKey(&'a Key<'a>, &'a str),
+    /// A key that isn't wanted.
+    Filtered(&'a Key<'a>),
+    /// A key of which nothing was left when it was read.
+    Expired,
+    /// A description of other data that can't be imported.
     Lost(String),
     /// A description of something that isn't imported, and is no data.
     Notice(String),
@@ -123,18 +133,13 @@ impl Key<'_> {
         let name = self.name[..self.name.len().min(200)].escape_ascii();
         format!("key \"{name}\" of database {}: {remark}", self.db)
     }
-
-    /// Says why the key is left out.
-    pub fn lost(&self, reason: &str) -> Record<'static> {
-        Record::Lost(self.describe(reason))
-    }
 }
 
 /// Turns a file or payloads into records.
 pub struct Converter<'a> {
     /// The kind of records that a key becomes.
     pub product: Product,
-    /// Whether a key is wanted. The others give no record.
+    /// Whether a key is wanted. The others give [`Record::Filtered`].
     pub selects: &'a dyn Fn(&Key) -> bool,
     /// The receiver of the records. An error of it ends the conversion.
     pub take: &'a mut dyn FnMut(Record) -> Outcome<()>,
@@ -221,8 +226,13 @@ impl Converter<'_> {
 
     /// Reads the reply to DUMP.
     pub fn payload(&mut self, key: &Key, payload: &[u8]) -> Outcome<()> {
-        let Ok(Decoder { mut source, is_valkey, .. }) = open_intact(payload, ()) else {
-            return (self.take)(key.lost("its payload is damaged, or of an unknown version"));
+        let payload = match downgraded(payload) {
+            Ok(payload) => payload,
+            Err(reason) => return (self.take)(Record::LostKey(key, reason)),
+        };
+        let Ok(Decoder { mut source, is_valkey, .. }) = open_intact(&payload, ()) else {
+            let reason = "its payload is damaged, or of an unknown version";
+            return (self.take)(Record::LostKey(key, reason));
         };
         let code = *source.split_off_first().ok_or(DAMAGED)?;
         self.value(key, code, &mut source, is_valkey)
@@ -233,9 +243,9 @@ impl Converter<'_> {
         let header: [u8; 9] = input.array()?;
         let after = |word| str::from_utf8(&header).ok()?.strip_prefix(word)?.parse::<u16>().ok();
         let version = match (after("REDIS"), after("VALKEY")) {
-            (Some(version @ 1..=REDIS_8_8), _) | (_, Some(version @ VALKEY_9)) => version,
+            (Some(version @ 1..=REDIS_8_10), _) | (_, Some(version @ VALKEY_9)) => version,
             (None, None) => return Err("this is no RDB file".into()),
-            _ => return Err("its version is newer than those of Redis 8.8 and Valkey 9".into()),
+            _ => return Err("its version is newer than those of Redis 8.10 and Valkey 9".into()),
         };
         input.is_valkey = version == VALKEY_9;
         let (mut db, mut deadline_ms, mut has_module_data) = (0, None, false);
@@ -272,6 +282,11 @@ impl Converter<'_> {
                     input.repeat(|it| it.array::<4>().and_then(|_| skip_module_value(it)))?;
                     has_module_data = true;
                 }
+                code if version == REDIS_8_10
+                    && (code == HASH_TEMPLATE || COMPACT_HASHES.contains(&code)) =>
+                {
+                    return Err(HAS_COMPACT.into());
+                }
                 code => {
                     input.sink = Skip::default();
                     let name = &input.string()?;
@@ -280,7 +295,8 @@ impl Converter<'_> {
                     let long = input.sink.0.then(|| vec![b'?'; KEY_BYTES + 1]);
                     let key = Key { name: long.as_ref().unwrap_or(name), ..key };
                     if std::mem::take(&mut has_module_data) && (self.selects)(&key) {
-                        (self.take)(key.lost("the data that a module keeps beside it"))?;
+                        let what = key.describe("the data that a module keeps beside it");
+                        (self.take)(Record::Lost(what))?;
                     }
                     self.value(&key, code, &mut input.source, input.is_valkey)?;
                 }
@@ -306,7 +322,10 @@ impl Converter<'_> {
         let reason = match code {
             MODULE => format!("it has the module type {}", skip_module(&mut input)?),
             ARRAY => skip_array(&mut input).map(|()| "it is an array".to_owned())?,
-            _ if !is_selected => return input.value(code),
+            _ if !is_selected => {
+                input.value(code)?;
+                return (self.take)(Record::Filtered(key));
+            }
             _ if key.name.len() > KEY_BYTES => {
                 input.value(code).map(|()| "its name has more than 64 KiB".to_owned())?
             }
@@ -315,7 +334,7 @@ impl Converter<'_> {
                 result => return result,
             },
         };
-        if is_selected { (self.take)(key.lost(&reason)) } else { Ok(()) }
+        (self.take)(if is_selected { Record::LostKey(key, &reason) } else { Record::Filtered(key) })
     }
 
     /// Hands out the commands for a key. After [`TOO_LARGE`], the source is at the next record.
@@ -363,7 +382,7 @@ impl Converter<'_> {
             }
             // Old releases of Redis could save a collection without elements.
             if memory_bytes == 0 {
-                return Ok(());
+                return (self.take)(Record::Expired);
             }
             // A hash expires with its last field at the latest.
             let end_ms = end_ms.min(key.deadline_ms.unwrap_or(u64::MAX));

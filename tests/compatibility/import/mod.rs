@@ -1,8 +1,13 @@
 //! Imports the data of real servers and of their files, and compares the result with the source.
 
+mod addresses;
+mod backlogs;
 mod choices;
+mod counts;
+mod doubles;
 mod following;
 mod sources;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -26,6 +31,7 @@ impl Import {
         let log = tempfile::NamedTempFile::new().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
         command.env_clear().args(["--addr", address, "import"]).args(words).stdin(stdin);
+        command.envs(std::env::vars().filter(|(name, _)| name == "RAFTCACHE_MUTANT"));
         let output = || log.as_file().try_clone().unwrap();
         Self(command.stdout(output()).stderr(output()).spawn().unwrap(), log)
     }

@@ -4,13 +4,16 @@ use std::collections::BTreeSet;
 use std::io::{self, Read};
 
 use indicatif::ProgressBar;
-use raftcache::request::call::rdb::{Converter, Key, Partial, Record, libraries_in};
+use raftcache::request::call::rdb::{
+    Converter, Key, Partial, Product, Record, downgraded, libraries_in,
+};
 use raftcache::request::syntax::CommandError;
 
 use super::link::{Link, Reply, encode, line};
 use super::position::Place;
+use super::seen::Seen;
 use super::server::Server;
-use super::{PATIENCE, now_ms};
+use super::{PATIENCE, now_ms, pages};
 
 /// A scan asks for so many values at once that their replies have about this size. The server keeps
 /// them all in its memory until they are read.
@@ -24,6 +27,9 @@ pub struct Scope {
     pub used_dbs: Option<BTreeSet<u64>>,
     /// Whether its functions are wanted.
     pub has_libraries: bool,
+    /// Whether it is asked for expiry times instead of TTLs, which a slow reply would distort. A
+    /// source may lack that command.
+    pub has_expiry_times: bool,
 }
 
 /// Reads all data: as of one moment, or key by key if the server refuses replicas.
@@ -119,7 +125,7 @@ pub fn scan(
         copy_libraries(link, converter)?;
     }
     let used_dbs = scope.used_dbs.as_ref();
-    let mut scan = Scan { link, converter, progress, window_keys: FIRST_WINDOW_KEYS };
+    let mut scan = Scan { link, scope, converter, progress, window_keys: FIRST_WINDOW_KEYS };
     scan.database(0)?;
     for db in (1..=u16::MAX.into()).filter(|db| used_dbs.is_none_or(|used| used.contains(db))) {
         match scan.link.ask(&[b"SELECT", db.to_string().as_bytes()])? {
@@ -140,15 +146,19 @@ fn copy_libraries(link: &mut Link, converter: &mut Converter) -> io::Result<()> 
         // Functions came with Redis 7.
         Reply::Error(text) if text.starts_with("ERR unknown command") => Ok(()),
         Reply::Error(text) => (converter.take)(Record::Lost(format!("any functions: {text}"))),
-        payload => libraries_in(payload.bytes()).and_then(|mut texts| {
-            texts.try_for_each(|text| (converter.take)(Record::Library(&text?)))
-        }),
+        payload => {
+            let payload = downgraded(payload.bytes()).map_err(io::Error::other)?;
+            libraries_in(&payload).and_then(|mut texts| {
+                texts.try_for_each(|text| (converter.take)(Record::Library(&text?)))
+            })
+        }
     }
     .map_err(stopped)
 }
 
 struct Scan<'a, 'b> {
     link: &'a mut Link,
+    scope: &'a Scope,
     converter: &'a mut Converter<'b>,
     progress: &'a ProgressBar,
     /// The number of values that are asked for at once.
@@ -159,14 +169,22 @@ impl Scan<'_, '_> {
     /// Copies the selected database, which has this number.
     fn database(&mut self, db: u64) -> io::Result<()> {
         let mut cursor = b"0".to_vec();
+        let mut seen = Seen::default();
         loop {
             let page = self.link.ask(&[b"SCAN", &cursor, b"COUNT", b"1000"])?.ok()?;
             let [next, names] = page.elements() else {
                 return Err(io::Error::other("SCAN failed"));
             };
-            let mut names = names.words();
-            names.retain(|name| (self.converter.selects)(&Key { db, name, deadline_ms: None }));
-            let mut rest = &names[..];
+            let mut wanted = Vec::new();
+            for name in names.words().into_iter().filter(|name| seen.is_new(name)) {
+                let key = Key { db, name, deadline_ms: None };
+                if (self.converter.selects)(&key) {
+                    wanted.push(name);
+                } else {
+                    self.take(Record::Filtered(&key))?;
+                }
+            }
+            let mut rest = &wanted[..];
             while !rest.is_empty() {
                 let (window, later) = rest.split_at(self.window_keys.min(rest.len()));
                 self.values(db, window)?;
@@ -181,33 +199,53 @@ impl Scan<'_, '_> {
 
     /// Copies these keys in one round trip, and adapts the window to the size of their values.
     fn values(&mut self, db: u64, names: &[&[u8]]) -> io::Result<()> {
+        let time_command: &[u8] =
+            if self.scope.has_expiry_times { b"PEXPIRETIME" } else { b"PTTL" };
         let mut commands = Vec::new();
         for name in names {
             encode(&[b"DUMP", name], &mut commands);
-            encode(&[b"PTTL", name], &mut commands);
+            encode(&[time_command, name], &mut commands);
         }
         // The replies may be read much later, while the cluster is slow.
-        let (asked_ms, start) = (now_ms(), self.link.offset);
+        let origin_ms = if self.scope.has_expiry_times { 0 } else { now_ms() };
+        let start = self.link.offset;
         self.link.write(&commands)?;
+        let mut refused = Vec::new();
         for name in names {
             let (payload, ttl) = (self.link.receive()?, self.link.receive()?);
-            let deadline_ms = ttl.text().parse().ok().map(|ms: u64| ms.saturating_add(asked_ms));
+            let deadline_ms = ttl.text().parse().ok().map(|ms: u64| ms.saturating_add(origin_ms));
             let key = Key { db, name, deadline_ms };
             self.progress.inc(payload.bytes().len() as u64);
             match (payload, &ttl) {
-                (Reply::Error(text), _) => (self.converter.take)(key.lost(&text)),
-                (_, Reply::Error(text)) => (self.converter.take)(key.lost(text)),
+                (_, Reply::Error(text)) => self.take(Record::LostKey(&key, text))?,
+                (Reply::Error(text), _) => refused.push((key, text)),
                 (Reply::Text(payload), _) if ttl.text() != "-2" => {
-                    self.converter.payload(&key, &payload)
+                    self.converter.payload(&key, &payload).map_err(stopped)?;
                 }
-                // The key was deleted after the scan had listed it.
-                _ => Ok(()),
+                // The key has expired or was deleted after the scan had listed it.
+                _ => self.take(Record::Expired)?,
             }
-            .map_err(stopped)?;
         }
         let key_bytes = (self.link.offset - start) as usize / names.len();
         self.window_keys =
             (WINDOW_BYTES / key_bytes).clamp(1, MAX_WINDOW_KEYS.min(2 * self.window_keys));
-        Ok(())
+        // The link is free for other commands only now.
+        refused.iter().try_for_each(|(key, refusal)| self.without_payload(key, refusal))
+    }
+
+    /// Handles a key for which DUMP has failed, as it does here if the value is too large for a reply.
+    fn without_payload(&mut self, key: &Key, refusal: &str) -> io::Result<()> {
+        let Product::Digests(now_ms) = self.converter.product else {
+            return self.take(Record::LostKey(key, refusal));
+        };
+        match pages::digest(self.link, key.name, now_ms) {
+            Ok(digest) => self.take(Record::Digest(key, digest)),
+            Err(pages::Error::Refused(reason)) => self.take(Record::LostKey(key, &reason)),
+            Err(pages::Error::Link(error)) => Err(error),
+        }
+    }
+
+    fn take(&mut self, record: Record) -> io::Result<()> {
+        (self.converter.take)(record).map_err(stopped)
     }
 }

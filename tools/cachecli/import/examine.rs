@@ -3,16 +3,16 @@
 //! Data that is known to be stale, or only a part, is a *doubt*. It ends the import, unless the user
 //! accepts it. What a source doesn't tell, and what may merely surprise, is a warning.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 
 use raftcache::request::call::rdb::Partial;
-use raftcache::request::shards::{SLOTS, Slots};
+use raftcache::request::shards::Slots;
 
 use super::files::Ending;
-use super::link::{Link, Reply};
+use super::link::{Link, Reply, joined};
 use super::selection::{Selection, Share};
-use super::server::{Info, Server, joined};
+use super::server::{Info, Server};
 use super::{Import, PATIENCE};
 use crate::commands::Failure;
 use crate::output::size;
@@ -159,74 +159,6 @@ pub fn warn_of_eviction(here: &Info) {
     if is_full && here.text("maxmemory_policy") != "noeviction" {
         warn("the cache is full, so keys may have been evicted: `import --verify` names them");
     }
-}
-
-/// The masters of a Redis Cluster, as one of its nodes knows them.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Topology {
-    /// The slots of each working master, by its address.
-    pub masters: BTreeMap<String, Slots>,
-    is_migrating: bool,
-}
-
-impl Topology {
-    /// Asks a node for the masters, and then each of them, since only a master knows its own moves.
-    pub fn of(server: &Server) -> io::Result<Self> {
-        let mut topology = Self::seen_by(server)?;
-        // A master that doesn't answer ends the import when its data is read.
-        let mut others =
-            topology.masters.keys().flat_map(|it| Self::seen_by(&server.at(it.clone())));
-        topology.is_migrating |= others.any(|other| other.is_migrating);
-        Ok(topology)
-    }
-
-    fn seen_by(server: &Server) -> io::Result<Self> {
-        let nodes = server.connect(PATIENCE)?.ask(&[b"CLUSTER", b"NODES"])?.ok()?;
-        let mut topology = Self::default();
-        for line in nodes.text().lines() {
-            let words = Vec::from_iter(line.split(' '));
-            let [_, address, flags, _, _, _, _, _, ranges @ ..] = &words[..] else { continue };
-            let has = |flag| flags.split(',').any(|it| it == flag);
-            topology.is_migrating |= ranges.iter().any(|range| range.starts_with('['));
-            let ranges = ranges.iter().filter_map(|range| slots_in(range));
-            let slots = ranges.fold(Slots::default(), |all, range| all.with(&range));
-            if has("master") && !has("fail") && !slots.is_empty() {
-                let announced = || announced_address(address, server.has_tls());
-                let address = if has("myself") { server.address.clone() } else { announced() };
-                topology.masters.insert(address, slots);
-            }
-        }
-        Ok(topology)
-    }
-
-    /// Checks that the masters have each key once.
-    pub fn check(&self, plan: &Import) -> Result<(), Failure> {
-        let served = self.masters.values().fold(Slots::default(), |all, slots| all.with(slots));
-        if served.count() < SLOTS {
-            let count = SLOTS - served.count();
-            plan.doubt(&format!("{count} slots of the Redis Cluster have no working master"))?;
-        }
-        if self.is_migrating {
-            plan.doubt(
-                "the Redis Cluster is moving slots, so keys can be missed: wait for its end",
-            )?;
-        }
-        Ok(())
-    }
-}
-
-/// Reads `FIRST-LAST`, or a single slot.
-fn slots_in(range: &str) -> Option<Slots> {
-    let (first, last) = range.split_once('-').unwrap_or((range, range));
-    let (first, last): (usize, usize) = (first.parse().ok()?, last.parse().ok()?);
-    (first <= last && last < SLOTS).then(|| Slots::of(first..last + 1))
-}
-
-/// Reads `IP:PORT@BUS[,HOSTNAME]`. A certificate usually has only the host name.
-fn announced_address(text: &str, has_tls: bool) -> String {
-    let (ip, port) = text.split('@').next().and_then(|it| it.rsplit_once(':')).unwrap_or_default();
-    let name = text.split(',').nth(1).filter(|name| has_tls && !name.is_empty());
-    joined(name.unwrap_or(ip), port)
 }
 
 /// Says why a file isn't all data.

@@ -76,14 +76,16 @@ fn read_backup(input: impl Read + Send, converter: &mut Converter) -> io::Result
         bytes: Cursor::default(),
         standing: None,
         has_unfinished_import: false,
+        expired_keys: 0,
         failure: None,
     };
     let converted = converter.file(&mut rdb);
     // The converter would name an offset in the RDB file, which the user doesn't have.
     rdb.failure.map_or(converted.map_err(io::Error::other), Err)?;
+    let mut take = |record| (converter.take)(record).map_err(|error| io::Error::other(error.0));
+    (0..rdb.expired_keys).try_for_each(|_| take(Record::Expired))?;
     if rdb.has_unfinished_import {
-        let record = Record::Partial(Partial::UnfinishedImport);
-        (converter.take)(record).map_err(|error| io::Error::other(error.0))?;
+        take(Record::Partial(Partial::UnfinishedImport))?;
     }
     Ok(Ending { standing: rdb.standing.filter(|it| it.map.revision > 0), further_bytes: 0 })
 }
@@ -100,6 +102,8 @@ struct BackupAsRdb<R> {
     bytes: Cursor<Vec<u8>>,
     standing: Option<Standing>,
     has_unfinished_import: bool,
+    /// The keys that had expired when the backup was taken. The RDB file lacks them.
+    expired_keys: u64,
     failure: Option<io::Error>,
 }
 
@@ -111,7 +115,9 @@ impl<R: Read + Send> BackupAsRdb<R> {
             self.has_unfinished_import = export.has_unfinished_import();
             let (writer, standing) = export.finish().map_err(explain)?;
             self.standing = standing;
-            return Ok(writer.expect("the export was begun with one").finish().0);
+            let (bytes, counts) = writer.expect("the export was begun with one").finish();
+            self.expired_keys = counts.expired;
+            return Ok(bytes);
         };
         let bytes = export.push(block).map_err(explain)?;
         self.export = Some(export);

@@ -1,8 +1,8 @@
 //! Follows a source as its replica, until the user ends the import with Ctrl-C.
 //!
 //! The import is a success only if the cluster then has exactly the data of the source. So it ends
-//! only once the source's keys have been left alone for a while, and it watches for writes of other
-//! clients to the cluster.
+//! only once the source's keys have been left alone for a while, and a new connection to its address
+//! shows the same replication stream. It also watches for writes of other clients to the cluster.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -11,14 +11,15 @@ use raftcache::request::call::rdb::Record;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::examine::warn;
-use super::link::{Link, Reply};
+use super::examine::{Examined, warn};
+use super::link::Reply;
+use super::observer::{Answer, Observer};
 use super::position::{Place, Position, Progress};
 use super::server::{Info, SHORT_PATIENCE, Server};
 use super::source::Source;
-use super::stream::{Stream, ended};
-use super::writer::Writer;
-use super::{Import, PATIENCE, PAUSE, copy, explain_stop};
+use super::stream::Stream;
+use super::writer::{KeyCounts, Writer};
+use super::{Import, PATIENCE, PAUSE, copy, ended, explain_stop};
 use crate::commands::Failure;
 
 /// The time between two looks at the lag.
@@ -35,6 +36,10 @@ const SILENCE: Duration = Duration::from_secs(5);
 
 /// A busy source is always a little ahead, so a lag below this counts as none.
 const SMALL_LAG_BYTES: u64 = 64 << 10;
+
+/// The reasons why an import doesn't end after Ctrl-C.
+const STILL_WRITTEN: &str = "the source is still written";
+const UNCONFIRMED: &str = "no new connection to the source shows the stream that was followed";
 
 /// The presses of Ctrl-C, which no longer end the process.
 struct Interrupts {
@@ -102,14 +107,26 @@ struct Ending {
     quiet_since: Instant,
     /// The source's offset after it had been quiet for long enough.
     goal: Option<u64>,
-    has_warned: bool,
+    /// The moment at which a new connection has last shown the followed stream, or of Ctrl-C.
+    confirmed_at: Instant,
+    /// The reason why the import doesn't end, once the user was warned of one.
+    obstacle: Option<&'static str>,
 }
 
-/// What the source answers to INFO.
-enum Answer {
-    Info(Info),
-    Refused,
-    Silence,
+impl Ending {
+    /// Warns of an obstacle, unless it is the last one that the user was warned of.
+    fn report(&mut self, obstacle: &'static str, advice: &str, writer: &Writer) {
+        if self.obstacle.replace(obstacle) != Some(obstacle) {
+            writer.progress.suspend(|| warn(format!("{advice}; another Ctrl-C gives up")));
+        }
+    }
+}
+
+fn unfinished(obstacle: &str) -> Failure {
+    Failure::Condition(format!(
+        "{obstacle}, so the import is unfinished: run this command again, or accept the data as it \
+         is with `cachecli import --finish`"
+    ))
 }
 
 pub struct Follower<'a, 'b> {
@@ -118,8 +135,7 @@ pub struct Follower<'a, 'b> {
     server: Server,
     writer: &'a mut Writer<'b>,
     watch: Watch,
-    /// The connection for INFO.
-    asking: Option<Link>,
+    observer: Observer,
     has_caught_up: bool,
     reported_at: Instant,
     ending: Option<Ending>,
@@ -129,16 +145,16 @@ impl<'a, 'b> Follower<'a, 'b> {
     pub fn new(
         plan: &'a Import,
         source: &'a Source,
-        server: Server,
+        examined: &Examined,
         writer: &'a mut Writer<'b>,
     ) -> Self {
         Self {
             plan,
             source,
-            server,
+            server: examined.server.clone(),
             writer,
             watch: Watch { foreign_writes: 0, looked_at: Instant::now() },
-            asking: None,
+            observer: Observer::new(examined.info.as_ref()),
             has_caught_up: false,
             reported_at: Instant::now(),
             ending: None,
@@ -167,14 +183,21 @@ impl<'a, 'b> Follower<'a, 'b> {
                 is_linked = false;
             }
             if !is_linked || heard_at.elapsed() > PATIENCE {
-                stream = self.reconnect(stream, &mut interrupts)?;
+                let reason = "the link to the source has ended";
+                stream = self.reconnect(stream, reason, &mut interrupts)?;
                 heard_at = Instant::now();
             } else if is_due {
                 self.watch.look(self.writer)?;
                 let answer = self.ask_source();
-                self.show_lag(&stream, &answer, is_idle);
                 if self.has_ended(&mut stream, &answer, interrupts.take())? {
                     return Ok(());
+                }
+                if answer.has_other_stream(&stream.place) {
+                    let reason = "the address of the source leads to another replication stream";
+                    stream = self.reconnect(stream, reason, &mut interrupts)?;
+                    heard_at = Instant::now();
+                } else {
+                    self.show_lag(&stream, &answer, is_idle);
                 }
                 tick_at = Instant::now() + TICK;
             }
@@ -211,20 +234,23 @@ impl<'a, 'b> Follower<'a, 'b> {
         let (link, place) = read.map_err(|stop| explain_stop(stop, &source.name, writer))?;
         writer.flush()?;
         watch.look(writer)?;
-        if writer.counts.lost > 0 {
+        if writer.counts.keys.left_out + writer.counts.other_losses > 0 {
             return Err(ended("the source has data that can't be imported, so it isn't followed"));
         }
         Ok(Stream::new(link, Place { db: writer.stream_db, ..place }))
     }
 
-    fn reconnect(&mut self, old: Stream, interrupts: &mut Interrupts) -> Result<Stream, Failure> {
+    fn reconnect(
+        &mut self,
+        old: Stream,
+        reason: &str,
+        interrupts: &mut Interrupts,
+    ) -> Result<Stream, Failure> {
         drop(old.link);
-        self.asking = None;
+        self.observer.disconnect();
         self.watch.look(self.writer)?;
         self.writer.progress.suspend(|| {
-            warn(format!(
-                "the link to the source has ended; connecting again for up to {PATIENCE:?}"
-            ));
+            warn(format!("{reason}; connecting again for up to {PATIENCE:?}"));
         });
         let mut stream = self.resume(old.place, Some(interrupts))?;
         stream.store(self.writer)?;
@@ -285,10 +311,11 @@ impl<'a, 'b> Follower<'a, 'b> {
         reply: &Reply,
         was_running: bool,
     ) -> Result<Stream, Failure> {
-        let former_id = match self.ask_source() {
-            Answer::Info(info) => info.text("master_replid2").to_owned(),
-            Answer::Refused | Answer::Silence => String::new(),
+        let info = match self.observer.ask_anew(&self.server) {
+            Answer::Info(info) => info,
+            Answer::Refused | Answer::Silence => Info::default(),
         };
+        let former_id = info.text("master_replid2");
         let is_same = reply.text().split(' ').nth(1) == Some(&place.id);
         // A master that has only restarted may be empty, and the cluster then has the only copy.
         let is_successor = !is_same && former_id == place.id && self.server.has_sentinels();
@@ -301,9 +328,17 @@ impl<'a, 'b> Follower<'a, 'b> {
             self.writer.target.push(0, &[b"FLUSHALL"], 0);
             self.writer.flush()?;
             self.writer.replaces = true;
-            self.writer.counts.keys = 0;
+            self.writer.counts.keys = KeyCounts::default();
             self.has_caught_up = false;
             return self.first_copy();
+        }
+        // This is the first offset at which the new master's stream differs from the old one's.
+        let fork = info.number("second_repl_offset");
+        if !is_same && former_id == place.id && fork.is_some_and(|fork| fork <= place.offset) {
+            return Err(ended(
+                "the address of the source leads to a new master, and the import has followed the \
+                 old one beyond the failover",
+            ));
         }
         if is_same || former_id == place.id {
             return Err(ended(
@@ -316,15 +351,11 @@ impl<'a, 'b> Follower<'a, 'b> {
         ))
     }
 
+    /// Asks for the source's offset. The answers that can end the import come from new connections.
     fn ask_source(&mut self) -> Answer {
-        let link = self.asking.take().or_else(|| self.server.connect(SHORT_PATIENCE).ok());
-        let Some(mut link) = link else { return Answer::Silence };
-        let Ok(reply) = link.ask(&[b"INFO", b"replication"]) else { return Answer::Silence };
-        self.asking = Some(link);
-        match reply {
-            // The server can't answer now, because a script runs.
-            Reply::Error(text) if text.starts_with("BUSY") => Answer::Silence,
-            _ => Info::of(&reply).map_or(Answer::Refused, Answer::Info),
+        match self.ending {
+            Some(_) => self.observer.ask_anew(&self.server),
+            None => self.observer.ask(&self.server),
         }
     }
 
@@ -365,17 +396,14 @@ impl<'a, 'b> Follower<'a, 'b> {
                 pressed_at: now,
                 quiet_since: now,
                 goal: None,
-                has_warned: false,
+                confirmed_at: now,
+                obstacle: None,
             };
             self.ending = is_pressed.then_some(ending);
             return Ok(false);
         };
-        if is_pressed && ending.has_warned {
-            return Err(Failure::Condition(
-                "the source is still written, so the import is unfinished: run this command again, \
-                 or accept the data as it is with `cachecli import --finish`"
-                    .to_owned(),
-            ));
+        if is_pressed && let Some(obstacle) = ending.obstacle {
+            return Err(unfinished(obstacle));
         }
         if let Some(command) = last_write {
             ending.quiet_since = Instant::now();
@@ -384,15 +412,28 @@ impl<'a, 'b> Follower<'a, 'b> {
                 Some(offset) => stream.place.offset > offset,
                 None => ending.pressed_at.elapsed() > SILENCE,
             };
-            if is_new && !std::mem::replace(&mut ending.has_warned, true) {
-                self.writer.progress.suspend(|| {
-                    warn(format!(
-                        "a client still writes to the source ({command}): stop it, and the import \
-                         ends by itself; another Ctrl-C gives up"
-                    ));
-                });
+            if is_new {
+                let advice = format!(
+                    "a client still writes to the source ({command}): stop it, and the import ends \
+                     by itself"
+                );
+                ending.report(STILL_WRITTEN, &advice, self.writer);
             }
         }
+        // A server that refuses INFO isn't the one that has answered it before, or is overloaded.
+        let lacks_answer = self.observer.names_stream && answer.offset().is_none();
+        if lacks_answer || answer.has_other_stream(&stream.place) {
+            let waited = ending.confirmed_at.elapsed();
+            if waited > PATIENCE {
+                return Err(unfinished(UNCONFIRMED));
+            }
+            if waited > SILENCE {
+                let advice = format!("{UNCONFIRMED}: check that its address still leads to it");
+                ending.report(UNCONFIRMED, &advice, self.writer);
+            }
+            return Ok(false);
+        }
+        ending.confirmed_at = Instant::now();
         let quiet = ending.quiet_since.elapsed();
         match (answer, answer.offset()) {
             (Answer::Info(info), Some(end)) if quiet >= QUIET => {
@@ -415,13 +456,5 @@ impl<'a, 'b> Follower<'a, 'b> {
             }
             _ => Ok(false),
         }
-    }
-}
-
-impl Answer {
-    /// The offset of the source's latest write.
-    fn offset(&self) -> Option<u64> {
-        let Self::Info(info) = self else { return None };
-        info.number("master_repl_offset")
     }
 }

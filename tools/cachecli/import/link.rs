@@ -46,6 +46,12 @@ impl Reply {
         self.elements().iter().map(Self::bytes).collect()
     }
 
+    /// The value of a field in a list of names and values. It is nil if the field is absent.
+    pub fn field(&self, name: &str) -> &Self {
+        let pair = self.elements().chunks_exact(2).find(|pair| pair[0].text() == name);
+        pair.map_or(&Self::Nil, |pair| &pair[1])
+    }
+
     /// Makes an error reply an error.
     pub fn ok(self) -> io::Result<Self> {
         if let Self::Error(text) = self { Err(io::Error::other(text)) } else { Ok(self) }
@@ -81,6 +87,11 @@ pub fn line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
         line.pop_if(|last| *last == b'\r');
     }
     Ok(line)
+}
+
+/// Makes an address, with brackets around a host of IPv6.
+pub fn joined(host: &str, port: &str) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Appends a command.
@@ -129,6 +140,12 @@ impl Link {
             failure: None,
             offset: 0,
         })
+    }
+
+    /// Changes the timeout of each read and write.
+    pub fn set_timeout(&mut self, timeout: Duration) -> io::Result<()> {
+        self.timeout = timeout;
+        self.socket.set_read_timeout(Some(timeout))
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

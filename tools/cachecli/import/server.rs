@@ -1,14 +1,20 @@
 //! A running source: its address, its login, and the sentinels that know where it is.
+//!
+//! A node of a Redis Cluster is known by its id. An address such as that of a Kubernetes service can
+//! lead to another node each time, so every connection to such a node checks who answers.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use percent_encoding::percent_decode_str;
-use raftcache::client::{Trust, dialled};
+use raftcache::client::{Error, Trust, dialled};
 use raftcache::command_line;
+use raftcache::mutants::{self, Mutant};
 
-use super::link::{Link, Reply};
+use super::link::{Link, Reply, joined};
+use super::nodes::Node;
 use super::{Import, PATIENCE, SOURCE_PASSWORD};
 use crate::args::Options;
 use crate::commands::Failure;
@@ -18,6 +24,10 @@ pub const SHORT_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The time to wait for the first answer. A Redis without TLS never answers a handshake.
 const FIRST_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The attempts to reach one node through a shared address, for each node of the cluster. A balancer
+/// that chooses at random misses it in fewer than one of 400 million searches.
+const ATTEMPTS_PER_NODE: usize = 20;
 
 /// The fields of a reply to INFO.
 #[derive(Debug, Default)]
@@ -59,6 +69,17 @@ struct Sentinels {
     master_name: String,
 }
 
+/// The node of a Redis Cluster that each connection has to reach.
+#[derive(Clone)]
+struct WantedNode {
+    id: String,
+    /// The address that the user has typed, and the number of attempts to make there.
+    typed_address: String,
+    attempts: usize,
+    /// Whether only that address has led to it, so that the announced one isn't waited for again.
+    needs_typed_address: Cell<bool>,
+}
+
 /// A Redis or Valkey.
 #[derive(Clone)]
 pub struct Server {
@@ -69,6 +90,7 @@ pub struct Server {
     /// The arguments of AUTH, if there are any.
     login: Vec<Vec<u8>>,
     sentinels: Option<Sentinels>,
+    wanted: Option<WantedNode>,
 }
 
 impl Server {
@@ -103,7 +125,7 @@ impl Server {
             (None, None) => [Vec::new(), decode(login)],
         };
         let login = login.into_iter().skip_while(Vec::is_empty).collect();
-        Ok(Some(Self { address, db, trust, login, sentinels: None }))
+        Ok(Some(Self { address, db, trust, login, sentinels: None, wanted: None }))
     }
 
     /// A node of the cluster itself, whose keys are read for a comparison.
@@ -111,15 +133,21 @@ impl Server {
         let login = options.login.iter();
         let login = login.flat_map(|it| [it.user.clone().into_bytes(), it.password.0.to_vec()]);
         let (address, trust) = (dialled(address).to_string(), options.trust.clone());
-        Self { address, db: None, trust, login: login.collect(), sentinels: None }
+        Self { address, db: None, trust, login: login.collect(), sentinels: None, wanted: None }
     }
 
-    /// Another server with the same login.
-    pub fn at(&self, address: String) -> Self {
-        Self { address, ..self.clone() }
+    /// A node of the Redis Cluster to which this address leads, and which has `node_count` nodes.
+    pub fn cluster_node(&self, node: &Node, node_count: usize) -> Self {
+        let wanted = WantedNode {
+            id: node.id.clone(),
+            typed_address: self.address.clone(),
+            attempts: ATTEMPTS_PER_NODE * node_count,
+            needs_typed_address: Cell::new(false),
+        };
+        Self { address: node.address(self.has_tls()), wanted: Some(wanted), ..self.clone() }
     }
 
-    pub fn has_tls(&self) -> bool {
+    fn has_tls(&self) -> bool {
         self.trust.is_some()
     }
 
@@ -135,8 +163,52 @@ impl Server {
     }
 
     pub fn connect(&self, timeout: Duration) -> io::Result<Link> {
-        let (link, login) = self.open(&self.address, timeout)?;
+        let Some(wanted) = &self.wanted else { return self.log_in(&self.address, timeout) };
+        let mut link = self.find(wanted)?;
+        link.set_timeout(timeout)?;
+        Ok(link)
+    }
+
+    fn log_in(&self, address: &str, timeout: Duration) -> io::Result<Link> {
+        let (link, login) = self.open(address, timeout)?;
         login.ok().map(|_| link)
+    }
+
+    /// Connects to a node at its announced address, or else through the typed one.
+    fn find(&self, wanted: &WantedNode) -> io::Result<Link> {
+        let mut reason = "this address hasn't led to it before".to_owned();
+        if !wanted.needs_typed_address.get() {
+            match self.reach(&self.address, &wanted.id) {
+                Ok(link) => return Ok(link),
+                Err(error) => reason = error.to_string(),
+            }
+        }
+        // The announced address may be valid only inside the cluster's network.
+        let start = Instant::now();
+        for _ in (0..wanted.attempts).take_while(|_| start.elapsed() < PATIENCE) {
+            if let Ok(link) = self.reach(&wanted.typed_address, &wanted.id) {
+                wanted.needs_typed_address.set(true);
+                return Ok(link);
+            }
+        }
+        let WantedNode { id, typed_address, .. } = wanted;
+        Err(io::Error::other(format!(
+            "{reason}, and {typed_address} doesn't lead to the node {id} either"
+        )))
+    }
+
+    /// Connects to an address, and fails unless the node with this id answers there.
+    fn reach(&self, address: &str, id: &str) -> io::Result<Link> {
+        let mut link = self.log_in(address, FIRST_PATIENCE)?;
+        if mutants::on(Mutant::ImportTrustsAddress) {
+            return Ok(link);
+        }
+        // CLUSTER MYID would need a further permission.
+        let answering = Node::answering(&mut link)?;
+        if answering.id != id {
+            return Err(io::Error::other(format!("the node {} answers there", answering.id)));
+        }
+        Ok(link)
     }
 
     /// Connects as a replica. A server that doesn't know one of these settings does without it.
@@ -158,7 +230,8 @@ impl Server {
             return Ok(());
         }
         let masters = link.ask(&[b"SENTINEL", b"MASTERS"])?.ok()?;
-        let names = Vec::from_iter(masters.elements().iter().map(|master| field(master, "name")));
+        let names =
+            Vec::from_iter(masters.elements().iter().map(|master| master.field("name").text()));
         let master_name = match (master_name, &names[..]) {
             (Some(name), _) if names.contains(&name) => name.to_owned(),
             (None, [only]) => (*only).to_owned(),
@@ -170,12 +243,31 @@ impl Server {
             }
         };
         let others = link.ask(&[b"SENTINEL", b"SENTINELS", master_name.as_bytes()])?;
-        let others = others.elements().iter().map(|it| joined(field(it, "ip"), field(it, "port")));
+        let address_of = |it: &Reply| joined(it.field("ip").text(), it.field("port").text());
+        let others = others.elements().iter().map(address_of);
         let addresses = [self.address.clone()].into_iter().chain(others).collect();
         self.sentinels = Some(Sentinels { addresses, master_name });
         self.address =
             self.ask_sentinels().ok_or_else(|| io::Error::other("it names no master"))?;
         Ok(())
+    }
+
+    /// The error for a server that can't be examined, with advice on the usual mistakes.
+    pub fn unreachable(&self, error: &io::Error) -> Failure {
+        let mut reason = format!("{}: {error}", self.address).replace("--tls-ca", "--source-ca");
+        match (error.kind(), self.has_tls()) {
+            (io::ErrorKind::TimedOut, true) => {
+                reason += ": if that port has no TLS, write redis://, without --source-ca and --source-cert";
+            }
+            (io::ErrorKind::ConnectionReset, false) => {
+                reason += ": if that port has TLS, write rediss://"
+            }
+            _ => {}
+        }
+        if reason.contains("CertificateRequired") {
+            reason += ": it asks for a client certificate, so add --source-cert and --source-key";
+        }
+        Error::Unreachable(reason).into()
     }
 
     /// Whether sentinels say where the server is.
@@ -215,15 +307,4 @@ fn trust_of(plan: &Import) -> Result<Trust, Failure> {
         (Some(certificate), Some(key)) => Ok(trust.with_certificate(certificate, key)?),
         _ => Ok(trust),
     }
-}
-
-/// The value of a field in a list of names and values.
-fn field<'a>(fields: &'a Reply, name: &str) -> &'a str {
-    let pair = fields.elements().chunks_exact(2).find(|pair| pair[0].text() == name);
-    pair.map_or("", |pair| pair[1].text())
-}
-
-/// Makes an address, with brackets around a host of IPv6.
-pub fn joined(host: &str, port: &str) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }

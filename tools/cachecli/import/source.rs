@@ -7,15 +7,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
-use raftcache::client::Error;
 use raftcache::request::call::rdb::{Converter, Key, Partial, Product, Record};
 
+use super::cluster::Masters;
 use super::copy::Scope;
-use super::examine::{Examined, Topology, check_endings, explain};
+use super::examine::{Examined, check_endings, explain};
 use super::files::{self, Checked, Opened};
+use super::nodes::Node;
 use super::selection::Selection;
 use super::server::{Info, Server};
-use super::{Import, copy};
+use super::{Import, PATIENCE, copy};
 use crate::commands::Failure;
 
 /// The receiver of the records.
@@ -30,8 +31,8 @@ pub enum Stop {
 }
 
 pub enum Kind {
-    /// One server, or the masters of a Redis Cluster with the node that has named them.
-    Servers(Vec<Examined>, Option<(Server, Topology)>),
+    /// One server, or the masters of a Redis Cluster with their slots.
+    Servers(Vec<Examined>, Option<Masters>),
     /// One file, or the backups of several shards.
     Files(Vec<Checked>),
     /// A file that can be read only once, until it is.
@@ -95,26 +96,26 @@ impl<'a> Source<'a> {
         }
         self.selection.source_db = self.selection.source_db.or(named_db);
         let passed = server.pass_sentinel(self.plan.source_master.as_deref());
-        passed.map_err(|error| unreachable(&server, &error))?;
+        passed.map_err(|error| server.unreachable(&error))?;
         self.name.clone_from(&server.address);
         let examine = |server: Server| {
-            Examined::new(server.clone()).map_err(|error| unreachable(&server, &error))
+            Examined::new(server.clone()).map_err(|error| server.unreachable(&error))
         };
         let mut servers = vec![examine(server.clone())?];
         let mut cluster = None;
         if servers[0].is_in_cluster() {
-            match Topology::of(&server).ok().filter(|_| !self.plan.follow) {
+            let nodes = server.connect(PATIENCE).and_then(|mut link| Node::all(&mut link));
+            match nodes.ok().filter(|_| !self.plan.follow) {
                 None => self.doubt_part(Partial::ClusterNode)?,
-                Some(topology) => {
-                    topology.check(self.plan)?;
-                    let masters = topology.masters.keys().map(|address| server.at(address.clone()));
-                    servers = masters.map(examine).collect::<Result<_, _>>()?;
+                Some(nodes) => {
+                    let masters = Masters::find(&server, &nodes, self.plan)?;
+                    servers = masters.servers().map(examine).collect::<Result<_, _>>()?;
                     eprintln!(
                         "cachecli: this is a Redis Cluster, whose {} masters are read",
                         servers.len()
                     );
                     self.is_part_accepted.set(true);
-                    cluster = Some((server, topology));
+                    cluster = Some(masters);
                 }
             }
         }
@@ -199,19 +200,18 @@ impl<'a> Source<'a> {
             Kind::Servers(servers, cluster) => {
                 for examined in servers {
                     let has_libraries = self.selection.selects_libraries();
-                    let scope = Scope { used_dbs: examined.used_dbs(), has_libraries };
+                    let scope = Scope {
+                        used_dbs: examined.used_dbs(),
+                        has_libraries,
+                        has_expiry_times: false,
+                    };
                     let read = |converter: &mut Converter| {
                         copy::copy(&examined.server, &scope, converter, &self.progress)
                     };
                     self.convert(product, |_| true, take, read)?;
                 }
-                let Some((node, before)) = cluster else { return Ok(()) };
-                if Topology::of(node).map_err(Stop::Unreadable)? == *before {
-                    return Ok(());
-                }
-                let reason = "slots of the Redis Cluster have moved meanwhile, so keys may be \
-                              missing: import it again with --replace";
-                self.plan.doubt(reason).map_err(Stop::Failed)
+                let Some(masters) = cluster else { return Ok(()) };
+                masters.check_unchanged(self.plan).map_err(Stop::Failed)
             }
         }
     }
@@ -237,6 +237,8 @@ impl<'a> Source<'a> {
             let result = match record {
                 Record::Partial(partial) => self.doubt_part(partial),
                 Record::Library(_) if !self.selection.selects_libraries() => Ok(()),
+                // A shard's backup may have copies of keys that belong to another shard.
+                Record::Filtered(key) if !is_own(key) => Ok(()),
                 _ => take(record),
             };
             result.map_err(|error| failure = Some(error)).map_err(|()| "stopped".into())
@@ -249,22 +251,4 @@ impl<'a> Source<'a> {
 
 fn damaged(name: &str, error: &io::Error) -> Failure {
     Failure::Damaged(format!("cannot import {name}: {error}; nothing was written"))
-}
-
-fn unreachable(server: &Server, error: &io::Error) -> Failure {
-    let mut reason = format!("{}: {error}", server.address).replace("--tls-ca", "--source-ca");
-    match (error.kind(), server.has_tls()) {
-        (io::ErrorKind::TimedOut, true) => {
-            reason +=
-                ": if that port has no TLS, write redis://, without --source-ca and --source-cert";
-        }
-        (io::ErrorKind::ConnectionReset, false) => {
-            reason += ": if that port has TLS, write rediss://"
-        }
-        _ => {}
-    }
-    if reason.contains("CertificateRequired") {
-        reason += ": it asks for a client certificate, so add --source-cert and --source-key";
-    }
-    Error::Unreachable(reason).into()
 }

@@ -1,22 +1,21 @@
 //! Turns the replication stream of a source into the commands of steps.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use raftcache::mutants::{self, Mutant};
+use raftcache::request::call::rdb::downgraded;
+
+use super::limits::{STEP_SHARES, shares_of};
 use super::link::{Link, Reply};
-use super::position::{Place, Progress};
+use super::position::{Place, Position, Progress};
+use super::translate::{exact_trim, restorable};
 use super::writer::Writer;
+use super::{ended, field_expiry};
 use crate::commands::Failure;
 
 /// No node takes a transaction of this size.
 const MAX_BYTES: u64 = 64 << 20;
-
-const ANEW: &str = "To begin anew, run `cachecli import --finish` and `cachecli flushall`";
-
-/// The error for an import that can't go on.
-pub fn ended(reason: impl std::fmt::Display) -> Failure {
-    Failure::Condition(format!("{reason}. {ANEW}"))
-}
 
 /// The stream of a source, as far as it was read.
 pub struct Stream {
@@ -27,26 +26,31 @@ pub struct Stream {
     pub last_write: Option<String>,
     /// Whether a deletion is checked for being an expiry, which takes a further command.
     pub probes_deletions: bool,
+    /// The [shares](super::limits) that the commands of the next step may need.
+    shares: usize,
 }
 
 impl Stream {
     pub fn new(link: Link, place: Place) -> Self {
-        Self { link, place, last_write: None, probes_deletions: false }
+        Self { link, place, last_write: None, probes_deletions: false, shares: 0 }
     }
 
     /// Sends the commands that were read, together with the place after them.
-    pub fn store(&self, writer: &mut Writer) -> Result<(), Failure> {
+    pub fn store(&mut self, writer: &mut Writer) -> Result<(), Failure> {
+        self.shares = 0;
         writer.next.progress = Progress::Following(self.place.clone());
         writer.step()
     }
 
-    /// Fills a step with the commands that have arrived, or that begin within `wait`. It takes each
-    /// transaction whole or not at all. The inner error is that of the link.
+    /// Fills a step with the commands that have arrived, or that begin within `wait`. It may send
+    /// steps on the way, and then returns after about that time. It takes each transaction whole or
+    /// not at all. The inner error is that of the link.
     pub fn read(
         &mut self,
         writer: &mut Writer,
         mut wait: Duration,
     ) -> Result<io::Result<()>, Failure> {
+        let end = Instant::now() + wait;
         while !writer.target.is_full() {
             let start = self.link.offset;
             let commands = match next_commands(&mut self.link, std::mem::take(&mut wait)) {
@@ -57,14 +61,58 @@ impl Stream {
                 Ok(commands) => commands,
                 Err(error) => return Ok(Err(error)),
             };
-            // Functions can't be loaded in a step, so the commands before them are stored first.
-            if commands.iter().any(|it| is(it, "function")) {
-                self.store(writer)?;
-            }
-            commands.iter().try_for_each(|command| self.apply(writer, command.words()))?;
+            self.add_transaction(writer, commands)?;
             self.place.offset += self.link.offset - start;
+            self.allow_split(writer, self.place.clone());
+            if Instant::now() >= end {
+                break;
+            }
         }
         Ok(Ok(()))
+    }
+
+    /// Allows the step to be split behind the commands so far, which end at this place.
+    fn allow_split(&self, writer: &mut Writer, place: Place) {
+        let position = Position { progress: Progress::Following(place), ..writer.next };
+        writer.target.allow_split(position.to_string());
+    }
+
+    /// Adds a transaction or a single command to the step, or begins the next step with it.
+    fn add_transaction(
+        &mut self,
+        writer: &mut Writer,
+        mut commands: Vec<Reply>,
+    ) -> Result<(), Failure> {
+        let mut shares = 0;
+        let mut needs_earlier_ones = false;
+        for command in &commands {
+            let words = command.words();
+            if !writer.is_refused_whole {
+                shares += shares_of(&words);
+            }
+            // Functions can't be loaded in a step, and a lookup has to see the earlier writes.
+            needs_earlier_ones |= is(command, "function") || field_expiry::needs_lookup(&words);
+        }
+        let may_exceed_limit = shares > 0 && self.shares > 0 && self.shares + shares > STEP_SHARES;
+        if may_exceed_limit || needs_earlier_ones {
+            self.store(writer)?;
+        }
+        self.shares += shares;
+
+        let Writer { selection, target, .. } = &mut *writer;
+        let ask = &mut |db: u64, words: &[&[u8]]| match selection.selects_db(db) {
+            true => target.ask(selection.db_here(db), words).map(Some),
+            false => Ok(None),
+        };
+        field_expiry::translate(&mut commands, self.place.db, ask)?;
+        for (number, command) in (1..).zip(&commands) {
+            self.apply(writer, command.words())?;
+            if mutants::on(Mutant::SourceTransactionSplit) {
+                let offset = self.place.offset + number;
+                self.allow_split(writer, Place { offset, ..self.place.clone() });
+            }
+        }
+        Ok(())
     }
 
     fn apply(&mut self, writer: &mut Writer, words: Vec<&[u8]>) -> Result<(), Failure> {
@@ -126,8 +174,14 @@ impl Stream {
             _ => self.last_write = Some(name.to_ascii_uppercase().escape_ascii().to_string()),
         }
         writer.counts.commands += 1;
-        let trims = matches!(name, b"xadd" | b"xtrim");
-        writer.target.push(db, &if trims { exact_trim(words) } else { words }, 0);
+        match (name, &words[..]) {
+            (b"xadd" | b"xtrim", _) => writer.target.push(db, &exact_trim(words), 0),
+            (b"restore", [_, key, _, payload, options @ ..]) => {
+                let payload = restorable(self.place.db, key, payload).map_err(ended)?;
+                writer.target.push(db, &[&words[..3], &[&payload], options].concat(), 0);
+            }
+            _ => writer.target.push(db, &words, 0),
+        }
         Ok(())
     }
 }
@@ -169,11 +223,13 @@ fn within_database<'a>(
 /// Repeats a change of the functions, in a form that does no harm if it is sent twice.
 fn change_functions(writer: &mut Writer, words: &[&[u8]]) -> Result<(), Failure> {
     let keyword = |i| words.get(i).map(|it: &&[u8]| it.to_ascii_lowercase()).unwrap_or_default();
+    let accepted;
     let repeatable: &[&[u8]] = match words {
         [_, _, .., text] if keyword(1) == b"load" => &[b"FUNCTION", b"LOAD", b"REPLACE", text],
         [_, _, payload, ..] if keyword(1) == b"restore" => {
             let policy: &[u8] = if keyword(3) == b"flush" { b"FLUSH" } else { b"REPLACE" };
-            &[b"FUNCTION", b"RESTORE", payload, policy]
+            accepted = downgraded(payload).map_err(ended)?;
+            &[b"FUNCTION", b"RESTORE", &accepted, policy]
         }
         _ => words,
     };
@@ -182,23 +238,6 @@ fn change_functions(writer: &mut Writer, words: &[&[u8]]) -> Result<(), Failure>
         Reply::Error(text) if text != "ERR Library not found" => Err(ended(text)),
         _ => Ok(()),
     }
-}
-
-/// Removes the options without effect from XADD or XTRIM. Redis replicates `~` as `=`, but leaves a
-/// LIMIT behind it, which it accepts only from a master.
-fn exact_trim(mut words: Vec<&[u8]>) -> Vec<&[u8]> {
-    let mut at = 2;
-    while let Some(word) = words.get(at) {
-        match &word.to_ascii_lowercase()[..] {
-            b"maxlen" | b"minid" if words.get(at + 1).is_some_and(|it| it == b"=") => at += 3,
-            b"maxlen" | b"minid" => at += 2,
-            b"nomkstream" => at += 1,
-            b"keepref" => _ = words.remove(at),
-            b"limit" if at + 1 < words.len() => drop(words.drain(at..at + 2)),
-            _ => break,
-        }
-    }
-    words
 }
 
 fn is(command: &Reply, name: &str) -> bool {

@@ -3,6 +3,7 @@
 //! Commands travel in transactions that begin with `IMPORT STEP old new`, which the cluster runs
 //! only at the position `old`. So a transaction without a reply is simply sent again, to any node.
 //! Several are under way at once. If one isn't run, the later ones aren't either.
+//! A step that is refused is [split](Step::split), and its parts are sent before the later ones.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,8 +11,9 @@ use std::time::Instant;
 
 use raftcache::client::{Error, dialled};
 
-use super::link::{Link, Reply, encode};
+use super::link::{Link, Reply};
 use super::position::Position;
+use super::step::{Batch, Step};
 use super::{PATIENCE, PAUSE};
 use crate::args::Options;
 use crate::commands::Failure;
@@ -39,56 +41,15 @@ const FINAL: [&str; 9] = [
     "CROSSSLOT",
 ];
 
-/// Encoded commands.
-#[derive(Default)]
-struct Batch {
-    bytes: Vec<u8>,
-    count: usize,
-    /// The database that the last of them has selected.
-    db: Option<u64>,
-    /// The memory that they need beyond their words.
-    memory_bytes: usize,
-    work: usize,
-    /// The places of the commands that ask for a TTL, counted from 1.
-    probes: Vec<usize>,
-}
-
-/// A transaction whose reply is missing.
-struct Step {
+/// A step whose reply is missing.
+struct Sent {
+    step: Step,
     batch: Batch,
-    /// The position after it.
-    position: String,
 }
 
-/// The work that one entry of the log may do, counted in strings of the largest size.
-const ENTRY_WORK: usize = 4;
-
-/// The most work that a command can cause with the stored values, whatever its own size.
-fn work_of(name: &[u8]) -> usize {
-    match &name.to_ascii_lowercase()[..] {
-        b"append" | b"copy" | b"move" | b"rename" | b"renamenx" | b"setrange" => 1,
-        b"bitop" | b"georadius" | b"georadiusbymember" | b"sort" => ENTRY_WORK,
-        name if name.ends_with(b"store") && name != b"restore" => ENTRY_WORK,
-        _ => 0,
-    }
-}
-
-impl Batch {
-    /// The size by which batches are limited. A payload may expand in the node.
-    fn weight_bytes(&self) -> usize {
-        self.bytes.len() + self.memory_bytes / 4
-    }
-
-    fn push(&mut self, words: &[&[u8]]) {
-        encode(words, &mut self.bytes);
-        self.count += 1;
-    }
-
-    fn push_in(&mut self, db: u64, words: &[&[u8]]) {
-        if self.db.replace(db) != Some(db) {
-            self.push(&[b"SELECT", db.to_string().as_bytes()]);
-        }
-        self.push(words);
+impl Sent {
+    fn of(step: Step) -> Self {
+        Self { batch: step.encode(), step }
     }
 }
 
@@ -108,9 +69,9 @@ pub struct Target<'a> {
     /// The position after all steps that were sent, and after those that are known to be stored.
     pub position: String,
     pub stored: String,
-    filling: Batch,
+    filling: Step,
     /// The steps without a reply. A link that exists has sent them all.
-    sent: VecDeque<Step>,
+    sent: VecDeque<Sent>,
     /// Whether a reply has shown that a command has failed.
     pub has_failed: bool,
     /// Whether the reply to a stored step was lost, so that a command may have failed unseen.
@@ -128,7 +89,7 @@ impl<'a> Target<'a> {
             has_connected: false,
             position: String::new(),
             stored: String::new(),
-            filling: Batch::default(),
+            filling: Step::default(),
             sent: VecDeque::new(),
             has_failed: false,
             has_lost_reply: false,
@@ -143,19 +104,21 @@ impl<'a> Target<'a> {
 
     /// Adds PTTL or HPTTL to the next step. Its reply counts for [`Self::has_probed_living`].
     pub fn push_probe(&mut self, db: u64, words: &[&[u8]]) {
-        self.filling.push_in(db, words);
-        self.filling.probes.push(self.filling.count);
+        self.filling.push_probe(db, words);
     }
 
     /// Adds a command to the next step.
     pub fn push(&mut self, db: u64, words: &[&[u8]], memory_bytes: usize) {
-        self.filling.push_in(db, words);
-        self.filling.memory_bytes += memory_bytes;
-        self.filling.work += words.first().map_or(0, |name| work_of(name));
+        self.filling.push(db, words, memory_bytes);
+    }
+
+    /// Allows the next step to be split behind the commands so far, which lead to this position.
+    pub fn allow_split(&mut self, position: String) {
+        self.filling.allow_split(position);
     }
 
     pub fn is_full(&self) -> bool {
-        self.filling.weight_bytes() >= BATCH_BYTES || self.filling.work >= ENTRY_WORK
+        self.filling.weight_bytes() >= BATCH_BYTES
     }
 
     /// Sends the commands as one step to a new position, without waiting for its reply.
@@ -163,22 +126,15 @@ impl<'a> Target<'a> {
         while self.sent.len() >= MAX_SENT_STEPS || self.sent_bytes() >= MAX_SENT_BYTES {
             self.settle_oldest()?;
         }
-        let commands = std::mem::take(&mut self.filling);
-        let (probes, memory_bytes) = (commands.probes, commands.memory_bytes);
-        let mut batch = Batch { probes, memory_bytes, ..Batch::default() };
-        batch.push(&[b"MULTI"]);
-        batch.push(&[b"IMPORT", b"STEP", self.position.as_bytes(), position.as_bytes()]);
-        batch.bytes.extend(commands.bytes);
-        batch.count += commands.count;
-        batch.push(&[b"EXEC"]);
-        self.link.take_if(|link| link.write(&batch.bytes).is_err());
-        self.position.clone_from(&position);
-        self.sent.push_back(Step { batch, position });
+        let from = std::mem::replace(&mut self.position, position.clone());
+        let sent = Sent::of(std::mem::take(&mut self.filling).between(from, position));
+        self.link.take_if(|link| link.write(&sent.batch.bytes).is_err());
+        self.sent.push_back(sent);
         Ok(())
     }
 
     fn sent_bytes(&self) -> usize {
-        self.sent.iter().map(|step| step.batch.weight_bytes()).sum()
+        self.sent.iter().map(|sent| sent.step.weight_bytes()).sum()
     }
 
     /// Waits until all steps are stored, and names their commands that have failed.
@@ -190,37 +146,42 @@ impl<'a> Target<'a> {
     }
 
     fn settle_oldest(&mut self) -> Result<(), Failure> {
-        let Some(step) = self.sent.pop_front() else { return Ok(()) };
-        match self.link.as_mut().map(|link| receive(link, &step.batch)) {
+        let Some(oldest) = self.sent.pop_front() else { return Ok(()) };
+        match self.link.as_mut().map(|link| receive(link, &oldest.batch)) {
             Some(Ok(Reply::List(replies))) => {
-                self.confirm(step, &replies);
+                self.confirm(oldest, &replies);
                 Ok(())
             }
             Some(Ok(Reply::Error(text))) if is_final(&text) => {
                 // A shard that has stored its part may still run those of the later steps.
-                for later in std::mem::take(&mut self.sent) {
+                let mut unsettled = std::mem::take(&mut self.sent);
+                for later in &unsettled {
                     self.link.take_if(|link| receive(link, &later.batch).is_err());
                 }
-                Err(refused(text))
+                split(oldest.step, text, &mut unsettled)?;
+                self.send_again(unsettled)
             }
             _ => {
                 self.link = None;
-                self.sent.push_front(step);
-                self.send_again()
+                let mut unsettled = std::mem::take(&mut self.sent);
+                unsettled.push_front(oldest);
+                self.send_again(unsettled)
             }
         }
     }
 
-    /// Sends all steps without a reply again, one at a time.
-    fn send_again(&mut self) -> Result<(), Failure> {
+    /// Sends steps again, one at a time, and splits those that are refused.
+    fn send_again(&mut self, mut unsettled: VecDeque<Sent>) -> Result<(), Failure> {
         let mut is_unsure = false;
-        for step in std::mem::take(&mut self.sent) {
-            if let Reply::List(replies) = self.exchange(&step.batch)?.ok().map_err(refused)? {
-                self.confirm(step, &replies);
-            } else {
-                // An earlier attempt may have stored it.
-                is_unsure = true;
-                self.has_probed_living |= !step.batch.probes.is_empty();
+        while let Some(sent) = unsettled.pop_front() {
+            match self.exchange(&sent.batch)? {
+                Reply::List(replies) => self.confirm(sent, &replies),
+                Reply::Error(text) => split(sent.step, text, &mut unsettled)?,
+                // An earlier attempt may have stored it, in all shards or in some.
+                _ => {
+                    is_unsure = true;
+                    self.has_probed_living |= !sent.batch.probes.is_empty();
+                }
             }
         }
         if !is_unsure {
@@ -240,13 +201,13 @@ impl<'a> Target<'a> {
         }
     }
 
-    fn confirm(&mut self, Step { batch, position }: Step, replies: &[Reply]) {
+    fn confirm(&mut self, Sent { step, batch }: Sent, replies: &[Reply]) {
         if replies.iter().any(|reply| matches!(reply, Reply::Error(_) | Reply::Nil)) {
             self.name_failures(&batch, replies);
         }
         let is_living = |&place: &usize| replies.get(place).is_none_or(|ttl| !has_expired(ttl));
         self.has_probed_living |= batch.probes.iter().any(is_living);
-        self.stored = position;
+        self.stored = step.to;
     }
 
     fn name_failures(&mut self, batch: &Batch, replies: &[Reply]) {
@@ -287,7 +248,7 @@ impl<'a> Target<'a> {
         let State { position, failures } = self.state()?;
         self.stored.clone_from(&position);
         self.position = position;
-        self.filling = Batch::default();
+        self.filling = Step::default();
         Ok(failures)
     }
 
@@ -370,6 +331,14 @@ impl<'a> Target<'a> {
         self.has_connected = true;
         Ok(result)
     }
+}
+
+/// Puts the halves of a refused step before the other unsettled ones. Fails if it can't be split.
+fn split(step: Step, refusal: String, unsettled: &mut VecDeque<Sent>) -> Result<(), Failure> {
+    let (first, second) = step.split().ok_or_else(|| refused(refusal))?;
+    unsettled.push_front(Sent::of(second));
+    unsettled.push_front(Sent::of(first));
+    Ok(())
 }
 
 /// Reads the replies to a batch. Returns the first error, or else the last reply.

@@ -54,8 +54,8 @@ impl Value {
 
 #[derive(Default)]
 struct Comparison {
-    /// The keys of the source, by their database here and their name. One that the cluster has shown
-    /// has no value any more, since a scan may show it again.
+    /// The keys of the source, by their database here and their name. One that is counted already
+    /// has no value any more, so that it isn't counted again.
     keys: BTreeMap<(u64, Vec<u8>), Option<Value>>,
     /// The libraries of the source, and those of the cluster.
     libraries: [BTreeSet<Vec<u8>>; 2],
@@ -79,6 +79,10 @@ impl Comparison {
                 let value = Value { digest, deadline_ms: key.deadline_ms };
                 self.keys.insert((db_here(key.db), key.name.to_vec()), Some(value));
             }
+            Record::LostKey(key, reason) => {
+                self.keys.insert((db_here(key.db), key.name.to_vec()), None);
+                self.differs(key.describe(reason));
+            }
             Record::Library(text) => _ = self.libraries[0].insert(text.to_vec()),
             Record::Lost(what) => self.differs(what),
             _ => {}
@@ -97,6 +101,13 @@ impl Comparison {
                 match difference {
                     Some(remark) => self.differs(key.describe(remark)),
                     None => self.equal += 1,
+                }
+            }
+            Record::LostKey(key, reason) => {
+                let before = self.keys.insert((key.db, key.name.to_vec()), None);
+                let is_counted = matches!(before, Some(None));
+                if !is_counted {
+                    self.differs(key.describe(reason));
                 }
             }
             Record::Library(text) => _ = self.libraries[1].insert(text.to_vec()),
@@ -155,7 +166,11 @@ pub fn run(mut source: Source, node: &Server, progress: &ProgressBar) -> Outcome
         Ok(())
     };
     let converter = &mut Converter { product, selects: &|key| here.selects(key), take };
-    let scope = Scope { used_dbs: None, has_libraries: selection.selects_libraries() };
+    let scope = Scope {
+        used_dbs: None,
+        has_libraries: selection.selects_libraries(),
+        has_expiry_times: true,
+    };
     let scanned = node
         .connect(PATIENCE)
         .and_then(|mut link| copy::scan(&mut link, &scope, converter, progress));

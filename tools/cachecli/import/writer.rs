@@ -22,17 +22,28 @@ use crate::commands::Failure;
 /// The time for which a temporary key outlives the last step that has added to it.
 const TEMPORARY_TTL_MS: &[u8] = b"3600000";
 
+/// The keys of the source. Each is in exactly one of these counts.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct KeyCounts {
+    /// The keys that were sent, also if the cluster has refused them.
+    pub sent: u64,
+    pub expired: u64,
+    /// The keys that the options don't select.
+    pub filtered: u64,
+    /// The keys that can't be imported, or that were taken back.
+    pub left_out: u64,
+}
+
 #[derive(Default)]
 pub struct Counts {
-    /// The keys that were sent, also if the cluster has refused them.
-    pub keys: u64,
+    pub keys: KeyCounts,
     /// The texts of the libraries that the cluster has now.
     pub libraries: BTreeSet<Vec<u8>>,
     /// The commands of the replication stream.
     pub commands: u64,
-    /// The things that weren't sent, or were taken back.
-    pub lost: u64,
-    /// The failures that the cluster has counted for those.
+    /// The things besides keys that are left out, such as libraries.
+    pub other_losses: u64,
+    /// The failures that the cluster has counted for the parts of large keys.
     pub explained_failures: u64,
     /// The times that another client has changed the functions while the source was followed.
     pub foreign_library_changes: u64,
@@ -52,10 +63,13 @@ struct Large {
 
 /// The key to which the next commands belong.
 enum Current {
-    LeftOut,
+    /// There is none, or its command is dropped.
+    None,
     /// It has one command, for this database.
     Small(u64),
     Large(Large),
+    /// It is large, and counted already as expired or left out.
+    SkippedLarge,
 }
 
 pub struct Writer<'a> {
@@ -66,6 +80,8 @@ pub struct Writer<'a> {
     pub replaces: bool,
     /// Whether the cluster is known to have format 4.
     pub has_format_4: bool,
+    /// Whether the leaders of all shards are known to refuse a step whole if it exceeds a limit.
+    pub is_refused_whole: bool,
     pub counts: Counts,
     /// The database in which the replication stream begins.
     pub stream_db: u64,
@@ -90,10 +106,11 @@ impl<'a> Writer<'a> {
             },
             replaces: false,
             has_format_4: false,
+            is_refused_whole: false,
             counts: Counts::default(),
             stream_db: 0,
             progress,
-            current: Current::LeftOut,
+            current: Current::None,
             libraries: None,
         }
     }
@@ -130,19 +147,20 @@ impl<'a> Writer<'a> {
     pub fn take(&mut self, record: Record) -> Result<(), Failure> {
         match record {
             Record::Key(key) => {
-                // Writing a key that has expired would delete a living one of its name.
-                let db = self.db_for(key).filter(|_| !self.has_passed(key.deadline_ms));
-                self.current = db.map_or(Current::LeftOut, Current::Small);
-                self.counts.keys += u64::from(matches!(self.current, Current::Small(_)));
+                self.current = Current::None;
+                if let Some(db) = self.admit(key) {
+                    self.current = Current::Small(db);
+                    self.counts.keys.sent += 1;
+                }
             }
             Record::LargeKey(key, temporary) => self.begin_large(key, temporary)?,
             Record::Command(words, memory_bytes) => self.add(words, memory_bytes)?,
             Record::LargeKeyEnd => self.end_large()?,
             Record::Library(text) => self.load_library(text)?,
-            Record::Lost(what) => {
-                self.drop_large();
-                self.lose(&what);
-            }
+            Record::LostKey(key, reason) => self.lose_current(key, reason)?,
+            Record::Filtered(_) => self.counts.keys.filtered += 1,
+            Record::Expired => self.counts.keys.expired += 1,
+            Record::Lost(what) => self.lose(&what),
             Record::Notice(what) => {
                 self.progress.suspend(|| warn(format!("{what} aren't imported")))
             }
@@ -152,17 +170,36 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
+    /// Reports data that is left out, and is no key.
     fn lose(&mut self, what: &str) {
-        self.counts.lost += 1;
+        self.counts.other_losses += 1;
         self.progress.suspend(|| name_loss(what));
     }
 
     fn lose_key(&mut self, key: &Key, reason: &str) {
-        self.lose(&key.describe(reason));
+        self.counts.keys.left_out += 1;
+        self.progress.suspend(|| name_loss(&key.describe(reason)));
     }
 
-    /// The database here for a key, unless there is none, so that the key is left out.
-    fn db_for(&mut self, key: &Key) -> Option<u64> {
+    /// Leaves a key out. A large one can turn out unfit after it has begun.
+    fn lose_current(&mut self, key: &Key, reason: &str) -> Result<(), Failure> {
+        match std::mem::replace(&mut self.current, Current::None) {
+            Current::SkippedLarge => return Ok(()),
+            Current::Large(large) => _ = self.explain_failures(&large)?,
+            Current::None | Current::Small(_) => {}
+        }
+        self.drop_large();
+        self.lose_key(key, reason);
+        Ok(())
+    }
+
+    /// Returns the database here for a key that is to be written. Any other key is counted.
+    fn admit(&mut self, key: &Key) -> Option<u64> {
+        // Writing a key that has expired would delete a living one of its name.
+        if self.has_passed(key.deadline_ms) {
+            self.counts.keys.expired += 1;
+            return None;
+        }
         let db = self.selection.db_here(key.db);
         if db >= DATABASES.into() {
             self.lose_key(key, "the databases are 0 to 15");
@@ -199,21 +236,19 @@ impl<'a> Writer<'a> {
                     self.target.push(temporary.db, &renewal, 0);
                 }
             }
-            Current::Large(_) | Current::LeftOut => {}
+            Current::Large(_) | Current::SkippedLarge | Current::None => {}
         }
         if self.target.is_full() {
-            self.progress.set_message(format!("{} keys", self.counts.keys));
+            self.progress.set_message(format!("{} keys", self.counts.keys.sent));
             self.step()?;
         }
         Ok(())
     }
 
     fn begin_large(&mut self, key: &Key, temporary: &str) -> Result<(), Failure> {
-        self.current = Current::LeftOut;
-        let Some(db) = self.db_for(key).filter(|_| !self.has_passed(key.deadline_ms)) else {
-            return Ok(());
-        };
-        // A scan may list a key twice, so the pending commands count too.
+        self.current = Current::SkippedLarge;
+        let Some(db) = self.admit(key) else { return Ok(()) };
+        // The failures of the pending commands must not count for this key.
         self.step()?;
         if !self.replaces && self.target.ask(db, &[b"EXISTS", key.name])?.text() != "0" {
             self.lose_key(key, EXISTS);
@@ -236,7 +271,7 @@ impl<'a> Writer<'a> {
 
     /// Deletes the temporary key, if there is one.
     pub fn drop_large(&mut self) {
-        self.current = Current::LeftOut;
+        self.current = Current::None;
         if let Progress::Building(Temporary { db, name }) = std::mem::take(&mut self.next.progress)
         {
             self.target.push(db, &[b"DEL", name.as_bytes()], 0);
@@ -244,29 +279,33 @@ impl<'a> Writer<'a> {
     }
 
     fn end_large(&mut self) -> Result<(), Failure> {
-        if let Current::Large(large) = std::mem::replace(&mut self.current, Current::LeftOut)
-            && large.has_begun
-        {
-            match self.rename(&large)? {
-                None => self.counts.keys += 1,
-                Some(reason) => {
-                    self.lose_key(
-                        &Key { db: large.source_db, name: &large.name, deadline_ms: None },
-                        reason,
-                    );
-                }
+        if let Current::Large(large) = std::mem::replace(&mut self.current, Current::None) {
+            let failures = self.explain_failures(&large)?;
+            // It hasn't begun if all its fields have expired.
+            if !large.has_begun || self.has_passed(large.deadline_ms) {
+                self.counts.keys.expired += 1;
+            } else if let Some(reason) = self.rename(&large, failures)? {
+                let key = Key { db: large.source_db, name: &large.name, deadline_ms: None };
+                self.lose_key(&key, reason);
+            } else {
+                self.counts.keys.sent += 1;
             }
         }
         self.drop_large();
         Ok(())
     }
 
-    /// Gives a large key its name and its deadline, if it is whole. Returns the reason if it isn't.
-    fn rename(&mut self, large: &Large) -> Result<Option<&'static str>, Failure> {
-        let (db, temporary) = (large.temporary.db, large.temporary.name.as_bytes());
+    /// Returns the number of failures since a large key has begun. They stand for no further keys.
+    fn explain_failures(&mut self, large: &Large) -> Result<u64, Failure> {
         self.step()?;
         let failures = self.target.state()?.failures.saturating_sub(large.failures_before);
         self.counts.explained_failures += failures;
+        Ok(failures)
+    }
+
+    /// Gives a large key its name and its deadline, if it is whole. Returns the reason if it isn't.
+    fn rename(&mut self, large: &Large, failures: u64) -> Result<Option<&'static str>, Failure> {
+        let (db, temporary) = (large.temporary.db, large.temporary.name.as_bytes());
         if self.target.ask(db, &[b"PTTL", temporary])?.number().is_none_or(|ttl_ms| ttl_ms <= 0) {
             return Ok(Some("a part of it was evicted or deleted on the way"));
         }

@@ -13,7 +13,9 @@ use crate::types::stream::Id;
 const HYPERLOGLOG: &[u8] = b"HYLL";
 const CACHED_COUNT: std::ops::Range<usize> = 8..16;
 
-#[derive(Default)]
+/// The hash of one value. It takes the parts from a decoder, or from the replies of a server. Ids of
+/// stream entries are given as text.
+#[derive(Debug, Default)]
 pub struct Digester {
     /// Fields whose deadline is not after this Unix time count as absent.
     now_ms: u64,
@@ -26,6 +28,7 @@ pub struct Digester {
 }
 
 impl Digester {
+    /// Begins a value, without the fields that expire by this Unix time.
     pub fn new(now_ms: u64) -> Self {
         Self { now_ms, ..Self::default() }
     }
@@ -33,6 +36,64 @@ impl Digester {
     /// Returns the hash; `None` if the value has no part.
     pub fn finish(self) -> Outcome<Option<u64>> {
         if self.has_lost { Err(TOO_LARGE) } else { Ok((self.parts > 0).then_some(self.sum)) }
+    }
+
+    fn add(&mut self, hash: u64) {
+        self.sum = self.sum.wrapping_add(hash);
+        self.parts += 1;
+    }
+
+    /// Takes a whole string.
+    pub fn string(&mut self, value: &[u8]) {
+        if value.starts_with(HYPERLOGLOG) && value.len() >= CACHED_COUNT.end {
+            self.add(hash(0, &[&value[..CACHED_COUNT.start], &value[CACHED_COUNT.end..]]));
+        } else {
+            self.add(hash(1, &[value]));
+        }
+    }
+
+    /// Takes the next element of a list.
+    pub fn element(&mut self, element: &[u8]) {
+        self.add(hash(2, &[&self.parts.to_le_bytes(), element]));
+    }
+
+    /// Takes a member of a set.
+    pub fn member(&mut self, member: &[u8]) {
+        self.add(hash(3, &[member]));
+    }
+
+    /// Takes a member of a sorted set.
+    pub fn scored(&mut self, member: &[u8], score: f64) {
+        // Adding 0 turns a negative zero into a positive one.
+        self.add(hash(4, &[member, &(score + 0.0).to_le_bytes()]));
+    }
+
+    /// Takes a field of a hash, with the Unix time at which it expires.
+    pub fn field(&mut self, name: &[u8], value: &[u8], deadline_ms: Option<u64>) {
+        if deadline_ms.is_none_or(|ms| ms > self.now_ms) {
+            self.add(hash(5, &[name, value, &deadline_ms.unwrap_or(0).to_le_bytes()]));
+        }
+    }
+
+    /// Takes an entry of a stream, with each field followed by its value.
+    pub fn entry(&mut self, id: &[u8], words: &[&[u8]]) {
+        self.add(hash(6, &[&[id], words].concat()));
+    }
+
+    /// Takes the last id that a stream has generated.
+    pub fn last_id(&mut self, id: &[u8]) {
+        self.add(hash(7, &[id]));
+    }
+
+    /// Takes a group of a stream, with the last id that it has delivered.
+    pub fn group(&mut self, name: &[u8], last_id: &[u8]) {
+        self.group = name.to_vec();
+        self.add(hash(8, &[name, last_id]));
+    }
+
+    /// Takes a pending entry of the last group. The consumer is empty if the entry has none.
+    pub fn pending(&mut self, consumer: &[u8], id: &[u8]) {
+        self.add(hash(9, &[&self.group, consumer, id]));
     }
 }
 
@@ -55,37 +116,20 @@ impl Sink for Digester {
     }
 
     fn take(&mut self, part: Part) -> Outcome<()> {
-        let hash = match part {
-            Part::String(value)
-                if value.starts_with(HYPERLOGLOG) && value.len() >= CACHED_COUNT.end =>
-            {
-                hash(0, &[&value[..CACHED_COUNT.start], &value[CACHED_COUNT.end..]])
-            }
-            Part::String(value) => hash(1, &[value]),
-            Part::Element(element) => hash(2, &[&self.parts.to_le_bytes(), element]),
-            Part::Member(member) => hash(3, &[member]),
-            // Adding 0 turns a negative zero into a positive one.
-            Part::Scored(member, score) => hash(4, &[member, &(score + 0.0).to_le_bytes()]),
-            Part::Field { deadline_ms: Some(ms), .. } if ms <= self.now_ms => return Ok(()),
-            Part::Field { name, value, deadline_ms } => {
-                hash(5, &[name, value, &deadline_ms.unwrap_or(0).to_le_bytes()])
-            }
-            Part::Entry(id, words) => hash(6, &[&[&text(id)[..]], words].concat()),
-            Part::Counters(counters) => hash(7, &[&text(counters.last)]),
-            Part::Group { name, last, .. } => {
-                self.group = name.to_vec();
-                hash(8, &[name, &text(last)])
-            }
-            Part::Consumer { name, .. } => {
-                self.consumer = name.to_vec();
-                return Ok(());
-            }
-            Part::Pending(_) => return Ok(()),
-            Part::Owned(id) => hash(9, &[&self.group, &self.consumer, &text(id)]),
-            Part::Released(id) => hash(9, &[&self.group, b"", &text(id)]),
-        };
-        self.sum = self.sum.wrapping_add(hash);
-        self.parts += 1;
+        match part {
+            Part::String(value) => self.string(value),
+            Part::Element(element) => self.element(element),
+            Part::Member(member) => self.member(member),
+            Part::Scored(member, score) => self.scored(member, score),
+            Part::Field { name, value, deadline_ms } => self.field(name, value, deadline_ms),
+            Part::Entry(id, words) => self.entry(&text(id), words),
+            Part::Counters(counters) => self.last_id(&text(counters.last)),
+            Part::Group { name, last, .. } => self.group(name, &text(last)),
+            Part::Consumer { name, .. } => self.consumer = name.to_vec(),
+            Part::Pending(_) => {}
+            Part::Owned(id) => self.pending(&self.consumer.clone(), &text(id)),
+            Part::Released(id) => self.pending(b"", &text(id)),
+        }
         Ok(())
     }
 }

@@ -1,0 +1,30 @@
+//! Rewrites the commands of a replication stream that a node wouldn't accept as they are.
+//!
+//! The results are commands that version 0.4 applies too. Teaching the nodes the source's forms would
+//! let those of a mixed cluster apply the same entry differently.
+
+use std::borrow::Cow;
+
+use raftcache::request::call::rdb::{Key, downgraded};
+
+/// Removes the options without effect from XADD or XTRIM. Redis replicates `~` as `=`, but leaves a
+/// LIMIT behind it, which it accepts only from a master.
+pub fn exact_trim(mut words: Vec<&[u8]>) -> Vec<&[u8]> {
+    let mut at = 2;
+    while let Some(word) = words.get(at) {
+        match &word.to_ascii_lowercase()[..] {
+            b"maxlen" | b"minid" if words.get(at + 1).is_some_and(|it| it == b"=") => at += 3,
+            b"maxlen" | b"minid" => at += 2,
+            b"nomkstream" => at += 1,
+            b"keepref" => _ = words.remove(at),
+            b"limit" if at + 1 < words.len() => drop(words.drain(at..at + 2)),
+            _ => break,
+        }
+    }
+    words
+}
+
+/// Returns the payload of a RESTORE in a version that nodes accept, or says which key has none.
+pub fn restorable<'a>(db: u64, name: &[u8], payload: &'a [u8]) -> Result<Cow<'a, [u8]>, String> {
+    downgraded(payload).map_err(|reason| Key { db, name, deadline_ms: None }.describe(reason))
+}
