@@ -221,6 +221,16 @@ mutants! {
     BundleHidesEntries,
     /// A backup begins before its node has applied all that is committed.
     BackupWithoutReadIndex,
+    /// An upload deletes all old sets, however few are left.
+    NewestSetsPruned,
+    /// Sets from the future count among the newest sets that an upload keeps.
+    FutureSetsCount,
+    /// A set is deleted in one step, with its old versions and in any order of its files.
+    SetPurged,
+    /// An upload creates the folder or the bucket that is named as its place.
+    MissingPlaceCreated,
+    /// A backup's copy in a folder isn't synced.
+    CopyNotSynced,
     /// A read that is served between turns waits neither for writes of its connection nor for log
     /// time.
     ReadsWaitForNothing,
@@ -313,6 +323,10 @@ mutants! {
     ReplacedEntryRewound,
     /// A rewind applies the uncommitted entries before a gap, which the gap may have replaced.
     ReplacedTailRewound,
+    /// A node prunes its history by age although its clock doesn't agree with the cluster's.
+    HistoryPrunedByOwnClock,
+    /// A snapshot in the history is as old as the time of its file says.
+    HistoryDatedByOwnClock,
     /// Keys expire while an import follows its source, which may have renewed them.
     FollowedKeysExpire,
     /// A shard applies a write to a slot that it doesn't serve, because it trusts the sender's map.

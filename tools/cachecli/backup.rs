@@ -20,6 +20,9 @@ use crate::output::Shown;
 mod download;
 mod hold;
 mod parts;
+mod place;
+mod rclone;
+mod sets;
 mod upload;
 
 use download::Target;

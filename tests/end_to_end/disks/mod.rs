@@ -5,4 +5,5 @@ pub mod disasters;
 mod full_disk;
 mod history;
 mod snapshots;
+mod uploads;
 mod wrong_disks;

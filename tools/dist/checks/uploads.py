@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import unittest
@@ -44,12 +45,35 @@ class Uploads(Network):
         (unfinished / "complete").unlink()
 
         self.start(3002)
-        cachecli(3002, "backup", "other", UPLOAD, "--keep-days=1")
+        cachecli(3002, "backup", "other", UPLOAD, "--keep-days=1", "--keep-at-least=1")
         self.assertTrue((old / "first.backup").exists())
         cachecli(3001, "backup", "local", UPLOAD, "--keep-days=1")
+        self.assertTrue((old / "complete").exists())
+        cachecli(3001, "backup", "local", UPLOAD, "--keep-days=1", "--keep-at-least=1")
+        self.assertFalse(old.exists())
         left = {file.parent for file in sets.glob("*/first.backup")}
-        self.assertEqual(len(left), 4)
+        self.assertEqual(len(left), 5)
         self.assertLess({recent, unfinished, sets / "kept-by-hand"}, left)
+
+    def test_no_bucket_is_created_and_no_old_version_is_deleted(self) -> None:
+        sets = self.start(3001)
+        with self.assertRaisesRegex(AssertionError, "(?s)exit code 4.*bucket doesn't exist"):
+            cachecli(3001, "backup", "local", "--upload=s3:bukcet/cache")
+        self.assertEqual(os.listdir("s3"), ["bucket"])
+
+        cachecli(3001, "backup", "local", UPLOAD)
+        [first] = sets.iterdir()
+        old = first.rename(sets / "2020-01-01T000000Z-0000")
+        logging = "RCLONE_DUMP=headers", "RCLONE_LOG_LEVEL=DEBUG", "RCLONE_LOG_FILE=requests"
+        backup = "cachecli", "--addr=10.0.0.254:3001", "backup", "local", UPLOAD
+        run("env", *logging, *backup, "--keep-at-least=1")
+        requests = re.findall(r"([A-Z]+) (/\S*) HTTP/1", Path("requests").read_text())
+        written = [path for method, path in requests if method == "PUT"]
+        self.assertEqual([path.startswith("/bucket/cache/") for path in written], [True, True])
+        self.assertEqual([path for _, path in requests if "version" in path], [])
+        deleted = [path.split("?")[0] for method, path in requests if method == "DELETE"]
+        folder = f"/bucket/cache/{sets.name}/{old.name}"
+        self.assertEqual(deleted, [f"{folder}/complete", f"{folder}/first.backup"])
 
     def test_an_upload_that_reads_back_wrong_counts_for_nothing(self) -> None:
         sets = self.start(3001)

@@ -51,6 +51,7 @@ back_up() {
     systemctl start cached-backup.service || journalctl --unit cached-backup
     expect '/complete' rclone lsf --recursive s3:bucket/cache
     expect '^$' ls /var/cache/cached-backup
+    expect '^12h$' systemctl show --property TimeoutStartUSec --value cached-backup.service
 }
 
 after_the_reboot() {
