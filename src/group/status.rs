@@ -12,7 +12,7 @@ use super::integrity::evidence::{Evidence, Run};
 use super::members::lookup::member_called;
 use super::members::upgrade::explain_too_old;
 use super::time::clock_note::ClockNote;
-use super::time::log_clock::Now;
+use super::time::log_clock::{AGREEMENT_MS, Now};
 use crate::acl::Users;
 use crate::format::Format;
 use crate::fsm::{Fsm, to_wall_ms};
@@ -246,6 +246,12 @@ impl Group {
         let Some(log_ms) = self.core.clock.estimate_ms(now) else { return 0 };
         let cluster_ms = to_wall_ms(log_ms, self.core.fsm.wall_offset_ms());
         cluster_ms.checked_signed_diff(now.wall_ms).unwrap_or(i64::MIN)
+    }
+
+    /// Whether this node knows the cluster's time, and its wall clock agrees with that.
+    pub(crate) fn has_agreeing_clock(&self, now: Now) -> bool {
+        let knows_time = self.core.is_current() && self.core.clock.estimate_ms(now).is_some();
+        knows_time && self.clock_error_ms(now).unsigned_abs() <= AGREEMENT_MS
     }
 
     /// The note for the next start. `None` in format 1, and while this node isn't up to date.

@@ -3,6 +3,9 @@
 //! A retired file is only renamed, which costs the journal no more than deleting it. A thread of its
 //! own deletes what the [plan](crate::storage::history::retention) doesn't keep. No failure here
 //! reaches the journal: a file that can't be kept is deleted as usual.
+//!
+//! One wrong clock must not make the history look old. So files are deleted by age only while this
+//! node's clock agrees with the cluster's, and a snapshot is as young as either clock has dated it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,14 +24,16 @@ use parking_lot::Mutex;
 use super::discard;
 use super::folder::PlainFile;
 use crate::frontend::Shared;
+use crate::mutants::{self, Mutant};
 use crate::raft::Index;
 use crate::router::Router;
 use crate::server::system::os;
+use crate::storage::backup::head_of;
 use crate::storage::history::FOLDER;
 use crate::storage::history::retention::{self, Inventory, Limits, Plan, Segment, Snapshot};
 use crate::wal::archive::Archive;
 use crate::wal::segment::{self, Header};
-use crate::wal::{StdDisk, snapshot_file};
+use crate::wal::{SnapshotReader, StdDisk, snapshot_file};
 
 /// The time between two looks at the files.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -46,6 +51,11 @@ pub struct Keeper {
     new_gaps: Mutex<BTreeSet<Index>>,
     /// The index before each segment, by its number, so that a header is read only once.
     headers: Mutex<BTreeMap<u64, Index>>,
+    /// The cluster's time in each snapshot, by its index, for the same reason.
+    written_ms: Mutex<BTreeMap<Index, u64>>,
+    /// The last reading of the wall clock, in milliseconds since 1970; 0 unless it has agreed with the
+    /// cluster's time. A flag would let the clock jump between the comparison and its use.
+    agreed_now_ms: AtomicU64,
     /// The time from which on all states are within reach, in milliseconds since 1970, or 0.
     since_ms: AtomicU64,
     /// The warning that a lack of room has cut the history short, until it has its length again.
@@ -69,6 +79,8 @@ impl Keeper {
             segment_bytes,
             new_gaps: Mutex::default(),
             headers: Mutex::default(),
+            written_ms: Mutex::default(),
+            agreed_now_ms: AtomicU64::default(),
             since_ms: AtomicU64::default(),
             shortfall: Mutex::default(),
         });
@@ -89,9 +101,13 @@ impl Keeper {
         Some(keeper)
     }
 
-    /// Tells the status how far the history reaches, for as long as the node runs.
+    /// Compares the clocks, and tells the status how far the history reaches, while the node runs.
     pub async fn report(self: Arc<Self>, router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
         loop {
+            let now = os::now();
+            let agrees = router.borrow().group().has_agreeing_clock(now);
+            let agrees = if mutants::on(Mutant::HistoryPrunedByOwnClock) { true } else { agrees };
+            self.agreed_now_ms.store(if agrees { now.wall_ms } else { 0 }, Relaxed);
             router.borrow_mut().set_history_since(self.since_ms.load(Relaxed));
             shared.set_warnings("history", Vec::from_iter(self.shortfall.lock().clone()));
             tokio::time::sleep(INTERVAL / 2).await;
@@ -126,7 +142,7 @@ impl Keeper {
 
     fn plan(&self, inventory: &Inventory, room_bytes: u64) -> Plan {
         let limits = Limits { bytes: self.limits.bytes.min(room_bytes), ..self.limits };
-        let plan = inventory.plan(limits, os::now().wall_ms);
+        let plan = inventory.plan(limits, self.agreed_now_ms.load(Relaxed));
         self.since_ms.store(plan.since_ms.unwrap_or(0), Relaxed);
         self.note_shortfall(&plan, room_bytes);
         plan
@@ -178,17 +194,21 @@ impl Keeper {
         let own = fs::read_dir(&self.data_dir)?.flatten().map(|entry| (entry, false));
         let retired = std::iter::once(&self.folder).flat_map(fs::read_dir).flatten().flatten();
         for (entry, is_retired) in own.chain(retired.map(|entry| (entry, true))) {
-            let Some(file) = describe(&entry, is_retired) else { continue };
+            let Some(mut file) = describe(&entry, is_retired) else { continue };
             if let Some(number) = segment::number(&file.name) {
                 let after = self.index_before(number, &entry.path());
                 segments.insert(number, Segment { file, number, after });
             } else if let Some(last) = snapshot_file::id(&file.name) {
+                // The time of the file is too early if this node's clock was behind back then.
+                let written_ms = self.written_ms(last.index, &entry.path());
+                file.wall_ms = file.wall_ms.max(written_ms.unwrap_or(0));
                 snapshots.insert(last.index, Snapshot { file, last: last.index });
             } else if let Some(Ok(index)) = file.name.strip_prefix(GAP).map(str::parse) {
                 gaps.push(Index(index));
             }
         }
         self.headers.lock().retain(|number, _| segments.contains_key(number));
+        self.written_ms.lock().retain(|last, _| snapshots.contains_key(last));
         let (segments, snapshots) = (segments.into_values(), snapshots.into_values());
         Ok(Inventory { segments: segments.collect(), snapshots: snapshots.collect(), gaps })
     }
@@ -200,6 +220,20 @@ impl Keeper {
         let header = Header::read(&PlainFile::open(path).ok()?, String::new).ok()?;
         self.headers.lock().insert(number, header.last.index);
         Some(header.last.index)
+    }
+
+    /// The cluster's time at the last command in a snapshot; `None` if its header is unreadable.
+    fn written_ms(&self, last: Index, path: &Path) -> Option<u64> {
+        if mutants::on(Mutant::HistoryDatedByOwnClock) {
+            return None;
+        }
+        if let Some(&known) = self.written_ms.lock().get(&last) {
+            return Some(known);
+        }
+        let reader = SnapshotReader::of_file(PlainFile::open(path).ok()?, String::new()).ok()?;
+        let written_ms = head_of(&reader).ok()?.written_ms();
+        self.written_ms.lock().insert(last, written_ms);
+        Some(written_ms)
     }
 }
 

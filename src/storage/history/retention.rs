@@ -91,7 +91,7 @@ impl Inventory {
         files.filter(|file| file.is_retired).map(|file| file.bytes).sum()
     }
 
-    /// Decides which files go.
+    /// Decides which files go. With a `now_ms` of 0, none goes because of its age.
     pub fn plan(&self, limits: Limits, now_ms: u64) -> Plan {
         let breaks = self.breaks();
         let leads_to =
@@ -125,7 +125,12 @@ impl Inventory {
         }
         let since_ms =
             kept.iter().find(|base| leads_to(base, Index(u64::MAX))).map(|it| it.wall_ms);
-        Plan { since_ms, is_cut_short: kept.len() < wanted, ..self.keeping(kept) }
+        // Without the time, `wanted` also counts bases that are too old. Their loss is no shortfall.
+        let spans_duration = kept.first().zip(kept.last()).is_some_and(|(oldest, newest)| {
+            Duration::from_millis(newest.wall_ms.saturating_sub(oldest.wall_ms)) >= limits.duration
+        });
+        let is_cut_short = kept.len() < wanted && !spans_duration;
+        Plan { since_ms, is_cut_short, ..self.keeping(kept) }
     }
 
     /// The indexes up to which entries are missing.
@@ -259,6 +264,19 @@ mod tests {
         }
         let plan = run(inventory, 60..61, Limits { bytes: 0, ..DAY });
         assert!(plan.is_cut_short && plan.since_ms == Some(60 * HOUR_MS), "{plan:?}");
+    }
+
+    #[test]
+    fn without_the_time_only_the_size_shortens_the_history() {
+        let inventory = &mut Inventory::default();
+        let bytes = run(inventory, 0..20, DAY).bytes;
+        let hours = |count: u64| Duration::from_secs(count * 3600);
+        let plan = inventory.plan(Limits { duration: hours(1), ..DAY }, 0);
+        assert!(plan.deleted.is_empty() && plan.since_ms == Some(0), "{plan:?}");
+        for (duration, is_cut_short) in [(hours(1), false), (hours(20), true)] {
+            let plan = inventory.plan(Limits { duration, bytes: bytes - 1 }, 0);
+            assert!(plan.bytes < bytes && plan.is_cut_short == is_cut_short, "{plan:?}");
+        }
     }
 
     #[test]
