@@ -7,20 +7,19 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::Parser;
 
-use super::past::{self, parse_time, show_time};
+use super::past::{self, parse_time, show_change, show_time};
 use crate::protocol::calls::declaration_of;
 use crate::request::glob::Pattern;
 use crate::request::{Category, Key};
-use crate::storage::history::changes::{Change, changes_of, stored_name};
+use crate::storage::history::changes::{changes_of, stored_name};
 use crate::storage::history::{Dated, explain};
-
-/// At most this many bytes of a key's name are shown.
-const SHOWN_BYTES: usize = 200;
 
 /// List the writes that a data directory still has.
 ///
-/// It first says how far back the directory reaches. The node may run. Each line has the index and the time of an entry, a command, its database and
-/// its key. Values and passwords are never shown. `cached rewind` goes back to before such an entry.
+/// It first says how far back the directory reaches. The node may run. Each line has the index and
+/// the time of an entry, a command, its database and its key. Values and passwords are never shown.
+/// `cached rewind` goes back to before such an entry. A mark such as `(write 3 of 5)` shows that the
+/// entry has several writes, which a rewind leaves out together.
 #[derive(Debug, Parser)]
 pub struct ListHistory {
     /// The data directory of a node, or a copy of it.
@@ -86,7 +85,8 @@ impl ListHistory {
         let is_in_time = self.since.is_none_or(|since| since <= entry.wall_ms)
             && self.until.is_none_or(|until| entry.wall_ms < until);
         let Some(action) = entry.action.as_ref().filter(|_| is_in_time) else { return Ok(()) };
-        for change in changes_of(action) {
+        let changes = changes_of(action);
+        for (number, change) in (1..).zip(&changes) {
             if !self.command.is_empty() && !self.command.iter().any(|it| change.is_called(it)) {
                 continue;
             }
@@ -94,7 +94,16 @@ impl ListHistory {
             if self.key.is_some() && key.is_none() && !change.clears {
                 continue;
             }
-            writeln!(output, "{}", line(entry, &change, key))?;
+            let time = show_time(entry.wall_ms);
+            write!(output, "{}  {time}  {}", entry.index, show_change(change, key))?;
+            // The filters may hide the other writes, which a rewind to before this one leaves out too.
+            if changes.len() > 1 {
+                write!(output, "  (write {number} of {})", changes.len())?;
+            }
+            if !entry.is_committed {
+                write!(output, "  (uncommitted)")?;
+            }
+            writeln!(output)?;
         }
         Ok(())
     }
@@ -103,32 +112,5 @@ impl ListHistory {
         let Some(pattern) = &self.key else { return true };
         let pattern = pattern.as_encoded_bytes();
         key.name == pattern || Pattern::new(pattern).matches(&key.name)
-    }
-}
-
-fn line(entry: &Dated, change: &Change, key: Option<&Key>) -> String {
-    let mut fields = vec![entry.index.to_string(), show_time(entry.wall_ms)];
-    fields.push(change.command.to_owned());
-    fields.extend(key.map(|key| key.db).or(change.db).map(|db| format!("db{db}")));
-    fields.extend(key.map(|key| quoted(&key.name)));
-    if change.keys.len() > 1 {
-        fields.push(format!("and {} more", change.keys.len() - 1));
-    }
-    if change.is_scripted {
-        fields.push("(script)".to_owned());
-    }
-    if !entry.is_committed {
-        fields.push("(uncommitted)".to_owned());
-    }
-    fields.join("  ")
-}
-
-/// Quotes a name, and escapes all that a terminal wouldn't show as text.
-fn quoted(name: &[u8]) -> String {
-    let shown = &name[..name.len().min(SHOWN_BYTES)];
-    let rest = if shown.len() < name.len() { "…" } else { "" };
-    match str::from_utf8(shown) {
-        Ok(text) => format!("{text:?}{rest}"),
-        Err(_) => format!("\"{}\"{rest}", shown.escape_ascii()),
     }
 }

@@ -8,6 +8,7 @@ pub mod history;
 pub mod key_reset;
 pub mod password_reset;
 mod past;
+mod progress;
 pub mod restore;
 pub mod rewind;
 

@@ -1,4 +1,5 @@
-//! What `cached history` and `cached rewind` share: opening a directory, and reading and showing times.
+//! What `cached history` and `cached rewind` share: opening a directory, reading times, and showing
+//! times and writes.
 
 use std::io;
 use std::path::Path;
@@ -6,8 +7,10 @@ use std::path::Path;
 use jiff::Timestamp;
 
 use crate::raft::{ClusterId, Index};
+use crate::request::Key;
 use crate::server::disk::folder::{Folder, PlainFile};
 use crate::server::system::os;
+use crate::storage::history::changes::Change;
 use crate::storage::history::{FOLDER, History, Reach, explain, is_part_of_history};
 use crate::units;
 use crate::wal::past::End;
@@ -15,6 +18,9 @@ use crate::wal::{Disk, Identity};
 
 /// The files are listed again at most this often, if a running node has deleted one meanwhile.
 const MAX_ATTEMPTS: usize = 20;
+
+/// At most this many bytes of a key's name are shown.
+const SHOWN_BYTES: usize = 200;
 
 /// Opens all files of a data directory before it reads any. So a node can delete them meanwhile.
 pub fn open(dir: &Path) -> Result<(ClusterId, History<PlainFile>), String> {
@@ -69,6 +75,30 @@ pub fn show_time(wall_ms: u64) -> String {
     match Timestamp::from_millisecond(wall_ms.cast_signed()) {
         Ok(time) if wall_ms > 0 => format!("{time:.3}"),
         _ => "-".to_owned(),
+    }
+}
+
+/// Formats a write with one of its keys.
+pub fn show_change(change: &Change, key: Option<&Key>) -> String {
+    let mut fields = vec![change.command.to_owned()];
+    fields.extend(key.map(|key| key.db).or(change.db).map(|db| format!("db{db}")));
+    fields.extend(key.map(|key| quoted(&key.name)));
+    if change.keys.len() > 1 {
+        fields.push(format!("and {} more", change.keys.len() - 1));
+    }
+    if change.is_scripted {
+        fields.push("(script)".to_owned());
+    }
+    fields.join("  ")
+}
+
+/// Quotes a name, and escapes all that a terminal wouldn't show as text.
+fn quoted(name: &[u8]) -> String {
+    let shown = &name[..name.len().min(SHOWN_BYTES)];
+    let rest = if shown.len() < name.len() { "…" } else { "" };
+    match str::from_utf8(shown) {
+        Ok(text) => format!("{text:?}{rest}"),
+        Err(_) => format!("\"{}\"{rest}", shown.escape_ascii()),
     }
 }
 

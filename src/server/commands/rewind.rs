@@ -1,13 +1,16 @@
 //! `cached rewind`: writes a backup of an earlier state.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
-use super::past::{self, parse_time, show_time};
+use super::past::{self, parse_time, show_change, show_time};
+use super::progress::{self, Stage};
+use crate::raft::Index;
 use crate::server::disk::folder::Folder;
 use crate::server::system::memory;
+use crate::storage::history::changes::Change;
 use crate::storage::history::{Moment, RewindError, explain};
 
 /// The memory that stays free for a node beside this command: this part of all, up to 1 GiB.
@@ -18,6 +21,7 @@ const MAX_SPARE_BYTES: u64 = 1 << 30;
 ///
 /// The node may run, and nothing in its directory changes. This needs as much memory as the data had
 /// then. `cached history` finds the entry, and `cachecli import` or `cached restore` take the backup.
+/// Standard error shows the writes of the first entry that is left out, and then the progress.
 #[derive(Debug, Parser)]
 pub struct Rewind {
     /// A new file for the backup, or - for standard output.
@@ -44,27 +48,54 @@ fn parse_moment(text: &str) -> Result<Moment, String> {
     text.parse().map(Moment::Index).or_else(|_| parse_time(text).map(Moment::WallMs))
 }
 
+/// Lists the writes of the entry before which a rewind stops, in complete lines.
+fn describe_left_out(index: Index, writes: &[Change]) -> String {
+    let head = match writes.len() {
+        0 => return String::new(),
+        1 => format!("the backup will end before entry {index}, which has this write:\n"),
+        count => format!(
+            "cached: warning: the backup will end before entry {index}, and lack all {count} writes \
+             of that entry; repeat those that were no mistake:\n"
+        ),
+    };
+    let lines =
+        writes.iter().map(|write| format!("  {}\n", show_change(write, write.keys.first())));
+    head + &String::from_iter(lines)
+}
+
 impl Rewind {
     /// Writes the backup. Returns what it holds, or what is wrong.
     pub fn run(self) -> Result<String, String> {
         let (folder, name) = self.destination()?;
         // If memory runs out after all, Linux then kills this process and not the node.
         let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
-        let (cluster, history) = past::open(&self.data_dir)?;
+        let (cluster, history) = progress::show(Stage::ReadingLog, |_| past::open(&self.data_dir))?;
         let reach = past::describe(&history.reaches());
+        let with_reach = |error: RewindError| match error {
+            RewindError::OutOfReach | RewindError::BeyondEnd(_) => format!("{error}\n{reach}"),
+            _ => error.to_string(),
+        };
+        let locate = || history.locate(self.before, self.uncommitted);
+        let target = progress::show(Stage::ReadingLog, |_| locate()).map_err(with_reach)?;
+
+        // The list comes before the long work, so that the operator sees a wrong index at once.
+        let writes = history.writes_after(&target).map_err(with_reach)?;
+        // Standard error may be closed, which does the backup no harm.
+        let _ = io::stderr().write_all(describe_left_out(target.last.next(), &writes).as_bytes());
+
         let spare_bytes = (memory::system_bytes() / SPARE_DIVISOR).min(MAX_SPARE_BYTES);
         let has_memory = |bytes: u64| {
             memory::free_bytes().is_none_or(|free| free.saturating_sub(spare_bytes) >= bytes)
         };
-        let mut replay = match history.rewind(self.before, self.uncommitted, has_memory) {
-            Ok(replay) => replay,
-            Err(error @ (RewindError::OutOfReach | RewindError::BeyondEnd(_))) => {
-                return Err(format!("{error}\n{reach}"));
-            }
-            Err(error) => return Err(error.to_string()),
-        };
+        let replay = progress::show(Stage::LoadingSnapshot, |enter| {
+            let on_progress = |applied, total| enter(Stage::Applying { applied, total });
+            history.rebuild(&target, has_memory, on_progress)
+        });
+        let mut replay = replay.map_err(with_reach)?;
         let temporary = format!("{name}.{}.tmp", std::process::id());
-        replay.write(&folder, cluster, &temporary, &name).map_err(|error| explain(&error))?;
+        progress::show(Stage::WritingBackup, |_| replay.write(&folder, cluster, &temporary, &name))
+            .map_err(|error| explain(&error))?;
+
         let fsm = &replay.fsm;
         let shard = fsm.standing().filter(|_| fsm.is_sharded());
         let shard = shard.map_or(String::new(), |own| format!(" of shard {}", own.name));

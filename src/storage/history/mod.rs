@@ -147,10 +147,8 @@ struct Clock {
 
 impl Clock {
     fn date(&mut self, entry: Entry, commit: Index) -> Dated {
-        let proposal = match entry.payload {
-            Payload::Command(command) => Proposal::decode(command).ok(),
-            _ => None,
-        };
+        let index = entry.id.index;
+        let proposal = proposal_of(entry);
         if let Some(Proposal { stamp_ms, action }) = &proposal {
             self.log_time_ms = self.log_time_ms.max(*stamp_ms);
             if let Action::SetWallOffset(offset_ms) = action {
@@ -158,11 +156,19 @@ impl Clock {
             }
         }
         Dated {
-            index: entry.id.index,
+            index,
             wall_ms: to_wall_ms(self.log_time_ms, self.offset_ms),
-            is_committed: entry.id.index <= commit,
+            is_committed: index <= commit,
             action: proposal.map(|proposal| proposal.action),
         }
+    }
+}
+
+/// The proposal in an entry, if the entry has a command that can be decoded.
+fn proposal_of(entry: Entry) -> Option<Proposal> {
+    match entry.payload {
+        Payload::Command(command) => Proposal::decode(command).ok(),
+        _ => None,
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use super::{History, Replay, Snapshot, explain};
+use super::changes::{Change, changes_of};
+use super::{History, Replay, Snapshot, explain, proposal_of};
 use crate::raft::{EntryId, Index};
 use crate::storage::restore;
 use crate::wal::past::Stretch;
@@ -57,21 +58,62 @@ impl From<WalError> for RewindError {
     }
 }
 
+/// A state that the log leads to.
+pub(crate) struct Target {
+    before: Moment,
+    /// The index of its last entry.
+    pub last: Index,
+    stretch: Stretch,
+}
+
 impl<F: DiskFile> History<F> {
     /// Returns the state before a moment. `has_memory` says whether this many more bytes are free.
     pub fn rewind(
-        mut self,
+        self,
         before: Moment,
         takes_uncommitted: bool,
-        mut has_memory: impl FnMut(u64) -> bool,
+        has_memory: impl FnMut(u64) -> bool,
     ) -> Result<Replay, RewindError> {
+        let target = self.locate(before, takes_uncommitted)?;
+        self.rebuild(&target, has_memory, |_, _| {})
+    }
+
+    /// Finds the state before a moment, without applying any entry.
+    pub(crate) fn locate(
+        &self,
+        before: Moment,
+        takes_uncommitted: bool,
+    ) -> Result<Target, RewindError> {
         let last = self.index_before(before)?;
         let stretch = self.stretch_with(last)?;
         if last > stretch.commit && !takes_uncommitted {
             return Err(RewindError::Uncommitted(stretch.commit));
         }
-        let mut replay = self.load_base(&stretch, last, &mut has_memory)?;
-        self.apply_until(&stretch, last, &mut replay, &mut has_memory)?;
+        Ok(Target { before, last, stretch })
+    }
+
+    /// The writes of the entry that follows a state. There are none if the log lacks that entry.
+    pub(crate) fn writes_after(&self, target: &Target) -> Result<Vec<Change>, RewindError> {
+        let index = target.last.next();
+        let has_entry = |stretch: &&Stretch| (stretch.first()..=stretch.last).contains(&index);
+        let Some(stretch) = self.log.stretches.iter().rfind(has_entry) else {
+            return Ok(Vec::new());
+        };
+        let proposal = self.log.walk(stretch, index, ControlFlow::Break)?.and_then(proposal_of);
+        Ok(proposal.map_or_else(Vec::new, |proposal| changes_of(&proposal.action)))
+    }
+
+    /// Returns a state. Before each entry, `on_progress` gets the number of entries that are applied,
+    /// and the number of all that the state needs after its base.
+    pub(crate) fn rebuild(
+        mut self,
+        target: &Target,
+        mut has_memory: impl FnMut(u64) -> bool,
+        on_progress: impl FnMut(u64, u64),
+    ) -> Result<Replay, RewindError> {
+        let Target { before, last, ref stretch } = *target;
+        let mut replay = self.load_base(stretch, last, &mut has_memory)?;
+        self.apply_until(stretch, last, &mut replay, &mut has_memory, on_progress)?;
         // The first entry after a gap may be much later than that time, and so may its base. A
         // state without any time is from before the cluster's first write.
         if matches!(before, Moment::WallMs(ms) if !(1..ms).contains(&replay.fsm.written_ms())) {
@@ -137,13 +179,15 @@ impl<F: DiskFile> History<F> {
         last: Index,
         replay: &mut Replay,
         has_memory: &mut impl FnMut(u64) -> bool,
+        mut on_progress: impl FnMut(u64, u64),
     ) -> Result<(), RewindError> {
-        let applied = Index(replay.fsm.applied());
-        if applied == last {
+        let base = Index(replay.fsm.applied());
+        if base == last {
             return Ok(());
         }
         let mut checked_bytes = 0;
-        let ended = self.log.walk(stretch, applied.next(), |entry| {
+        let ended = self.log.walk(stretch, base.next(), |entry| {
+            on_progress(replay.fsm.applied() - base.0, last.0 - base.0);
             if replay.fsm.memory_bytes() >= checked_bytes {
                 checked_bytes = replay.fsm.memory_bytes() + CHECK_EVERY_BYTES;
                 if !has_memory(2 * CHECK_EVERY_BYTES) {

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::Path;
+use std::process::Command;
 
 use raftcache::request::{Consistency, Key};
 use raftcache::storage::{self, backup};
@@ -15,6 +16,7 @@ use crate::support::processes::disk::is_permitted;
 use crate::support::processes::load::Load;
 use crate::support::processes::{CACHED, Cluster, Node, cached, contents, eventually};
 use crate::support::resp_client::RespClient;
+use crate::support::tools::skip;
 
 /// The flags for small segments, many snapshots, and a history.
 const KEEPING: [&str; 3] =
@@ -231,6 +233,98 @@ fn the_list_is_filtered_and_shows_neither_values_nor_passwords_nor_control_chara
     says(&cluster, "cached history --data-dir node1 --command flushal", 2, "no such command");
     says(&cluster, "cached rewind --data-dir node1 --before 2h f", 1, "doesn't reach");
     says(&cluster, "cached history --data-dir missing", 1, "missing");
+}
+
+#[test]
+fn both_commands_show_the_writes_that_share_an_entry_with_a_mistake() {
+    let cluster = Cluster::one(&KEEPING);
+    let client = &mut RespClient::to(&cluster.nodes[0].address);
+    // A transaction always has one entry. The last write marks it as committed.
+    for line in ["SET n 100", "MULTI", "INCR n", "RPUSH jobs a", "DEL n", "EXEC", "SET later v"] {
+        assert!(!ask(client, line).starts_with('-'), "{line}");
+    }
+    let mistake = find(&cluster, "node1", "--command del");
+    assert!(mistake.contains(r#"del  db0  "n"  (write 3 of 3)"#), "{mistake}");
+    let alone = find(&cluster, "node1", "--key later");
+    assert!(!alone.contains("(write"), "{alone}");
+
+    let rewind = |before: &str| {
+        let line = format!("cached rewind --data-dir node1 --before {before} --uncommitted -");
+        shell(&cluster, &format!("{line} 2>said | cachecli backup --check - && cat said"), 0)
+    };
+    let index: u64 = field(&mistake, 0).parse().unwrap();
+    let said = rewind(&index.to_string());
+    let listed = format!(
+        "before entry {index}, and lack all 3 writes of that entry; repeat those that were no \
+         mistake:\n  incrby  db0  \"n\"\n  rpush  db0  \"jobs\"\n  del  db0  \"n\"\n"
+    );
+    assert!(said.contains(&listed), "{said}");
+    assert!(said.contains(&format!("applied 0 of {} entries\n", index - 1)), "{said}");
+    let said = rewind(field(&alone, 0));
+    assert!(said.contains("has this write:\n  set  db0  \"later\"\n"), "{said}");
+    assert!(!said.contains("warning"), "{said}");
+}
+
+/// Waits until a node has pruned its history, in a round that began after this call.
+fn wait_pruned(node: &Node) {
+    // Each round ends by deleting the notes of gaps that lie before the history.
+    let note = node.data_dir.join("history/gap-0");
+    File::create(&note).unwrap();
+    eventually("the history is pruned", || if note.exists() { Err(String::new()) } else { Ok(()) });
+}
+
+/// Whether the history of a node still begins with the cluster's first entry.
+fn has_first_segment(node: &Node) -> bool {
+    node.data_dir.join("history/journal-0000000000000001").exists()
+}
+
+#[test]
+fn a_node_prunes_its_history_by_age_only_while_its_clock_agrees_with_the_cluster() {
+    if Command::new("faketime").arg("--version").output().is_err() {
+        return skip("faketime is not installed");
+    }
+    let mut cluster = Cluster::of(3, &KEEPING);
+    (0..3).for_each(|_| compact(&cluster, &cluster.nodes[2]));
+    // The program faketime would stay as the parent of the node, so only its library is used. The
+    // times of the files stay true.
+    let script = format!(
+        "#!/bin/sh\nexport LD_PRELOAD=$(faketime now printenv LD_PRELOAD)\n\
+         FAKETIME=+30d DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 exec {CACHED} \"$@\"\n"
+    );
+    shell(&cluster, &format!("cat >ahead <<'END'\n{script}END\nchmod +x ahead"), 0);
+    cluster.nodes[2].program = cluster.dir.path().join("ahead");
+    cluster.nodes[2].restart();
+    cluster.nodes[2].wait_warning("wall clock");
+    (0..2).for_each(|_| wait_pruned(&cluster.nodes[2]));
+    assert!(has_first_segment(&cluster.nodes[2]), "the clock is ahead");
+    // After SIGKILL, the library would leave its files in /dev/shm.
+    cluster.nodes[2].sigterm();
+
+    // With the right clock, a short history is pruned, but only once the cluster's time is known.
+    cluster.nodes[..2].iter_mut().for_each(Node::kill9);
+    let node = &mut cluster.nodes[2];
+    node.program = CACHED.into();
+    node.flags.retain(|flag| !flag.starts_with("--history="));
+    node.flags.push("--history=1s".to_owned());
+    node.start();
+    (0..3).for_each(|_| wait_pruned(node));
+    assert!(has_first_segment(node), "the node has no leader");
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    eventually("the old history is deleted", || {
+        if has_first_segment(&cluster.nodes[2]) { Err(String::new()) } else { Ok(()) }
+    });
+}
+
+#[test]
+fn files_from_a_time_when_the_clock_was_behind_cost_no_history_by_age() {
+    let mut cluster = Cluster::one(&KEEPING);
+    (0..3).for_each(|_| compact(&cluster, &cluster.nodes[0]));
+    cluster.nodes[0].sigterm();
+    shell(&cluster, "find node1 -name 'snapshot*' -exec touch -d '30 days ago' {} +", 0);
+    cluster.nodes[0].start();
+    cluster.wait_serving(0);
+    (0..3).for_each(|_| wait_pruned(&cluster.nodes[0]));
+    assert!(has_first_segment(&cluster.nodes[0]));
 }
 
 #[test]
