@@ -47,6 +47,8 @@ fullnameOverride: ""
 labels: {}
 # The user and the group of all processes.
 uid: 10001
+# An existing ServiceAccount for all pods. An empty name means the namespace's default one.
+serviceAccountName: ""
 
 # The service for clients.
 service:
@@ -64,10 +66,19 @@ backup:
   place: ""
   rcloneSecret: raftcache-rclone
   keepDays: 14
+  # The number of newest backups that stay at the place whatever their age. null means 7. Any other
+  # value needs an image of 0.5 or later.
+  keepAtLeast: null
   # An existing PersistentVolumeClaim, which gets one backup for each day of the week.
   claim: ""
   schedule: "15 3 * * *"
+  # A job that takes longer, with its retries, is stopped so that it doesn't block later ones.
+  timeoutSeconds: 43200
 
 # With true, the pods keep their volumes but run no node, so that you can restore or repair them. The
 # manual's page kubernetes.md has the steps.
 maintenance: false
+
+# The chart refuses an upgrade that would take away a majority, unless this is the number of the
+# revision that the upgrade creates. The refusal names that number.
+allowOutageInRevision: 0

@@ -15,24 +15,29 @@ import subprocess
 import unittest
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import yaml
+from kubernetes_api import Object, start_api
 from machines import ROOT, Machine, Network, run, wait_for
 from s3 import start_s3
 
 DIST = ROOT / "tools/dist"
 IMAGE = dict(re.findall(r"^([A-Z]+) (.*)", (DIST / "Containerfile").read_text(), re.MULTILINE))
-RELEASE = "f89a6c44"
-Object = dict[str, Any]
+RELEASE = "eec5430d"
 
 
-def render(*values: str, chart: Path = DIST / "chart") -> dict[str, Object]:
+def render(*values: str, chart: Path = DIST / "chart", release: str = "cache") -> dict[str, Object]:
     """Returns the objects of a chart, by kind and name. A value with dashes is a flag of Helm."""
     flags = [it if it.startswith("--") else f"--set={it}" for it in ("image=raftcache", *values)]
-    text = run("helm", "template", "cache", chart, "--namespace=default", *flags)
+    text = run("helm", "template", release, chart, "--namespace=default", *flags)
     Path("rendered.yaml").write_text(text)
     return {f"{it['kind']}/{it['metadata']['name']}": it for it in yaml.safe_load_all(text)}
+
+
+def released_chart() -> Path:
+    """Unpacks the chart of the last release into the current directory."""
+    run("sh", "-c", f"git -C {DIST} archive {RELEASE} chart | tar -x")
+    return Path("chart")
 
 
 class Container:
@@ -223,6 +228,7 @@ class Chart(Cluster):
             "passwordSecret=,backup.claim=b",
             f"{everything},shards=3",
             f"{own},maintenance=true,global.any=1,enabled=true",
+            f"{own},serviceAccountName=s,backup.keepAtLeast=3,backup.timeoutSeconds=60",
         ):
             render(values)
             run("kubernetes-validate", "--strict", "rendered.yaml")
@@ -236,11 +242,45 @@ class Chart(Cluster):
         self.assertRaisesRegex(AssertionError, "unknown: tls.secretName", render, "tls.secretName=t")
         self.assertEqual(render("tls.secretName=t", "--is-upgrade"), render())
 
+    def test_a_release_has_a_name_that_kubernetes_accepts(self) -> None:
+        for name in "1cache", "cache.eu", "123":
+            self.assertRaisesRegex(AssertionError, "begin with a letter", render, release=name)
+            self.assertIn("Service/cache", render("fullnameOverride=cache", release=name))
+        self.assertRaisesRegex(AssertionError, "more than 52", render, release="a" * 53)
+        # Without quotes, YAML would read these names as a boolean and as no value.
+        for name in "on", "null":
+            objects = render("serviceMonitor.enabled=true", release=name).values()
+            self.assertEqual({it["metadata"]["name"] for it in objects}, {name, f"{name}-nodes"})
+
+    def test_all_pods_get_the_service_account(self) -> None:
+        values = "serviceAccountName=own,shards=2,backup.claim=b"
+        objects = render(values, "maintenance=true") | render(values)
+        objects["CronJob/cache-backup"] = objects["CronJob/cache-backup"]["spec"]["jobTemplate"]
+        pods = [it["spec"].get("template", it)["spec"] for it in objects.values()]
+        accounts = [pod.get("serviceAccountName") for pod in pods if "containers" in pod]
+        self.assertEqual(accounts, ["own"] * 5)
+
+    def test_a_backup_is_stopped_after_its_timeout_and_never_before(self) -> None:
+        for schedule, timeout, policy in (
+            ("15 3 * * *", 43200, "Replace"),
+            ("@weekly", 60, "Replace"),
+            ("15 3 * * *", 2000000, "Forbid"),
+            ("15 3-4 * * *", 43200, "Forbid"),
+            ("@hourly", 43200, "Forbid"),
+        ):
+            values = f"backup.claim=b,backup.schedule={schedule},backup.timeoutSeconds={timeout}"
+            spec = render(values)["CronJob/cache-backup"]["spec"]
+            self.assertEqual(spec["jobTemplate"]["spec"]["activeDeadlineSeconds"], timeout)
+            self.assertEqual(spec["concurrencyPolicy"], policy, values)
+
+    def test_the_number_of_kept_backups_is_passed_only_if_it_is_set(self) -> None:
+        self.assertNotIn("--keep-at-least", str(render("backup.place=s3:b")))
+        self.assertIn("--keep-at-least=3", str(render("backup.place=s3:b,backup.keepAtLeast=3")))
+
     def test_the_released_chart_is_upgraded_with_its_values_and_its_image(self) -> None:
-        run("sh", "-c", f"git -C {DIST} archive {RELEASE} chart | tar -x")
         self.create_secrets()
         values = "tls.secret=cache-tls,backup.claim=backups"
-        self.chart = Path("chart")
+        self.chart = released_chart()
         self.settle(values, f"image={RELEASE}")
         self.pods["cache-0"].exec("cachecli seed --keys 100")
         before = self.objects
@@ -253,6 +293,9 @@ class Chart(Cluster):
         self.assertEqual(self.objects.keys(), before.keys())
         for name, field in itertools.product(before, ("selector", "volumeClaimTemplates")):
             self.assertEqual(self.objects[name]["spec"].get(field), before[name]["spec"].get(field))
+        job = self.objects["CronJob/cache-backup"]["spec"]["jobTemplate"]
+        self.assertEqual(job["spec"]["activeDeadlineSeconds"], 12 * 3600)
+        self.run_job(job)
         self.update(values, "--is-upgrade")
         self.pods["cache-0"].exec("cachecli upgrade")
         self.pods["cache-0"].exec("cachecli read --keys 100")
@@ -385,6 +428,114 @@ class Chart(Cluster):
         for _ in range(2):
             self.run_job(self.objects["CronJob/cache-backup"]["spec"]["jobTemplate"])
         self.assertEqual(len(list(Path("backups").glob("cache-???.shards/*"))), 2)
+
+
+def fewest_pods_up(ready: tuple[bool, ...]) -> int:
+    """Follows the controller through an update in which each new pod becomes ready."""
+    is_up = list(ready)
+    fewest = len(ready)
+    for number in reversed(range(len(ready))):
+        if is_up[number]:
+            fewest = min(fewest, sum(is_up) - 1)
+        is_up[number] = True
+    return fewest
+
+
+class Majority(Network):
+    """Asks the chart whether it would upgrade a release whose pods are in a given state."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.objects: list[Object] = []
+        self.flags = start_api(self, self.objects)
+
+    def install(self, *values: str, down: str, chart: Path = DIST / "chart") -> dict[str, Object]:
+        """Returns the StatefulSets and pods by name. All pods are ready but those that `down` names."""
+        self.values = values
+        objects = {}
+        for it in render(*values, chart=chart).values():
+            if it["kind"] != "StatefulSet":
+                continue
+            objects[it["metadata"]["name"]] = it
+            for number in range(it["spec"]["replicas"]):
+                name = f"{it['metadata']['name']}-{number}"
+                conditions = [
+                    {"type": "PodScheduled", "status": "True"},
+                    {"type": "Ready", "status": str(name not in down.split())},
+                ]
+                objects[name] = {
+                    "apiVersion": "v1",
+                    "kind": "Pod",
+                    "metadata": {"name": name},
+                    "status": {"conditions": conditions},
+                }
+        self.objects[:] = objects.values()
+        return objects
+
+    def is_refused(self, *changes: str) -> bool:
+        try:
+            render(*self.values, *changes, *self.flags, "--is-upgrade")
+        except AssertionError as error:
+            self.assertIn("would take away the majority", str(error))
+            return True
+        return False
+
+    def test_an_update_is_refused_exactly_if_it_would_take_away_the_majority(self) -> None:
+        for count in 3, 4, 5:
+            for ready in itertools.product((True, False), repeat=count):
+                down = " ".join(f"cache-{number}" for number in range(count) if not ready[number])
+                self.install(f"replicas={count}", down=down)
+                keeps_majority = fewest_pods_up(ready) > count // 2
+                self.assertEqual(self.is_refused("image=new"), not keeps_majority, ready)
+
+    def test_a_pod_is_down_if_it_is_absent_pending_or_being_deleted(self) -> None:
+        self.objects.remove(self.install(down="")["cache-0"])
+        self.assertTrue(self.is_refused("image=new"))
+        self.install(down="")["cache-0"]["status"] = {"phase": "Pending"}
+        self.assertTrue(self.is_refused("image=new"))
+        self.install(down="")["cache-0"]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+        self.assertTrue(self.is_refused("image=new"))
+
+    def test_each_shard_has_its_own_majority(self) -> None:
+        self.install("shards=2", down="cache-2 cache-shard2-2")
+        self.assertFalse(self.is_refused("image=new"))
+        self.install("shards=2", down="cache-shard2-1")
+        self.assertTrue(self.is_refused("image=new"))
+        self.assertFalse(self.is_refused("image=new,shards=1"))
+
+    def test_the_recipes_of_the_manual_pass_while_a_pod_is_down(self) -> None:
+        self.install(down="cache-0")
+        for change in "maintenance=true", "replicas=4", "shards=2", "backup.place=s3:b":
+            self.assertFalse(self.is_refused(change), change)
+        self.install("maintenance=true", down="cache-0 cache-1 cache-2")
+        self.assertFalse(self.is_refused("maintenance=false"))
+        # The last pod is down because its node has left. From six to five, `--join` changes.
+        for count in 3, 5:
+            self.install(f"replicas={count + 1}", down=f"cache-0 cache-{count}")
+            self.assertFalse(self.is_refused(f"replicas={count}"))
+
+    def test_shrinking_hides_no_update(self) -> None:
+        objects = self.install("replicas=4", down="cache-0 cache-3")
+        self.assertTrue(self.is_refused("replicas=3,image=new"))
+        objects["cache"]["status"] = {"currentRevision": "old", "updateRevision": "new"}
+        self.assertTrue(self.is_refused("replicas=3"))
+        self.assertFalse(self.is_refused())
+
+    def test_one_or_two_pods_pass(self) -> None:
+        for count in 1, 2:
+            self.install(f"replicas={count}", "--skip-schema-validation", down="")
+            self.assertFalse(self.is_refused("image=new"))
+
+    def test_the_override_counts_only_for_its_revision(self) -> None:
+        self.install(down="cache-0")
+        self.assertFalse(self.is_refused("image=new,allowOutageInRevision=1"))
+        self.assertTrue(self.is_refused("image=new,allowOutageInRevision=2"))
+
+    def test_an_upgrade_from_the_released_chart_is_checked(self) -> None:
+        self.install(down="", chart=released_chart())
+        self.assertFalse(self.is_refused("image=new"))
+        self.install(down="cache-0", chart=released_chart())
+        self.assertTrue(self.is_refused("image=new"))
 
 
 class Compose(Cluster):

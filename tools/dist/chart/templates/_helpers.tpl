@@ -50,6 +50,11 @@ list is the same for three to five pods, so that growing restarts none.
 
 {{/* The fields that the pods of the nodes and of the jobs share. */}}
 {{- define "raftcache.pod" -}}
+{{- with .Values.serviceAccountName -}}
+serviceAccountName: {{ quote . }}
+{{- /* Kubernetes copies the name to this older field, and would restore it from there once it is unset. */}}
+serviceAccount: {{ quote . }}
+{{ end -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.imagePullSecrets }}

@@ -24,6 +24,13 @@ containers:
 {{- $backup := .Values.backup }}
 {{- if or $backup.claim $backup.place }}
 {{- $name := include "raftcache.name" . }}
+{{- $timeout := $backup.timeoutSeconds | default 43200 | int }}
+{{- /*
+A job stays active after its deadline for as long as its pod can't be stopped, as on a dead machine.
+So the next job replaces it, if the schedule can't start one before that deadline. A day may have 23 hours.
+*/}}
+{{- $isAtMostDaily := regexMatch "^([0-9]+ +[0-9]+ |@(daily|midnight|weekly|monthly)$)" $backup.schedule }}
+{{- $isOverdueAtNextStart := and $isAtMostDaily (le $timeout (mul 23 3600)) }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -32,10 +39,12 @@ metadata:
 spec:
   schedule: {{ quote $backup.schedule }}
   suspend: {{ .Values.maintenance | default false }}
-  concurrencyPolicy: Forbid
+  concurrencyPolicy: {{ ternary "Replace" "Forbid" $isOverdueAtNextStart }}
   jobTemplate:
     spec:
       backoffLimit: 3
+      # This deadline of the job also covers a pod that never starts.
+      activeDeadlineSeconds: {{ $timeout }}
       template:
         metadata:
           labels: {{- include "raftcache.labels" . | nindent 12 }}
@@ -50,6 +59,10 @@ spec:
                 {{- with $backup.place }}
                 - {{ print "--upload=" . | replace "$" "$$" | quote }}
                 - --keep-days={{ $backup.keepDays | default 14 | int }}
+                {{- /* An image of 0.4 doesn't know this flag. */}}
+                {{- with $backup.keepAtLeast }}
+                - --keep-at-least={{ int . }}
+                {{- end }}
                 {{- end }}
 {{- if .Values.maintenance }}
 ---

@@ -9,10 +9,10 @@ chart `enabled`.
   "storage" (list "size" "class")
   "service" (list "type" "annotations")
   "serviceMonitor" (list "enabled" "labels")
-  "backup" (list "place" "rcloneSecret" "keepDays" "claim" "schedule") }}
+  "backup" (list "place" "rcloneSecret" "keepDays" "keepAtLeast" "claim" "schedule" "timeoutSeconds") }}
 {{- $others := list "image" "imagePullSecrets" "replicas" "shards" "passwordSecret" "settings" "resources"
   "spread" "nodeSelector" "tolerations" "podAnnotations" "clusterDomain" "fullnameOverride" "labels" "uid"
-  "maintenance" "global" "enabled" }}
+  "serviceAccountName" "maintenance" "allowOutageInRevision" "global" "enabled" }}
 {{- $unknown := list }}
 {{- range $name, $value := .Values }}
   {{- if and (hasKey $groups $name) (kindIs "map" $value) }}
@@ -43,8 +43,16 @@ chart `enabled`.
 {{- end }}
 {{- end }}
 
-{{- /* Kubernetes appends up to eleven letters to the name of a StatefulSet or a CronJob, and allows 63. */}}
+{{- /*
+Helm allows names that a Service can't have, and would leave a release half installed. A release that
+exists has a name that its Kubernetes accepts.
+*/}}
 {{- $name := include "raftcache.name" . }}
+{{- if and .Release.IsInstall (not (regexMatch "^[a-z][-a-z0-9]*$" $name)) }}
+{{- fail (printf "The name %s has to begin with a letter and have no dot: choose another, or set fullnameOverride." $name) }}
+{{- end }}
+
+{{- /* Kubernetes appends up to eleven letters to the name of a StatefulSet or a CronJob, and allows 63. */}}
 {{- $longest := $name }}
 {{- if gt (int .Values.shards) 1 }}
 {{- $longest = print $name "-shard" .Values.shards }}

@@ -3,7 +3,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   labels: {{ merge (include "raftcache.labels" . | fromYaml) (.Values.serviceMonitor.labels | default dict) | toJson }}
 spec:
   # This service also has the pods that aren't ready.

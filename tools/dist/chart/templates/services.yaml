@@ -24,7 +24,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "raftcache.name" . }}
+  name: {{ include "raftcache.name" . | quote }}
   labels: {{- include "raftcache.labels" . | nindent 4 }}
   annotations: {{ (.Values.service).annotations | default dict | toJson }}
 spec:

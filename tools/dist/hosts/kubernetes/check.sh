@@ -65,6 +65,7 @@ volume_of() { kubectl get pvc "data-$1" --output 'jsonpath={.spec.volumeName}'; 
 install_the_chart() {
     kubectl label namespace default pod-security.kubernetes.io/enforce=restricted
     refused 'unknown: tls.secretName' helm install cache tools/dist/chart --set image=a,tls.secretName=b
+    refused 'begin with a letter' helm install 1cache tools/dist/chart --set image=a
     follow Installing
     expect 'machine1 machine2 machine3' \
         kubectl get pods --sort-by .spec.nodeName --output 'jsonpath={.items[*].spec.nodeName}'
@@ -121,6 +122,53 @@ drain_the_leader() {
 
 evict_a_pod() { under_writes drain_the_leader; }
 
+# take_down POD: keeps this pod pending until its machine, to which its volume binds it, is uncordoned.
+take_down() {
+    kubectl cordon "$(machine_of "$1")"
+    kubectl delete pod "$1"
+}
+
+ids_of_pods() { kubectl get pods cache-{1,2} --output 'jsonpath={.items[*].metadata.uid}'; }
+
+refuse_an_update() {
+    local before
+    before=$(ids_of_pods)
+    take_down cache-0
+    refused 'majority of cache.*waiting for cache-0' upgrade --set podAnnotations.round=refused
+    # An upgrade that replaces no pod passes.
+    helm upgrade cache tools/dist/chart --reuse-values --set service.annotations.round=harmless
+    [[ $(ids_of_pods) == "$before" ]]
+}
+
+update_while_a_pod_is_down() {
+    under_writes refuse_an_update
+
+    # With the flag that the refusal names, the controller replaces both pods that are up.
+    local override
+    override=$(fails upgrade --set podAnnotations.round=forced 2>&1 | grep -o 'allowOutageInRevision=[0-9]*')
+    helm upgrade cache tools/dist/chart --reuse-values --set "podAnnotations.round=forced,$override"
+    wait_for expect '^forced forced forced$' \
+        kubectl get pods cache-{0,1,2} --output 'jsonpath={.items[*].metadata.annotations.round}'
+    kubectl wait --timeout 5m --for condition=Ready pod/cache-{1,2}
+
+    # The override is still among the values, but its upgrade is over.
+    expect 'allowOutageInRevision: [1-9]' helm get values cache
+    refused 'majority of cache' upgrade --set podAnnotations.round=refused
+    kubectl uncordon machine{1,2,3}
+    wait_for_pods
+    verify
+}
+
+# No pod can be created without its service account, so this update stands still at the last pod.
+break_and_repair_an_update() {
+    helm upgrade cache tools/dist/chart --reuse-values --set serviceAccountName=absent
+    kubectl wait --for delete --timeout 5m pod/cache-2
+    upgrade --set serviceAccountName=
+    expect '^default$' kubectl get pod cache-2 --output 'jsonpath={.spec.serviceAccountName}'
+}
+
+take_back_an_update() { under_writes break_and_repair_an_update; }
+
 replace_a_volume() {
     local before
     before=$(volume_of cache-1)
@@ -159,6 +207,17 @@ restore() {
     wait_for_pods
     verify
     expect '^0$' client --output raw call exists after-the-backup
+}
+
+# The pod of the first job never starts, because its secret is absent.
+back_up_after_a_hang() {
+    upgrade --set 'backup.schedule=* * * * *,backup.timeoutSeconds=20,backup.rcloneSecret=absent'
+    wait_for expect cache-backup kubectl get jobs --output name
+    upgrade --set backup.timeoutSeconds=600,backup.rcloneSecret=raftcache-rclone
+    wait_for expect DeadlineExceeded kubectl get jobs --output 'jsonpath={..conditions[*].reason}'
+    wait_for expect Complete kubectl get jobs --output 'jsonpath={..conditions[*].type}'
+    upgrade --set 'backup.schedule=15 3 * * *'
+    kubectl delete jobs --all --cascade foreground
 }
 
 lose_the_majority() {
@@ -229,9 +288,9 @@ show_the_cluster() {
 
 trap 'echo "kubernetes: this has failed: $BASH_COMMAND" >&2; ((BASH_SUBSHELL)) || show_the_cluster' ERR
 follow Disasters
-(($#)) || set -- install_the_chart forward_a_port update evict_a_pod lose_a_volume grow_and_shrink back_up \
-    restore lose_the_majority delete_by_mistake go_back_before_an_entry lose_the_secrets shard \
-    upgrade_the_released_chart
+(($#)) || set -- install_the_chart forward_a_port update evict_a_pod update_while_a_pod_is_down \
+    take_back_an_update lose_a_volume grow_and_shrink back_up restore back_up_after_a_hang lose_the_majority \
+    delete_by_mistake go_back_before_an_entry lose_the_secrets shard upgrade_the_released_chart
 for step in "$@"; do
     echo "==== kubernetes, after $SECONDS s: $step"
     "$step"

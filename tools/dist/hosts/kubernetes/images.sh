@@ -23,7 +23,7 @@ buildah commit --quiet --rm "$container" $base
 build raftcache:new "$STAGE" <"$ROOT/tools/dist/Containerfile"
 
 install -D --strip -t old/unpacked/bin "$RELEASED"/{cached,cachecli}
-cp -r "$STAGE/etc" old
+cp -r "$STAGE"/{etc,rclone} old
 git -C "$ROOT" show "$RELEASE:tools/dist/Containerfile" | build raftcache:old "$PWD/old"
 
 # The process of this image holds the namespaces of a pod.
