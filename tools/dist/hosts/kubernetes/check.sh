@@ -217,7 +217,7 @@ back_up_after_a_hang() {
     wait_for expect DeadlineExceeded kubectl get jobs --output 'jsonpath={..conditions[*].reason}'
     wait_for expect Complete kubectl get jobs --output 'jsonpath={..conditions[*].type}'
     upgrade --set 'backup.schedule=15 3 * * *'
-    kubectl delete jobs --all --cascade foreground
+    kubectl delete jobs --all --cascade=foreground
 }
 
 lose_the_majority() {
