@@ -11,7 +11,7 @@ use crate::encoding::{digest, parse_i64};
 use crate::request::Condition::{Always, IfAbsent, IfPresent};
 use crate::request::decimal::Decimal;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, wrong_arity};
-use crate::request::{Access, Answer, Command, Condition, Expiry, Key, Test, Verb};
+use crate::request::{Access, Answer, Command, Condition, Expiry, Failure, Key, Test, Verb};
 use crate::types::base::limit_errors::STRING_TOO_LONG;
 use crate::types::{Route, commands};
 

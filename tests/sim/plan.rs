@@ -172,9 +172,6 @@ pub const LOAD_SEEDS: u64 = SLOW_APPLY_SEEDS / 2;
 /// as they are. All other runs of the simulator use higher ones.
 pub const UNLISTED_SEEDS: u64 = 1_000_000;
 
-/// The seeds with pipelined SETs.
-const BUNDLE_SEEDS: std::ops::Range<u64> = UNLISTED_SEEDS..SLOW_APPLY_SEEDS;
-
 /// The plan of one seed.
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -214,7 +211,8 @@ pub struct Plan {
     pub load: Option<Load>,
     wants_collections: bool,
     wants_queues: bool,
-    /// The number of SETs at the end of each pipeline.
+    /// The number of SETs at the end of each pipeline. If it is odd, a transaction follows them. Only
+    /// seeds with shards have pipelines.
     pub pipelined_sets: u64,
     pub start: Start,
     /// What happens to one shard after the other faults.
@@ -360,7 +358,7 @@ impl Plan {
             rest_ms: rng.random_range(500..4_000),
             wants_collections: seed % 7 == 3,
             wants_queues: matches!(seed % 7, 0 | 3),
-            pipelined_sets: if BUNDLE_SEEDS.contains(&seed) { seed % 4 } else { 0 },
+            pipelined_sets: if seed >= SHARD_SEEDS + UNLISTED_SEEDS { seed % 4 } else { 0 },
             start: Start::of_cluster(seed),
         };
         // All seeds draw this, because some tests name high ones, whose later numbers must stay.
