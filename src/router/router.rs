@@ -380,6 +380,8 @@ impl Router {
         // Requests that are held back don't wait for a busy leader.
         if self.hold.is_none() {
             patience.advance(group, clients, now);
+        } else {
+            *patience = Patience::default();
         }
     }
 }

@@ -26,7 +26,7 @@ pub const CLUSTER: ClusterId = ClusterId(77);
 
 pub struct Node {
     pub router: Router,
-    inbox: Vec<Input>,
+    pub inbox: Vec<Input>,
     disk: Vec<DiskWrite>,
     /// The long calls that have not run yet.
     pub work: Vec<Work>,

@@ -20,6 +20,8 @@ pub struct Files {
     receiving: Option<(EntryId, u64, Vec<u8>)>,
     /// How many times a file from a leader was started at its first byte.
     pub begun: usize,
+    /// How many own snapshots were started.
+    pub taken: usize,
     /// How many files from a leader were completed.
     pub received: usize,
     /// Whether the disk has no space for the last chunk of a file from a leader.
@@ -72,6 +74,7 @@ impl Files {
                 head.encode(&mut block);
                 put(&mut bytes, &block);
                 self.writing = Some(File { meta, bytes });
+                self.taken += 1;
                 None
             }
             SnapshotJob::Piece(piece) => {

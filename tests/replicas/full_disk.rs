@@ -3,6 +3,7 @@
 use crate::agreement::restart_corrupted;
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::{error, get, is_stored, set, set_for, value};
+use raftcache::group::Input;
 use raftcache::raft::{NodeId, Payload};
 use raftcache::request::{ErrorKind, Expiry, Reply, Request};
 
@@ -474,4 +475,28 @@ fn one_large_write_on_full_disks_stops_neither_reads_nor_expiry() {
             assert_eq!(value(&cluster.call(node, 3, get("short"))), None);
         }
     }
+}
+
+/// A snapshot is finished only when its last entry is durable. Until then, its file would take the
+/// space that the entry waits for.
+#[test]
+fn a_full_node_takes_no_snapshot_of_entries_that_it_has_not_stored() {
+    let mut cluster = Cluster::with(3, |cluster| cluster.snapshot_log_bytes = 5000);
+    let (leader, full) = (cluster.leader().expect("a leader"), cluster.follower());
+    cluster.run_ms(100);
+    cluster.stuck_disks.insert(full);
+    assert!(is_stored(&cluster.call(leader, 1, set("k", "not stored by the full node"))));
+    cluster.run_ms(100);
+    let node = cluster.nodes.get_mut(&full).expect("the node runs");
+    node.inbox.push(Input::JournalChanged { journal_bytes: 10_000, room_bytes: 0 });
+    cluster.run_ms(100);
+    assert_eq!(cluster.nodes[&full].files.taken, 0);
+    cluster
+        .nodes
+        .get_mut(&full)
+        .expect("the node runs")
+        .inbox
+        .push(Input::JournalChanged { journal_bytes: 10_000, room_bytes: u64::MAX });
+    cluster.run_ms(100);
+    assert_eq!(cluster.nodes[&full].files.taken, 1);
 }

@@ -101,6 +101,11 @@ impl OwnSnapshots {
         if !is_due || is_busy || newest >= last.index || now < self.rest_until {
             return;
         }
+        // A full disk may never store the snapshot's last entry. The file could then not be finished,
+        // and would take the space that the journal waits for.
+        if !core.raft.has_room() && core.raft.durable_index() < last.index {
+            return;
+        }
         let membership = match core.raft.applied_membership() {
             _ if mutants::on(Mutant::SnapshotWithoutMembership) => Membership::default(),
             _ if mutants::on(Mutant::SnapshotWithLaterMembership) => core.raft.membership().clone(),
