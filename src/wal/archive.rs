@@ -25,10 +25,15 @@ pub(super) fn with_space<T>(
     archive: Option<&dyn Archive>,
     mut operation: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
+    let Some(archive) = archive else { return operation() };
     loop {
         match operation() {
-            Err(error) if is_full(&error) && archive.is_some_and(Archive::free_space) => {}
+            Err(error) if is_full(&error) => {}
             result => return result,
+        }
+        if !archive.free_space() {
+            // Another thread may have freed the last of it since the attempt.
+            return operation();
         }
     }
 }

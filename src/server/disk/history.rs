@@ -60,6 +60,9 @@ pub struct Keeper {
     since_ms: AtomicU64,
     /// The warning that a lack of room has cut the history short, until it has its length again.
     shortfall: Mutex<Option<String>>,
+    /// Held from a plan until its files are freed. Of two threads with the same plan, one would
+    /// otherwise delete nothing, and conclude that the history has no space to give.
+    deleting: Mutex<()>,
 }
 
 impl Keeper {
@@ -83,6 +86,7 @@ impl Keeper {
             agreed_now_ms: AtomicU64::default(),
             since_ms: AtomicU64::default(),
             shortfall: Mutex::default(),
+            deleting: Mutex::default(),
         });
         let weak = Arc::downgrade(&keeper);
         let run = move || {
@@ -117,6 +121,7 @@ impl Keeper {
     /// Deletes what is too old or too much. It leaves the journal room for what it writes next.
     fn prune(&self) {
         self.store_gaps();
+        let _deleting = self.deleting.lock();
         let Ok(inventory) = self.inventory() else { return };
         let snapshots = inventory.snapshots.iter().filter(|snapshot| !snapshot.file.is_retired);
         let snapshot_bytes = snapshots.map(|snapshot| snapshot.file.bytes).max().unwrap_or(0);
@@ -264,6 +269,7 @@ impl Archive for Keeper {
     }
 
     fn free_space(&self) -> bool {
+        let _deleting = self.deleting.lock();
         let Ok(inventory) = self.inventory() else { return false };
         let plan = self.plan(&inventory, inventory.retired_bytes() / 2);
         let is_deleted = |name: &&String| fs::remove_file(self.folder.join(name)).is_ok();

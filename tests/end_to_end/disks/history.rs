@@ -406,7 +406,10 @@ fn the_history_gives_way_before_a_write_is_refused_for_a_full_disk() {
     // These writes take more than twice the disk, and another program fills it on the way.
     for count in 0..2000 {
         if count == 500 {
+            // A running node would delete its history meanwhile, and lose that space too.
+            cluster.nodes[0].pause();
             cluster.nodes[0].disk().fill();
+            cluster.nodes[0].resume();
         }
         user.set("k", value.clone()).unwrap_or_else(|error| panic!("write {count}: {error}"));
     }
