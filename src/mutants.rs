@@ -28,6 +28,7 @@
 #![cfg_attr(any(doc, doctest), doc = include_str!("docs/testing.md"))]
 
 mod list;
+mod replication;
 
 use std::str::FromStr;
 

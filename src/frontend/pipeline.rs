@@ -5,18 +5,17 @@
 //! requests, and only as fast as the client reads them. It knows nothing of sockets.
 
 mod blocking;
+mod delays;
 mod pauses;
 mod recognition;
 
 use std::task::Poll;
-use std::time::Instant;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BytesMut};
 
 use super::codecs::{check_text_set, judge};
 use super::common::Common;
 use super::context::{BYTES_PER_COMMAND, Context};
-use super::gate::Wait;
 use super::limits::ClientLimits;
 use super::output::{OutputQueue, large_value};
 use super::replies::{Label, ReplyQueue, SlotReply};
@@ -30,6 +29,7 @@ use crate::protocol::plain_lines::LineScanner;
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError};
 use crate::request::shards::Slots;
 use crate::request::{Command, Reply, Request, expected};
+use delays::Delayed;
 
 /// The size of the input and of the output buffer that an idle client keeps.
 pub const BUFFER_BYTES: usize = 16 << 10;
@@ -39,16 +39,6 @@ const BYTES_BEFORE_LOGIN: usize = 64 << 10;
 
 /// A shorter input is probably a single request, whose key would gain nothing by a prefetch.
 const PREFETCH_FROM_BYTES: usize = 128;
-
-/// The last decoded request, if it can't be executed or answered yet.
-enum Delayed {
-    /// A request that waits for the end of a CLIENT PAUSE.
-    Request(Request, Claim),
-    /// A request whose verdict is pending. It has no slot yet.
-    Verdict,
-    /// The reply to DEBUG SLEEP, which is sent at this time.
-    Reply(Bytes, Instant),
-}
 
 /// The input, the requests and the replies of a client.
 #[derive(Default)]
@@ -314,39 +304,6 @@ impl Pipeline {
     /// Bytes of pushed messages for which the output has had no room yet.
     pub fn pushed_bytes(&self) -> usize {
         self.replies.pushed_bytes
-    }
-
-    /// Executes the delayed request or releases the delayed reply, if it is due. If it isn't,
-    /// returns when it will be.
-    pub fn release_delayed(&mut self, cx: &mut Context) -> Option<Instant> {
-        let until = match self.delayed.as_ref()? {
-            Delayed::Verdict => return self.await_verdict(cx),
-            Delayed::Request(request, _) => cx.common.pause.holds_until(request, cx.now),
-            // If the node stops, the reply is due at once.
-            Delayed::Reply(_, at) => (cx.now < *at && !self.is_closing).then_some(*at),
-        };
-        if until.is_none() {
-            let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
-            match self.delayed.take()? {
-                Delayed::Verdict => {}
-                Delayed::Request(request, claim) => self.pass_on(ticket, request, claim, cx),
-                Delayed::Reply(bytes, _) => {
-                    self.set_reply(ticket, SlotReply::Encoded(bytes), &mut cx.common)
-                }
-            }
-        }
-        until
-    }
-
-    /// Lets decoding go on once the gate has stopped waiting. Returns the end of a delay.
-    fn await_verdict(&mut self, cx: &mut Context) -> Option<Instant> {
-        let now = cx.now;
-        let gate = &mut cx.client().gate;
-        gate.update_wait(now);
-        if gate.wait.is_none() {
-            (self.delayed, self.has_requests) = (None, true);
-        }
-        if let Some(Wait::Delay(until)) = gate.wait { Some(until) } else { None }
     }
 
     /// Encodes the replies that are next, until the output is so large that decoding pauses.

@@ -1,5 +1,5 @@
 //! The bound on the strings that a batch changes, in the form that released versions made public.
-//! A leader uses [`Demand`], which also counts the pending writes.
+//! A leader uses `Demand`, which also counts the pending writes.
 
 use super::demand::{Demand, Keys};
 use super::sizes::Sizes;

@@ -123,8 +123,7 @@ fn an_operation_that_reads_needs_no_entry_but_its_work_is_limited() {
     let mut node = Node::new();
     node.run(0, Command::set(key("k"), vec![0; 1 << 20]));
     assert_eq!(node.ask(0, call(&LENGTH, &["k"])), Answer::Value(Value::Integer(1 << 20)));
-    assert!(node.fsm.check(&Batch::all(vec![call(&LENGTH, &["k"]); 64])).is_ok());
-    assert!(node.fsm.check(&Batch::all(vec![call(&LENGTH, &["k"]); 65])).is_err());
+    assert!(!has_failed(&node.ask(0, call(&LENGTH, &["k"; 64])), "too much work"));
     assert!(has_failed(&node.run(0, call(&LENGTH, &["k"; 65])), "too much work"));
     assert!(has_failed(&node.ask(0, call(&LENGTH, &["k"; 65])), "too much work"));
 }

@@ -94,7 +94,7 @@ fn the_lowest_index_of_a_table_is_an_ordinary_key() {
 }
 
 #[test]
-fn limits_raise_strings_and_leave_room_on_the_stack() {
+fn limits_raise_errors_and_leave_room_on_the_stack() {
     let cases = [
         ("assert(pcall(unpack, {}, 1, 7997)) unpack({}, 1, 7998)", "too many results to unpack"),
         ("unpack({}, -2^31, 2^31 - 1)", "script:1: too many results to unpack"),
@@ -113,7 +113,7 @@ fn limits_raise_strings_and_leave_room_on_the_stack() {
     let run = move || {
         let lua = interpreter(u64::MAX);
         for (call, expected) in cases {
-            let script = format!("return select(2, pcall(function() {call} end))");
+            let script = format!("return tostring(select(2, pcall(function() {call} end)))");
             let error: String = lua.load(script).set_name("=script").call(()).expect(call);
             assert!(error.contains(expected), "{call}: {error}");
         }

@@ -23,6 +23,9 @@ enum Argument {
     Integer,
     Float,
     Index,
+    /// A position at which a string is written. It is either within the limit of a node or beyond
+    /// that of any Redis, because a limit that only nodes have cancels a whole transaction.
+    Offset,
     /// A TTL in seconds. Such TTLs are never compared with each other.
     Ttl,
     /// A deadline in seconds since 1970. Each is used only once.
@@ -38,7 +41,8 @@ enum Argument {
 }
 
 use Argument::{
-    Db, Deadline, Decimal, Float, Index, Integer, Is, Key, Many, Maybe, One, Pattern, Ttl, Value,
+    Db, Deadline, Decimal, Float, Index, Integer, Is, Key, Many, Maybe, Offset, One, Pattern, Ttl,
+    Value,
 };
 
 const SET_OPTIONS: &[&str] = &["NX", "XX", "GET", "KEEPTTL", "xx", "nx", "get", "bogus"];
@@ -81,7 +85,7 @@ const COMMANDS: &[(u32, &[Argument])] = &[
     (2, &[Is("INCRBYFLOAT"), Key, One(&["abc", "1.2.3", "", "1e", "nan"])]),
     (10, &[Is("GETRANGE"), Key, Index, Index]),
     (4, &[Is("SUBSTR"), Key, Index, Index]),
-    (10, &[Is("SETRANGE"), Key, Index, Value]),
+    (10, &[Is("SETRANGE"), Key, Offset, Value]),
     (4, &[Is("LCS"), Key, Key]),
     (3, &[Is("LCS"), Key, Key, One(&["LEN", "IDX", "bogus"]), Maybe(&["WITHMATCHLEN", "LEN"])]),
     (2, &[Is("LCS"), Key, Key, Is("IDX"), Is("MINMATCHLEN"), Index]),
@@ -232,6 +236,11 @@ impl Stream {
             Float => self.float(),
             Index => match self.rng.random_range(0..10) {
                 0 => self.integer(),
+                _ => self.rng.random_range(-20..40).to_string(),
+            },
+            Offset => match self.rng.random_range(0..30) {
+                0 => self.pick(&["9223372036854775807", "600000000", "+1", "01"]).to_owned(),
+                1 => self.rng.random_range(0..4_000_000).to_string(),
                 _ => self.rng.random_range(-20..40).to_string(),
             },
             Ttl => self.pick(&["100000", "700000", "90000000"]).to_owned(),

@@ -1,0 +1,270 @@
+//! The mutants of consensus, snapshots and the write-ahead log.
+
+/// Declares these mutants, followed by those in its argument. They all form one enum.
+macro_rules! mutants_of_replication_and {
+    ($($more:tt)*) => { mutants! {
+        // Consensus: what must be durable first.
+        /// A follower acknowledges entries before its disk holds them.
+        AckBeforeDurable,
+        /// A leader counts itself for a commit before its own disk holds the entry.
+        LeaderCountsUnsynced,
+        /// A voter sends its vote before its disk holds it.
+        VoteBeforeDurable,
+        /// A candidate requests votes before its disk holds its own term and vote.
+        CampaignBeforeDurable,
+        /// A disk write that completes late makes entries count as durable that were replaced
+        /// meanwhile.
+        LateCompletionVouches,
+        /// A follower acknowledges an installed snapshot before the journal lists it.
+        SnapshotAckBeforeBase,
+        /// A node that has lost a part of its log still counts with the entries that it had
+        /// acknowledged.
+        RolledBackDiskCounts,
+        /// A node takes part although an earlier run has acknowledged entries that its disk lacks.
+        LostDiskUnnoticed,
+        /// A node votes after its start before a majority has told what it had acknowledged.
+        VoteBeforeEvidence,
+        /// A disk counts as lost because a later leader has replaced its uncommitted entries.
+        ReplacedTailIsLoss,
+        /// A second process with the identity of a member is admitted although the first one answers.
+        SecondRunAdmitted,
+
+        // Founding.
+        /// The nodes of a list found a cluster although a member of another one calls them.
+        FoundingIgnoresCalls,
+        /// A node with an unused cluster serves before another cluster has had the time to call.
+        UnusedNodeServesAtOnce,
+        /// A node with an unused cluster serves although a member of another one calls it.
+        CalledNodeServes,
+        /// A restored node founds a cluster although a member of another one answers.
+        RestoreIgnoresCluster,
+        /// A restored node forgets that it has seen another cluster with a leader.
+        RestoreForgetsLeader,
+        /// A restored node doesn't wait for a silent address.
+        RestoreIgnoresSilence,
+        /// A restored node founds a cluster before the others with its backup have chosen it.
+        RestoreWithoutAgreement,
+        /// `cached recover` takes a directory that is known to be an old copy.
+        OldCopyRecovered,
+
+        // Consensus: elections.
+        /// A restarted voter votes at once, although it may have promised a leader not to.
+        NoPromiseAtStart,
+        /// A voter votes for another node, although it has promised its leader not to.
+        VoteAgainstPromise,
+        /// A voter takes back its promise when the connection to its leader closes.
+        ClosedLinkEndsPromise,
+        /// In a failover, a node tries again without regard to how long disks need for a vote.
+        RetryIgnoresDisk,
+        /// A voter grants a pre-vote, although it hears from a leader.
+        PreVoteAgainstPromise,
+        /// A voter votes for a candidate whose log is less up to date.
+        VoteForShorterLog,
+        /// A voter compares the lengths of logs, but not the terms of their last entries.
+        VoteByLengthAlone,
+        /// A voter votes for several candidates in one term.
+        VoteForEverybody,
+        /// A candidate counts its own vote twice, in place of another voter's.
+        OwnVoteTwice,
+        /// Half of an even number of voters counts as a majority.
+        HalfIsMajority,
+        /// A node accepts messages from the leader of an earlier term.
+        OldLeaderObeyed,
+
+        // Consensus: the log.
+        /// A leader commits an entry of an earlier term by counting copies (Figure 8 of the Raft
+        /// paper).
+        CommitOldTermByCounting,
+        /// A follower keeps its own entry where the leader's log has another one.
+        KeepConflictingTail,
+        /// A late append without new entries cuts off the entries behind it.
+        TruncateOnStaleAppend,
+        /// A follower takes an append that starts before its snapshot for a conflict.
+        PrevBelowSnapshotConflicts,
+        /// A heartbeat commits entries that may differ from the leader's.
+        HeartbeatCommitUnbounded,
+        /// An append commits entries behind it that may differ from the leader's.
+        AppendCommitUnbounded,
+        /// A lost append is never sent again.
+        LostAppendNotResent,
+        /// A snapshot that covers less than the committed entries replaces the log.
+        OlderSnapshotInstalled,
+        /// A follower requests a snapshot again at once, although it didn't fit on its disk.
+        SnapshotNeverRefused,
+        /// A follower accepts entries however many it has yet to apply.
+        FollowerBacklogUnbounded,
+        /// A follower refuses entries because uncommitted ones fill its memory, so none is ever
+        /// committed.
+        UncommittedIsBacklog,
+        /// A slow follower takes over a snapshot although it has applied later entries meanwhile.
+        SkipToOlderSnapshot,
+        /// A slow follower takes over a snapshot whose last entry its journal lacks.
+        SkipBeyondJournal,
+        /// A slow follower applies its whole backlog, however much quicker a snapshot would be.
+        BacklogNeverSkipped,
+        /// A follower drops its keys for a snapshot although its leader is hardly ahead of it.
+        SharedBacklogSkipped,
+        /// A former leader skips a backlog in which writes of its clients wait for their results.
+        PendingWritesSkipped,
+
+        // Consensus: membership.
+        /// A learner counts for the leader's majority.
+        LearnerCounted,
+        /// A leader changes the members before an entry of its own term is committed.
+        ChangeBeforeOwnCommit,
+        /// A leader changes the members while another change is not committed yet.
+        TwoChangesAtOnce,
+        /// A node uses a new configuration when it is applied, not when it is appended.
+        MembershipAtApply,
+        /// A member that is being removed counts in place of one that stays.
+        RemovedCounted,
+        /// A voter is removed if the remaining ones respond, whether or not their disks store anything.
+        RemovalWithoutEmptyEntry,
+        /// A node may set its data aside although the other voters are no majority.
+        RebuildWithoutMajority,
+        /// A damaged node repairs itself although another voter doesn't store.
+        RepairBesideFault,
+        /// A removed node repairs itself into the place of the member with its name.
+        RepairByName,
+        /// A name or address that fits several members selects the first one.
+        AmbiguousMemberTaken,
+        /// A node without `--id` joins beside the lost member at its address.
+        LostMemberStays,
+        /// A node that was removed before it had caught up is added again.
+        RemovedNodeAdmitted,
+        /// A removed node learns of its removal only from the log.
+        RemovedNodeNotTold,
+        /// A node takes the place of a member with its name as soon as that is silent.
+        NameTakenAtOnce,
+        /// A member that responds again is still replaced by the node with its name.
+        ReturnedMemberReplaced,
+        /// A member is replaced before the new one has caught up.
+        ReplacedBeforeCatchUp,
+        /// A node is ready before it is a committed voter.
+        ReadyBeforeVoter,
+        /// A voter that stores nothing counts towards the tolerated failures.
+        HangingDiskCounts,
+        /// A living member is removed before its replacement is promoted, and a dead one after that.
+        ReplacedInWrongOrder,
+        /// A leadership transfer that fails is never given up.
+        TransferForEver,
+
+        // Reads.
+        /// The lease counts from when a heartbeat was answered, not from when it was sent.
+        LeaseFromAnswer,
+        /// The lease lasts longer than the promises that it relies on.
+        LeaseOutlivesPromise,
+        /// After the election timeout has grown, a leader takes earlier promises for longer ones.
+        LeaseFromShorterPromises,
+        /// A leader keeps its lease after it has asked another node to start an election.
+        LeaseAfterTimeoutNow,
+        /// A leader serves reads without a lease, even if no node has answered it for a while.
+        LeaseFromNobody,
+        /// A node judges requests by the time of the previous turn, as if it had read the clock before
+        /// they arrived.
+        StaleClock,
+        /// A read is served before the entries that it must see are applied.
+        ReadBeforeApply,
+        /// A read is confirmed by heartbeats that were sent before it arrived.
+        ReadRoundReused,
+        /// A new leader serves reads before it has committed an entry of its own term.
+        ReadsBeforeFirstCommit,
+        /// A node serves linearizable reads from its own state, without a read index.
+        ReadsAskNobody,
+        /// A write that would change nothing is answered without a read index.
+        IdleWriteAsksNobody,
+        /// A write that would change nothing is answered before an earlier request of its connection.
+        IdleWriteOvertakes,
+        /// A write that finds a key expired is answered without an entry, so the key can come back.
+        ExpirySeenWithoutEntry,
+        /// A script that has read an uncommitted write is answered without an entry.
+        UncommittedSeenWithoutEntry,
+        /// A former leader sends the reply of a script once the next leader has given it a read index.
+        KeptReplyOutlivesTerm,
+        /// A write without an entry overtakes an earlier one of its connection whose outcome is unknown.
+        UnknownWriteOvertaken,
+        /// The requests behind a write that waits for its read index are overtaken by UNSUBSCRIBE, and
+        /// dropped with their connection.
+        IdleWriteHoldsLane,
+        /// A write without the right to its key joins a bundle, whose other commands then fail too.
+        DenialShared,
+        /// A plain line such as `SET lock a NX` succeeds, and stores its options as a part of the value.
+        OptionsStoredAsValue,
+        /// A bundle adds an entry to a stream and removes it, so a blocked XREAD misses it.
+        BundleHidesEntries,
+        /// A backup begins before its node has applied all that is committed.
+        BackupWithoutReadIndex,
+        /// An upload deletes all old sets, however few are left.
+        NewestSetsPruned,
+        /// Sets from the future count among the newest sets that an upload keeps.
+        FutureSetsCount,
+        /// A set is deleted in one step, with its old versions and in any order of its files.
+        SetPurged,
+        /// An upload creates the folder or the bucket that is named as its place.
+        MissingPlaceCreated,
+        /// A backup's copy in a folder isn't synced.
+        CopyNotSynced,
+        /// A read that is served between turns waits neither for writes of its connection nor for log
+        /// time.
+        ReadsWaitForNothing,
+
+        // Snapshots.
+        /// Only the size of the journal starts a snapshot, however long its entries take.
+        WorkStartsNoSnapshot,
+        /// A snapshot lacks the deadlines of keys.
+        SnapshotWithoutTtls,
+        /// A snapshot lacks the members of the cluster.
+        SnapshotWithoutMembership,
+        /// A snapshot contains the members of a later index than its own.
+        SnapshotWithLaterMembership,
+        /// A snapshot lacks the sessions.
+        SnapshotWithoutSessions,
+        /// A snapshot lacks the log time.
+        SnapshotWithoutLogTime,
+        /// The sessions in a snapshot are not restored.
+        SessionsNotRestored,
+        /// A write replaces a value before the snapshot that is being taken contains the old one.
+        VisitAfterWrite,
+        /// A call takes a tree out of the store although a snapshot still needs it.
+        NeededTreeLent,
+        /// The result of a job counts although a snapshot has replaced the state to which it belonged.
+        StaleJobAccepted,
+        /// Segments and older snapshots are deleted before the journal lists the new snapshot.
+        LogCutBeforeSnapshot,
+        /// The disk skips the sync of a snapshot file before it gets its name.
+        SnapshotNotSynced,
+        /// The disk skips the sync of the directory after a snapshot file got its name.
+        SnapshotNameNotSynced,
+
+        // The journal.
+        /// A batch with entries repeats the term and vote of the previous batch.
+        TermAfterEntries,
+        /// The disk skips every sync of a file.
+        SyncSkipped,
+        /// The disk reports success for a sync that failed.
+        SyncErrorIgnored,
+        /// The disk skips the sync of the directory after a segment got its name.
+        SegmentNameNotSynced,
+        /// The mark of a batch is written before the batch is synced.
+        MarkBeforeSync,
+        /// The header of a new segment lacks the vote.
+        VoteLostWithSegment,
+        /// Recovery uses the records of a batch that lacks its seal.
+        TornTailAccepted,
+        /// Recovery doesn't check the checksums of records.
+        CrcUnchecked,
+        /// Recovery doesn't check that a record follows the previous one.
+        ChainUnchecked,
+        /// Recovery takes damage in the middle of the log for its end.
+        DamageIsTheEnd,
+        /// Recovery takes zeros for the end of the log, even where a mark says that batches were
+        /// synced.
+        ZerosAreTheEnd,
+        /// A member whose journal is missing starts with an empty one, and votes.
+        EmptyDiskVotes,
+
+        $($more)*
+    }};
+}
+
+pub(super) use mutants_of_replication_and;
