@@ -130,8 +130,8 @@
 //!
 //! | file | what happens there |
 //! |---|---|
-//! | `frontend/connection.rs` | The bytes are read from the socket. |
-//! | `frontend/pipeline.rs` | It has them decoded, and queues the request. |
+//! | `frontend/net/connection.rs` | The bytes are read from the socket. |
+//! | `frontend/pipeline/pipeline.rs` | It has them decoded, and queues the request. |
 //! | `protocol/resp.rs`, `protocol/resp/parse.rs` | The bytes become words. |
 //! | `commands/session.rs`, `commands/strings.rs` | The words find their row, and become a request. |
 //! | `server/event_loop/mod.rs` | A turn takes the queue. |
@@ -177,7 +177,7 @@
 //! | How is an old copy of a disk noticed, or a clone? | `group/integrity/rollback_check.rs`, `group/integrity/clone_check.rs` |
 //! | How do two versions run together, and how is a cluster upgraded? | `group/members/upgrade.rs`; `wal/identity.rs` stops an older program |
 //! | Which nodes may connect? | `server/peer_auth/accept.rs`; `group/auth/key_ring.rs` says how the node key changes |
-//! | Who may do what? | `commands/rights.rs` judges a command, [`acl`] a request; `frontend/gate.rs` handles logins |
+//! | Who may do what? | `commands/rights.rs` judges a command, [`acl`] a request; `frontend/logins/gate.rs` handles logins |
 //! | What does a Redis command become? | its row says so, such as that of SET in `commands/strings.rs`; `commands/mod.rs` shows the steps |
 //!
 //! # Glossary

@@ -2,7 +2,7 @@
 //!
 //! [`Users`] is a part of the replicated state. A request is judged twice:
 //!
-//! 1. The front end judges it by the users that its node has applied (`frontend/gate.rs`). Before
+//! 1. The front end judges it by the users that its node has applied (`frontend/logins/gate.rs`). Before
 //!    it refuses a request, or answers one itself, it makes sure that these users are current.
 //! 2. The request then travels with a [`Claim`], and the group judges it by the state that answers:
 //!    a read where it is served, anything else on the leader.

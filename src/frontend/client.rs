@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use super::gate::Gate;
-use super::sockets::Socket;
+use super::logins::gate::Gate;
+use super::net::sockets::Socket;
 use crate::acl::Users;
 use crate::protocol::node_context::{Buffers, ClientDescription, ClientInfo};
 

@@ -10,13 +10,13 @@ use log::LevelFilter;
 use parking_lot::MutexGuard;
 
 use super::client::Client;
-use super::common::Common;
-use super::gate::Judge;
 use super::host::Host;
 use super::limits::ClientLimits;
-use super::metrics::{Metrics, NodeState};
-use super::shared::{Shared, now_ms, now_s};
-use super::statistics::{ErrorCounts, Statistics};
+use super::logins::gate::Judge;
+use super::node_state::{Shared, now_ms, now_s};
+use super::reports::metrics::{Metrics, NodeState};
+use super::reports::statistics::{ErrorCounts, Statistics};
+use super::thread_state::Common;
 use crate::acl::{Denial, Login, Users};
 use crate::format::Format;
 use crate::group::Counts;

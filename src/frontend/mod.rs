@@ -24,67 +24,40 @@
 //! it continues in a later round, in the order in which connections were deferred. A request is
 //! never interrupted, so the budget may be exceeded by one request.
 //!
-//! # Files
+//! # Parts
 //!
-//! A file imports only those above it.
+//! The bytes of a request pass through `net` and then through `pipeline`. Its reply goes the other
+//! way.
 //!
-//! | file | what it does |
+//! | part | what it does |
 //! |---|---|
+//! | this file | admits clients, and exchanges inputs and outputs with the ordering thread |
+//! | `net/` | reads and writes the sockets, in rounds, and enforces timeouts and limits on memory |
+//! | `pipeline/` | turns the bytes of a client into requests, and replies into bytes |
+//! | `logins/` | logs clients in, and checks their permissions |
+//! | `reports/` | records requests for INFO, SLOWLOG, MONITOR and `/metrics` |
+//! | `client` | holds the state of one client, for CLIENT LIST |
+//! | `thread_state` | holds what the connections of one front end have in common |
+//! | `node_state` | holds what all front ends of a node share |
+//! | `context` | gives a connection and its codec access to these three |
 //! | `limits` | lists what one client, and all of them together, may demand |
-//! | `statistics` | counts the calls, times and errors of each command |
-//! | `metrics` | counts requests and writes `/metrics` |
-//! | `pause` | implements CLIENT PAUSE |
-//! | `worker` | runs slow jobs of connections on another thread |
-//! | `listener` | accepts clients and closes their sockets, on another thread |
-//! | `sockets` | reports ready sockets, receives and sends |
-//! | `named_clients` | has the named connections of other nodes, for CLIENT LIST |
-//! | `output` | queues encoded replies, without copying large values |
-//! | `refusal` | tells a client that isn't served why |
-//! | `replies` | keeps the replies of a client in order, and estimates their sizes |
-//! | `gate` | logs a client in, and checks its rights |
 //! | `host` | says what the front end needs of its thread |
-//! | `client` | holds what is known about a client, for CLIENT LIST |
-//! | `common` | holds what the connections of a front end have in common |
-//! | `monitors` | implements MONITOR |
-//! | `shared` | holds what the front ends of a node share |
-//! | `context` | answers what codecs ask about the node, for INFO, CLIENT LIST and SLOWLOG |
-//! | `counting` | records requests in the statistics and the slow log |
-//! | `revocation` | finds the connections that lose their pushes when the users change |
-//! | `codecs` | creates the codec of a connection |
-//! | `pipeline` | turns the bytes of a client into requests, and replies into bytes |
-//! | `encryption` | recognises TLS, decrypts requests and encrypts replies |
-//! | `excess` | keeps clients beyond the limit until they can be refused |
-//! | `connection` | reads and writes one socket, and enforces timeouts and limits on memory |
-//! | `rounds` | serves the connections in order, and limits their buffers together |
-//! | this one | admits clients, and exchanges inputs and outputs with the ordering thread |
+//! | `worker` | runs slow jobs of connections on another thread |
+//!
+//! The files import each other in no circle; `tests/repository/tidy.rs` has their order.
 
 mod client;
-mod codecs;
-mod common;
-mod connection;
 mod context;
-mod counting;
-mod encryption;
-mod excess;
-mod gate;
 mod host;
 mod limits;
-mod listener;
-mod metrics;
-mod monitors;
-mod named_clients;
-mod output;
-mod pause;
+mod logins;
+mod net;
+mod node_state;
 mod pipeline;
-mod refusal;
-mod replies;
-mod revocation;
-mod rounds;
-mod shared;
-mod sockets;
-mod statistics;
+mod reports;
 #[cfg(test)]
 mod tests;
+mod thread_state;
 mod worker;
 
 use std::io;
@@ -97,10 +70,10 @@ use siphasher::sip128::SipHasher13;
 
 pub use host::Host;
 pub use limits::ClientLimits;
-pub use listener::ACCEPT_RETRY_DELAY;
-pub use metrics::{DiskSpace, Durations};
-pub use shared::Shared;
-pub use sockets::{LISTENERS, NumberedSocket, Readiness, Socket, Sockets, TcpSockets, Wake};
+pub use net::listener::ACCEPT_RETRY_DELAY;
+pub use net::sockets::{LISTENERS, NumberedSocket, Readiness, Socket, Sockets, TcpSockets, Wake};
+pub use node_state::Shared;
+pub use reports::metrics::{DiskSpace, Durations};
 pub use worker::{Job, Worker};
 
 use crate::acl::Users;
@@ -109,12 +82,12 @@ use crate::protocol::http::HttpSettings;
 use crate::request::Reply;
 use crate::tls::Tls;
 use client::Client;
-use common::Common;
-use connection::{Connection, earlier};
 use context::Context;
-use encryption::{Acceptor, Encryption};
-use excess::ExcessClients;
-use rounds::{CLOSES_PER_ROUND, Connections};
+use net::connection::{Connection, earlier};
+use net::encryption::{Acceptor, Encryption};
+use net::excess::ExcessClients;
+use net::rounds::{CLOSES_PER_ROUND, Connections};
+use thread_state::Common;
 
 /// Maximum number of clients that are accepted in one round.
 const ACCEPTS_PER_ROUND: usize = 128;

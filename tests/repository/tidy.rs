@@ -115,8 +115,10 @@ const FOLDERS: [(&str, &str); 7] = [
     ),
     (
         "frontend",
-        "limits statistics metrics pause worker listener sockets output refusal replies gate host client common \
-         monitors named_clients shared context counting revocation codecs pipeline encryption excess connection rounds",
+        "limits reports/statistics reports/metrics pipeline/client_pause worker net/listener net/sockets \
+         net/output net/refusal pipeline/replies logins/gate host client thread_state \
+         reports/monitors reports/named_clients node_state context reports/counting logins/revocation \
+         pipeline net/encryption net/excess net/connection net/rounds",
     ),
     (
         "commands",

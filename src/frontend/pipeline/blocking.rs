@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 
-use super::Pipeline;
+use super::pipeline::Pipeline;
+use super::replies::SlotReply;
 use crate::acl::Claim;
-use crate::frontend::common::Common;
 use crate::frontend::context::Context;
-use crate::frontend::replies::SlotReply;
+use crate::frontend::thread_state::Common;
 use crate::group::{Input, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::protocol::Protocol;

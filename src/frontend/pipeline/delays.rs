@@ -4,11 +4,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::Pipeline;
+use super::pipeline::Pipeline;
+use super::replies::SlotReply;
 use crate::acl::Claim;
 use crate::frontend::context::Context;
-use crate::frontend::gate::Wait;
-use crate::frontend::replies::SlotReply;
+use crate::frontend::logins::gate::Wait;
 use crate::group::Ticket;
 use crate::request::Request;
 

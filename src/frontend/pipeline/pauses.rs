@@ -2,7 +2,7 @@
 
 use bytes::Buf;
 
-use super::Pipeline;
+use super::pipeline::Pipeline;
 use crate::frontend::context::Context;
 use crate::group::{Input, Ticket};
 

@@ -2,10 +2,10 @@
 
 use std::sync::Once;
 
-use super::{BYTES_BEFORE_LOGIN, Pipeline};
-use crate::frontend::codecs::new_codec;
+use super::codecs::new_codec;
+use super::pipeline::{BYTES_BEFORE_LOGIN, Pipeline};
+use super::replies::ReplyQueue;
 use crate::frontend::context::Context;
-use crate::frontend::replies::ReplyQueue;
 use crate::protocol::node_context::NodeContext;
 use crate::protocol::peer::JOIN_QUESTION;
 use crate::protocol::plain_lines::{Finding, LineScanner};

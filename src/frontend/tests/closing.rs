@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::fake::{End, Server};
 use crate::acl::Users;
-use crate::frontend::connection::{FAREWELL_TIMEOUT, FIRST_LINE_TIMEOUT, LOGIN_TIMEOUT};
-use crate::frontend::rounds::OVERFLOW_TIMEOUT;
+use crate::frontend::net::connection::{FAREWELL_TIMEOUT, FIRST_LINE_TIMEOUT, LOGIN_TIMEOUT};
+use crate::frontend::net::rounds::OVERFLOW_TIMEOUT;
 use crate::frontend::{CLOSES_PER_ROUND, ClientLimits, Output};
 use crate::request::SecurityChange;
 use crate::request::security::{PasswordHash, Rule};

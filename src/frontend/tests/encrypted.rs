@@ -3,8 +3,8 @@
 use std::fs;
 
 use super::fake::{End, RESP_PING, Server};
-use crate::frontend::connection::FIRST_LINE_TIMEOUT;
-use crate::frontend::excess::TLS_REFUSAL_WAIT;
+use crate::frontend::net::connection::FIRST_LINE_TIMEOUT;
+use crate::frontend::net::excess::TLS_REFUSAL_WAIT;
 use crate::frontend::{ClientLimits, Worker};
 use crate::tls::{Session, Tls, TlsFlags, TlsMode, Trust};
 

@@ -3,8 +3,8 @@
 use super::fake::{End, Server};
 use crate::acl::Users;
 use crate::format::Format;
-use crate::frontend::connection::LOGIN_TIMEOUT;
-use crate::frontend::gate::FAILED_LOGIN_DELAY;
+use crate::frontend::logins::gate::FAILED_LOGIN_DELAY;
+use crate::frontend::net::connection::LOGIN_TIMEOUT;
 use crate::frontend::{ClientLimits, Output};
 use crate::group::SharedPush;
 use crate::request::security::Rule;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::fake::Server;
 use crate::frontend::ClientLimits;
-use crate::frontend::connection::LOOK_AHEAD_TIMEOUT;
-use crate::frontend::shared::OPTIONS_SHOWN_FOR;
+use crate::frontend::net::connection::LOOK_AHEAD_TIMEOUT;
+use crate::frontend::node_state::OPTIONS_SHOWN_FOR;
 use crate::protocol::plain_lines::PlainLines;
 
 /// Starts a server whose plain lines wait as they do on a node, and returns that time too.

@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use super::fake::{RESP_PING, Server};
-use crate::frontend::excess::REFUSAL_WAIT;
-use crate::frontend::rounds::CONNECTIONS_PER_ROUND;
+use crate::frontend::net::excess::REFUSAL_WAIT;
+use crate::frontend::net::rounds::CONNECTIONS_PER_ROUND;
 use crate::frontend::{ACCEPT_RETRY_DELAY, ACCEPTS_PER_ROUND, ClientLimits, Frontend, Output};
 use crate::group::Input;
 use crate::request::{Availability, Command, Request};

@@ -5,7 +5,7 @@ use std::thread;
 
 use super::fake::Server;
 use crate::frontend::ClientLimits;
-use crate::frontend::rounds::OVERFLOW_TIMEOUT;
+use crate::frontend::net::rounds::OVERFLOW_TIMEOUT;
 
 /// Whether another front end has woken this one since the last call.
 fn was_woken(server: &Server) -> bool {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::fake::Server;
 use crate::frontend::ClientLimits;
-use crate::frontend::connection::HANG_UP_TIMEOUT;
+use crate::frontend::net::connection::HANG_UP_TIMEOUT;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -24,7 +24,7 @@
 //!
 //! 1. Tokio watches one descriptor for all sockets of clients. When it becomes readable, the event
 //!    loop lets the front end run.
-//! 2. `frontend/connection.rs` reads from the socket. In `frontend/pipeline.rs`, the codec of the
+//! 2. `frontend/net/connection.rs` reads from the socket. In `frontend/pipeline/pipeline.rs`, the codec of the
 //!    client's protocol decodes a [`Request`](crate::request::Request).
 //! 3. If this node leads, its lease is valid, and no earlier request of the client is pending, it
 //!    answers a read at once. Any other request goes into the front end's queue of inputs, with a

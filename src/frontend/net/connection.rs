@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Buf;
 
-use super::context::Context;
 use super::encryption::Encryption;
-use super::pipeline::{BUFFER_BYTES, Pipeline};
 use super::sockets::{Readiness, Socket, unless_blocked};
+use crate::frontend::context::Context;
+use crate::frontend::pipeline::pipeline::{BUFFER_BYTES, Pipeline};
 use crate::protocol::Protocol;
 use crate::protocol::node_context::{Buffers, NodeContext};
 use crate::request::event::MAX_PUSHED_BYTES;

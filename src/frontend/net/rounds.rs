@@ -5,13 +5,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::common::{ByConnection, Common};
 use super::connection::{Connection, Ended, earlier};
-use super::context::Context;
-use super::replies::SlotReply;
-use super::revocation::Change;
-use super::shared::Shared;
 use crate::acl::Users;
+use crate::frontend::context::Context;
+use crate::frontend::logins::revocation::Change;
+use crate::frontend::node_state::Shared;
+use crate::frontend::pipeline::replies::SlotReply;
+use crate::frontend::thread_state::{ByConnection, Common};
 use crate::group::{Input, SharedPush, Ticket};
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeContext;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::common::Common;
 use crate::commands::client_line;
+use crate::frontend::thread_state::Common;
 use crate::request::client_list::{ClientList, NamedClient};
 
 /// The limit on the lines that a node reports. Further connections show only on their own node.
@@ -34,7 +34,7 @@ pub struct NamedClients {
 
 impl NamedClients {
     /// Notes that a connection has got or lost its name.
-    pub(super) fn note_change(&self) {
+    pub(in crate::frontend) fn note_change(&self) {
         self.has_changed.store(true, Relaxed);
     }
 
@@ -51,7 +51,7 @@ impl NamedClients {
         others.insert(node, Reported { list, valid_until });
     }
 
-    pub(super) fn of_others(&self, now: Instant) -> Vec<Arc<ClientList>> {
+    pub(in crate::frontend) fn of_others(&self, now: Instant) -> Vec<Arc<ClientList>> {
         let others = self.others.lock();
         let valid = others.values().filter(|other| now < other.valid_until);
         valid.map(|other| Arc::clone(&other.list)).collect()
@@ -59,7 +59,7 @@ impl NamedClients {
 }
 
 /// Describes the named connections of a node's front ends. It locks one at a time.
-pub(super) fn describe<'a>(
+pub(in crate::frontend) fn describe<'a>(
     front_ends: impl Iterator<Item = &'a Mutex<Common>>,
     now: Instant,
 ) -> Vec<NamedClient> {

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use super::client::Client;
-use super::context::Context;
 use crate::acl::{User, Users};
+use crate::frontend::client::Client;
+use crate::frontend::context::Context;
 use crate::mutants::{self, Mutant};
 use crate::protocol::Codec;
 use crate::protocol::resp::find_declaration;

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use super::context::Context;
-use super::monitors::show_batch;
 use crate::acl::{Calls, User};
 use crate::address::has_password;
+use crate::frontend::context::Context;
+use crate::frontend::reports::monitors::show_batch;
 use crate::group::Input;
 use crate::mutants::{self, Mutant};
 use crate::protocol::binary::{BinaryCodec, CasheCodec};

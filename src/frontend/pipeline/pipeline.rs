@@ -4,24 +4,21 @@
 //! It answers a read at once if the host permits it. It encodes replies in the order of the
 //! requests, and only as fast as the client reads them. It knows nothing of sockets.
 
-mod blocking;
-mod delays;
-mod pauses;
-mod recognition;
-
 use std::task::Poll;
 
 use bytes::{Buf, BytesMut};
 
 use super::codecs::{check_text_set, judge};
-use super::common::Common;
-use super::context::{BYTES_PER_COMMAND, Context};
-use super::limits::ClientLimits;
-use super::output::{OutputQueue, large_value};
+use super::delays::Delayed;
+use super::pauses;
 use super::replies::{Label, ReplyQueue, SlotReply};
 use crate::acl::{Calls, Claim};
 use crate::address;
 use crate::commands::native;
+use crate::frontend::context::{BYTES_PER_COMMAND, Context};
+use crate::frontend::limits::ClientLimits;
+use crate::frontend::net::output::{OutputQueue, large_value};
+use crate::frontend::thread_state::Common;
 use crate::group::requests::pending::reads_of;
 use crate::group::{ReadPermit, SharedPush, Ticket};
 use crate::protocol::node_context::NodeContext;
@@ -29,13 +26,12 @@ use crate::protocol::plain_lines::LineScanner;
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError};
 use crate::request::shards::Slots;
 use crate::request::{Command, Reply, Request, expected};
-use delays::Delayed;
 
 /// The size of the input and of the output buffer that an idle client keeps.
 pub const BUFFER_BYTES: usize = 16 << 10;
 
 /// The maximum size of an incomplete request of a client that still has to log in.
-const BYTES_BEFORE_LOGIN: usize = 64 << 10;
+pub(super) const BYTES_BEFORE_LOGIN: usize = 64 << 10;
 
 /// A shorter input is probably a single request, whose key would gain nothing by a prefetch.
 const PREFETCH_FROM_BYTES: usize = 128;
@@ -57,14 +53,14 @@ pub struct Pipeline {
     /// The client's protocol and its codec, as soon as the first bytes have shown it.
     pub codec: Option<(Protocol, Box<dyn Codec + Send>)>,
     /// The search of the first plain lines, until it is clear which protocol they belong to.
-    lines: Option<LineScanner>,
-    replies: ReplyQueue,
-    delayed: Option<Delayed>,
-    pauses: Vec<pauses::Pause>,
+    pub(super) lines: Option<LineScanner>,
+    pub(super) replies: ReplyQueue,
+    pub(super) delayed: Option<Delayed>,
+    pub(super) pauses: Vec<pauses::Pause>,
     /// The number of the blocking command that the router has.
-    blocking: Option<u64>,
+    pub(super) blocking: Option<u64>,
     /// The request whose verdict is pending, unless the codec keeps it.
-    held: Option<Box<Request>>,
+    pub(super) held: Option<Box<Request>>,
     /// The slots that have left this shard, and whose shard channels the client may still have.
     lost_slots: Slots,
     /// The label of the last decoded request.
@@ -385,7 +381,7 @@ impl Pipeline {
 
     /// The size of unread replies at which no more are made. It grows with the input that waits:
     /// if a client sends many writes before it reads, their replies take less memory than they do.
-    fn pause_bytes(&self, limits: &ClientLimits) -> usize {
+    pub(super) fn pause_bytes(&self, limits: &ClientLimits) -> usize {
         limits.output_pause_bytes.max(self.input.len())
     }
 

@@ -181,7 +181,12 @@ impl Metrics {
     }
 
     /// Returns all metrics, including the state of the node.
-    pub(super) fn text(&self, status: &Status, node: &NodeState, is_open_metrics: bool) -> String {
+    pub(in crate::frontend) fn text(
+        &self,
+        status: &Status,
+        node: &NodeState,
+        is_open_metrics: bool,
+    ) -> String {
         let mut registry = Registry::with_prefix("raftcache");
         self.register_requests(&mut registry, &node.durations);
         self.register_results(&mut registry, &node.clients);
@@ -506,8 +511,8 @@ mod tests {
         assert!(text.ends_with("# EOF\n"));
         let is_in_name = |it: char| it.is_ascii_alphanumeric() || it == '_';
         let known: Vec<_> = classic.lines().flat_map(|it| it.split([' ', '{']).next()).collect();
-        let alerts = include_str!("../../tools/dist/alerts.yml");
-        for file in [alerts, include_str!("../../tools/dist/grafana.json")] {
+        let alerts = include_str!("../../../tools/dist/alerts.yml");
+        for file in [alerts, include_str!("../../../tools/dist/grafana.json")] {
             let words = file.split(|it| !is_in_name(it));
             let names: Vec<_> = words.filter(|word| word.starts_with("raftcache_")).collect();
             assert!(names.len() > 10);

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 use bytes::Buf;
 use rustls::ServerConnection;
 
-use super::context::Context;
 use super::output::OutputQueue;
-use super::pipeline::Pipeline;
 use super::refusal::refusal;
-use super::worker::{Job, Worker};
+use crate::frontend::context::Context;
+use crate::frontend::pipeline::pipeline::Pipeline;
+use crate::frontend::worker::{Job, Worker};
 use crate::protocol::peer::JOIN_QUESTION;
 use crate::tls::{FIRST_BYTE, Session, Tls};
 

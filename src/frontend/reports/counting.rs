@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::context::Context;
-use super::replies::Label;
-use super::shared::now_s;
 use crate::commands::native;
+use crate::frontend::context::Context;
+use crate::frontend::node_state::now_s;
+use crate::frontend::pipeline::replies::Label;
 use crate::protocol::node_context::CommandEvent;
 use crate::protocol::slow_log::SlowRequest;
 use crate::protocol::{Decoded, Protocol};

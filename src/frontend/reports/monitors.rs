@@ -13,8 +13,8 @@ use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
 
-use super::common::Common;
-use super::sockets::Wake;
+use crate::frontend::net::sockets::Wake;
+use crate::frontend::thread_state::Common;
 use crate::group::Input;
 use crate::mutants::{self, Mutant};
 use crate::protocol::node_context::{MAX_MONITORS, NodeContext};

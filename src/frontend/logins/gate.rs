@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use siphasher::sip128::SipHasher13;
 
-use super::worker::{Job, Worker};
 use crate::acl::{Denial, Login, Users};
+use crate::frontend::worker::{Job, Worker};
 use crate::group::Input;
 use crate::protocol::node_context::{Check, Judgement, LoginScope, Verdict};
 use crate::request::security::{LoginMode, MAX_PASSWORD_BYTES, PasswordHash};

@@ -15,11 +15,11 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
-use super::common::Common;
-use super::metrics::{DiskSpace, Durations};
-use super::monitors::Monitors;
-use super::named_clients::{self, NamedClients};
-use super::sockets::Wake;
+use super::net::sockets::Wake;
+use super::reports::metrics::{DiskSpace, Durations};
+use super::reports::monitors::Monitors;
+use super::reports::named_clients::{self, NamedClients};
+use super::thread_state::Common;
 use crate::commands::context::time::later_than;
 use crate::protocol::denial_log::DenialLog;
 use crate::protocol::slow_log::SlowLog;

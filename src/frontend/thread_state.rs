@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::client::Client;
-use super::gate::Logins;
 use super::limits::ClientLimits;
-use super::metrics::Metrics;
-use super::pause::ClientPause;
-use super::statistics::Statistics;
+use super::logins::gate::Logins;
+use super::pipeline::client_pause::ClientPause;
+use super::reports::metrics::Metrics;
+use super::reports::statistics::Statistics;
 use crate::group::{Counts, Input, SharedPush};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::node_context::ClientCounts;

@@ -1,0 +1,29 @@
+//! The requests and replies of one connection, in the order in which the client sent them.
+//!
+//! This folder turns bytes into requests, and replies into bytes. It touches no socket.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`pipeline`] | decodes requests, queues them for the ordering thread, and encodes replies |
+//! | [`recognition`] | finds the protocol of a connection from its first bytes |
+//! | [`codecs`] | creates the codec for that protocol |
+//! | [`replies`] | keeps the replies in order, and estimates their sizes |
+//!
+//! Each of the other files has one reason for which a connection waits.
+//!
+//! | file | the connection waits for |
+//! |---|---|
+//! | [`blocking`] | the reply to a blocking command, such as BLPOP |
+//! | [`delays`] | the check of a password, or the time at which a request or reply is due |
+//! | [`pauses`] | its client, which has to read earlier replies before the router continues |
+//! | [`client_pause`] | the end of CLIENT PAUSE |
+
+mod blocking;
+pub mod client_pause;
+pub mod codecs;
+mod delays;
+mod pauses;
+#[expect(clippy::module_inception, reason = "the module is named after its type `Pipeline`")]
+pub mod pipeline;
+mod recognition;
+pub mod replies;
