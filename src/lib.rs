@@ -54,11 +54,11 @@
 //! `tests/repository/tidy.rs` checks these rules, and that the central folders have no import
 //! circles.
 //!
-//! These parts are kept only for released versions. Skip them on a first reading.
+//! These parts are kept for released versions and their clients. Skip them on a first reading.
 //!
 //! | part | why it stays |
 //! |---|---|
-//! | `commands/before_lua` | A cluster that is still in format 2 has no Lua, and its locks need the known scripts. |
+//! | `commands/known_scripts` | A cluster that is still in format 2 has no Lua, and its locks need the known scripts. New clusters use them too, for a digest whose source isn't stored. |
 //! | `request/operation.rs`, and its counterpart in `fsm` | INCREX is in old logs and in the Rust API in this form. New commands are calls. |
 //! | `server/config/extras.rs` | `ServerConfig` can't gain a field, so this carries the later flags into [`server::run`]. |
 //! | `old_paths.rs` | Public items that have moved keep their paths. |

@@ -7,7 +7,7 @@ use super::exec;
 use super::node::info;
 use super::peek::Part;
 use super::plan::{Continuation, Step, batch_request};
-use super::reply::format;
+use super::reply::shape;
 use super::reply::writer::Writer;
 use super::state::State;
 use crate::request::{Consistency, Guard, Reply, Request};
@@ -29,8 +29,8 @@ pub fn write(
     // The reply to WATCH doesn't contain the values, so their size doesn't matter.
     let is_watch = matches!(continuation, Continuation::Watch(_));
     if !is_watch && reply.size_bytes() > limits.reply_bytes {
-        if let Continuation::Write(format::Format::Bulks(_)) = continuation {
-            format::write_error(&Reply::too_large_to_answer(limits.reply_bytes), out);
+        if let Continuation::Write(shape::ReplyShape::Bulks(_)) = continuation {
+            shape::write_error(&Reply::too_large_to_answer(limits.reply_bytes), out);
             return None;
         } else if let Continuation::Exec(exec) = continuation {
             exec::apply_settings(*exec, state, node);
@@ -39,8 +39,8 @@ pub fn write(
         return None;
     }
     match (continuation, reply) {
-        (Continuation::Write(format), Reply::Answers(answers)) => {
-            format.write(name, &mut answers.iter(), out)
+        (Continuation::Write(shape), Reply::Answers(answers)) => {
+            shape.write(name, &mut answers.iter(), out)
         }
         (Continuation::Then(_, resume), Reply::Answers(answers)) => {
             return resume(answers, out);
@@ -57,7 +57,7 @@ pub fn write(
             // version that no key has, EXEC returns nil.
             let guard = |key| Guard { key, version: u64::MAX };
             state.watched.extend(keys.into_iter().map(guard));
-            format::write_error(reply, out);
+            shape::write_error(reply, out);
         }
         (Continuation::Info(write, None), Reply::Status(status)) => {
             let request = batch_request(info::count_keys(), Consistency::Stale);
@@ -96,7 +96,7 @@ pub fn write(
         (Continuation::Confirm(it), Reply::Done) => {
             match subscriptions::check_confirmed(&it.changes, node) {
                 Err(denial) if !it.is_of_exec => {
-                    format::write_error(&denial.into(), out);
+                    shape::write_error(&denial.into(), out);
                     state.is_closing = true;
                 }
                 _ => out.bytes.extend_from_slice(&it.reply),
@@ -110,7 +110,7 @@ pub fn write(
             // The replies to later commands have counted the topics.
             state.is_closing |= has_later;
         }
-        _ => format::write_error(reply, out),
+        _ => shape::write_error(reply, out),
     }
     None
 }

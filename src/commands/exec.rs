@@ -5,7 +5,7 @@ use super::context::node_context::NodeContext;
 use super::context::statistics::CommandEvent;
 use super::node::config;
 use super::plan::{Confirmation, Continuation, Invocation, Plan, Spec, Step};
-use super::reply::format::write_error;
+use super::reply::shape::write_error;
 use super::reply::writer::Writer;
 use super::state::{Exec, Queued, State};
 use super::table;
@@ -71,7 +71,7 @@ pub fn write_exec(
         match queued {
             // The reply is too large already and will be replaced by an error.
             _ if own_start - start > max_encoded_bytes(limits) => {}
-            Queued::Planned(name, format) => format.write(name, &mut answers, out),
+            Queued::Planned(name, shape) => shape.write(name, &mut answers, out),
             Queued::AtExec(words, count) => {
                 let status = status.expect("such a command has made EXEC request the status");
                 let spec = spec_of(words);

@@ -7,11 +7,11 @@ use super::peek::{Part, Peeked, peek};
 use super::plan::{
     Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request, execute, mismatch,
 };
-use super::reply::format::Format;
+use super::reply::shape::ReplyShape;
 use super::reply::writer::Writer;
 use crate::collection::Kind;
 use crate::encoding::parse_i64;
-use crate::format;
+use crate::format::Format;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, parse_cursor};
 use crate::request::{
     Answer, Command, Consistency, EvictionOrder, Expiry, Key, Only, Request, Verb,
@@ -53,11 +53,11 @@ commands! {
         let (db, pattern) = (call.state.settings.db, Some(call.bytes(1)));
         if call.state.is_in_transaction() {
             let scan = Command::Scan { db, cursor: 0, count: MAX_KEYS_IN_TRANSACTION, pattern };
-            let format = Format::of(|answer, out| match answer {
+            let shape = ReplyShape::of(|answer, out| match answer {
                 Answer::Names { cursor: 0, names } => out.list(names),
                 _ => out.error(TOO_MANY_KEYS_TO_SCAN),
             });
-            return execute(scan, format);
+            return execute(scan, shape);
         }
         let search = Search { db, pattern, found: Vec::new(), max_bytes: call.limits.reply_bytes };
         Ok(Plan::Request(search.step(0, 0, call.state.settings.consistency)))
@@ -73,7 +73,7 @@ commands! {
         if from == to {
             return Err(SAME_OBJECT.into());
         }
-        execute(Command::Rename { from, to, replace: false }, Format::Copied)
+        execute(Command::Rename { from, to, replace: false }, ReplyShape::Copied)
     };
     /// Returns the encoding that Redis would use for a value.
     "OBJECT ENCODING key"
@@ -104,7 +104,7 @@ commands! {
     /// Removes a key's TTL.
     "PERSIST key"
     "persist" 2 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| {
-        execute(Command::Expire { key: call.key(1), expiry: Expiry::Never }, Format::Integer)
+        execute(Command::Expire { key: call.key(1), expiry: Expiry::Never }, ReplyShape::Integer)
     };
     /// Sets a TTL in milliseconds.
     "PEXPIRE key milliseconds [NX | XX | GT | LT]"
@@ -124,7 +124,7 @@ commands! {
         let (db, random): (_, u64) = (call.state.settings.db, call.state.rng.random());
         if call.state.is_in_transaction() {
             let scan = Command::Scan { db, cursor: 0, count: RANDOMKEY_CHOICES, pattern: None };
-            return execute(scan, Format::of(move |answer, out| write_random(answer, random, out)));
+            return execute(scan, ReplyShape::of(move |answer, out| write_random(answer, random, out)));
         }
         let consistency = call.state.settings.consistency;
         // A SCAN cursor has 46 bits, so this one can point anywhere in the database.
@@ -134,13 +134,13 @@ commands! {
     "RENAME key newkey"
     "rename" 3 [] [Keyspace Write] [TAKE.at(1), REPLACE.at(2)] => |call| {
         let (from, to) = (call.key(1), call.key(2));
-        execute(Command::Rename { from, to, replace: true }, Format::Ok)
+        execute(Command::Rename { from, to, replace: true }, ReplyShape::Ok)
     };
     /// Renames a key if the new name doesn't exist.
     "RENAMENX key newkey"
     "renamenx" 3 [] [Keyspace Write Fast] [TAKE.at(1), CREATE.at(2)] => |call| {
         let (from, to) = (call.key(1), call.key(2));
-        execute(Command::Rename { from, to, replace: false }, Format::Integer)
+        execute(Command::Rename { from, to, replace: false }, ReplyShape::Integer)
     };
     /// Returns the keys of a database in several steps.
     "SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]"
@@ -170,7 +170,7 @@ commands! {
     /// Counts the keys of a database.
     "DBSIZE"
     "dbsize" 1 [] [Keyspace Read Fast], route: Route::Count =>
-        |call| execute(Command::Count { db: call.state.settings.db }, Format::Integer);
+        |call| execute(Command::Count { db: call.state.settings.db }, ReplyShape::Integer);
     /// Deletes all keys.
     "FLUSHALL [ASYNC | SYNC]"
     "flushall" -1 [] [Keyspace Write Dangerous] => |call| flush(call, None);
@@ -202,7 +202,7 @@ const SAME_OBJECT: &str = "ERR source and destination objects are the same";
 
 /// Replies with the remaining time or the deadline of a key, whichever `command` reads.
 fn time(call: &Invocation<'_>, command: fn(Key) -> Command, unit_ms: u64) -> PlanResult {
-    execute(command(call.key(1)), Format::Time { unit_ms })
+    execute(command(call.key(1)), ReplyShape::Time { unit_ms })
 }
 
 /// Parses the condition of an EXPIRE command.
@@ -244,7 +244,7 @@ fn expire(call: &Invocation<'_>, unit_ms: i64, absolute: bool) -> PlanResult {
         Some(only) => Command::ExpireOnly { key, expiry, only },
         None => Command::Expire { key, expiry },
     };
-    execute(command, Format::Integer)
+    execute(command, ReplyShape::Integer)
 }
 
 fn copy(call: &mut Invocation<'_>) -> PlanResult {
@@ -262,14 +262,14 @@ fn copy(call: &mut Invocation<'_>) -> PlanResult {
     if from == to {
         return Err(SAME_OBJECT.into());
     }
-    execute(Command::Copy { from, to, replace }, Format::Copied)
+    execute(Command::Copy { from, to, replace }, ReplyShape::Copied)
 }
 
 /// ASYNC and SYNC mean the same here: the state machine frees the memory in small steps.
 fn flush(call: &Invocation<'_>, db: Option<u8>) -> PlanResult {
     let is_known =
         call.len() == 1 || (call.len() == 2 && (call.is(1, "ASYNC") || call.is(1, "SYNC")));
-    if is_known { execute(Command::Clear { db }, Format::Ok) } else { Err(SYNTAX) }
+    if is_known { execute(Command::Clear { db }, ReplyShape::Ok) } else { Err(SYNTAX) }
 }
 
 fn scan(call: &mut Invocation<'_>) -> PlanResult {
@@ -295,7 +295,7 @@ fn scan(call: &mut Invocation<'_>) -> PlanResult {
     let count = count.min(MAX_SCAN_COUNT) as u32;
     let db = call.state.settings.db;
     let (scan, type_matches) = match kind {
-        Some(Some(kind)) if call.node.format() >= format::Format::V3 => {
+        Some(Some(kind)) if call.node.format() >= Format::V3 => {
             (Command::ScanKind { db, cursor, count, pattern, kind }, true)
         }
         // An earlier format has only strings.
@@ -304,13 +304,13 @@ fn scan(call: &mut Invocation<'_>) -> PlanResult {
             kind.is_none_or(|it| it == Some(Kind::String)),
         ),
     };
-    let format = Format::of(move |answer, out| {
+    let shape = ReplyShape::of(move |answer, out| {
         let Answer::Names { cursor, names } = answer else { return out.null() };
         out.array(2);
         out.bulk(cursor.to_string());
         out.list(if type_matches { &names[..] } else { &[] });
     });
-    execute(scan, format)
+    execute(scan, shape)
 }
 
 /// The state of KEYS, which scans a database in several steps.
@@ -392,7 +392,7 @@ fn usage(call: &Invocation<'_>, frequency: bool) -> PlanResult {
     let (key, consistency) = (call.key(2), call.state.settings.consistency);
     // The node doesn't know when the key was used before it started.
     let uptime_s = node_info.uptime_s.cast_signed();
-    let format = Format::Custom(Box::new(move |answers, out| match answers.as_slice() {
+    let shape = ReplyShape::Custom(Box::new(move |answers, out| match answers.as_slice() {
         [_, Answer::Integer(uses)] if frequency => out.integer(*uses),
         [Answer::Integer(idle_s), _] => out.integer(uptime_s.min(*idle_s)),
         _ => out.null(),
@@ -401,7 +401,7 @@ fn usage(call: &Invocation<'_>, frequency: bool) -> PlanResult {
     // them, so only the second is sure to wait until this node has applied them. Neither uses the key.
     let read = batch_request(vec![Command::Count { db: key.db }], consistency);
     let before = |next: Step| (read.clone(), Continuation::Then(0, Box::new(|_, _| Some(next))));
-    Ok(Plan::Request(before(before((Request::Usage(key), Continuation::Write(format))))))
+    Ok(Plan::Request(before(before((Request::Usage(key), Continuation::Write(shape))))))
 }
 
 fn memory_usage(call: &mut Invocation<'_>) -> PlanResult {

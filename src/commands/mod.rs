@@ -3,7 +3,7 @@
 //! ```text
 //! words --table--> row --rights--> planner --+--> Plan::Reply    the reply is known already
 //!                                            +--> Plan::Execute  commands for the state machine,
-//!                                            |                   and the format of the reply
+//!                                            |                   and the shape of the reply
 //!                                            +--> Plan::Request  any other request, and how to
 //!                                                                continue with its reply
 //! ```
@@ -22,7 +22,7 @@
 //! | `unknown`, `syntax` | the error for a command that we lack; the line of syntax in a row |
 //! | `state`, `plan` | the state of a connection; a row, one invocation, and its plan |
 //! | `peek` | reading only a part of a value, or its type and length |
-//! | `before_lua` | the known scripts. Kept for released versions; skip it on a first reading |
+//! | `known_scripts` | the scripts of common libraries, which run without Lua; skip it on a first reading |
 //! | `strings`, `keys`, `transaction` | the commands on strings and on whole keys; `MULTI` |
 //! | `rights` | the one function that judges a user's rights to a command |
 //! | `connection`, `node` | the commands about connections, and about the node |
@@ -35,7 +35,6 @@
 
 #[cfg(feature = "server")]
 pub mod answer_limits;
-pub mod before_lua;
 mod connection;
 pub mod context;
 mod continuation;
@@ -43,6 +42,7 @@ mod describe;
 pub mod effect;
 mod exec;
 mod keys;
+pub mod known_scripts;
 #[cfg(feature = "server")]
 pub mod native;
 mod node;

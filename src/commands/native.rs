@@ -4,7 +4,7 @@
 use super::context::node_context::NodeContext;
 use super::context::protocol::Protocol;
 use super::pending_commands::PendingCommands;
-use super::reply::format::{Format, write_error};
+use super::reply::shape::{ReplyShape, write_error};
 use super::reply::writer::Dialect;
 use super::session::error_event;
 use crate::acl::command_like;
@@ -47,7 +47,7 @@ pub fn count_error(name: &'static str, reply: &Reply, node: &mut dyn NodeContext
         Reply::Error(..) => Dialect::Tokens.encode(|out| write_error(reply, out)),
         Reply::Answers(answers) if let Some(failure) = failure_in(answers) => {
             let answers = &mut std::slice::from_ref(failure).iter();
-            Dialect::Tokens.encode(|out| Format::Bulk.write(name, answers, out))
+            Dialect::Tokens.encode(|out| ReplyShape::Bulk.write(name, answers, out))
         }
         _ => return,
     };

@@ -1,8 +1,9 @@
 //! Plans the commands that need only a part of a value, or only its type, length or version.
 
 use super::plan::{Invocation, PlanResult, execute};
-use super::reply::format::{self, Format};
+use super::reply::shape::{self, ReplyShape};
 use super::reply::writer::Writer;
+use crate::format::Format;
 use crate::request::command::offsets_between;
 use crate::request::syntax::{WRONG_TYPE, failed};
 use crate::request::{Answer, Command, Key};
@@ -30,7 +31,7 @@ impl Part {
 
     /// The command that reads this part. Before format 4, it has to read the whole value.
     pub fn read(self, call: &Invocation<'_>, key: Key) -> Command {
-        if call.node.format() < crate::format::Format::V4 {
+        if call.node.format() < Format::V4 {
             return Command::Get(key);
         }
         Command::Peek { key, from: self.from, to: self.to }
@@ -41,9 +42,9 @@ impl Part {
         if let Answer::Nested(Some(answers)) = answer
             && let [answer, Answer::Integer(length)] = &answers[..]
         {
-            return Peeked { answer, bytes: format::value(answer), length: *length as usize };
+            return Peeked { answer, bytes: shape::value(answer), length: *length as usize };
         }
-        let whole = format::value(answer);
+        let whole = shape::value(answer);
         let bytes = &whole[offsets_between(self.from, self.to, whole.len())];
         Peeked { answer, bytes, length: whole.len() }
     }
@@ -57,11 +58,11 @@ pub fn peek(
     write: impl Fn(Peeked<'_>, &mut Writer<'_>) + Send + 'static,
 ) -> PlanResult {
     let name = call.spec.declaration.name;
-    let format = Format::of(move |answer, out| match part.of(answer) {
+    let shape = ReplyShape::of(move |answer, out| match part.of(answer) {
         Peeked { answer: Answer::Failed(failure), .. } => out.error(&failed(name, *failure).0),
         peeked => write(peeked, out),
     });
-    execute(part.read(call, call.key(i)), format)
+    execute(part.read(call, call.key(i)), shape)
 }
 
 /// Does the same for a key that must not hold a collection.

@@ -7,11 +7,11 @@ use bytes::Bytes;
 
 use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
-use super::reply::format::{Format, NO_VALID_REPLY};
+use super::reply::shape::{NO_VALID_REPLY, ReplyShape};
 use super::reply::writer::{Dialect, Writer};
 use super::state::{Exec, State};
 use crate::acl::Denial;
-use crate::format;
+use crate::format::Format;
 use crate::request::call::pubsub::{Changes, request_for};
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{
@@ -57,7 +57,7 @@ impl Deref for Spec {
 
 impl Spec {
     /// A planned command becomes requests that every format has, unless its row names a later one.
-    pub const FIRST_FORMAT: format::Format = format::Format::V1;
+    pub const FIRST_FORMAT: Format = Format::V1;
 
     pub const fn new(facts: Facts, planner: Planner) -> Self {
         Self {
@@ -80,8 +80,8 @@ pub enum Plan {
     Reply(Bytes),
     /// The same, but the reply is sent after a delay.
     DelayedReply(Duration, Bytes),
-    /// The state machine executes these commands, and the format makes a reply of their answers.
-    Execute(Vec<Command>, Format),
+    /// The state machine executes these commands, and the shape makes a reply of their answers.
+    Execute(Vec<Command>, ReplyShape),
     /// The command needs another kind of request, or several requests.
     Request(Step),
     /// The verdict on the command is pending. It had no effect, and is planned again later.
@@ -90,8 +90,8 @@ pub enum Plan {
 
 /// What to do with the reply to a request.
 pub enum Continuation {
-    /// The format makes the command's reply of the state machine's answers.
-    Write(Format),
+    /// The shape makes the command's reply of the state machine's answers.
+    Write(ReplyShape),
     /// The function continues a command of several requests. It holds this many bytes meanwhile.
     Then(usize, Box<Resume>),
     /// WATCH stores the versions of these keys.
@@ -228,18 +228,18 @@ impl Invocation<'_> {
             };
             (1..self.len()).step_by(step).map(command).collect()
         };
-        let format = match verb {
-            Verb::Get if is_packed => Format::of(|answer, out| match answer {
+        let shape = match verb {
+            Verb::Get if is_packed => ReplyShape::of(|answer, out| match answer {
                 Answer::Nested(Some(items)) => {
-                    Format::Bulks(items.len()).write("mget", &mut items.iter(), out);
+                    ReplyShape::Bulks(items.len()).write("mget", &mut items.iter(), out);
                 }
                 _ => out.error(NO_VALID_REPLY),
             }),
-            Verb::Get => Format::Bulks(count),
-            Verb::Exists | Verb::Delete => Format::Sum(commands.len()),
-            Verb::Set => Format::AllOk(commands.len()),
+            Verb::Get => ReplyShape::Bulks(count),
+            Verb::Exists | Verb::Delete => ReplyShape::Sum(commands.len()),
+            Verb::Set => ReplyShape::AllOk(commands.len()),
         };
-        Ok(Plan::Execute(commands, format))
+        Ok(Plan::Execute(commands, shape))
     }
 
     /// Makes one command of all words, which the state machine parses.
@@ -260,8 +260,8 @@ impl Invocation<'_> {
 }
 
 /// Returns the plan of a command that is a single command of the state machine.
-pub fn execute(command: Command, format: Format) -> PlanResult {
-    Ok(Plan::Execute(vec![command], format))
+pub fn execute(command: Command, shape: ReplyShape) -> PlanResult {
+    Ok(Plan::Execute(vec![command], shape))
 }
 
 impl From<Denial> for CommandError {

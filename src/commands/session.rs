@@ -15,7 +15,7 @@ use super::context::statistics::CommandEvent;
 use super::node::slow;
 use super::pending_commands::{Length, PendingCommands};
 use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request};
-use super::reply::format::Format;
+use super::reply::shape::ReplyShape;
 use super::reply::writer::{Dialect, Writer};
 use super::state::{State, Transaction};
 use super::{continuation, exec, rights, table, transaction};
@@ -188,9 +188,9 @@ impl Session {
                 let reply = if self.state.wants_reply() { reply } else { Bytes::new() };
                 return Some(Action::DelayedReply(after, reply));
             }
-            Ok(Plan::Execute(commands, format)) => {
+            Ok(Plan::Execute(commands, shape)) => {
                 let request = batch_request(commands, self.state.settings.consistency);
-                (request, Continuation::Write(format))
+                (request, Continuation::Write(shape))
             }
             Ok(Plan::Request(step)) => step,
         };
@@ -406,7 +406,7 @@ impl Session {
 impl PendingReply {
     /// Whether the reply is the one answer as it is.
     fn is_plain_value(&self) -> bool {
-        matches!(self.continuation, Continuation::Write(Format::Bulk))
+        matches!(self.continuation, Continuation::Write(ReplyShape::Bulk))
     }
 }
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use rand::{SeedableRng, rngs::SmallRng};
 
-use super::before_lua::texts::LoadedTexts;
 use super::context::node_context::{ClientDescription, NodeContext};
-use super::reply::format::Format;
+use super::known_scripts::texts::LoadedTexts;
+use super::reply::shape::ReplyShape;
 use super::reply::writer::Dialect;
 use crate::acl::Calls;
 use crate::request::call::pubsub::Topic;
@@ -31,8 +31,8 @@ pub enum ReplyMode {
 
 /// A command in a transaction.
 pub enum Queued {
-    /// The name of the command, and the format of its reply.
-    Planned(&'static str, Format),
+    /// The name of the command, and the shape of its reply.
+    Planned(&'static str, ReplyShape),
     /// A command about the node, and the number of answers that it uses. It runs after the others.
     AtExec(Box<Words>, usize),
 }

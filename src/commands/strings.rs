@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::peek::{Part, peek_string};
 use super::plan::{Invocation, Plan, PlanResult, Spec, execute};
-use super::reply::format::Format;
 use super::reply::lcs::{self, Lcs};
+use super::reply::shape::ReplyShape;
 use super::reply::writer::Writer;
 use crate::encoding::{digest, parse_i64};
 use crate::request::Condition::{Always, IfAbsent, IfPresent};
@@ -22,7 +22,7 @@ commands! {
     /// Appends to a string.
     "APPEND key value"
     "append" 3 [GROWS] [Write String Fast] [EXTEND.at(1)] =>
-        |call| execute(Command::Append { key: call.key(1), value: call.bytes(2) }, Format::Integer);
+        |call| execute(Command::Append { key: call.key(1), value: call.bytes(2) }, ReplyShape::Integer);
     /// Subtracts 1 from an integer.
     "DECR key"
     "decr" 2 [GROWS] [Write String Fast] [MODIFY.at(1)] => |call| increment(call, -1);
@@ -39,20 +39,20 @@ commands! {
     "DELIFEQ key value"
     "delifeq" 3 [] [Write String Fast] [DELETE_IF.at(1)] => |call| {
         // DELIFEQ is Valkey's form of `DELEX key IFEQ value`.
-        execute(delete_if(call, Condition::IfValue(call.bytes(2))), Format::Integer)
+        execute(delete_if(call, Condition::IfValue(call.bytes(2))), ReplyShape::Integer)
     };
     /// Returns a digest of a value, for comparisons.
     "DIGEST key"
     "digest" 2 [] [Read String Fast] [READ.at(1)] => |call| {
-        get(call, 1, Format::of_value(|value, out| out.bulk(format!("{:016x}", digest(value)))))
+        get(call, 1, ReplyShape::of_value(|value, out| out.bulk(format!("{:016x}", digest(value)))))
     };
     /// Returns a value.
     "GET key"
-    "get" 2 [] [Read String Fast] [READ.at(1)] => |call| get(call, 1, Format::Bulk);
+    "get" 2 [] [Read String Fast] [READ.at(1)] => |call| get(call, 1, ReplyShape::Bulk);
     /// Returns a value and deletes the key.
     "GETDEL key"
     "getdel" 2 [] [Write String Fast] [TAKE.at(1)] => |call| {
-        execute(Command::exchange(call.key(1), Command::Delete(call.key(1))), Format::OldValue)
+        execute(Command::exchange(call.key(1), Command::Delete(call.key(1))), ReplyShape::OldValue)
     };
     /// Returns a value and changes the key's TTL.
     "GETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds \
@@ -60,13 +60,13 @@ commands! {
     "getex" -2 [] [Write String Fast] [MODIFY.at(1)] => |call| {
         let options = Options::of(call, 2, false)?;
         let expiry = match options.parse_expiry(call) {
-            Ok(None) => return get(call, 1, Format::Bulk),
+            Ok(None) => return get(call, 1, ReplyShape::Bulk),
             Ok(Some(expiry)) => expiry,
             // Redis checks the time only if the key exists.
-            Err(error) => return get(call, 1, Format::of_value(move |_, out| out.error(&error.0))),
+            Err(error) => return get(call, 1, ReplyShape::of_value(move |_, out| out.error(&error.0))),
         };
         let expire = Command::Expire { key: call.key(1), expiry };
-        execute(Command::exchange(call.key(1), expire), Format::OldValueIfPresent)
+        execute(Command::exchange(call.key(1), expire), ReplyShape::OldValueIfPresent)
     };
     /// Returns a part of a string.
     "GETRANGE key start end"
@@ -75,7 +75,7 @@ commands! {
     "GETSET key value"
     "getset" 3 [GROWS] [Write String Fast] [MODIFY.at(1)] => |call| {
         let set = Command::set(call.key(1), call.bytes(2));
-        execute(Command::exchange(call.key(1), set), Format::OldValue)
+        execute(Command::exchange(call.key(1), set), ReplyShape::OldValue)
     };
     /// Adds 1 to an integer.
     "INCR key"
@@ -110,7 +110,7 @@ commands! {
         let pairs = (1..call.len()).step_by(2);
         let then = pairs.clone().map(|i| Command::set(call.key(i), call.bytes(i + 1))).collect();
         let tests = pairs.map(|i| Test { key: call.key(i), condition: IfAbsent }).collect();
-        execute(Command::When { tests, then }, Format::Integer)
+        execute(Command::When { tests, then }, ReplyShape::Integer)
     };
     /// Sets a value with a TTL in milliseconds.
     "PSETEX key milliseconds value"
@@ -127,7 +127,7 @@ commands! {
     "SETNX key value"
     "setnx" 3 [GROWS] [Write String Fast] [CREATE.at(1)] => |call| {
         let set = conditional_set(call.key(1), call.bytes(2), Expiry::Never, IfAbsent);
-        execute(set, Format::Integer)
+        execute(set, ReplyShape::Integer)
     };
     /// Overwrites a part of a string.
     "SETRANGE key offset value"
@@ -146,9 +146,9 @@ const COMPARISONS: &[&str] = &["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
 /// The maximum length of a string in Redis.
 const REDIS_STRING_BYTES: u64 = 512 << 20;
 
-/// Reads the key in word `i`. The format makes the reply of its value.
-fn get(call: &Invocation<'_>, i: usize, format: Format) -> PlanResult {
-    execute(Command::Get(call.key(i)), format)
+/// Reads the key in word `i`. The shape makes the reply of its value.
+fn get(call: &Invocation<'_>, i: usize, shape: ReplyShape) -> PlanResult {
+    execute(Command::Get(call.key(i)), shape)
 }
 
 fn getrange(call: &mut Invocation<'_>) -> PlanResult {
@@ -241,15 +241,15 @@ fn write_delex(answer: &Answer, out: &mut Writer<'_>) {
         Answer::Failed(Failure::WrongType) => {
             out.error("ERR Key should be of string type if conditions are specified")
         }
-        _ => Format::Integer.write("delex", &mut std::slice::from_ref(answer).iter(), out),
+        _ => ReplyShape::Integer.write("delex", &mut std::slice::from_ref(answer).iter(), out),
     }
 }
 
 fn delex(call: &mut Invocation<'_>) -> PlanResult {
     match call.len() {
-        2 => execute(Command::Delete(call.key(1)), Format::Integer),
+        2 => execute(Command::Delete(call.key(1)), ReplyShape::Integer),
         4 => match compare(call, 2)? {
-            Some(condition) => execute(delete_if(call, condition), Format::of(write_delex)),
+            Some(condition) => execute(delete_if(call, condition), ReplyShape::of(write_delex)),
             None => Err("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE".into()),
         },
         _ => Err(wrong_arity("delex")),
@@ -273,28 +273,28 @@ fn msetex(call: &mut Invocation<'_>) -> PlanResult {
     let test = |i| Some(Test { key: call.key(i), condition: options.condition.clone()? });
     let tests = keys.clone().filter_map(test).collect();
     let set = |i| conditional_set(call.key(i), call.bytes(i + 1), expiry, Always);
-    execute(Command::When { tests, then: keys.map(set).collect() }, Format::Integer)
+    execute(Command::When { tests, then: keys.map(set).collect() }, ReplyShape::Integer)
 }
 
 fn set(call: &mut Invocation<'_>) -> PlanResult {
     let (key, value) = (call.key(1), call.bytes(2));
     if call.len() == 3 {
-        return execute(Command::set(key, value), Format::Ok);
+        return execute(Command::set(key, value), ReplyShape::Ok);
     }
     let options = Options::of(call, 3, true)?;
     let expiry = options.parse_expiry(call)?.unwrap_or(Expiry::Never);
     let condition = options.condition.unwrap_or(Always);
     let set = conditional_set(key.clone(), value, expiry, condition);
     if options.get {
-        return execute(Command::exchange(key, set), Format::OldValue);
+        return execute(Command::exchange(key, set), ReplyShape::OldValue);
     }
-    execute(set, Format::Ok)
+    execute(set, ReplyShape::Ok)
 }
 
 /// SETEX and PSETEX, whose TTL is in units of this many milliseconds.
 fn setex(call: &mut Invocation<'_>, unit_ms: i64) -> PlanResult {
     let expiry = TimeUnit { unit_ms, absolute: false }.positive(&call[2], call.spec.name)?;
-    execute(conditional_set(call.key(1), call.bytes(3), expiry, Always), Format::Ok)
+    execute(conditional_set(call.key(1), call.bytes(3), expiry, Always), ReplyShape::Ok)
 }
 
 /// Checks that each key is followed by a value.
@@ -309,7 +309,7 @@ fn setrange(call: &mut Invocation<'_>) -> PlanResult {
     let offset = if value.is_empty() { 0 } else { offset };
     match u32::try_from(offset) {
         Ok(offset) if offset as usize + value.len() <= call.limits.value_bytes => {
-            execute(Command::SetRange { key: call.key(1), offset, value }, Format::Integer)
+            execute(Command::SetRange { key: call.key(1), offset, value }, ReplyShape::Integer)
         }
         // Redis refuses this too, so it cancels no transaction.
         _ if offset.saturating_add(value.len() as u64) > REDIS_STRING_BYTES => {
@@ -320,7 +320,7 @@ fn setrange(call: &mut Invocation<'_>) -> PlanResult {
 }
 
 fn increment(call: &Invocation<'_>, by: i64) -> PlanResult {
-    execute(Command::Increment { key: call.key(1), by }, Format::Integer)
+    execute(Command::Increment { key: call.key(1), by }, ReplyShape::Integer)
 }
 
 fn lcs(call: &mut Invocation<'_>) -> PlanResult {
@@ -342,7 +342,7 @@ fn lcs(call: &mut Invocation<'_>) -> PlanResult {
         return Err("ERR If you want both the length and indexes, please just use IDX.".into());
     }
     let commands = vec![Command::Get(call.key(1)), Command::Get(call.key(2))];
-    Ok(Plan::Execute(commands, Format::Lcs(lcs)))
+    Ok(Plan::Execute(commands, ReplyShape::Lcs(lcs)))
 }
 
 fn increment_float(call: &mut Invocation<'_>) -> PlanResult {
@@ -350,7 +350,7 @@ fn increment_float(call: &mut Invocation<'_>) -> PlanResult {
     if !infinities.iter().any(|word| call.is(2, word)) {
         return execute(
             Command::IncrementFloat { key: call.key(1), by: call.bytes(2) },
-            Format::Bulk,
+            ReplyShape::Bulk,
         );
     }
     // The command fails in any case, but as in Redis, a value that is no number is the first reason.
@@ -360,5 +360,5 @@ fn increment_float(call: &mut Invocation<'_>) -> PlanResult {
         }
         _ => out.error("ERR increment would produce NaN or Infinity"),
     };
-    get(call, 1, Format::of_string(write))
+    get(call, 1, ReplyShape::of_string(write))
 }

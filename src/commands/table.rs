@@ -7,14 +7,14 @@ use std::sync::LazyLock;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use super::before_lua::eval;
 use super::connection::{clients, settings, subscriptions, tracking};
+use super::known_scripts::eval;
 use super::node::{acl, cluster, config, info, sentinel, server, slow};
 use super::plan::{Invocation, PlanResult, Spec, execute};
-use super::reply::format::Format;
+use super::reply::shape::ReplyShape;
 use super::unknown::{unknown_command, unknown_subcommand};
 use super::{describe, keys, strings, transaction};
-use crate::format;
+use crate::format::Format;
 use crate::request::operation;
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
 use crate::request::{Category, Command, Declaration, Operation};
@@ -38,7 +38,7 @@ commands! {
     /// Creates or changes a user, on all nodes.
     "ACL SETUSER username [rule ...]"
     "acl|setuser" -3 [LOCAL NO_MULTI NO_SCRIPT] [Admin],
-        since: format::Format::V2, shown_words: Some(|_| 2) =>
+        since: Format::V2, shown_words: Some(|_| 2) =>
         |call| acl::set_user(call, |name| find(name.as_bytes()).is_some());
     /// Describes all commands.
     "COMMAND"
@@ -107,7 +107,7 @@ fn of_call(definition: &'static Definition) -> Spec {
 }
 
 fn plan_call(call: &mut Invocation<'_>) -> PlanResult {
-    execute(call.as_command()?, Format::Bulk)
+    execute(call.as_command()?, ReplyShape::Bulk)
 }
 
 fn of_operation(definition: &operation::Definition) -> Spec {
@@ -119,7 +119,7 @@ fn of_operation(definition: &operation::Definition) -> Spec {
     Spec::new(facts, |call| {
         let words: Vec<_> = (0..call.len()).map(|i| call.bytes(i)).collect();
         let operation = Operation::parse(call.state.settings.db, &words)?;
-        execute(Command::Operation(operation), Format::Bulk)
+        execute(Command::Operation(operation), ReplyShape::Bulk)
     })
 }
 

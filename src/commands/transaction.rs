@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::peek::Part;
 use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_request};
-use super::reply::format::Format;
+use super::reply::shape::ReplyShape;
 use super::state::{Exec, Queued, State, Transaction};
 use crate::acl::Calls;
 use crate::mutants::{self, Mutant};
@@ -62,7 +62,7 @@ const MAX_SLOW_COMMANDS: usize = 32;
 /// About the memory that the allocator adds to a block, or that `Bytes` needs for sharing it.
 const BLOCK_BYTES: usize = 24;
 
-/// The blocks of a queued command: its arguments, their shared header, and its call or reply format.
+/// The blocks of a queued command: its arguments, their shared header, and its call or reply shape.
 const BLOCKS_PER_COMMAND: usize = 3;
 
 fn multi(call: &mut Invocation<'_>) -> PlanResult {
@@ -158,7 +158,7 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
         let error = "ERR Command not allowed inside a transaction".into();
         return Err(reject(call.state, call.words, error));
     }
-    let known = |reply| (Vec::new(), Queued::Planned(spec.name, Format::Encoded(reply)));
+    let known = |reply| (Vec::new(), Queued::Planned(spec.name, ReplyShape::Encoded(reply)));
     let (commands, queued) = if spec.has(Flags::AT_EXEC) {
         (spec.check_limits)(call).map_err(|error| reject(call.state, call.words, error))?;
         let commands = (spec.at_exec)(call);
@@ -166,7 +166,7 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
         (commands, queued)
     } else {
         match call.plan() {
-            Ok(Plan::Execute(commands, format)) => (commands, Queued::Planned(spec.name, format)),
+            Ok(Plan::Execute(commands, shape)) => (commands, Queued::Planned(spec.name, shape)),
             Ok(Plan::Reply(reply)) => known(reply),
             Ok(Plan::Pending) => return Ok(Plan::Pending),
             Ok(_) => unreachable!("commands with such a plan are not queued"),
@@ -182,8 +182,8 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
     };
     let (bytes, is_slow) = match &queued {
         Queued::AtExec(words, _) => (words.memory_bytes(), true),
-        Queued::Planned(_, Format::Encoded(bytes)) => (bytes.len(), false),
-        Queued::Planned(_, format) => (0, matches!(format, Format::Lcs(_))),
+        Queued::Planned(_, ReplyShape::Encoded(bytes)) => (bytes.len(), false),
+        Queued::Planned(_, shape) => (0, matches!(shape, ReplyShape::Lcs(_))),
     };
     let transaction = call.state.transaction.as_mut().expect("MULTI has begun a transaction");
     if spec.has(Flags::SUBSCRIBES) {

@@ -11,14 +11,14 @@ use super::Engine;
 use super::host::{Host, Mode, Oom, Stop};
 use super::stack::{Run, Setting};
 use crate::acl::Denial;
-use crate::commands::before_lua::eval::{READ_ONLY, known_by_digest};
 use crate::commands::context::limits::Limits;
 use crate::commands::context::node_context::{NoNode, NodeContext};
 use crate::commands::context::slow_log::SlowLog;
+use crate::commands::known_scripts::eval::{READ_ONLY, known_by_digest};
 use crate::commands::plan::{
     Continuation, Invocation, Plan, PlanResult, Planner, ShownToScript, Spec, batch_request,
 };
-use crate::commands::reply::format::write_error;
+use crate::commands::reply::shape::write_error;
 use crate::commands::reply::writer::{Dialect, Writer, value_of};
 use crate::commands::state::State;
 use crate::commands::{rights, table};

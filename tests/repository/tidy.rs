@@ -124,8 +124,8 @@ const FOLDERS: [(&str, &str); 7] = [
         "commands",
         "context/limits context/protocol context/slow_log context/statistics context/time \
          context/client_info context/denial_log context/node_context \
-         reply/writer reply/lcs reply/format pending_commands unknown syntax \
-         before_lua/lua before_lua/reply before_lua/known before_lua/texts state plan before_lua/eval \
+         reply/writer reply/lcs reply/shape pending_commands unknown syntax \
+         known_scripts/lua known_scripts/reply known_scripts/known known_scripts/texts state plan known_scripts/eval \
          peek strings keys transaction connection/subscriptions rights \
          connection/clients connection/tracking connection/settings \
          node/sentinel node/cluster node/server node/info node/redis_settings node/config node/slow \
@@ -359,7 +359,7 @@ fn only_the_file_of_a_command_compares_its_name() {
     assert!(all.len() > 300, "only {} rows were recognised", all.len());
     let mut wrong = Vec::new();
     for (file, code) in &files {
-        if file.starts_with("src/acl/") || file.starts_with("src/commands/before_lua/") {
+        if file.starts_with("src/acl/") || file.starts_with("src/commands/known_scripts/") {
             continue;
         }
         // The files in the folder of a type belong to the file with its rows.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::acl::{Denial, User};
 use crate::commands::context::node_context::NodeContext;
 use crate::commands::plan::{Confirmation, Invocation, Plan, PlanResult, Spec};
-use crate::commands::reply::format::{Format, write_error};
+use crate::commands::reply::shape::{ReplyShape, write_error};
 use crate::commands::reply::writer::Writer;
 use crate::commands::state::State;
 use crate::request::Reply;
@@ -137,7 +137,7 @@ pub fn fail(changes: &Changes, reply: &Reply, state: &mut State, out: &mut Write
         state.subscription_counts[topic.0 as usize] -= 1;
     }
     match reply {
-        Reply::Answers(answers) => Format::Bulk.write("subscribe", &mut answers.iter(), out),
+        Reply::Answers(answers) => ReplyShape::Bulk.write("subscribe", &mut answers.iter(), out),
         _ => write_error(reply, out),
     }
 }

@@ -6,11 +6,11 @@ use crate::acl::{Denial, NATIVE_COMMANDS, User, Users};
 use crate::commands::connection::clients::client_line;
 use crate::commands::context::denial_log::LoggedDenial;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec};
-use crate::commands::reply::format::Format;
+use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::Writer;
 use crate::commands::rights;
 use crate::commands::unknown::is_only_in_redis;
-use crate::format;
+use crate::format::Format;
 use crate::request::Declaration;
 use crate::request::security::{Rule, Target};
 use crate::request::syntax::{CommandError, wrong_arity};
@@ -25,9 +25,9 @@ commands! {
     /// Deletes users on all nodes, and closes their connections.
     "ACL DELUSER username [username ...]"
     "acl|deluser" -3 [LOCAL NO_MULTI NO_SCRIPT] [Admin],
-        since: format::Format::V2, shown_words: Some(|_| 2) => |call| {
+        since: Format::V2, shown_words: Some(|_| 2) => |call| {
         let names = (2..call.len()).map(|i| call.text(i).into_owned()).collect();
-        change(SecurityChange::DeleteUsers(names), Format::Integer)
+        change(SecurityChange::DeleteUsers(names), ReplyShape::Integer)
     };
     /// Returns a random password.
     "ACL GENPASS [bits]"
@@ -120,15 +120,15 @@ pub fn set_user(call: &Invocation<'_>, is_declared: fn(&str) -> bool) -> PlanRes
         rules.extend(parse(i).map_err(explain)?);
     }
     let name = String::from_utf8(call[2].to_vec()).map_err(|_| "ERR Usernames must be UTF-8")?;
-    change(SecurityChange::SetUser { name, rules }, Format::Encoded(call.state.dialect.ok()))
+    change(SecurityChange::SetUser { name, rules }, ReplyShape::Encoded(call.state.dialect.ok()))
 }
 
 /// The connection's next command waits for the reply, so that it is judged by the new rights.
-fn change(change: SecurityChange, format: Format) -> PlanResult {
+fn change(change: SecurityChange, shape: ReplyShape) -> PlanResult {
     let write = Continuation::Then(
         0,
         Box::new(move |answers, out| {
-            format.write("acl", &mut answers.iter(), out);
+            shape.write("acl", &mut answers.iter(), out);
             None
         }),
     );

@@ -5,10 +5,10 @@
 use std::fmt::Write;
 
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, mismatch};
-use crate::commands::reply::format::Format;
+use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::Writer;
 use crate::encoding::Wire;
-use crate::format;
+use crate::format::Format;
 use crate::request::Answer;
 use crate::request::sentinel::{host_and_port, long_id};
 use crate::request::shards::{Node, Order, Overview, SLOTS, Shard, result_of, slot_of};
@@ -27,7 +27,7 @@ commands! {
     "cluster|getkeysinslot" 4 [LOCAL] [] => keys_in_slot;
     /// Sums up the shards.
     "CLUSTER INFO"
-    "cluster|info" 2 [LOCAL] [], since: format::Format::V3 => |call| describe(call, info);
+    "cluster|info" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, info);
     /// Returns the slot of a key.
     "CLUSTER KEYSLOT key"
     "cluster|keyslot" 3 [LOCAL] [] => |call| match call.state.knows_slots {
@@ -36,20 +36,20 @@ commands! {
     };
     /// Returns the id of this node.
     "CLUSTER MYID"
-    "cluster|myid" 2 [LOCAL] [], since: format::Format::V3 =>
+    "cluster|myid" 2 [LOCAL] [], since: Format::V3 =>
         |call| describe(call, |overview, out| out.bulk(long_id(overview.node)));
     /// Lists the nodes of all shards.
     "CLUSTER NODES"
-    "cluster|nodes" 2 [LOCAL] [], since: format::Format::V3 => |call| describe(call, nodes);
+    "cluster|nodes" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, nodes);
     /// Lists the shards with their slots and nodes.
     "CLUSTER SHARDS"
-    "cluster|shards" 2 [LOCAL] [], since: format::Format::V3 => |call| describe(call, shards);
+    "cluster|shards" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, shards);
     /// Lists the ranges of slots with their nodes.
     "CLUSTER SLOTS"
-    "cluster|slots" 2 [LOCAL] [], since: format::Format::V3 => |call| describe(call, slots);
+    "cluster|slots" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, slots);
     /// Keeps slots from moving for some seconds, or ends that, for `cachecli backup`.
     "SHARDS HOLD holder <ON | OFF>"
-    "shards|hold" 4 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: format::Format::V4 => |call| {
+    "shards|hold" 4 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: Format::V4 => |call| {
         if !call.is(3, "on") && !call.is(3, "off") {
             return Err(SYNTAX);
         }
@@ -57,23 +57,23 @@ commands! {
     };
     /// Returns the encoded map, for `cachecli`.
     "SHARDS MAP"
-    "shards|map" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: format::Format::V3 =>
+    "shards|map" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: Format::V3 =>
         |_| give(Order::Layout);
     /// Executes an encoded order of `cachecli shards`.
     "SHARDS ORDER order"
-    "shards|order" 3 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: format::Format::V3 => |call| {
+    "shards|order" 3 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: Format::V3 => |call| {
         let order = Order::decode_all(call.bytes(2)).ok().filter(Order::is_for_operators);
         give(order.ok_or(SYNTAX)?)
     };
     /// Returns the encoded map and what this node knows about the health of the shards, for `cachecli`.
     "SHARDS OVERVIEW"
-    "shards|overview" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: format::Format::V3 =>
+    "shards|overview" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: Format::V3 =>
         |_| give(Order::Overview);
 }
 
 /// Plans an order whose answer is the reply.
 fn give(order: Order) -> PlanResult {
-    Ok(Plan::Request((order.into(), Continuation::Write(Format::Bulk))))
+    Ok(Plan::Request((order.into(), Continuation::Write(ReplyShape::Bulk))))
 }
 
 fn keys_in_slot(call: &mut Invocation<'_>) -> PlanResult {
@@ -101,7 +101,7 @@ fn unsupported(call: &mut Invocation<'_>) -> PlanResult {
 fn describe(call: &mut Invocation<'_>, write: fn(&Overview, &mut Writer<'_>)) -> PlanResult {
     if !call.state.knows_slots || call.state.is_in_transaction() {
         return unsupported(call);
-    } else if call.node.node_info().format < crate::format::Format::V3 {
+    } else if call.node.node_info().format < Format::V3 {
         return Err("CLUSTERDOWN this port needs cluster format 3: run `cachecli upgrade`".into());
     }
     let resume = move |answers: &[Answer], out: &mut Writer<'_>| {

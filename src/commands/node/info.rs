@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Write as _};
 use crate::commands::context::node_context::{ClientCounts, NodeInfo};
 use crate::commands::context::statistics::{CommandStatistics, PERCENTILES};
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, ShownToScript, Spec};
-use crate::commands::reply::format::integer;
+use crate::commands::reply::shape::integer;
 use crate::commands::reply::writer::Writer;
 use crate::commands::state::REDIS_VERSION;
 use crate::request::sentinel::{host_and_port, long_id};

@@ -1,6 +1,6 @@
-//! How the reply to a command is made: a `format` reads the answers of the state machine, and
+//! How the reply to a command is made: a `shape` reads the answers of the state machine, and
 //! passes the parts of the reply to the `writer`, which knows the client's dialect.
 
-pub mod format;
 pub mod lcs;
+pub mod shape;
 pub mod writer;

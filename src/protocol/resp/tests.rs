@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::*;
-use crate::commands::reply::format::Format;
+use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::value_of;
 use crate::protocol::slow_log::SlowLog;
 use crate::request::Answer;
@@ -766,7 +766,7 @@ fn the_memory_of_queued_commands_is_counted() {
     let mut codec = codec();
     decode_all(&mut codec, &command_bytes(&["MULTI"]));
     decode_all(&mut codec, &b"PING\n".repeat(10_000));
-    assert!(codec.buffered_bytes() >= 10_000 * size_of::<Format>());
+    assert!(codec.buffered_bytes() >= 10_000 * size_of::<ReplyShape>());
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use crate::support::resp_client::{Reply, RespClient, command};
 
 /// The table of the scripts, in which the digests are.
-const TABLE: &str = include_str!("../../../src/commands/before_lua/known.rs");
+const TABLE: &str = include_str!("../../../src/commands/known_scripts/known.rs");
 
 /// Commands that prepare the keys `a` and `b`.
 const STATES: &[&[&str]] = &[

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::known::{Arguments, SCRIPTS, Script};
 use super::lua;
 use super::reply::Call;
-use crate::commands::reply::format::Format;
+use crate::commands::reply::shape::ReplyShape;
 use crate::request::syntax::CommandError;
 use crate::request::{Command, Key};
 
@@ -76,12 +76,12 @@ impl LoadedTexts {
 }
 
 impl Text {
-    /// Returns the commands that replace a call of the script, and the format of its reply.
+    /// Returns the commands that replace a call of the script, and the shape of its reply.
     pub fn translate(
         self: Arc<Self>,
         keys: Vec<Key>,
         values: Vec<Bytes>,
-    ) -> Result<(Vec<Command>, Format), CommandError> {
+    ) -> Result<(Vec<Command>, ReplyShape), CommandError> {
         let Script { name, keys: least_keys, arguments, run, .. } = *self.script;
         if keys.len() < least_keys || values.len() < arguments {
             let least = format!("{least_keys} keys and {arguments} arguments");
@@ -89,13 +89,13 @@ impl Text {
         }
         let (commands, reply) = run(&Arguments { keys, values })?;
         let count = commands.len();
-        let format = Format::Custom(Box::new(move |answers, out| {
+        let shape = ReplyShape::Custom(Box::new(move |answers, out| {
             let answers: Vec<_> = answers.take(count).collect();
             if let Err((error, Call(_, i))) = reply.write(&answers, out) {
                 let (digest, line) = (&self.digest, self.call_lines.get(i).unwrap_or(&1));
                 out.error(&format!("{error} script: {digest}, on @user_script:{line}."));
             }
         }));
-        Ok((commands, format))
+        Ok((commands, shape))
     }
 }

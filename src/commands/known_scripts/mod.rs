@@ -5,7 +5,7 @@
 //! tokens, so comments, white space and the kind of quotes don't matter. The reference for users is
 //! `src/docs/changelog.md`.
 //!
-//! This is kept for released versions. Only the table and a digest that Lua doesn't know lead here.
+//! Only the table and a digest that Lua doesn't know lead here.
 
 pub mod eval;
 mod known;

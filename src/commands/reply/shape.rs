@@ -1,4 +1,4 @@
-//! Formats that turn the answers of the state machine into replies.
+//! The shapes of replies. A shape turns the answers of the state machine into the reply to a command.
 
 use std::slice::Iter;
 
@@ -10,7 +10,7 @@ use crate::request::syntax::{OUT_OF_MEMORY, WRONG_TYPE, failed};
 use crate::request::{Answer, ErrorKind, Failure, Reply, Ttl};
 
 /// How the answers to a command become its reply.
-pub enum Format {
+pub enum ReplyShape {
     /// The reply is known already and needs no answer.
     Encoded(Bytes),
     /// `+OK`, or nil if the condition of a SET was not met.
@@ -45,8 +45,8 @@ pub enum Format {
 /// Writes a reply, and takes as many answers as it needs.
 type WriteReply = dyn Fn(&mut Iter<'_, Answer>, &mut Writer<'_>) + Send;
 
-impl Format {
-    /// Returns the format in which `write` makes the reply of one answer.
+impl ReplyShape {
+    /// Returns the shape in which `write` makes the reply of one answer.
     pub fn of(write: impl Fn(&Answer, &mut Writer<'_>) + Send + 'static) -> Self {
         Self::Custom(Box::new(move |answers, out| answers.take(1).for_each(|it| write(it, out))))
     }
@@ -59,7 +59,7 @@ impl Format {
         })
     }
 
-    /// Returns the format in which `write` makes the reply of a value. Without a value it is nil.
+    /// Returns the shape in which `write` makes the reply of a value. Without a value it is nil.
     pub fn of_value(write: impl Fn(&[u8], &mut Writer<'_>) + Send + 'static) -> Self {
         Self::of_string(move |answer, out| match answer {
             Answer::Item(Some(item)) => write(&item.value, out),

@@ -1,6 +1,6 @@
 //! Makes the reply of a script from the answers to the commands that replace it.
 
-use crate::commands::reply::format::{integer, time, write_item};
+use crate::commands::reply::shape::{integer, time, write_item};
 use crate::commands::reply::writer::Writer;
 use crate::request::syntax::{CommandError, WRONG_TYPE, failed};
 use crate::request::{Answer, Failure};

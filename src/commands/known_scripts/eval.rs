@@ -2,7 +2,7 @@
 
 use super::texts::LoadedTexts;
 use crate::commands::plan::{Invocation, Plan, PlanResult};
-use crate::commands::reply::format;
+use crate::commands::reply::shape;
 use crate::format::Format;
 use crate::request::{Answer, Command, Value};
 use crate::types::hidden::scripts::{NO_SCRIPT, key_count};
@@ -58,7 +58,7 @@ pub fn without_lua(call: &mut Invocation<'_>) -> Option<PlanResult> {
 fn stored_or_known(call: &Invocation<'_>) -> PlanResult {
     let known =
         Vec::from_iter((2..call.len()).map(|i| call.state.scripts.find(&call[i]).is_some()));
-    let format = format::Format::of(move |answer, out| {
+    let shape = shape::ReplyShape::of(move |answer, out| {
         let Answer::Value(value) = answer else { return out.null() };
         let Ok(Value::List(stored)) = value.clone().unpacked() else { return out.value(value) };
         out.array(stored.len());
@@ -66,7 +66,7 @@ fn stored_or_known(call: &Invocation<'_>) -> PlanResult {
             out.integer((is_known || *stored == Value::Integer(1)).into());
         }
     });
-    Ok(Plan::Execute(vec![call.as_command()?], format))
+    Ok(Plan::Execute(vec![call.as_command()?], shape))
 }
 
 pub const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
@@ -83,11 +83,10 @@ fn eval(call: &Invocation<'_>, digest: &[u8]) -> PlanResult {
     let keys = key_count(call.integer(2)?, call.len())?;
     let text = call.state.scripts.find(digest).ok_or(NO_SCRIPT)?;
     let values = (3 + keys..call.len()).map(|i| call.bytes(i)).collect();
-    let (commands, format) =
-        text.translate((3..3 + keys).map(|i| call.key(i)).collect(), values)?;
+    let (commands, shape) = text.translate((3..3 + keys).map(|i| call.key(i)).collect(), values)?;
     // EVAL_RO and EVALSHA_RO don't execute scripts that write.
     if call.spec.name.ends_with("_ro") && commands.iter().any(Command::is_write) {
         return Err(READ_ONLY.into());
     }
-    Ok(Plan::Execute(commands, format))
+    Ok(Plan::Execute(commands, shape))
 }
