@@ -5,8 +5,8 @@ use std::path::absolute;
 use std::process::ExitCode;
 
 use raftcache::command_line;
-use raftcache::server::commands::CommandLine;
 use raftcache::server::config::{EXIT_WITH_STDIN, variables};
+use raftcache::server::offline::CommandLine;
 use raftcache::server::system::allocator::Allocator;
 use raftcache::server::system::{logging, os, panics};
 use raftcache::server::{Flags, ServerConfig, run};

@@ -2,6 +2,10 @@
 //!
 //! Our own code uses today's paths. A public item that moves gets a line here.
 
+pub mod event_loop {
+    pub use crate::server::queues::{disk_reports, inbox, own_requests};
+}
+
 pub mod fsm {
     pub use crate::fsm::costs::{estimate, preview};
     pub use crate::fsm::data::{expiry, form, hash, hasher, heap, item, key_hash, slots, walk};
@@ -52,26 +56,34 @@ pub mod resp {
 }
 
 pub mod server {
-    pub use crate::server::commands::{key_reset, password_reset, restore};
     pub use crate::server::config::credentials;
     pub use crate::server::disk::{
-        clock_file, discard, evidence_file, journal, permissions as modes, set_aside as old_data,
+        clock_file, discard, evidence_file, journal, key_file, permissions as modes,
+        set_aside as old_data,
     };
-    pub use crate::server::event_loop::{disk_reports as reports, inbox, own_requests, turn_timer};
+    pub use crate::server::event_loop::turn_timer;
     pub use crate::server::lifecycle::{
         founding, from_backup as seed, invitation, join, old_members, rebuild,
-        rebuild_approval as consent,
+        rebuild_approval as consent, start,
     };
-    pub use crate::server::peer_auth::{
-        accept as reception, access, enrol as admission, handshake as conversation, key_file,
+    pub use crate::server::offline::{self as commands, key_reset, password_reset, restore};
+    pub use crate::server::peers::auth::{
+        accept as reception, access, enrol as admission, handshake as conversation,
         key_rotation as courier,
     };
     pub use crate::server::peers::{dial, incoming, outgoing as links};
+    pub use crate::server::queues::{disk_reports as reports, inbox, own_requests};
     pub use crate::server::system::{allocator, listen, logging, memory, os};
 
     #[doc(hidden)]
     pub mod clients {
         pub use crate::server::config::ClientFlags;
         pub use crate::server::front_ends::ports::ClientPorts;
+    }
+
+    #[doc(hidden)]
+    pub mod peer_auth {
+        pub use crate::server::disk::key_file;
+        pub use crate::server::peers::auth::{accept, access, enrol, handshake, key_rotation};
     }
 }

@@ -17,29 +17,27 @@
 //!
 //! | folder | job |
 //! |---|---|
-//! | [`config`] | turns flags and environment variables into settings |
-//! | [`start`] | opens the data directory and builds the replica |
-//! | [`event_loop`] | runs the turns; it also tells the way of a request |
-//! | [`front_ends`] | opens the ports for clients, and runs the front ends |
-//! | [`peers`] | finds the other nodes, and exchanges messages with them |
-//! | [`peer_auth`] | decides which nodes may connect, and hands out the node key |
-//! | [`lifecycle`] | gets this node into a cluster: by founding, joining, a rebuild or a restore |
-//! | [`disk`] | runs the disk threads, and keeps the small files of the data directory |
-//! | [`commands`] | has the subcommands of `cached`, which work on a stopped node |
 //! | [`system`] | calls the operating system: clocks, signals, memory, ports and the log |
+//! | [`config`] | turns flags and environment variables into settings |
+//! | [`queues`] | carries inputs from the other tasks and threads to the event loop |
+//! | [`disk`] | runs the disk threads, and keeps the small files of the data directory |
+//! | [`front_ends`] | opens the ports for clients, and runs the front ends |
+//! | [`peers`] | finds and authenticates the other nodes, and exchanges messages with them |
+//! | [`lifecycle`] | opens the data directory, and gets this node into a cluster: by bootstrapping, joining, a rebuild or a restore |
+//! | [`offline`] | has the subcommands of `cached`, which work on a data directory |
+//! | [`event_loop`] | runs the turns; it also tells the way of a request |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operations.md"))]
 
-pub mod commands;
 pub mod config;
 pub mod disk;
 mod error;
 pub mod event_loop;
 pub mod front_ends;
 pub mod lifecycle;
-pub mod peer_auth;
+pub mod offline;
 pub mod peers;
-pub mod start;
+pub mod queues;
 pub mod system;
 
 use std::net::TcpListener;

@@ -24,10 +24,10 @@ use raftcache::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeI
 use raftcache::request::{Answer, ErrorKind, Item, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 use raftcache::server::config::PeerLimits;
 use raftcache::server::disk::journal::{Journal, Unjoined};
-use raftcache::server::event_loop::inbox::Inbox;
-use raftcache::server::peer_auth::access::Access;
-use raftcache::server::peer_auth::handshake::Stream;
+use raftcache::server::peers::auth::access::Access;
+use raftcache::server::peers::auth::handshake::Stream;
 use raftcache::server::peers::{Peers, incoming};
+use raftcache::server::queues::inbox::Inbox;
 use raftcache::wal::{Identity, StdDisk};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};

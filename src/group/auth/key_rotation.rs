@@ -1,5 +1,5 @@
 //! The leader's decisions about node keys: when it changes its ring, which nodes it visits, and
-//! what has to wait for that. `server/peer_auth/key_rotation.rs` carries them out.
+//! what has to wait for that. `server/peers/auth/key_rotation.rs` carries them out.
 
 use std::time::Duration;
 

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use crate::encoding::{Reader, Wire};
 use crate::group::{ClockNote, Input};
 use crate::router::Router;
-use crate::server::event_loop::inbox::Inbox;
+use crate::server::queues::inbox::Inbox;
 use crate::server::system::os;
 use crate::wal::{Disk, DiskFile, StdDisk};
 

@@ -16,7 +16,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use super::workers::{DiskThread, run_snapshot_jobs};
 use crate::group::{Input, SnapshotJob, Work};
 use crate::raft::ClusterId;
-use crate::server::event_loop::disk_reports::Reports;
+use crate::server::queues::disk_reports::Reports;
 use crate::storage::{self, JournalJob, JournalWorker, SnapshotWorker};
 use crate::wal::{self, Identity, StdDisk, Wal, WalError};
 

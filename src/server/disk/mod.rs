@@ -9,6 +9,7 @@ pub mod evidence_file;
 pub(super) mod folder;
 pub(super) mod history;
 pub mod journal;
+pub mod key_file;
 pub mod permissions;
 pub mod set_aside;
 pub(super) mod small_file;

@@ -5,9 +5,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use super::key_file::{self, KeyFile};
 use super::permissions;
 use crate::server::config::extras::Extras;
-use crate::server::peer_auth::key_file::{self, KeyFile};
 use crate::storage::backup::SEED;
 use crate::wal::{Identity, StdDisk};
 

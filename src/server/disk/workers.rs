@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::histogram::Histogram;
 
 use crate::group::{Input, SnapshotJob};
-use crate::server::event_loop::disk_reports::Reports;
+use crate::server::queues::disk_reports::Reports;
 use crate::server::system::os;
 use crate::storage::{Gathering, JournalJob, JournalWorker, SnapshotWorker};
 use crate::wal::{StdDisk, WalError};

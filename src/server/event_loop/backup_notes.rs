@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::own_requests::OwnRequests;
 use crate::format::Format;
 use crate::request::{Command, Reply, Request};
 use crate::router::Router;
+use crate::server::queues::own_requests::OwnRequests;
 use crate::types::hidden::backups;
 
 /// The time between two looks at the node's backups, and between two attempts.

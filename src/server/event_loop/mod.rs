@@ -1,7 +1,7 @@
 //! The event loop: it owns the replica, starts all tasks, and runs the turns.
 //!
-//! This folder may use all others of the server. They reach it only through its queues: [`inbox`],
-//! [`disk_reports`] and [`own_requests`]. It must not block while the node serves.
+//! This folder may use all others of the server. They reach it only through the
+//! [`queues`](super::queues). It must not block while the node serves.
 //!
 //! ```text
 //!  front end ----------requests-------------+
@@ -38,9 +38,6 @@
 
 mod backup_notes;
 mod cluster_changes;
-pub mod disk_reports;
-pub mod inbox;
-pub mod own_requests;
 pub mod turn_timer;
 
 use std::cell::RefCell;
@@ -55,7 +52,6 @@ use tokio::net::TcpListener;
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::commands::password_reset;
 use super::config::PeerLimits;
 use super::config::extras::Extras;
 use super::disk::clock_file;
@@ -65,22 +61,27 @@ use super::front_ends::FrontEnds;
 use super::front_ends::ports::ClientPorts;
 use super::lifecycle::founding::Founder;
 use super::lifecycle::join::{Joiner, MembershipStatus};
+use super::lifecycle::start;
+use super::lifecycle::start::Started;
 use super::lifecycle::{change_cluster, rebuild};
-use super::peer_auth::access::Access;
-use super::peer_auth::key_rotation;
+use super::offline::password_reset;
+use super::peers::auth::access::Access;
+use super::peers::auth::key_rotation;
 use super::peers::{Peers, checks, client_lists, incoming, tunnels};
-use super::start::Started;
+use super::queues::disk_reports::Reports;
+use super::queues::inbox::Inbox;
+use super::queues::own_requests::OwnRequests;
 use super::system::{memory, os};
-use super::{ServerConfig, StartError, start};
+use super::{ServerConfig, StartError};
 use crate::frontend::{Output, Shared};
 use crate::group::{Effects, Input};
 use crate::raft::Index;
 use crate::router::Router;
 use crate::storage::JournalJob;
-use disk_reports::Reports;
-use inbox::Inbox;
-use own_requests::OwnRequests;
 use turn_timer::TurnTimer;
+
+#[doc(hidden)]
+pub use crate::old_paths::event_loop::*;
 
 /// Maximum time that a stopping node waits until all requests are answered. This is also the
 /// maximum time between two turns.

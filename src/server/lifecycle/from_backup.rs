@@ -10,6 +10,7 @@ use std::path::Path;
 use ring::digest::{SHA256, digest};
 
 use super::founding::decision::Restored;
+use super::start::{first_member, group_config, new_identity};
 use crate::encoding::Wire;
 use crate::group::{KeyChange, KeyRing};
 use crate::raft::{ClusterId, Membership, NodeId};
@@ -18,9 +19,8 @@ use crate::server::StartError;
 use crate::server::config::ServerConfig;
 use crate::server::config::extras::Extras;
 use crate::server::disk::journal::wal_config;
+use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::{self, HELD, may_remain, own_names, unexpected_file};
-use crate::server::peer_auth::key_file::KeyFile;
-use crate::server::start::{first_member, group_config, new_identity};
 use crate::server::system::os;
 use crate::storage::backup::{self, Founder, SEED, UNFINISHED_SEED};
 use crate::storage::{self, Opened};

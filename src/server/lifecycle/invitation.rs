@@ -26,11 +26,11 @@ use crate::format::Format;
 use crate::group::Peer;
 use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
 use crate::server::config::addresses::parse_join_address;
-use crate::server::peer_auth::accept::NO_COMMON_KEY;
-use crate::server::peer_auth::access::Access;
-use crate::server::peer_auth::enrol::{check_caller, log_in, wait_for_turn};
-use crate::server::peer_auth::handshake::{Conversation, denied, out_of_turn};
 use crate::server::peers::Peers;
+use crate::server::peers::auth::accept::NO_COMMON_KEY;
+use crate::server::peers::auth::access::Access;
+use crate::server::peers::auth::enrol::{check_caller, log_in, wait_for_turn};
+use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn};
 use crate::server::peers::dial::{Opened, explain_failure, open};
 
 /// Maximum time that a leader waits for a node that has agreed. It covers the slowest stop.

@@ -34,10 +34,10 @@ use crate::group::{KeyRing, Peer};
 use crate::protocol::peer::{Hello, Intent, JOIN_QUESTION, LinkClass, NOT_FOR_CLIENTS, Step};
 use crate::raft::Raft;
 use crate::request::Status;
-use crate::server::peer_auth::accept::NOT_A_MEMBER;
-use crate::server::peer_auth::access::Access;
-use crate::server::peer_auth::enrol;
-use crate::server::peer_auth::handshake::{denied, out_of_turn, within};
+use crate::server::peers::auth::accept::NOT_A_MEMBER;
+use crate::server::peers::auth::access::Access;
+use crate::server::peers::auth::enrol;
+use crate::server::peers::auth::handshake::{denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::peers::names;
 

@@ -3,6 +3,15 @@
 //! This folder talks to other nodes outside of consensus, because the node may have no log yet. It
 //! may set the data directory aside, but only a leader's group changes the members.
 //!
+//! | part | what it does |
+//! |---|---|
+//! | [`start`] | opens the data directory and builds the replica |
+//! | [`founding`] | bootstraps one cluster with the nodes of `--join` |
+//! | [`join`] | asks a cluster to add this node |
+//! | [`invitation`], `change_cluster` | move a node from its own unused cluster into another one |
+//! | [`rebuild`], [`rebuild_approval`] | replace this node's data by a copy, once a leader agrees |
+//! | [`from_backup`], [`old_members`] | bootstrap a cluster from restored data, once the old one is gone |
+//!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/deploy.md"))]
 
 pub(super) mod change_cluster;
@@ -13,3 +22,4 @@ pub mod join;
 pub mod old_members;
 pub mod rebuild;
 pub mod rebuild_approval;
+pub mod start;

@@ -17,8 +17,8 @@ use crate::group::Peer;
 use crate::protocol::peer::{Hello, Intent, LinkClass, Stage, Standing, Step};
 use crate::raft::{ClusterId, EntryId, Member, Membership, NodeId};
 use crate::request::Status;
-use crate::server::peer_auth::access::Access;
-use crate::server::peer_auth::handshake::within;
+use crate::server::peers::auth::access::Access;
+use crate::server::peers::auth::handshake::within;
 use crate::server::peers::dial::open;
 use crate::server::system::os;
 

@@ -16,6 +16,7 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
 use super::rebuild_approval;
+use super::start::{self, Started};
 use crate::format::Program;
 use crate::group::Peer;
 use crate::raft::NodeId;
@@ -23,12 +24,11 @@ use crate::request::RebuildReason;
 use crate::server::StartError;
 use crate::server::config::ServerConfig;
 use crate::server::disk::evidence_file;
+use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::{self, REBUILT};
 use crate::server::disk::small_file;
-use crate::server::peer_auth::access::Access;
-use crate::server::peer_auth::key_file::KeyFile;
 use crate::server::peers::Peers;
-use crate::server::start::{self, Started};
+use crate::server::peers::auth::access::Access;
 use crate::server::system::os;
 use crate::wal::{Identity, StdDisk, WalError};
 

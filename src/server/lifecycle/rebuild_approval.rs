@@ -16,10 +16,10 @@ use crate::mutants::{self, Mutant};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
 use crate::raft::{ClusterId, Member};
 use crate::request::{ErrorKind, MemberInfo, RebuildReason, Reply, Request};
-use crate::server::peer_auth::access::Access;
-use crate::server::peer_auth::enrol::{check_caller, log_in};
-use crate::server::peer_auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::Peers;
+use crate::server::peers::auth::access::Access;
+use crate::server::peers::auth::enrol::{check_caller, log_in};
+use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::peers::names;
 

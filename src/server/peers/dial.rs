@@ -9,17 +9,15 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::auth::accept::NO_COMMON_KEY;
+use super::auth::access::Access;
+use super::auth::handshake::{Conversation, Stream, aside, denied, out_of_turn, within};
 use super::names;
 use crate::client::sockets;
 use crate::format::{Format, Program};
 use crate::group::Peer;
 use crate::protocol::peer::{Hello, Intent, Refusal, Side, Step, Welcome};
 use crate::raft::NodeId;
-use crate::server::peer_auth::accept::NO_COMMON_KEY;
-use crate::server::peer_auth::access::Access;
-use crate::server::peer_auth::handshake::{
-    Conversation, Stream, aside, denied, out_of_turn, within,
-};
 use crate::server::system::os;
 use crate::tls;
 

@@ -1,6 +1,6 @@
 //! Receives the messages of other nodes.
 //!
-//! A connection has to pass the [handshake](crate::server::peer_auth::accept). Then its messages go
+//! A connection has to pass the [handshake](super::auth::accept). Then its messages go
 //! to the replica, for as long as it has proved a node key that is still valid. If a message can't
 //! be decoded, the connection is closed and the log says why.
 //!
@@ -22,6 +22,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
+use super::auth::accept;
+use super::auth::handshake::{Conversation, Stream};
 use super::dial::configure_socket;
 use super::frame_queue::PIECE_BYTES;
 use super::{Peers, tunnels};
@@ -33,8 +35,6 @@ use crate::protocol::peer::{
 };
 use crate::raft::NodeId;
 use crate::server::lifecycle::invitation;
-use crate::server::peer_auth::accept;
-use crate::server::peer_auth::handshake::{Conversation, Stream};
 use crate::server::system::listen;
 
 /// Minimum space in the buffer for each read from the socket.

@@ -1,7 +1,7 @@
 //! The other nodes: their addresses, and the links to them.
 //!
 //! This folder owns the sockets between nodes. It hands what arrives to the inbox of the event
-//! loop, and leaves handshakes to [`peer_auth`](super::peer_auth).
+//! loop, and leaves handshakes to [`auth`].
 //!
 //! ```text
 //!   messages of a turn --> urgent link  --connects to--> their listener
@@ -22,6 +22,7 @@
 //!   because no leader can write the new addresses to the log before the nodes have found each
 //!   other.
 
+pub mod auth;
 pub(crate) mod checks;
 pub(crate) mod client_lists;
 pub mod dial;
@@ -42,15 +43,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::config::PeerLimits;
 use super::disk::journal::Journal;
-use super::event_loop::inbox::Inbox;
 use super::lifecycle::{founding, invitation};
-use super::peer_auth::access::Access;
-use super::peer_auth::handshake::Conversation;
+use super::queues::inbox::Inbox;
 use crate::address;
 use crate::format::Program;
 use crate::group::{Input, Peer, PeerMessage, Probe, Run, RunEvent, RunVerdict};
 use crate::protocol::peer::{Endpoints, Hello, LinkClass, Refusal};
 use crate::raft::{ClusterId, NodeId};
+use auth::access::Access;
+use auth::handshake::Conversation;
 use dial::{DialError, dial, dial_member};
 use outgoing::Link;
 

@@ -27,12 +27,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::TlsStream;
 
 use super::Peers;
+use super::auth::handshake::{Conversation, Stream};
 use super::frame_queue::FrameQueue;
 use crate::group::{Input, PeerMessage, Run};
 use crate::protocol::peer::{Endpoints, LargeFrame, LinkClass, Side, encode_frame};
 use crate::raft::NodeId;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
-use crate::server::peer_auth::handshake::{Conversation, Stream};
 use crate::tls::Session;
 
 /// Bytes of frames that are encrypted at a time.

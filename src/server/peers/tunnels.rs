@@ -17,13 +17,13 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
+use super::auth::handshake::{Conversation, aside, denied, out_of_turn};
 use super::{Peers, dial};
 use crate::encoding::Wire;
 use crate::format::Format;
 use crate::group::{Input, Tunnel, TunnelEnd};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Side, Step, decode_tunnel, encode_tunnel};
 use crate::request::shards::{ShardId, Standing, Testimony};
-use crate::server::peer_auth::handshake::{Conversation, aside, denied, out_of_turn};
 
 /// The maximum number of tunnels of a node.
 const MAX_TUNNELS: usize = 1024;

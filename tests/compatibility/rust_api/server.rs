@@ -127,4 +127,13 @@ mod old_paths {
         reception::Opening as _, reports::Reports as _, restore::Restore as _,
         seed::await_old_members as _, start::Started as _, turn_timer::TurnTimer as _,
     };
+    use raftcache::server::{
+        commands::CommandLine as _, commands::history as _, commands::key_reset as _,
+        commands::password_reset as _, commands::restore as _, commands::rewind as _,
+        event_loop::disk_reports::Reports as _, event_loop::inbox::Inbox as _,
+        event_loop::own_requests::OwnRequests as _, peer_auth::accept::NO_COMMON_KEY as _,
+        peer_auth::access::Access as _, peer_auth::enrol::log_in as _,
+        peer_auth::handshake::Stream as _, peer_auth::key_file::KeyFile as _,
+        peer_auth::key_rotation::run as _,
+    };
 }

@@ -9,9 +9,9 @@ use raftcache::group::{KeyRing, NodeKey, Peer};
 use raftcache::protocol::peer::{Hello, Intent, LinkClass, Step};
 use raftcache::raft::{ClusterId, NodeId};
 use raftcache::request::{Password, Reply, Request, SecurityChange, Status};
-use raftcache::server::peer_auth::access::Access;
-use raftcache::server::peer_auth::enrol::log_in;
-use raftcache::server::peer_auth::key_file::KeyFile;
+use raftcache::server::disk::key_file::KeyFile;
+use raftcache::server::peers::auth::access::Access;
+use raftcache::server::peers::auth::enrol::log_in;
 use raftcache::server::peers::dial::open;
 use raftcache::wal::{Identity, StdDisk};
 

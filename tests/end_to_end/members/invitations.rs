@@ -4,7 +4,7 @@ use std::sync::Barrier;
 use std::{fs, thread};
 
 use raftcache::request::Request;
-use raftcache::server::peer_auth::access::Access;
+use raftcache::server::peers::auth::access::Access;
 use raftcache::server::peers::dial::dial;
 
 use crate::security::node_key::{PASSWORD, call, closed, hello, start, wait_status, wait_voter};

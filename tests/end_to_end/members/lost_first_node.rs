@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use raftcache::request::Request;
-use raftcache::server::peer_auth::access::Access;
+use raftcache::server::peers::auth::access::Access;
 use raftcache::server::peers::dial::dial;
 
 use crate::disks::disasters::shell;

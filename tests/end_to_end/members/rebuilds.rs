@@ -17,9 +17,8 @@ fn three() -> Cluster {
 fn wait_for_addresses(cluster: &Cluster) {
     for node in &cluster.nodes {
         eventually("the addresses are stored", || {
-            let keys = raftcache::server::peer_auth::key_file::KeyFile::load(&node.data_dir)
-                .unwrap()
-                .unwrap();
+            let keys =
+                raftcache::server::disk::key_file::KeyFile::load(&node.data_dir).unwrap().unwrap();
             (keys.addresses.len() + 1 == cluster.nodes.len())
                 .then_some(())
                 .ok_or(format!("{keys:?}"))

@@ -12,8 +12,8 @@ use raftcache::protocol::peer::{Hello, Intent, LinkClass, NOT_FOR_CLIENTS, Step}
 use raftcache::raft::{ClusterId, NodeId};
 use raftcache::request::security::{PasswordHash, Rule};
 use raftcache::request::{Password, Reply, Request, SecurityChange, Status};
-use raftcache::server::peer_auth::access::Access;
-use raftcache::server::peer_auth::key_file::KeyFile;
+use raftcache::server::disk::key_file::KeyFile;
+use raftcache::server::peers::auth::access::Access;
 use raftcache::server::peers::dial::{dial, open};
 use spake2::{Ed25519Group, Identity, Spake2};
 use tokio::task::LocalSet;

@@ -25,7 +25,7 @@ use crate::mutants::{self, Mutant};
 use crate::protocol::peer::{Hello, Intent};
 use crate::raft::{ClusterId, Time};
 use crate::router::Hold;
-use crate::server::start;
+use crate::server::lifecycle::start;
 use crate::server::system::os;
 
 /// The time for which a node listens. Members try to reach a missing node once a second, so it

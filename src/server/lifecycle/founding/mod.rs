@@ -43,6 +43,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::join::Joiner;
+use super::start;
 use crate::format::Format;
 use crate::group::{Group, Input, KeyReport, KeyRing, Now, Ticket};
 use crate::protocol::peer::{Stage, Standing};
@@ -54,7 +55,6 @@ use crate::server::config::addresses::{parse_join_address, refuse_password};
 use crate::server::disk::journal::Journal;
 use crate::server::peers::Peers;
 use crate::server::peers::dial::explain_failure;
-use crate::server::start;
 use crate::server::system::os;
 use crate::storage::backup::SEED;
 use calls::Calls;

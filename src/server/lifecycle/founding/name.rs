@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 
 use crate::server::config::{ServerConfig, check_name};
 use crate::server::disk::set_aside::REBUILT;
-use crate::server::start::stored_identity;
+use crate::server::lifecycle::start::stored_identity;
 
 /// Returns the name in the data directory, or else this node's address in a founding list.
 pub fn choose(config: &ServerConfig, listeners: &[TcpListener]) -> Option<String> {

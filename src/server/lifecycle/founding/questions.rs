@@ -15,9 +15,9 @@ use crate::protocol::peer::{Hello, Intent, LinkClass, Stage, Standing, Step};
 use crate::raft::{Member, Membership, NodeId};
 use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address, first_release_status};
 use crate::server::lifecycle::old_members;
-use crate::server::peer_auth::enrol::{check_caller, log_in};
-use crate::server::peer_auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::Peers;
+use crate::server::peers::auth::enrol::{check_caller, log_in};
+use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::peers::names;
 

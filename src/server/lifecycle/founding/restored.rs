@@ -15,7 +15,7 @@ use crate::protocol::peer::Stage;
 use crate::raft::{ClusterId, NodeId};
 use crate::server::lifecycle::from_backup::{self, Seed};
 use crate::server::lifecycle::old_members;
-use crate::server::start;
+use crate::server::lifecycle::start;
 use crate::storage::backup::SEED;
 use crate::wal::{StdDisk, WalError};
 

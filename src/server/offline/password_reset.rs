@@ -23,7 +23,7 @@ use crate::raft::ClusterId;
 use crate::request::{ErrorKind, Password, Reply, Request, SecurityChange};
 use crate::server::config::credentials::{CredentialFlags, Credentials};
 use crate::server::disk::small_file;
-use crate::server::event_loop::own_requests::OwnRequests;
+use crate::server::queues::own_requests::OwnRequests;
 use crate::wal::{Identity, StdDisk};
 
 /// The name of the command, and of its note.

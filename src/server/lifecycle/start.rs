@@ -4,23 +4,23 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::StartError;
-use super::config::ServerConfig;
-use super::config::credentials::Credentials;
-use super::config::extras::Extras;
-use super::disk::history::Keeper;
-use super::disk::journal::{Unjoined, wal_config};
-use super::disk::set_aside::{self, keys_set_aside, names_in, own_names, unexpected_file};
-use super::disk::{clock_file, evidence_file, permissions};
-use super::lifecycle::from_backup::{self, Seed};
-use super::peer_auth::key_file::KeyFile;
-use super::system::os;
+use super::from_backup::{self, Seed};
 use crate::address;
 use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
 use crate::group::{self, Group, KeyChange, KeyRing, Peer, SnapshotInfo};
 use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
 use crate::request::security::{LoginMode, PasswordHash};
+use crate::server::StartError;
+use crate::server::config::ServerConfig;
+use crate::server::config::credentials::Credentials;
+use crate::server::config::extras::Extras;
+use crate::server::disk::history::Keeper;
+use crate::server::disk::journal::{Unjoined, wal_config};
+use crate::server::disk::key_file::KeyFile;
+use crate::server::disk::set_aside::{self, keys_set_aside, names_in, own_names, unexpected_file};
+use crate::server::disk::{clock_file, evidence_file, permissions};
+use crate::server::system::os;
 use crate::storage;
 use crate::wal::{Identity, StdDisk, Wal, WalError};
 
@@ -39,7 +39,7 @@ pub struct Started {
     /// The node keys.
     pub keys: KeyFile,
     /// The keeper of old segments and snapshots, if the node has a history.
-    pub(super) history: Option<Arc<Keeper>>,
+    pub(in crate::server) history: Option<Arc<Keeper>>,
 }
 
 impl Started {
@@ -171,8 +171,8 @@ pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) ->
         evidence: evidence_file::load_own(&config.data_dir).1,
         boot: os::boot_id(),
         built_ms: env!("RAFTCACHE_BUILT_MS").parse().expect("the build script has set a number"),
-        interpreter: Some(crate::group::Interpreter::new(Some(super::system::uptime))),
-        planted_panic: super::system::panics::planted(),
+        interpreter: Some(crate::group::Interpreter::new(Some(crate::server::system::uptime))),
+        planted_panic: crate::server::system::panics::planted(),
         ..defaults
     }
 }
@@ -353,8 +353,8 @@ mod tests {
     use super::*;
     use crate::raft::EntryId;
     use crate::server::Flags;
+    use crate::server::disk::key_file;
     use crate::server::lifecycle::rebuild;
-    use crate::server::peer_auth::key_file;
 
     fn config(dir: &Path, args: &[&str]) -> ServerConfig {
         let dir = ["cached", "--id", "a", "--data-dir", dir.to_str().unwrap()];

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 use tokio::task::{spawn_blocking, spawn_local};
 
-use super::key_file::KeyFile;
 use crate::acl::Users;
 use crate::format::Format;
 use crate::group::{Group, Input, KeyReport, KeyRing};
@@ -16,8 +15,9 @@ use crate::raft::{ClusterId, EntryId};
 use crate::server::config::ServerConfig;
 use crate::server::config::credentials::Credentials;
 use crate::server::config::extras::Extras;
-use crate::server::event_loop::inbox::Inbox;
-use crate::server::event_loop::own_requests::OwnRequests;
+use crate::server::disk::key_file::KeyFile;
+use crate::server::queues::inbox::Inbox;
+use crate::server::queues::own_requests::OwnRequests;
 use crate::tls::Tls;
 use crate::wal::StdDisk;
 
@@ -203,7 +203,7 @@ mod tests {
     use crate::request::security::{PasswordHash, SecurityChange};
     use crate::server::config::PeerLimits;
     use crate::server::disk::journal::Journal;
-    use crate::server::peer_auth::enrol;
+    use crate::server::peers::auth::enrol;
     use crate::server::peers::{Peers, dial, incoming};
 
     fn ring(byte: u8) -> KeyRing {

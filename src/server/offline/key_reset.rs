@@ -6,8 +6,8 @@ use clap::Parser;
 
 use super::password_reset::lock_member;
 use crate::group::{KeyChange, KeyRing};
+use crate::server::disk::key_file::{self, KeyFile};
 use crate::server::disk::small_file;
-use crate::server::peer_auth::key_file::{self, KeyFile};
 use crate::server::system::os;
 
 /// The name of the command.

@@ -1,0 +1,13 @@
+//! The queues through which the other tasks and threads of the server reach the event loop.
+//!
+//! They hold plain data, so their senders need to know nothing of the event loop.
+//!
+//! | file | what it carries |
+//! |---|---|
+//! | [`inbox`] | inputs from the tasks on the event loop's thread, such as messages of other nodes |
+//! | [`disk_reports`] | reports from the disk threads |
+//! | [`own_requests`] | requests that the server makes itself, and their replies |
+
+pub mod disk_reports;
+pub mod inbox;
+pub mod own_requests;
