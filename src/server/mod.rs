@@ -15,6 +15,8 @@
 //!
 //! # Folders
 //!
+//! A folder imports only those above it in this table.
+//!
 //! | folder | job |
 //! |---|---|
 //! | [`system`] | calls the operating system: clocks, signals, memory, ports and the log |

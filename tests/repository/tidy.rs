@@ -75,7 +75,7 @@ const LAYERS: [(&str, &str); 19] = [
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
 /// folder's own module, which is on top. A subfolder counts as a part of the file with its name,
 /// unless its files are listed.
-const FOLDERS: [(&str, &str); 7] = [
+const FOLDERS: [(&str, &str); 8] = [
     (
         "fsm",
         "data/hash data/key_hash data/form data/item data/hasher data/prefetched data/heap data/expiry \
@@ -120,6 +120,7 @@ const FOLDERS: [(&str, &str); 7] = [
          reports/monitors reports/named_clients node_state context reports/counting logins/revocation \
          pipeline net/encryption net/excess net/connection net/rounds",
     ),
+    ("server", "error system config queues disk front_ends peers lifecycle offline event_loop"),
     (
         "commands",
         "context/limits context/protocol context/slow_log context/statistics context/time \
@@ -287,8 +288,13 @@ fn imports_from_above(folder: &str, order: &str, inner: &str, code: &str) -> Vec
 fn the_files_of_a_folder_import_in_no_circle() {
     let mut wrong = Vec::new();
     for (folder, order) in FOLDERS {
-        for (file, code) in product_code(folder).filter(|(file, _)| !file.ends_with("/mod.rs")) {
+        for (file, code) in product_code(folder) {
             let inner = file[format!("src/{folder}/").len()..].trim_end_matches(".rs");
+            // The module of a subfolder has a place only if that is listed as a whole.
+            let is_listed = order.split(' ').any(|name| Path::new(inner).starts_with(name));
+            if file.ends_with("/mod.rs") && !is_listed {
+                continue;
+            }
             for name in imports_from_above(folder, order, inner, &code) {
                 wrong.push(format!("{file} imports `{name}`, which is not below it in FOLDERS"));
             }

@@ -8,9 +8,9 @@ use super::EventLoop;
 use crate::group::Input;
 use crate::raft::Membership;
 use crate::request::Request;
-use crate::server::StartError;
 use crate::server::disk::set_aside::{self, LEAVING};
 use crate::server::disk::small_file;
+use crate::server::error::StartError;
 use crate::server::lifecycle::founding::decision::Holdings;
 use crate::server::lifecycle::founding::holdings;
 use crate::server::lifecycle::rebuild;
@@ -36,7 +36,7 @@ impl EventLoop {
     /// Stops a removed node, or lets it start over if it has asked for a rebuild.
     pub(super) fn stop_if_removed(&mut self, removed: bool) {
         if removed && self.asks_for_rebuild {
-            self.peers.founding.starts_over.set(true);
+            self.founding.starts_over.set(true);
         } else if removed && !std::mem::replace(&mut self.removed, true) {
             log::warn!(
                 "{}: this node was removed from its cluster and stops; its data directory can be \
@@ -60,7 +60,7 @@ impl EventLoop {
             }
             // A write or an entry has arrived while the node was stopping.
             Holdings::Data => Ok(()),
-            _ => match &*self.peers.invitations.accepted.borrow() {
+            _ => match &*self.invitations.accepted.borrow() {
                 Some(address) => small_file::write(dir, LEAVING, address.as_bytes(), None),
                 None => set_aside::put_aside(dir),
             },

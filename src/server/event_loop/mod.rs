@@ -53,17 +53,19 @@ use tokio::task::{spawn_local, yield_now};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::config::PeerLimits;
+use super::config::ServerConfig;
 use super::config::extras::Extras;
 use super::disk::clock_file;
 use super::disk::evidence_file::EvidenceFile;
 use super::disk::journal::Journal;
+use super::error::StartError;
 use super::front_ends::FrontEnds;
 use super::front_ends::ports::ClientPorts;
-use super::lifecycle::founding::Founder;
+use super::lifecycle::founding::{self, Founder};
 use super::lifecycle::join::{Joiner, MembershipStatus};
-use super::lifecycle::start;
+use super::lifecycle::peer_hooks::PeerHooks;
 use super::lifecycle::start::Started;
-use super::lifecycle::{change_cluster, rebuild};
+use super::lifecycle::{change_cluster, invitation, rebuild, start};
 use super::offline::password_reset;
 use super::peers::auth::access::Access;
 use super::peers::auth::key_rotation;
@@ -72,7 +74,6 @@ use super::queues::disk_reports::Reports;
 use super::queues::inbox::Inbox;
 use super::queues::own_requests::OwnRequests;
 use super::system::{memory, os};
-use super::{ServerConfig, StartError};
 use crate::frontend::{Output, Shared};
 use crate::group::{Effects, Input};
 use crate::raft::Index;
@@ -105,6 +106,8 @@ fn set_alarm(alarm: &mut Pin<Box<Sleep>>, at: Instant) {
 pub(super) struct EventLoop {
     config: ServerConfig,
     founder: Rc<Founder>,
+    founding: Rc<founding::Shared>,
+    invitations: Rc<invitation::Shared>,
     router: Rc<RefCell<Router>>,
     inbox: Rc<Inbox>,
     peers: Rc<Peers>,
@@ -171,8 +174,14 @@ impl EventLoop {
         peers.run_verdict =
             Box::new(move |node, run| judge.borrow().group().run_verdict(node, run));
         let judge = Rc::clone(&router);
-        peers.invitations.is_unused = Box::new(move || start::is_unused(judge.borrow().group()));
-        peers.invitations.may_move = config.founds_alone();
+        let is_unused = move || start::is_unused(judge.borrow().group());
+        let founding = Rc::new(founding::Shared::default());
+        let invitations = Rc::new(invitation::Shared::new(
+            Rc::clone(&founding),
+            config.founds_alone(),
+            is_unused,
+        ));
+        peers.lifecycle = Box::new(PeerHooks::new(Rc::clone(&invitations)));
         let peers = Rc::new(peers);
         spawn_local(change_cluster::forget_invitation(config.data_dir.clone(), Rc::clone(&peers)));
         for listener in nodes {
@@ -184,7 +193,12 @@ impl EventLoop {
         let shared_router = Rc::clone(&router);
         if asks_for_rebuild {
             let (named, known) = (config.join.clone(), remembered.clone());
-            spawn_local(rebuild::ask_while_running(named, known, Rc::clone(&peers)));
+            spawn_local(rebuild::ask_while_running(
+                named,
+                known,
+                Rc::clone(&founding),
+                Rc::clone(&peers),
+            ));
         }
         let joiner = Joiner {
             join_addresses: config.join.clone(),
@@ -203,8 +217,14 @@ impl EventLoop {
             config.data_dir.clone(),
             Rc::clone(&own_requests),
         ));
-        let founder =
-            Founder::start(config, joiner, peers.clone(), journal.clone(), router.clone());
+        let founder = Founder::start(
+            config,
+            joiner,
+            founding.clone(),
+            peers.clone(),
+            journal.clone(),
+            router.clone(),
+        );
         spawn_local(key_rotation::run(Rc::clone(&router), Rc::clone(&peers)));
         let (tls, file) = (config.tls.clone(), config.data_dir.join(clock_file::NAME));
         spawn_local(checks::run(Rc::clone(&router), Rc::clone(&peers), tls, file));
@@ -218,6 +238,8 @@ impl EventLoop {
         Ok(Self {
             config: config.clone(),
             founder,
+            founding,
+            invitations,
             router,
             inbox,
             peers,
@@ -304,7 +326,7 @@ impl EventLoop {
         self.peers.close(CLOSE_TIMEOUT).await;
         self.journal.close();
         self.evidence_file.save(self.router.borrow().group().evidence().clone());
-        if self.peers.founding.starts_over.get() && !stop.is_finished() {
+        if self.founding.starts_over.get() && !stop.is_finished() {
             return Err(self.start_over());
         }
         Ok(())
@@ -320,7 +342,7 @@ impl EventLoop {
         // Connections of other nodes stay open, because one of them has to take over leadership.
         self.outputs.push(Output::Close);
         self.inbox.submit(Input::Stop);
-        self.peers.founding.is_stopping.set(true);
+        self.founding.is_stopping.set(true);
         self.stop_by = Some(Instant::now() + STOP_TIMEOUT);
     }
 
@@ -328,12 +350,12 @@ impl EventLoop {
     fn turn(&mut self) -> Result<Effects, StartError> {
         let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
         // This comes first, because the front ends serve some reads as soon as they take them.
-        let hold = self.peers.founding.calls.update_hold(self.router.borrow().group());
+        let hold = self.founding.calls.update_hold(self.router.borrow().group());
         self.router.borrow_mut().set_hold(hold);
         self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
         if self.founder.is_waiting() {
             self.take_founding_requests();
-        } else if self.peers.founding.starts_over.get() && self.stop_by.is_none() {
+        } else if self.founding.starts_over.get() && self.stop_by.is_none() {
             self.stop();
         }
         let mut router = self.router.borrow_mut();
@@ -391,7 +413,7 @@ impl EventLoop {
         if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {
             self.outputs.push(Output::Users(Arc::clone(users)));
         }
-        self.peers.founding.end_turn(router.group(), &mut effects.replies);
+        self.founding.end_turn(router.group(), &mut effects.replies);
         self.own_requests.take_replies(&mut effects.replies);
         self.outputs.extend(effects.closed.drain(..).map(Output::Kill));
         self.outputs.extend(effects.pushes.drain(..).map(Output::Push));

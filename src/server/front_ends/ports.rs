@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use crate::address;
 use crate::frontend::{Frontend, TcpSockets, Worker};
+use crate::server::config::ServerConfig;
 use crate::server::config::extras::Extras;
+use crate::server::error::StartError;
 use crate::server::system::{listen, os};
-use crate::server::{ServerConfig, StartError};
 
 /// The sockets for clients. They refuse connections until the front end starts, so that a client of
 /// a node that still reads its disk goes to another node at once.

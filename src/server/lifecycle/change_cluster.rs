@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::server::config::ServerConfig;
 use crate::server::disk::set_aside::{self, INVITED, LEAVING};
+use crate::server::error::StartError;
 use crate::server::peers::Peers;
-use crate::server::{ServerConfig, StartError};
 use crate::storage::backup::SEED;
 use crate::wal::{Disk, StdDisk};
 

@@ -17,10 +17,12 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::io::ErrorKind::{PermissionDenied, Unsupported};
 use std::net::IpAddr;
+use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::founding;
 use crate::address;
 use crate::format::Format;
 use crate::group::Peer;
@@ -65,30 +67,53 @@ pub struct Shared {
     pub accepted: RefCell<Option<String>>,
     /// The number of nodes that this one is inviting.
     inviting: Cell<usize>,
+    /// Says whether the node stops, and takes the order to start over.
+    pub(super) founding: Rc<founding::Shared>,
+}
+
+impl Shared {
+    /// Creates the state of a node that has made and accepted no invitation.
+    pub(crate) fn new(
+        founding: Rc<founding::Shared>,
+        may_move: bool,
+        is_unused: impl Fn() -> Option<bool> + 'static,
+    ) -> Self {
+        let is_unused = Box::new(is_unused);
+        Self { may_move, is_unused, accepted: RefCell::default(), inviting: Cell::new(0), founding }
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.founding.starts_over.get() || self.founding.is_stopping.get()
+    }
 }
 
 impl Default for Shared {
     fn default() -> Self {
-        Self {
-            may_move: false,
-            is_unused: Box::new(|| Some(false)),
-            accepted: RefCell::default(),
-            inviting: Cell::new(0),
-        }
+        Self::new(Rc::default(), false, || Some(false))
     }
 }
 
 /// Finds the node at an address. If it belongs to another cluster, this invites it, and waits until
 /// it is back as a new node. `name` is the name that it must have; empty if any will do.
-pub async fn probe(address: &str, name: &str, peers: &Peers) -> Result<Peer, String> {
-    let inviting = &peers.invitations.inviting;
+pub async fn probe(
+    address: &str,
+    name: &str,
+    shared: &Shared,
+    peers: &Peers,
+) -> Result<Peer, String> {
+    let inviting = &shared.inviting;
     inviting.update(|count| count + 1);
-    let found = probe_until_new(address, name, peers).await;
+    let found = probe_until_new(address, name, shared, peers).await;
     inviting.update(|count| count - 1);
     found
 }
 
-async fn probe_until_new(address: &str, name: &str, peers: &Peers) -> Result<Peer, String> {
+async fn probe_until_new(
+    address: &str,
+    name: &str,
+    shared: &Shared,
+    peers: &Peers,
+) -> Result<Peer, String> {
     let (give_up_at, mut has_agreed) = (Instant::now() + RESTART_TIMEOUT, false);
     while Instant::now() < give_up_at {
         let found = peers.probe_address(address).await;
@@ -96,7 +121,7 @@ async fn probe_until_new(address: &str, name: &str, peers: &Peers) -> Result<Pee
             Ok(peer) => peer.cluster.is_some() && peer.cluster != peers.access.cluster(),
             Err(reason) => reason.ends_with(NO_COMMON_KEY),
         };
-        if is_stopping(peers) || (!is_foreign && (found.is_ok() || !has_agreed)) {
+        if shared.is_stopping() || (!is_foreign && (found.is_ok() || !has_agreed)) {
             return found;
         }
         // Each invitation lets the other node guess this one's password. This also paces the loop.
@@ -127,10 +152,6 @@ fn is_refusal(error: &io::Error) -> bool {
     error.kind() == PermissionDenied && error.to_string() != NO_COMMON_KEY
 }
 
-fn is_stopping(peers: &Peers) -> bool {
-    peers.founding.starts_over.get() || peers.founding.is_stopping.get()
-}
-
 async fn invite(address: &str, name: &str, peers: &Peers) -> io::Result<()> {
     let (hello, access) = (peers.hello(LinkClass::Urgent, None), &*peers.access);
     let opened = open(address, &hello, Intent::Invite, access, peers.limits.probe_timeout).await;
@@ -158,6 +179,7 @@ pub async fn answer(
     talk: &mut Conversation,
     hello: &Hello,
     source: IpAddr,
+    shared: &Shared,
     peers: &Peers,
 ) -> io::Result<()> {
     let access = &peers.access;
@@ -171,7 +193,7 @@ pub async fn answer(
     talk.send(Step::Done).await?;
     let Step::Invitation(name) = talk.receive().await? else { return Err(out_of_turn()) };
     let give_up_at = Instant::now() + APPLY_TIMEOUT;
-    while (peers.invitations.is_unused)().is_none() && Instant::now() < give_up_at {
+    while (shared.is_unused)().is_none() && Instant::now() < give_up_at {
         sleep(APPLY_INTERVAL).await;
     }
     let own = peers.own();
@@ -184,26 +206,32 @@ pub async fn answer(
         Err("it has the leader's name: start it with another --id and an empty directory"
             .to_owned())
     } else {
-        consider(hello, source, was_closed, peers)
+        consider(hello, source, was_closed, shared, peers)
     };
     talk.send(outcome.map_or_else(Step::Failed, |()| Step::Done)).await
 }
 
 /// Takes a link of another cluster, or a probe of version 0.1, as an invitation without a proof.
-pub fn note_claim(hello: &Hello, source: IpAddr, peers: &Peers) {
+pub fn note_claim(hello: &Hello, source: IpAddr, shared: &Shared, peers: &Peers) {
     if let (Some(theirs), Some(ours)) = (hello.sender.cluster, peers.access.cluster())
         && theirs != ours
         && (hello.to.is_some() || hello.sender.program.reads == Format::V1)
     {
         // The log has the reason for a refusal, and the sender expects no answer.
-        let _ = consider(hello, source, false, peers);
+        let _ = consider(hello, source, false, shared, peers);
     }
 }
 
 /// Lets this node start over for the cluster of a hello, or logs and returns why it stays.
 /// `is_proved` says whether the sender has proved the password of an administrator of this node.
-fn consider(hello: &Hello, source: IpAddr, is_proved: bool, peers: &Peers) -> Result<(), String> {
-    let (shared, access) = (&peers.invitations, &peers.access);
+fn consider(
+    hello: &Hello,
+    source: IpAddr,
+    is_proved: bool,
+    shared: &Shared,
+    peers: &Peers,
+) -> Result<(), String> {
+    let access = &peers.access;
     let sender = format!("node {:?} of another cluster", hello.sender.name);
     let address = parse_join_address(&address::with_host(&hello.sender.client_address, source));
     let address = address.ok().filter(|it| !it.contains(char::is_control));
@@ -215,7 +243,7 @@ fn consider(hello: &Hello, source: IpAddr, is_proved: bool, peers: &Peers) -> Re
         _ if has_password && !is_proved => UNPROVED,
         None => "the other node has named no valid address for clients: correct --advertise",
         Some(_) if *shared.accepted.borrow() == address => return Ok(()),
-        Some(_) if is_stopping(peers) => IS_STOPPING,
+        Some(_) if shared.is_stopping() => IS_STOPPING,
         Some(_) if shared.inviting.get() > 0 => IS_INVITING,
         Some(address) => {
             log::warn!(
@@ -224,7 +252,7 @@ fn consider(hello: &Hello, source: IpAddr, is_proved: bool, peers: &Peers) -> Re
                 peers.own().name
             );
             shared.accepted.replace(Some(address));
-            peers.founding.starts_over.set(true);
+            shared.founding.starts_over.set(true);
             peers.inbox.request_turn();
             return Ok(());
         }

@@ -56,10 +56,6 @@ const MAX_LOGGED_OUTCOMES: usize = 64;
 
 const NO_LEADER: &str = "can't reach a leader; check that most nodes run";
 
-/// The reason why a new node refuses a link that is meant for an earlier node at its address.
-pub(crate) const IN_PLACE_OF_MEMBER: &str =
-    "a new node has the address of a member, as after the loss of a disk, and hasn't joined yet";
-
 /// The relation of a node to its cluster.
 #[derive(Debug, Default)]
 pub struct MembershipStatus {

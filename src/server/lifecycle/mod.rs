@@ -11,6 +11,7 @@
 //! | [`invitation`], `change_cluster` | move a node from its own unused cluster into another one |
 //! | [`rebuild`], [`rebuild_approval`] | replace this node's data by a copy, once a leader agrees |
 //! | [`from_backup`], [`old_members`] | bootstrap a cluster from restored data, once the old one is gone |
+//! | `peer_hooks` | passes the requests of other nodes to these parts |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/deploy.md"))]
 
@@ -20,6 +21,7 @@ pub mod from_backup;
 pub mod invitation;
 pub mod join;
 pub mod old_members;
+pub(super) mod peer_hooks;
 pub mod rebuild;
 pub mod rebuild_approval;
 pub mod start;

@@ -15,18 +15,18 @@ use std::time::Duration;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
-use super::rebuild_approval;
 use super::start::{self, Started};
+use super::{founding, rebuild_approval};
 use crate::format::Program;
 use crate::group::Peer;
 use crate::raft::NodeId;
 use crate::request::RebuildReason;
-use crate::server::StartError;
 use crate::server::config::ServerConfig;
 use crate::server::disk::evidence_file;
 use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::{self, REBUILT};
 use crate::server::disk::small_file;
+use crate::server::error::StartError;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::access::Access;
 use crate::server::system::os;
@@ -154,11 +154,16 @@ fn await_consent(config: &ServerConfig, disk: &StdDisk, reason: RebuildReason) -
 }
 
 /// Asks while the node takes part with what it has. Once a leader agrees, the node starts over.
-pub async fn ask_while_running(named: Vec<String>, remembered: Vec<String>, peers: Rc<Peers>) {
+pub async fn ask_while_running(
+    named: Vec<String>,
+    remembered: Vec<String>,
+    founding: Rc<founding::Shared>,
+    peers: Rc<Peers>,
+) {
     let own = peers.own();
     let reason = RebuildReason::Unwanted(own.node.0);
     if keep_asking(&named, &remembered, &own, reason, &peers.access).await.is_ok() {
-        peers.founding.starts_over.set(true);
+        founding.starts_over.set(true);
         peers.inbox.request_turn();
     }
 }

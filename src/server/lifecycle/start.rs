@@ -11,18 +11,19 @@ use crate::fsm::{Fsm, Limits};
 use crate::group::{self, Group, KeyChange, KeyRing, Peer, SnapshotInfo};
 use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
 use crate::request::security::{LoginMode, PasswordHash};
-use crate::server::StartError;
 use crate::server::config::ServerConfig;
 use crate::server::config::credentials::Credentials;
 use crate::server::config::extras::Extras;
+use crate::server::disk::discard::discard;
 use crate::server::disk::history::Keeper;
 use crate::server::disk::journal::{Unjoined, wal_config};
 use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::{self, keys_set_aside, names_in, own_names, unexpected_file};
 use crate::server::disk::{clock_file, evidence_file, permissions};
+use crate::server::error::StartError;
 use crate::server::system::os;
 use crate::storage;
-use crate::wal::{Identity, StdDisk, Wal, WalError};
+use crate::wal::{Identity, StdDisk, SystemCalls, Wal, WalError};
 
 /// The parts that a node starts with.
 pub struct Started {
@@ -69,7 +70,8 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     if !has_seed && !names.iter().any(|name| name == Identity::NAME) {
         check_may_be_used(config)?;
     }
-    let disk = StdDisk::open_with(&config.data_dir, os::file_calls()).map_err(unusable)?;
+    let calls = SystemCalls { discard, ..os::file_calls() };
+    let disk = StdDisk::open_with(&config.data_dir, calls).map_err(unusable)?;
     // A node with a seed is a new one, and stores nothing until it founds or joins a cluster.
     let identity =
         if has_seed { new_identity(config, false) } else { load_identity(config, &disk)? };

@@ -17,7 +17,7 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 
-use super::Flags;
+use super::config::Flags;
 use crate::command_line;
 
 /// Shown when an argument is unknown, for example in `cached start` or `cached --config FILE`.

@@ -51,7 +51,7 @@ pub async fn run(
 ) {
     let (own, mut checks) = (peers.own(), BTreeMap::<NodeId, Check>::new());
     let (mut sync, mut synced_at, mut durable) = (None::<JoinHandle<_>>, Instant::now(), Index(0));
-    while !peers.founding.is_stopping.get() {
+    while !peers.lifecycle.is_stopping() {
         let members: Vec<_> =
             router.borrow().group().raft().membership().iter().map(|it| it.0).collect();
         checks.retain(|node, _| members.contains(node));
@@ -119,7 +119,7 @@ async fn check_member(peers: Rc<Peers>, node: NodeId) -> Vec<Problem> {
     };
     let of_link = match dialled.await {
         Ok((opened, _)) => {
-            if !peers.founding.is_stopping.get() {
+            if !peers.lifecycle.is_stopping() {
                 let links =
                     [LinkClass::Urgent, LinkClass::Entries].map(|it| peers.link_to(node, it));
                 links.iter().flatten().for_each(|link| link.open());

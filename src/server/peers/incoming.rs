@@ -34,7 +34,6 @@ use crate::protocol::peer::{
     Step, Welcome,
 };
 use crate::raft::NodeId;
-use crate::server::lifecycle::invitation;
 use crate::server::system::listen;
 
 /// Minimum space in the buffer for each read from the socket.
@@ -190,7 +189,7 @@ async fn welcome(
         Some(_) => talk.send(Step::Welcome(welcome.encode().into())).await?,
         None => talk.write(&welcome.encode()).await?,
     }
-    invitation::note_claim(hello, source, peers);
+    peers.lifecycle.on_link_answered(hello, source, peers);
     if let Some(member) = hello.to.filter(|_| is_own_process(hello, peers)) {
         return Err(LinkError::ReachedItself(peers.describe(member)));
     }
@@ -264,7 +263,7 @@ fn explain(hello: &Hello, refusal: Refusal, peers: &Peers) -> String {
                 .to_owned()
         }
         (Refusal::WrongAddressee(_), ..) if !peers.own().member => {
-            crate::server::lifecycle::join::IN_PLACE_OF_MEMBER.to_owned()
+            accept::IN_PLACE_OF_MEMBER.to_owned()
         }
         (Refusal::WrongAddressee(_), _, Some(to)) => format!(
             "it expects {} at this address. If that node has moved, start it again, so that it \

@@ -27,6 +27,7 @@ pub(crate) mod checks;
 pub(crate) mod client_lists;
 pub mod dial;
 mod frame_queue;
+pub(crate) mod hooks;
 pub mod incoming;
 pub(crate) mod names;
 pub mod outgoing;
@@ -43,7 +44,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::config::PeerLimits;
 use super::disk::journal::Journal;
-use super::lifecycle::{founding, invitation};
 use super::queues::inbox::Inbox;
 use crate::address;
 use crate::format::Program;
@@ -53,6 +53,7 @@ use crate::raft::{ClusterId, NodeId};
 use auth::access::Access;
 use auth::handshake::Conversation;
 use dial::{DialError, dial, dial_member};
+use hooks::{Lifecycle, OnlyLinks};
 use outgoing::Link;
 
 /// The same warning is repeated only after this time.
@@ -89,10 +90,8 @@ pub struct Peers {
     pub inbox: Rc<Inbox>,
     /// Decides which nodes are let in.
     pub access: Rc<Access>,
-    /// What this node knows about its `--join` list.
-    pub founding: founding::Shared,
-    /// The invitations that this node makes and gets.
-    pub invitations: invitation::Shared,
+    /// Handles what other nodes send about bootstrapping, invitations and rebuilds.
+    pub(crate) lifecycle: Box<dyn Lifecycle>,
     /// Returns the replica's verdict on a run of a node.
     pub run_verdict: Box<dyn Fn(NodeId, Run) -> RunVerdict>,
     tunnels: tunnels::Tunnels,
@@ -134,8 +133,7 @@ impl Peers {
             limits,
             access,
             inbox,
-            founding: founding::Shared::default(),
-            invitations: invitation::Shared::default(),
+            lifecycle: Box::new(OnlyLinks),
             run_verdict: Box::new(|_, _| RunVerdict::Admitted),
             tunnels: tunnels::Tunnels::default(),
             own: RefCell::new(own),
@@ -321,7 +319,9 @@ impl Peers {
 
     async fn probe(self: Rc<Self>, probe: Probe) {
         let found = match (self.probe_permits.try_acquire(), &probe.invites) {
-            (Ok(_permit), Some(name)) => invitation::probe(&probe.address, name, &self).await,
+            (Ok(_permit), Some(name)) => {
+                self.lifecycle.probe_and_invite(&probe.address, name, &self).await
+            }
             (Ok(_permit), None) => self.probe_address(&probe.address).await,
             (Err(_), _) => Err(format!(
                 "cannot check which node is at {}, because {MAX_PROBES} other checks are running; \
@@ -387,7 +387,7 @@ impl Peers {
     pub fn bind(&self, cluster: ClusterId) {
         self.own.borrow_mut().cluster = Some(cluster);
         self.access.bind(cluster);
-        self.founding.end_waiting();
+        self.lifecycle.on_cluster_joined();
         self.inbox.submit(Input::JoinedCluster(cluster));
     }
 

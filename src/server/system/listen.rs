@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::address;
 use crate::frontend::ACCEPT_RETRY_DELAY;
-use crate::server::StartError;
+use crate::server::error::StartError;
 
 /// Number of connections that the system may queue until they are accepted, unless its own limit is
 /// lower. With the usual 128, some of a thousand clients that start together would wait a second

@@ -15,7 +15,6 @@ use socket2::SockRef;
 use crate::frontend::DiskSpace;
 use crate::group::Now;
 use crate::raft::Time;
-use crate::server::disk::discard::discard;
 use crate::wal::SystemCalls;
 
 /// Reads the monotonic clock and the wall clock.
@@ -388,13 +387,20 @@ pub fn file_calls() -> SystemCalls {
         }
     }
 
-    SystemCalls { open_direct, overwrite_in_place, reserve, zeros_from, discard, in_parallel }
+    SystemCalls {
+        open_direct,
+        overwrite_in_place,
+        reserve,
+        zeros_from,
+        in_parallel,
+        ..SystemCalls::default()
+    }
 }
 
 /// Other systems use only portable calls.
 #[cfg(not(target_os = "linux"))]
 pub fn file_calls() -> SystemCalls {
-    SystemCalls { discard, in_parallel, ..SystemCalls::default() }
+    SystemCalls { in_parallel, ..SystemCalls::default() }
 }
 
 #[cfg(test)]

@@ -170,6 +170,7 @@ pub fn holdings(group: &Group) -> Holdings {
 pub struct Founder {
     config: ServerConfig,
     own: Own,
+    shared: Rc<Shared>,
     peers: Rc<Peers>,
     journal: Rc<Journal>,
     router: Rc<RefCell<Router>>,
@@ -180,6 +181,7 @@ impl Founder {
     pub fn start(
         config: &ServerConfig,
         joiner: Joiner,
+        shared: Rc<Shared>,
         peers: Rc<Peers>,
         journal: Rc<Journal>,
         router: Rc<RefCell<Router>>,
@@ -191,15 +193,15 @@ impl Founder {
             Own { node: peers.own().node.0, is_willing, is_closed: config.credentials.is_some() };
         let mut list = config.join.join(",").replace(char::is_control, "");
         list.truncate(list.floor_char_boundary(Standing::TEXT_LIMIT_BYTES));
-        peers.founding.list.replace(list);
+        shared.list.replace(list);
         // The digest follows once the seed is read. Until then, other restored nodes wait.
         let is_restored = config.data_dir.join(SEED).exists();
-        peers.founding.stage.replace(match is_restored {
+        shared.stage.replace(match is_restored {
             true => Restored::default().stage(0),
             false => decide(own, &[], &[], None).1,
         });
-        peers.founding.calls.begin_listening();
-        let founder = Rc::new(Self { config: config.clone(), own, peers, journal, router });
+        shared.calls.begin_listening();
+        let founder = Rc::new(Self { config: config.clone(), own, shared, peers, journal, router });
         let task = Rc::clone(&founder);
         spawn_local(async move {
             if is_restored && !task.use_seed().await {
@@ -220,20 +222,20 @@ impl Founder {
 
     /// Asks the list, and leaves out the original of a copy.
     async fn survey(&self) -> Vec<Answer> {
-        let original = self.peers.founding.calls.original.get();
+        let original = self.shared.calls.original.get();
         let is_original = |node: &Standing| matches!(node.stage, Stage::Joined { cluster, .. } if Some(ClusterId(cluster)) == original);
-        let mut answers = survey(&self.config.join, &self.peers).await;
+        let mut answers = survey(&self.config.join, &self.shared, &self.peers).await;
         answers.retain(|it| !it.nodes.as_ref().is_ok_and(|nodes| nodes.iter().all(is_original)));
         answers
     }
 
     /// Whether a cluster that knows this address has had the time to call.
     fn has_listened(&self) -> bool {
-        self.config.join.is_empty() || !self.peers.founding.calls.is_listening()
+        self.config.join.is_empty() || !self.shared.calls.is_listening()
     }
 
     async fn wait_for_cluster(&self, joiner: &Joiner) {
-        let shared = &self.peers.founding;
+        let shared = &self.shared;
         let mut last: Option<(Decision, Instant)> = None;
         for round in 0.. {
             if !self.is_waiting() {
@@ -294,7 +296,7 @@ impl Founder {
         }
         let write = |dir| start::found(&self.config, dir, cluster, voters, format);
         if access.ring() == ring
-            && !peers.founding.is_stopping.get()
+            && !self.shared.is_stopping.get()
             && let Some(group) = self.journal.begin(write)
         {
             self.replace_replica(group, ring);
@@ -309,8 +311,8 @@ impl Founder {
         let mut old = self.router.replace(Router::new(group));
         // A turn after all their deadlines ends the requests that wait in the old replica.
         let late = || Now { time: os::now().time + 2 * config.request_timeout, ..os::now() };
-        peers.founding.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
-        peers.founding.has_log.set(true);
+        self.shared.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
+        self.shared.has_log.set(true);
         peers.bind(cluster);
         // The new replica has to be told all that the old one was told.
         peers.inbox.submit(Input::ClockSynchronised(os::is_clock_synchronised()));
@@ -324,7 +326,7 @@ impl Founder {
     pub fn force(self: &Rc<Self>, ticket: Ticket, without: Vec<String>) {
         let founder = Rc::clone(self);
         spawn_local(async move {
-            let (shared, inbox) = (&founder.peers.founding, &founder.peers.inbox);
+            let (shared, inbox) = (&founder.shared, &founder.peers.inbox);
             let reply = if shared.is_forcing.replace(true) {
                 Reply::Error(ErrorKind::Busy, "another founding is under way: retry later".into())
             } else {
@@ -354,7 +356,7 @@ impl Founder {
 
     async fn leave_out(&self, without: &[String]) -> Result<(), String> {
         refuse_password("--without", &without.join(","))?;
-        let (shared, list) = (&self.peers.founding, &self.config.join);
+        let (shared, list) = (&self.shared, &self.config.join);
         if shared.is_restored() {
             return Err("this node is restored, and leaves silent nodes out by itself".to_owned());
         }
@@ -365,7 +367,7 @@ impl Founder {
             })
         };
         let without = without.iter().map(listed).collect::<Result<Vec<_>, _>>()?;
-        let answers = survey(list, &self.peers).await;
+        let answers = survey(list, &self.shared, &self.peers).await;
         if let Some(address) = first_present(&answers, &without) {
             return Err(format!("a node answers at {address}, so it can't be left out"));
         }
@@ -383,7 +385,7 @@ impl Founder {
 
     /// Looks for another cluster on the list of a member, until all addresses lead to its own.
     async fn watch_list(&self) {
-        let (shared, mut wait) = (&self.peers.founding, FIRST_WAIT);
+        let (shared, mut wait) = (&self.shared, FIRST_WAIT);
         let holdings = || holdings(self.router.borrow().group());
         loop {
             if let Some(cluster) = self.peers.access.cluster().filter(|_| self.knows_holdings()) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
+use super::Shared;
 use super::decision::{Answer, Failure, agrees};
 use crate::format::Format;
 use crate::group::KeyRing;
@@ -29,11 +30,12 @@ const CONNECTIONS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Asks all addresses at the same time. The answers have the order of the addresses.
-pub async fn survey(addresses: &[String], peers: &Rc<Peers>) -> Vec<Answer> {
+pub async fn survey(addresses: &[String], shared: &Rc<Shared>, peers: &Rc<Peers>) -> Vec<Answer> {
     let mut tasks = JoinSet::new();
     for (position, address) in addresses.iter().cloned().enumerate() {
+        let shared = Rc::clone(shared);
         let peers = Rc::clone(peers);
-        tasks.spawn_local(async move { (position, ask_address(address, &peers).await) });
+        tasks.spawn_local(async move { (position, ask_address(address, &shared, &peers).await) });
     }
     let mut answers = tasks.join_all().await;
     answers.sort_by_key(|(position, _)| *position);
@@ -41,12 +43,13 @@ pub async fn survey(addresses: &[String], peers: &Rc<Peers>) -> Vec<Answer> {
 }
 
 /// Asks every node that an address leads to.
-async fn ask_address(address: String, peers: &Peers) -> Answer {
+async fn ask_address(address: String, shared: &Shared, peers: &Peers) -> Answer {
     let (mut found, mut errors) = (Vec::new(), Vec::new());
     match within(PATIENCE, names::resolve(&address)).await {
         Ok(sockets) => {
             for socket in BTreeSet::from_iter(sockets).iter().take(Membership::LIMIT) {
-                errors.extend(ask_socket(&socket.to_string(), peers, &mut found).await.err());
+                errors
+                    .extend(ask_socket(&socket.to_string(), shared, peers, &mut found).await.err());
             }
         }
         Err(error) => errors.push(error),
@@ -73,6 +76,7 @@ async fn ask_address(address: String, peers: &Peers) -> Answer {
 /// Adds the nodes behind one port for clients to `found`, each with whether it has proved a secret.
 async fn ask_socket(
     socket: &str,
+    shared: &Shared,
     peers: &Peers,
     found: &mut Vec<(Standing, bool)>,
 ) -> io::Result<()> {
@@ -89,8 +93,8 @@ async fn ask_socket(
                 _ => denied(explain_failure(&address, &error)),
             };
             found.push(match ask_node(&address, peers).await.map_err(refusal) {
-                Err(error) if peers.founding.is_restored() => {
-                    (find_harmless(&address, peers).await.ok_or(error)?, false)
+                Err(error) if shared.is_restored() => {
+                    (find_harmless(&address, shared, peers).await.ok_or(error)?, false)
                 }
                 answer => answer?,
             });
@@ -113,12 +117,11 @@ async fn ask_node(address: &str, peers: &Peers) -> io::Result<(Standing, bool)> 
 
 /// Recognises an empty node, and the original of a copy, without their password. A restored node
 /// needs none, because its users come from the backup.
-async fn find_harmless(address: &str, peers: &Peers) -> Option<Standing> {
+async fn find_harmless(address: &str, shared: &Shared, peers: &Peers) -> Option<Standing> {
     if peers.probe_address(address).await.is_ok_and(|peer| peer.cluster.is_none()) {
         return Some(Standing::default());
     }
-    let (original, (name, client_address)) =
-        (peers.founding.calls.original.get()?, Default::default());
+    let (original, (name, client_address)) = (shared.calls.original.get()?, Default::default());
     let member = Member { name, client_address, peer_address: address.to_owned(), voter: false };
     Some(old_members::ask(original, member).await?.standing(original, false))
 }
@@ -145,6 +148,7 @@ pub async fn answer(
     talk: &mut Conversation,
     hello: &Hello,
     is_proved: bool,
+    shared: &Shared,
     peers: &Peers,
 ) -> io::Result<()> {
     if !is_proved {
@@ -157,7 +161,7 @@ pub async fn answer(
         })?;
     }
     let Hello { sender, peer_address, .. } = peers.hello(LinkClass::Urgent, None);
-    let (mut stage, list) = peers.founding.stage(sender.cluster);
+    let (mut stage, list) = shared.stage(sender.cluster);
     if matches!(stage, Stage::Restored { .. }) && hello.sender.program.reads < Format::V3 {
         stage = Stage::Unwilling;
     }
@@ -185,14 +189,19 @@ pub async fn offer(
 }
 
 /// Stores the node key that a founder offers, if this node waits for the same voters.
-pub async fn consider(talk: &mut Conversation, hello: &Hello, peers: &Peers) -> io::Result<()> {
+pub async fn consider(
+    talk: &mut Conversation,
+    hello: &Hello,
+    shared: &Shared,
+    peers: &Peers,
+) -> io::Result<()> {
     let access = &peers.access;
     check_caller(talk, access).await?;
     talk.send(Step::Done).await?;
     let Step::Offer(voters, ring) = talk.receive().await? else { return Err(out_of_turn()) };
     let is_valid = hello.to == Some(peers.own().node) && ring.is_demanded && ring.keys.len() == 1;
     let stored = access.update(|file| {
-        let (stage, _) = peers.founding.stage(access.cluster());
+        let (stage, _) = shared.stage(access.cluster());
         if is_valid && agrees(&stage, hello.sender.node.0, &voters) {
             file.ring = ring.clone();
         }

@@ -30,8 +30,8 @@ impl Founder {
     /// data. Returns false if the process ends instead.
     pub(super) async fn use_seed(&self) -> bool {
         let Err(source) = self.await_decision().await else {
-            self.peers.founding.stage.replace(Stage::Unwilling);
-            return !self.peers.founding.is_stopping.get();
+            self.shared.stage.replace(Stage::Unwilling);
+            return !self.shared.is_stopping.get();
         };
         let file = self.config.data_dir.join(SEED).display().to_string();
         let error = WalError::Io { what: "found a cluster from it", file, source };
@@ -40,7 +40,7 @@ impl Founder {
     }
 
     async fn await_decision(&self) -> io::Result<()> {
-        let (shared, dir) = (&self.peers.founding, &self.config.data_dir);
+        let (shared, dir) = (&self.shared, &self.config.data_dir);
         let disk = self.peers.access.disk.as_ref().ok_or(io::ErrorKind::NotFound)?;
         let (mut seen, mut began_at) = (Sightings::default(), Instant::now());
         let (mut logged, mut log_at) = (String::new(), began_at + LOG_AFTER);
@@ -55,7 +55,7 @@ impl Founder {
                 shared.calls.original.set(restored.is_copy.then_some(original));
             }
             let mut answers = old_members::survey(original, &old_members).await;
-            answers.extend(super::survey(&self.config.join, &self.peers).await);
+            answers.extend(super::survey(&self.config.join, shared, &self.peers).await);
             let caller = shared
                 .calls
                 .caller(shared.calls.original.get())
@@ -98,12 +98,12 @@ impl Founder {
     /// one with the same seed would found a cluster too.
     async fn found_from_seed(&self, disk: StdDisk, backup: u64) -> io::Result<()> {
         let (config, node) = (self.config.clone(), NodeId(self.own.node));
-        self.peers.founding.warning.replace(Some("loading the restored data".to_owned()));
+        self.shared.warning.replace(Some("loading the restored data".to_owned()));
         let found = move || from_backup::found_cluster(&config, &disk, node, backup);
         let (opened, ring) = spawn_blocking(found).await??;
         let stored = self.peers.access.update(|file| file.ring = ring.clone());
         stored.await.map_err(io::Error::other)?;
-        if !self.peers.founding.is_stopping.get()
+        if !self.shared.is_stopping.get()
             && let Some(group) =
                 self.journal.begin(|_| Ok(start::first_replica(&self.config, node, opened)))
         {

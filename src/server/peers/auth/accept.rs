@@ -17,9 +17,8 @@ use crate::protocol::peer::{
 };
 use crate::protocol::{Protocol, Recognition, http, recognise};
 use crate::request::{Reply, Request};
-use crate::server::lifecycle::founding::questions;
-use crate::server::lifecycle::{invitation, join, rebuild_approval};
 use crate::server::peers::Peers;
+use crate::server::peers::hooks::Caller;
 use crate::{address, tls};
 
 /// A new key is confirmed only after this time, in which this node's links prove it to the other
@@ -32,6 +31,10 @@ pub const NOT_A_MEMBER: &str = "it is not a member of the cluster";
 /// The only refusal for a stranger, whatever its hello has guessed right.
 pub const NO_COMMON_KEY: &str = "the nodes have no node key in common; if one belongs to another \
                                  cluster, start it with an empty data directory and --join";
+
+/// The reason why a new node refuses a link that is meant for an earlier node at its address.
+pub(crate) const IN_PLACE_OF_MEMBER: &str =
+    "a new node has the address of a member, as after the loss of a disk, and hasn't joined yet";
 
 const NEEDS_JOIN: &str = "a waiting node that has a password can't be added to a cluster of \
                           format 1: start it with a member's address in --join";
@@ -92,19 +95,18 @@ pub async fn open(
     peers: &Peers,
 ) -> io::Result<Opening> {
     let access = &peers.access;
-    let note_call = |intent| peers.founding.calls.note(hello, intent, source, access.cluster());
     if let Some(too_old) = hello.sender.program.explain_too_old("it", Format::V2) {
-        note_call(Intent::Link);
-        if access.trusts_unproved(hello) && !peers.founding.is_restored() {
+        peers.lifecycle.on_hello(hello, Intent::Link, source, peers);
+        if access.trusts_unproved(hello) && !peers.lifecycle.is_restored() {
             return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
         }
         talk.write(&Welcome::Refused(Refusal::UnknownVersion).encode()).await?;
-        invitation::note_claim(hello, source, peers);
+        peers.lifecycle.on_link_answered(hello, source, peers);
         return Err(denied(if is_waiting(peers) { NEEDS_JOIN } else { &too_old }));
     }
     let binding = talk.exchange_keys(hello, None).await?;
     let Step::Open(intent, proofs) = talk.receive().await? else { return Err(out_of_turn()) };
-    note_call(intent);
+    peers.lifecycle.on_hello(hello, intent, source, peers);
     if access.requires_tls() && !talk.has_tls() && intent != Intent::Inspect {
         return talk.fail(NEEDS_TLS).await;
     }
@@ -134,20 +136,20 @@ pub async fn check(
             || access.trusts_unproved(hello)
     };
     match intent {
-        Intent::Link | Intent::Deliver if peers.founding.is_restored() => {
+        Intent::Link | Intent::Deliver if peers.lifecycle.is_restored() => {
             talk.fail(IS_RESTORED).await
         }
         Intent::Link if is_trusted() => Ok(Some(proofs)),
         Intent::Link => {
             let reason = match hello.to {
                 Some(to) if access.cluster().is_none() && to != peers.own().node => {
-                    join::IN_PLACE_OF_MEMBER
+                    IN_PLACE_OF_MEMBER
                 }
                 _ if is_waiting(peers) => NEEDS_JOIN,
                 _ => NO_COMMON_KEY,
             };
             let refused = talk.fail(reason).await;
-            invitation::note_claim(hello, source, peers);
+            peers.lifecycle.on_link_answered(hello, source, peers);
             refused
         }
         Intent::Join => serve_join(talk, hello, is_proved, source, peers).await.map(|()| None),
@@ -160,14 +162,11 @@ pub async fn check(
             talk.send(step).await.map(|()| None)
         }
         Intent::Deliver => take_ring(talk, hello, is_trusted, peers).await.map(|()| None),
-        Intent::Rebuild => {
-            rebuild_approval::answer(talk, hello, is_proved, peers).await.map(|()| None)
+        Intent::Ask | Intent::Found | Intent::Invite | Intent::Rebuild => {
+            let caller = Caller { hello, source, intent, is_proved };
+            peers.lifecycle.answer(talk, caller, peers).await.map(|()| None)
         }
-        Intent::Invite if is_proved => Ok(None),
-        Intent::Invite => invitation::answer(talk, hello, source, peers).await.map(|()| None),
         Intent::Tunnel => Err(out_of_turn()),
-        Intent::Ask => questions::answer(talk, hello, is_proved, peers).await.map(|()| None),
-        Intent::Found => questions::consider(talk, hello, peers).await.map(|()| None),
     }
 }
 
@@ -213,7 +212,7 @@ async fn take_ring(
     let needs_password = !is_trusted();
     if hello.to != Some(peers.own().node) || (needs_password && access.cluster().is_some()) {
         let is_new = access.cluster().is_none();
-        return talk.fail(if is_new { join::IN_PLACE_OF_MEMBER } else { NO_COMMON_KEY }).await;
+        return talk.fail(if is_new { IN_PLACE_OF_MEMBER } else { NO_COMMON_KEY }).await;
     }
     if needs_password {
         // The sender could be a stranger that is guessing this node's password.

@@ -203,6 +203,7 @@ mod tests {
     use crate::request::security::{PasswordHash, SecurityChange};
     use crate::server::config::PeerLimits;
     use crate::server::disk::journal::Journal;
+    use crate::server::lifecycle::peer_hooks::PeerHooks;
     use crate::server::peers::auth::enrol;
     use crate::server::peers::{Peers, dial, incoming};
 
@@ -231,15 +232,10 @@ mod tests {
         };
         let reports = Default::default();
         let journal = Rc::new(Journal::new(None, reports, Durations::default().sync));
-        Rc::new(Peers::new(
-            own,
-            String::new(),
-            PeerLimits::default(),
-            inbox,
-            journal,
-            access,
-            |_| None,
-        ))
+        let mut peers =
+            Peers::new(own, String::new(), PeerLimits::default(), inbox, journal, access, |_| None);
+        peers.lifecycle = Box::new(PeerHooks::new(Rc::default()));
+        Rc::new(peers)
     }
 
     /// Sends steps that mostly follow an admission. Returns whether the member gave nothing away.
