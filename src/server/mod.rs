@@ -57,20 +57,21 @@ use front_ends::ports::ClientPorts;
 /// Runs a node until it is asked to stop. The process has to end afterwards, because the state is
 /// never freed. The node binds its addresses before it touches the data directory, so a node
 /// that finds its port in use leaves no trace.
-pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
+pub fn run(config: ServerConfig) -> Result<(), StartError> {
+    let mut settings = config::extras::reunite(config);
     let descriptors = system::os::raise_descriptor_limit();
-    let clients = ClientPorts::bind(&config)?;
-    let nodes = system::listen::listen("--peer-listen", &config.peer_listen)?;
-    config.advertise = system::listen::fill_in_port(&config.advertise, &clients.usual)?;
-    config.peer_advertise = system::listen::fill_in_port(&config.peer_advertise, &nodes)?;
-    config.clients.connections =
-        system::listen::limit_connections(config.clients.connections, descriptors);
-    if !config.is_named {
-        config.name =
-            lifecycle::founding::name::choose(&config, &clients.usual).unwrap_or(config.name);
+    let clients = ClientPorts::bind(&settings)?;
+    let nodes = system::listen::listen("--peer-listen", &settings.peer_listen)?;
+    settings.advertise = system::listen::fill_in_port(&settings.advertise, &clients.usual)?;
+    settings.peer_advertise = system::listen::fill_in_port(&settings.peer_advertise, &nodes)?;
+    settings.clients.connections =
+        system::listen::limit_connections(settings.clients.connections, descriptors);
+    if !settings.is_named {
+        settings.name = lifecycle::founding::name::choose(&settings, &clients.usual)
+            .unwrap_or_else(|| settings.name.clone());
     }
-    lifecycle::change_cluster::follow_invitation(&mut config)?;
-    let (started, asks_for_rebuild) = lifecycle::rebuild::open(&mut config)?;
+    lifecycle::change_cluster::follow_invitation(&mut settings)?;
+    let (started, asks_for_rebuild) = lifecycle::rebuild::open(&mut settings)?;
     let bound =
         clients.usual.iter().chain(&clients.cashe).chain(&nodes).flat_map(TcpListener::local_addr);
     for warning in bound.filter_map(|it| system::listen::exposure(it, started.requires_login())) {
@@ -79,9 +80,9 @@ pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let local = LocalSet::new();
     let result = runtime.block_on(local.run_until(async {
-        let event_loop = EventLoop::start(&config, started, asks_for_rebuild, clients, nodes)?;
+        let event_loop = EventLoop::start(&settings, started, asks_for_rebuild, clients, nodes)?;
         let result = event_loop.run().await;
-        log::info!("{}: stopped", config.name);
+        log::info!("{}: stopped", settings.name);
         result
     }));
     // Freeing the keys one by one would take 100 ms per million. The end of the process frees them

@@ -407,6 +407,16 @@ fn code_for_single_operating_systems_is_in_one_file() {
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
+/// A look-up in that map can miss, and then silently gives the defaults.
+#[test]
+fn only_run_reads_the_global_map_of_settings() {
+    let mut readers = Vec::new();
+    for (file, code) in product_code("").filter(|(file, _)| file != "src/server/config/extras.rs") {
+        readers.extend(code.matches("reunite").map(|_| file.clone()));
+    }
+    assert_eq!(readers, ["src/server/mod.rs"], "take `Settings` as a parameter");
+}
+
 #[test]
 fn no_hook_of_a_mutant_is_part_of_a_rule() {
     let mut wrong = Vec::new();

@@ -1,92 +1,154 @@
-//! The settings for which [`ServerConfig`](super::ServerConfig) has no field.
+//! Carries the [`Extras`] of a node from `ServerConfig::try_from` to [`run`](crate::server::run).
 //!
-//! Programs build that struct field by field, so a new field would break them. The process keeps
-//! these settings instead, once for each data directory.
+//! Programs pass only a [`ServerConfig`] between these two functions, and that can't gain a field.
+//! So the process keeps the other settings in a map, by the data directory. Only `run` reads it,
+//! once. A program that changes `data_dir` in between gets their defaults, as does one that builds
+//! the struct itself.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use clap::{Arg, CommandFactory};
-
-use super::{Flags, mistakes};
-use crate::command_line::variable;
-use crate::storage::history::retention::Limits;
+use super::ServerConfig;
+use super::settings::{Extras, Settings};
 
 static BY_DATA_DIR: Mutex<BTreeMap<PathBuf, Extras>> = Mutex::new(BTreeMap::new());
 
-/// Further settings of a node.
-#[derive(Clone, Default)]
-pub struct Extras {
-    /// The files that flags name.
-    pub files: Vec<PathBuf>,
-    /// The sign that the node was meant to get a password, if it has got none.
-    pub missing_password: Option<&'static str>,
-    /// The warnings about flags that were probably mistyped.
-    pub mistakes: Vec<String>,
-    /// The value of `--sentinel-name`.
-    pub sentinel_name: Option<String>,
-    /// The value of `--listen-cluster`.
-    pub listen_cluster: Option<String>,
-    /// The value of `--shard`.
-    pub shard: Option<String>,
-    /// The values of `--history` and `--history-bytes`, if there is a history.
-    pub history: Option<Limits>,
-    /// Whether `--peer-tls` is `only`.
-    pub requires_peer_tls: bool,
+/// Returns the part of the settings that programs see, and keeps the rest for [`reunite`].
+pub(super) fn split_off(Settings { config, extras }: Settings) -> ServerConfig {
+    let mut all = BY_DATA_DIR.lock().unwrap_or_else(PoisonError::into_inner);
+    all.insert(config.data_dir.clone(), extras);
+    config
 }
 
-impl Extras {
-    /// Takes the settings from the flags of a node.
-    pub fn of_flags(flags: &Flags) -> Self {
-        let Flags { tls, credentials, log_file, clients, .. } = flags;
-        let files =
-            [log_file, &credentials.password_file, &tls.tls_cert, &tls.tls_key, &tls.tls_ca];
-        let files = files.into_iter().flatten().cloned().collect();
-        let sentinel_name = Some(clients.sentinel_name.clone());
-        let (listen_cluster, shard) = (clients.listen_cluster.clone(), clients.shard.clone());
-        let missing_password = credentials.missing_password();
-        let history = clients.history.limits();
-        let requires_peer_tls = clients.site.requires_peer_tls();
-        Self {
-            files,
-            missing_password,
-            mistakes: mistakes::of_flags(flags),
-            sentinel_name,
-            listen_cluster,
-            shard,
-            history,
-            requires_peer_tls,
+/// Adds the settings that were split off a configuration with this data directory.
+pub(in crate::server) fn reunite(config: ServerConfig) -> Settings {
+    let all = BY_DATA_DIR.lock().unwrap_or_else(PoisonError::into_inner);
+    // The entry stays, because a program may call `run` again with a clone after an error.
+    let extras = all.get(&config.data_dir).cloned().unwrap_or_default();
+    Settings { config, extras }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::path::Path;
+
+    use clap::{Arg, CommandFactory, Parser};
+
+    use super::*;
+    use crate::group::Run;
+    use crate::server::config::Flags;
+    use crate::tls::Authority;
+
+    /// `main.rs` applies these flags to the whole process, before it calls `run`.
+    const OF_THE_PROCESS: [&str; 2] = ["log-level", "log-format"];
+
+    /// For each other flag, a command line whose last argument gives it another value than it has
+    /// without that argument. `DIR` is a temporary directory.
+    const EXAMPLES: &[&str] = &[
+        "--id=a",
+        "--listen=127.0.0.1:1",
+        "--peer-listen=127.0.0.1:1",
+        "--join=127.0.0.1:1",
+        "--data-dir=DIR/other",
+        "--max-memory-bytes=3mb",
+        "--max-memory-policy=allkeys-lru",
+        "--snapshot-log-bytes=1mb",
+        "--segment-bytes=1mb",
+        "--password-file=DIR/password",
+        "--password-file=DIR/password --user=admin",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --tls-cert=DIR/same-cert",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --tls-key=DIR/same-key",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --tls-ca=DIR/ca",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --tls=only",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --tls-ca=DIR/ca --peer-tls=only",
+        "--monitoring=open",
+        "--http-host=proxy",
+        "--log-file=DIR/log",
+        "--advertise=127.0.0.1:1",
+        "--peer-advertise=127.0.0.1:1",
+        "--bootstrap=never",
+        "--join=127.0.0.1:1 --rebuild",
+        "--repair=never",
+        "--read-mode=read-index",
+        "--request-timeout-ms=1",
+        "--max-connections=1",
+        "--idle-timeout-s=1",
+        "--tcp-keepalive-s=1",
+        "--plain-lines=redis",
+        "--io-threads=64",
+        "--sentinel-name=other",
+        "--listen-cluster=127.0.0.1:1",
+        "--shard=b",
+        "--history=24h",
+        "--history=24h --history-bytes=1gb",
+        "--listen-cashe=127.0.0.1:1",
+    ];
+
+    #[derive(Parser)]
+    #[command(args_override_self = true)]
+    struct CommandLine {
+        #[command(flatten)]
+        flags: Flags,
+    }
+
+    fn flags(dir: &Path, args: &[&str]) -> Flags {
+        let all = ["cached", "--data-dir=DIR/data"].iter().chain(args);
+        let all = all.map(|arg| arg.replace("DIR", dir.to_str().unwrap()));
+        CommandLine::try_parse_from(all).unwrap().flags
+    }
+
+    /// Prints all settings, except for the one that is random.
+    fn describe(mut settings: Settings) -> String {
+        settings.run = Run::default();
+        format!("{settings:#?}")
+    }
+
+    fn write_secrets(dir: &Path) {
+        let write = |name, content: &str| std::fs::write(dir.join(name), content).unwrap();
+        let ca = Authority::create().unwrap();
+        write("ca", &ca.certificate);
+        write("ca-key", &ca.key);
+        let ca = Authority::load(&dir.join("ca"), &dir.join("ca-key")).unwrap();
+        let node = ca.issue("a", &["127.0.0.1".to_owned()], 1).unwrap();
+        write("cert", &node.certificate);
+        write("same-cert", &node.certificate);
+        write("key", &node.key);
+        write("same-key", &node.key);
+        write("password", "secret");
+    }
+
+    #[test]
+    fn every_flag_reaches_run_through_the_server_config() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
+        write_secrets(dir);
+        let seen_by_run =
+            |args: &[&str]| describe(reunite(ServerConfig::try_from(flags(dir, args)).unwrap()));
+        let mut covered = BTreeSet::from(OF_THE_PROCESS);
+        for example in EXAMPLES {
+            let args = Vec::from_iter(example.split(' '));
+            let (last, earlier) = args.split_last().unwrap();
+            let seen = seen_by_run(&args);
+            assert!(seen != seen_by_run(earlier), "{last} doesn't reach `run`");
+            assert_eq!(seen, describe(Settings::try_from(flags(dir, &args)).unwrap()), "{last}");
+            covered.insert(last.trim_start_matches('-').split('=').next().unwrap());
+        }
+        let command = Flags::command();
+        for flag in command.get_arguments().filter_map(Arg::get_long) {
+            assert!(covered.contains(flag), "add --{flag} to EXAMPLES");
         }
     }
 
-    /// Takes the files from the variables, for a subcommand, which doesn't get the node's flags.
-    pub fn of_variables() -> Self {
-        let command = Flags::command();
-        let is_file = |flag: &&Arg| flag.get_value_names().is_some_and(|it| it == ["FILE"]);
-        let names = command.get_arguments().filter(is_file).filter_map(Arg::get_env);
-        let files = names.filter_map(variable).map(PathBuf::from).collect();
-        Self { files, ..Self::default() }
-    }
-
-    /// Makes these the settings of the node with this data directory.
-    pub fn register(self, dir: &Path) {
-        BY_DATA_DIR.lock().unwrap_or_else(PoisonError::into_inner).insert(dir.to_owned(), self);
-    }
-
-    /// Returns the settings of the node with this data directory.
-    pub fn of(dir: &Path) -> Self {
-        let all = BY_DATA_DIR.lock().unwrap_or_else(PoisonError::into_inner);
-        all.get(dir).cloned().unwrap_or_default()
-    }
-
-    /// Refuses a founding that would leave the cluster open because a secret is missing.
-    pub fn check_may_found(&self) -> io::Result<()> {
-        let Some(reason) = self.missing_password else { return Ok(()) };
-        Err(io::Error::other(format!(
-            "{reason}, so a new cluster would be open to all clients: give the password in \
-             CACHED_PASSWORD or --password-file, or remove that setting to found an open cluster"
-        )))
+    #[test]
+    fn the_nodes_of_one_process_keep_their_own_flags() {
+        let temp = tempfile::tempdir().unwrap();
+        let config = |args: &[&str]| ServerConfig::try_from(flags(temp.path(), args)).unwrap();
+        let first = config(&["--shard=a"]);
+        let second = config(&["--shard=b", "--data-dir=DIR/other"]);
+        assert_eq!(reunite(first.clone()).extras.shard.as_deref(), Some("a"));
+        assert_eq!(reunite(second).extras.shard.as_deref(), Some("b"));
+        assert_eq!(reunite(first).extras.shard.as_deref(), Some("a"), "a second start");
     }
 }

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::builder::{FalseyValueParser, PossibleValuesParser, TypedValueParser};
-use clap::{CommandFactory, Parser, ValueEnum};
+use clap::{Arg, CommandFactory, Parser, ValueEnum};
 
 use super::clients::ClientFlags;
 use super::credentials::CredentialFlags;
@@ -236,6 +236,15 @@ impl Flags {
     /// Returns the variables among `names` that look like flags but aren't, such as `CACHED_LISTN`.
     pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
         variables::unknown_to_node(&names.collect::<Vec<_>>())
+    }
+
+    /// Returns the files that the variables of the flags name. A subcommand needs this, because it
+    /// doesn't get the node's flags.
+    pub(crate) fn files_in_variables() -> Vec<PathBuf> {
+        let command = Self::command();
+        let is_file = |flag: &&Arg| flag.get_value_names().is_some_and(|it| it == ["FILE"]);
+        let names = command.get_arguments().filter(is_file).filter_map(Arg::get_env);
+        names.filter_map(command_line::variable).map(PathBuf::from).collect()
     }
 }
 

@@ -12,6 +12,7 @@ mod flags;
 mod history;
 mod mistakes;
 mod peer_limits;
+mod settings;
 mod site;
 pub mod variables;
 
@@ -31,11 +32,13 @@ use addresses::{
 };
 pub use clients::ClientFlags;
 use credentials::Credentials;
-use extras::Extras;
 pub use flags::{BootstrapFlag, EXIT_WITH_STDIN, Flags, ReadModeFlag};
 pub use peer_limits::PeerLimits;
+use settings::Extras;
+pub use settings::Settings;
 
-/// All settings of a node.
+/// The settings of a node that a program can set. Flags for which this has no field reach
+/// [`run`](super::run) only if it was made from [`Flags`], and `data_dir` wasn't changed since.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
     /// The name of the node.
@@ -100,6 +103,14 @@ impl TryFrom<Flags> for ServerConfig {
     type Error = String;
 
     fn try_from(flags: Flags) -> Result<Self, String> {
+        Settings::try_from(flags).map(extras::split_off)
+    }
+}
+
+impl TryFrom<Flags> for Settings {
+    type Error = String;
+
+    fn try_from(flags: Flags) -> Result<Self, String> {
         flags.id.as_deref().map(check_name).transpose()?;
         let (listen, advertise) =
             listen_and_advertise("--listen", &flags.listen, &flags.advertise)?;
@@ -128,8 +139,7 @@ impl TryFrom<Flags> for ServerConfig {
             log::warn!("{warning}");
         }
         let bootstrap = flags.bootstrap == BootstrapFlag::Auto && extras.missing_password.is_none();
-        extras.register(&flags.data_dir);
-        Ok(Self {
+        let config = ServerConfig {
             is_named: flags.id.is_some(),
             run: Run((os::random_u128() as u64).max(1)),
             name: flags.id.unwrap_or_else(|| "node1".to_owned()),
@@ -166,7 +176,8 @@ impl TryFrom<Flags> for ServerConfig {
             },
             segment_bytes: flags.segment_bytes,
             snapshot_log_bytes: flags.snapshot_log_bytes,
-        })
+        };
+        Ok(Self { config, extras })
     }
 }
 

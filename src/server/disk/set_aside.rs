@@ -1,4 +1,7 @@
 //! Sets the files of a data directory aside, and tells a used directory from an unused one.
+//!
+//! The `operator_files` are those that flags name, such as the log file and the certificate. They may
+//! lie in the data directory, but don't count as its content, and keep their paths.
 
 use std::fs::{DirEntry, File};
 use std::io;
@@ -7,7 +10,6 @@ use std::path::{Path, PathBuf};
 
 use super::key_file::{self, KeyFile};
 use super::permissions;
-use crate::server::config::extras::Extras;
 use crate::storage::backup::SEED;
 use crate::wal::{Identity, StdDisk};
 
@@ -58,12 +60,12 @@ pub fn names_in(dir: &Path) -> io::Result<Vec<String>> {
 
 /// Returns the names in a data directory, except for the operator's: those that lead to a file that
 /// a flag names, and their rotated copies, such as `cached.log.1` and `cached.log-20260101`.
-pub(crate) fn own_names(dir: &Path) -> io::Result<Vec<String>> {
+pub(crate) fn own_names(dir: &Path, operator_files: &[PathBuf]) -> io::Result<Vec<String>> {
     // Links may form a circle.
     const MAX_PATHS: usize = 256;
     let mut names = names_in(dir)?;
     let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
-    let mut paths: Vec<_> = Extras::of(dir).files.iter().flat_map(std::path::absolute).collect();
+    let mut paths: Vec<_> = operator_files.iter().flat_map(std::path::absolute).collect();
     for next in 0..MAX_PATHS {
         let Some(path) = paths.get(next).cloned() else { break };
         for step in path.ancestors() {
@@ -83,12 +85,13 @@ pub(crate) fn own_names(dir: &Path) -> io::Result<Vec<String>> {
 
 /// Renames a directory that this process has locked to `DIR.old-N`, or moves its files to
 /// `DIR/old-N`.
-pub fn put_aside(dir: &Path) -> io::Result<()> {
+pub fn put_aside(dir: &Path, operator_files: &[PathBuf]) -> io::Result<()> {
     // A directory on which a volume is mounted can't be renamed. A link shouldn't be, because it
     // points to a disk with enough space. The operator's files have to keep their paths.
-    let old = match dir.is_symlink() || own_names(dir)?.len() < names_in(dir)?.len() {
-        true => move_aside(dir),
-        false => rename_aside(dir).or_else(|_| move_aside(dir)),
+    let old = match dir.is_symlink() || own_names(dir, operator_files)?.len() < names_in(dir)?.len()
+    {
+        true => move_aside(dir, operator_files),
+        false => rename_aside(dir).or_else(|_| move_aside(dir, operator_files)),
     }?;
     announce(&old);
     Ok(())
@@ -118,10 +121,10 @@ fn rename_aside(dir: &Path) -> io::Result<PathBuf> {
 
 /// Moves the key file and the identity last. If this is interrupted, the next start finds the
 /// directory damaged, doesn't take it for a new one, and can still ask the members.
-pub fn move_aside(dir: &Path) -> io::Result<PathBuf> {
+pub fn move_aside(dir: &Path, operator_files: &[PathBuf]) -> io::Result<PathBuf> {
     let old = first_free(|n| dir.join(format!("{OLD}{n}")))?;
     std::fs::create_dir(&old)?;
-    let mut names = own_names(dir)?;
+    let mut names = own_names(dir, operator_files)?;
     names.retain(|name| !may_remain(name));
     names.sort_by_key(|name| {
         (name == Identity::NAME, name.starts_with(Identity::NAME), name == key_file::NAME)
@@ -140,8 +143,8 @@ fn first_free(numbered: impl Fn(u32) -> PathBuf) -> io::Result<PathBuf> {
 }
 
 /// The number of old copies within a directory.
-pub fn count_within(dir: &Path) -> io::Result<usize> {
-    Ok(own_names(dir)?.iter().filter(|name| name.starts_with(OLD)).count())
+pub fn count_within(dir: &Path, operator_files: &[PathBuf]) -> io::Result<usize> {
+    Ok(own_names(dir, operator_files)?.iter().filter(|name| name.starts_with(OLD)).count())
 }
 
 /// Finds the newest key file that was set aside, also by an earlier start that was interrupted.

@@ -41,7 +41,7 @@ impl EventLoop {
             log::warn!(
                 "{}: this node was removed from its cluster and stops; its data directory can be \
                  deleted; {}",
-                self.config.name,
+                self.settings.name,
                 Membership::WAY_BACK
             );
             if self.stop_by.is_none() {
@@ -53,16 +53,16 @@ impl EventLoop {
     /// Sets the data directory of a stopped node aside, and replaces the process by a new one with
     /// the same arguments. That keeps the process id, and leaves no state of the old cluster.
     pub(super) fn start_over(&self) -> StartError {
-        let dir = &self.config.data_dir;
+        let dir = &self.settings.data_dir;
+        let operator_files = &self.settings.extras.files;
         let moved = match holdings(self.router.borrow().group()) {
-            _ if self.asks_for_rebuild => {
-                set_aside::put_aside(dir).and_then(|()| rebuild::mark(&self.config))
-            }
+            _ if self.asks_for_rebuild => set_aside::put_aside(dir, operator_files)
+                .and_then(|()| rebuild::mark(&self.settings)),
             // A write or an entry has arrived while the node was stopping.
             Holdings::Data => Ok(()),
             _ => match &*self.invitations.accepted.borrow() {
                 Some(address) => small_file::write(dir, LEAVING, address.as_bytes(), None),
-                None => set_aside::put_aside(dir),
+                None => set_aside::put_aside(dir, operator_files),
             },
         };
         if let Err(error) = moved {

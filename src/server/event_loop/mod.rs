@@ -53,8 +53,7 @@ use tokio::task::{spawn_local, yield_now};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::config::PeerLimits;
-use super::config::ServerConfig;
-use super::config::extras::Extras;
+use super::config::Settings;
 use super::disk::clock_file;
 use super::disk::evidence_file::EvidenceFile;
 use super::disk::journal::Journal;
@@ -104,7 +103,7 @@ fn set_alarm(alarm: &mut Pin<Box<Sleep>>, at: Instant) {
 }
 
 pub(super) struct EventLoop {
-    config: ServerConfig,
+    settings: Settings,
     founder: Rc<Founder>,
     founding: Rc<founding::Shared>,
     invitations: Rc<invitation::Shared>,
@@ -138,14 +137,14 @@ pub(super) struct EventLoop {
 impl EventLoop {
     /// Starts the disk threads and all tasks.
     pub(super) fn start(
-        config: &ServerConfig,
+        settings: &Settings,
         started: Started,
         asks_for_rebuild: bool,
         clients: ClientPorts,
         nodes: Vec<StdListener>,
     ) -> Result<Self, StartError> {
         let reports = Reports::default();
-        let frontends = clients.open(config)?;
+        let frontends = clients.open(settings)?;
         let shared = Arc::clone(frontends[0].shared());
         let sync_duration = shared.durations.sync.clone();
         let journal = Rc::new(Journal::new(started.unjoined, reports.clone(), sync_duration));
@@ -155,13 +154,13 @@ impl EventLoop {
         let router = Rc::new(RefCell::new(Router::new(started.group)));
         let (inbox, shared_router) = (Rc::new(Inbox::default()), Rc::clone(&router));
         spawn_local(clock_file::run(started.disk.clone(), Rc::clone(&router), Rc::clone(&inbox)));
-        let evidence_file = EvidenceFile::new(&config.data_dir, started.disk.clone());
+        let evidence_file = EvidenceFile::new(&settings.data_dir, started.disk.clone());
         spawn_local(Arc::clone(&evidence_file).run(Rc::clone(&router)));
         let remembered = started.keys.addresses.clone();
-        let access = Rc::new(Access::new(config, started.disk, started.keys, Rc::clone(&inbox)));
+        let access = Rc::new(Access::new(settings, started.disk, started.keys, Rc::clone(&inbox)));
         let mut peers = Peers::new(
             started.own,
-            config.peer_advertise.clone(),
+            settings.peer_advertise.clone(),
             PeerLimits::default(),
             Rc::clone(&inbox),
             Rc::clone(&journal),
@@ -178,21 +177,24 @@ impl EventLoop {
         let founding = Rc::new(founding::Shared::default());
         let invitations = Rc::new(invitation::Shared::new(
             Rc::clone(&founding),
-            config.founds_alone(),
+            settings.founds_alone(),
             is_unused,
         ));
         peers.lifecycle = Box::new(PeerHooks::new(Rc::clone(&invitations)));
         let peers = Rc::new(peers);
-        spawn_local(change_cluster::forget_invitation(config.data_dir.clone(), Rc::clone(&peers)));
+        spawn_local(change_cluster::forget_invitation(
+            settings.data_dir.clone(),
+            Rc::clone(&peers),
+        ));
         for listener in nodes {
             spawn_local(incoming::accept(TcpListener::from_std(listener)?, Rc::clone(&peers)));
         }
-        let (clients, nodes) = (config.listen.join(", "), config.peer_listen.join(", "));
-        log::info!("{}: serving on {clients}, other nodes on {nodes}", config.name);
-        let [peer, client] = [&config.peer_advertise, &config.advertise].map(Clone::clone);
+        let (clients, nodes) = (settings.listen.join(", "), settings.peer_listen.join(", "));
+        log::info!("{}: serving on {clients}, other nodes on {nodes}", settings.name);
+        let [peer, client] = [&settings.peer_advertise, &settings.advertise].map(Clone::clone);
         let shared_router = Rc::clone(&router);
         if asks_for_rebuild {
-            let (named, known) = (config.join.clone(), remembered.clone());
+            let (named, known) = (settings.join.clone(), remembered.clone());
             spawn_local(rebuild::ask_while_running(
                 named,
                 known,
@@ -201,12 +203,12 @@ impl EventLoop {
             ));
         }
         let joiner = Joiner {
-            join_addresses: config.join.clone(),
-            is_named: config.is_named,
+            join_addresses: settings.join.clone(),
+            is_named: settings.is_named,
             own: peers.own(),
             remembered,
             access: Rc::clone(&access),
-            peer_address: config.peer_advertise.clone(),
+            peer_address: settings.peer_advertise.clone(),
             status: Box::new(move || {
                 MembershipStatus::of(shared_router.borrow().group().raft(), &peer, &client)
             }),
@@ -214,11 +216,11 @@ impl EventLoop {
         };
         let own_requests = Rc::clone(&access.requests);
         spawn_local(password_reset::propose_note(
-            config.data_dir.clone(),
+            settings.data_dir.clone(),
             Rc::clone(&own_requests),
         ));
         let founder = Founder::start(
-            config,
+            settings,
             joiner,
             founding.clone(),
             peers.clone(),
@@ -226,17 +228,17 @@ impl EventLoop {
             router.clone(),
         );
         spawn_local(key_rotation::run(Rc::clone(&router), Rc::clone(&peers)));
-        let (tls, file) = (config.tls.clone(), config.data_dir.join(clock_file::NAME));
+        let (tls, file) = (settings.tls.clone(), settings.data_dir.join(clock_file::NAME));
         spawn_local(checks::run(Rc::clone(&router), Rc::clone(&peers), tls, file));
         spawn_local(client_lists::run(Rc::clone(&router), Rc::clone(&peers), Arc::clone(&shared)));
-        shared.set_warnings("flags", Extras::of(&config.data_dir).mistakes);
+        shared.set_warnings("flags", settings.extras.mistakes.clone());
         if let Some(history) = started.history {
             spawn_local(history.report(Rc::clone(&router), Arc::clone(&shared)));
         }
         spawn_local(backup_notes::run(Rc::clone(&router), Rc::clone(&own_requests)));
         spawn_local(memory::return_unused(Rc::clone(&router)));
         Ok(Self {
-            config: config.clone(),
+            settings: settings.clone(),
             founder,
             founding,
             invitations,
@@ -294,7 +296,7 @@ impl EventLoop {
                     // The signal comes first, so that it is noticed however much work there is.
                     result = &mut stop, if self.stop_by.is_none() => {
                         result.expect("the task is never cancelled")?;
-                        log::info!("{}: stopping", self.config.name);
+                        log::info!("{}: stopping", self.settings.name);
                         self.stop();
                     }
                     result = self.front_ends.ready() => {

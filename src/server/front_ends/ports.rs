@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use crate::address;
 use crate::frontend::{Frontend, TcpSockets, Worker};
-use crate::server::config::ServerConfig;
-use crate::server::config::extras::Extras;
+use crate::server::config::{ServerConfig, Settings};
 use crate::server::error::StartError;
 use crate::server::system::{listen, os};
 
@@ -23,11 +22,10 @@ pub struct ClientPorts {
 
 impl ClientPorts {
     /// Takes the addresses for clients.
-    pub fn bind(config: &ServerConfig) -> Result<Self, StartError> {
-        let usual = listen::bind("--listen", &config.listen)?;
-        let cluster = Extras::of(&config.data_dir).listen_cluster;
-        let cluster = listen::bind("--listen-cluster", cluster.as_slice())?;
-        Ok(Self { usual, cluster, cashe: listen::bind("--listen-cashe", &config.listen_cashe)? })
+    pub fn bind(settings: &Settings) -> Result<Self, StartError> {
+        let usual = listen::bind("--listen", &settings.listen)?;
+        let cluster = listen::bind("--listen-cluster", settings.extras.listen_cluster.as_slice())?;
+        Ok(Self { usual, cluster, cashe: listen::bind("--listen-cashe", &settings.listen_cashe)? })
     }
 
     /// Opens the ports and creates the front ends.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::server::config::ServerConfig;
+use crate::server::config::Settings;
 use crate::server::disk::set_aside::{self, INVITED, LEAVING};
 use crate::server::error::StartError;
 use crate::server::peers::Peers;
@@ -26,19 +26,19 @@ const MEMBER_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Goes on with a move that an earlier process has begun. Flags and a restore count more than the
 /// inviter's address.
-pub fn follow_invitation(config: &mut ServerConfig) -> Result<(), StartError> {
-    let dir = config.data_dir.clone();
+pub fn follow_invitation(settings: &mut Settings) -> Result<(), StartError> {
+    let dir = settings.data_dir.clone();
     let mut follow = || {
         if dir.join(LEAVING).exists() {
             let disk = StdDisk::open(&dir)?;
-            set_aside::announce(&set_aside::move_aside(&dir)?);
+            set_aside::announce(&set_aside::move_aside(&dir, &settings.extras.files)?);
             // The mark must outlast the old names of the files.
             disk.sync_dir()?;
             disk.rename(LEAVING, INVITED)?;
             disk.sync_dir()?;
         }
-        if config.founds_alone() && dir.join(INVITED).exists() && !dir.join(SEED).exists() {
-            config.join = vec![fs::read_to_string(dir.join(INVITED))?];
+        if settings.founds_alone() && dir.join(INVITED).exists() && !dir.join(SEED).exists() {
+            settings.join = vec![fs::read_to_string(dir.join(INVITED))?];
         }
         Ok(())
     };

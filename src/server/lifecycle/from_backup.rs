@@ -15,8 +15,7 @@ use crate::encoding::Wire;
 use crate::group::{KeyChange, KeyRing};
 use crate::raft::{ClusterId, Membership, NodeId};
 use crate::request::security::LoginMode;
-use crate::server::config::ServerConfig;
-use crate::server::config::extras::Extras;
+use crate::server::config::{ServerConfig, Settings};
 use crate::server::disk::journal::wal_config;
 use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::{self, HELD, may_remain, own_names, unexpected_file};
@@ -32,16 +31,24 @@ pub(crate) struct Seed {
     /// The members of the old cluster; none for a copy.
     pub old_members: Membership,
     pub requires_login: bool,
+    /// Whether it brings its own users. If not, the node's password applies to the new cluster.
+    has_users: bool,
 }
 
 impl Seed {
-    /// Reads the seed of a data directory, and checks that this node may found a cluster from it.
+    /// Reads the seed of a node, and checks that the node may found a cluster from it.
+    pub fn read_checked(settings: &Settings) -> io::Result<Self> {
+        let seed = Self::read(&settings.data_dir)?;
+        if !seed.has_users {
+            settings.extras.check_may_found()?;
+        }
+        Ok(seed)
+    }
+
+    /// Reads the seed of a data directory.
     pub fn read(dir: &Path) -> io::Result<Self> {
         let reader = backup::open(File::open(dir.join(SEED))?, SEED).map_err(explain)?;
         let (head, meta) = (backup::head_of(&reader).map_err(explain)?, reader.meta());
-        if !head.has_users() {
-            Extras::of(dir).check_may_found()?;
-        }
         let (original, index) = (reader.cluster().0, meta.last.index.0);
         let hash = digest(&SHA256, &(original, index, head.contents_hash).encoded());
         let backup = u64::from_le_bytes(*hash.as_ref().first_chunk().expect("it has 32 bytes"));
@@ -50,6 +57,7 @@ impl Seed {
             restored: Restored { backup, index, original, is_copy, is_held },
             old_members: meta.membership.clone(),
             requires_login: head.users().login_mode() == LoginMode::Required,
+            has_users: head.has_users(),
         })
     }
 }
@@ -59,7 +67,15 @@ fn explain(error: WalError) -> io::Error {
 }
 
 /// Returns whether the data directory has a seed. One that can't be used is an error.
-pub(crate) fn has_seed(config: &ServerConfig) -> Result<bool, StartError> {
+pub(crate) fn has_seed(settings: &Settings) -> Result<bool, StartError> {
+    check_seed(settings, || Seed::read_checked(settings))
+}
+
+/// Returns whether the data directory has a seed, and checks it with `read` if so.
+fn check_seed(
+    config: &ServerConfig,
+    read: impl FnOnce() -> io::Result<Seed>,
+) -> Result<bool, StartError> {
     let dir = &config.data_dir;
     let refusal = |name, reason: &str| StartError::Seed(dir.join(name), reason.to_owned());
     if dir.join(UNFINISHED_SEED).exists() {
@@ -70,7 +86,7 @@ pub(crate) fn has_seed(config: &ServerConfig) -> Result<bool, StartError> {
     } else if config.rebuild {
         Err(refusal(SEED, "start without --rebuild, or delete this file to rebuild the node"))
     } else {
-        Seed::read(dir).map(|_| true).map_err(|error| refusal(SEED, &error.to_string()))
+        read().map(|_| true).map_err(|error| refusal(SEED, &error.to_string()))
     }
 }
 
@@ -83,7 +99,7 @@ pub fn await_old_members(config: &ServerConfig) -> Result<(), StartError> {
         Ok(!super::old_members::find(seed.cluster(), &seed.meta().membership)?.is_empty())
     };
     let failure = |error: Box<_>| StartError::Seed(config.data_dir.join(SEED), format!("{error}"));
-    while has_seed(config)? && answers().map_err(failure)? {
+    while check_seed(config, || Seed::read(&config.data_dir))? && answers().map_err(failure)? {
         std::thread::sleep(std::time::Duration::from_millis(500));
     }
     Ok(())
@@ -105,53 +121,54 @@ pub(crate) fn release(disk: &StdDisk) -> io::Result<()> {
 
 /// Sets all other files aside, and replaces the seed by the files of `write`.
 fn replace_seed<T>(
-    dir: &Path,
+    settings: &Settings,
     disk: &StdDisk,
     write: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
-    if unexpected_file(&own_names(dir)?).is_some() {
-        set_aside::announce(&set_aside::move_aside(dir)?);
+    let (dir, operator_files) = (&settings.data_dir, &settings.extras.files);
+    if unexpected_file(&own_names(dir, operator_files)?).is_some() {
+        set_aside::announce(&set_aside::move_aside(dir, operator_files)?);
     }
     // A service that restarts on a full disk would otherwise set one attempt after the other aside.
-    let written = write().inspect_err(|_| drop(remove_attempt(dir, disk)))?;
+    let written = write().inspect_err(|_| drop(remove_attempt(settings, disk)))?;
     disk.remove(SEED)?;
     release(disk).map(|()| written)
 }
 
 /// Makes this an empty node, because a cluster has the data of its seed already.
-pub(crate) fn give_up(config: &ServerConfig, disk: &StdDisk, node: NodeId) -> io::Result<()> {
-    log::info!("{}: joining the cluster that was founded from the same data", config.name);
-    let identity = Identity { node, ..new_identity(config, false) };
-    replace_seed(&config.data_dir, disk, || identity.save(disk).map_err(explain))
+pub(crate) fn give_up(settings: &Settings, disk: &StdDisk, node: NodeId) -> io::Result<()> {
+    log::info!("{}: joining the cluster that was founded from the same data", settings.name);
+    let identity = Identity { node, ..new_identity(settings, false) };
+    replace_seed(settings, disk, || identity.save(disk).map_err(explain))
 }
 
 /// Founds a new cluster from the seed whose digest is `backup`, and loads its data.
 pub fn found_cluster(
-    config: &ServerConfig,
+    settings: &Settings,
     disk: &StdDisk,
     node: NodeId,
     backup: u64,
 ) -> io::Result<(Opened<StdDisk>, KeyRing)> {
     let cluster = ClusterId((os::random_u128() << 64) | u128::from(backup));
-    let write = || write_cluster(config, disk, node, cluster);
-    let (mut identity, ring) = replace_seed(&config.data_dir, disk, write)?;
-    let journal = wal_config(&identity, cluster, config.segment_bytes);
+    let write = || write_cluster(settings, disk, node, cluster);
+    let (mut identity, ring) = replace_seed(settings, disk, write)?;
+    let journal = wal_config(&identity, cluster, settings.segment_bytes);
     let founding = || unreachable!("the journal begins with a snapshot");
     Ok((storage::open(disk, &mut identity, journal, founding).map_err(explain)?, ring))
 }
 
 fn write_cluster(
-    config: &ServerConfig,
+    settings: &Settings,
     disk: &StdDisk,
     node: NodeId,
     cluster: ClusterId,
 ) -> io::Result<(Identity, KeyRing)> {
     let mut seed = SnapshotReader::of_file(disk.open(SEED)?, disk.path(SEED)).map_err(explain)?;
     let founder = Founder {
-        member: first_member(config),
-        users: group_config(config, None).founding_changes(),
+        member: first_member(settings),
+        users: group_config(settings, None).founding_changes(),
         journal: wal::Config {
-            segment_bytes: config.segment_bytes,
+            segment_bytes: settings.segment_bytes,
             ..wal::Config::new(node, cluster)
         },
         now_ms: os::now().wall_ms,
@@ -165,7 +182,7 @@ fn write_cluster(
     identity.save(disk).map_err(explain)?;
     log::info!(
         "{}: founded the new cluster {cluster} with {} keys of cluster {}; its log begins at {}",
-        config.name,
+        settings.name,
         head.keys(),
         seed.cluster(),
         head.applied
@@ -173,6 +190,7 @@ fn write_cluster(
     Ok((identity, keys.ring))
 }
 
-fn remove_attempt(dir: &Path, disk: &StdDisk) -> io::Result<()> {
-    own_names(dir)?.iter().filter(|name| !may_remain(name)).try_for_each(|name| disk.remove(name))
+fn remove_attempt(settings: &Settings, disk: &StdDisk) -> io::Result<()> {
+    let names = own_names(&settings.data_dir, &settings.extras.files)?;
+    names.iter().filter(|name| !may_remain(name)).try_for_each(|name| disk.remove(name))
 }

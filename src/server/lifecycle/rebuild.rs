@@ -21,7 +21,7 @@ use crate::format::Program;
 use crate::group::Peer;
 use crate::raft::NodeId;
 use crate::request::RebuildReason;
-use crate::server::config::ServerConfig;
+use crate::server::config::{ServerConfig, Settings};
 use crate::server::disk::evidence_file;
 use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::{self, REBUILT};
@@ -44,45 +44,47 @@ const MAX_OLD_COPIES: usize = 2;
 
 /// Opens the data directory, after setting it aside if that is due and can't wait. Also returns
 /// whether the node has to ask for a rebuild while it runs.
-pub fn open(config: &mut ServerConfig) -> Result<(Started, bool), StartError> {
-    let dir = config.data_dir.clone();
+pub fn open(settings: &mut Settings) -> Result<(Started, bool), StartError> {
+    let dir = settings.data_dir.clone();
     let unusable = |error| StartError::DataDir(dir.clone(), error);
     // An old copy may have the mark, and needs a rebuild all the same.
     let is_marked = dir.join(REBUILT).exists() && !evidence_file::load(&dir).1.is_lost;
     let identity = start::stored_identity(&dir);
     // Without an identity, the node can't start to have its mark deleted.
-    let is_asked = config.rebuild && !(is_marked && identity.is_some());
+    let is_asked = settings.rebuild && !(is_marked && identity.is_some());
     match is_marked && identity.is_some_and(|it| it.cluster.is_some()) {
-        true if config.rebuild => log::warn!(
+        true if settings.rebuild => log::warn!(
             "{}: --rebuild is ignored, because this node has been rebuilt; take the flag or \
              CACHED_REBUILD out, so that it works again after the next start",
-            config.name
+            settings.name
         ),
         true => std::fs::remove_file(dir.join(REBUILT)).map_err(unusable)?,
-        false => config.rebuild |= is_marked,
+        false => settings.rebuild |= is_marked,
     }
-    let started = match start::open(config) {
+    let started = match start::open(settings) {
         Ok(started) if is_asked && started.journal.is_some() => return Ok((started, true)),
         Err(error) if is_asked && needs_rebuild(&error) => {
-            log::warn!("{}: {error}", config.name);
+            log::warn!("{}: {error}", settings.name);
             let disk = StdDisk::open(&dir).map_err(unusable)?;
-            await_consent(config, &disk, RebuildReason::Unusable).map_err(unusable)?;
-            set_aside::put_aside(&dir).and_then(|()| mark(config)).map_err(unusable)?;
+            await_consent(settings, &disk, RebuildReason::Unusable).map_err(unusable)?;
+            set_aside::put_aside(&dir, &settings.extras.files)
+                .and_then(|()| mark(settings))
+                .map_err(unusable)?;
             drop(disk);
-            start::open(config)?
+            start::open(settings)?
         }
-        Err(error @ StartError::Journal(WalError::Damaged { .. })) if config.repair => {
-            if let Err(reason) = repair(config, &error) {
-                log::warn!("{}: this node can't repair itself: {reason}", config.name);
+        Err(error @ StartError::Journal(WalError::Damaged { .. })) if settings.repair => {
+            if let Err(reason) = repair(settings, &error) {
+                log::warn!("{}: this node can't repair itself: {reason}", settings.name);
                 return Err(error);
             }
-            config.rebuild = true;
-            start::open(config)?
+            settings.rebuild = true;
+            start::open(settings)?
         }
         other => other?,
     };
     if is_asked && !dir.join(REBUILT).exists() {
-        mark(config).map_err(unusable)?;
+        mark(settings).map_err(unusable)?;
     }
     Ok((started, false))
 }
@@ -109,36 +111,36 @@ pub fn mark(config: &ServerConfig) -> io::Result<()> {
     small_file::write(dir, REBUILT, config.name.as_bytes(), None)
 }
 
-fn repair(config: &ServerConfig, damage: &StartError) -> io::Result<()> {
-    let dir = &config.data_dir;
+fn repair(settings: &Settings, damage: &StartError) -> io::Result<()> {
+    let dir = &settings.data_dir;
     let keys = KeyFile::load(dir)?.unwrap_or_default();
     if !keys.ring.is_demanded || keys.addresses.is_empty() {
         return Err(io::Error::other("it knows no other member of a cluster in format 2 or later"));
-    } else if set_aside::count_within(dir)? >= MAX_OLD_COPIES {
+    } else if set_aside::count_within(dir, &settings.extras.files)? >= MAX_OLD_COPIES {
         let reason = "it keeps the data of earlier repairs: check the disk, and delete old-…";
         return Err(io::Error::other(reason));
     }
     let disk = StdDisk::open(dir)?;
-    await_consent(config, &disk, RebuildReason::Damaged)?;
-    log::warn!("{}: repairing this node from the others, because of this: {damage}", config.name);
+    await_consent(settings, &disk, RebuildReason::Damaged)?;
+    log::warn!("{}: repairing this node from the others, because of this: {damage}", settings.name);
     // The files move within the directory, so that the mark is there at every moment.
-    mark(config)?;
-    let old = set_aside::move_aside(dir)?;
+    mark(settings)?;
+    let old = set_aside::move_aside(dir, &settings.extras.files)?;
     set_aside::announce(&old);
     File::open(dir)?.sync_all()
 }
 
 /// Asks until a leader agrees, for a node that can't run. Only a repair gives up.
-fn await_consent(config: &ServerConfig, disk: &StdDisk, reason: RebuildReason) -> io::Result<()> {
-    let keys = KeyFile::load(&config.data_dir).ok().flatten().unwrap_or_default();
+fn await_consent(settings: &Settings, disk: &StdDisk, reason: RebuildReason) -> io::Result<()> {
+    let keys = KeyFile::load(&settings.data_dir).ok().flatten().unwrap_or_default();
     let remembered = keys.addresses.clone();
-    let access = Access::new(config, disk.clone(), keys, Rc::default());
+    let access = Access::new(settings, disk.clone(), keys, Rc::default());
     let identity = Identity::load_node(disk);
     let own = Peer {
         node: identity.unwrap_or_else(|| NodeId(os::random_u128())),
         cluster: None,
-        name: config.name.clone(),
-        client_address: config.advertise.clone(),
+        name: settings.name.clone(),
+        client_address: settings.advertise.clone(),
         rebuild: true,
         member: identity.is_some(),
         program: Program::current(),
@@ -146,7 +148,7 @@ fn await_consent(config: &ServerConfig, disk: &StdDisk, reason: RebuildReason) -
         machine_limit_bytes: None,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let asking = keep_asking(&config.join, &remembered, &own, reason, &access);
+    let asking = keep_asking(&settings.join, &remembered, &own, reason, &access);
     let outcome = LocalSet::new().block_on(&runtime, asking);
     // This doesn't wait for a lookup of a host name that is still running.
     runtime.shutdown_background();

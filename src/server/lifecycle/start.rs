@@ -11,9 +11,8 @@ use crate::fsm::{Fsm, Limits};
 use crate::group::{self, Group, KeyChange, KeyRing, Peer, SnapshotInfo};
 use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
 use crate::request::security::{LoginMode, PasswordHash};
-use crate::server::config::ServerConfig;
 use crate::server::config::credentials::Credentials;
-use crate::server::config::extras::Extras;
+use crate::server::config::{ServerConfig, Settings};
 use crate::server::disk::discard::discard;
 use crate::server::disk::history::Keeper;
 use crate::server::disk::journal::{Unjoined, wal_config};
@@ -54,72 +53,78 @@ impl Started {
 
 /// Opens the data directory. If it is empty, the node creates a cluster of its own, or becomes a
 /// node that asks to join another one.
-pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
-    let unusable = |error| StartError::DataDir(config.data_dir.clone(), explain(error));
-    let has_seed = from_backup::has_seed(config)?;
+pub fn open(settings: &Settings) -> Result<Started, StartError> {
+    let unusable = |error| StartError::DataDir(settings.data_dir.clone(), explain(error));
+    let has_seed = from_backup::has_seed(settings)?;
     // No other node has heard of a cluster whose founder was killed before its journal existed.
     let is_half_founded = |it: Identity| it.founder && !it.has_journal;
-    let asks_again = || stored_identity(&config.data_dir).is_some_and(is_half_founded);
-    if !has_seed && !config.join.is_empty() && asks_again() {
-        let _lock = StdDisk::open(&config.data_dir).map_err(unusable)?;
-        set_aside::put_aside(&config.data_dir).map_err(unusable)?;
+    let asks_again = || stored_identity(&settings.data_dir).is_some_and(is_half_founded);
+    if !has_seed && !settings.join.is_empty() && asks_again() {
+        let _lock = StdDisk::open(&settings.data_dir).map_err(unusable)?;
+        set_aside::put_aside(&settings.data_dir, &settings.extras.files).map_err(unusable)?;
     }
     // The same is checked again below, with the directory locked. This check comes first, so that a
     // node that is refused doesn't leave a lock file behind.
-    let names = names_in(&config.data_dir).map_err(unusable)?;
+    let names = names_in(&settings.data_dir).map_err(unusable)?;
     if !has_seed && !names.iter().any(|name| name == Identity::NAME) {
-        check_may_be_used(config)?;
+        check_may_be_used(settings)?;
     }
     let calls = SystemCalls { discard, ..os::file_calls() };
-    let disk = StdDisk::open_with(&config.data_dir, calls).map_err(unusable)?;
+    let disk = StdDisk::open_with(&settings.data_dir, calls).map_err(unusable)?;
     // A node with a seed is a new one, and stores nothing until it founds or joins a cluster.
     let identity =
-        if has_seed { new_identity(config, false) } else { load_identity(config, &disk)? };
+        if has_seed { new_identity(settings, false) } else { load_identity(settings, &disk)? };
     if identity.founder && !identity.has_journal {
-        Extras::of(&config.data_dir).check_may_found()?;
+        settings.extras.check_may_found()?;
     }
     let keys = match has_seed {
         true => KeyFile::default(),
-        false => load_keys(config, &disk, &identity).map_err(unusable)?,
+        false => load_keys(settings, &disk, &identity).map_err(unusable)?,
     };
-    permissions::restrict(&config.data_dir);
+    permissions::restrict(&settings.data_dir);
     let own = Peer {
         node: identity.node,
         cluster: identity.cluster,
-        name: config.name.clone(),
-        client_address: config.advertise.clone(),
-        rebuild: config.rebuild,
+        name: settings.name.clone(),
+        client_address: settings.advertise.clone(),
+        rebuild: settings.rebuild,
         member: false,
         program: Program::current(),
-        run: config.run,
-        machine_limit_bytes: Some(config.machine_limit_bytes),
+        run: settings.run,
+        machine_limit_bytes: Some(settings.machine_limit_bytes),
     };
-    let history = Keeper::start(&disk, Extras::of(&config.data_dir).history, config.segment_bytes);
+    let history = Keeper::start(&disk, settings.extras.history, settings.segment_bytes);
     let (mut journal, mut unjoined) = (None, None);
     let (recovered, fsm, newest_snapshot) = match identity.cluster {
         Some(cluster) => {
-            let opened =
-                recover(config, &disk, identity, cluster, &Membership::default(), Format::NEWEST)?;
+            let opened = recover(
+                settings,
+                &disk,
+                identity,
+                cluster,
+                &Membership::default(),
+                Format::NEWEST,
+            )?;
             journal = Some(opened.wal);
             (opened.recovered, opened.fsm, opened.newest_snapshot)
         }
         None => {
-            let addresses = if config.join.is_empty() { &keys.addresses } else { &config.join };
+            let addresses = if settings.join.is_empty() { &keys.addresses } else { &settings.join };
             if !addresses.is_empty() {
-                log::info!("{}: looking for a cluster at {}", config.name, addresses.join(", "));
+                log::info!("{}: looking for a cluster at {}", settings.name, addresses.join(", "));
             }
-            let segment_bytes = config.segment_bytes;
+            let segment_bytes = settings.segment_bytes;
             unjoined = Some(Unjoined { disk: disk.clone(), identity, segment_bytes });
             (Recovered::default(), Fsm::new(Limits::default()), None)
         }
     };
-    let group = replica(config, own.node, own.cluster, recovered, fsm, newest_snapshot);
+    let group = replica(settings, own.node, own.cluster, recovered, fsm, newest_snapshot);
     if keys.ring.is_demanded && keys.ring.keys.is_empty() && !is_only_member(&group) {
         log::warn!(
             "{}: the file node-key is missing, so the members have to admit this node again; if \
              they have no leader, copy the file from one of them, and if none has it, run \
              `cached new-node-key` on one",
-            config.name
+            settings.name
         );
     }
     Ok(Started { group, journal, unjoined, own, disk, keys, history })
@@ -127,7 +132,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
 
 /// Makes a node without a cluster the founder of one with these voters.
 pub fn found(
-    config: &ServerConfig,
+    settings: &Settings,
     Unjoined { disk, identity, .. }: Unjoined,
     cluster: ClusterId,
     voters: &Membership,
@@ -136,41 +141,41 @@ pub fn found(
     let (node, founder) =
         (identity.node, Identity { cluster: Some(cluster), founder: true, ..identity });
     founder.save(&disk)?;
-    Ok(first_replica(config, node, recover(config, &disk, founder, cluster, voters, format)?))
+    Ok(first_replica(settings, node, recover(settings, &disk, founder, cluster, voters, format)?))
 }
 
 /// Builds the replica of a node that has just founded its cluster.
 pub(super) fn first_replica(
-    config: &ServerConfig,
+    settings: &Settings,
     node: NodeId,
     opened: storage::Opened<StdDisk>,
 ) -> (Wal<StdDisk>, Group) {
     let storage::Opened { wal, recovered, fsm, newest_snapshot } = opened;
-    let group = replica(config, node, Some(wal.cluster()), recovered, fsm, newest_snapshot);
+    let group = replica(settings, node, Some(wal.cluster()), recovered, fsm, newest_snapshot);
     (wal, group)
 }
 
 /// The settings of the group.
-pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) -> group::Config {
+pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> group::Config {
     let hashed = |it: &Credentials| (it.user.clone(), PasswordHash::of(&it.password.0));
-    let extras = Extras::of(&config.data_dir);
-    let defaults = group::Config::new(config.name.clone(), config.memory.bytes);
+    let extras = &settings.extras;
+    let defaults = group::Config::new(settings.name.clone(), settings.memory.bytes);
     group::Config {
         cluster,
-        sentinel_name: extras.sentinel_name.unwrap_or(defaults.sentinel_name),
-        shard: extras.shard,
+        sentinel_name: extras.sentinel_name.clone().unwrap_or(defaults.sentinel_name),
+        shard: extras.shard.clone(),
         requires_tls: extras.requires_peer_tls,
-        cluster_port: extras.listen_cluster.map_or(0, |it| address::port_of(&it)),
-        request_timeout: config.request_timeout,
-        snapshot_log_bytes: config.snapshot_log_bytes,
-        memory: config.memory,
-        default_memory_bytes: config.is_memory_default.then_some(config.memory.bytes),
-        machine_limit_bytes: config.machine_limit_bytes,
-        credentials: config.credentials.as_ref().map(hashed),
-        has_certificate: config.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
-        clock_note: cluster.and_then(|_| clock_file::load(&config.data_dir)),
-        run: config.run,
-        evidence: evidence_file::load_own(&config.data_dir).1,
+        cluster_port: extras.listen_cluster.as_deref().map_or(0, address::port_of),
+        request_timeout: settings.request_timeout,
+        snapshot_log_bytes: settings.snapshot_log_bytes,
+        memory: settings.memory,
+        default_memory_bytes: settings.is_memory_default.then_some(settings.memory.bytes),
+        machine_limit_bytes: settings.machine_limit_bytes,
+        credentials: settings.credentials.as_ref().map(hashed),
+        has_certificate: settings.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
+        clock_note: cluster.and_then(|_| clock_file::load(&settings.data_dir)),
+        run: settings.run,
+        evidence: evidence_file::load_own(&settings.data_dir).1,
         boot: os::boot_id(),
         built_ms: env!("RAFTCACHE_BUILT_MS").parse().expect("the build script has set a number"),
         interpreter: Some(crate::group::Interpreter::new(Some(crate::server::system::uptime))),
@@ -190,7 +195,7 @@ pub(super) fn first_member(config: &ServerConfig) -> Member {
 }
 
 fn replica(
-    config: &ServerConfig,
+    settings: &Settings,
     node: NodeId,
     cluster: Option<ClusterId>,
     recovered: Recovered,
@@ -198,9 +203,10 @@ fn replica(
     newest_snapshot: Option<SnapshotInfo>,
 ) -> Group {
     let seed = os::random_u128() as u64;
-    let raft_config = raft::Config { read_mode: config.read_mode, ..raft::Config::new(node, seed) };
+    let raft_config =
+        raft::Config { read_mode: settings.read_mode, ..raft::Config::new(node, seed) };
     let raft = Raft::new(raft_config, recovered, os::now().time);
-    Group::new(group_config(config, cluster), raft, fsm, newest_snapshot)
+    Group::new(group_config(settings, cluster), raft, fsm, newest_snapshot)
 }
 
 /// Returns the identity in a directory, if it has one that can be read. This creates nothing.
@@ -245,20 +251,20 @@ fn load_keys(config: &ServerConfig, disk: &StdDisk, identity: &Identity) -> io::
 /// Opens the journal of a member. If the node has just created its cluster, the journal gets its
 /// first entries, which name the node itself and these `voters`.
 fn recover(
-    config: &ServerConfig,
+    settings: &Settings,
     disk: &StdDisk,
     mut identity: Identity,
     cluster: ClusterId,
     voters: &Membership,
     format: Format,
 ) -> Result<storage::Opened<StdDisk>, WalError> {
-    let journal = wal_config(&identity, cluster, config.segment_bytes);
+    let journal = wal_config(&identity, cluster, settings.segment_bytes);
     let listed = voters.get(identity.node).cloned();
     let founding = || storage::Founding {
-        member: listed.unwrap_or_else(|| first_member(config)),
+        member: listed.unwrap_or_else(|| first_member(settings)),
         format,
         secret: Secret(os::random_u128()),
-        users: group_config(config, Some(cluster)).founding_changes(),
+        users: group_config(settings, Some(cluster)).founding_changes(),
     };
     storage::open_with_voters(disk, &mut identity, journal, founding, voters.clone())
 }
@@ -299,21 +305,21 @@ pub(super) fn new_identity(config: &ServerConfig, founds: bool) -> Identity {
 }
 
 /// Loads the identity from the data directory, or creates one if the directory is unused.
-fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, StartError> {
-    let (dir, founds) = (|| config.data_dir.clone(), config.founds_alone());
+fn load_identity(settings: &Settings, disk: &StdDisk) -> Result<Identity, StartError> {
+    let (dir, founds) = (|| settings.data_dir.clone(), settings.founds_alone());
     match Identity::load(disk)? {
-        Some(identity) if identity.name != config.name => Err(StartError::OtherName {
+        Some(identity) if identity.name != settings.name => Err(StartError::OtherName {
             dir: dir(),
             theirs: identity.name,
-            ours: config.name.clone(),
+            ours: settings.name.clone(),
         }),
         // Another cluster may have this node in its log already, so it can't create a cluster of
         // its own.
         Some(identity) if identity.cluster.is_none() && founds => Err(StartError::Unjoined(dir())),
         Some(identity) => Ok(identity),
         None => {
-            check_may_be_used(config)?;
-            let identity = new_identity(config, founds);
+            check_may_be_used(settings)?;
+            let identity = new_identity(settings, founds);
             identity.save(disk)?;
             Ok(identity)
         }
@@ -323,16 +329,16 @@ fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, Star
 /// Checks whether a directory without an identity may be used. Even a node that joins a cluster
 /// needs an empty one: the files may belong to a member that has lost its identity, and the cluster
 /// would remove that member when the node joins under its name.
-fn check_may_be_used(config: &ServerConfig) -> Result<(), StartError> {
-    let names = own_names(&config.data_dir)?;
+fn check_may_be_used(settings: &Settings) -> Result<(), StartError> {
+    let names = own_names(&settings.data_dir, &settings.extras.files)?;
     match unexpected_file(&names) {
         _ if names.iter().any(|name| name == "raft.db") => {
-            Err(StartError::OfAnotherProgram(config.data_dir.clone()))
+            Err(StartError::OfAnotherProgram(settings.data_dir.clone()))
         }
-        Some(name) => Err(StartError::Occupied(config.data_dir.clone(), name.clone())),
-        None if config.founds_alone() && !config.bootstrap => {
-            Extras::of(&config.data_dir).check_may_found()?;
-            Err(StartError::Empty(config.data_dir.clone()))
+        Some(name) => Err(StartError::Occupied(settings.data_dir.clone(), name.clone())),
+        None if settings.founds_alone() && !settings.bootstrap => {
+            settings.extras.check_may_found()?;
+            Err(StartError::Empty(settings.data_dir.clone()))
         }
         None => Ok(()),
     }
@@ -358,7 +364,7 @@ mod tests {
     use crate::server::disk::key_file;
     use crate::server::lifecycle::rebuild;
 
-    fn config(dir: &Path, args: &[&str]) -> ServerConfig {
+    fn config(dir: &Path, args: &[&str]) -> Settings {
         let dir = ["cached", "--id", "a", "--data-dir", dir.to_str().unwrap()];
         let args = dir.into_iter().chain(args.iter().copied());
         Flags::try_parse_from(args).unwrap().try_into().unwrap()
@@ -366,10 +372,11 @@ mod tests {
 
     /// With `--rebuild`, this does what the consent of a leader leads to.
     fn start(dir: &Path, args: &[&str]) -> Result<Started, StartError> {
+        let settings = config(dir, args);
         if args.contains(&"--rebuild") && stored_identity(dir).is_some_and(|it| it.has_journal) {
-            set_aside::put_aside(dir).unwrap();
+            set_aside::put_aside(dir, &settings.extras.files).unwrap();
         }
-        open(&config(dir, args))
+        open(&settings)
     }
 
     fn is_newcomer(started: &Started) -> bool {
@@ -500,7 +507,7 @@ mod tests {
             std::fs::create_dir(&found).unwrap();
             std::fs::set_permissions(&found, PermissionsExt::from_mode(0o755)).unwrap();
             drop(start(dir, &[]).unwrap());
-            set_aside::move_aside(dir).unwrap();
+            set_aside::move_aside(dir, &[]).unwrap();
             assert_eq!(found.metadata().unwrap().permissions().mode() & 0o777, 0o755, "{name}");
             std::fs::write(dir.join(".profile"), "").unwrap();
             assert!(matches!(start(dir, &[]), Err(StartError::Occupied(..))), "{name}");

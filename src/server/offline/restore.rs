@@ -18,7 +18,7 @@ use crate::fsm::Fsm;
 use crate::group::Evidence;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Membership, Payload, Term};
-use crate::server::config::extras::Extras;
+use crate::server::config::Flags;
 use crate::server::disk::evidence_file;
 use crate::server::disk::set_aside::{own_names, unexpected_file};
 use crate::server::lifecycle::{from_backup, old_members};
@@ -64,9 +64,8 @@ impl Restore {
         };
         let mut reader = backup::open(source, &name).map_err(|it| backup::explain(&it))?;
         let disk = lock(&self.data_dir)?;
-        Extras::of_variables().register(&self.data_dir);
-        let mut names =
-            own_names(&self.data_dir).map_err(|error| format!("cannot read {dir}: {error}"))?;
+        let mut names = own_names(&self.data_dir, &Flags::files_in_variables())
+            .map_err(|error| format!("cannot read {dir}: {error}"))?;
         names.retain(|name| name != UNFINISHED_SEED);
         if let Some(found) = unexpected_file(&names) {
             return Err(format!(

@@ -50,7 +50,7 @@ use crate::protocol::peer::{Stage, Standing};
 use crate::raft::{ClusterId, Membership};
 use crate::request::{ErrorKind, Reply};
 use crate::router::Router;
-use crate::server::config::ServerConfig;
+use crate::server::config::Settings;
 use crate::server::config::addresses::{parse_join_address, refuse_password};
 use crate::server::disk::journal::Journal;
 use crate::server::peers::Peers;
@@ -168,7 +168,7 @@ pub fn holdings(group: &Group) -> Holdings {
 
 /// Acts on the `--join` list of a node.
 pub struct Founder {
-    config: ServerConfig,
+    settings: Settings,
     own: Own,
     shared: Rc<Shared>,
     peers: Rc<Peers>,
@@ -179,7 +179,7 @@ pub struct Founder {
 impl Founder {
     /// Starts the task that brings this node into a cluster, and then lets `joiner` keep it there.
     pub fn start(
-        config: &ServerConfig,
+        settings: &Settings,
         joiner: Joiner,
         shared: Rc<Shared>,
         peers: Rc<Peers>,
@@ -188,20 +188,21 @@ impl Founder {
     ) -> Rc<Self> {
         // A rebuilt node that remembers members asks those. It has held data, so it founds nothing.
         let is_rebuilt = peers.access.cluster().is_none() && !joiner.remembered.is_empty();
-        let is_willing = config.bootstrap && !config.rebuild && !is_rebuilt;
+        let is_willing = settings.bootstrap && !settings.rebuild && !is_rebuilt;
         let own =
-            Own { node: peers.own().node.0, is_willing, is_closed: config.credentials.is_some() };
-        let mut list = config.join.join(",").replace(char::is_control, "");
+            Own { node: peers.own().node.0, is_willing, is_closed: settings.credentials.is_some() };
+        let mut list = settings.join.join(",").replace(char::is_control, "");
         list.truncate(list.floor_char_boundary(Standing::TEXT_LIMIT_BYTES));
         shared.list.replace(list);
         // The digest follows once the seed is read. Until then, other restored nodes wait.
-        let is_restored = config.data_dir.join(SEED).exists();
+        let is_restored = settings.data_dir.join(SEED).exists();
         shared.stage.replace(match is_restored {
             true => Restored::default().stage(0),
             false => decide(own, &[], &[], None).1,
         });
         shared.calls.begin_listening();
-        let founder = Rc::new(Self { config: config.clone(), own, shared, peers, journal, router });
+        let founder =
+            Rc::new(Self { settings: settings.clone(), own, shared, peers, journal, router });
         let task = Rc::clone(&founder);
         spawn_local(async move {
             if is_restored && !task.use_seed().await {
@@ -224,14 +225,14 @@ impl Founder {
     async fn survey(&self) -> Vec<Answer> {
         let original = self.shared.calls.original.get();
         let is_original = |node: &Standing| matches!(node.stage, Stage::Joined { cluster, .. } if Some(ClusterId(cluster)) == original);
-        let mut answers = survey(&self.config.join, &self.shared, &self.peers).await;
+        let mut answers = survey(&self.settings.join, &self.shared, &self.peers).await;
         answers.retain(|it| !it.nodes.as_ref().is_ok_and(|nodes| nodes.iter().all(is_original)));
         answers
     }
 
     /// Whether a cluster that knows this address has had the time to call.
     fn has_listened(&self) -> bool {
-        self.config.join.is_empty() || !self.shared.calls.is_listening()
+        self.settings.join.is_empty() || !self.shared.calls.is_listening()
     }
 
     async fn wait_for_cluster(&self, joiner: &Joiner) {
@@ -274,7 +275,7 @@ impl Founder {
             Decision::Found(voters) => return self.found(voters).await.err(),
             Decision::Agree(reason) | Decision::Wait(reason) => return Some(reason.clone()),
             Decision::Join(addresses) => addresses,
-            Decision::Unlisted => &self.config.join,
+            Decision::Unlisted => &self.settings.join,
         };
         joiner.log_once(joiner.ask_among(addresses.clone(), round).await);
         None
@@ -283,7 +284,7 @@ impl Founder {
     async fn found(&self, voters: &Membership) -> Result<(), String> {
         let (peers, access) = (&self.peers, &self.peers.access);
         let cluster = ClusterId(os::random_u128());
-        let ring = start::first_ring(&self.config, cluster);
+        let ring = start::first_ring(&self.settings, cluster);
         access.update(|file| file.ring = ring.clone()).await?;
         let nodes: Vec<_> = voters.voters().map(|node| node.0).collect();
         let mut format = Format::NEWEST;
@@ -294,7 +295,7 @@ impl Founder {
             let offered = offer((node, &member.peer_address), &nodes, &ring, peers).await;
             offered.map_err(|error| explain_failure(&member.peer_address, &error))?;
         }
-        let write = |dir| start::found(&self.config, dir, cluster, voters, format);
+        let write = |dir| start::found(&self.settings, dir, cluster, voters, format);
         if access.ring() == ring
             && !self.shared.is_stopping.get()
             && let Some(group) = self.journal.begin(write)
@@ -306,18 +307,18 @@ impl Founder {
 
     /// Replaces the empty replica by one that has read the journal of the new cluster.
     fn replace_replica(&self, group: Group, ring: KeyRing) {
-        let (config, peers, cluster) = (&self.config, &self.peers, ClusterId(ring.cluster));
+        let (settings, peers, cluster) = (&self.settings, &self.peers, ClusterId(ring.cluster));
         peers.access.observe(&group);
         let mut old = self.router.replace(Router::new(group));
         // A turn after all their deadlines ends the requests that wait in the old replica.
-        let late = || Now { time: os::now().time + 2 * config.request_timeout, ..os::now() };
+        let late = || Now { time: os::now().time + 2 * settings.request_timeout, ..os::now() };
         self.shared.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
         self.shared.has_log.set(true);
         peers.bind(cluster);
         // The new replica has to be told all that the old one was told.
         peers.inbox.submit(Input::ClockSynchronised(os::is_clock_synchronised()));
         peers.inbox.submit(Input::NodeKey(Box::new(KeyReport::Stored(ring))));
-        if old.group().memory_limit() != config.memory {
+        if old.group().memory_limit() != settings.memory {
             peers.inbox.submit(Input::MemoryLimit(old.group().memory_limit()));
         }
     }
@@ -343,7 +344,7 @@ impl Founder {
     }
 
     async fn await_founding(&self) -> Reply {
-        let deadline = Instant::now() + self.config.request_timeout;
+        let deadline = Instant::now() + self.settings.request_timeout;
         while self.is_waiting() {
             if Instant::now() >= deadline {
                 let reason = "the cluster isn't founded yet, but may still be: check its status";
@@ -356,7 +357,7 @@ impl Founder {
 
     async fn leave_out(&self, without: &[String]) -> Result<(), String> {
         refuse_password("--without", &without.join(","))?;
-        let (shared, list) = (&self.shared, &self.config.join);
+        let (shared, list) = (&self.shared, &self.settings.join);
         if shared.is_restored() {
             return Err("this node is restored, and leaves silent nodes out by itself".to_owned());
         }
@@ -377,7 +378,7 @@ impl Founder {
             Decision::Unlisted => return Err("--join doesn't name this node itself".to_owned()),
             Decision::Wait(reason) => return Err(reason),
         }
-        log::warn!("{}: told to found a cluster without {}", self.config.name, without.join(","));
+        log::warn!("{}: told to found a cluster without {}", self.settings.name, without.join(","));
         shared.without.replace(Some((without, Instant::now() + FORCED_FOR)));
         shared.survey_due.notify_one();
         Ok(())
@@ -390,7 +391,7 @@ impl Founder {
         loop {
             if let Some(cluster) = self.peers.access.cluster().filter(|_| self.knows_holdings()) {
                 let answers = self.survey().await;
-                for answer in answers.iter().filter(|_| self.config.bootstrap) {
+                for answer in answers.iter().filter(|_| self.settings.bootstrap) {
                     let mut listed = shared.listed.borrow_mut();
                     let name = listed.entry(answer.address.clone()).or_default();
                     answer.nodes.iter().flatten().for_each(|node| name.clone_from(&node.name));
@@ -398,15 +399,15 @@ impl Founder {
                 let is_closed = !self.peers.access.users().admits_any_node();
                 match review(Own { is_closed, ..self.own }, cluster.0, holdings(), &answers) {
                     // The next start would set the directory aside again, whatever it holds by then.
-                    Review::StartOver(_) if self.config.rebuild => {}
+                    Review::StartOver(_) if self.settings.rebuild => {}
                     Review::StartOver(reason) => {
-                        log::warn!("{}: starting over as a new node: {reason}", self.config.name);
+                        log::warn!("{}: starting over as a new node: {reason}", self.settings.name);
                         shared.starts_over.set(true);
                         return self.peers.inbox.request_turn();
                     }
                     Review::Warn(warning) => {
                         if shared.warning.replace(Some(warning.clone())).is_none() {
-                            log::warn!("{}: {warning}", self.config.name);
+                            log::warn!("{}: {warning}", self.settings.name);
                         }
                     }
                     Review::Stay => {

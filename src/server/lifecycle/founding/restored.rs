@@ -33,21 +33,21 @@ impl Founder {
             self.shared.stage.replace(Stage::Unwilling);
             return !self.shared.is_stopping.get();
         };
-        let file = self.config.data_dir.join(SEED).display().to_string();
+        let file = self.settings.data_dir.join(SEED).display().to_string();
         let error = WalError::Io { what: "found a cluster from it", file, source };
         self.journal.begin::<()>(|_| Err(error));
         false
     }
 
     async fn await_decision(&self) -> io::Result<()> {
-        let (shared, dir) = (&self.shared, &self.config.data_dir);
+        let (shared, dir) = (&self.shared, &self.settings.data_dir);
         let disk = self.peers.access.disk.as_ref().ok_or(io::ErrorKind::NotFound)?;
         let (mut seen, mut began_at) = (Sightings::default(), Instant::now());
         let (mut logged, mut log_at) = (String::new(), began_at + LOG_AFTER);
         let mut known = None;
         loop {
             disk.set_locked(false)?;
-            let Seed { restored, old_members, .. } = Seed::read(dir)?;
+            let Seed { restored, old_members, .. } = Seed::read_checked(&self.settings)?;
             let original = ClusterId(restored.original);
             if known.replace(restored) != Some(restored) {
                 (seen, began_at) = (Sightings::default(), Instant::now());
@@ -55,11 +55,11 @@ impl Founder {
                 shared.calls.original.set(restored.is_copy.then_some(original));
             }
             let mut answers = old_members::survey(original, &old_members).await;
-            answers.extend(super::survey(&self.config.join, shared, &self.peers).await);
+            answers.extend(super::survey(&self.settings.join, shared, &self.peers).await);
             let caller = shared
                 .calls
                 .caller(shared.calls.original.get())
-                .filter(|_| !self.config.join.is_empty());
+                .filter(|_| !self.settings.join.is_empty());
             let (step, stage) = restored.decide(
                 self.own.node,
                 &answers,
@@ -69,7 +69,8 @@ impl Founder {
             );
             shared.stage.replace(stage);
             // The operator may be repeating the command, or have done so during the survey.
-            let is_unchanged = || Seed::read(dir).is_ok_and(|it| it.restored == restored);
+            let is_unchanged =
+                || Seed::read_checked(&self.settings).is_ok_and(|it| it.restored == restored);
             let lock =
                 || !shared.is_stopping.get() && disk.set_locked(true).is_ok() && is_unchanged();
             match step {
@@ -77,13 +78,13 @@ impl Founder {
                     return self.found_from_seed(disk.clone(), restored.backup).await;
                 }
                 Restoring::Join if lock() => {
-                    return from_backup::give_up(&self.config, disk, NodeId(self.own.node));
+                    return from_backup::give_up(&self.settings, disk, NodeId(self.own.node));
                 }
                 Restoring::Hold if is_unchanged() => from_backup::hold(dir)?,
                 Restoring::Wait(reason) => {
                     let warning = format!("waiting to found the restored cluster: {reason}");
                     if warning != logged && Instant::now() >= log_at {
-                        log::warn!("{}: {warning}", self.config.name);
+                        log::warn!("{}: {warning}", self.settings.name);
                         (logged, log_at) = (warning.clone(), Instant::now() + LOG_INTERVAL);
                     }
                     shared.warning.replace(Some(warning));
@@ -97,15 +98,15 @@ impl Founder {
     /// Another thread copies and loads the data. If this node fell silent for that long, the next
     /// one with the same seed would found a cluster too.
     async fn found_from_seed(&self, disk: StdDisk, backup: u64) -> io::Result<()> {
-        let (config, node) = (self.config.clone(), NodeId(self.own.node));
+        let (settings, node) = (self.settings.clone(), NodeId(self.own.node));
         self.shared.warning.replace(Some("loading the restored data".to_owned()));
-        let found = move || from_backup::found_cluster(&config, &disk, node, backup);
+        let found = move || from_backup::found_cluster(&settings, &disk, node, backup);
         let (opened, ring) = spawn_blocking(found).await??;
         let stored = self.peers.access.update(|file| file.ring = ring.clone());
         stored.await.map_err(io::Error::other)?;
         if !self.shared.is_stopping.get()
             && let Some(group) =
-                self.journal.begin(|_| Ok(start::first_replica(&self.config, node, opened)))
+                self.journal.begin(|_| Ok(start::first_replica(&self.settings, node, opened)))
         {
             self.replace_replica(group, ring);
         }

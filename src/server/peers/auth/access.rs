@@ -12,9 +12,8 @@ use crate::format::Format;
 use crate::group::{Group, Input, KeyReport, KeyRing};
 use crate::protocol::peer::{Hello, trusts_unproved};
 use crate::raft::{ClusterId, EntryId};
-use crate::server::config::ServerConfig;
+use crate::server::config::Settings;
 use crate::server::config::credentials::Credentials;
-use crate::server::config::extras::Extras;
 use crate::server::disk::key_file::KeyFile;
 use crate::server::queues::inbox::Inbox;
 use crate::server::queues::own_requests::OwnRequests;
@@ -51,11 +50,11 @@ pub struct Access {
 
 impl Access {
     /// Starts with the key file of a data directory, and tells the replica its ring.
-    pub fn new(config: &ServerConfig, disk: StdDisk, saved: KeyFile, inbox: Rc<Inbox>) -> Self {
+    pub fn new(settings: &Settings, disk: StdDisk, saved: KeyFile, inbox: Rc<Inbox>) -> Self {
         let access = Self {
-            tls: config.tls.clone().filter(|tls| tls.serves_nodes()),
-            is_tls_only: Extras::of(&config.data_dir).requires_peer_tls,
-            credentials: config.credentials.clone(),
+            tls: settings.tls.clone().filter(|tls| tls.serves_nodes()),
+            is_tls_only: settings.extras.requires_peer_tls,
+            credentials: settings.credentials.clone(),
             requests: Rc::new(OwnRequests::new(Rc::clone(&inbox))),
             inbox,
             disk: Some(disk),

@@ -1,0 +1,82 @@
+//! The settings that a node runs with.
+//!
+//! Programs build [`ServerConfig`] field by field, so a new field there would break them. A new
+//! setting becomes a field of [`Extras`] instead. Inside the node, both travel as [`Settings`].
+
+use std::io;
+use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
+
+use super::{Flags, ServerConfig, mistakes};
+use crate::storage::history::retention::Limits;
+
+/// All settings of a node. It dereferences to its [`ServerConfig`], which has most of them.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    pub(super) config: ServerConfig,
+    pub(crate) extras: Extras,
+}
+
+impl Deref for Settings {
+    type Target = ServerConfig;
+
+    fn deref(&self) -> &ServerConfig {
+        &self.config
+    }
+}
+
+impl DerefMut for Settings {
+    fn deref_mut(&mut self) -> &mut ServerConfig {
+        &mut self.config
+    }
+}
+
+/// The settings for which [`ServerConfig`] has no field. The default is that of a node whose
+/// [`ServerConfig`] a program has built without flags.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Extras {
+    /// The files that flags name. They may lie in the data directory, and are never moved.
+    pub files: Vec<PathBuf>,
+    /// The sign that the node was meant to get a password, if it has got none.
+    pub missing_password: Option<&'static str>,
+    /// The warnings about flags that were probably mistyped.
+    pub mistakes: Vec<String>,
+    /// The value of `--sentinel-name`.
+    pub sentinel_name: Option<String>,
+    /// The value of `--listen-cluster`.
+    pub listen_cluster: Option<String>,
+    /// The value of `--shard`.
+    pub shard: Option<String>,
+    /// The values of `--history` and `--history-bytes`, if there is a history.
+    pub history: Option<Limits>,
+    /// Whether `--peer-tls` is `only`.
+    pub requires_peer_tls: bool,
+}
+
+impl Extras {
+    /// Takes the settings from the flags of a node.
+    pub(super) fn of_flags(flags: &Flags) -> Self {
+        let Flags { tls, credentials, log_file, clients, .. } = flags;
+        let files =
+            [log_file, &credentials.password_file, &tls.tls_cert, &tls.tls_key, &tls.tls_ca];
+        Self {
+            files: files.into_iter().flatten().cloned().collect(),
+            missing_password: credentials.missing_password(),
+            mistakes: mistakes::of_flags(flags),
+            sentinel_name: Some(clients.sentinel_name.clone()),
+            listen_cluster: clients.listen_cluster.clone(),
+            shard: clients.shard.clone(),
+            history: clients.history.limits(),
+            requires_peer_tls: clients.site.requires_peer_tls(),
+        }
+    }
+
+    /// Refuses to bootstrap a cluster that would lack authentication because a secret is missing.
+    pub fn check_may_found(&self) -> io::Result<()> {
+        let Some(reason) = self.missing_password else { return Ok(()) };
+        Err(io::Error::other(format!(
+            "{reason}, so a new cluster would be open to all clients: give the password in \
+             CACHED_PASSWORD or --password-file, or remove that setting to found an open cluster"
+        )))
+    }
+}
