@@ -27,7 +27,7 @@
 //! |---|---|---|
 //! | [`encoding`] | reads and writes little-endian fields, with limits; all our formats use it | – |
 //! | [`units`] | reads durations and sizes as people write them, like `10s` and `512mb` | – |
-//! | [`format`](mod@format) | the cluster format, and which versions read it; every module below may import it | `encoding` |
+//! | [`format`](mod@format) | the cluster format, its features, and which versions read it; every module below may import it | `encoding` |
 //! | [`collection`] | sorted rows, the one structure behind all value types; `commands`, `fsm` and `protocol` import it too | `encoding` |
 //! | `slots` | the slot of a key, and the map that gives slots to shards | `encoding` |
 //! | `types` | what a call does to its keys: hashes, lists, sets, streams and the rest; each module that imports `request` may import it too | `collection` `slots` `encoding` |
@@ -118,7 +118,8 @@
 //!   its row.
 //! - Old logs are applied again, and sessions keep replies. So once a format is released, the
 //!   effects, replies and spending of its commands change only with a new format. A new option needs
-//!   `options_since` in the row, and a test of `Data::format` where it is parsed.
+//!   `options_since` in the row, and a [`Feature`](format::Feature) that `Data::format` is asked for
+//!   where the option is parsed.
 //!
 //! A command about a connection or the node has the same kind of row, in `commands/connection/` or
 //! `commands/node/`. Its function returns a `Plan`; see `commands/plan.rs`.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use super::user::{Denial, User};
 use crate::encoding::{Malformed, Reader, Wire, digest};
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::mutants::{self, Mutant};
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, Rule, SecurityChange};
 
@@ -246,8 +246,8 @@ impl Users {
             SecurityChange::NewNodeKey => new.key_epoch = index,
             SecurityChange::RequireTls(is_required) => new.requires_tls = *is_required,
         }
-        let counts =
-            if mutants::on(Mutant::EndedLoginReturns) { false } else { format >= Format::V3 };
+        let counts = format.has(Feature::EndedLogins);
+        let counts = if mutants::on(Mutant::EndedLoginReturns) { false } else { counts };
         for user in new.users.iter_mut().filter(|user| counts && !user.is_on) {
             if self.get(user.id).is_some_and(|old| old.is_on) {
                 Arc::make_mut(user).times_off = user.times_off.wrapping_add(1);

@@ -11,7 +11,7 @@ use super::reply::shape::ReplyShape;
 use super::reply::writer::Writer;
 use crate::collection::Kind;
 use crate::encoding::parse_i64;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, parse_cursor};
 use crate::request::{
     Answer, Command, Consistency, EvictionOrder, Expiry, Key, Only, Request, Verb,
@@ -295,7 +295,7 @@ fn scan(call: &mut Invocation<'_>) -> PlanResult {
     let count = count.min(MAX_SCAN_COUNT) as u32;
     let db = call.state.settings.db;
     let (scan, type_matches) = match kind {
-        Some(Some(kind)) if call.node.format() >= Format::V3 => {
+        Some(Some(kind)) if call.node.format().has(Feature::ValueTypes) => {
             (Command::ScanKind { db, cursor, count, pattern, kind }, true)
         }
         // An earlier format has only strings.

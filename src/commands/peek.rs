@@ -3,7 +3,7 @@
 use super::plan::{Invocation, PlanResult, execute};
 use super::reply::shape::{self, ReplyShape};
 use super::reply::writer::Writer;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::request::command::offsets_between;
 use crate::request::syntax::{WRONG_TYPE, failed};
 use crate::request::{Answer, Command, Key};
@@ -31,7 +31,7 @@ impl Part {
 
     /// The command that reads this part. Before format 4, it has to read the whole value.
     pub fn read(self, call: &Invocation<'_>, key: Key) -> Command {
-        if call.node.format() < Format::V4 {
+        if !call.node.format().has(Feature::PartialReads) {
             return Command::Get(key);
         }
         Command::Peek { key, from: self.from, to: self.to }

@@ -40,7 +40,7 @@ use bytes::Bytes;
 
 use super::data::hash;
 use super::entries::limits::SessionLimits;
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::mutants::{self, Mutant};
 use crate::request::shards::receipts::{FIRST_BOOK, Receipt};
 use crate::request::{Reply, SessionStamp};
@@ -308,7 +308,7 @@ impl Sessions {
             }
             session.extend_window(id, sequence, limits.window);
             session.insert(id, sequence, bytes);
-            if format >= Format::V2 {
+            if format.has(Feature::SmallRepliesKept) {
                 session.make_room(id, sequence, limits.replies_bytes);
             } else {
                 session.drop_oldest_replies(id, limits.replies_bytes, |_| true);
@@ -358,7 +358,7 @@ impl Sessions {
     fn in_excess(&self, user: u64, limits: &SessionLimits, format: Format) -> Option<&ByUse> {
         let is_full = self.memory_bytes > limits.total_bytes;
         let format = if mutants::on(Mutant::SessionsOfOthersEvicted) { Format::V2 } else { format };
-        if format < Format::V3 {
+        if !format.has(Feature::SessionShares) {
             return (is_full || self.sessions.len() > limits.count).then_some(&self.by_use);
         }
         let own = self.shares.get(&user)?;

@@ -50,7 +50,7 @@ use super::sessions::Sessions;
 use super::state::{Fsm, contents_hash};
 use crate::acl::Users;
 use crate::encoding::{Malformed, Reader, Wire};
-use crate::format::{Format, Secret};
+use crate::format::{Feature, Format, Secret};
 use crate::mutants::{self, Mutant};
 use crate::request::{ElectionTimeout, SecurityChange};
 use crate::types::base::key::HIDDEN;
@@ -65,7 +65,7 @@ const HAS_ELECTION_TIMEOUT: u8 = 4;
 
 /// The number of databases in a head.
 fn databases_in(format: Format) -> usize {
-    usize::from(HIDDEN) + usize::from(format >= Format::V3)
+    usize::from(HIDDEN) + usize::from(format.has(Feature::HiddenDatabase))
 }
 
 /// Describes a snapshot, and holds everything except the items.
@@ -164,7 +164,7 @@ impl SnapshotHead {
     /// Appends the encoding of the head.
     pub fn encode(&self, buffer: &mut Vec<u8>) {
         buffer.put_u8(self.format.0);
-        if self.format >= Format::V2 {
+        if self.format.has(Feature::HashSecret) {
             Secret::encode(self.secret, buffer);
         }
         buffer.put_u64_le(self.applied);
@@ -195,7 +195,8 @@ impl SnapshotHead {
     pub fn decode(bytes: Bytes) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes.clone());
         let format = Format::decode(&mut reader)?;
-        let secret = if format >= Format::V2 { Secret::decode(&mut reader)? } else { None };
+        let secret =
+            if format.has(Feature::HashSecret) { Secret::decode(&mut reader)? } else { None };
         let (applied, log_time_ms, contents_hash) = (reader.u64()?, reader.u64()?, reader.u64()?);
         let mut totals = [Totals::default(); HIDDEN as usize + 1];
         for totals in &mut totals[..databases_in(format)] {
@@ -205,7 +206,8 @@ impl SnapshotHead {
         let mut sessions = Sessions::decode(&mut reader)?;
         let (mut wall_offset_ms, mut memory_settings, mut users) = (0, None, Arc::default());
         let announces = |reader: &Reader, byte| {
-            format >= Format::V2 && bytes.get(bytes.len() - reader.remaining()) == Some(&byte)
+            format.has(Feature::SnapshotSections)
+                && bytes.get(bytes.len() - reader.remaining()) == Some(&byte)
         };
         if announces(&reader, HAS_OFFSET) {
             (_, wall_offset_ms) = <(u8, i64)>::decode(&mut reader)?;
@@ -217,7 +219,7 @@ impl SnapshotHead {
         if announces(&reader, HAS_ELECTION_TIMEOUT) {
             election_timeout = Some(<(u8, ElectionTimeout)>::decode(&mut reader)?.1);
         }
-        if format >= Format::V2 && reader.remaining() > 0 {
+        if format.has(Feature::Users) && reader.remaining() > 0 {
             users = Users::decode(&mut reader)?.into();
             sessions.decode_owners(&mut reader)?;
         }

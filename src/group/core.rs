@@ -20,7 +20,7 @@ use super::snapshots::replay::ReplayTime;
 use super::time::log_clock::{ClockReading, LogClock, Now};
 use crate::acl::Users;
 use crate::encoding::Arena;
-use crate::format::{Format, Program};
+use crate::format::{Feature, Format, Program};
 use crate::fsm::{Action, Fsm, Origin, Proposal, to_log_ms};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
@@ -179,7 +179,8 @@ impl Core {
     /// What this node knows about log time, for a new leader.
     pub fn clock_reading(&self, now: Now) -> ClockReading {
         // Format 1 has no offset, so there only a start by the wall clocks corrects a large error.
-        let note = self.config.clock_note.filter(|_| self.latest_format() >= Format::V2);
+        let note =
+            self.config.clock_note.filter(|_| self.latest_format().has(Feature::ClockOffset));
         let note = if mutants::on(Mutant::ClockNoteIgnored) { None } else { note };
         let wall_ms = match note {
             Some(note) => note.guess_ms(now, self.config.boot),

@@ -14,7 +14,7 @@ use super::members::upgrade::explain_too_old;
 use super::time::clock_note::ClockNote;
 use super::time::log_clock::{AGREEMENT_MS, Now};
 use crate::acl::Users;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::{Fsm, to_wall_ms};
 use crate::raft::{EntryId, NodeId, Raft, Role, Time};
 use crate::request::call::pubsub;
@@ -257,7 +257,7 @@ impl Group {
     /// The note for the next start. `None` in format 1, and while this node isn't up to date.
     pub fn clock_note(&self, now: Now) -> Option<ClockNote> {
         let core = &self.core;
-        let is_known = core.is_current() && core.fsm.format() >= Format::V2;
+        let is_known = core.is_current() && core.fsm.format().has(Feature::ClockOffset);
         // A clock that went back has to be doubted after the next start, too.
         let doubted = core.config.clock_note.filter(|_| core.clock.ignores_wall);
         Some(ClockNote {

@@ -14,7 +14,7 @@ use super::host::{Host, Mode, Oom};
 use super::natives::sha1;
 use super::sandbox::{Sandbox, Source};
 use super::shebang;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::request::syntax::{NOT_AN_INTEGER, OUT_OF_MEMORY};
 use crate::request::{Call, Value};
 use crate::types::base::limit_errors::{LIBRARIES_TOO_LARGE, SOURCE_TOO_LONG};
@@ -123,7 +123,7 @@ impl Interpreter {
     /// Returns whether the text of a compiled script is stored, and keeps it from being evicted. Its
     /// age needs a check only if other texts have been stored since the last one.
     fn keep_stored(&mut self, digest: &Digest) -> Result<bool> {
-        if self.sandbox.guard().ask(|host| Ok(host.format()))? < Format::V4 {
+        if !self.sandbox.guard().ask(|host| Ok(host.format()))?.has(Feature::ScriptRenewal) {
             return Ok(self.own(&[b"_hasscript", digest])? != Value::Integer(0));
         }
         let texts = self.own(&[b"_findscript", digest])?;

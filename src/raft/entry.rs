@@ -17,7 +17,7 @@ use bytes::{BufMut, Bytes};
 
 use super::membership::Membership;
 use crate::encoding::{Malformed, Reader, put_bytes};
-use crate::format::{Format, Secret};
+use crate::format::{Feature, Format, Secret};
 
 /// The id of a node: a random number that its data directory got when it was created.
 ///
@@ -270,7 +270,7 @@ impl Entry {
                 let mut inner = Reader::new(bytes);
                 let (format, secret) = (Format::decode(&mut inner)?, Secret::decode(&mut inner)?);
                 inner.finish()?;
-                if format == Format::V1 {
+                if !format.has(Feature::FormatEntries) {
                     return Err(Malformed("no entry sets format 1"));
                 }
                 Payload::Format { format, secret }

@@ -2,7 +2,7 @@
 
 use super::command::{self, Command, Key};
 use super::many::Many;
-use crate::format::Format;
+use crate::format::{Feature, Format};
 
 #[cfg(doc)]
 use super::Reply;
@@ -28,7 +28,7 @@ pub const MAX_PARTS: usize = 100_000;
 /// The maximum size of the answers to a batch with writes. The reply to any batch that stays within
 /// it can be sent between nodes, and to a client of RESP. A part of the log's format.
 pub fn max_answer_bytes(format: Format) -> usize {
-    if format < Format::V2 { 64 << 20 } else { 128 << 20 }
+    if format.has(Feature::LargeBatches) { 128 << 20 } else { 64 << 20 }
 }
 
 /// Commands that are executed together, without other commands in between.
@@ -64,7 +64,11 @@ impl Batch {
 
     /// The lowest cluster format in which the batch may be executed.
     pub fn format(&self) -> Format {
-        let lowest = if self.parts() > FORMAT_1_PARTS { Format::V2 } else { Format::V1 };
+        let lowest = if self.parts() > FORMAT_1_PARTS {
+            Feature::LargeBatches.first_format()
+        } else {
+            Format::OLDEST
+        };
         self.commands.iter().map(Command::format).fold(lowest, Format::max)
     }
 

@@ -1,6 +1,6 @@
 //! Opening the data directory of a member, and turning a new node's directory into one.
 
-use crate::format::{Format, Secret};
+use crate::format::{Feature, Format, Secret};
 use crate::fsm::{Action, Fsm, Limits, Proposal};
 use crate::group::SnapshotInfo;
 use crate::raft::{
@@ -120,7 +120,7 @@ fn bootstrap<D: Disk>(
     let first = Entry { id: EntryId::new(1, 1), payload: Payload::Membership(membership) };
     let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
     let mut entries = vec![first];
-    if format >= Format::V2 {
+    if format.has(Feature::FormatEntries) {
         identity.format = format;
         identity.save(wal.disk())?;
         let payload = Payload::Format { format, secret: Some(secret) };

@@ -16,7 +16,7 @@ use super::base::words::Words;
 use crate::collection::Kind::Set;
 use crate::collection::{Name, Row, Rows};
 use crate::encoding::parse_i64;
-use crate::format::Format;
+use crate::format::Feature;
 
 commands! {
     static COMMANDS: [Definition];
@@ -220,7 +220,7 @@ fn intersection(data: &Data, mut sets: Vec<&Rows>) -> Outcome<Rows> {
 fn difference(data: &Data, sets: Vec<&Rows>) -> Outcome<Rows> {
     let (small, large): (Vec<&Rows>, Vec<&Rows>) =
         sets[1..].iter().partition(|set| set.len() < sets[0].len() / 2);
-    if small.len() < 2 || data.format < Format::V4 {
+    if small.len() < 2 || !data.format.has(Feature::UnitedDifference) {
         return select(data, &sets, false, usize::MAX);
     }
     let united = union(data, small)?;

@@ -37,7 +37,7 @@ use super::base::value::Value;
 use super::base::words::Words;
 use crate::collection::Kind::Stream;
 use crate::collection::Rows;
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use removal::{Policy, Removal};
 
 commands! {
@@ -195,7 +195,8 @@ impl Options {
     fn parse(words: &Words, format: Format) -> Outcome<Self> {
         let (mut options, mut i) = (Self::default(), 2);
         loop {
-            let takes_policy = format >= Format::V4 && options.policy.is_none();
+            let takes_policy =
+                format.has(Feature::StreamDeletePolicies) && options.policy.is_none();
             match (&words.keyword(i)[..], i + 1 < words.len()) {
                 (b"maxlen" | b"minid", true) if options.keep.is_some() => {
                     return Err("ERR syntax error, MAXLEN and MINID options at the same time are \
@@ -232,7 +233,11 @@ impl Options {
     }
 
     fn format(words: &Words) -> Format {
-        if Self::policy_of(words).is_some() { Format::V4 } else { Format::V3 }
+        if Self::policy_of(words).is_some() {
+            Feature::StreamDeletePolicies.first_format()
+        } else {
+            Format::V3
+        }
     }
 
     fn most_visited(words: &Words) -> usize {

@@ -40,7 +40,7 @@ use bytes::{BufMut, Bytes};
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
 use crate::encoding::{Malformed, Reader, put_bytes};
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::raft::{ClusterId, NodeId};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTNODE");
@@ -102,7 +102,7 @@ impl Identity {
 
     /// Replaces the identity, durably.
     pub fn save<D: Disk>(&self, disk: &D) -> Result<()> {
-        if self.format == Format::V1 {
+        if !self.format.has(Feature::MarkedIdentity) {
             return self.write(disk, Self::NAME);
         }
         self.write(disk, SECOND_FILE)?;
@@ -115,7 +115,7 @@ impl Identity {
 
     /// Records durably that the directory may hold files of this format. The mark is never lowered.
     pub fn mark<D: Disk>(disk: &D, format: Format) -> Result<()> {
-        if format == Format::V1 {
+        if !format.has(Feature::MarkedIdentity) {
             return Ok(());
         }
         let _guard = MARKING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -196,7 +196,7 @@ impl Identity {
 fn checked_body(bytes: Bytes) -> Result<(Format, Bytes), Malformed> {
     let mut reader = Reader::new(bytes);
     reader.u64()?;
-    let format = u8::try_from(reader.u32()?).ok().map(Format).filter(|&it| it >= Format::V1);
+    let format = u8::try_from(reader.u32()?).ok().map(Format).filter(|&it| it >= Format::OLDEST);
     let format = format.ok_or(Malformed("the file has an invalid format"))?;
     let (crc, body) = (reader.u32()?, reader.take(reader.remaining())?);
     if crc != checksum(format, &body) {

@@ -46,7 +46,7 @@ use super::error::{Context, Result, WalError};
 use super::stream::UNKNOWN_SIZE;
 use super::temporary_file::TemporaryFile;
 use crate::encoding::{Malformed, Reader, put_bytes};
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::raft::{ClusterId, EntryId, Index, SnapshotMeta};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTSNAP");
@@ -141,7 +141,8 @@ impl<D: Disk> SnapshotWriter<D> {
 
     /// Compresses the blocks, if all programs that read this format can expand them.
     pub fn in_format(self, format: Format) -> Self {
-        Self { compressor: Compressor::new(1).ok().filter(|_| format >= Format::V3), ..self }
+        let may_compress = format.has(Feature::CompressedSnapshots);
+        Self { compressor: Compressor::new(1).ok().filter(|_| may_compress), ..self }
     }
 
     /// Adds a block.

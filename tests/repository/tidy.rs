@@ -407,6 +407,65 @@ fn code_for_single_operating_systems_is_in_one_file() {
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
+/// TEMPORARY: these places still compare formats by number. Delete this list once they don't.
+const NOT_YET_CONVERTED: [&str; 4] =
+    ["src/router/", "src/group/requests/", "src/group/group.rs", "src/shards/"];
+
+/// Whether a line of code compares a format with a numbered one, or with a number.
+fn compares_format(line: &str) -> bool {
+    const OPERATORS: [&str; 6] = [" < ", " <= ", " > ", " >= ", " == ", " != "];
+    const OTHER_WAYS: [&str; 5] = ["..", "..=", ".min(", ".max(", ".clamp("];
+    let line = line.replace("crate::", "").replace("format::", "").replace("Some(", "");
+    let is_compared = |(at, name): (usize, &str)| {
+        let before = &line[..at];
+        let after = line[at + name.len()..].trim_start_matches(|c: char| c.is_ascii_digit());
+        let is_asked = before.contains("explain_too_old(") || before.contains("matches!(");
+        let mut ways = OPERATORS.iter().chain(&OTHER_WAYS);
+        is_asked || ways.any(|way| before.ends_with(way) || after.starts_with(way))
+    };
+    let compares_number = |number: &&str| {
+        OPERATORS.iter().any(|operator| line.contains(&format!("{number}{operator}")))
+    };
+    line.match_indices("Format::V").any(is_compared)
+        || ["format.0", "format().0", "reads.0"].iter().any(compares_number)
+}
+
+/// A number doesn't say why the format matters, and the places that must agree can't be found by it.
+#[test]
+fn code_asks_for_a_feature_and_not_for_the_number_of_a_format() {
+    let mut wrong = Vec::new();
+    for file in ["src", "tools/cachecli"].into_iter().flat_map(sources) {
+        let name = short(&file);
+        if name == "src/format.rs" || name.contains("/tests") {
+            continue;
+        }
+        if NOT_YET_CONVERTED.iter().any(|place| name.starts_with(place)) {
+            continue;
+        }
+        for (line, _) in code(&file).iter().filter(|(_, text)| compares_format(text)) {
+            wrong.push(format!("{name}:{line}: ask `format.has(Feature::…)`; see src/format.rs"));
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
+fn comparisons_of_formats_are_found() {
+    for line in [
+        "if core.latest_format() >= Format::V2 {",
+        "crate::format::Format::V4 > format",
+        "raft.format() >= Some(Format::V2)",
+        "(Format::V2..Format::V5).contains(&format)",
+        "program.explain_too_old(name, Format::V2)",
+        "self.format.0 < 3",
+    ] {
+        assert!(compares_format(line), "{line}");
+    }
+    for line in ["since: Format::V4 => Query(find)", "Self::Many(_) => Format::V2,"] {
+        assert!(!compares_format(line), "{line}");
+    }
+}
+
 /// A look-up in that map can miss, and then silently gives the defaults.
 #[test]
 fn only_run_reads_the_global_map_of_settings() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raftcache::client::{Client, Error};
-use raftcache::format::Format;
+use raftcache::format::Feature;
 use raftcache::request::shards::{CROSSSLOT, Shard, ShardId, slot_of};
 use raftcache::request::{Answer, Batch, Command, Consistency, MemberInfo, Reply, Request, Value};
 
@@ -18,7 +18,7 @@ use crate::status::PATIENCE;
 pub async fn shards(session: &Session) -> Result<(ShardId, Vec<Shard>), Error> {
     let client = &mut session.options.client(&[session.client.address()]);
     // Older versions close the connection at a request that they don't know.
-    if !client.version().await.is_ok_and(|it| it.format >= Format::V3) {
+    if !client.version().await.is_ok_and(|it| it.format.has(Feature::Shards)) {
         return Ok(Default::default());
     }
     match map_at(client).await {

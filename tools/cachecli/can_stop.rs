@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use raftcache::client::Error;
-use raftcache::format::Format;
+use raftcache::format::Feature;
 use raftcache::request::{
     MemberInfo, Problem, Reply, Request, RoleName, Severity, Status, spare_voters,
 };
@@ -169,7 +169,7 @@ async fn ask_problems(
     let mut client = options.client(&[&member.client_address]).with_timeout(PATIENCE);
     let node = ask(options, member).await;
     let status = node.status?;
-    if node.version.is_none_or(|it| it.program.reads >= Format::V3)
+    if node.version.is_none_or(|it| it.program.reads.has(Feature::ProblemReports))
         && let Reply::Problems(problems) = client.call(Request::Problems).await?
     {
         return Ok((status, problems));

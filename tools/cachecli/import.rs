@@ -47,7 +47,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::Client;
-use raftcache::format::Format;
+use raftcache::format::Feature;
 use raftcache::request::call::ImportMode;
 use raftcache::request::shards::{Map, Shard};
 use serde_json::json;
@@ -190,7 +190,7 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
 async fn has_format_4(session: &mut Session, plan: &Import) -> Result<bool, Failure> {
     let advice = "needs format 4: run `cachecli upgrade` once all nodes run 0.4 or later";
     match session.client.version().await {
-        Ok(version) if version.format >= Format::V4 => Ok(true),
+        Ok(version) if version.format.has(Feature::ImportGuard) => Ok(true),
         Ok(_) if plan.read_only => Err(Failure::Condition(format!("--read-only {advice}"))),
         Ok(_) if plan.follow => {
             examine::warn(format!("noticing a client that writes here too early {advice}"));
@@ -204,7 +204,7 @@ async fn has_format_4(session: &mut Session, plan: &Import) -> Result<bool, Fail
 /// Whether all shards are known to have format 5, so that no node of version 0.4 can lead one.
 async fn has_format_5(session: &mut Session, shards: &[Shard]) -> bool {
     let has_it = async |client: &mut Client| {
-        client.version().await.is_ok_and(|version| version.format >= Format::V5)
+        client.version().await.is_ok_and(|version| version.format.has(Feature::ReplyLimitAtLeader))
     };
     for shard in shards.iter().filter(|shard| !shard.slots.is_empty()) {
         if !has_it(&mut client_of(&session.options, shard)).await {

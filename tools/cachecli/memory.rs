@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raftcache::format::Format;
+use raftcache::format::{Feature, Format};
 use raftcache::request::EvictionPolicy;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -14,7 +14,7 @@ const MAX_REPLY_BYTES: u64 = 256;
 
 /// Whether each node has its own memory settings in this format.
 pub fn are_per_node(format: Format) -> bool {
-    format < Format::V2
+    !format.has(Feature::ClusterSettings)
 }
 
 /// Asks a node for its eviction policy. The status of version 0.1 doesn't have it, so this uses the

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use raftcache::client::{Client, Error};
-use raftcache::format::{Format, Program};
+use raftcache::format::{Feature, Program};
 use raftcache::request::shards::Shard;
 use raftcache::request::{ErrorKind, EvictionPolicy, MemberInfo, Security, Status, Version};
 use serde_json::{Value, json};
@@ -136,7 +136,7 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         policy = asked.await.ok().flatten();
     }
     let mut info = String::new();
-    if version.as_ref().is_some_and(|it| it.program.reads >= Format::V4) {
+    if version.as_ref().is_some_and(|it| it.program.reads.has(Feature::History)) {
         info = ask_info(&mut client).await.unwrap_or_default();
     }
     let since_s = number_in(&info, "raft_history_since").filter(|&seconds| seconds > 0);

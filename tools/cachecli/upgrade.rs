@@ -1,7 +1,7 @@
 //! `upgrade`, and finding out which version a node runs.
 
 use raftcache::client::{Client, Error};
-use raftcache::format::{Format, Program};
+use raftcache::format::{Feature, Format, Program};
 use raftcache::request::shards::Shard;
 use raftcache::request::{ErrorKind, Upgrade, Version};
 use serde_json::json;
@@ -80,7 +80,8 @@ async fn refuse_first_version(session: &mut Session) -> Result<(), Error> {
     if names.is_empty() {
         names.push(address);
     }
-    let reasons =
-        names.iter().filter_map(|name| Program::first().explain_too_old(name, Format::V2));
+    let reasons = names.iter().filter_map(|name| {
+        Program::first().explain_too_old(name, Feature::FormatEntries.first_format())
+    });
     Err(Error::Refused(ErrorKind::Refused, reasons.collect::<Vec<_>>().join("; ")))
 }

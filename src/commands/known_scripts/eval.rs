@@ -3,7 +3,7 @@
 use super::texts::LoadedTexts;
 use crate::commands::plan::{Invocation, Plan, PlanResult};
 use crate::commands::reply::shape;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::request::{Answer, Command, Value};
 use crate::types::hidden::scripts::{NO_SCRIPT, key_count};
 
@@ -17,7 +17,7 @@ pub fn without_lua(call: &mut Invocation<'_>) -> Option<PlanResult> {
     }
     // Only this connection knows a text that it has loaded before the upgrade.
     let by_digest = call.spec.name.starts_with("evalsha");
-    if call.node.format() >= Format::V3 && !(by_digest && call.state.scripts.has(&call[1])) {
+    if call.node.format().has(Feature::Lua) && !(by_digest && call.state.scripts.has(&call[1])) {
         return (call.spec.name == "script|exists").then(|| stored_or_known(call));
     }
     Some(match call.spec.name {

@@ -8,7 +8,7 @@ use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, mi
 use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::Writer;
 use crate::encoding::Wire;
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::request::Answer;
 use crate::request::sentinel::{host_and_port, long_id};
 use crate::request::shards::{Node, Order, Overview, SLOTS, Shard, result_of, slot_of};
@@ -101,7 +101,7 @@ fn unsupported(call: &mut Invocation<'_>) -> PlanResult {
 fn describe(call: &mut Invocation<'_>, write: fn(&Overview, &mut Writer<'_>)) -> PlanResult {
     if !call.state.knows_slots || call.state.is_in_transaction() {
         return unsupported(call);
-    } else if call.node.node_info().format < Format::V3 {
+    } else if !call.node.node_info().format.has(Feature::Shards) {
         return Err("CLUSTERDOWN this port needs cluster format 3: run `cachecli upgrade`".into());
     }
     let resume = move |answers: &[Answer], out: &mut Writer<'_>| {

@@ -13,7 +13,7 @@ use crate::commands::context::node_context::{ClientSettings, NodeContext, PERCEN
 use crate::commands::context::slow_log::LatencySettings;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_request};
 use crate::encoding::parse_i64;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::request::notification::{ALL_SHARDS, Classes, SETTING};
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::tracking::Note;
@@ -82,7 +82,9 @@ fn settings(call: &Invocation<'_>) -> Vec<(&'static str, String)> {
         ("timeout", idle_timeout_s.to_string()),
     ];
     let ignored = settings::ignored().map(|(name, default)| match name {
-        SETTING if node_info.format >= Format::V3 => (name, node_info.notified.to_string()),
+        SETTING if node_info.format.has(Feature::KeyspaceNotifications) => {
+            (name, node_info.notified.to_string())
+        }
         _ => (name, call.node.ignored_setting(name).unwrap_or_else(|| default.to_owned())),
     });
     let fixed = settings::fixed().map(|(name, value)| (name, value.to_owned()));
@@ -179,7 +181,7 @@ fn check_changes(
             let advice = advice.map(|advice| format!(" ({advice})")).unwrap_or_default();
             return Err(format!("ERR {what} - '{word}'{advice}").into());
         };
-        if *name == SETTING && call.node.node_info().format >= Format::V3 {
+        if *name == SETTING && call.node.node_info().format.has(Feature::KeyspaceNotifications) {
             let wrong = || failed("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.");
             changed.notified = Some(Classes::parse(&call[i + 1]).ok_or_else(wrong)?);
             // This ends the warning about a value from before the upgrade.

@@ -2,7 +2,7 @@
 
 use super::forecast::{Basis, Cost, Reserve};
 use super::growth::Growth;
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::request::many::Packer;
 use crate::request::{Answer, Batch, Command, Key, Reply, Verb};
@@ -64,7 +64,7 @@ impl Changes {
                 (Command::Delete(_), Some(Answer::Integer(0))) => {}
                 (Command::Delete(key), _) => {
                     self.deleted_keys += 1;
-                    if self.deleted_keys > PLAIN_DELETES && format >= Format::V4 {
+                    if self.deleted_keys > PLAIN_DELETES && format.has(Feature::PackedDeletes) {
                         self.pack(key);
                     } else {
                         self.push(command);

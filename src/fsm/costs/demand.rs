@@ -12,7 +12,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::sizes::{Bound, Size, Sizes};
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::command::DECIMAL_BYTES;
 use crate::fsm::entries::limits::{GROWN_VALUE_BYTES, Limits};
@@ -241,7 +241,7 @@ impl<'a> Demand<'a> {
         let paid = self.paid.entry(key).or_default();
         // The string may be whole again, so that the next SETBIT has to split it.
         paid.call_work = 0;
-        if format < Format::V4 {
+        if !format.has(Feature::ChunkedStrings) {
             self.altered_bytes += length;
             return;
         }

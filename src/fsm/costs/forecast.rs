@@ -13,7 +13,7 @@ use super::sizes::{
     Addition, Bound, Change, LEAST_ROW_BYTES, MAX_BYTES, SMALL_BYTES, Size, Sizes, in_chunks,
     split_bytes,
 };
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::data::item::DEADLINE_BYTES;
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::fsm::execution::call::ROW_COST_BYTES;
@@ -281,8 +281,11 @@ impl Forecast {
     /// Adds the cost of writing a part of a string, which may begin after `gap_bytes` of zeros.
     fn follow_part(&self, fsm: &Fsm, key: &Key, by_words: Growth, gap_bytes: u64, sum: &mut Sum) {
         let size = self.size(fsm, key);
-        let copied_bytes =
-            if fsm.format < Format::V4 { size.most.string_bytes } else { size.whole_string_bytes };
+        let copied_bytes = if fsm.format.has(Feature::ChunkedStrings) {
+            size.whole_string_bytes
+        } else {
+            size.most.string_bytes
+        };
         let likely_gap_bytes = gap_bytes.saturating_sub(size.likely_string_bytes());
         sum.cost.work_bytes += size.likely_bytes.min(copied_bytes) + likely_gap_bytes;
 

@@ -14,7 +14,7 @@ use hashbrown::hash_map::Entry;
 use super::growth::growth_of;
 use crate::collection::{Kind, Rows};
 use crate::encoding::digest;
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::fsm::data::form::Form;
 use crate::fsm::data::item::{DEADLINE_BYTES, Item};
 use crate::fsm::data::store::Store;
@@ -341,8 +341,11 @@ pub fn in_chunks(bytes: u64) -> u64 {
 /// The most memory that a string gains by being split into chunks, when a part of it is written.
 pub fn split_bytes(size: &Size, format: Format, part_bytes: u64) -> u64 {
     // Before format 4, a write joins the chunks, and the format may be raised before the next one.
-    let whole_bytes =
-        if format < Format::V4 { size.most.string_bytes } else { size.whole_string_bytes };
+    let whole_bytes = if format.has(Feature::ChunkedStrings) {
+        size.whole_string_bytes
+    } else {
+        size.most.string_bytes
+    };
     if whole_bytes + part_bytes > WHOLE_STRING_BYTES as u64 { whole_bytes / 4 } else { 0 }
 }
 

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use super::execute::Execution;
 use crate::collection::{Kind, Rows, overwrite};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::data::item::{Item, NEVER};
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::request::decimal::Decimal;
@@ -55,7 +55,7 @@ impl Execution<'_> {
         let has_chunks = item.is_some_and(|item| item.form().is_tree());
         let end = checked_length(offset, part.len())?;
         let length = old_length.max(end);
-        if self.format >= Format::V4 && (has_chunks || length > WHOLE_STRING_BYTES) {
+        if self.format.has(Feature::ChunkedStrings) && (has_chunks || length > WHOLE_STRING_BYTES) {
             let changed_bytes = if has_chunks { end - offset.min(old_length) } else { length };
             self.spend(changed_bytes)?;
             self.write_chunks(key, offset, part, event);

@@ -12,7 +12,7 @@ use super::answer_size::answers_fit;
 use super::job::LongCall;
 use super::view::{Beneath, View};
 use crate::encoding::parse_i64;
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::fsm::data::item::{NEVER, NewItem};
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::limits::ENTRY_WORK_BYTES;
@@ -156,7 +156,8 @@ impl<'a> Execution<'a> {
                 return Some(Reply::GuardFailed);
             }
             // From format 5 on, the leader has checked this, and by no bound that may be too high.
-            let is_checked_here = (Format::V2..Format::V5).contains(&self.format);
+            let is_checked_here = self.format.has(Feature::ReplyLimitOnApply)
+                && !self.format.has(Feature::ReplyLimitAtLeader);
             let is_limited = is_checked_here && !self.progress.is_previewed;
             if is_limited && !answers_fit(batch, &self.view(), limit_bytes) {
                 return Some(Reply::too_large_to_answer(limit_bytes));

@@ -8,7 +8,7 @@
 //! leader keeps it out of the log.
 
 use super::execute::Execution;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::data::item::{NEVER, NewItem};
 use crate::fsm::entries::import_step::step_of;
 use crate::mutants::{self, Mutant};
@@ -44,7 +44,9 @@ impl Execution<'_> {
         }
         let count = match batch.commands.first().and_then(step_of) {
             Some(_) => answers.iter().filter(|answer| has_failed(answer)).count(),
-            None if self.format >= Format::V4 && follows(self.store.import().position) => {
+            None if self.format.has(Feature::ImportGuard)
+                && follows(self.store.import().position) =>
+            {
                 usize::from(self.hash_of_keys() != self.progress.keys_hash_before)
             }
             None => batch.commands.iter().filter(|it| matches!(it, Command::Clear { .. })).count(),

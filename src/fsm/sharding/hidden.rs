@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::collection::Rows;
 use crate::encoding::{Wire, digest};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::state::Fsm;
 use crate::request::Key;
 use crate::request::shards::{SlotSize, Standing};
@@ -29,7 +29,8 @@ impl Fsm {
     /// Whether keys are divided by their slots. From format 4 on, that ends with the last other shard.
     #[inline]
     pub(crate) fn is_sharded(&self) -> bool {
-        self.standing().is_some_and(|own| self.format < Format::V4 || !own.is_alone())
+        self.standing()
+            .is_some_and(|own| !self.format.has(Feature::LastShardUnsharded) || !own.is_alone())
     }
 
     /// The number that all shards of this cluster have in common; 0 without a hash secret.

@@ -7,7 +7,7 @@
 
 use super::hidden::{HORIZON, hidden};
 use crate::collection::Kind;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::sessions::Sessions;
 use crate::fsm::state::Fsm;
 use crate::mutants::{self, Mutant};
@@ -43,7 +43,7 @@ impl Fsm {
         let is_new = !name.is_empty();
         let is_first = id == first.id;
         // Only `relink` names a horizon. Format 3 treats both links alike.
-        let is_relink = horizon > 0 && self.format >= Format::V4;
+        let is_relink = horizon > 0 && self.format.has(Feature::ShardFencing);
         if is_new && !is_free {
             return Err("it is a shard already");
         }
@@ -124,7 +124,7 @@ impl Fsm {
         if own.is_first() && (replaces != own.map.revision || !is_newer) {
             return Err("the map has changed meanwhile");
         }
-        if self.format < Format::V4 || !is_newer {
+        if !self.format.has(Feature::ShardFencing) || !is_newer {
             return Ok(is_newer);
         }
         if mutants::on(Mutant::OlderMapTaken) {
@@ -160,7 +160,8 @@ impl Fsm {
         let gained = gained.filter(|slots| slots.without(&new.slots).is_empty());
         // With `relink --force`, slots begin empty rather than with a part of their keys.
         let is_complete = |slots: &&Slots| slots.without(&self.received_slots()).is_empty();
-        let gained = gained.filter(|slots| self.format < Format::V4 || is_complete(slots));
+        let gained =
+            gained.filter(|slots| !self.format.has(Feature::ShardFencing) || is_complete(slots));
         let lost = own.slots.without(&new.slots);
 
         // No client has changed these keys.
@@ -186,7 +187,7 @@ impl Fsm {
         if mutants::on(Mutant::UnreceivedSlotsServed) {
             return new;
         }
-        if self.format < Format::V4 {
+        if !self.format.has(Feature::ShardFencing) {
             return new;
         }
         // Only `relink` raises the least version.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::hidden::hidden;
 use crate::collection::{Kind, Row, Rows};
 use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::data::item::Item;
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::sessions::Summary;
@@ -201,7 +201,7 @@ impl Fsm {
             return Err("unknown record of a move");
         }
         let mut stored = bytes.clone();
-        if self.format >= Format::V4 {
+        if self.format.has(Feature::MoveArrivals) {
             records.insert(0, Record::Arrival(self.log_time_ms));
             stored = records.encoded().into();
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::early_users::EarlyUsers;
 use super::key_holders::{KeyReport, Recipient};
 use super::key_ring::{KeyChange, KeyRing, Stamp};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::requests::pending::{Route, Step, refused};
 use crate::raft::{NodeId, Time};
@@ -54,7 +54,7 @@ fn others(core: &Core) -> impl Iterator<Item = NodeId> {
 
 /// The ring, if this node is in charge of handing it out.
 fn leaders_ring(core: &Core) -> Option<&KeyRing> {
-    let needs_key = core.latest_format() >= Format::V2 || core.keys.is_upgrading;
+    let needs_key = core.latest_format().has(Feature::NodeKey) || core.keys.is_upgrading;
     core.keys.ring.as_ref().filter(|_| needs_key && core.leads && core.is_current())
 }
 
@@ -103,7 +103,7 @@ fn settled_stamp(core: &Core) -> Option<Stamp> {
 
 /// Holds back a newcomer until it has the ring on its disk.
 pub fn await_newcomer(core: &mut Core, node: NodeId, recipient: Recipient) -> Option<Step> {
-    if core.keys.ring.is_none() || core.latest_format() < Format::V2 {
+    if core.keys.ring.is_none() || !core.latest_format().has(Feature::NodeKey) {
         return None;
     }
     if let Some(failure) = core.keys.failure_of(node) {

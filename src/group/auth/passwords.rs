@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::Action;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
@@ -101,7 +101,7 @@ impl Passwords {
         let user = core.users().find(name.as_bytes());
         if user.is_some_and(|user| user.passwords.contains(password)) {
             None
-        } else if core.latest_format() < Format::V2 {
+        } else if !core.latest_format().has(Feature::Users) {
             Some("the cluster stays open, because a password needs `cachecli upgrade`".to_owned())
         } else {
             Some(format!(
@@ -115,7 +115,9 @@ impl Passwords {
 /// Whether the cluster could take its first password.
 fn awaits_password(core: &Core) -> bool {
     let users = core.users();
-    core.fsm.format() >= Format::V2 && !users.had_password && users.login_mode() == LoginMode::Open
+    core.fsm.format().has(Feature::Users)
+        && !users.had_password
+        && users.login_mode() == LoginMode::Open
 }
 
 /// This node's password and its tag, if the cluster could take it.

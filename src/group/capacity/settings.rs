@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::{Action, MemorySettings};
 use crate::group::core::Core;
 use crate::group::messages::{MemoryReport, Peer, PeerMessage};
@@ -86,7 +86,11 @@ impl Memory {
         // The first settings follow the entry of an upgrade at once, so that they are those of the
         // leader that was asked for it.
         let format = || if core.leads { core.latest_format() } else { core.fsm.format() };
-        if !is_due || format() < Format::V2 || !core.is_current() || core.fault.is_some() {
+        if !is_due
+            || !format().has(Feature::ClusterSettings)
+            || !core.is_current()
+            || core.fault.is_some()
+        {
             return;
         }
         if !core.leads {

@@ -19,7 +19,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 use super::evidence::{Report, Run};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::effects::RunEvent;
 use crate::group::messages::PeerMessage;
@@ -96,7 +96,7 @@ impl Runs {
     }
 
     pub fn verdict(&self, core: &Core, node: NodeId, run: Run) -> RunVerdict {
-        let is_checked = core.latest_format() >= Format::V2 && run != Run::default();
+        let is_checked = core.latest_format().has(Feature::CloneCheck) && run != Run::default();
         let is_checked = if mutants::on(Mutant::SecondRunAdmitted) { false } else { is_checked };
         // A probe can find a clone of this node itself.
         let own = (node == core.raft.id()).then_some(core.config.run);

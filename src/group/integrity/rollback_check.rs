@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::clone_check::Runs;
 use super::evidence::{Acknowledged, Evidence, Report, Run};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
 use crate::mutants::{self, Mutant};
@@ -71,7 +71,7 @@ pub struct DiskCheck {
 impl DiskCheck {
     /// Starts with the evidence that was on the disk.
     pub fn new(core: &mut Core) -> Self {
-        let waits = core.latest_format() >= Format::V2;
+        let waits = core.latest_format().has(Feature::RollbackCheck);
         let waits = if mutants::on(Mutant::VoteBeforeEvidence) { false } else { waits };
         let mut check = Self {
             at_start: (core.raft.term(), core.raft.last()),
@@ -138,7 +138,7 @@ impl DiskCheck {
     fn note_as_leader(&mut self, core: &Core, node: NodeId, run: Run, index: Index) {
         if let Role::Leader(leader) = core.raft.role()
             && (leader.noop()..=core.raft.last().index).contains(&index)
-            && core.latest_format() >= Format::V2
+            && core.latest_format().has(Feature::RollbackCheck)
         {
             let entry = EntryId { term: core.raft.term(), index };
             self.evidence.note(node, Acknowledged { entry, run }, core.raft.membership());
@@ -196,7 +196,7 @@ impl DiskCheck {
     /// will show again.
     pub fn on_connected(&mut self, core: &mut Core, node: NodeId) {
         self.lost.entry(node).and_modify(|is_current| *is_current = false);
-        if core.latest_format() >= Format::V2 {
+        if core.latest_format().has(Feature::RollbackCheck) {
             core.raft.set_rolled_back(node, false);
         }
     }
@@ -215,7 +215,7 @@ impl DiskCheck {
             core.raft.note_lost_entries(now);
         }
         // If a leader has replaced the entry that raised the format, no node has any evidence.
-        self.witnesses.take_if(|_| core.latest_format() < Format::V2);
+        self.witnesses.take_if(|_| !core.latest_format().has(Feature::RollbackCheck));
         core.raft.set_abstaining(now, self.witnesses.is_some() || runs.is_refused());
     }
 
@@ -224,7 +224,7 @@ impl DiskCheck {
         let is_due = if core.leads {
             self.note_as_leader(core, core.raft.id(), core.config.run, core.raft.durable_index());
             messages.iter().any(|envelope| matches!(envelope.message, Message::Heartbeat(_)))
-                && core.latest_format() >= Format::V2
+                && core.latest_format().has(Feature::RollbackCheck)
                 && self.reported_at.is_none_or(|(_, last)| now >= last + LEADER_INTERVAL)
         } else {
             self.wake_at(core).is_some_and(|at| now >= at)
@@ -276,7 +276,9 @@ impl DiskCheck {
     /// passed the check: a member that it needs for an election may not know whom to ask.
     pub fn wake_at(&self, core: &Core) -> Option<Time> {
         let is_settled = core.raft.leader().is_some() && self.witnesses.is_none();
-        if !self.evidence.is_lost && (is_settled || core.latest_format() < Format::V2) {
+        if !self.evidence.is_lost
+            && (is_settled || !core.latest_format().has(Feature::RollbackCheck))
+        {
             return None;
         }
         let interval = if self.evidence.is_lost { LOST_INTERVAL } else { ASKING_INTERVAL };
@@ -350,7 +352,7 @@ impl DiskCheck {
 /// Adds the silent members only here, because a change among them is no reason for a report.
 fn send_report(core: &mut Core, now: Time, to: NodeId, report: Report) {
     let mut report = Report { silent: core.silent_members(now), ..report };
-    if has_diverged(core) && core.latest_format() >= Format::V3 {
+    if has_diverged(core) && core.latest_format().has(Feature::DivergenceReports) {
         report.silent.push(core.raft.id());
     }
     core.send(to, PeerMessage::Report(Box::new(report)));
@@ -363,7 +365,7 @@ fn has_diverged(core: &Core) -> bool {
 fn explain_loss(core: &Core, node: NodeId, can_rebuild: bool) -> String {
     let advice = match can_rebuild {
         // In format 1 the node doesn't know, and would vote until a leader has agreed to the rebuild.
-        true if core.fsm.format() < Format::V2 => {
+        true if !core.fsm.format().has(Feature::RollbackCheck) => {
             ": restart it with an empty data directory, --rebuild and --join"
         }
         true => ": restart it with --rebuild and --join",

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::lookup::{find_member, is_called, member_called};
 use super::removal::{Removal, propose_change, tell_if_removed};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::auth::key_holders::Recipient;
 use crate::group::auth::key_rotation::await_newcomer;
 use crate::group::capacity::settings::check_newcomer;
@@ -175,7 +175,9 @@ impl Joining {
         }
         match earlier {
             Some(earlier) => self.removal.advance(core, now, earlier),
-            None if core.latest_format() < Format::V2 => self.removal.advance(core, now, old),
+            None if !core.latest_format().has(Feature::Replacement) => {
+                self.removal.advance(core, now, old)
+            }
             None => propose_change(core, now, &Change::Replace(node, member, replacement)),
         }
     }

@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::messages::{PeerMessage, StateMessage};
 use crate::group::snapshots::jobs::SnapshotMessage;
@@ -144,7 +144,7 @@ impl Lag {
 
     /// Notes what the leader had applied when it replied to a forwarded request.
     pub fn on_leader_reply(&mut self, core: &Core, applied: Index) {
-        if core.fsm.format() < Format::V4
+        if !core.fsm.format().has(Feature::AppliedReports)
             && let Some(leader) = core.raft.leader().filter(|_| !core.leads)
         {
             self.note_applied(core, leader, applied);
@@ -190,7 +190,9 @@ impl Lag {
     }
 
     fn tell_others(&mut self, core: &mut Core, now: Time) {
-        if self.tell_at.is_some_and(|at| now < at) || core.fsm.format() < Format::V4 {
+        if self.tell_at.is_some_and(|at| now < at)
+            || !core.fsm.format().has(Feature::AppliedReports)
+        {
             return;
         }
         let has_others = core.raft.membership().iter().any(|(node, _)| node != core.raft.id());
@@ -222,7 +224,7 @@ impl Lag {
         let is_long = |it: &Pursuit| it.expected_lag(now, core.applied.index) >= YIELD_AFTER;
         let is_rival = |&voter: &NodeId| voter != raft.id() && Some(voter) != raft.leader();
         let mut rivals = raft.membership().voters().filter(is_rival);
-        if core.fsm.format() < Format::V4 {
+        if !core.fsm.format().has(Feature::AppliedReports) {
             return rivals.next().is_some() && is_long(&self.of_commit);
         }
         rivals.any(|voter| self.others.get(&voter).is_some_and(|other| is_long(&other.pursuit)))
@@ -270,7 +272,7 @@ impl Lag {
     pub fn overdue(&self, core: &Core, now: Time) -> Option<(Index, Duration)> {
         let goal = self.of_commit.goal?;
         let waited = now.since(goal.set_at);
-        if core.fsm.format() < Format::V4 {
+        if !core.fsm.format().has(Feature::AppliedReports) {
             return Some((goal.index, waited));
         }
         let leader = self.others.get(&core.raft.leader()?)?;

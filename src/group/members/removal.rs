@@ -5,7 +5,7 @@
 //! heartbeats. So the leader first appends an empty entry, and removes a voter only when a majority
 //! of the remaining ones has that entry on disk.
 
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
 use crate::group::requests::pending::{Step, refused};
@@ -52,7 +52,7 @@ impl Removal {
         if let Some(successor) = successor {
             core.raft.transfer_leadership(now, successor);
             Step::Wait
-        } else if core.latest_format() >= Format::V2 {
+        } else if core.latest_format().has(Feature::RecordedRemovals) {
             propose_change(core, now, &Change::RemoveAndRecord(node))
         } else {
             propose_change(core, now, &Change::Remove(node))
@@ -106,7 +106,7 @@ pub fn tell_if_removed(core: &mut Core, node: NodeId) {
     if mutants::on(Mutant::RemovedNodeNotTold) {
         return;
     }
-    if core.fsm.format() >= Format::V2 && core.raft.has_removed(node) {
+    if core.fsm.format().has(Feature::RecordedRemovals) && core.raft.has_removed(node) {
         core.send(node, PeerMessage::Removed);
     }
 }

@@ -17,7 +17,7 @@
 
 use std::time::Duration;
 
-use crate::format::{Format, Program};
+use crate::format::{Feature, Format, Program};
 use crate::group::auth::key_rotation::await_members;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
@@ -71,7 +71,7 @@ pub fn may_send(core: &Core, to: NodeId, message: &PeerMessage) -> bool {
     let claims_leadership = matches!(message, PeerMessage::Raft { envelope, .. }
         if matches!(envelope.message, PreVote(_) | RequestVote(_) | Heartbeat(_) | Append(_)));
     let needed = match message {
-        PeerMessage::Report(_) => Format::V2,
+        PeerMessage::Report(_) => Feature::RollbackCheck.first_format(),
         _ if claims_leadership => core.latest_format(),
         _ => core.fsm.format(),
     };
@@ -88,8 +88,11 @@ pub fn explain_too_old(core: &Core, node: NodeId, format: Format) -> Option<Stri
 pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
     match request {
         // In format 1, each node has its own memory settings.
-        Request::Configure(change) if core.latest_format() < Format::V2 && core.is_current() => {
-            let refusal = || Route::Refused(explain_format(core, Format::V2));
+        Request::Configure(change)
+            if !core.latest_format().has(Feature::ClusterSettings) && core.is_current() =>
+        {
+            let refusal =
+                || Route::Refused(explain_format(core, Feature::ClusterSettings.first_format()));
             Some(change.election_timeout.map_or(Route::Local, |_| refusal()))
         }
         Request::Configure(_) if core.fsm.memory_settings().is_none() => Some(Route::Queue),
@@ -104,7 +107,8 @@ pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
         // Version 0.1 would close the connection on which this request is forwarded.
         Request::Upgrade { .. } => match core.raft.leader()? {
             leader if program_of(core, leader).is_none() => Some(Route::Queue),
-            leader => explain_too_old(core, leader, Format::V2).map(Route::Refused),
+            leader => explain_too_old(core, leader, Feature::FormatEntries.first_format())
+                .map(Route::Refused),
         },
         _ => None,
     }

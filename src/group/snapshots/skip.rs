@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::jobs::SnapshotMessage;
 use super::replay::loading_time;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::members::lag::Lag;
 use crate::group::messages::PeerMessage;
@@ -62,7 +62,7 @@ impl Skip {
         }
         let is_behind = is_behind(lag);
         self.target = is_behind.then_some(since);
-        let asks = is_behind || core.fsm.format() < Format::V4;
+        let asks = is_behind || !core.fsm.format().has(Feature::AppliedReports);
         if asks && may_request && now >= self.request_at {
             self.request_at = now + REQUEST_INTERVAL;
             core.send(leader, PeerMessage::Snapshot(SnapshotMessage::RequestSnapshot { since }));

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::log_clock::{AGREEMENT_MS, Now, WallReading};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::Action;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
@@ -58,7 +58,7 @@ impl WallClocks {
 
     /// Sends this node's reading to all voters. As the leader, corrects the offset.
     pub fn advance(&mut self, core: &mut Core, now: Now) {
-        if core.fsm.format() < Format::V2 || !core.is_current() {
+        if !core.fsm.format().has(Feature::ClockOffset) || !core.is_current() {
             return;
         }
         let Some(own) = self.own_reading(core, now) else { return };
@@ -108,7 +108,7 @@ impl WallClocks {
             return Ok(());
         }
         if !batch.commands.iter().any(Command::has_absolute_deadline)
-            || core.fsm.format() < Format::V2
+            || !core.fsm.format().has(Feature::ClockOffset)
             || session.is_some_and(|stamp| core.fsm.is_retry(stamp))
         {
             return Ok(());

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::log_clock::{AGREEMENT_MS, ClockReading, Now};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::execution::call::ROW_COST_BYTES;
 use crate::fsm::{Action, MAX_EXPIRED_PER_ENTRY};
 use crate::group::capacity::victims::{is_any_due, is_short_of_memory};
@@ -65,7 +65,7 @@ pub fn lead(core: &mut Core, now: Now) {
         if a.estimate_ms.or(b.estimate_ms).is_none() && a.wall_ms.abs_diff(b.wall_ms) > AGREEMENT_MS);
     let has_third = core.raft.membership().voters().count() > 2;
     // Only in format 2 do writes wait until the leader has applied an entry of its term.
-    let can_wait = core.latest_format() >= Format::V2;
+    let can_wait = core.latest_format().has(Feature::WritesAwaitNewTerm);
     let can_wait = if mutants::on(Mutant::NoThirdGuess) { false } else { can_wait };
     if !(is_disputed && has_third && can_wait && now.time < until) {
         core.clock.undecided_until = None;

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{LinkClass, PeerError, VERSION};
 use crate::encoding::{Malformed, Reader, Wire, put_bytes};
-use crate::format::{Format, Program};
+use crate::format::{Feature, Program};
 use crate::group::{Peer, Run};
 use crate::raft::{ClusterId, Membership, NodeId};
 
@@ -196,7 +196,7 @@ impl Welcome {
 /// Appends the program, the run and the machine's limit, except for the first release. Returns the
 /// version of the handshake.
 fn put_process(body: &mut Vec<u8>, peer: &Peer) -> u16 {
-    if peer.program.reads == Format::V1 {
+    if !peer.program.reads.has(Feature::VersionInHandshake) {
         return 1;
     }
     peer.program.encode(body);

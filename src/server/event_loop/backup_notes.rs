@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::format::Format;
+use crate::format::Feature;
 use crate::request::{Command, Reply, Request};
 use crate::router::Router;
 use crate::server::queues::own_requests::OwnRequests;
@@ -19,7 +19,7 @@ pub async fn run(router: Rc<RefCell<Router>>, requests: Rc<OwnRequests>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let counts = router.borrow().counts();
-        if counts.last_backup_ms == noted_ms || counts.format < Format::V4 {
+        if counts.last_backup_ms == noted_ms || !counts.format.has(Feature::BackupTime) {
             continue;
         }
         let note = Request::run(Command::Call(backups::note(counts.last_backup_ms)));

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 
 use super::founding;
 use crate::address;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::Peer;
 use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
 use crate::server::config::addresses::parse_join_address;
@@ -215,7 +215,7 @@ pub async fn answer(
 pub fn note_claim(hello: &Hello, source: IpAddr, shared: &Shared, peers: &Peers) {
     if let (Some(theirs), Some(ours)) = (hello.sender.cluster, peers.access.cluster())
         && theirs != ours
-        && (hello.to.is_some() || hello.sender.program.reads == Format::V1)
+        && (hello.to.is_some() || !hello.sender.program.reads.has(Feature::Invitations))
     {
         // The log has the reason for a refusal, and the sender expects no answer.
         let _ = consider(hello, source, false, shared, peers);

@@ -10,7 +10,7 @@ use super::join::{PROBE_TIMEOUT, find_peer_address};
 use super::old_members;
 use crate::address::is_known_as;
 use crate::client::Client;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::Peer;
 use crate::mutants::{self, Mutant};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
@@ -133,7 +133,9 @@ pub async fn answer(
         Err(format!("{refusal}: stop that one first, or make this one a node of its own"))
     } else if !access.requests.catch_up().await {
         Err(NO_LEADER.to_owned())
-    } else if matches!(call(Request::Version).await, Reply::Version(it) if it.format < Format::V2) {
+    } else if let Reply::Version(version) = call(Request::Version).await
+        && !version.format.has(Feature::RebuildApproval)
+    {
         agree_in_format_1(reason, call).await
     } else {
         let reply = call(Request::Rebuild { name: hello.sender.name.clone(), reason }).await;

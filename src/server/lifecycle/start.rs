@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::from_backup::{self, Seed};
 use crate::address;
-use crate::format::{Format, Program, Secret};
+use crate::format::{Feature, Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
 use crate::group::{self, Group, KeyChange, KeyRing, Peer, SnapshotInfo};
 use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
@@ -235,7 +235,7 @@ fn load_keys(config: &ServerConfig, disk: &StdDisk, identity: &Identity) -> io::
     }
     let mut file = KeyFile::default();
     file.ring.cluster = identity.cluster.map_or(0, |cluster| cluster.0);
-    file.ring.is_demanded = identity.format >= Format::V2;
+    file.ring.is_demanded = identity.format.has(Feature::NodeKey);
     if identity.founder && !identity.has_journal {
         file.ring = first_ring(config, ClusterId(file.ring.cluster));
     } else if config.rebuild

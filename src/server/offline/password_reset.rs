@@ -18,7 +18,7 @@ use std::time::Duration;
 use clap::Parser;
 
 use crate::encoding::{Reader, Wire};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::raft::ClusterId;
 use crate::request::{ErrorKind, Password, Reply, Request, SecurityChange};
 use crate::server::config::credentials::{CredentialFlags, Credentials};
@@ -75,7 +75,7 @@ pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, u32), Stri
     let disk = StdDisk::open(path)
         .map_err(|error| format!("cannot lock {dir} ({error}): stop its node first"))?;
     let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
-    match identity.filter(|it| it.format >= Format::V2).and_then(|it| it.cluster) {
+    match identity.filter(|it| it.format.has(Feature::Users)).and_then(|it| it.cluster) {
         Some(cluster) => Ok((disk, cluster, owner.uid())),
         None => Err(format!("the node of {dir} isn't a member of a cluster with passwords")),
     }

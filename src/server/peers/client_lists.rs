@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Peers;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::frontend::Shared;
 use crate::group::{Group, PeerMessage};
 use crate::raft::NodeId;
@@ -24,7 +24,7 @@ const REFRESH_AFTER: Duration = Duration::from_secs(1);
 const VALID_REFRESHES: u32 = 3;
 
 fn receivers(group: &Group) -> Vec<NodeId> {
-    if group.fsm().format() < Format::V4 {
+    if !group.fsm().format().has(Feature::ClientLists) {
         return Vec::new();
     }
     let members = group.raft().membership().iter().map(|(node, _)| node);

@@ -14,7 +14,7 @@ use super::auth::access::Access;
 use super::auth::handshake::{Conversation, Stream, aside, denied, out_of_turn, within};
 use super::names;
 use crate::client::sockets;
-use crate::format::{Format, Program};
+use crate::format::{Feature, Program};
 use crate::group::Peer;
 use crate::protocol::peer::{Hello, Intent, Refusal, Side, Step, Welcome};
 use crate::raft::NodeId;
@@ -76,7 +76,7 @@ pub async fn dial(
                 return Ok((opened, peer));
             }
             let name = format!("the node at {address}");
-            let too_old = peer.program.explain_too_old(&name, Format::V2);
+            let too_old = peer.program.explain_too_old(&name, Feature::NodeKey.first_format());
             too_old.unwrap_or_else(|| format!("{address}: {NO_COMMON_KEY}"))
         }
         Welcome::Refused(refusal) => format!("{address} refuses this node: {refusal}"),

@@ -27,7 +27,7 @@ use super::auth::handshake::{Conversation, Stream};
 use super::dial::configure_socket;
 use super::frame_queue::PIECE_BYTES;
 use super::{Peers, tunnels};
-use crate::format::{Format, Program};
+use crate::format::{Feature, Program};
 use crate::group::{Input, PeerMessage};
 use crate::protocol::peer::{
     Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, Intent, PeerError, Proof, Refusal, Side,
@@ -180,7 +180,7 @@ async fn welcome(
         checked = peers.admit_run(&hello.sender).await.and(checked);
     }
     let mut own = peers.own();
-    if hello.sender.program.reads == Format::V1 {
+    if !hello.sender.program.reads.has(Feature::VersionInHandshake) {
         // Version 0.1 understands only a welcome in its own form.
         own.program = Program::first();
     }

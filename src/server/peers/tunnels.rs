@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::auth::handshake::{Conversation, aside, denied, out_of_turn};
 use super::{Peers, dial};
 use crate::encoding::Wire;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::{Input, Tunnel, TunnelEnd};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Side, Step, decode_tunnel, encode_tunnel};
 use crate::request::shards::{ShardId, Standing, Testimony};
@@ -154,7 +154,7 @@ pub async fn admit(
     let (binding, shards) = (talk.channel()?.binding, [guest, peers.access.ring().cluster]);
     let own_text = binding.to_sign(Side::Acceptor, shards);
     let Step::Signatures(signatures) = talk.receive().await? else { return Err(out_of_turn()) };
-    if hello.sender.program.reads >= Format::V4
+    if hello.sender.program.reads.has(Feature::ShardDismissals)
         && let Some(testimony) = dismissal_of(peers, guest)
     {
         let encoded = testimony.encoded();

@@ -2,7 +2,7 @@
 
 use super::bits::Bits;
 use crate::collection::CHUNK_BYTES;
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::types::base::data::{Content, Data, Object, Outcome};
 use crate::types::base::reply::count;
 use crate::types::base::syntax::SYNTAX;
@@ -43,7 +43,9 @@ impl Operator {
     fn since(self) -> Format {
         match self {
             Self::And | Self::Or | Self::Xor | Self::Not => Format::V3,
-            Self::Diff | Self::Diff1 | Self::AndOr | Self::One => Format::V4,
+            Self::Diff | Self::Diff1 | Self::AndOr | Self::One => {
+                Feature::BitopOperators.first_format()
+            }
         }
     }
 

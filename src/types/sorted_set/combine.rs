@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Entry, collect, ordered, parse_score, reply, score};
 use crate::collection::{Iter, Kind, MEMBERS, Row, Rows};
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::reply::count;
 use crate::types::base::syntax::SYNTAX;
@@ -65,7 +65,7 @@ pub fn format(words: &Words, counter: usize) -> Format {
     let keys = words.at_least(counter, 1).unwrap_or(usize::MAX);
     let mut options = keys.saturating_add(counter + 1)..words.len();
     let counts = options.any(|i| words.is(i, "aggregate") && words.is(i + 1, "count"));
-    if counts { Format::V4 } else { Format::V3 }
+    if counts { Feature::AggregateCount.first_format() } else { Format::V3 }
 }
 
 pub fn list(words: &Words, data: &Data, operator: Operator) -> Outcome {
@@ -117,7 +117,7 @@ fn combine<'a>(
                 // `f64::min` and `f64::max` leave the choice between 0 and -0 to the platform.
                 aggregate = match &words.keyword(i + 1)[..] {
                     b"sum" => sum,
-                    b"count" if data.format >= Format::V4 => sum,
+                    b"count" if data.format.has(Feature::AggregateCount) => sum,
                     b"min" => |a, b| if b < a { b } else { a },
                     b"max" => |a, b| if b > a { b } else { a },
                     _ => return Err(SYNTAX),

@@ -31,7 +31,7 @@ fn claim_reply(data: &Data, entries: Vec<Entry>, only_ids: bool) -> Outcome {
 /// The format that the options of XCLAIM need.
 pub fn format_of_claim(words: &Words) -> Format {
     let keeps = (6..words.len()).any(|i| &words.keyword(i)[..] == b"keepref");
-    if keeps { Format::V4 } else { Format::V3 }
+    if keeps { Feature::ClaimKeepsDeleted.first_format() } else { Format::V3 }
 }
 
 pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
@@ -49,7 +49,7 @@ pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
             b"force" => is_forced = true,
             b"justid" => only_ids = true,
             // Redis lacks this option. An import needs it to rebuild a large stream.
-            b"keepref" if data.format >= Format::V4 => keeps_deleted = true,
+            b"keepref" if data.format.has(Feature::ClaimKeepsDeleted) => keeps_deleted = true,
             _ if positions.next().is_none() => return unknown(),
             b"idle" => time_ms = now_ms.saturating_sub(number(i + 1, "IDLE option")?),
             b"time" => time_ms = number(i + 1, "TIME option")?,

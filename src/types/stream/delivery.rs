@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use super::info::idle_ms;
 use super::*;
+use crate::format::Feature;
 use crate::types::Reach;
 use crate::types::base::definition::{ALL_ROWS, Blocking};
 use crate::types::base::reply::Element;
@@ -47,7 +48,7 @@ impl Read {
                     timeout_ms = Some(check_timeout(ms, unix_ms)?);
                     timeout_at = Some(i + 1);
                 }
-                b"claim" if format >= Format::V4 && positions.next().is_some() => {
+                b"claim" if format.has(Feature::ReadGroupClaims) && positions.next().is_some() => {
                     if is_plain {
                         return Err(only_for_groups(words, i));
                     }
@@ -120,7 +121,7 @@ pub fn most_read(words: &Words) -> usize {
 /// The format that the options of XREADGROUP need.
 pub fn format_of_read(words: &Words) -> Format {
     let claims = Read::of(words).is_some_and(|read| read.min_idle_ms.is_some());
-    if claims { Format::V4 } else { Format::V3 }
+    if claims { Feature::ReadGroupClaims.first_format() } else { Format::V3 }
 }
 
 /// The most entries that XREADGROUP returns from one stream.

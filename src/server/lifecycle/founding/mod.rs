@@ -44,7 +44,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::join::Joiner;
 use super::start;
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::group::{Group, Input, KeyReport, KeyRing, Now, Ticket};
 use crate::protocol::peer::{Stage, Standing};
 use crate::raft::{ClusterId, Membership};
@@ -291,7 +291,7 @@ impl Founder {
         for (node, member) in voters.iter().filter(|(node, _)| node.0 != self.own.node) {
             // Every voter has to read the first entries. Version 0.1 agrees to no offer.
             let reads = peers.probe_address(&member.peer_address).await?.program.reads;
-            format = reads.clamp(Format::V2, format);
+            format = reads.clamp(Feature::JointBootstrap.first_format(), format);
             let offered = offer((node, &member.peer_address), &nodes, &ring, peers).await;
             offered.map_err(|error| explain_failure(&member.peer_address, &error))?;
         }

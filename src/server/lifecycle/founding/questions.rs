@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use super::Shared;
 use super::decision::{Answer, Failure, agrees};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::KeyRing;
 use crate::protocol::peer::{Hello, Intent, LinkClass, Stage, Standing, Step};
 use crate::raft::{Member, Membership, NodeId};
@@ -162,7 +162,9 @@ pub async fn answer(
     }
     let Hello { sender, peer_address, .. } = peers.hello(LinkClass::Urgent, None);
     let (mut stage, list) = shared.stage(sender.cluster);
-    if matches!(stage, Stage::Restored { .. }) && hello.sender.program.reads < Format::V3 {
+    if matches!(stage, Stage::Restored { .. })
+        && !hello.sender.program.reads.has(Feature::RestoredStage)
+    {
         stage = Stage::Unwilling;
     }
     let (node, name, client_address) = (sender.node.0, sender.name, sender.client_address);

@@ -11,7 +11,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::enrol;
 use super::handshake::{Conversation, Stream, aside, denied, out_of_turn, within};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::protocol::peer::{
     Hello, Intent, NOT_FOR_CLIENTS, PeerError, Proof, Refusal, Side, Step, Welcome,
 };
@@ -95,7 +95,9 @@ pub async fn open(
     peers: &Peers,
 ) -> io::Result<Opening> {
     let access = &peers.access;
-    if let Some(too_old) = hello.sender.program.explain_too_old("it", Format::V2) {
+    if let Some(too_old) =
+        hello.sender.program.explain_too_old("it", Feature::NodeKey.first_format())
+    {
         peers.lifecycle.on_hello(hello, Intent::Link, source, peers);
         if access.trusts_unproved(hello) && !peers.lifecycle.is_restored() {
             return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });

@@ -8,7 +8,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::{spawn_blocking, spawn_local};
 
 use crate::acl::Users;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::{Group, Input, KeyReport, KeyRing};
 use crate::protocol::peer::{Hello, trusts_unproved};
 use crate::raft::{ClusterId, EntryId};
@@ -138,8 +138,11 @@ impl Access {
             self.ring.send_modify(|_| {});
         }
         // A change of the users in the log shows that format 2 is committed, even before a replay.
-        let has_users = || !users.is_initial() && raft.format() >= Some(Format::V2);
-        if !self.ring.borrow().is_demanded && (group.fsm().format() >= Format::V2 || has_users()) {
+        let has_users =
+            || !users.is_initial() && raft.format().is_some_and(|it| it.has(Feature::Users));
+        if !self.ring.borrow().is_demanded
+            && (group.fsm().format().has(Feature::NodeKey) || has_users())
+        {
             self.publish(KeyRing { is_demanded: true, ..self.ring() });
         }
     }
