@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
+use raftcache::format::Format;
 use raftcache::request::ErrorKind;
 
 use crate::fake_node::{Fake, Mode, cluster, unused_address};
@@ -210,6 +211,18 @@ fn status_is_one_table_over_all_nodes() {
 }
 
 #[test]
+fn status_warns_once_of_a_cluster_below_format_3() {
+    let fakes = cluster(3);
+    for (format, warnings) in [(Format::V1, 1), (Format::V2, 1), (Format::V3, 0), (Format::V5, 0)] {
+        fakes[0].state.lock().unwrap().format = format;
+        let table = prints(&fakes[..1], &["status"], 0);
+        let warning = format!("warning: the cluster has {format}, which lacks");
+        assert_eq!(table.matches(&warning).count(), warnings, "{table}");
+        assert_eq!(table.matches("`cachecli upgrade`").count(), warnings, "{table}");
+    }
+}
+
+#[test]
 fn upgrade_tells_scripts_whether_it_has_changed_the_format() {
     let fakes = cluster(1);
     let check = prints(&fakes, &["upgrade", "--check", "--output", "json"], 0);
@@ -223,6 +236,7 @@ fn upgrade_tells_scripts_whether_it_has_changed_the_format() {
 #[test]
 fn a_node_of_another_cluster_gets_a_warning_and_no_lag() {
     let fakes = cluster(3);
+    fakes[0].state.lock().unwrap().format = Format::V3;
     fakes[0].set_cluster(0xabc);
     let table = prints(&fakes[1..2], &["status"], 0);
     let lag =

@@ -48,6 +48,8 @@ pub struct State {
     /// The time of the next entry. It stands still unless a test changes it.
     now_ms: u64,
     pub members: Vec<MemberInfo>,
+    /// The cluster format that the nodes report: 1, unless a test changes it.
+    pub format: Format,
 }
 
 /// A fake node.
@@ -65,7 +67,8 @@ pub struct Fake {
 
 /// Starts `count` fake nodes that share their state. The first one is the leader.
 pub fn cluster(count: usize) -> Vec<Fake> {
-    let state = State { data: Fsm::new(fsm::Limits::default()), now_ms: 1, members: Vec::new() };
+    let data = Fsm::new(fsm::Limits::default());
+    let state = State { data, now_ms: 1, members: Vec::new(), format: Format::V1 };
     let state = Arc::new(Mutex::new(state));
     (1..=count).map(|number| start(&state, number)).collect()
 }
@@ -193,7 +196,7 @@ impl Fake {
             (Request::Ping, _) => Reply::Pong,
             (Request::Version, _) => Reply::Version(Box::new(Version {
                 program: Program { version: "0.2.7".to_owned(), reads: Format::V2 },
-                format: Format::V1,
+                format: state.format,
             })),
             (Request::Upgrade { .. }, _) => {
                 Reply::Upgrade(Upgrade { from: Format::V1, to: Format::V2 })
@@ -214,12 +217,12 @@ impl Fake {
                 Request::AwaitDurable { .. }
                 | Request::Usage(_)
                 | Request::Rebuild { .. }
-                | Request::Configure(_)
-                | Request::Shards(_),
+                | Request::Configure(_),
                 _,
             ) => {
                 unreachable!("the binary protocol has no such request")
             }
+            (Request::Shards(_), _) => Reply::Error(ErrorKind::Refused, "no shards".to_owned()),
             (Request::Backup(_), _) => Reply::Error(ErrorKind::Refused, "no backups".to_owned()),
             (Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. }, _)
             | (Request::Replace { .. } | Request::Found { .. }, _) => Reply::Done,

@@ -241,6 +241,7 @@ pub async fn show(session: &mut Session) -> Outcome {
         let lag = |node: &Node| Some(commit.saturating_sub(node.of(home)?.applied));
         rows.extend(nodes.iter().map(|node| row(node, lag(node))));
         json.extend(nodes.iter().map(|node| node_json(node, lag(node))));
+        note.extend(old_format_warning(nodes, home));
         note.extend(
             nodes.iter().map(|it| warnings(it, home)).chain([memory_warnings(nodes, home)]),
         );
@@ -378,6 +379,23 @@ fn warnings(node: &Node, home: u128) -> String {
         }
     }
     texts.iter().map(|text| format!("warning: {}: {text}\n", node.name())).collect()
+}
+
+/// Returns a warning if the format of a cluster is so old that most commands are refused. This is
+/// no warning of the nodes, because their health would then raise alerts during an upgrade.
+fn old_format_warning(nodes: &[Node], home: u128) -> Option<String> {
+    // A node that has applied nothing reports format 1, and one that lags may report an old format.
+    let has_applied = |node: &&Node| node.of(home).is_some_and(|status| status.applied > 0);
+    let versions = nodes.iter().filter(has_applied).filter_map(|node| node.version.as_ref());
+    let format = versions.map(|version| version.format).max()?;
+    if format.has(Feature::ValueTypes) {
+        return None;
+    }
+    Some(format!(
+        "warning: the cluster has {format}, which lacks hashes, lists, Lua and some safeguards: \
+         run `cachecli upgrade` once all nodes run {}\n",
+        Feature::ValueTypes.first_format().readers()
+    ))
 }
 
 /// Returns warnings if nodes have their own memory settings, and these differ.
