@@ -129,6 +129,8 @@ pub struct Core {
     pub has_gap: bool,
     /// Why this node doesn't serve clients, if so.
     pub fault: Option<String>,
+    /// Whether the node serves no keys because a shard expects another cluster at its address.
+    pub awaits_link: bool,
     /// The effects of this turn, as far as they are known, without replies and messages.
     pub out: Effects,
     /// The outputs that the router has not taken yet.
@@ -160,6 +162,7 @@ impl Core {
             interests: Interests::default(),
             has_gap: false,
             fault: None,
+            awaits_link: false,
             out: Effects::default(),
             outputs: VecDeque::new(),
             draft: Draft::default(),

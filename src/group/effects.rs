@@ -114,6 +114,9 @@ pub enum Input {
     MemoryLimit(MemoryLimit),
     /// The kernel has changed its mind on whether the wall clock is synchronised.
     ClockSynchronised(bool),
+    /// A shard has begun or ceased to expect another cluster at the address of this empty one.
+    /// Meanwhile the node serves no keys, like one that waits to be added as a shard.
+    AwaitLink(bool),
     /// The process is asked to stop. A leader first hands over leadership. It refuses writes only
     /// if no other node can take over.
     Stop,

@@ -33,6 +33,7 @@ use crate::fsm::Fsm;
 use crate::mutants::{self, Mutant};
 use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
 use crate::request::event::Event;
+use crate::request::shards::FIRST_NAME;
 use crate::request::{ErrorKind, MemoryChange, Reply};
 
 /// After FLUSHALL or FLUSHDB, a turn frees the memory of this many deleted keys.
@@ -181,6 +182,11 @@ impl Group {
                     .change_own(core, MemoryChange { bytes, eviction: Some(limit.eviction) });
             }
             Input::ClockSynchronised(is) => self.wall_clocks.is_unsynchronised = !is,
+            Input::AwaitLink(awaits_link) => {
+                // `shards relink` takes a cluster without a shard name for the first shard too.
+                core.config.shard = awaits_link.then(|| FIRST_NAME.to_owned());
+                core.awaits_link = awaits_link;
+            }
             Input::Stop => self.stopping = Some(Stopping::HandingOver),
         }
     }

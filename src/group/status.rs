@@ -51,6 +51,12 @@ impl Group {
         applied == last || (last == self.memory.proposed && applied.index == last.index.prev())
     }
 
+    /// Whether the node has its shard name from [`Input::AwaitLink`](super::Input::AwaitLink), and
+    /// not from a flag.
+    pub(crate) fn awaits_link(&self) -> bool {
+        self.core.awaits_link
+    }
+
     /// The consensus module, read-only.
     pub fn raft(&self) -> &Raft {
         &self.core.raft

@@ -36,6 +36,8 @@ macro_rules! mutants_of_replication_and {
         UnusedNodeServesAtOnce,
         /// A node with an unused cluster serves although a member of another one calls it.
         CalledNodeServes,
+        /// An empty cluster serves keys although a shard expects another one at its address.
+        ShardCallsIgnored,
         /// A restored node founds a cluster although a member of another one answers.
         RestoreIgnoresCluster,
         /// A restored node forgets that it has seen another cluster with a leader.

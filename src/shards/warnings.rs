@@ -6,6 +6,8 @@ use crate::group::Group;
 use crate::request::shards::{Settings, Shard, Slots};
 
 const NOT_ADDED: &str = "this shard isn't added: run `cachecli shards add`, or stop its nodes";
+const CALLED: &str = "another cluster calls this node, which may have lost its disk, not applied: use \
+    another node, and see the status of this one";
 const RESTORED: &str = "this shard was restored: run `cachecli shards relink`";
 const DISMISSED: &str = "the other shards have replaced or dropped this one: stop its nodes, or run \
     `cachecli shards relink` with it in place of its successor";
@@ -15,6 +17,9 @@ const OUTDATED: &str = "another shard shows that this one was replaced or put ba
 /// The reason why a node serves no keys, if its cluster should be a shard and isn't.
 pub fn unlisted(group: &Group) -> Option<&'static str> {
     let Some(own) = group.fsm().standing() else {
+        if group.awaits_link() {
+            return Some(CALLED);
+        }
         return group.config().shard.as_ref().and(Some(NOT_ADDED));
     };
     if !group.fsm().is_sharded() {
@@ -39,6 +44,10 @@ pub fn awaits_relink(group: &Group) -> bool {
 
 /// All warnings about shards. None of them waits for another shard.
 pub fn all(group: &Group, net: &Net) -> Vec<String> {
+    // The server warns of this itself, because only it knows the caller.
+    if group.awaits_link() {
+        return Vec::new();
+    }
     if let Some(reason) = unlisted(group).filter(|_| group.is_current()) {
         return vec![reason.to_owned()];
     }

@@ -111,6 +111,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::FoundingIgnoresCalls, "lib", "founding::"),
     (Mutant::UnusedNodeServesAtOnce, "end_to_end", "lost_first_node::"),
     (Mutant::CalledNodeServes, "end_to_end", "lost_first_node::"),
+    (Mutant::ShardCallsIgnored, "end_to_end", "shards::lost_disks::"),
     (Mutant::RestoreIgnoresCluster, "lib", "founding::"),
     (Mutant::RestoreForgetsLeader, "lib", "founding::"),
     (Mutant::RestoreIgnoresSilence, "lib", "founding::"),

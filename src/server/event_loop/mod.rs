@@ -352,7 +352,7 @@ impl EventLoop {
     fn turn(&mut self) -> Result<Effects, StartError> {
         let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
         // This comes first, because the front ends serve some reads as soon as they take them.
-        let hold = self.founding.calls.update_hold(self.router.borrow().group());
+        let hold = self.founding.calls.update_hold(self.router.borrow().group(), &self.inbox);
         self.router.borrow_mut().set_hold(hold);
         self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
         if self.founder.is_waiting() {

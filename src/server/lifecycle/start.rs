@@ -275,15 +275,18 @@ pub fn is_pristine(group: &Group) -> bool {
 }
 
 /// Returns what [`is_pristine`] does, or `None` if that depends on entries that aren't applied yet.
-/// Log time is 0 until the first command is applied and never goes back. Keys and sessions are
-/// checked as well, because the clock may have been at 0 when the first command came.
 pub fn is_unused(group: &Group) -> Option<bool> {
-    let fsm = group.fsm();
-    let is_empty = fsm.log_time_ms() == 0 && fsm.keys() == 0 && fsm.sessions() == 0;
-    match is_only_member(group) && is_empty {
+    match is_only_member(group) && was_never_written(group) {
         true => group.has_applied_all_requests().then_some(true),
         false => Some(false),
     }
+}
+
+/// Whether the applied entries have no write of a client. Log time is 0 until the first one and never
+/// goes back. Keys and sessions are checked as well, because the clock may have been at 0 then.
+pub(super) fn was_never_written(group: &Group) -> bool {
+    let fsm = group.fsm();
+    fsm.log_time_ms() == 0 && fsm.keys() == 0 && fsm.sessions() == 0
 }
 
 /// Whether the cluster has no member besides this node.

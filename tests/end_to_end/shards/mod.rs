@@ -3,6 +3,7 @@
 mod commands;
 mod faults;
 mod health;
+mod lost_disks;
 mod mistakes;
 mod operating;
 

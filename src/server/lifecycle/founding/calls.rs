@@ -10,7 +10,8 @@
 //! | data or other members | it serves at once | it serves, and its status has a warning |
 //!
 //! An unused node listens after every start, because it may have stopped before the first call.
-//! Calls need no proof, because a node that has lost its disk can check none.
+//! Calls need no proof, because a node that has lost its disk can check none. Those of other shards
+//! have [their own rules](super::shard_calls).
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::decision::HOLD_FOR;
+use super::shard_calls::ShardCalls;
 use crate::address;
 use crate::group::Group;
 use crate::mutants::{self, Mutant};
@@ -26,6 +28,7 @@ use crate::protocol::peer::{Hello, Intent};
 use crate::raft::{ClusterId, Time};
 use crate::router::Hold;
 use crate::server::lifecycle::start;
+use crate::server::queues::inbox::Inbox;
 use crate::server::system::os;
 
 /// The time for which a node listens. Members try to reach a missing node once a second, so it
@@ -47,6 +50,7 @@ pub(crate) struct Calls {
     last: RefCell<Option<Call>>,
     /// The cluster that this node ignores, because it was restored with `--copy`.
     pub(super) original: Cell<Option<ClusterId>>,
+    shards: ShardCalls,
     listens_until: Cell<Time>,
     /// The hold of the last turn.
     hold: Cell<Option<Hold>>,
@@ -67,12 +71,18 @@ impl Calls {
     pub fn note(&self, hello: &Hello, intent: Intent, source: IpAddr, own: Option<ClusterId>) {
         let sender = &hello.sender;
         let Some(cluster) = sender.cluster else { return };
-        if [own, self.original.get()].contains(&sender.cluster) || !self.is_call(hello, intent, own)
-        {
+        if [own, self.original.get()].contains(&sender.cluster) {
             return;
         }
         let address = address::with_host(&sender.client_address, source);
         let (name, address) = (&sender.name, address.escape_debug());
+        // Another shard is another cluster by design, and doesn't take this node for its member.
+        if intent == Intent::Tunnel {
+            return self.shards.note(format!("the node {name:?} of a shard, at {address},"));
+        }
+        if !self.is_call(hello, intent, own) {
+            return;
+        }
         let caller = format!("the member {name:?} of cluster {cluster}, at {address},");
         let at = Instant::now();
         let known = self.last.take().filter(|call| call.cluster == cluster);
@@ -82,10 +92,6 @@ impl Calls {
 
     /// Whether a hello of another cluster suggests that it has a member at this address.
     fn is_call(&self, hello: &Hello, intent: Intent, own: Option<ClusterId>) -> bool {
-        // Another shard is another cluster by design, and doesn't take this node for its member.
-        if intent == Intent::Tunnel {
-            return false;
-        }
         if hello.to.is_some() {
             return true;
         }
@@ -104,8 +110,11 @@ impl Calls {
     }
 
     /// Decides before a turn whether the router holds back requests.
-    pub fn update_hold(&self, group: &Group) -> Option<Hold> {
-        let hold = self.due_hold(group);
+    pub fn update_hold(&self, group: &Group, inbox: &Inbox) -> Option<Hold> {
+        let for_members = self.due_hold(group);
+        let for_shards = self.shards.update(group, inbox, self.listens_until.get());
+        let hold =
+            if for_shards == Some(Hold::Refuse) { for_shards } else { for_members.or(for_shards) };
         let before = self.hold.replace(hold);
         if hold == Some(Hold::Refuse)
             && before != hold
@@ -137,7 +146,10 @@ impl Calls {
     /// The warning of a node that has a cluster, while another one calls. `cachecli status` knows
     /// it by its words up to the colon, which are those of earlier versions.
     pub(super) fn warning(&self, group: &Group) -> Option<String> {
-        let caller = self.caller(Some(group.config().cluster?))?;
+        // A member comes first, because joining its cluster repairs this node without a loss.
+        let Some(caller) = self.caller(Some(group.config().cluster?)) else {
+            return self.shards.warning(group);
+        };
         let prefix = if self.hold.get() == Some(Hold::Refuse) { "not serving: " } else { "" };
         Some(format!(
             "{prefix}{caller} calls this node, which belongs to another cluster: stop that one if \

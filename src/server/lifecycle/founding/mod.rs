@@ -21,6 +21,7 @@
 //! | [`decision`] | decides from the answers whether to found, join, wait or start over |
 //! | [`questions`] | asks and answers, and offers and stores the node key |
 //! | `calls` | notices that another cluster expects a member at this address |
+//! | `shard_calls` | notices that a shard expects another cluster at this address |
 //! | [`name`] | names a node that has no `--id` |
 //! | `restored` | waits and founds after `cached restore` or `cached recover` |
 //! | this one | repeats the question, and carries out the decisions |
@@ -30,6 +31,7 @@ pub mod decision;
 pub mod name;
 pub mod questions;
 mod restored;
+mod shard_calls;
 #[cfg(test)]
 mod tests;
 
