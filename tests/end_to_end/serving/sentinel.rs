@@ -22,6 +22,13 @@ fn start() -> (Cluster, usize, usize, RespClient) {
         let pairs = (0..3).filter_map(|node| Some((named_by(&cluster, node).ok()?, node)));
         pairs.into_iter().find(|(named, node)| named != node).ok_or_else(String::new)
     });
+    // A sentinel looks at the members only at intervals, so it learns of the last voter a moment
+    // later than the status does.
+    eventually("the sentinel lists all voters", || {
+        let reply = ask(&cluster, other, "SENTINELS jobs");
+        let is_listed = |node: usize| reply.contains(&cluster.nodes[node].address);
+        if (0..3).all(|node| node == other || is_listed(node)) { Ok(()) } else { Err(reply) }
+    });
     let mut subscriber = RespClient::to(&cluster.nodes[other].address);
     subscriber.ask(&["SUBSCRIBE", "+switch-master", "marks"]);
     subscriber.receive();
@@ -71,9 +78,11 @@ fn the_named_node_changes_only_when_it_stops_serving() {
 #[test]
 fn a_node_that_hangs_is_replaced() {
     let (cluster, named, other, mut subscriber) = start();
-    let master = ask(&cluster, other, "MASTER jobs");
-    for field in ["$name $jobs", "$flags $master", "$num-other-sentinels $2"] {
-        assert!(master.contains(field) && ask(&cluster, other, "MASTERS").contains(field));
+    for line in ["MASTER jobs", "MASTERS"] {
+        let reply = ask(&cluster, other, line);
+        for field in ["$name $jobs", "$flags $master", "$num-other-sentinels $2"] {
+            assert!(reply.contains(field), "{line} lacks {field}: {reply}");
+        }
     }
     for (line, absent) in [("SENTINELS jobs", other), ("SLAVES jobs", named)] {
         let reply = ask(&cluster, other, line);
