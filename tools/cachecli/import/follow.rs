@@ -17,7 +17,7 @@ use super::observer::{Answer, Observer};
 use super::position::{Place, Position, Progress};
 use super::server::{Info, SHORT_PATIENCE, Server};
 use super::source::Source;
-use super::stream::Stream;
+use super::stream::{Stream, Write};
 use super::writer::{KeyCounts, Writer};
 use super::{Import, PATIENCE, PAUSE, copy, ended, explain_stop};
 use crate::commands::Failure;
@@ -34,8 +34,9 @@ const QUIET: Duration = Duration::from_secs(2);
 /// If the source doesn't tell its offset, its stream counts as ended after this much silence.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// A busy source is always a little ahead, so a lag below this counts as none.
-const SMALL_LAG_BYTES: u64 = 64 << 10;
+/// A busy source is always a little ahead, so a lag below this counts as none. It is a time, because
+/// a few kilobytes of costly commands can take the cluster many seconds.
+const SMALL_LAG: Duration = Duration::from_secs(1);
 
 /// The reasons why an import doesn't end after Ctrl-C.
 const STILL_WRITTEN: &str = "the source is still written";
@@ -98,6 +99,12 @@ impl Watch {
     }
 }
 
+/// An offset that the source had at some moment. All later writes are younger than that.
+struct Sample {
+    offset: u64,
+    at: Instant,
+}
+
 /// The time after Ctrl-C.
 struct Ending {
     /// The source's offset at that moment, if it tells that.
@@ -137,6 +144,8 @@ pub struct Follower<'a, 'b> {
     watch: Watch,
     observer: Observer,
     has_caught_up: bool,
+    /// The offset that the cluster has to reach within [`SMALL_LAG`] in order to have caught up.
+    sample: Option<Sample>,
     reported_at: Instant,
     ending: Option<Ending>,
 }
@@ -156,6 +165,7 @@ impl<'a, 'b> Follower<'a, 'b> {
             watch: Watch { foreign_writes: 0, looked_at: Instant::now() },
             observer: Observer::new(examined.info.as_ref()),
             has_caught_up: false,
+            sample: None,
             reported_at: Instant::now(),
             ending: None,
         }
@@ -197,7 +207,7 @@ impl<'a, 'b> Follower<'a, 'b> {
                     stream = self.reconnect(stream, reason, &mut interrupts)?;
                     heard_at = Instant::now();
                 } else {
-                    self.show_lag(&stream, &answer, is_idle);
+                    self.show_lag(&answer, is_idle);
                 }
                 tick_at = Instant::now() + TICK;
             }
@@ -217,9 +227,14 @@ impl<'a, 'b> Follower<'a, 'b> {
             self.writer.target.settle()?;
         }
         // WAIT at the source counts this replica, so it confirms only what the cluster has.
-        let stored = Position::place_in(&self.writer.target.stored).map_or(0, |place| place.offset);
+        let stored = self.stored_offset();
         Ok(has_more
             .and_then(|_| stream.link.send(&[b"REPLCONF", b"ACK", stored.to_string().as_bytes()])))
+    }
+
+    /// The offset up to which the cluster has acknowledged the stream.
+    fn stored_offset(&self) -> u64 {
+        Position::place_in(&self.writer.target.stored).map_or(0, |place| place.offset)
     }
 
     fn first_copy(&mut self) -> Result<Stream, Failure> {
@@ -258,7 +273,7 @@ impl<'a, 'b> Follower<'a, 'b> {
         if let Some(ending) = &mut self.ending {
             ending.quiet_since = Instant::now();
             ending.goal = None;
-            stream.probes_deletions = true;
+            stream.probes_from = Some(0);
         }
         Ok(stream)
     }
@@ -359,8 +374,9 @@ impl<'a, 'b> Follower<'a, 'b> {
         }
     }
 
-    fn show_lag(&mut self, stream: &Stream, answer: &Answer, is_idle: bool) {
-        let lag = answer.offset().map(|end| end.saturating_sub(stream.place.offset));
+    fn show_lag(&mut self, answer: &Answer, is_idle: bool) {
+        let lag = answer.offset().map(|end| end.saturating_sub(self.stored_offset()));
+        let is_close = answer.offset().map_or(is_idle, |end| self.is_close_to(end));
         let shown = lag.map_or("unknown".to_owned(), |bytes| format!("{bytes} bytes"));
         let progress = &self.writer.progress;
         progress.set_message(format!("following, lag {shown}"));
@@ -368,8 +384,9 @@ impl<'a, 'b> Follower<'a, 'b> {
             self.reported_at = Instant::now();
             eprintln!("cachecli: following, lag {shown}");
         }
-        if !self.has_caught_up && lag.map_or(is_idle, |bytes| bytes < SMALL_LAG_BYTES) {
+        if !self.has_caught_up && is_close {
             self.has_caught_up = true;
+            let shown = if lag.is_some_and(|bytes| bytes > 0) { "under a second" } else { &shown };
             progress.suspend(|| {
                 eprintln!(
                     "cachecli: caught up, lag {shown}. Clients can be switched over: stop the \
@@ -377,6 +394,15 @@ impl<'a, 'b> Follower<'a, 'b> {
                 );
             });
         }
+    }
+
+    /// Whether the cluster has all writes that are older than [`SMALL_LAG`]. `end` is the source's
+    /// present offset.
+    fn is_close_to(&mut self, end: u64) -> bool {
+        let stored = self.stored_offset();
+        self.sample.take_if(|sample| sample.at.elapsed() > SMALL_LAG);
+        let sample = self.sample.get_or_insert(Sample { offset: end, at: Instant::now() });
+        stored >= sample.offset
     }
 
     /// Whether the user has asked for the end, and the cluster has all that a quiet source has.
@@ -387,10 +413,12 @@ impl<'a, 'b> Follower<'a, 'b> {
         is_pressed: bool,
     ) -> Result<bool, Failure> {
         let has_deleted = std::mem::take(&mut self.writer.target.has_probed_living);
-        let last_write = stream.last_write.take().or(has_deleted.then(|| "DEL".to_owned()));
+        // The reply to a probe comes later than its deletion, so the stream may have gone on since.
+        let deletion = || Write { command: "DEL".to_owned(), offset: stream.place.offset };
+        let last_write = stream.last_write.take().or(has_deleted.then(deletion));
         let Some(ending) = &mut self.ending else {
-            stream.probes_deletions = is_pressed;
             let (now, offset_then) = (Instant::now(), answer.offset());
+            stream.probes_from = is_pressed.then_some(offset_then.unwrap_or(0));
             let ending = Ending {
                 offset_then,
                 pressed_at: now,
@@ -405,11 +433,13 @@ impl<'a, 'b> Follower<'a, 'b> {
         if is_pressed && let Some(obstacle) = ending.obstacle {
             return Err(unfinished(obstacle));
         }
-        if let Some(command) = last_write {
+        if let Some(Write { command, offset }) = last_write {
             ending.quiet_since = Instant::now();
             ending.goal = None;
+            // A write from the backlog says nothing about the source's clients, even if a newer
+            // ping has followed it.
             let is_new = match ending.offset_then {
-                Some(offset) => stream.place.offset > offset,
+                Some(offset_then) => offset >= offset_then,
                 None => ending.pressed_at.elapsed() > SILENCE,
             };
             if is_new {

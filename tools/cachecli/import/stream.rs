@@ -17,22 +17,31 @@ use crate::commands::Failure;
 /// No node takes a transaction of this size.
 const MAX_BYTES: u64 = 64 << 20;
 
+/// A command of the source that has changed a key or a function.
+pub struct Write {
+    /// Its name, in capitals.
+    pub command: String,
+    /// The offset at which it, or its transaction, begins in the stream.
+    pub offset: u64,
+}
+
 /// The stream of a source, as far as it was read.
 pub struct Stream {
     pub link: Link,
     pub place: Place,
-    /// The name of the last command that has changed a key, until it is taken. Pings, messages and
-    /// the deletions of expired keys don't count.
-    pub last_write: Option<String>,
-    /// Whether a deletion is checked for being an expiry, which takes a further command.
-    pub probes_deletions: bool,
+    /// The last write, until it is taken. Pings, messages and the deletions of expired keys don't
+    /// count.
+    pub last_write: Option<Write>,
+    /// The offset from which on a deletion is checked for being an expiry, which takes a further
+    /// command. Without one, each deletion counts as a write.
+    pub probes_from: Option<u64>,
     /// The [shares](super::limits) that the commands of the next step may need.
     shares: usize,
 }
 
 impl Stream {
     pub fn new(link: Link, place: Place) -> Self {
-        Self { link, place, last_write: None, probes_deletions: false, shares: 0 }
+        Self { link, place, last_write: None, probes_from: None, shares: 0 }
     }
 
     /// Sends the commands that were read, together with the place after them.
@@ -128,7 +137,7 @@ impl Stream {
                 Err(ended("the source replicates scripts as texts, as before Redis 5"))
             }
             (b"function", _) => {
-                self.last_write = Some("FUNCTION".to_owned());
+                self.note_write(b"function");
                 change_functions(writer, &words)
             }
             (b"publish" | b"spublish", _) => {
@@ -138,6 +147,11 @@ impl Stream {
             }
             _ => self.change_keys(writer, &name, words),
         }
+    }
+
+    fn note_write(&mut self, name: &[u8]) {
+        let command = name.to_ascii_uppercase().escape_ascii().to_string();
+        self.last_write = Some(Write { command, offset: self.place.offset });
     }
 
     fn change_keys(
@@ -160,18 +174,19 @@ impl Stream {
             return Ok(());
         };
         let db = writer.selection.db_here(writer.selection.source_db.unwrap_or(self.place.db));
+        let probes_deletions = self.probes_from.is_some_and(|from| self.place.offset >= from);
         match (name, &words[..]) {
-            (b"del" | b"unlink", [_, key]) if self.probes_deletions => {
+            (b"del" | b"unlink", [_, key]) if probes_deletions => {
                 writer.target.push_probe(db, &[b"PTTL", key]);
             }
-            (b"hdel", [_, key, fields @ ..]) if self.probes_deletions => {
+            (b"hdel", [_, key, fields @ ..]) if probes_deletions => {
                 let count = fields.len().to_string();
                 writer.target.push_probe(
                     db,
                     &[&[b"HPTTL", *key, b"FIELDS", count.as_bytes()], fields].concat(),
                 );
             }
-            _ => self.last_write = Some(name.to_ascii_uppercase().escape_ascii().to_string()),
+            _ => self.note_write(name),
         }
         writer.counts.commands += 1;
         match (name, &words[..]) {
