@@ -67,9 +67,9 @@ impl ShardCalls {
         if !self.has_caught_up.get() {
             self.has_caught_up.set(group.is_current() && group.has_applied_all_requests());
         }
-        let may_be_lost = !mutants::on(Mutant::ShardCallsIgnored)
-            && start::was_never_written(group)
-            && self.unexpected_caller(group).is_some();
+        let may_be_lost =
+            start::was_never_written(group) && self.unexpected_caller(group).is_some();
+        let may_be_lost = if mutants::on(Mutant::ShardCallsIgnored) { false } else { may_be_lost };
         if may_be_lost && !self.has_caught_up.get() {
             // Each node of the first shard passes through here after a restart, so it refuses nothing.
             return Some(Hold::WaitUntil(listens_until));
