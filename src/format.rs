@@ -128,6 +128,8 @@ features! {
     Users = V2,
     /// A forwarded request names the login of its client, and the process that has forwarded it.
     ForwardedLogins = V2,
+    /// One command can have a list of keys.
+    KeyLists = V2,
     /// Several empty nodes bootstrap one cluster together.
     JointBootstrap = V2,
     /// A leader asks a node of an unused cluster to join. Without this, a probe counts as that
@@ -246,6 +248,9 @@ features! {
     // Version 0.5 has added these.
     /// Only the leader checks a transaction against the limits, and refuses it whole.
     ReplyLimitAtLeader = V5,
+    /// A forwarded request's timeout leaves out the time behind earlier requests of its connection,
+    /// on the leader as on the follower.
+    PipelineTimeouts = V5,
 }
 
 /// The program that a node runs.

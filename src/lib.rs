@@ -136,7 +136,7 @@
 //! | `protocol/resp.rs`, `protocol/resp/parse.rs` | The bytes become words. |
 //! | `commands/session.rs`, `commands/strings.rs` | The words find their row, and become a request. |
 //! | `server/event_loop/mod.rs` | A turn takes the queue. |
-//! | `router/router.rs` | The request gets its deadline and its route. |
+//! | `router/requests/dispatch.rs` | The request gets its deadline and its route. |
 //! | `group/requests/prepare.rs` | Its cost is estimated, and it is admitted. |
 //! | `group/requests/submit.rs` | It gets its log time, and takes its place in its stream. |
 //! | `group/core.rs` | It is proposed to Raft. |
@@ -155,16 +155,16 @@
 //! | What does a command do? | on a collection, the file of its type in `types/`; otherwise `fsm/execution/execute.rs` |
 //! | How does a long command avoid an election? | `fsm/execution/call.rs`, `group/requests/long_calls.rs` |
 //! | How does a script run? | `group/requests/scripts.rs`, on `fsm/costs/preview.rs`; `lua/calls.rs` has its commands |
-//! | How does a blocked client get its element? | `router/waiters.rs` |
-//! | How does a message reach its subscribers? | `types/hidden/subscriptions.rs`, `router/subscribers.rs` |
+//! | How does a blocked client get its element? | `router/blocking/waiters.rs` |
+//! | How does a message reach its subscribers? | `types/hidden/subscriptions.rs`, `router/pubsub/subscribers.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
 //! | When does a key expire? | `group/time/log_clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/time/ticks.rs` advance an idle log |
 //! | When does a write wait, or get OOM? | `group/capacity/admission.rs`, by the cost from `fsm/costs/forecast.rs` or from `group/requests/scripts/dry_run.rs` |
 //! | Why is a transaction that exceeds a limit refused whole? | `group/requests/transactions.rs`, by the bounds of `fsm/costs/demand.rs` or by a dry run |
 //! | Which keys are evicted when memory is full? | `group/capacity/victims.rs`, `group/capacity/eviction.rs`, `request/eviction.rs` |
 //! | Where does the memory limit come from? | `group/capacity/settings.rs`, `fsm/entries/memory.rs` |
-//! | How is a write forwarded to the leader? | `router/forward.rs`; `router/path.rs` finds a relay if the link is lost |
-//! | What happens when the leader's process ends? | `raft/failover.rs`, then `router/forward.rs` |
+//! | How is a write forwarded to the leader? | `router/forwarding/forward.rs`; `router/forwarding/relay.rs` finds a relay if the link is lost |
+//! | What happens when the leader's process ends? | `raft/failover.rs`, then `router/forwarding/forward.rs` |
 //! | How does a follower serve reads? | `group/requests/reads.rs`, `raft/reads.rs` |
 //! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots/transfer.rs` sends a snapshot |
 //! | What happens to a node that applies entries too slowly? | `group/members/lag.rs`; `raft/follower.rs` bounds its memory, `group/snapshots/transfer.rs` lets it skip entries |

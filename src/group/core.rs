@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::auth::early_users::EarlyUsers;
 use super::auth::key_holders::KeyHolders;
 use super::capacity::backlog::Backlog;
@@ -14,7 +16,7 @@ use super::effects::{Effects, Outcome, Output};
 use super::messages::{PeerMessage, Probe};
 use super::requests::interests::Interests;
 use super::requests::large_entry::Draft;
-use super::requests::pending::Ticket;
+use super::requests::ticket::Ticket;
 use super::requests::writes::Writes;
 use super::snapshots::replay::ReplayTime;
 use super::time::log_clock::{ClockReading, LogClock, Now};
@@ -259,11 +261,12 @@ impl Core {
         if self.is_script_running {
             return Err(ProposeError::LogFull);
         }
-        self.append(None, Proposal { stamp_ms: self.log_time_ms(now), action })
+        let proposal = Proposal { stamp_ms: self.log_time_ms(now), action };
+        self.append(None, proposal).map(|(entry, command)| (entry, command.len()))
     }
 
     /// Proposes an entry that has its stamp already, with the origin of a forwarded write. No other
-    /// request may have the end of the log.
+    /// request may have the end of the log. Returns the id and the command of the entry.
     ///
     /// Only the encoded proposal is kept, and it is decoded again when it is applied. The decoded
     /// command would keep its client's whole input buffer in memory.
@@ -271,13 +274,12 @@ impl Core {
         &mut self,
         origin: Option<Origin>,
         proposal: Proposal,
-    ) -> Result<(EntryId, usize), ProposeError> {
+    ) -> Result<(EntryId, Bytes), ProposeError> {
         let encode = || self.command_arena.write(|buffer| proposal.encode_after(origin, buffer));
         let command = self.draft.finish(origin, &proposal).unwrap_or_else(encode);
-        let entry_bytes = command.len();
-        let entry = self.raft.propose(command)?;
+        let entry = self.raft.propose(command.clone())?;
         self.clock.last_stamp_ms = self.clock.last_stamp_ms.max(proposal.stamp_ms);
-        Ok((entry, entry_bytes))
+        Ok((entry, command))
     }
 
     /// Asks for the identity of the node at an address. Returns the id of the probe.

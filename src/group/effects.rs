@@ -8,7 +8,8 @@ use super::integrity::evidence::Run;
 use super::messages::{Peer, PeerMessage, Probe};
 use super::pushes::SharedPush;
 use super::requests::long_calls::Work;
-use super::requests::pending::{PendingRequest, Ticket};
+use super::requests::pending::PendingRequest;
+use super::requests::ticket::Ticket;
 use super::snapshots::jobs::{SnapshotJob, SnapshotReport};
 use super::tunnels::Tunnel;
 use crate::acl::Claim;
@@ -17,7 +18,7 @@ use crate::raft::message::{AppendResponse, Message};
 use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
 use crate::request::client_list::ClientList;
 use crate::request::tracking::Note;
-use crate::request::{MemoryLimit, Reply, Request};
+use crate::request::{Batch, MemoryLimit, Reply, Request};
 
 /// An event that a replica has to handle.
 #[derive(Debug)]
@@ -224,6 +225,8 @@ pub enum Output {
     Ended(Ticket, Outcome, EntryId),
     /// A request had no effect and is for the next leader, because this node has stepped down.
     Returned(PendingRequest),
+    /// The write of this batch ends with an unknown outcome, and its entry may still be committed.
+    Abandoned(Ticket, Batch, EntryId),
     /// This node doesn't lead any more.
     SteppedDown,
     /// The requests in the router's queue can't be executed, and get this error.

@@ -20,7 +20,6 @@ use super::messages::PeerMessage;
 use super::requests::apply::Applier;
 use super::requests::interests::Interests;
 use super::requests::listener::Listener;
-use super::requests::prepare::Prepared;
 use super::requests::scripts::Scripts;
 use super::requests::streams::Streams;
 use super::snapshots::jobs::SnapshotInfo;
@@ -28,7 +27,7 @@ use super::snapshots::transfer::Snapshots;
 use super::time::log_clock::Now;
 use super::time::offset::WallClocks;
 use super::time::ticks;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::Fsm;
 use crate::mutants::{self, Mutant};
 use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
@@ -44,8 +43,6 @@ pub struct Group {
     pub(super) core: Core,
     pub(super) streams: Streams,
     pub(super) scripts: Scripts,
-    /// The write that is about to be submitted.
-    pub(super) prepared: Option<Prepared>,
     pub(super) tasks: Tasks,
     pub(super) replacements: Replacements,
     pub(super) snapshots: Snapshots,
@@ -90,7 +87,6 @@ impl Group {
             core,
             streams: Streams::default(),
             scripts: Scripts::default(),
-            prepared: None,
             tasks: Tasks::default(),
             replacements: Replacements::default(),
             snapshots,
@@ -125,7 +121,7 @@ impl Group {
                 // The node may have restarted with another certificate, or without its key.
                 core.keys.visits.remove(&node);
                 // Version 0.1 has no evidence to wait for.
-                if program.reads < Format::V2 {
+                if !program.reads.has(Feature::RollbackCheck) {
                     self.disk_check.add_witness(core, node);
                 }
                 upgrade::note_program(core, node, Some(program));
@@ -172,7 +168,7 @@ impl Group {
             Input::Worked(work) => match work.into_script_job() {
                 Ok(job) => self.scripts.on_worked(job),
                 Err(work) => {
-                    let done = self.streams.long_calls.on_done(&mut core.fsm, work);
+                    let done = self.streams.long_calls.on_done(&mut core.fsm, now.time, work);
                     done.into_iter().for_each(|(ticket, reply)| core.reply(ticket, reply));
                 }
             },
@@ -364,7 +360,9 @@ impl Group {
     pub(crate) fn listen(&mut self, interests: Interests) {
         self.core.fsm.omit_changes(!interests.keys);
         self.core.interests = interests;
-        self.core.raft.watch_commits(interests.any() && self.core.fsm.format() >= Format::V3);
+        self.core
+            .raft
+            .watch_commits(interests.any() && self.core.fsm.format().has(Feature::PubSub));
     }
 
     /// Removes the events of the finished entries.
@@ -388,7 +386,7 @@ impl Group {
         let has_more_work = victims::is_due(core, now) || has_more_work;
         let has_more_work =
             (core.raft.has_new_reads() && core.raft.fault().is_none()) || has_more_work;
-        core.out.work.extend(self.streams.long_calls.end_turn());
+        core.out.work.extend(self.streams.long_calls.end_turn(now.time));
         if let Some(fault) = core.raft.fault() {
             core.fault.get_or_insert_with(|| fault.to_string());
         }
@@ -403,7 +401,7 @@ impl Group {
         }
         if let Some(hashes) = core.evictions.take_read_keys(now.time)
             && let Some(leader) = core.raft.leader().filter(|_| !core.leads)
-            && core.fsm.format() >= Format::V2
+            && core.fsm.format().has(Feature::FollowerReadHints)
         {
             core.send(leader, PeerMessage::ReadKeys(hashes));
         }

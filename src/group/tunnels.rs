@@ -1,7 +1,7 @@
 //! What travels between shards. The group only lends these types to its inputs and effects.
 
 use super::pushes::SharedPush;
-use super::requests::pending::Ticket;
+use super::requests::ticket::Ticket;
 use crate::acl::Claim;
 use crate::format::Format;
 use crate::request::shards::{ShardId, Testimony};

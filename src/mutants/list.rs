@@ -230,6 +230,14 @@ mutants_of_replication_and! {
     ForwardOvertaken,
     /// A forwarded request is sent again after a later one of its connection has taken effect.
     ResentOutOfOrder,
+    /// A former leader refuses the writes whose entries were replaced, and executes later ones.
+    ReplacedWriteRefused,
+    /// A former leader forwards a write while an earlier one of its connection may still be replaced.
+    ReplacedWriteOvertaken,
+    /// The writes that wait behind a request that has timed out are executed all the same.
+    PipelineGoesOnAfterFailure,
+    /// A pipeline's later requests time out while they wait behind its earlier ones.
+    OwnRequestsUseUpTimeout,
     /// A forwarded request that arrives late is executed although an inquiry has led to its refusal.
     ExecutedAfterRefusal,
     /// The leader writes the entry that raises the cluster format before all members can read it.
@@ -246,6 +254,8 @@ mutants_of_replication_and! {
     // Clients: their replies, their pushes, and their end.
     /// All requests of a pipeline begin at once, however large their replies will be.
     WindowNeverFull,
+    /// All writes of a pipeline begin at once, however large they are.
+    RequestBytesUncounted,
     /// A write enters the log while earlier reads of its connection are held.
     WriteOvertakesHeldReads,
     /// A paused connection goes on although its client hasn't taken its replies.

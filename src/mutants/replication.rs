@@ -185,6 +185,12 @@ macro_rules! mutants_of_replication_and {
         KeptReplyOutlivesTerm,
         /// A write without an entry overtakes an earlier one of its connection whose outcome is unknown.
         UnknownWriteOvertaken,
+        /// A write without an entry overtakes one that its node has got on another connection.
+        IdleWritePassesOthers,
+        /// A read misses a write that has ended as unknown at the same node, and takes effect later.
+        ReadPassesUnknownWrite,
+        /// The empty write that settles an unknown one overtakes it in the leader's queues.
+        EmptyWriteTakesOwnWay,
         /// The requests behind a write that waits for its read index are overtaken by UNSUBSCRIBE, and
         /// dropped with their connection.
         IdleWriteHoldsLane,

@@ -9,33 +9,41 @@
 //! connection leave the node only after it has ended.
 //!
 //! A shard pauses a pipeline whose replies are large, and this layer passes that on to the front end.
-//! It also pauses the requests that wait here, which no shard knows yet.
+//! It also pauses the requests that wait here, which no shard knows yet. A shard's pause takes a round
+//! trip, so this layer also stops the front end by itself while many bytes of requests are in flight.
+//!
+//! Once a request has timed out in a shard, the writes that still wait here for that shard are refused.
 
 mod block;
+mod replies;
 #[cfg(test)]
 mod tests;
 
 use std::cell::RefCell;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::task::Poll;
 
 use self::block::Block;
-use super::errors::{Outcome, is_elsewhere, is_interrupted, is_unserved, unreachable};
+use super::errors::{Outcome, unreachable};
 use super::ledger::Ledger;
-use super::net::{Net, Paused, RETRY_AFTER};
+use super::net::{Net, Paused};
 use super::route::{Client, Finish, KnownSession, Way};
 use super::task::{Principal, Target, Task, TaskContext, poll};
 use crate::group::Ticket;
-use crate::group::requests::pending::PendingRequest;
+use crate::group::requests::cutoff::Cutoff;
+use crate::group::requests::pending::{PendingRequest, is_one_entry};
 use crate::mutants::{self, Mutant};
+use crate::raft::Time;
 use crate::request::shards::{ShardId, elsewhere};
-use crate::request::{Answer, Command, ErrorKind, Reply, Request, Value};
+use crate::request::{Command, ErrorKind, Reply, Request};
 use crate::types::Unblock;
-use crate::types::hidden::scripts::NO_SCRIPT;
 
 /// Waiting requests are paused once the client has got replies of this size while they waited.
 const UNTAKEN_BYTES: usize = 4 << 20;
+
+/// The front end stops decoding after requests of this size, until they have their replies.
+const REQUEST_WINDOW_BYTES: usize = 4 << 20;
 
 /// The requests that may be under way together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,6 +116,15 @@ pub struct Connection {
     untaken_bytes: usize,
     /// The waiting request for which the front end was asked to resume the connection.
     paused: Option<Ticket>,
+    /// The size of the requests since the connection was last idle, or its front end was stopped.
+    window_bytes: usize,
+    /// The time at which a request last ended without a failure. The timeouts count from there.
+    progress_at: Time,
+    /// The number of the last request that has arrived.
+    last_number: u64,
+    /// For each shard, the requests behind the last one that has failed there. The write of a task
+    /// has no single shard, and counts for all.
+    cutoffs: BTreeMap<Option<ShardId>, Cutoff>,
 }
 
 impl Connection {
@@ -123,7 +140,16 @@ impl Connection {
         });
         self.client.has_ids = false;
         self.is_routed = true;
-        ledger.add(net, &pending);
+        self.last_number = pending.ticket.number;
+        if self.is_idle() {
+            self.window_bytes = 0;
+        }
+        // The request itself goes on. Its front end only decodes no more until it has a reply.
+        if self.window_bytes >= REQUEST_WINDOW_BYTES {
+            self.window_bytes = 0;
+            ledger.paused.push(pending.ticket);
+        }
+        self.window_bytes += ledger.add(net, &pending);
         self.waiting.push_back(pending);
     }
 
@@ -243,82 +269,6 @@ impl Connection {
         true
     }
 
-    /// Takes the reply to a request that is under way.
-    pub fn on_reply(&mut self, ledger: &mut Ledger, net: &mut Net, number: u64, reply: Reply) {
-        self.count_reply(&reply);
-        let Some(place) = self.place_of(number) else { return };
-        let sent = &mut self.sent[place];
-        let shard = sent.shard;
-        let Progress::UnderWay(pending) = std::mem::replace(&mut sent.progress, Progress::Ended)
-        else {
-            unreachable!("the caller has found the request under way")
-        };
-        self.under_way -= 1;
-        // This node's own router has already waited for a leader.
-        if is_elsewhere(&reply) || (is_unserved(&reply) && shard != net.own.id) {
-            sent.progress = Progress::Refused(pending, reply);
-            self.lane = None;
-        } else {
-            self.end(ledger, net, shard, &pending, reply);
-        }
-        while self.sent.pop_front_if(|sent| matches!(sent.progress, Progress::Ended)).is_some() {}
-        if self.under_way == 0 {
-            self.repeat_refused(ledger, net);
-        }
-    }
-
-    /// Gives the client the reply of a shard.
-    fn end(
-        &mut self,
-        ledger: &mut Ledger,
-        net: &mut Net,
-        shard: ShardId,
-        pending: &PendingRequest,
-        reply: Reply,
-    ) {
-        let stream = pending.ticket.connection;
-        let was_blocked = self.block.take_if(|block| block.ticket == pending.ticket).is_some();
-        // Workers reconnect by themselves, whereas an error ends some of them.
-        if was_blocked
-            && shard != net.own.id
-            && matches!(reply, Reply::Error(ErrorKind::Unknown, _))
-        {
-            net.traffic.closed.push(stream);
-        }
-        if matches!(&reply, Reply::Answers(answers) if answers.iter().any(lacks_script)) {
-            net.scripts.clear();
-        }
-        ledger.reply(net, pending, reply);
-    }
-
-    /// Queues the refused requests again, once no other is under way.
-    fn repeat_refused(&mut self, ledger: &mut Ledger, net: &mut Net) {
-        // The targets for which a later request has ended. An earlier one must not run after that.
-        let mut overtaken = BTreeSet::new();
-        while let Some(Sent { target, progress, .. }) = self.sent.pop_back() {
-            let Progress::Refused(mut pending, refusal) = progress else {
-                if mutants::on(Mutant::RefusedRequestOvertaken) {
-                    continue;
-                }
-                overtaken.insert(target);
-                continue;
-            };
-            if let Some(block) = self.block_of(pending.ticket) {
-                pending.deadline = block.ends_at.min(net.now) + net.timeout;
-            } else if is_interrupted(&refusal) {
-                // Noticing a dead node can take most of the timeout. This gives one more, and no
-                // further one, because the request itself may be what breaks the tunnels.
-                pending.deadline = pending.deadline.max(pending.arrived_at + 2 * net.timeout);
-            }
-            if overtaken.contains(&target) || pending.deadline <= net.now {
-                ledger.reply(net, &pending, refusal);
-            } else {
-                pending.not_before = net.now + RETRY_AFTER;
-                self.waiting.push_front(pending);
-            }
-        }
-    }
-
     /// Sends what may be sent. `unlisted` is the error of a node that knows that it is in no shard.
     pub fn advance(
         &mut self,
@@ -342,7 +292,9 @@ impl Connection {
             if self.pauses(ledger) {
                 return;
             }
-            let Some(pending) = self.waiting.pop_front() else { break };
+            let Some(mut pending) = self.waiting.pop_front() else { break };
+            // The time behind the connection's own requests doesn't count.
+            pending.deadline = pending.deadline.max(self.progress_at + shared.borrow().timeout);
             let step = self.start(ledger, shared, pending, unlisted);
             let net = &mut shared.borrow_mut();
             match step {
@@ -370,6 +322,11 @@ impl Connection {
         match finish {
             Finish::Reply(reply) => {
                 self.count_reply(&reply);
+                if !Cutoff::is_caused_by(&reply) {
+                    self.progress_at = net.now;
+                } else if is_one_entry(&pending.request) {
+                    self.cut_off(None, &pending, &reply);
+                }
                 self.block.take_if(|block| block.ticket == pending.ticket);
                 return ledger.reply(net, &pending, reply);
             }
@@ -416,6 +373,10 @@ impl Connection {
             Way::To(shard, target) => self.send(ledger, net, pending, shard, target),
             Way::Task(_) if follows_unrouted || !self.sent.is_empty() => Step::Waits(pending),
             Way::Task(begin) => {
+                // A task may write to any shard.
+                if let Some(error) = self.cutoffs.values().find_map(|it| it.refusal_of(&pending)) {
+                    return Step::Fails(pending, error.clone());
+                }
                 let task = begin(TaskContext {
                     shared: Rc::clone(shared),
                     stream,
@@ -450,15 +411,19 @@ impl Connection {
         shard: ShardId,
         target: Target,
     ) -> Step {
-        if net.is_down(shard) {
-            return Step::Fails(pending, unreachable());
+        let mut cutoffs = [Some(shard), None].into_iter().filter_map(|it| self.cutoffs.get(&it));
+        if let Some(error) = cutoffs.find_map(|cutoff| cutoff.refusal_of(&pending)) {
+            return Step::Fails(pending, error.clone());
         }
-        if !net.can_send(shard, &pending.request) {
+        let is_down = net.is_down(shard);
+        if is_down || !net.can_send(shard, &pending.request) {
             // A shard that has just died must not take the memory that the others need.
-            if ledger.bytes >= ledger.limit_bytes / 2 {
-                return Step::Fails(pending, unreachable());
+            let may_wait = !is_down && ledger.bytes < ledger.limit_bytes / 2;
+            if may_wait && net.now < pending.deadline {
+                return Step::Delayed(pending, unreachable());
             }
-            return Step::Delayed(pending, unreachable());
+            self.cut_off(Some(shard), &pending, &unreachable());
+            return Step::Fails(pending, unreachable());
         }
         let lane = match target {
             Target::Slot(_) => Lane::Slots { moved_at: net.standing().map.moved_at },
@@ -476,8 +441,4 @@ impl Connection {
         self.lane = Some(lane);
         Step::Started
     }
-}
-
-fn lacks_script(answer: &Answer) -> bool {
-    matches!(answer, Answer::Value(Value::Error(text)) if text == NO_SCRIPT)
 }

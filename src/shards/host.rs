@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::net::Net;
 use super::pulse::{Beat, Pulse};
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::group::{Input, SharedPush, Ticket, Tunnel};
 use crate::mutants::{self, Mutant};
 use crate::raft::Time;
@@ -64,7 +64,7 @@ impl Host {
         let Some(guest) = self.guests.get_mut(&tunnel) else { return };
         guest.pulse.heard_at = net.now;
         match event {
-            Tunnel::Reads(format) if format.min(self.reads) >= Format::V4 => {
+            Tunnel::Reads(format) if format.min(self.reads).has(Feature::TunnelControl) => {
                 guest.is_current = true;
                 net.traffic.events.push((tunnel, Tunnel::Reads(self.reads)));
             }

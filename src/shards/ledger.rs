@@ -17,12 +17,13 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Notes that a request has arrived.
-    pub fn add(&mut self, net: &mut Net, pending: &PendingRequest) {
-        self.bytes += pending.request.size_bytes();
+    /// Notes that a request has arrived. Returns its size.
+    pub fn add(&mut self, net: &mut Net, pending: &PendingRequest) -> usize {
+        let bytes = pending.request.size_bytes();
+        self.bytes += bytes;
         // The router collects messages from this turn on, so no read has to wait.
         if net.standing().is_first() && net.own.is_ready {
-            return;
+            return bytes;
         }
         for ((kind, channel), is_on) in changes_of(&pending.request).unwrap_or_default() {
             if is_on && kind == TopicKind::Channel {
@@ -32,6 +33,7 @@ impl Ledger {
                     .insert(pending.ticket, pending.arrived_at);
             }
         }
+        bytes
     }
 
     /// Notes that a request has ended without a reply.

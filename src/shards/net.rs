@@ -16,16 +16,13 @@ use super::link::{Link, Traffic};
 use super::pulse::Pulse;
 use super::texts::Texts;
 use crate::acl::{Calls, Claim};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::requests::pending::is_one_entry;
 use crate::group::{Group, Input, SharedPush, Ticket, Tunnel};
 use crate::raft::Time;
 use crate::request::shards::{Health, ShardId, Standing, Testimony};
 use crate::request::{Reply, Request};
 use crate::types::Unblock;
-
-/// The numbers of this layer's requests and streams begin here, above those of clients.
-pub const FIRST_NUMBER: u64 = 1 << 60;
 
 /// The pause before a request that had no effect is sent again.
 pub const RETRY_AFTER: Duration = Duration::from_millis(5);
@@ -115,7 +112,7 @@ impl Net {
     /// Returns a number for a request, a stream or a tunnel.
     pub fn next_number(&mut self) -> u64 {
         self.last_number += 1;
-        FIRST_NUMBER + self.last_number
+        Ticket::FIRST_OF_SHARDS + self.last_number
     }
 
     pub fn standing(&self) -> &Standing {
@@ -198,7 +195,7 @@ impl Net {
     /// Returns the books to seal, if this node has to open a new book of receipts in a shard.
     pub fn due_renewal(&self, shard: ShardId) -> Option<Vec<u64>> {
         let survey = self.probes.get(&shard)?.survey.as_ref()?;
-        if survey.format < Format::V4 {
+        if !survey.format.has(Feature::TunnelRetries) {
             return None;
         }
         self.links.get(&shard)?.books.due_renewal(self.now)

@@ -10,14 +10,14 @@ use super::duties::Duties;
 use super::errors::unreachable;
 use super::host::Host;
 use super::ledger::Ledger;
-use super::net::{FIRST_NUMBER, Net, Paused};
+use super::net::{Net, Paused};
 use super::orders::facts;
 use super::texts::Texts;
 use super::warnings;
 use crate::acl::Claim;
 use crate::format::Format;
 use crate::group::requests::pending::PendingRequest;
-use crate::group::{Counts, Effects, Group, Input, Now, SharedPush, Ticket, TunnelEnd};
+use crate::group::{Counts, Effects, Group, Input, Now, SharedPush, Source, Ticket, TunnelEnd};
 use crate::mutants::{self, Mutant};
 use crate::raft::NodeId;
 use crate::request::call::pubsub::changes_of;
@@ -189,7 +189,7 @@ impl Shards {
 
     /// Takes over a blocking command of the router, unless it has come through this layer.
     pub fn adopt(&mut self, pending: PendingRequest) {
-        if pending.ticket.connection >= FIRST_NUMBER {
+        if pending.ticket.source() != Source::Client {
             return;
         }
         let connection = self.connections.entry(pending.ticket.connection).or_default();
@@ -216,7 +216,7 @@ impl Shards {
     #[inline]
     fn is_routed(&self, connection: u64) -> bool {
         self.has_routed
-            && connection < FIRST_NUMBER
+            && Source::of(connection) == Source::Client
             && (self.routes || self.connections.get(&connection).is_some_and(|it| it.is_routed))
     }
 
@@ -280,8 +280,7 @@ impl Shards {
             return self.ledger.replies.push((ticket, Reply::Error(ErrorKind::Busy, reason)));
         }
         let net = &mut self.net.borrow_mut();
-        let mut pending = PendingRequest::new(ticket, request, claim, net.now + net.timeout);
-        pending.arrived_at = net.now;
+        let pending = PendingRequest::arriving(ticket, request, claim, net.now, net.timeout);
         self.connections.entry(ticket.connection).or_default().add(&mut self.ledger, net, pending);
         net.woken.insert(ticket.connection);
     }
@@ -362,14 +361,19 @@ impl Shards {
     fn deliver_pushes(&mut self) {
         let net = &mut *self.net.borrow_mut();
         for mut push in std::mem::take(&mut net.pushes) {
-            if push.to.iter().any(|&connection| connection >= FIRST_NUMBER) {
+            if push.to.iter().any(|&connection| Source::of(connection) == Source::Shard) {
                 self.host.push(net, &push);
-                push.to = push.to.iter().copied().filter(|&to| to < FIRST_NUMBER).collect();
+                push.to = push
+                    .to
+                    .iter()
+                    .copied()
+                    .filter(|&to| Source::of(to) == Source::Client)
+                    .collect();
             }
             let Some(receiver) = push.to.first() else { continue };
             // The front end knows a request only by its client's number.
             let own_number = |number: u64| match number {
-                FIRST_NUMBER.. => self.connections.get(receiver)?.number_of(number),
+                Ticket::FIRST_OF_SHARDS.. => self.connections.get(receiver)?.number_of(number),
                 _ => Some(number),
             };
             push.confirms = push.confirms.and_then(own_number);
@@ -387,7 +391,7 @@ impl Shards {
             let connection = self.connections.get_mut(&ticket.connection);
             if connection.is_some_and(|it| it.on_paused(&mut self.ledger, ticket.number)) {
                 net.woken.insert(ticket.connection);
-            } else if ticket.number < FIRST_NUMBER {
+            } else if !ticket.is_numbered_by_shards() {
                 // This request hasn't passed this layer.
                 self.ledger.paused.push(ticket);
             } else {
@@ -409,7 +413,7 @@ impl Shards {
             } else if let Some(mail) = net.mail.get_mut(&ticket) {
                 *mail = Some(reply);
                 net.woken.insert(ticket.connection);
-            } else if ticket.number < FIRST_NUMBER || ticket.connection >= Ticket::CATCH_UP {
+            } else if !ticket.is_numbered_by_shards() || !ticket.source().is_own_client() {
                 // This request hasn't passed this layer. Any other reply is for a stream that has ended.
                 self.ledger.replies.push((ticket, reply));
             }
@@ -463,7 +467,7 @@ impl Shards {
         net.paused.extend(effects.paused.drain(..).map(|ticket| Paused { shard, ticket }));
         net.traffic.replies.append(&mut effects.replies);
         for connection in effects.closed.drain(..) {
-            if connection >= FIRST_NUMBER {
+            if Source::of(connection) == Source::Shard {
                 self.host.close(net, connection);
             } else {
                 net.disconnect(connection);

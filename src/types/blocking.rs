@@ -1,5 +1,5 @@
 //! Blocking commands. Their functions never wait: they run the plain command, which may reply nil.
-//! The router then repeats them; see `router/waiters.rs`.
+//! The router then repeats them; see `router/blocking/waiters.rs`.
 
 use std::ops::Range;
 use std::time::Duration;

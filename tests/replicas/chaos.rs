@@ -329,6 +329,10 @@ impl Chaos {
                 && let Some(reply) = self.outcome(asked)
             {
                 pipeline.replies.push(reply);
+                // The time behind an earlier request of the connection doesn't count.
+                if let Some((next, _)) = pipeline.asked.get_mut(pipeline.replies.len()) {
+                    next.at_ms = self.cluster.now_ms;
+                }
             }
             let mut node = pipeline.asked.first().map(|(asked, _)| asked.name.0);
             if pipeline.remaining == 0 && pipeline.replies.len() == pipeline.asked.len() {

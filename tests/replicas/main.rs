@@ -14,6 +14,7 @@ mod chaos;
 mod clocks;
 mod cluster;
 mod collections;
+mod connections;
 mod eviction;
 mod failover;
 mod failures;
@@ -318,18 +319,17 @@ fn a_write_forwarded_to_a_failed_leader_is_unknown_once_another_leads() {
 }
 
 #[test]
-fn a_write_whose_entry_is_replaced_is_reported_as_not_applied() {
+fn a_write_whose_entry_is_replaced_is_sent_again_and_takes_effect_once() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().unwrap();
     for node in 1..=3 {
         cluster.cut_links.insert((leader, id(node)));
     }
-    let asked = cluster.send(leader, 1, set("k", "lost"));
+    let asked = cluster.send(leader, 1, increment("n"));
     cluster.run_until("another leader", |cluster| cluster.leader() != Some(leader));
     cluster.cut_links.clear();
-    let reply = cluster.wait_for(asked);
-    assert_eq!(error(&reply).0, ErrorKind::NoLeader, "another entry has replaced it");
-    assert_eq!(value(&cluster.call(leader, 2, get("k"))), None);
+    assert_eq!(cluster.wait_for(asked), Reply::Answers(vec![Answer::Integer(1)]));
+    assert_eq!(value(&cluster.call(leader, 2, get("n"))).unwrap(), "1");
 }
 
 #[test]
@@ -859,11 +859,11 @@ fn a_connection_whose_writes_were_replaced_can_still_read() {
     cluster.run_until("another leader", |cluster| cluster.leader() != Some(leader));
     cluster.cut_links.clear();
     for asked in lost {
-        assert_eq!(error(&cluster.wait_for(asked)).0, ErrorKind::NoLeader);
+        assert!(is_stored(&cluster.wait_for(asked)));
     }
     let begun = cluster.now_ms;
-    assert_eq!(value(&cluster.call(leader, 1, get("k"))), None);
-    assert_eq!(value(&cluster.call(leader, 1, stale("k"))), None);
+    assert_eq!(value(&cluster.call(leader, 1, get("k"))).unwrap(), "9");
+    assert_eq!(value(&cluster.call(leader, 1, stale("k"))).unwrap(), "9");
     assert!(cluster.now_ms < begun + 500);
 }
 

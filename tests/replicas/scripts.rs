@@ -160,10 +160,11 @@ fn the_time_limit_does_not_count_the_wait_for_earlier_entries() {
 fn a_write_that_expires_behind_scripts_is_told_that_the_leader_is_busy() {
     let mut cluster = cluster();
     let [leader, ..] = cluster.roles();
-    for _ in 0..3 {
-        cluster.send(leader, 1, eval("while true do end"));
+    for connection in 2..5 {
+        cluster.send(leader, connection, eval("while true do end"));
     }
-    let reply = shown(cluster.call(leader, 1, add(1)));
+    // A plain write would pass between two of the scripts.
+    let reply = shown(cluster.call(leader, 1, eval("return redis.call('INCR', 'n')")));
     assert!(reply.starts_with("Error(Busy"), "{reply}");
     assert_eq!(shown(cluster.call(leader, 1, add(1))), "1");
 }

@@ -94,7 +94,7 @@ const FOLDERS: [(&str, &str); 8] = [
     (
         "group",
         "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
-         requests/pending requests/applying requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
+         requests/ticket requests/pending requests/cutoff requests/applying requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
          capacity/backlog capacity/ceiling \
          requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay \
          requests/interests core requests/listener \
@@ -105,13 +105,17 @@ const FOLDERS: [(&str, &str); 8] = [
          snapshots/skip snapshots/transfer \
          capacity/victims capacity/admission requests/deadlines requests/streams time/ticks \
          requests/apply requests/scripts requests/transactions requests/prepare group status requests/committed \
-         requests/lease_reads requests/without_entry requests/pacing requests/submit",
+         requests/lease_reads requests/without_entry requests/pacing requests/submit requests/offer",
     ),
     (
         "router",
-        "bundles peers path problems monitor queue windows wait_queues claims waiter waiters seniority trackers watches \
-         forward_ids receipts unsettled clients audiences topics held_messages subscription_starts subscribers sentinel delayed_replies \
-         forward patience router",
+        "requests/bundles requests/hold forwarding/peers forwarding/relay health/problems health/readiness \
+         requests/backpressure requests/connection requests/connections requests/unsettled \
+         blocking/wait_queues blocking/idle_entries blocking/waiter blocking/waiters blocking/fairness \
+         tracking/trackers tracking/watches forwarding/ids forwarding/inquiries requests/replies \
+         requests/timeouts pubsub/delivery pubsub/topics pubsub/held_messages pubsub/starts \
+         pubsub/subscribers health/sentinel tracking/delayed_replies forwarding/forward router listeners \
+         requests/dispatch requests/arrival forwarding/from_peers turn",
     ),
     (
         "frontend",
@@ -407,10 +411,6 @@ fn code_for_single_operating_systems_is_in_one_file() {
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
-/// TEMPORARY: these places still compare formats by number. Delete this list once they don't.
-const NOT_YET_CONVERTED: [&str; 4] =
-    ["src/router/", "src/group/requests/", "src/group/group.rs", "src/shards/"];
-
 /// Whether a line of code compares a format with a numbered one, or with a number.
 fn compares_format(line: &str) -> bool {
     const OPERATORS: [&str; 6] = [" < ", " <= ", " > ", " >= ", " == ", " != "];
@@ -437,9 +437,6 @@ fn code_asks_for_a_feature_and_not_for_the_number_of_a_format() {
     for file in ["src", "tools/cachecli"].into_iter().flat_map(sources) {
         let name = short(&file);
         if name == "src/format.rs" || name.contains("/tests") {
-            continue;
-        }
-        if NOT_YET_CONVERTED.iter().any(|place| name.starts_with(place)) {
             continue;
         }
         for (line, _) in code(&file).iter().filter(|(_, text)| compares_format(text)) {

@@ -23,6 +23,7 @@
 //!  costs      the time that applying takes    trackers    clients that cache a key
 //!  splits     commands on several slots       starts      the format of a new cluster
 //!  transactions  those near a limit, which have to be applied whole or not at all
+//!  order      no holes in a pipeline, and no overtaking between connections
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -50,6 +51,7 @@ mod mutants;
 mod node;
 mod old_program;
 mod operator;
+mod order;
 mod pipelines;
 mod plan;
 mod queues;
@@ -89,7 +91,7 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 73] = [
+const EVENT_KINDS: [&str; 75] = [
     "address changes",
     "answered retries",
     "bridges",
@@ -106,6 +108,8 @@ const EVENT_KINDS: [&str; 73] = [
     "changes of the election timeout",
     "crashes",
     "delayed answers",
+    "deletes behind a write in flight",
+    "writes refused behind a failed one",
     "disks damaged",
     "disks lost",
     "downgrades",
@@ -331,6 +335,9 @@ impl World {
         self.begin_faults();
         self.use_channel();
         self.start_workers();
+        if self.plan.checks_order {
+            self.send_in_order();
+        }
         let end = self.now + self.plan.faults_us();
         self.run_until(end, |_| false);
         self.heal_all();

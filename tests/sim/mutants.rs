@@ -6,7 +6,7 @@ use std::process::Command;
 
 use raftcache::mutants::{ALL, Mutant, choose};
 
-use super::plan::SHARD_SEEDS;
+use super::plan::{SHARD_SEEDS, UNLISTED_SEEDS};
 use super::{run, setting, threads};
 
 /// The mutants that the simulator notices, with the seed at which the search starts, and the number
@@ -89,6 +89,8 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::NewSnapshotTooEarly, 2, 200),
     (Mutant::EntryBeforeFormatMark, 1, 200),
     (Mutant::SnapshotBeforeFormatMark, 9, 200),
+    (Mutant::PipelineGoesOnAfterFailure, UNLISTED_SEEDS + 1, 400),
+    (Mutant::IdleWritePassesOthers, UNLISTED_SEEDS + 1, 200),
     (Mutant::MovingSlotWritten, SHARD_SEEDS + 2, 200),
     (Mutant::MovingSlotRead, SHARD_SEEDS + 7, 200),
     (Mutant::MovedKeysStay, SHARD_SEEDS + 2, 200),
@@ -138,6 +140,12 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::WatchSurvivesSnapshot, "replicas", "watches"),
     (Mutant::BundleHidesEntries, "replicas", "bundles"),
     (Mutant::UnknownWriteOvertaken, "replicas", "without_entry"),
+    (Mutant::ReadPassesUnknownWrite, "replicas", "connections::a_read_after"),
+    (Mutant::EmptyWriteTakesOwnWay, "replicas", "connections::the_empty_write"),
+    (Mutant::ReplacedWriteRefused, "replicas", "connections::a_change_of"),
+    (Mutant::ReplacedWriteOvertaken, "replicas", "connections::a_change_of"),
+    (Mutant::OwnRequestsUseUpTimeout, "replicas", "connections::the_time_behind_own"),
+    (Mutant::RequestBytesUncounted, "replicas", "connections::a_pipeline_of_large"),
     (Mutant::IdleWriteHoldsLane, "replicas", "without_entry"),
     (Mutant::BackupWithoutReadIndex, "replicas", "backups"),
     (Mutant::NewestSetsPruned, "end_to_end", "disks::uploads"),
@@ -315,8 +323,9 @@ fn only() -> Option<Mutant> {
 fn every_mutant_is_noticed() {
     let all: Vec<_> = match only() {
         Some(mutant) => {
-            let needs_shards = NOTICED.iter().any(|it| it.0 == mutant && it.1 >= SHARD_SEEDS);
-            let first = if needs_shards { SHARD_SEEDS + 1 } else { 1 };
+            let listed = NOTICED.iter().find(|it| it.0 == mutant).map_or(0, |it| it.1);
+            let range = [SHARD_SEEDS, UNLISTED_SEEDS].into_iter().find(|&start| listed >= start);
+            let first = range.unwrap_or(0) + 1;
             vec![(mutant, first, setting("SEEDS").unwrap_or(400))]
         }
         None => NOTICED.to_vec(),

@@ -214,6 +214,8 @@ pub struct Plan {
     /// The number of SETs at the end of each pipeline. If it is odd, a transaction follows them. Only
     /// seeds with shards have pipelines.
     pub pipelined_sets: u64,
+    /// Whether clients look for holes in a pipeline, and for writes that overtake others.
+    pub checks_order: bool,
     pub start: Start,
     /// What happens to one shard after the other faults.
     pub disaster: Option<Disaster>,
@@ -359,6 +361,7 @@ impl Plan {
             wants_collections: seed % 7 == 3,
             wants_queues: matches!(seed % 7, 0 | 3),
             pipelined_sets: if seed >= SHARD_SEEDS + UNLISTED_SEEDS { seed % 4 } else { 0 },
+            checks_order: (UNLISTED_SEEDS..LOAD_SEEDS).contains(&seed) && seed % 4 == 1,
             start: Start::of_cluster(seed),
         };
         // All seeds draw this, because some tests name high ones, whose later numbers must stay.

@@ -28,6 +28,7 @@ use super::invariants::Invariants;
 use super::node::{CrashPoint, Machine, Process, StateFault, boot};
 use super::old_program::is_too_new;
 use super::operator::Operator;
+use super::order::{self, Order};
 use super::pipelines::Pipelines;
 use super::plan::{Fault, MS, Plan, SECOND};
 use super::queues::Queues;
@@ -166,6 +167,7 @@ pub enum Event {
     Reshard,
     /// A client sends requests without waiting for replies.
     Pipeline,
+    Order,
     /// A client sends a command on keys of two slots.
     Split,
     /// Clients send a burst of long or growing writes.
@@ -247,6 +249,7 @@ pub struct World {
     pub shards: Shards,
     pub tunnels: Tunnels,
     pub pipelines: Pipelines,
+    pub order: Order,
     pub splits: Splits,
     pub told: Told,
     pub plan: Plan,
@@ -317,6 +320,7 @@ impl World {
             shards: Shards::default(),
             tunnels: Tunnels::default(),
             pipelines: Pipelines::default(),
+            order: Order::default(),
             splits: Splits::default(),
             told: Told::default(),
             rng,
@@ -500,6 +504,7 @@ impl World {
             Event::Tunnel(end, event) => self.leave_tunnel(end, event),
             Event::Reshard => self.reshard(),
             Event::Pipeline => self.send_pipeline(),
+            Event::Order => self.send_in_order(),
             Event::Split => self.send_split_request(),
             Event::Load => self.send_load(),
             Event::RollOut => self.roll_out(),
@@ -687,6 +692,7 @@ impl World {
         let stopped = process.paused.take().map(|(since, _)| machine.clock.read(since));
         let shows = machine.clock.read(now);
         let reply_index = process.inbox.iter().filter_map(index_of_reply).min();
+        let arrived_before = process.inbox.iter().filter_map(order::number_of).min();
         let could_wait = process.inbox.iter().all(|input| process.can_wait.covers(input));
         let is_drained = Cell::new(false);
         let arrived = std::mem::take(&mut process.inbox).into_iter().chain(iter::from_fn(|| {
@@ -720,6 +726,7 @@ impl World {
             took_us = self.rng.random_range(1..5 * MS);
         }
         let wake_at = effects.wake_at.map(|at| machine.clock.moment_us(at).max(now + took_us));
+        self.check_order(number, &effects, arrived_before.unwrap_or(u64::MAX));
         self.charge_turn(number, effects.applied_bytes as u64);
         self.dispatch(number, epoch, effects, reply_index);
         if let Some(at) = wake_at {

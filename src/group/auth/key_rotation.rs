@@ -8,7 +8,7 @@ use super::key_holders::{KeyReport, Recipient};
 use super::key_ring::{KeyChange, KeyRing, Stamp};
 use crate::format::Feature;
 use crate::group::core::Core;
-use crate::group::requests::pending::{Route, Step, refused};
+use crate::group::requests::pending::{Route, Step, Wait, refused};
 use crate::raft::{NodeId, Time};
 
 /// The time after which a failed visit, or a check of a certificate, is repeated.
@@ -168,7 +168,9 @@ pub fn route_require_tls(core: &Core) -> Route {
         problems.push(format!("{} (it was started without --tls-ca)", core.config.name));
     }
     for node in others(core) {
-        let Some((_, visit)) = core.keys.visits.get(&node) else { return Route::Queue };
+        let Some((_, visit)) = core.keys.visits.get(&node) else {
+            return Route::Wait(Wait::Certificates);
+        };
         let problem = visit.tls_problem.as_ref();
         problems.extend(problem.map(|problem| format!("{} ({problem})", core.raft.name_of(node))));
     }

@@ -21,7 +21,7 @@ use crate::format::{Feature, Format, Program};
 use crate::group::auth::key_rotation::await_members;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
-use crate::group::requests::pending::{Route, Step, refused};
+use crate::group::requests::pending::{Route, Step, Wait, refused};
 use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Message, NodeId, Time};
 use crate::request::{Reply, Request, Upgrade};
@@ -95,18 +95,20 @@ pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
                 || Route::Refused(explain_format(core, Feature::ClusterSettings.first_format()));
             Some(change.election_timeout.map_or(Route::Local, |_| refusal()))
         }
-        Request::Configure(_) if core.fsm.memory_settings().is_none() => Some(Route::Queue),
+        Request::Configure(_) if core.fsm.memory_settings().is_none() => {
+            Some(Route::Wait(Wait::Format))
+        }
         _ if core.fsm.format() < Format::NEWEST && request.format() > core.fsm.format() => {
             let needed = request.format();
             // A node that has just started or joined may not have applied the cluster's format yet.
             if needed <= core.latest_format() || !core.is_current() {
-                return Some(Route::Queue);
+                return Some(Route::Wait(Wait::Format));
             }
             Some(Route::Refused(explain_format(core, needed)))
         }
         // Version 0.1 would close the connection on which this request is forwarded.
         Request::Upgrade { .. } => match core.raft.leader()? {
-            leader if program_of(core, leader).is_none() => Some(Route::Queue),
+            leader if program_of(core, leader).is_none() => Some(Route::Wait(Wait::Format)),
             leader => explain_too_old(core, leader, Feature::FormatEntries.first_format())
                 .map(Route::Refused),
         },

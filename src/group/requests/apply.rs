@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use super::applying::Applying;
 use super::listener::{BetweenEntries, Listener};
-use super::pending::Ticket;
 use super::streams::Streams;
+use super::ticket::Ticket;
 use crate::fsm::{Action, Origin, Proposal};
 use crate::group::core::Core;
 use crate::group::integrity::state_check::Agreement;
@@ -227,7 +227,7 @@ fn begin(
         proposal.stamp_ms = now.wall_ms;
     }
     streams.serve_reads_before(core, now, id, proposal.stamp_ms);
-    if let Some(reclaimed) = own.and_then(|origin| listener.reclaim(origin.number)) {
+    if let Some(reclaimed) = own.and_then(|origin| listener.reclaim(origin.number, id)) {
         streams.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
     }
     let local = || {

@@ -2,7 +2,7 @@
 //! [`deadlines`](super::deadlines) for the requests that it has forwarded or received.
 
 use super::deadlines::{is_committed, leads_with_majority};
-use super::pending::Ticket;
+use super::ticket::Ticket;
 use crate::fsm::Origin;
 use crate::group::core::Core;
 use crate::group::group::Group;

@@ -10,9 +10,9 @@ use crate::request::{Batch, Reply};
 
 /// The router's part in applying entries.
 pub trait Listener {
-    /// Hands over the forwarded write with this id, whose entry is about to be applied, unless its
+    /// Hands over the forwarded write with this id, whose `entry` is about to be applied, unless its
     /// client has a reply already.
-    fn reclaim(&mut self, id: u64) -> Option<Reclaimed>;
+    fn reclaim(&mut self, id: u64, entry: EntryId) -> Option<Reclaimed>;
 
     /// Is called between an entry that has recorded events and the next one.
     fn after_entry(&mut self, state: &mut BetweenEntries<'_>);

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use super::applying::Applying;
-use super::pending::Ticket;
+use super::ticket::Ticket;
 use crate::fsm::{Fsm, Job};
 use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Time};
@@ -73,7 +73,8 @@ impl Work {
 pub(in crate::group) struct LongCalls {
     /// The queries that wait for the worker, with their deadlines.
     queries: VecDeque<(Ticket, Time, Box<Job>)>,
-    is_query_running: bool,
+    /// The connection of the query that the worker runs, and the time at which that began.
+    running: Option<(u64, Time)>,
     last_entry_job: u64,
     /// The number of queries so far, which seeds their random choices.
     seed: u64,
@@ -137,12 +138,19 @@ impl LongCalls {
 
     /// The number of queries that have no reply yet.
     pub fn len(&self) -> usize {
-        self.queries.len() + usize::from(self.is_query_running)
+        self.queries.len() + usize::from(self.running.is_some())
     }
 
-    /// Ends the oldest query if it has waited beyond its deadline.
+    /// Ends the oldest query that has waited beyond its deadline. The time behind a query of its own
+    /// connection doesn't count.
     pub fn next_expired(&mut self, now: Time) -> Option<(Ticket, Reply)> {
-        let (ticket, ..) = self.queries.pop_front_if(|(_, deadline, _)| *deadline <= now)?;
+        let is_running = |ticket: &Ticket| {
+            self.running.is_some_and(|(connection, _)| connection == ticket.connection)
+        };
+        let is_late =
+            |(ticket, deadline, _): &(_, Time, _)| *deadline <= now && !is_running(ticket);
+        let place = self.queries.iter().position(is_late)?;
+        let (ticket, ..) = self.queries.remove(place)?;
         let reason = "too many long reads are waiting: retry later".to_owned();
         Some((ticket, Reply::Error(ErrorKind::Busy, reason)))
     }
@@ -156,19 +164,29 @@ impl LongCalls {
     }
 
     /// Hands out the next query, if the worker is free.
-    pub fn end_turn(&mut self) -> Option<Work> {
+    pub fn end_turn(&mut self, now: Time) -> Option<Work> {
         self.rows_in_turn = 0;
         self.reply_bytes_in_turn = 0;
-        let (ticket, _, job) = self.queries.pop_front_if(|_| !self.is_query_running)?;
-        self.is_query_running = true;
+        let (ticket, _, job) = self.queries.pop_front_if(|_| self.running.is_none())?;
+        self.running = Some((ticket.connection, now));
         Some(Work { owner: Owner::Query(ticket), job })
     }
 
     /// Takes a job that has run. Returns the reply if it is a query.
-    pub fn on_done(&mut self, fsm: &mut Fsm, Work { owner, job }: Work) -> Option<(Ticket, Reply)> {
+    pub fn on_done(
+        &mut self,
+        fsm: &mut Fsm,
+        now: Time,
+        Work { owner, job }: Work,
+    ) -> Option<(Ticket, Reply)> {
         match owner {
             Owner::Query(ticket) => {
-                self.is_query_running = false;
+                let took = self.running.take().map(|(_, began_at)| now.since(began_at));
+                for (later, deadline, _) in &mut self.queries {
+                    if later.connection == ticket.connection {
+                        *deadline = *deadline + took.unwrap_or_default();
+                    }
+                }
                 return Some((ticket, job.into_reply()));
             }
             Owner::Entry { number, .. } if number == self.last_entry_job => fsm.finish_job(job),

@@ -1,4 +1,4 @@
-//! The way of a request through the group: from `prepare` and `submit`, through its stream, to `apply`.
+//! The way of a request through the group: from `offer`, by `prepare` and `submit`, through its stream, to `apply`.
 //!
 //! This folder proposes the writes of clients, serves their reads, and applies committed entries to
 //! the state machine. It hands outcomes to the router, and knows no connection.
@@ -7,12 +7,14 @@ pub(super) mod apply;
 pub(crate) mod applying;
 pub(super) mod await_durable;
 pub(super) mod committed;
+pub(crate) mod cutoff;
 pub(crate) mod deadlines;
 pub(crate) mod interests;
 pub(super) mod large_entry;
 pub(super) mod lease_reads;
 pub(crate) mod listener;
 pub(super) mod long_calls;
+pub(crate) mod offer;
 pub(super) mod pacing;
 pub(crate) mod pending;
 pub(super) mod prepare;
@@ -20,6 +22,7 @@ pub(super) mod reads;
 pub(super) mod scripts;
 pub(super) mod streams;
 pub(super) mod submit;
+pub(crate) mod ticket;
 pub(super) mod transactions;
-pub(crate) mod without_entry;
+pub(super) mod without_entry;
 pub(super) mod writes;

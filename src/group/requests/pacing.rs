@@ -1,13 +1,14 @@
 //! What the router needs of the group to pace a pipeline: the likely size of a reply, and a way to
 //! take back reads whose replies turn out to be larger.
 
-use super::pending::{PendingRequest, Ticket};
+use super::pending::PendingRequest;
 use super::reads::Read;
+use super::ticket::Ticket;
 use crate::fsm::costs::reply_forecast::Means;
 use crate::group::group::Group;
 use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Payload};
-use crate::request::{Batch, Command, Consistency, Request};
+use crate::request::{Batch, Command};
 
 impl Group {
     /// Whether this node has applied all that a stream has written or seen.
@@ -66,12 +67,7 @@ impl Group {
         let mut reads = self.streams.reads.take(|read| taken.contains(&read.ticket));
         reads.sort_by_key(|read| read.ticket);
         reads.iter().for_each(|read| self.streams.forget_read(&self.core, read.ticket));
-        let into_request = |Read { ticket, batch, claim, read_id, deadline, .. }| {
-            let consistency = read_id.map_or(Consistency::Stale, |_| Consistency::Linearizable);
-            let request = Request::Run { batch, consistency, session: None };
-            PendingRequest::new(ticket, request, claim, deadline)
-        };
-        reads.into_iter().map(into_request).collect()
+        reads.into_iter().map(Read::into_request).collect()
     }
 }
 

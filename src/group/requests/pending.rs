@@ -1,8 +1,11 @@
-//! Requests without a reply: their tickets, their deadlines, and where they go next.
+//! Requests without a reply: their deadlines, where they go next, and why they wait.
 
+use std::time::Duration;
+
+use super::ticket::Ticket;
 use crate::acl::Claim;
 use crate::fsm::costs::forecast::Cost;
-use crate::raft::{ReadId, Term, Time};
+use crate::raft::{EntryId, ReadId, Term, Time};
 use crate::request::{Batch, ErrorKind, Reply, Request};
 
 /// The reason for an error after which the client can retry.
@@ -10,22 +13,6 @@ pub const NO_LEADER: &str = "no leader, not applied: retry later";
 
 /// The reason for an error after which a retry may have a second effect.
 pub const OUTCOME_UNKNOWN: &str = "may or may not have been applied";
-
-/// Identifies a request: the connection that sent it, and its number on that connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket {
-    /// The number of the connection on this node. It identifies the stream of the request.
-    pub connection: u64,
-    /// Counts the requests of the connection upwards.
-    pub number: u64,
-}
-
-impl Ticket {
-    /// The stream of the reads by which a node catches up for its connections.
-    pub const CATCH_UP: u64 = 1 << 62;
-    /// The stream of the requests that a node makes itself.
-    pub const OWN: u64 = Self::CATCH_UP + 1;
-}
 
 /// A lower bound for the deadlines of a set of requests.
 ///
@@ -38,6 +25,13 @@ impl EarliestDeadline {
     /// Includes the deadline of another request.
     pub fn note(&mut self, deadline: Time) {
         self.0 = Some(self.0.map_or(deadline, |due| due.min(deadline)));
+    }
+
+    /// Includes another deadline, if there is one.
+    pub fn note_any(&mut self, deadline: Option<Time>) {
+        if let Some(deadline) = deadline {
+            self.note(deadline);
+        }
     }
 
     /// Whether a deadline may have passed.
@@ -71,8 +65,8 @@ pub struct PendingRequest {
     /// The earliest time to dispatch the request. It is in the future if the leader has just
     /// refused the request.
     pub not_before: Time,
-    /// When the request reached this node. A busy leader refuses it some time before its deadline,
-    /// unless this time is not before the deadline.
+    /// When its timeout began, which is usually when it reached this node. A busy leader refuses it
+    /// some time before its deadline, unless this time is not before the deadline.
     pub(crate) arrived_at: Time,
     /// The cost for which the leader last made this write wait, if it has.
     pub(crate) cost: Option<Cost>,
@@ -94,6 +88,35 @@ impl PendingRequest {
             shortcut: None,
         }
     }
+
+    /// A request whose timeout begins now.
+    pub fn arriving(
+        ticket: Ticket,
+        request: Request,
+        claim: Claim,
+        now: Time,
+        timeout: Duration,
+    ) -> Self {
+        Self { arrived_at: now, ..Self::new(ticket, request, claim, now + timeout) }
+    }
+
+    /// Lets the timeout begin at a later time. This never shortens it.
+    pub fn restart_timeout(&mut self, at: Time, timeout: Duration) {
+        if at + timeout > self.deadline {
+            self.arrived_at = at;
+            self.deadline = at + timeout;
+        }
+    }
+
+    /// Moves the request out. What stays behind has only the ticket and the times.
+    pub fn take(&mut self) -> Self {
+        let request = std::mem::replace(&mut self.request, Request::Ping);
+        let claim = std::mem::take(&mut self.claim);
+        Self {
+            arrived_at: self.arrived_at,
+            ..Self::new(self.ticket, request, claim, self.deadline)
+        }
+    }
 }
 
 /// The state of a write that may still be answered [without an entry](super::without_entry).
@@ -101,6 +124,12 @@ impl PendingRequest {
 pub(crate) struct Shortcut {
     /// The id of the reads that have arrived with it.
     pub read_id: ReadId,
+    /// The last write that this node had appended when it arrived.
+    pub last_appended: EntryId,
+    /// The id of the last request that this node had forwarded by then.
+    pub last_forward: u64,
+    /// The time at which it stops waiting, and is appended to the log.
+    pub until: Time,
     pub kept: Option<Box<KeptReply>>,
 }
 
@@ -128,12 +157,56 @@ pub enum Route {
     Local,
     /// On the leader, which is another node.
     Leader,
-    /// In the request queue, until it can be routed.
-    Queue,
+    /// In the queue of its connection, for this reason.
+    Wait(Wait),
     /// Nowhere: it is refused for this reason.
     Refused(String),
-    /// Nowhere: it is a write that changes nothing, and has this reply.
-    Answered(Reply),
+}
+
+/// The reason why the first request in the queue of a connection can't go on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Wait {
+    /// This node may have lost its disk, and listens for its old cluster.
+    Bootstrap,
+    /// No leader can be reached.
+    #[default]
+    NoLeader,
+    /// The leader hands over to another node.
+    Handover,
+    /// This node has just been elected, and hasn't applied the entries of earlier terms.
+    NewTerm,
+    /// The leader has just refused the request.
+    Retry,
+    /// This node hasn't applied the format or the settings that the request needs.
+    Format,
+    /// This node is new, and doesn't know the cluster's users yet.
+    Users,
+    /// TLS is to be required, and a member hasn't shown its certificate yet.
+    Certificates,
+    /// Earlier requests of the connection were forwarded, and may have to be sent again.
+    OwnForwards,
+    /// An earlier write of the connection is in the log of a former term, and may be replaced.
+    OwnWrite,
+    /// Earlier reads of the connection wait on this node, and can't be forwarded ahead of it.
+    OwnReads,
+    /// It is a read, and a write of one of its keys has an unknown outcome.
+    UnknownWrite,
+    /// It is a write that seems to change nothing, and earlier writes of this node aren't settled.
+    EarlierWrites,
+    /// It is a write that seems to change nothing, and its read index isn't applied.
+    ReadIndex,
+    /// It is a blocking pop, and the element is due to an older waiter.
+    OlderWaiter,
+    /// The leader has too much work that it hasn't applied.
+    Backlog,
+    /// The leader has to evict keys, or to learn the true size of pending writes.
+    Memory,
+    /// A script or a dry run, its own or that of another request, holds back all writes.
+    Script,
+    /// Its entry is so large that it is encoded over several turns.
+    LargeEntry,
+    /// It inspects a key, and an entry is applied in part.
+    LongEntry,
 }
 
 /// The result of trying the next step of a request that waits on the leader, such as a join.

@@ -3,11 +3,11 @@
 //! A write that can't enter the log yet stays in the router's queue, where it has had no effect. The
 //! router then asks again in each turn, until the write is prepared or has waited too long.
 
-use super::pending::{KeptReply, PendingRequest};
+use super::pending::{KeptReply, PendingRequest, Wait};
 use super::scripts::{Scripts, Tried};
 use super::transactions;
 use crate::acl::Calls;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::Proposal;
 use crate::fsm::costs::forecast::{Basis, Cost, Measuring, Reserve};
 use crate::fsm::costs::growth::argument_bytes;
@@ -49,17 +49,23 @@ impl ScriptReply {
 
 /// A write that waits no longer.
 pub enum Prepared {
-    /// It is admitted at this cost.
-    Admitted(Cost),
-    /// It is admitted after its dry run, and still has the end of the log.
-    Tried { cost: Cost, stamp_ms: u64 },
-    /// Its scripts have made this proposal, which is admitted. It still has the end of the log.
-    Scripted { cost: Cost, proposal: Box<Proposal> },
+    /// It may be appended to the log.
+    Admitted(Admission),
     /// It has had no effect, and gets this reply.
     Ended(Reply),
 }
 
-/// Takes the next steps for a write, while no other one has the end of the log. Returns `None` if
+/// The way in which a write was admitted, and its cost.
+pub enum Admission {
+    /// Its estimate was enough.
+    Estimated(Cost),
+    /// It has had a dry run, and still holds back other writes.
+    Tried { cost: Cost, stamp_ms: u64 },
+    /// Its scripts have made this proposal. It still holds back other writes.
+    Scripted { cost: Cost, proposal: Box<Proposal> },
+}
+
+/// Takes the next steps for a write, while no other one has the end of the log. The error says why
 /// it has to wait. `script_reply` applies if it has scripts, and they change nothing.
 pub fn prepare(
     core: &mut Core,
@@ -67,22 +73,22 @@ pub fn prepare(
     now: Now,
     pending: &mut PendingRequest,
     script_reply: ScriptReply,
-) -> Option<Prepared> {
+) -> Result<Prepared, Wait> {
     scripts.follow_term(core);
     if scripts.is_running() {
         return continue_on_preview(core, scripts, now, pending, script_reply);
     }
     if let Some(reason) = refusal_for_import(core, &pending.request) {
         let denial = pending.claim.check(core.users(), &pending.request).err();
-        return Some(Prepared::Ended(
+        return Ok(Prepared::Ended(
             denial.map_or(Reply::Error(ErrorKind::Refused, reason), Reply::from),
         ));
     }
     // The last cost spares a new estimate or dry run in each turn of the wait.
     if let Some(cost) = pending.cost
-        && must_wait(core, judge(core, now, cost), cost)
+        && let Some(reason) = reason_to_wait(core, judge(core, now, cost), cost)
     {
-        return None;
+        return Err(reason);
     }
     let script_batch = batch_of(&pending.request).filter(|batch| batch.has_script());
     let mut cost = match script_batch {
@@ -91,20 +97,20 @@ pub fn prepare(
     };
     let mut verdict = judge(core, now, cost);
     if verdict == Verdict::Admit && script_batch.is_none() {
-        return Some(Prepared::Admitted(cost));
+        return Ok(Prepared::Admitted(Admission::Estimated(cost)));
     }
 
     // A write that will be refused anyway must neither wait nor make the leader evict keys.
     if let Err(denial) = pending.claim.check(core.users(), &pending.request) {
-        return Some(Prepared::Ended(denial.into()));
+        return Ok(Prepared::Ended(denial.into()));
     }
     if let Err((kind, reason)) = check_disks(core, now) {
-        return Some(Prepared::Ended(Reply::Error(kind, reason.to_owned())));
+        return Ok(Prepared::Ended(Reply::Error(kind, reason.to_owned())));
     }
     if verdict == Verdict::Try {
         if let Some(batch) = batch_of(&pending.request) {
             if !scripts.may_begin() {
-                return None;
+                return Err(Wait::Script);
             }
             scripts.begin_trial(core, pending.ticket, batch, cost);
             return continue_on_preview(core, scripts, now, pending, script_reply);
@@ -118,10 +124,10 @@ pub fn prepare(
         && (verdict == Verdict::Admit || (is_full && argument_bytes(batch) == 0))
     {
         if !scripts.may_begin() {
-            return None;
+            return Err(Wait::Script);
         }
         if let Err(refusal) = scripts.begin_scripts(core, now, pending, batch, is_full) {
-            return Some(Prepared::Ended(refusal));
+            return Ok(Prepared::Ended(refusal));
         }
         return continue_on_preview(core, scripts, now, pending, script_reply);
     }
@@ -131,9 +137,14 @@ pub fn prepare(
 /// The reason why a write is refused because of an import that keeps out the writes of clients.
 fn refusal_for_import(core: &Core, request: &Request) -> Option<String> {
     let Request::Run { batch, session, .. } = request else { return None };
+    // The empty write that settles an unknown outcome has to pass at any time.
+    if batch.many().is_some_and(|many| many.count() == 0) {
+        return None;
+    }
     // A leader of an older version wouldn't keep them out.
-    if core.fsm.format() < Format::V4 {
-        return is_read_only_step(batch).then(|| explain_format(core, Format::V4));
+    if !core.fsm.format().has(Feature::ImportGuard) {
+        return is_read_only_step(batch)
+            .then(|| explain_format(core, Feature::ImportGuard.first_format()));
     }
     // A retry only gets the reply to a write that has had its effect.
     let is_retry = || session.is_some_and(|stamp| core.fsm.is_retry(stamp));
@@ -147,16 +158,16 @@ fn continue_on_preview(
     now: Now,
     pending: &mut PendingRequest,
     script_reply: ScriptReply,
-) -> Option<Prepared> {
+) -> Result<Prepared, Wait> {
     let progress = match scripts.is_trying() {
         true => continue_dry_run(core, scripts, now, pending)?,
         false => continue_scripts(core, scripts, now, pending, script_reply)?,
     };
     match progress {
-        Finished::Prepared(prepared) => Some(prepared),
+        Finished::Prepared(prepared) => Ok(prepared),
         Finished::Refused(reply) => {
             scripts.end(core, None, false);
-            Some(Prepared::Ended(reply))
+            Ok(Prepared::Ended(reply))
         }
         // The batch has had no effect, so it can run again after its wait.
         Finished::NotAdmitted(verdict, cost) => {
@@ -173,29 +184,31 @@ enum Finished {
     NotAdmitted(Verdict, Cost),
 }
 
-/// Continues the dry run of a batch. Returns `None` if it needs another turn.
+/// Continues the dry run of a batch. It may need several turns.
 fn continue_dry_run(
     core: &mut Core,
     scripts: &mut Scripts,
     now: Now,
     pending: &PendingRequest,
-) -> Option<Finished> {
+) -> Result<Finished, Wait> {
     let Request::Run { batch, session, .. } = &pending.request else {
         unreachable!("only a batch gets a dry run")
     };
-    let tried = scripts.continue_trial(core, now, batch, *session)?;
+    let tried = scripts.continue_trial(core, now, batch, *session).ok_or(Wait::Script)?;
     // Later estimates need to know which keys the batch enlarges.
     core.backlog.forecast.cost(&core.fsm, batch, Measuring::NEVER);
     let calls = &pending.claim.calls;
-    Some(match tried {
+    Ok(match tried {
         Tried::Measured { cost, reply, stamp_ms } => {
             if transactions::is_transaction(batch, calls)
                 && let Err(refusal) = transactions::check_reply(core, calls, &reply)
             {
-                return Some(Finished::Refused(refusal));
+                return Ok(Finished::Refused(refusal));
             }
             match judge_memory(core, cost) {
-                Verdict::Admit => Finished::Prepared(Prepared::Tried { cost, stamp_ms }),
+                Verdict::Admit => {
+                    Finished::Prepared(Prepared::Admitted(Admission::Tried { cost, stamp_ms }))
+                }
                 verdict => Finished::NotAdmitted(verdict, cost),
             }
         }
@@ -213,24 +226,24 @@ fn continue_dry_run(
     })
 }
 
-/// Continues the scripts of a batch. Returns `None` if they need another turn, or their reply waits.
+/// Continues the scripts of a batch. They may need several turns, and their reply may wait.
 fn continue_scripts(
     core: &mut Core,
     scripts: &mut Scripts,
     now: Now,
     pending: &mut PendingRequest,
     script_reply: ScriptReply,
-) -> Option<Finished> {
+) -> Result<Finished, Wait> {
     let batch = batch_of(&pending.request).expect("only a batch has scripts");
-    let reply = match scripts.continue_scripts(core, now, pending, batch)? {
+    let reply = match scripts.continue_scripts(core, now, pending, batch).ok_or(Wait::Script)? {
         Ok(reply) => reply,
-        Err(refusal) => return Some(Finished::Refused(refusal)),
+        Err(refusal) => return Ok(Finished::Refused(refusal)),
     };
     // A script stops at a limit by itself, but the other commands of its transaction don't.
     if batch.commands.len() > 1
         && let Err(refusal) = transactions::check_reply(core, &pending.claim.calls, &reply)
     {
-        return Some(Finished::Refused(refusal));
+        return Ok(Finished::Refused(refusal));
     }
     if scripts.needs_no_entry(batch) && script_reply.allows(reply.size_bytes()) {
         scripts.end_without_effect(core);
@@ -238,12 +251,13 @@ fn continue_scripts(
     }
     let (proposal, cost) = match scripts.proposal(core, batch, &reply) {
         Ok(proposed) => proposed,
-        Err(refusal) => return Some(Finished::Refused(refusal)),
+        Err(refusal) => return Ok(Finished::Refused(refusal)),
     };
-    Some(match judge_after_scripts(core, cost) {
-        Verdict::Admit => {
-            Finished::Prepared(Prepared::Scripted { cost, proposal: Box::new(proposal) })
-        }
+    Ok(match judge_after_scripts(core, cost) {
+        Verdict::Admit => Finished::Prepared(Prepared::Admitted(Admission::Scripted {
+            cost,
+            proposal: Box::new(proposal),
+        })),
         Verdict::Refuse => Finished::Refused(super::scripts::out_of_memory(batch)),
         verdict => Finished::NotAdmitted(verdict, cost),
     })
@@ -255,13 +269,13 @@ fn end_without_entry(
     pending: &mut PendingRequest,
     reply: Reply,
     script_reply: ScriptReply,
-) -> Option<Prepared> {
+) -> Result<Prepared, Wait> {
     if script_reply == ScriptReply::IsDue {
-        return Some(Prepared::Ended(reply));
+        return Ok(Prepared::Ended(reply));
     }
     let shortcut = pending.shortcut.as_mut().expect("other replies need an entry");
     shortcut.kept = Some(Box::new(KeptReply { reply, term: core.raft.term() }));
-    None
+    Err(Wait::ReadIndex)
 }
 
 /// Judges a batch whose scripts have run. It began as a short write, and may have become a long one.
@@ -278,23 +292,28 @@ fn conclude(
     pending: &mut PendingRequest,
     verdict: Verdict,
     cost: Cost,
-) -> Option<Prepared> {
-    if must_wait(core, verdict, cost) {
+) -> Result<Prepared, Wait> {
+    if let Some(reason) = reason_to_wait(core, verdict, cost) {
         pending.cost = Some(cost);
-        return None;
+        return Err(reason);
     }
     if verdict == Verdict::Admit {
-        return Some(Prepared::Admitted(cost));
+        return Ok(Prepared::Admitted(Admission::Estimated(cost)));
     }
-    Some(Prepared::Ended(Reply::Error(ErrorKind::OutOfMemory, OUT_OF_MEMORY.to_owned())))
+    Ok(Prepared::Ended(Reply::Error(ErrorKind::OutOfMemory, OUT_OF_MEMORY.to_owned())))
 }
 
-/// Whether a verdict makes its write wait. Keys are evicted for the first that waits for memory.
-fn must_wait(core: &mut Core, verdict: Verdict, cost: Cost) -> bool {
-    if verdict == Verdict::WaitForMemory {
-        core.backlog.wanted_bytes.get_or_insert(cost.growth.likely_bytes);
+/// The reason for which a verdict makes its write wait, if it does.
+fn reason_to_wait(core: &mut Core, verdict: Verdict, cost: Cost) -> Option<Wait> {
+    match verdict {
+        Verdict::WaitForWork => Some(Wait::Backlog),
+        Verdict::WaitForMemory => {
+            // Keys are evicted for the first write that waits for memory.
+            core.backlog.wanted_bytes.get_or_insert(cost.growth.likely_bytes);
+            Some(Wait::Memory)
+        }
+        Verdict::Admit | Verdict::Try | Verdict::Refuse => None,
     }
-    matches!(verdict, Verdict::WaitForMemory | Verdict::WaitForWork)
 }
 
 fn batch_of(request: &Request) -> Option<&Batch> {

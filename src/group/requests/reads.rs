@@ -14,7 +14,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::pending::{EarliestDeadline, PendingRequest, Ticket};
+use super::pending::{EarliestDeadline, PendingRequest};
+use super::ticket::Ticket;
 use crate::acl::Claim;
 use crate::raft::{EntryId, ReadId, Time};
 use crate::request::{Batch, Consistency, Request};
@@ -43,8 +44,15 @@ pub struct Read {
 }
 
 impl Read {
-    /// The request that lets the leader serve this read.
+    /// Returns the request as it had arrived.
     pub fn into_request(self) -> PendingRequest {
+        let consistency = self.read_id.map_or(Consistency::Stale, |_| Consistency::Linearizable);
+        let request = Request::Run { batch: self.batch, consistency, session: None };
+        PendingRequest::new(self.ticket, request, self.claim, self.deadline)
+    }
+
+    /// The request that lets the leader serve this read.
+    pub fn into_forward(self) -> PendingRequest {
         let (batch, consistency) = (self.batch, Consistency::Linearizable);
         let request = Request::Run { batch, consistency, session: None };
         PendingRequest::new(self.ticket, request, self.claim, self.deadline)
@@ -172,11 +180,11 @@ impl Reads {
     }
 
     /// Removes the reads that were sent before any of these writes on the same connection.
-    pub fn take_before_writes(&mut self, writes: &[(EntryId, Ticket)]) -> Vec<Read> {
+    pub fn take_before_writes(&mut self, writes: impl Iterator<Item = Ticket>) -> Vec<Read> {
         let mut last: BTreeMap<u64, u64> = BTreeMap::new();
-        for (_, Ticket { connection, number }) in writes {
-            let last = last.entry(*connection).or_default();
-            *last = (*last).max(*number);
+        for Ticket { connection, number } in writes {
+            let last = last.entry(connection).or_default();
+            *last = (*last).max(number);
         }
         let is_before = |ticket: Ticket| {
             last.get(&ticket.connection).is_some_and(|&number| ticket.number < number)
@@ -197,10 +205,24 @@ impl Reads {
         self.deduct(taken)
     }
 
-    /// Removes the reads whose deadline has passed.
-    pub fn take_expired(&mut self, now: Time) -> Vec<Read> {
+    /// Removes the reads whose deadline has passed. `postponed` returns a later deadline for a read
+    /// that has to go on waiting.
+    pub fn take_expired(
+        &mut self,
+        now: Time,
+        postponed: impl Fn(&Read) -> Option<Time>,
+    ) -> Vec<Read> {
         if !self.due.is_reached(now) {
             return Vec::new();
+        }
+        // Once a read fails, the later ones of its connection are postponed no more.
+        let failing = self.iter().filter(|read| read.deadline <= now && postponed(read).is_none());
+        let failing = BTreeSet::from_iter(failing.map(|read| read.ticket.connection));
+        let waiting = self.for_read_index.iter_mut().chain(self.for_entry.values_mut());
+        for read in waiting.chain(self.ready.values_mut()).filter(|read| read.deadline <= now) {
+            if !failing.contains(&read.ticket.connection) {
+                read.deadline = postponed(read).unwrap_or(read.deadline);
+            }
         }
         let taken = self.take(|read| read.deadline <= now);
         // Later reads may have waited for these.

@@ -22,9 +22,10 @@ use dry_run::Trial;
 pub use dry_run::Tried;
 
 use super::long_calls::Work;
-use super::pending::{PendingRequest, Ticket};
+use super::pending::PendingRequest;
+use super::ticket::Ticket;
 use crate::acl::Calls;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
 use crate::fsm::costs::growth::argument_bytes;
 use crate::fsm::costs::preview::{Delay, Preview};
@@ -177,7 +178,7 @@ impl Scripts {
         }
         self.count += 1;
         let drawn = FixedState::with_seed(core.raft.seed()).hash_one(self.count);
-        let seed = if core.fsm.format() >= Format::V4 { drawn.max(1) } else { 0 };
+        let seed = if core.fsm.format().has(Feature::ScriptSeeds) { drawn.max(1) } else { 0 };
         self.begin(core, Running { is_full, seed, ..Running::new(pending.ticket) });
         Ok(())
     }

@@ -8,17 +8,19 @@ use hashbrown::HashMap;
 
 use super::deadlines::{is_committed, leader_busy, leads_with_majority};
 use super::long_calls::LongCalls;
-use super::pending::{NO_LEADER, PendingRequest, Reclaimed, Ticket, reads_of};
+use super::pending::{NO_LEADER, PendingRequest, Reclaimed, reads_of};
 use super::reads::{Read, Reads};
+use super::ticket::{Source, Ticket};
 use super::writes::PendingWrite;
 use crate::acl::Claim;
+use crate::format::Feature;
 use crate::fsm::costs::reply_forecast::LargeWrites;
 use crate::group::core::Core;
-use crate::group::effects::Outcome;
+use crate::group::effects::{Outcome, Output};
 use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, ReadId, Time};
-use crate::request::{Batch, Consistency, ErrorKind, Reply};
+use crate::request::{Batch, Consistency, ErrorKind, Reply, Request};
 
 /// A turn serves reads until they have this many commands. Thousands of reads may have waited for
 /// the same read index.
@@ -55,6 +57,11 @@ pub struct Streams {
     pub large_writes: LargeWrites,
     /// The last read whose read index is confirmed and applied.
     pub confirmed: Option<ReadId>,
+    /// The last read that was begun only to learn the leader's commit index.
+    pub last_poll: Option<ReadId>,
+    /// The last write that this node has appended as a leader, or has found in its log after
+    /// forwarding it. All of them are settled once this entry or a later one is applied.
+    pub last_appended: EntryId,
     /// The streams by their numbers. A stream that is missing here is idle or closed.
     pub active: HashMap<u64, Stream, foldhash::fast::FixedState>,
 }
@@ -132,7 +139,9 @@ impl Streams {
         let PendingRequest { ticket, deadline, .. } = write;
         let stream = self.open(ticket);
         stream.last_write = stream.last_write.max(entry);
-        core.writes.insert(entry, PendingWrite { ticket, deadline, entry_bytes: 0 });
+        self.last_appended = self.last_appended.max(entry);
+        core.writes
+            .insert(entry, PendingWrite { ticket, deadline, entry_bytes: 0, original: None });
     }
 
     /// Serves reads that need not wait any more, up to the limits of a turn. Returns whether there
@@ -218,14 +227,8 @@ impl Streams {
     /// Ends the writes whose outcome is known now that an entry is applied, with this reply.
     pub fn on_applied(&mut self, core: &mut Core, reply: Reply) {
         let settled = core.writes.take_settled(core.applied);
-        for ticket in settled.replaced {
-            // Later reads of the stream don't wait for this write any more, so they may be served
-            // before a retry of it.
-            match self.pending_reads(ticket) {
-                0 => core.refuse(ticket, ErrorKind::NoLeader, NO_LEADER),
-                _ => core.end_request(ticket, Outcome::Overtaken),
-            }
-            self.update(core, ticket, |_| ());
+        for write in settled.replaced {
+            self.give_back(core, write);
         }
         if let Some(ticket) = settled.done {
             core.reply(ticket, reply);
@@ -234,11 +237,40 @@ impl Streams {
         self.reads.note_applied(core.applied);
     }
 
+    /// Handles a write whose entry was replaced. The router sends it to the next leader, and no later
+    /// write of its stream has left this node meanwhile.
+    fn give_back(&mut self, core: &mut Core, write: PendingWrite) {
+        let ticket = write.ticket;
+        let request = write.into_request();
+        let request = if mutants::on(Mutant::ReplacedWriteRefused) { None } else { request };
+        match request {
+            Some(pending) => {
+                core.outputs.push_back(Output::Returned(pending));
+                // The reads of the stream have to keep their places before and behind the write.
+                if self.pending_reads(ticket) > 0 {
+                    for read in self.reads.take(|read| read.ticket.connection == ticket.connection)
+                    {
+                        self.forget_read(core, ticket);
+                        core.outputs.push_back(Output::Returned(read.into_request()));
+                    }
+                }
+            }
+            None if self.pending_reads(ticket) == 0 => {
+                core.refuse(ticket, ErrorKind::NoLeader, NO_LEADER);
+            }
+            // Later reads of the stream don't wait for this write any more, so they may be served
+            // before a retry of it.
+            None => core.end_request(ticket, Outcome::Overtaken),
+        }
+        self.update(core, ticket, |_| ());
+    }
+
     /// Ends the writes whose entries a snapshot has replaced, and the reads sent before them.
     pub fn on_restored(&mut self, core: &mut Core) {
         let skipped = core.writes.take_skipped(core.applied);
         // These reads were sent before a write that the snapshot may contain. They would see it.
-        for Read { ticket, .. } in self.reads.take_before_writes(&skipped) {
+        let tickets = skipped.iter().map(|(_, write)| write.ticket);
+        for Read { ticket, .. } in self.reads.take_before_writes(tickets) {
             self.end_read(core, ticket, Outcome::Overtaken);
         }
         self.abandon(core, skipped);
@@ -251,7 +283,18 @@ impl Streams {
         while let Some((ticket, reply)) = self.long_calls.next_expired(now) {
             core.reply(ticket, reply);
         }
-        for Read { ticket, .. } in self.reads.take_expired(now) {
+        // The time behind a write of its own stream doesn't count for a read. That write is committed
+        // or has a deadline of its own.
+        let later = now + core.config.request_timeout;
+        let follower_waits = core.fsm.format().has(Feature::PipelineTimeouts);
+        let postponed = |read: &Read| {
+            if read.ticket.source() == Source::Peer && !follower_waits {
+                return None;
+            }
+            let write = core.writes.get(read.after)?;
+            (write.ticket.connection == read.ticket.connection).then_some(later)
+        };
+        for Read { ticket, .. } in self.reads.take_expired(now, postponed) {
             let outcome = if leads_with_majority(core, now) {
                 Outcome::Reply(leader_busy())
             } else {
@@ -272,8 +315,14 @@ impl Streams {
 
     /// Ends writes with an unknown outcome. Later reads of their streams don't wait for them,
     /// unless earlier reads still do.
-    fn abandon(&mut self, core: &mut Core, writes: Vec<(EntryId, Ticket)>) {
-        for (entry, ticket) in writes {
+    fn abandon(&mut self, core: &mut Core, writes: Vec<(EntryId, PendingWrite)>) {
+        for (entry, write) in writes {
+            let ticket = write.ticket;
+            if let Some(PendingRequest { request: Request::Run { batch, .. }, .. }) =
+                write.into_request()
+            {
+                core.outputs.push_back(Output::Abandoned(ticket, batch, entry));
+            }
             core.end_request(ticket, Outcome::Unknown);
             self.update(core, ticket, |stream| {
                 if stream.last_write == entry {

@@ -1,16 +1,17 @@
-//! What the router can do with a request: have it checked, ask for its route, and submit it.
+//! Checks new requests, and starts those that this node executes.
 
-use super::pending::{PendingRequest, Route, Ticket, is_one_entry, is_retryable, reads_of};
-use super::prepare::{Prepared, prepare};
+use super::deadlines::is_committed;
+use super::pending::{PendingRequest, Wait, is_one_entry, is_retryable, reads_of};
+use super::prepare::{Admission, Prepared, prepare};
 use super::reads::Read;
 use super::streams::Streams;
-use super::writes::PendingWrite;
-use crate::acl::{Calls, Users};
+use super::ticket::{Source, Ticket};
+use super::writes::{Original, PendingWrite};
+use crate::acl::{Calls, Claim, Users};
 use crate::format::Format;
 use crate::fsm::costs::forecast::Cost;
 use crate::fsm::costs::preview::dry_run;
 use crate::fsm::{Action, Origin, Proposal};
-use crate::group::auth::key_rotation;
 use crate::group::capacity::admission::{check_log, explain};
 use crate::group::capacity::victims;
 use crate::group::core::Core;
@@ -24,8 +25,7 @@ use crate::raft::{EntryId, NodeId, Term, Time};
 use crate::request::shards::Order;
 use crate::request::shards::receipts::Receipt;
 use crate::request::{
-    Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request, SecurityChange,
-    max_answer_bytes,
+    Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request, max_answer_bytes,
 };
 
 /// With less room for keys, eviction may fail to make room for several small writes at once.
@@ -38,6 +38,18 @@ struct Write {
     /// The node that has forwarded it, if any.
     origin: Option<Origin>,
     cost: Cost,
+    /// The claim of its client, if this node would have to repeat the write.
+    claim: Option<Claim>,
+    /// Its batch, if that has scripts.
+    scripts: Option<Box<Batch>>,
+}
+
+impl Write {
+    fn of(pending: &PendingRequest, origin: Option<Origin>, cost: Cost) -> Self {
+        let &PendingRequest { ticket, deadline, .. } = pending;
+        let claim = ticket.source().is_own_client().then(|| pending.claim.clone());
+        Self { ticket, deadline, origin, cost, claim, scripts: None }
+    }
 }
 
 impl Group {
@@ -87,80 +99,48 @@ impl Group {
         }
     }
 
-    /// Says where a request can be executed: a read on the node that received it, all others on the
-    /// leader. `is_at_leader` says that an earlier request of its stream was forwarded and has no
-    /// reply yet. `leader` is the leader that the router can reach.
-    pub(crate) fn route(
-        &self,
-        pending: &PendingRequest,
-        is_at_leader: bool,
-        leader: Option<NodeId>,
-    ) -> Route {
-        let raft = &self.core.raft;
-        if let Some(route) = upgrade::route_by_format(&self.core, &pending.request) {
-            return route;
+    /// Whether a stream's last write is in the log, but has no reply yet.
+    pub(crate) fn has_pending_write(&self, connection: u64) -> bool {
+        self.pending_write_of(connection).is_some()
+    }
+
+    fn pending_write_of(&self, connection: u64) -> Option<EntryId> {
+        let entry = self.streams.active.get(&connection)?.last_write;
+        let write = self.core.writes.get(entry)?;
+        (write.ticket.connection == connection).then_some(entry)
+    }
+
+    /// Whether this node has appended a stream's last write in a term in which it no longer leads,
+    /// and doesn't know yet whether another entry will replace it.
+    pub(super) fn has_write_of_former_term(&self, ticket: Ticket) -> bool {
+        let core = &self.core;
+        // Applying the first entry of a term settles the writes of all earlier ones.
+        if !core.writes.has_own() || (core.leads && core.applied.term == core.raft.term()) {
+            return false;
         }
-        if let Request::Backup(_) = pending.request {
-            return Route::Local;
+        if mutants::on(Mutant::ReplacedWriteOvertaken) {
+            return false;
         }
-        if let Request::Usage(_) = pending.request {
-            return if self.core.fsm.is_applying() { Route::Queue } else { Route::Local };
-        }
-        if let Request::Run { batch, consistency, .. } = &pending.request {
-            let keeps_up = raft.has_room() && !raft.is_loading();
-            let can_read = self.core.leads || keeps_up || *consistency == Consistency::Stale;
-            if can_read && !is_at_leader && !batch.is_write() {
-                return Route::Local;
-            }
-        }
-        match leader {
-            // During a leadership transfer, requests wait for the next leader.
-            _ if raft.is_transferring() => Route::Queue,
-            // A new leader may not have applied the last change of rights yet.
-            Some(leader) if leader == raft.id() => {
-                let mut is_new = self.core.applied.term < raft.term();
-                if mutants::on(Mutant::ChangeBeforeOwnCommit) {
-                    is_new &= !matches!(pending.request, Request::Leave { .. });
-                }
-                if is_new && self.core.latest_format() >= Format::V2 {
-                    Route::Queue
-                } else if let Request::Secure(SecurityChange::RequireTls(true)) = pending.request
-                    && pending.claim.check(self.core.users(), &pending.request).is_ok()
-                {
-                    key_rotation::route_require_tls(&self.core)
-                } else {
-                    Route::Local
-                }
-            }
-            // A newcomer doesn't pass on requests for keys either.
-            _ if self.core.users().is_provisional()
-                && matches!(pending.request, Request::Run { .. }) =>
-            {
-                Route::Queue
-            }
-            // In format 1, the request would travel without its login.
-            _ if !self.core.users().is_initial() && self.core.fsm.format() < Format::V2 => {
-                Route::Queue
-            }
-            Some(_) if self.can_take_back_reads(pending.ticket) => Route::Leader,
-            _ => Route::Queue,
-        }
+        self.pending_write_of(ticket.connection).is_some_and(|entry| {
+            let is_current = core.leads && entry.term == core.raft.term();
+            !is_current && !is_committed(&core.raft, entry)
+        })
     }
 
     /// Whether a stream's pending reads can be forwarded ahead of its next request. They have to be
     /// the newest reads on this node. No write may be pending, because a former leader can still
     /// have one here that was sent after the reads.
-    fn can_take_back_reads(&self, ticket: Ticket) -> bool {
+    pub(super) fn can_take_back_reads(&self, ticket: Ticket) -> bool {
         let (writes, reads) = (&self.core.writes, &self.streams.reads);
         let count = self.streams.pending_reads(ticket) as usize;
         count == 0 || (writes.is_empty() && reads.are_last(ticket.connection, count))
     }
 
-    /// Removes the pending reads before a request whose route is [`Route::Leader`].
+    /// Removes the pending reads before a request that has to be forwarded.
     pub(crate) fn take_back_reads(&mut self, ticket: Ticket) -> Vec<PendingRequest> {
         let stream = self.streams.active.get_mut(&ticket.connection);
         let count = stream.map_or(0, |stream| std::mem::take(&mut stream.pending_reads));
-        self.streams.reads.take_last(count as usize).into_iter().map(Read::into_request).collect()
+        self.streams.reads.take_last(count as usize).into_iter().map(Read::into_forward).collect()
     }
 
     /// Removes the waiting reads of this node's open connections, in order.
@@ -171,11 +151,11 @@ impl Group {
         }
         let Streams { reads, active, .. } = &mut self.streams;
         let is_open =
-            |connection| connection < Ticket::CATCH_UP && active.contains_key(&connection);
+            |connection| Source::of(connection).is_own_client() && active.contains_key(&connection);
         let mut reads = reads.take(|read| is_open(read.ticket.connection));
         reads.sort_by_key(|read| read.ticket);
         reads.iter().for_each(|read| self.streams.forget_read(&self.core, read.ticket));
-        reads.into_iter().map(Read::into_request).collect()
+        reads.into_iter().map(Read::into_forward).collect()
     }
 
     /// Makes this node learn of the leader's first commit at once, not with the next heartbeat.
@@ -199,24 +179,27 @@ impl Group {
         stream.is_none_or(|stream| stream.last_write <= self.core.applied)
     }
 
-    /// Prepares the entry of a request whose route is [`Route::Local`]. Returns whether the request
-    /// has to wait, and this has to be called again in each turn. Otherwise it is submitted next.
-    pub(crate) fn prepare_entry(&mut self, now: Now, pending: &mut PendingRequest) -> bool {
+    /// Prepares the entry of a request that this node executes, if it needs one.
+    pub(super) fn prepare_entry(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+    ) -> Result<Prepared, Wait> {
         if !is_one_entry(&pending.request) {
-            return false;
+            return Ok(Prepared::Admitted(Admission::Estimated(Cost::NOTHING)));
         }
         if let Request::Run { batch, .. } = &pending.request
             && batch.many().is_some_and(|many| self.core.draft.prepare(many.list()))
         {
-            return true;
+            return Err(Wait::LargeEntry);
         }
         if self.scripts.blocks(pending.ticket) {
-            return true;
+            return Err(Wait::Script);
         }
         let script_reply = self.script_reply(now, pending);
-        self.prepared = prepare(&mut self.core, &mut self.scripts, now, pending, script_reply);
+        let prepared = prepare(&mut self.core, &mut self.scripts, now, pending, script_reply);
         self.confirm_kept_reply(pending);
-        self.prepared.is_none()
+        prepared
     }
 
     /// Whether no small write will be refused for lack of memory, whatever is pending. That is so far
@@ -244,23 +227,33 @@ impl Group {
         self.scripts.is_turn_full()
     }
 
-    /// Starts to execute a request whose route is [`Route::Local`]. It ends with an [`Output`].
-    /// The entry of a write names its `origin`.
-    pub(crate) fn submit(&mut self, now: Now, pending: PendingRequest, origin: Option<Origin>) {
-        match self.prepared.take() {
-            None => _ = self.start(now, pending, origin, Cost::NOTHING, None),
-            Some(Prepared::Admitted(cost)) => _ = self.start(now, pending, origin, cost, None),
-            Some(Prepared::Tried { cost, stamp_ms }) => {
+    /// Starts an empty linearizable read, which is never forwarded. It ends with an [`Output`].
+    pub(crate) fn catch_up(&mut self, ticket: Ticket, deadline: Time) {
+        let (batch, level) = (Batch::default(), Consistency::Linearizable);
+        self.streams.start_read(&mut self.core, ticket, batch, Claim::OF_NODE, level, deadline);
+    }
+
+    /// Starts to execute a request that was just admitted. It ends with an [`Output`]. The entry of
+    /// a write names its `origin`.
+    pub(super) fn submit(
+        &mut self,
+        now: Now,
+        pending: PendingRequest,
+        origin: Option<Origin>,
+        admission: Admission,
+    ) {
+        match admission {
+            Admission::Estimated(cost) => _ = self.start(now, pending, origin, cost, None),
+            Admission::Tried { cost, stamp_ms } => {
                 // The write of a session may be a retry, which has no effect.
                 let is_certain = matches!(&pending.request, Request::Run { batch, session: None, .. }
                     if dry_run::runs_as_tried(&self.core.fsm, batch));
                 let entry = self.start(now, pending, origin, cost, Some(stamp_ms));
                 self.scripts.end(&mut self.core, entry, is_certain);
             }
-            Some(Prepared::Scripted { cost, proposal }) => {
-                self.submit_script(now, &pending, origin, cost, *proposal);
+            Admission::Scripted { cost, proposal } => {
+                self.submit_script(now, pending, origin, cost, *proposal);
             }
-            Some(Prepared::Ended(reply)) => self.core.reply(pending.ticket, reply),
         }
     }
 
@@ -274,7 +267,7 @@ impl Group {
         cost: Cost,
         stamp_ms: Option<u64>,
     ) -> Option<EntryId> {
-        let write = Write { ticket: pending.ticket, deadline: pending.deadline, origin, cost };
+        let write = Write::of(&pending, origin, cost);
         let action = self.start_unless_write(now, pending)?;
         if let Err((kind, reason)) = check_log(&self.core, now, cost.growth.likely_bytes) {
             self.core.refuse(write.ticket, kind, reason);
@@ -366,7 +359,7 @@ impl Group {
     fn submit_script(
         &mut self,
         now: Now,
-        &PendingRequest { ticket, deadline, .. }: &PendingRequest,
+        pending: PendingRequest,
         origin: Option<Origin>,
         cost: Cost,
         proposal: Proposal,
@@ -375,10 +368,14 @@ impl Group {
             unreachable!("scripts propose nothing else")
         };
         let is_certain = batch.guards.is_empty();
+        let mut write = Write::of(&pending, origin, cost);
+        if let Request::Run { batch, .. } = pending.request {
+            write.scripts = Some(Box::new(batch));
+        }
         let entry = match self.wall_clocks.check_deadlines(&self.core, now, batch, None) {
-            Ok(()) => self.append_write(now, Write { ticket, deadline, origin, cost }, proposal),
+            Ok(()) => self.append_write(now, write, proposal),
             Err(reason) => {
-                self.core.refuse(ticket, ErrorKind::Refused, &reason);
+                self.core.refuse(write.ticket, ErrorKind::Refused, &reason);
                 None
             }
         };
@@ -389,10 +386,10 @@ impl Group {
     /// no entry is returned.
     fn append_write(&mut self, now: Now, write: Write, proposal: Proposal) -> Option<EntryId> {
         let Self { core, streams, .. } = self;
-        let Write { ticket, deadline, origin, cost } = write;
+        let Write { ticket, deadline, origin, cost, claim, scripts } = write;
         let Proposal { action, .. } = &proposal;
         let replies_early = mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(action);
-        let (entry, entry_bytes) = match core.append(origin, proposal).map_err(explain) {
+        let (entry, command) = match core.append(origin, proposal).map_err(explain) {
             Ok(appended) => appended,
             Err((kind, reason)) => {
                 core.refuse(ticket, kind, reason);
@@ -401,12 +398,16 @@ impl Group {
         };
         core.backlog.add(entry.index, now.time, cost);
         streams.open(ticket).last_write = entry;
+        streams.last_appended = entry;
         if replies_early {
             let answer = Answer::Stored { version: entry.index.0 };
             core.reply(ticket, Reply::Answers(vec![answer]));
             return Some(entry);
         }
-        core.writes.insert(entry, PendingWrite { ticket, deadline, entry_bytes });
+        let entry_bytes = command.len();
+        let original = scripts.map_or(Original::Entry(command), Original::Scripts);
+        let original = claim.map(|claim| (original, claim));
+        core.writes.insert(entry, PendingWrite { ticket, deadline, entry_bytes, original });
         Some(entry)
     }
 

@@ -5,12 +5,17 @@
 //! a read does, so the later requests of its connection stay behind it. With a lease it needn't wait.
 //! Then it is judged on the applied state. If it would change something by then, it takes the log.
 //!
+//! A client may release a lock on one connection while its attempt to take the lock is in flight on
+//! another. So such a write also waits until the writes that this node had appended or forwarded
+//! before it are *settled*: this node has applied them, or knows that they will never take effect.
+//!
 //! A script is known to change nothing only after it has run. So the leader runs it at once, and keeps
 //! its reply until it has confirmed that it still leads. If its term ends first, the script runs again.
 //!
 //! | a write takes the log all the same if | because |
 //! |---|---|
-//! | an earlier request of its connection is under way, or its outcome is unknown | it has to take effect after that one |
+//! | an earlier request of its connection is in flight | it has to take effect after that one |
+//! | it has waited for 100 ms | a follower that lags would be slower than the leader |
 //! | another node has forwarded it | if the reply were lost, that node's log wouldn't have the outcome |
 //! | it belongs to a session, or to a waiter | a retry has to get the same reply, and waiters have their order in the log |
 //! | a key has expired, or a script has read TIME | only an entry advances log time for all nodes |
@@ -19,7 +24,7 @@
 
 use std::time::Duration;
 
-use super::pending::{PendingRequest, Shortcut};
+use super::pending::{PendingRequest, Shortcut, Wait};
 use super::prepare::ScriptReply;
 use crate::acl::Calls;
 use crate::fsm::costs::growth::growth_bytes;
@@ -27,33 +32,50 @@ use crate::group::capacity::victims;
 use crate::group::group::Group;
 use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
-use crate::raft::ReadId;
+use crate::raft::{ReadId, Time};
 use crate::request::{Batch, Reply, Request};
 
-/// After this time without its read index, a write takes the log. A follower that lags would
-/// otherwise be slower than the leader.
+/// The longest time for which a write waits to be answered without an entry.
 const LONGEST_WAIT: Duration = Duration::from_millis(100);
 
 /// The next step of a write.
 pub enum Next {
     /// It ends with this reply.
     Reply(Reply),
-    /// It waits in the queue for its read index.
-    Wait,
+    /// It waits in the queue.
+    Wait(Wait),
     /// It goes the way of all writes.
     Log,
 }
 
 impl Group {
     /// Returns the shortcut for a request of an own client that has just arrived, if it can have one.
-    pub(crate) fn shortcut_for(&self, pending: &PendingRequest) -> Option<Shortcut> {
+    /// `last_forward` is the id of the last request that this node has forwarded.
+    pub(crate) fn shortcut_for(
+        &self,
+        now: Time,
+        pending: &PendingRequest,
+        last_forward: u64,
+    ) -> Option<Shortcut> {
         let Request::Run { batch, session: None, .. } = &pending.request else { return None };
         let is_possible = pending.claim.calls != Calls::Exempt && batch.is_write();
-        is_possible.then(|| Shortcut { read_id: self.core.raft.next_read(), kept: None })
+        is_possible.then(|| Shortcut {
+            read_id: self.core.raft.next_read(),
+            last_appended: self.streams.last_appended,
+            last_forward,
+            until: now + LONGEST_WAIT,
+            kept: None,
+        })
     }
 
     /// Decides on a write that is next in its connection, and that this node could propose or forward.
-    pub(crate) fn try_shortcut(&mut self, now: Now, pending: &mut PendingRequest) -> Next {
+    /// `awaits_forward` tells whether a forwarded write up to an id is still unsettled.
+    pub(super) fn try_shortcut(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+        awaits_forward: impl FnOnce(u64) -> bool,
+    ) -> Next {
         let PendingRequest {
             request: Request::Run { batch, .. }, shortcut: Some(shortcut), ..
         } = &*pending
@@ -63,21 +85,57 @@ impl Group {
         if shortcut.kept.is_some() {
             return self.release_kept_reply(now, pending);
         }
+        // A script keeps its shortcut, because only its run shows whether it changes anything.
         if batch.has_script() {
             return Next::Log;
         }
-        let read_id = shortcut.read_id;
-        if self.may_answer(pending, batch) {
-            if self.is_confirmed(read_id) || self.core.raft.can_serve_reads(now.time) {
-                if let Some(reply) = self.reply_without_effect(now, pending, batch) {
-                    return Next::Reply(reply);
-                }
-            } else if self.wait_for_read_index(now, pending, read_id) {
-                return Next::Wait;
-            }
+        let next = match self.may_answer(pending, batch) {
+            true => self.answer_or_wait(now, pending, batch, shortcut, awaits_forward),
+            false => Next::Log,
+        };
+        if matches!(next, Next::Log) {
+            pending.shortcut = None;
         }
-        pending.shortcut = None;
-        Next::Log
+        next
+    }
+
+    /// Decides on a batch that seems to change nothing.
+    fn answer_or_wait(
+        &mut self,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+        shortcut: &Shortcut,
+        awaits_forward: impl FnOnce(u64) -> bool,
+    ) -> Next {
+        let follows_unsettled =
+            self.core.applied < shortcut.last_appended || awaits_forward(shortcut.last_forward);
+        let follows_unsettled =
+            if mutants::on(Mutant::IdleWritePassesOthers) { false } else { follows_unsettled };
+        let is_current =
+            self.is_confirmed(shortcut.read_id) || self.core.raft.can_serve_reads(now.time);
+        if is_current && !follows_unsettled {
+            return self.reply_without_effect(now, pending, batch).map_or(Next::Log, Next::Reply);
+        }
+        if now.time >= shortcut.until {
+            return Next::Log;
+        }
+        // Both waits run side by side, so that the write needs no second round trip.
+        if !is_current {
+            self.ask_for_read_index(shortcut.read_id);
+        }
+        if follows_unsettled {
+            self.poll_commit_index();
+            return Next::Wait(Wait::EarlierWrites);
+        }
+        Next::Wait(Wait::ReadIndex)
+    }
+
+    /// Makes a follower learn of commits before the next heartbeat, with one question at a time.
+    fn poll_commit_index(&mut self) {
+        if !self.core.leads && self.streams.confirmed >= self.streams.last_poll {
+            self.streams.last_poll = Some(self.core.raft.read());
+        }
     }
 
     /// Says what may become of the reply to a batch, if its scripts turn out to change nothing.
@@ -97,24 +155,24 @@ impl Group {
 
     /// Asks for the read index of a write whose scripts have just run, if it keeps their reply.
     pub(super) fn confirm_kept_reply(&mut self, pending: &PendingRequest) {
-        if let Some(Shortcut { read_id, kept: Some(_) }) = pending.shortcut {
+        if let Some(Shortcut { read_id, kept: Some(_), .. }) = pending.shortcut {
             self.ask_for_read_index(read_id);
         }
     }
 
     fn release_kept_reply(&mut self, now: Now, pending: &mut PendingRequest) -> Next {
-        let Some(Shortcut { read_id, kept: Some(kept) }) = pending.shortcut.take() else {
-            unreachable!("the caller has found a kept reply")
-        };
+        let mut shortcut = pending.shortcut.take().expect("the caller has found a kept reply");
+        let kept = shortcut.kept.take().expect("the caller has found a kept reply");
         // A later leader's read index may include entries that the script hasn't seen.
         let is_valid = self.core.leads && self.core.raft.term() == kept.term;
         let is_valid = if mutants::on(Mutant::KeptReplyOutlivesTerm) { true } else { is_valid };
-        if is_valid && self.is_confirmed(read_id) {
+        if is_valid && self.is_confirmed(shortcut.read_id) {
             return Next::Reply(kept.reply);
         }
-        if is_valid && self.wait_for_read_index(now, pending, read_id) {
-            pending.shortcut = Some(Shortcut { read_id, kept: Some(kept) });
-            return Next::Wait;
+        if is_valid && now.time < shortcut.until {
+            self.ask_for_read_index(shortcut.read_id);
+            pending.shortcut = Some(Shortcut { kept: Some(kept), ..shortcut });
+            return Next::Wait(Wait::ReadIndex);
         }
         Next::Log
     }
@@ -143,15 +201,6 @@ impl Group {
             return true;
         }
         self.streams.confirmed >= Some(read_id)
-    }
-
-    /// Asks for a read index, unless the request has waited too long. Returns whether it has asked.
-    fn wait_for_read_index(&mut self, now: Now, pending: &PendingRequest, read_id: ReadId) -> bool {
-        let may_wait = now.time < pending.arrived_at + LONGEST_WAIT;
-        if may_wait {
-            self.ask_for_read_index(read_id);
-        }
-        may_wait
     }
 
     fn ask_for_read_index(&mut self, read_id: ReadId) {

@@ -5,9 +5,15 @@
 
 use std::collections::VecDeque;
 
-use super::pending::{EarliestDeadline, Ticket};
+use bytes::Bytes;
+
+use super::pending::{EarliestDeadline, PendingRequest};
+use super::ticket::Ticket;
+use crate::acl::Claim;
+use crate::fsm::{Action, Proposal};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index, Term, Time};
+use crate::request::{Batch, Consistency, Request};
 
 /// A client's write whose entry is in the log.
 #[derive(Debug, Clone)]
@@ -18,6 +24,33 @@ pub struct PendingWrite {
     pub deadline: Time,
     /// The size of its command in the log.
     pub entry_bytes: usize,
+    /// The request, in case its entry is replaced. It is absent if another node would repeat it.
+    pub original: Option<(Original, Claim)>,
+}
+
+/// The request of a pending write.
+#[derive(Debug, Clone)]
+pub enum Original {
+    /// The command of its entry, which shares its memory with the log.
+    Entry(Bytes),
+    /// A batch with scripts. Its entry has only their effects.
+    Scripts(Box<Batch>),
+}
+
+impl PendingWrite {
+    /// Returns the request as it had arrived, if it is the batch of a client of this node.
+    pub fn into_request(self) -> Option<PendingRequest> {
+        let (original, claim) = self.original?;
+        let (batch, session) = match original {
+            Original::Scripts(batch) => (*batch, None),
+            Original::Entry(command) => match Proposal::decode(command).ok()?.action {
+                Action::Run { batch, session } => (batch, session),
+                _ => return None,
+            },
+        };
+        let request = Request::Run { batch, consistency: Consistency::Linearizable, session };
+        Some(PendingRequest::new(self.ticket, request, claim, self.deadline))
+    }
 }
 
 /// The pending writes of this node, by their entries.
@@ -69,7 +102,7 @@ impl Writes {
             self.applied_term = entry.term;
             let replaced =
                 self.take(|other, _| other.index > entry.index && other.term < entry.term);
-            settled.replaced = replaced.into_iter().map(|(_, ticket)| ticket).collect();
+            settled.replaced = replaced.into_iter().map(|(_, write)| write).collect();
         }
         let is_taken = |(other, _): &mut (EntryId, PendingWrite)| other.index <= entry.index;
         while let Some((other, write)) = self.by_entry.pop_front_if(is_taken) {
@@ -81,7 +114,7 @@ impl Writes {
             if other == entry {
                 settled.done = Some(write.ticket);
             } else {
-                settled.replaced.push(write.ticket);
+                settled.replaced.push(write);
             }
         }
         settled
@@ -90,7 +123,7 @@ impl Writes {
     /// Removes the writes that a snapshot up to `upto` may contain, and those of earlier terms
     /// behind it. Their clients are told that the outcome is unknown, because this node doesn't
     /// apply their entries one by one.
-    pub fn take_skipped(&mut self, upto: EntryId) -> Vec<(EntryId, Ticket)> {
+    pub fn take_skipped(&mut self, upto: EntryId) -> Vec<(EntryId, PendingWrite)> {
         self.take(|entry, _| entry.index <= upto.index || entry.term < upto.term)
     }
 
@@ -100,7 +133,7 @@ impl Writes {
         &mut self,
         now: Time,
         is_committed: impl Fn(EntryId) -> bool,
-    ) -> Vec<(EntryId, Ticket)> {
+    ) -> Vec<(EntryId, PendingWrite)> {
         if !self.due.is_reached(now) {
             return Vec::new();
         }
@@ -116,16 +149,19 @@ impl Writes {
     }
 
     /// Removes all writes.
-    pub fn take_all(&mut self) -> Vec<(EntryId, Ticket)> {
+    pub fn take_all(&mut self) -> Vec<(EntryId, PendingWrite)> {
         self.take(|_, _| true)
     }
 
-    fn take(&mut self, matches: impl Fn(EntryId, &PendingWrite) -> bool) -> Vec<(EntryId, Ticket)> {
+    fn take(
+        &mut self,
+        matches: impl Fn(EntryId, &PendingWrite) -> bool,
+    ) -> Vec<(EntryId, PendingWrite)> {
         let (taken, rest): (VecDeque<_>, VecDeque<_>) =
             self.by_entry.drain(..).partition(|(entry, write)| matches(*entry, write));
         self.by_entry = rest;
         self.entry_bytes -= taken.iter().map(|(_, write)| write.entry_bytes).sum::<usize>();
-        taken.into_iter().map(|(entry, write)| (entry, write.ticket)).collect()
+        taken.into()
     }
 
     /// The size of all pending commands in the log.
@@ -166,7 +202,7 @@ pub struct Settled {
     /// The write that this entry carried.
     pub done: Option<Ticket>,
     /// Writes that had no effect, because other entries replaced theirs.
-    pub replaced: Vec<Ticket>,
+    pub replaced: Vec<PendingWrite>,
 }
 
 #[cfg(test)]
@@ -175,11 +211,11 @@ mod tests {
 
     fn write(number: u64) -> PendingWrite {
         let (ticket, deadline) = (Ticket { connection: 1, number }, Time::from_millis(number));
-        PendingWrite { ticket, deadline, entry_bytes: 1 }
+        PendingWrite { ticket, deadline, entry_bytes: 1, original: None }
     }
 
-    fn numbers(tickets: &[Ticket]) -> Vec<u64> {
-        tickets.iter().map(|ticket| ticket.number).collect()
+    fn numbers(writes: &[PendingWrite]) -> Vec<u64> {
+        writes.iter().map(|write| write.ticket.number).collect()
     }
 
     /// This node led term 2, lost the entries that it had proposed behind index 4, and now leads
@@ -200,7 +236,8 @@ mod tests {
         assert_eq!((settled.done, numbers(&settled.replaced)), (None, vec![5, 6, 7, 8, 4]));
         assert_eq!(writes.take_settled(EntryId::new(5, 5)).done.unwrap().number, 50);
         let expired = writes.take_expired(Time::from_millis(60), |_| false);
-        assert_eq!(expired, [(EntryId::new(5, 6), Ticket { connection: 1, number: 60 })]);
+        let expired = Vec::from_iter(expired.iter().map(|it| (it.0, it.1.ticket.number)));
+        assert_eq!(expired, [(EntryId::new(5, 6), 60)]);
         assert_eq!((writes.len(), writes.entry_bytes(), writes.deadline()), (0, 0, None));
     }
 }

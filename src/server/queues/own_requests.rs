@@ -11,9 +11,6 @@ use crate::acl::Claim;
 use crate::group::{Input, Ticket};
 use crate::request::{Reply, Request};
 
-/// The numbers of these requests lie above those of all connections.
-const FIRST_NUMBER: u64 = 1 << 62;
-
 /// The requests that wait for their replies.
 #[derive(Default)]
 pub struct OwnRequests {
@@ -43,7 +40,8 @@ impl OwnRequests {
 
     async fn ask(&self, input: impl FnOnce(u64) -> Input) -> Reply {
         self.last_number.update(|number| number + 1);
-        let (number, (sender, reply)) = (FIRST_NUMBER + self.last_number.get(), oneshot::channel());
+        let (number, (sender, reply)) =
+            (Ticket::FIRST_OWN_NUMBER + self.last_number.get(), oneshot::channel());
         self.waiting.borrow_mut().insert(number, sender);
         self.inbox.submit(input(number));
         reply.await.expect("the sender is kept until it has sent")
@@ -55,10 +53,7 @@ impl OwnRequests {
         if waiting.is_empty() {
             return;
         }
-        let is_own = |it: Ticket| {
-            [Ticket::OWN, Ticket::CATCH_UP].contains(&it.connection) && it.number > FIRST_NUMBER
-        };
-        for (ticket, reply) in replies.extract_if(.., |it| is_own(it.0)) {
+        for (ticket, reply) in replies.extract_if(.., |(ticket, _)| ticket.is_of_server()) {
             // The task may have stopped waiting.
             let _ = waiting.remove(&ticket.number).map(|sender| sender.send(reply));
         }

@@ -21,7 +21,7 @@ use super::net::Net;
 use super::orders::{self, facts};
 use super::task::{Principal, Task, TaskContext, poll};
 use crate::acl::Claim;
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::{Group, Ticket};
 use crate::request::shards::{Order, ShardId, Stage, Standing};
 use reports::Reports;
@@ -136,7 +136,7 @@ impl Duties {
     fn name_port(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
         let (node, port) = (group.raft().id().0, group.config().cluster_port);
         self.has_named_port = group.fsm().cluster_port(node) == u32::from(port);
-        if !self.has_named_port && group.fsm().format() >= Format::V3 {
+        if !self.has_named_port && group.fsm().format().has(Feature::Shards) {
             self.start(net, Duty::NamePort, async move |cx| {
                 upkeep::name_port(cx, node, port).await
             });
@@ -150,7 +150,7 @@ impl Duties {
             return;
         }
         self.probed_by = Some(Arc::clone(&standing));
-        let is_current = group.config().program.reads >= Format::V4;
+        let is_current = group.config().program.reads.has(Feature::ShardProbes);
         let may_probe = is_current && net.borrow().is_listed() && standing.map.shards.len() > 1;
         let is_probed = |shard| {
             may_probe && standing.map.get(shard).is_some_and(|listed| listed.stage != Stage::Gone)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::format::Format;
+use crate::format::{Feature, Format};
 use crate::group::Group;
 use crate::raft::{NodeId, Time};
 use crate::request::client_list::{ClientList, PAUSE_PER_CLIENT};
@@ -50,7 +50,7 @@ fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<Survey>) 
 async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<Survey> {
     let order = Order::Survey(cx.own());
     cx.reach(shard, &order.clone().into(), cx.deadline()).await?;
-    if cx.net().link(shard).is_none_or(|link| link.host_reads >= Format::V4) {
+    if cx.net().link(shard).is_none_or(|link| link.host_reads.has(Feature::ShardProbes)) {
         return cx.order(shard, order).await;
     }
     // A node of version 0.3 has only the report, which is larger and needs a read index.
@@ -83,7 +83,7 @@ pub async fn examine(cx: &TaskContext, testimony: Testimony) {
     if !cx.look(move |group| is_proof(group, &copy)).await {
         return;
     }
-    if cx.look(|group| group.fsm().format()).await < Format::V4 {
+    if !cx.look(|group| group.fsm().format()).await.has(Feature::ShardFencing) {
         let revision = cx.standing().map.revision;
         cx.net().outdated_revision = Some(revision);
         return;

@@ -10,7 +10,7 @@ use crate::fsm::costs::forecast::{Basis, Cost};
 use crate::fsm::costs::preview::Delay;
 use crate::fsm::costs::preview::dry_run::{self, DryRun};
 use crate::group::core::Core;
-use crate::group::requests::pending::Ticket;
+use crate::group::requests::ticket::Ticket;
 use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
 use crate::request::{Batch, Reply, SessionStamp};

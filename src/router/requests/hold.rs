@@ -4,7 +4,6 @@
 //! those for the status, go on meanwhile. Any other could read or write the wrong data, or could
 //! make the cluster a used one, which its node never leaves.
 
-use super::Router;
 use crate::raft::Time;
 use crate::request::{Availability, ErrorKind, Reply};
 
@@ -22,7 +21,7 @@ pub(crate) enum Hold {
 
 impl Hold {
     /// The state that PING and the health checks report, if it would be `usual` without the hold.
-    pub(super) fn availability(self, usual: Availability) -> Availability {
+    pub fn availability(self, usual: Availability) -> Availability {
         match self {
             Self::WaitUntil(_) if usual == Availability::Serving => Availability::Interrupted,
             Self::WaitUntil(_) => usual,
@@ -32,18 +31,6 @@ impl Hold {
 }
 
 /// The reply to a request under [`Hold::Refuse`].
-pub(super) fn refusal() -> Reply {
+pub fn refusal() -> Reply {
     Reply::Error(ErrorKind::NotServing, REFUSAL.to_owned())
-}
-
-impl Router {
-    /// Sets or ends the hold. A turn has to follow, which answers or dispatches what has waited.
-    pub(crate) fn set_hold(&mut self, hold: Option<Hold>) {
-        self.hold = hold;
-        if hold == Some(Hold::Refuse) {
-            for pending in self.clients.queue.take(|_| true) {
-                self.clients.reply(&self.group, pending.ticket, refusal());
-            }
-        }
-    }
 }

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::{Group, PeerMessage};
 use crate::raft::{NodeId, Raft, Term, Time};
 
@@ -84,7 +84,7 @@ impl Pathfinder {
     }
 
     fn begin_search(&mut self, group: &Group) {
-        if group.fsm().format() >= Format::V2 {
+        if group.fsm().format().has(Feature::Relays) {
             self.search.get_or_insert_default();
         }
     }

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use super::path::Path;
-use super::peers::Peers;
 use super::problems::{Problems, unheard};
 use crate::group::{Group, PeerMessage};
 use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
 use crate::request::{Availability, Health, Problem, Replica, Severity, spare_voters};
+use crate::router::forwarding::peers::Peers;
+use crate::router::forwarding::relay::Path;
 
 /// A node without a leader says PONG for this long, and is ready for an election timeout.
 /// Otherwise a balancer could take all nodes out during an ordinary election.

@@ -12,7 +12,7 @@ use std::vec::Drain;
 use smallvec::SmallVec;
 
 use crate::acl::{Calls, Claim};
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::{Group, Input, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::request::{Batch, Call, Category, Command, Condition, Declaration, Key, Reply, Request};
@@ -97,7 +97,10 @@ fn count_sharing(group: &Group, first: &Input, rest: &[Input]) -> usize {
     let Input::Request { ticket: first_ticket, claim: first_claim, .. } = first else { return 0 };
     let has_next = matches!(rest.first(), Some(Input::Request { ticket, .. })
         if ticket.connection == first_ticket.connection);
-    if !has_next || group.fsm().format() < Format::V3 || !group.has_memory_for_small_writes() {
+    if !has_next
+        || !group.fsm().format().has(Feature::Bundles)
+        || !group.has_memory_for_small_writes()
+    {
         return 0;
     }
     let mut streams = WrittenStreams::default();

@@ -3,7 +3,7 @@
 //! A waiter touches the data only by *attempts*, which are ordinary requests. Any reply but nil ends
 //! its command. After the first nil, it joins a queue of each of its keys. When a key changes, the
 //! *query* of each queue counts the waiters that the key can serve, and the oldest ones make another
-//! attempt. The leader orders the attempts of all nodes; see [`seniority`](super::seniority). A waiter
+//! attempt. The leader orders the attempts of all nodes; see [`seniority`](super::fairness). A waiter
 //! that loses against another node keeps its place.
 //!
 //! An XREAD takes nothing, so it is answered right after the entry that it waits for. A later attempt
@@ -18,7 +18,7 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use super::claims::{self, FIRST_LOOK_AFTER, Look};
+use super::idle_entries::{self, FIRST_LOOK_AFTER, Look};
 use super::wait_queues::{Place, WaitQueues, count_in, key_of, size_bytes};
 use super::waiter::Waiter;
 use crate::acl::Claim;
@@ -397,7 +397,7 @@ impl Waiters {
             self.looks.first().filter(|(at, _)| *at <= now.time && is_whole(group))?;
         let waiter = self.by_connection.get_mut(&place.connection).expect("a look has a waiter");
         let since_nil = now.time.since(waiter.nil_at);
-        match claims::look(group, &waiter.call, group.log_time_ms(now), since_nil) {
+        match idle_entries::look(group, &waiter.call, group.log_time_ms(now), since_nil) {
             Look::Due => {
                 waiter.set_look(&mut self.looks, None);
                 waiter.wake(&mut self.timers);

@@ -7,9 +7,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::clients::Clients;
 use crate::group::{LeaderReply, Outcome, Ticket};
 use crate::raft::{EntryId, Time};
+use crate::router::requests::replies::Clients;
 
 /// The longest time for which a reply waits.
 const LONGEST_DELAY: Duration = Duration::from_millis(500);

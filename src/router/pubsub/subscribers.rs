@@ -14,10 +14,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::audiences::Audiences;
-use super::clients::Clients;
+use super::delivery::Audiences;
 use super::held_messages::HeldMessages;
-use super::subscription_starts::Starts;
+use super::starts::Starts;
 use super::topics::{Stage, Standing, Topics, standing_in};
 use crate::group::{Group, SharedPush, Ticket};
 use crate::mutants::{self, Mutant};
@@ -27,9 +26,10 @@ use crate::request::call::pubsub::{
 };
 use crate::request::event::{Event, SubscriberCounts};
 use crate::request::{Answer, ErrorKind, Reply, Request, Value};
+use crate::router::requests::replies::Clients;
 
 /// The stream of the requests that change subscriptions.
-const STREAM: u64 = Ticket::OWN + 2;
+const STREAM: u64 = Ticket::SUBSCRIPTIONS;
 
 /// How long UNSUBSCRIBE waits for its event.
 const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(500);

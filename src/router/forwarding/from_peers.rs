@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use super::Router;
+use super::ids::Sender;
+use crate::group::requests::pending::PendingRequest;
 use crate::group::{Forward, Input, Now, PeerMessage};
 use crate::raft::NodeId;
 use crate::request::{ErrorKind, Reply, Request};
-use crate::router::clients::no_leader;
-use crate::router::forward_ids::Sender;
+use crate::router::requests::replies::no_leader;
+use crate::router::router::Router;
 
 impl Router {
-    pub(super) fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
+    pub(in crate::router) fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
         let Self { group, clients, pathfinder, monitor, shards, .. } = self;
         clients.peers.set_reachable(group.raft(), from, true);
         monitor.on_message(group.raft(), now.time, from, &message);
@@ -101,7 +102,13 @@ impl Router {
                 let reason = "this request can't be forwarded: every node answers it itself";
                 Reply::Error(ErrorKind::Invalid, reason.to_owned())
             }
-            _ => return self.accept(now, ticket, request, claim.unwrap_or_default(), timeout),
+            _ => {
+                // The sender says how long it still waits.
+                let timeout = timeout.min(self.group.config().request_timeout);
+                let claim = claim.unwrap_or_default();
+                let pending = PendingRequest::arriving(ticket, request, claim, now.time, timeout);
+                return self.accept(now, pending);
+            }
         };
         self.clients.reply(&self.group, ticket, error);
     }

@@ -4,16 +4,13 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::hash::BuildHasher;
 
-use super::path::Path;
+use super::relay::Path;
 
-use crate::group::requests::pending::{EarliestDeadline, PendingRequest, Ticket};
-use crate::group::{Forward, Inquiry, Origin, Run};
+use crate::group::requests::pending::{EarliestDeadline, PendingRequest, is_one_entry};
+use crate::group::requests::ticket::Ticket;
+use crate::group::{Forward, Inquiry, Origin, Run, Source};
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Term, Time};
-
-/// Set in the connection numbers that stand for connections of other nodes. The numbers of this
-/// node's own connections are lower.
-const PEER_CONNECTION_BIT: u64 = 1 << 63;
 
 /// The number of lower bits of a request id that count the requests. The bits above them differ
 /// between processes.
@@ -39,7 +36,7 @@ pub struct SentForward {
 
 /// The requests that this node has forwarded and that have no reply yet.
 #[derive(Debug, Clone, Default)]
-pub(super) struct SentForwards {
+pub struct SentForwards {
     last: u64,
     sent: BTreeMap<u64, SentForward>,
     bytes: usize,
@@ -121,18 +118,20 @@ impl SentForwards {
         self.sent.values()
     }
 
+    /// Whether a write with this id or a lower one has no reply yet.
+    pub fn has_write_through(&self, id: u64) -> bool {
+        self.sent.range(..=id).any(|(_, sent)| is_one_entry(&sent.pending.request))
+    }
+
     /// All requests, in order, for a caller that changes them.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut SentForward> {
         self.sent.values_mut()
     }
 
-    /// Removes the requests whose deadline has passed, other than committed writes. `committed` has
-    /// the ids of those. It is read only if a traced write is late.
-    pub fn take_expired(
-        &mut self,
-        now: Time,
-        committed: impl IntoIterator<Item = u64>,
-    ) -> Vec<SentForward> {
+    /// The ids of the requests whose deadline has passed, other than committed writes. `committed`
+    /// has the ids of those. It is read only if a traced write is late. The caller has to remove or
+    /// [postpone](Self::postpone) each of them.
+    pub fn find_late(&mut self, now: Time, committed: impl IntoIterator<Item = u64>) -> Vec<u64> {
         if !self.due.is_reached(now) {
             return Vec::new();
         }
@@ -145,10 +144,14 @@ impl SentForwards {
                 self.sent.entry(id).and_modify(|sent| sent.is_committed = true);
             }
         }
-        let taken = self.take(is_late);
-        let with_deadline = self.iter().filter(|sent| !sent.is_committed);
-        self.due = with_deadline.map(|sent| sent.pending.deadline).collect();
-        taken
+        let in_time = self.iter().filter(|sent| !sent.is_committed && !is_late(sent));
+        self.due = in_time.map(|sent| sent.pending.deadline).collect();
+        self.iter().filter(|sent| is_late(sent)).map(|sent| sent.id).collect()
+    }
+
+    /// The request with this id, if it has no reply yet.
+    pub fn get(&self, id: u64) -> Option<&SentForward> {
+        self.sent.get(&id)
     }
 
     /// Lets the deadlines of the committed writes count again, because this node may never apply
@@ -163,13 +166,11 @@ impl SentForwards {
         }
     }
 
-    /// Lets a request that was sent to this leader wait at least until this time.
-    pub fn postpone(&mut self, leader: NodeId, id: u64, deadline: Time) {
-        if mutants::on(Mutant::CommitNoticeIgnored) {
-            return;
-        }
-        if let Some(sent) = self.sent.get_mut(&id).filter(|sent| sent.path.leader == leader) {
+    /// Lets a request wait at least until this time.
+    pub fn postpone(&mut self, id: u64, deadline: Time) {
+        if let Some(sent) = self.sent.get_mut(&id) {
             sent.pending.deadline = sent.pending.deadline.max(deadline);
+            self.due.note(sent.pending.deadline);
         }
     }
 
@@ -272,8 +273,10 @@ impl ReceivedForwards {
 
     /// What the entry of a request has to name. `None` unless it was forwarded in format 2.
     pub fn origin_of(&self, ticket: Ticket) -> Option<Origin> {
-        let Sender { node, run, id, .. } =
-            is_from_peer(ticket).then(|| self.waiting.get(&ticket))??;
+        if ticket.source() != Source::Peer {
+            return None;
+        }
+        let Sender { node, run, id, .. } = self.waiting.get(&ticket)?;
         Some(Origin { node: node.0, run: (*run)?.0, number: *id })
     }
 
@@ -296,15 +299,10 @@ impl ReceivedForwards {
     }
 }
 
-/// Whether the request with this ticket was forwarded by another node.
-pub fn is_from_peer(ticket: Ticket) -> bool {
-    ticket.connection >= PEER_CONNECTION_BIT
-}
-
 /// The number that stands for a connection of another node. Two connections may get the same
 /// number; then their requests wait for each other, which is slower but still correct.
 fn connection_of_peer(from: NodeId, connection: u64) -> u64 {
-    foldhash::fast::FixedState::default().hash_one((from, connection)) | PEER_CONNECTION_BIT
+    Ticket::connection_of_peer(foldhash::fast::FixedState::default().hash_one((from, connection)))
 }
 
 #[cfg(test)]
@@ -348,9 +346,8 @@ mod tests {
         add(&mut sent_forwards, 2, 20);
         assert!(sent_forwards.take_outdated(Term(2), |_| false).is_empty());
         assert_eq!(sent_forwards.take_outdated(Term(2), |_| true).len(), 1);
-        assert!(sent_forwards.take_expired(Time::from_millis(19), []).is_empty());
-        assert_eq!(sent_forwards.take_expired(Time::from_millis(20), []).len(), 1);
-        assert_eq!(sent_forwards.len(), 0);
+        assert!(sent_forwards.find_late(Time::from_millis(19), []).is_empty());
+        assert_eq!(sent_forwards.find_late(Time::from_millis(20), []), [2]);
     }
 
     /// A follower may restart while the leader still works on a request of its last process. That
@@ -389,7 +386,7 @@ mod tests {
         let other = received_forwards.insert(sender(2, 100), 7);
         assert!(first.connection == second.connection && first.number < second.number);
         assert_ne!(first.connection, other.connection);
-        assert!(is_from_peer(first) && !is_from_peer(Ticket { connection: 7, number: 1 }));
+        assert_eq!(first.source(), Source::Peer);
         assert_eq!(received_forwards.remove(second), Some(sender(1, 101)));
     }
 }

@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::forward_ids::Sender;
+use super::ids::Sender;
 use crate::group::{Forward, Inquiry, LeaderReply, Run};
 use crate::mutants::{self, Mutant};
 use crate::raft::NodeId;
@@ -158,7 +158,7 @@ mod tests {
     use crate::group::Author;
     use crate::raft::{EntryId, Term};
     use crate::request::{ErrorKind, Request};
-    use crate::router::clients::no_leader;
+    use crate::router::requests::replies::no_leader;
 
     const NODE: NodeId = NodeId(1);
 

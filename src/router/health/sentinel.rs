@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::audiences::Audiences;
-use super::clients::Clients;
-use super::monitor::Monitor;
+use super::readiness::Monitor;
 use crate::group::{Group, SharedPush};
 use crate::raft::{NodeId, Time};
 use crate::request::Severity;
 use crate::request::sentinel::{Directory, Listed, SWITCH_CHANNEL, host_and_port};
+use crate::router::pubsub::delivery::Audiences;
+use crate::router::requests::replies::Clients;
 
 /// The time between two looks at the members.
 const LOOK_INTERVAL: Duration = Duration::from_millis(25);

@@ -17,24 +17,21 @@
 //!   client of any other request is told that the outcome is unknown.
 //! - *The deadline passes.* It doesn't count for a write whose entry this node has as a committed
 //!   one. A node that lacks the entry waits as long as the leader keeps saying that it is committed.
+//!   The time behind earlier requests of its connection doesn't count either.
 //!
 //! A link that breaks may lose requests and replies. When this node has a path to the same leader
 //! again, or a reply is overdue, it sends an *inquiry*. The leader then repeats the replies, and
-//! refuses the requests that haven't arrived; see [`receipts`](super::receipts).
+//! refuses the requests that haven't arrived; see [`inquiries`](super::inquiries).
 //!
 //! All forwarded requests of a connection have the same path. If the path changes or breaks, new
 //! requests of that connection wait until the forwarded ones have ended.
 
 use std::time::Duration;
 
-use hashbrown::HashMap;
-
-use super::clients::{Clients, no_leader};
-use super::delayed_replies::DelayedReplies;
-use super::forward_ids::{SentForward, SentForwards};
-use super::path::{self, Path};
-use super::receipts::{COMMIT_NOTICE, NOTICE_SPAN};
-use crate::format::Format;
+use super::ids::{SentForward, SentForwards};
+use super::inquiries::{COMMIT_NOTICE, NOTICE_SPAN};
+use super::relay::{self, Path};
+use crate::format::Feature;
 use crate::group::requests::pending::{
     OUTCOME_UNKNOWN, PendingRequest, Reclaimed, is_one_entry, is_retryable, reads_of,
 };
@@ -43,6 +40,12 @@ use crate::mutants::{self, Mutant};
 use crate::raft::{Index, NodeId, Raft, Term, Time};
 use crate::request::bytes::LIST_LIMIT;
 use crate::request::{ErrorKind, Reply, Request};
+use crate::router::requests::connection::Forwarded;
+use crate::router::requests::connections::Connections;
+use crate::router::requests::replies::{Clients, no_leader};
+use crate::router::requests::timeouts::Start;
+use crate::router::requests::unsettled::Whereabouts;
+use crate::router::tracking::delayed_replies::DelayedReplies;
 
 /// How long a request waits after the leader has refused it.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -51,40 +54,6 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// sent before the last one was due. This node doesn't see every loss, such as one behind a relay.
 const INQUIRY_INTERVAL: Duration = Duration::from_millis(400);
 
-/// The forwarded requests of one connection.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Forwarded {
-    /// Number of requests that have no reply yet, and of the traced writes among them.
-    count: u32,
-    traced: u32,
-    /// The path on which more requests may follow them; `None` if it was broken since.
-    path: Option<Path>,
-    /// The highest number of a request that an inquiry has named. Only then can the leader refuse
-    /// a request and execute the next.
-    last_inquired: u64,
-    /// The highest number of a request that has ended, or that writes without being traced.
-    /// Executing a request with a lower number now would be out of order.
-    no_retry_before: u64,
-}
-
-impl Forwarded {
-    fn remove(&mut self, sent: &SentForward) {
-        self.count = self.count.saturating_sub(1);
-        self.traced = self.traced.saturating_sub(sent.is_traced.into());
-    }
-
-    fn forbid_retries_before(&mut self, pending: &PendingRequest) {
-        self.no_retry_before = self.no_retry_before.max(pending.ticket.number);
-    }
-
-    fn is_overtaken(&self, pending: &PendingRequest) -> bool {
-        if mutants::on(Mutant::ResentOutOfOrder) {
-            return false;
-        }
-        self.no_retry_before > pending.ticket.number
-    }
-}
-
 /// The requests that this node forwards.
 #[derive(Debug, Default)]
 pub struct Forwarding {
@@ -92,8 +61,6 @@ pub struct Forwarding {
     pub delayed: DelayedReplies,
     /// The highest index that a leader had applied when it replied.
     pub highest_applied: Index,
-    /// The open connections that have forwarded a request.
-    connections: HashMap<u64, Forwarded, foldhash::fast::FixedState>,
     /// The highest id of a write whose deadline has passed.
     expired_id: u64,
     /// The highest id that was sent in format 1. The leader has no receipts for such requests.
@@ -112,31 +79,14 @@ impl Forwarding {
         Self { sent: SentForwards::starting_at(seed), ..Self::default() }
     }
 
-    /// Whether a request of this connection is at the leader.
-    pub fn has(&self, connection: u64) -> bool {
-        self.connections.get(&connection).is_some_and(|forwarded| forwarded.count > 0)
-    }
-
-    /// Whether the next request of a connection may take this path. Earlier requests on another
-    /// path may have to be sent again, ahead of it.
-    pub fn may_follow(&self, connection: u64, path: Path) -> bool {
-        if mutants::on(Mutant::ForwardOvertaken) {
-            return true;
+    /// The forwarded requests of a connection.
+    #[inline]
+    pub fn of(&self, connections: &Connections, id: u64) -> Forwarded {
+        // A leader has none, so it saves the look-up.
+        if self.sent.len() == 0 {
+            return Forwarded::default();
         }
-        let forwarded = self.connections.get(&connection);
-        forwarded.is_none_or(|forwarded| forwarded.count == 0 || forwarded.path == Some(path))
-    }
-
-    /// Whether a queued request was lost on its way, and a later one of its connection has ended.
-    pub fn is_overtaken(&self, pending: &PendingRequest) -> bool {
-        let forwarded = self.connections.get(&pending.ticket.connection);
-        forwarded
-            .is_some_and(|it| pending.ticket.number <= it.last_inquired && it.is_overtaken(pending))
-    }
-
-    /// Forgets a connection. Its requests are neither answered nor sent again.
-    pub fn close(&mut self, connection: u64) {
-        self.connections.remove(&connection);
+        connections.get(id).map(|connection| connection.forwarded).unwrap_or_default()
     }
 
     /// Sends a request to the leader.
@@ -148,11 +98,12 @@ impl Forwarding {
         path: Path,
         pending: PendingRequest,
     ) {
-        let (connection, request) = (pending.ticket.connection, pending.request.clone());
+        let request = pending.request.clone();
+        let connection = clients.unsettled.connection_for(pending.ticket);
         let (timeout, bytes) = (pending.deadline.since(now), request.size_bytes());
         let id = self.sent.next_id();
         let first_waiting = self.sent.iter().next().map_or(id, |sent| sent.id);
-        let has_author = group.fsm().format() >= Format::V2;
+        let has_author = group.fsm().format().has(Feature::ForwardedLogins);
         let author = has_author.then(|| Author {
             claim: pending.claim.clone(),
             run: group.config().run,
@@ -166,7 +117,7 @@ impl Forwarding {
             clients.trackers.note_forward(id, pending.ticket);
         }
         self.total += 1;
-        let forwarded = self.connections.entry(connection).or_default();
+        let forwarded = clients.connections.forwarded_mut(pending.ticket.connection);
         forwarded.count += 1;
         forwarded.traced += u32::from(is_traced);
         forwarded.path = Some(path);
@@ -175,7 +126,7 @@ impl Forwarding {
         }
         self.sent.insert(SentForward { id, pending, path, bytes, is_traced, is_committed: false });
         let forward = Forward { id, term: path.term, timeout, connection, request, author };
-        let message = path::address(path.leader, path.relay, PeerMessage::Forward(forward));
+        let message = relay::address(path.leader, path.relay, PeerMessage::Forward(forward));
         if mutants::on(Mutant::ForwardedTwice) {
             clients.messages.push(message.clone());
         }
@@ -198,22 +149,15 @@ impl Forwarding {
         let mut ids = Vec::new();
         for sent in asked.take(LIST_LIMIT) {
             ids.push(sent.id);
-            if let Some(forwarded) = self.connections.get_mut(&sent.pending.ticket.connection) {
+            if let Some(forwarded) = forwarded_of(&mut clients.connections, sent) {
                 forwarded.last_inquired = forwarded.last_inquired.max(sent.pending.ticket.number);
                 forwarded.path.take_if(|_| has_changed);
             }
         }
         if !ids.is_empty() {
             let inquiry = Inquiry { term, run: group.config().run, was_cut_off: has_changed, ids };
-            clients.messages.push(path::address(leader, relay, PeerMessage::Inquiry(inquiry)));
+            clients.messages.push(relay::address(leader, relay, PeerMessage::Inquiry(inquiry)));
         }
-    }
-
-    /// Notes that a request has left `sent`. Returns the state of its connection, if that is open.
-    fn note_ended(&mut self, sent: &SentForward) -> Option<&mut Forwarded> {
-        let forwarded = self.connections.get_mut(&sent.pending.ticket.connection)?;
-        forwarded.remove(sent);
-        Some(forwarded)
     }
 
     /// Handles the reply to a forwarded request. If the node has refused it, the request had no
@@ -228,21 +172,35 @@ impl Forwarding {
     ) {
         if matches!(reply, COMMIT_NOTICE) {
             let span = group.config().request_timeout.max(NOTICE_SPAN);
-            return self.sent.postpone(from, id, now + span);
+            let is_its_leader = self.sent.get(id).is_some_and(|sent| sent.path.leader == from);
+            if mutants::on(Mutant::CommitNoticeIgnored) {
+                return;
+            }
+            if is_its_leader {
+                self.sent.postpone(id, now + span);
+            }
+            return;
         }
         self.highest_applied = self.highest_applied.max(applied.index);
         let ends = |sent: &SentForward| sent.path.leader == from && !may_learn_more(sent, &reply);
         let Some(sent) = self.sent.take_if(id, ends) else { return };
-        let (Some(forwarded), pending) = (self.note_ended(&sent), sent.pending) else { return };
-        if !has_all_answers(&pending.request, &reply) {
+        if !has_all_answers(&sent.pending.request, &reply) {
             reply = Reply::Error(ErrorKind::Unknown, OUTCOME_UNKNOWN.to_owned());
         }
+        // Other connections have to follow the write even if its own has closed.
+        if matches!(reply, Reply::Error(ErrorKind::Unknown, _)) {
+            note_unknown(clients, &sent);
+        } else if applied > group.applied() && is_one_entry(&sent.pending.request) {
+            clients.unsettled.note_answered(id, applied);
+        }
+        let Some(forwarded) = note_ended(&mut clients.connections, &sent) else { return };
+        let pending = sent.pending;
         group.note_seen(pending.ticket, applied);
         if !matches!(reply, Reply::Error(ErrorKind::NoLeader, _)) {
             forwarded.forbid_retries_before(&pending);
         } else if !group.refuses_writes() {
             let not_before = now + RETRY_AFTER;
-            return clients.queue.requeue(PendingRequest { not_before, ..pending });
+            return clients.requeue(group, PendingRequest { not_before, ..pending });
         }
         let precedes_invalidation = clients.trackers.has(pending.ticket.connection)
             && applied > group.applied()
@@ -258,10 +216,10 @@ impl Forwarding {
     }
 
     /// Removes a write whose entry is about to be applied here, and the reads before it.
-    pub fn reclaim(&mut self, id: u64) -> Option<Reclaimed> {
+    pub fn reclaim(&mut self, connections: &mut Connections, id: u64) -> Option<Reclaimed> {
         let write = self.sent.take_if(id, |_| true)?;
         let connection = write.pending.ticket.connection;
-        let forwarded = *self.note_ended(&write)?;
+        let forwarded = *note_ended(connections, &write)?;
         let is_earlier_read = |SentForward { pending, .. }: &SentForward| {
             pending.ticket.connection == connection
                 && reads_of(&pending.request).is_some()
@@ -269,21 +227,21 @@ impl Forwarding {
         };
         let has_reads = forwarded.count > forwarded.traced;
         let reads = if has_reads { self.sent.take_before(id, is_earlier_read) } else { Vec::new() };
-        reads.iter().for_each(|read| _ = self.note_ended(read));
-        self.connections.get_mut(&connection)?.forbid_retries_before(&write.pending);
+        reads.iter().for_each(|read| _ = note_ended(connections, read));
+        forwarded_of(connections, &write)?.forbid_retries_before(&write.pending);
         let reads = reads.into_iter().map(|read| read.pending).collect();
         Some(Reclaimed { write: write.pending, reads })
     }
 
     /// Stops relying on the log for the present writes, because a snapshot may hide their entries.
-    pub fn stop_tracing(&mut self) {
+    pub fn stop_tracing(&mut self, connections: &mut Connections) {
         self.sent.restore_deadlines();
         if mutants::on(Mutant::ResentAfterSnapshot) {
             return;
         }
         for sent in self.sent.iter_mut() {
             if std::mem::take(&mut sent.is_traced)
-                && let Some(forwarded) = self.connections.get_mut(&sent.pending.ticket.connection)
+                && let Some(forwarded) = forwarded_of(connections, sent)
             {
                 forwarded.traced = forwarded.traced.saturating_sub(1);
                 forwarded.forbid_retries_before(&sent.pending);
@@ -299,16 +257,20 @@ impl Forwarding {
             if mutants::on(Mutant::ForwardRetriesUnknown) {
                 return true;
             }
-            self.connections.get(&connection).is_none_or(|forwarded| forwarded.traced == 0)
+            clients.connections.get(connection).is_none_or(|it| it.forwarded.traced == 0)
         };
         let term = led_term.map_or(applied_term, |term| term.max(applied_term));
         let outdated = self.sent.take_outdated(term, |sent| {
             sent.path.term < applied_term || has_no_traced(sent.pending.ticket.connection)
         });
         for sent in outdated {
-            let (Some(forwarded), pending) = (self.note_ended(&sent), sent.pending) else {
+            if !sent.is_traced {
+                note_unknown(clients, &sent);
+            }
+            let Some(&mut forwarded) = note_ended(&mut clients.connections, &sent) else {
                 continue;
             };
+            let pending = sent.pending;
             match &pending.request {
                 // A transfer is done when the right node leads.
                 Request::Transfer { to } if is_leader_named(group.raft(), to.as_deref()) => {
@@ -316,7 +278,7 @@ impl Forwarding {
                 }
                 // A leader never removes itself. It hands over, and leaves that to the next one.
                 Request::Leave { name } if group.is_member_called(sent.path.leader, name) => {
-                    clients.queue.requeue(pending);
+                    clients.requeue(group, pending);
                 }
                 request if !sent.is_traced && !is_retryable(request) => {
                     clients.tell(pending.ticket, Outcome::Unknown, group.applied());
@@ -324,7 +286,7 @@ impl Forwarding {
                 _ if forwarded.is_overtaken(&pending) => {
                     clients.reply(group, pending.ticket, no_leader());
                 }
-                _ => clients.queue.requeue(pending),
+                _ => clients.requeue(group, pending),
             }
         }
     }
@@ -335,22 +297,77 @@ impl Forwarding {
             self.sent.restore_deadlines();
         }
         let committed = group.committed_forwards().take_while(|_| group.serves());
-        for sent in self.sent.take_expired(now, committed) {
-            if !is_retryable(&sent.pending.request) {
-                self.expired_id = self.expired_id.max(sent.id);
-            }
-            let (Some(forwarded), pending) = (self.note_ended(&sent), sent.pending) else {
+        // One by one, because the failure of a request ends the wait of those behind it.
+        for id in self.sent.find_late(now, committed) {
+            let sent = self.sent.get(id).expect("it has just been found");
+            if let Some(deadline) = later_deadline(group, &clients.connections, now, &sent.pending)
+            {
+                self.sent.postpone(id, deadline);
                 continue;
-            };
-            let outcome = if is_retryable(&pending.request) {
+            }
+            let sent = self.sent.take_if(id, |_| true).expect("it has just been found");
+            let has_no_effect = is_retryable(&sent.pending.request);
+            if !has_no_effect {
+                self.expired_id = self.expired_id.max(id);
+                note_unknown(clients, &sent);
+            }
+            let Some(forwarded) = note_ended(&mut clients.connections, &sent) else { continue };
+            let outcome = if has_no_effect {
                 Outcome::Overtaken
             } else {
-                forwarded.forbid_retries_before(&pending);
+                forwarded.forbid_retries_before(&sent.pending);
                 Outcome::Unknown
             };
-            clients.tell(pending.ticket, outcome, group.applied());
+            clients.tell(sent.pending.ticket, outcome, group.applied());
         }
     }
+}
+
+/// The forwarded requests of a request's connection, if that is open.
+fn forwarded_of<'a>(
+    connections: &'a mut Connections,
+    sent: &SentForward,
+) -> Option<&'a mut Forwarded> {
+    Some(&mut connections.get_mut(sent.pending.ticket.connection)?.forwarded)
+}
+
+/// Notes that a request is no longer at the leader. Returns the others of its connection.
+fn note_ended<'a>(
+    connections: &'a mut Connections,
+    sent: &SentForward,
+) -> Option<&'a mut Forwarded> {
+    let forwarded = forwarded_of(connections, sent)?;
+    forwarded.count = forwarded.count.saturating_sub(1);
+    forwarded.traced = forwarded.traced.saturating_sub(sent.is_traced.into());
+    Some(forwarded)
+}
+
+/// Notes that a request ends with an unknown outcome, if it is a write.
+fn note_unknown(clients: &mut Clients, sent: &SentForward) {
+    if let Request::Run { batch, .. } = &sent.pending.request
+        && batch.is_write()
+    {
+        let whereabouts = Whereabouts::Forwarded { id: sent.id, term: sent.path.term };
+        clients.unsettled.note_unknown(sent.pending.ticket, batch, whereabouts);
+    }
+}
+
+/// The new deadline of a late request, if it has only waited behind its own connection.
+fn later_deadline(
+    group: &Group,
+    connections: &Connections,
+    now: Time,
+    pending: &PendingRequest,
+) -> Option<Time> {
+    let connection = connections.get(pending.ticket.connection)?;
+    let timeout = group.config().request_timeout;
+    let deadline = match Start::of(group, connection, pending) {
+        Start::Fixed => return None,
+        Start::At(start) => start + timeout,
+        // It is looked at again soon, so that it fails together with the earlier request.
+        Start::BehindOwn => (connection.progress_at + timeout).max(now + INQUIRY_INTERVAL),
+    };
+    (deadline > now).then_some(deadline)
 }
 
 /// Whether a request goes on waiting after this reply, because the leader doesn't know the outcome.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::format::Format;
+use crate::format::Feature;
 use crate::group::{Group, PeerMessage};
 use crate::mutants::{self, Mutant};
 use crate::raft::{Index, NodeId, Raft, Time};
@@ -80,10 +80,11 @@ impl Problems {
         self.awaited = raft.membership().iter().filter_map(next).collect();
         let seen = self.seen(group, now);
         let is_repeated = !seen.is_empty() && now >= self.sent.1 + REPEAT_INTERVAL;
-        ((is_repeated || seen != self.sent.0) && group.fsm().format() >= Format::V3).then(|| {
-            self.sent = (seen.clone(), now);
-            PeerMessage::Problems(seen)
-        })
+        ((is_repeated || seen != self.sent.0) && group.fsm().format().has(Feature::ProblemReports))
+            .then(|| {
+                self.sent = (seen.clone(), now);
+                PeerMessage::Problems(seen)
+            })
     }
 
     fn seen(&self, group: &Group, now: Time) -> Vec<Problem> {

@@ -1,29 +1,34 @@
-//! What clients hear. The client of a request is a connection of this node, or another node that
+//! Turns outcomes into replies. The client of a request is a connection of this node, or another node that
 //! has forwarded it.
 
 use std::sync::Arc;
 
-use super::forward_ids::{ReceivedForwards, Sender, is_from_peer};
-use super::path;
-use super::peers::Peers;
-use super::queue::RequestQueue;
-use super::receipts::{COMMIT_NOTICE, NOTICE_SPAN, Receipts};
-use super::seniority::Seniority;
-use super::trackers::Trackers;
-use super::unsettled::Unsettled;
-use super::waiters::Waiters;
-use super::watches::Watches;
-use crate::format::Format;
-use crate::group::requests::pending::{NO_LEADER, OUTCOME_UNKNOWN};
-use crate::group::{Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, SharedPush, Ticket};
+use super::connections::Connections;
+use super::unsettled::{Unsettled, Whereabouts};
+use crate::format::Feature;
+use crate::group::requests::cutoff::Cutoff;
+use crate::group::requests::pending::{
+    NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, Wait, is_one_entry,
+};
+use crate::group::{
+    Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, SharedPush, Source, Ticket,
+};
 use crate::raft::{EntryId, NodeId, Time};
 use crate::request::client_list::ClientList;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
+use crate::router::blocking::fairness::Seniority;
+use crate::router::blocking::waiters::Waiters;
+use crate::router::forwarding::ids::{ReceivedForwards, Sender};
+use crate::router::forwarding::inquiries::{COMMIT_NOTICE, NOTICE_SPAN, Receipts};
+use crate::router::forwarding::peers::Peers;
+use crate::router::forwarding::relay;
+use crate::router::tracking::trackers::Trackers;
+use crate::router::tracking::watches::Watches;
 
 /// The requests that wait in the router, and the replies and messages of this turn.
 #[derive(Debug, Default)]
 pub struct Clients {
-    pub queue: RequestQueue,
+    pub connections: Connections,
     pub waiters: Waiters,
     pub seniority: Seniority,
     pub trackers: Trackers,
@@ -60,21 +65,43 @@ impl Clients {
                 Output::Returned(pending) if is_from_peer(pending.ticket) => {
                     self.reply(group, pending.ticket, no_leader());
                 }
-                Output::Returned(pending) => self.queue.requeue(pending),
+                Output::Returned(pending) => self.requeue(group, pending),
+                Output::Abandoned(ticket, batch, entry) => {
+                    self.unsettled.note_unknown(ticket, &batch, Whereabouts::Appended(entry));
+                }
                 Output::SteppedDown => {
                     self.receipts = Receipts::default();
                     self.seniority.clear();
-                    self.refuse_queued(group, is_from_peer, &no_leader());
+                    self.refuse_waiting(group, is_from_peer, &no_leader());
                 }
-                Output::Unavailable(error) => self.refuse_queued(group, |_| true, &error),
+                Output::Unavailable(error) => self.refuse_waiting(group, |_| true, &error),
             }
         }
     }
 
-    fn refuse_queued(&mut self, group: &Group, is_refused: fn(Ticket) -> bool, error: &Reply) {
-        for pending in self.queue.take(|pending| is_refused(pending.ticket)) {
+    /// Ends the matching requests that have begun, and wait in their queues.
+    pub fn refuse_waiting(&mut self, group: &Group, is_refused: fn(Ticket) -> bool, error: &Reply) {
+        for pending in self.connections.take(|pending| is_refused(pending.ticket)) {
             self.reply(group, pending.ticket, error.clone());
         }
+    }
+
+    /// Queues a request again that was dispatched, and has had no effect.
+    pub fn requeue(&mut self, group: &Group, pending: PendingRequest) {
+        let ticket = pending.ticket;
+        let connection = self.connections.get(ticket.connection);
+        // Its client has hung up.
+        if connection.is_none() && ticket.source().is_own_client() {
+            return;
+        }
+        let cutoff = connection.and_then(|connection| connection.cutoff.as_ref());
+        if let Some(error) = cutoff.and_then(|cutoff| cutoff.refusal_of(&pending)) {
+            return self.reply(group, ticket, error.clone());
+        }
+        if is_one_entry(&pending.request) {
+            self.unsettled.note_resend(self.connections.now);
+        }
+        self.connections.queue(pending, Some(Wait::NoLeader));
     }
 
     /// Tells a node the outcome of its requests, as far as that is known yet. Only the leader of
@@ -94,16 +121,16 @@ impl Clients {
         let refusal = LeaderReply { reply: no_leader(), applied: group.applied() };
         for (id, answer) in self.receipts.answer(from, inquiry, &refusal) {
             let reply = PeerMessage::ForwardReply { id, answer };
-            self.messages.push(path::address(from, relay, reply));
+            self.messages.push(relay::address(from, relay, reply));
         }
-        if group.fsm().format() < Format::V4 {
+        if !group.fsm().format().has(Feature::CommitNotices) {
             return;
         }
         for ticket in group.committed_writes_due_by(now + NOTICE_SPAN) {
             if let Some(id) = self.received.id_in(ticket, from, inquiry) {
                 let answer = LeaderReply { reply: COMMIT_NOTICE, applied: group.applied() };
                 let notice = PeerMessage::ForwardReply { id, answer };
-                self.messages.push(path::address(from, relay, notice));
+                self.messages.push(relay::address(from, relay, notice));
             }
         }
     }
@@ -141,25 +168,50 @@ impl Clients {
             }
             Outcome::Overtaken => error(ErrorKind::NoLeader, NO_LEADER),
         };
+        // A failed attempt of a waiter is repeated, so it isn't the failure of a request.
+        if Cutoff::is_caused_by(&reply) && !self.waiters.has(ticket) {
+            for (later, error) in self.connections.cut_off(ticket, &reply) {
+                self.deliver(later, error, applied);
+            }
+        }
+        self.deliver(ticket, reply, applied);
+    }
+
+    /// Passes a reply to whatever has made the request.
+    #[inline]
+    fn deliver(&mut self, ticket: Ticket, reply: Reply, applied: EntryId) {
         self.seniority.on_reply(ticket, &reply);
-        if !is_from_peer(ticket) {
-            self.unsettled.on_reply(ticket, &reply);
-            self.watches.on_reply(ticket, &reply, applied.index);
+        match ticket.source() {
+            Source::Peer => self.deliver_to_peer(ticket, reply, applied),
+            Source::Settling => {
+                self.unsettled.on_reply(self.connections.now, ticket.number, &reply, applied);
+            }
+            _ if self.waiters.has(ticket) => {
+                if let Some(reply) = self.waiters.on_reply(ticket.connection, reply, applied) {
+                    self.replies.push((ticket, reply));
+                }
+            }
+            _ => {
+                self.watches.on_reply(ticket, &reply, applied.index);
+                self.replies.push((ticket, reply));
+            }
         }
-        if self.waiters.has(ticket) {
-            let reply = self.waiters.on_reply(ticket.connection, reply, applied);
-            return self.replies.extend(reply.map(|reply| (ticket, reply)));
-        }
-        if !is_from_peer(ticket) {
-            self.replies.push((ticket, reply));
-            return;
+    }
+
+    fn deliver_to_peer(&mut self, ticket: Ticket, reply: Reply, applied: EntryId) {
+        if !Cutoff::is_caused_by(&reply) {
+            self.connections.note_progress(ticket);
         }
         let Some(sender) = self.received.remove(ticket) else { return };
         let answer = LeaderReply { reply, applied };
         self.receipts.note_reply(sender, &answer);
         let Sender { node, id, relay, .. } = sender;
-        self.messages.push(path::address(node, relay, PeerMessage::ForwardReply { id, answer }));
+        self.messages.push(relay::address(node, relay, PeerMessage::ForwardReply { id, answer }));
     }
+}
+
+fn is_from_peer(ticket: Ticket) -> bool {
+    ticket.source() == Source::Peer
 }
 
 /// Whether a reply exceeds what the other nodes accept.

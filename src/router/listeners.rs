@@ -1,13 +1,13 @@
 //! Lets the group apply entries, and tells the parts of the router that listen what these did.
 
-use super::Router;
+use super::forwarding::forward::Forwarding;
+use super::requests::replies::Clients;
+use super::router::Router;
 use crate::group::requests::interests::Interests;
 use crate::group::requests::listener::{BetweenEntries, Listener};
 use crate::group::requests::pending::Reclaimed;
 use crate::group::{Now, Turn};
-use crate::raft::Time;
-use crate::router::clients::Clients;
-use crate::router::forward::Forwarding;
+use crate::raft::{EntryId, Time};
 
 /// The parts of the router that act while the group applies entries.
 struct WhileApplying<'a> {
@@ -16,8 +16,9 @@ struct WhileApplying<'a> {
 }
 
 impl Listener for WhileApplying<'_> {
-    fn reclaim(&mut self, id: u64) -> Option<Reclaimed> {
-        self.forwarding.reclaim(id)
+    fn reclaim(&mut self, id: u64, entry: EntryId) -> Option<Reclaimed> {
+        self.clients.unsettled.note_committed(id, entry);
+        self.forwarding.reclaim(&mut self.clients.connections, id)
     }
 
     fn after_entry(&mut self, state: &mut BetweenEntries<'_>) {
@@ -26,8 +27,8 @@ impl Listener for WhileApplying<'_> {
 }
 
 impl Router {
-    /// The second step of a turn, in which the group applies entries and serves reads.
-    pub(super) fn serve(&mut self, now: Now, turn: &mut Turn) {
+    /// The phase of a turn in which the group applies entries and serves reads.
+    pub(super) fn apply(&mut self, now: Now, turn: &mut Turn) {
         let Self { group, clients, forwarding, subscribers, .. } = self;
         let tracks = clients.trackers.listens();
         let watches = clients.watches.listens();

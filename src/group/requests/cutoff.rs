@@ -1,0 +1,81 @@
+//! The rule that a pipeline doesn't go on after one of its requests has failed for lack of time.
+//!
+//! Programs store something and then announce it, and rely on Redis to execute only a beginning of
+//! their pipeline. So after BUSY, CLUSTERDOWN or UNKNOWN, the writes that the node still holds for
+//! that connection are refused too. Requests that arrive later begin anew, because their client
+//! may have seen the error.
+
+use super::pending::{NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, is_one_entry};
+use crate::acl::Calls;
+use crate::mutants::{self, Mutant};
+use crate::request::call::pubsub::changes_of;
+use crate::request::shards::ELSEWHERE;
+use crate::request::{ErrorKind, Reply};
+
+/// The requests of a connection that had arrived behind one that has failed.
+#[derive(Debug, Clone)]
+pub struct Cutoff {
+    /// The number of the request that has failed.
+    failed: u64,
+    /// The number of the last request that had arrived by then.
+    last: u64,
+    /// The reply to the writes among them.
+    error: Reply,
+}
+
+impl Cutoff {
+    /// The cutoff that follows from the reply to the request `failed`, if it causes one.
+    pub fn after(reply: &Reply, failed: u64, last: u64) -> Option<Self> {
+        let error = match reply {
+            _ if !Self::is_caused_by(reply) => return None,
+            // The later writes have had no effect, so they must not share an unknown outcome.
+            Reply::Error(ErrorKind::Unknown, _) => {
+                Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned())
+            }
+            _ => reply.clone(),
+        };
+        Some(Self { failed, last, error })
+    }
+
+    /// Whether a reply says that the cluster couldn't serve a request in time.
+    #[inline]
+    pub fn is_caused_by(reply: &Reply) -> bool {
+        match reply {
+            // The layer for shards repeats a request that has met the wrong shard.
+            Reply::Error(ErrorKind::Busy, reason) => reason != ELSEWHERE,
+            Reply::Error(ErrorKind::NoLeader, _) => true,
+            // The other reason is a reply that was too large, whose request has been executed.
+            Reply::Error(ErrorKind::Unknown, reason) => reason.starts_with(OUTCOME_UNKNOWN),
+            _ => false,
+        }
+    }
+
+    /// Adds the requests of an earlier cutoff, if both overlap.
+    pub fn joined(mut self, earlier: Option<Self>) -> Self {
+        if let Some(earlier) = earlier.filter(|earlier| self.failed <= earlier.last) {
+            self.failed = self.failed.min(earlier.failed);
+        }
+        self
+    }
+
+    /// Whether the request with this number was behind the one that has failed.
+    pub fn covers(&self, number: u64) -> bool {
+        self.failed < number && number <= self.last
+    }
+
+    /// The error for a request that has had no effect yet, if it must not have one any more.
+    pub fn refusal_of(&self, pending: &PendingRequest) -> Option<&Reply> {
+        if mutants::on(Mutant::PipelineGoesOnAfterFailure) {
+            return None;
+        }
+        let PendingRequest { ticket, request, claim, .. } = pending;
+        let is_refused = self.covers(ticket.number)
+            && is_one_entry(request)
+            // The requests that a node makes itself share a connection, but not a purpose.
+            && claim.calls != Calls::Exempt
+            // UNSUBSCRIBE never fails, and a blocking command outlasts every failed attempt.
+            && changes_of(request).is_none()
+            && claim.blocking_call(request).is_none();
+        is_refused.then_some(&self.error)
+    }
+}

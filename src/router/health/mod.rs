@@ -1,0 +1,11 @@
+//! What this node says about its own health and that of the other members.
+//!
+//! | file | job |
+//! |---|---|
+//! | `readiness` | whether this node can serve, and which members respond, for PING and the status |
+//! | `problems` | which disks and links don't work, as this node sees it and as the others report it |
+//! | `sentinel` | which node SENTINEL names to clients |
+
+pub(super) mod problems;
+pub(super) mod readiness;
+pub(super) mod sentinel;

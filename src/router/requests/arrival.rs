@@ -1,0 +1,116 @@
+//! Handles the requests of this node's own clients, from their arrival until they are accepted.
+
+use super::replies::{Clients, no_leader};
+use super::timeouts::Start;
+use crate::acl::Claim;
+use crate::group::requests::pending::PendingRequest;
+use crate::group::{Now, Ticket};
+use crate::request::call::pubsub::changes_of;
+use crate::request::{ErrorKind, Reply, Request};
+use crate::router::router::Router;
+use crate::types::Unblock;
+
+/// The paused requests of all connections may take this many times the limit on pending ones.
+const PAUSED_FACTOR: usize = 4;
+
+impl Router {
+    /// Begins a new request, or pauses it until the window of its connection has room.
+    #[inline]
+    pub(in crate::router) fn on_arrival(
+        &mut self,
+        now: Now,
+        ticket: Ticket,
+        request: Request,
+        claim: Claim,
+    ) {
+        let Clients { waiters, connections, .. } = &mut self.clients;
+        // A blocking command becomes a waiter, and only its attempts go on as requests.
+        let is_behind = || connections.is_busy(ticket.connection);
+        let attempt = waiters.add(ticket, &request, &claim, is_behind);
+        let (request, timeout) = (attempt.unwrap_or(request), self.group.config().request_timeout);
+        let pending = PendingRequest::arriving(ticket, request, claim, now.time, timeout);
+        if connections.admit(&mut self.group, &pending) {
+            self.begin(now, pending);
+        } else {
+            self.pause(pending);
+        }
+    }
+
+    fn pause(&mut self, pending: PendingRequest) {
+        let Clients { waiters, connections, .. } = &mut self.clients;
+        // A front end decodes for one more turn before it hears of a pause. With very many clients,
+        // that adds up. UNSUBSCRIBE never fails, and a waiter would repeat its attempt out of order.
+        let limit_bytes = PAUSED_FACTOR.saturating_mul(self.group.config().max_pending_bytes);
+        if connections.loads.paused.bytes >= limit_bytes
+            && changes_of(&pending.request).is_none()
+            && !waiters.has(pending.ticket)
+        {
+            let reason = "too many pending requests, not applied: retry later".to_owned();
+            return self.clients.reply(
+                &self.group,
+                pending.ticket,
+                Reply::Error(ErrorKind::Busy, reason),
+            );
+        }
+        connections.pause(pending);
+    }
+
+    /// Begins the paused requests for which their windows have room again.
+    pub(in crate::router) fn release_paused(&mut self, now: Now) {
+        while let Some(mut pending) = self.clients.connections.release_next(&mut self.group) {
+            let connection = self.clients.connections.get(pending.ticket.connection);
+            let connection = connection.expect("it has just had this request");
+            Start::of(&self.group, connection, &pending).apply(&self.group, now.time, &mut pending);
+            self.begin(now, pending);
+            // The next request has to find those that this one has caused to be returned.
+            self.clients.take_outputs(&mut self.group);
+        }
+    }
+
+    /// Ends the blocking command of a connection. If that ends too, a queued attempt is dropped.
+    pub(in crate::router) fn unblock(&mut self, connection: u64, how: Unblock) {
+        let Clients { waiters, connections, .. } = &mut self.clients;
+        waiters.unblock(connection, how);
+        for attempt in connections.take_of(connection, |it| waiters.is_abandoned(it.ticket)) {
+            self.clients.reply(&self.group, attempt.ticket, no_leader());
+        }
+    }
+
+    /// Handles a request that has room in its window.
+    #[inline]
+    fn begin(&mut self, now: Now, pending: PendingRequest) {
+        let PendingRequest { ticket, ref request, ref claim, .. } = pending;
+        // An element that is popped for a client that has hung up would be lost.
+        if self.clients.waiters.is_abandoned(ticket) {
+            return self.clients.reply(&self.group, ticket, no_leader());
+        }
+        // A change of subscriptions travels on a connection of the node's own. It must not overtake
+        // the client's earlier requests there.
+        if let Some(changes) = changes_of(request) {
+            self.hurry(now, ticket.connection);
+            let own = self.subscribers.change(&self.group, now.time, ticket, changes);
+            let Some((ticket, request)) = own else { return };
+            return self.accept_new(now, ticket, request, Claim::OF_NODE);
+        }
+        if !self.clients.watches.admit(ticket, request, claim) {
+            return self.clients.reply(&self.group, ticket, Reply::GuardFailed);
+        }
+        // Every node answers these itself, even without a leader. During a long entry, `Usage`
+        // waits in the queue, which moves only while a leader is known.
+        let reply = match request {
+            Request::Ping => Reply::Pong,
+            Request::Status => Reply::Status(Box::new(self.status(now))),
+            Request::Members => Reply::Members(self.group.members()),
+            Request::Problems => Reply::Problems(self.monitor.all_problems(
+                &self.group,
+                &self.clients.peers,
+                now.time,
+            )),
+            Request::Version => Reply::Version(Box::new(self.group.version())),
+            Request::Usage(key) if !self.group.fsm().is_applying() => self.group.usage(now, key),
+            Request::Login { .. } | Request::Security => unreachable!("the front end answers it"),
+            _ => return self.accept(now, pending),
+        };
+        self.clients.reply(&self.group, ticket, reply);
+    }
+}

@@ -1,0 +1,282 @@
+//! Backpressure: how much of a client's pipeline may be in flight.
+//!
+//! Once a write is in the log, the reads before it have to be served when it is applied, whatever
+//! their size. And once a request is forwarded, its reply will come. So the only place where a
+//! pipeline can wait for its client is before all that. The same place keeps one client from filling
+//! the node with writes, which would then be refused.
+//!
+//! When a request begins, its size and an estimate of its reply are charged to the *window* of its
+//! connection. While the window is full, further requests are *paused*, reads and writes alike.
+//!
+//! The front end is told the first paused request. It stops decoding, and *resumes* the connection
+//! once the client has taken the replies before that request. If these replies turn out to be small,
+//! the connection doesn't wait for that, and goes on as soon as its window has room.
+//!
+//! An estimate can be wrong, because other clients write too. So replies are also counted as they are
+//! made. If they exceed their estimates by a whole window, the reads that still wait in the group are
+//! taken back and paused.
+//!
+//! Work isn't charged, because only the leader can estimate it. The leader lets a write wait while its
+//! backlog is full, and the [timeouts](super::timeouts) leave out the time behind own requests.
+
+use std::collections::VecDeque;
+
+use crate::group::Group;
+use crate::group::requests::pending::PendingRequest;
+use crate::mutants::{self, Mutant};
+use crate::request::{Reply, Request};
+
+/// A request begins only while the requests in flight before it, and their expected replies, are
+/// each smaller than this.
+const WINDOW_BYTES: usize = 4 << 20;
+
+/// The size of a window while all connections together have much in flight.
+const NARROW_WINDOW_BYTES: usize = 256 << 10;
+
+/// Windows are narrow while the expected replies of all connections reach this size.
+const ALL_REPLIES_BYTES: usize = 64 << 20;
+
+/// They are also narrow while all requests take this part of the node's limit on pending writes.
+const ALL_REQUESTS_DIVISOR: usize = 4;
+
+/// Expected replies of less than this size together don't prolong a pause.
+const SMALL_REPLIES_BYTES: usize = 16 << 10;
+
+/// A paused connection waits for its client once it has got replies of this size.
+const UNTAKEN_BYTES: usize = 1 << 20;
+
+/// The estimates of a turn may use the rows of this many long calls. Further reads count as large.
+const TRIALS_PER_TURN: usize = 8;
+
+/// An idle connection keeps memory for this many requests.
+const KEPT_REQUESTS: usize = 16;
+
+/// The size of requests in flight, and the expected size of their replies.
+#[derive(Debug, Clone, Copy, Default)]
+struct Sizes {
+    request_bytes: usize,
+    reply_bytes: usize,
+}
+
+impl Sizes {
+    fn add(&mut self, other: Self) {
+        self.request_bytes += other.request_bytes;
+        self.reply_bytes += other.reply_bytes;
+    }
+
+    fn remove(&mut self, other: Self) {
+        self.request_bytes -= other.request_bytes;
+        self.reply_bytes -= other.reply_bytes;
+    }
+
+    fn are_below(self, limit_bytes: usize) -> bool {
+        self.request_bytes < limit_bytes && self.reply_bytes < limit_bytes
+    }
+}
+
+/// A request that has begun and has no reply yet.
+#[derive(Debug)]
+struct Charge {
+    number: u64,
+    sizes: Sizes,
+}
+
+/// The sums over all windows.
+#[derive(Debug, Default)]
+pub struct Totals {
+    charged: Sizes,
+    /// The rows that estimates have used in this turn.
+    pub tried_rows: usize,
+}
+
+/// The requests that one connection has in flight.
+#[derive(Debug, Default)]
+pub struct Window {
+    /// The requests, by their numbers.
+    charges: VecDeque<Charge>,
+    /// The sum of their sizes.
+    charged: Sizes,
+    /// The most that its writes may add to a value, beyond the state that this node has applied.
+    written_bytes: usize,
+    /// By how much the replies have exceeded their estimates, since no request was in flight.
+    excess_bytes: usize,
+    /// The size of the replies during a pause that the client may not have taken yet.
+    untaken_bytes: usize,
+    /// Whether the first paused request was resumed. The layer for shards may do that before the
+    /// earlier replies exist, so it has to last until that request begins.
+    is_resumed: bool,
+    /// The number of the paused request that the front end was last told; `None` without a pause.
+    pub announced: Option<u64>,
+}
+
+impl Window {
+    /// The number of the oldest request in flight.
+    #[inline]
+    pub fn oldest(&self) -> Option<u64> {
+        self.charges.front().map(|charge| charge.number)
+    }
+
+    /// Charges a request, unless the window is full. Returns whether it has.
+    #[inline]
+    pub fn charge(
+        &mut self,
+        totals: &mut Totals,
+        group: &mut Group,
+        pending: &PendingRequest,
+    ) -> bool {
+        let is_scarce = totals.charged.reply_bytes >= ALL_REPLIES_BYTES
+            || totals.charged.request_bytes
+                >= group.config().max_pending_bytes / ALL_REQUESTS_DIVISOR;
+        if !self.charged.are_below(if is_scarce { NARROW_WINDOW_BYTES } else { WINDOW_BYTES }) {
+            return false;
+        }
+        let mut sizes = Sizes {
+            request_bytes: pending.request.size_bytes(),
+            reply_bytes: self.forecast_reply(totals, group, pending),
+        };
+        if mutants::on(Mutant::WindowNeverFull) {
+            sizes.reply_bytes = 0;
+        }
+        if mutants::on(Mutant::RequestBytesUncounted) {
+            sizes.request_bytes = 0;
+        }
+        self.charges.push_back(Charge { number: pending.ticket.number, sizes });
+        self.charged.add(sizes);
+        totals.charged.add(sizes);
+        true
+    }
+
+    /// Estimates the size of the reply to the next request.
+    #[inline]
+    fn forecast_reply(
+        &mut self,
+        totals: &mut Totals,
+        group: &mut Group,
+        PendingRequest { ticket, request, claim, .. }: &PendingRequest,
+    ) -> usize {
+        let is_first = self.charges.is_empty();
+        if is_first {
+            self.excess_bytes = 0;
+            // The state now shows what the earlier writes have added.
+            if self.written_bytes > 0 && group.has_applied_all_of(ticket.connection) {
+                self.written_bytes = 0;
+            }
+        }
+        if mutants::on(Mutant::OwnWritesUnforeseen) {
+            self.written_bytes = 0;
+        }
+        let Request::Run { batch, .. } = request else { return 0 };
+        // Trying a read doubles its work, which a client without a pipeline shouldn't pay.
+        let tries = !is_first || self.announced.is_some();
+        let granted =
+            group.config().short_rows().saturating_sub(totals.tried_rows / TRIALS_PER_TURN);
+        let mut left = granted;
+        let bytes =
+            group.forecast_reply(batch, &mut self.written_bytes, tries.then_some(&mut left));
+        totals.tried_rows += granted - left;
+        // Nothing follows a blocking command, and it would narrow the other windows while it waits.
+        if bytes > 0 && claim.blocking_call(request).is_some() {
+            return 0;
+        }
+        bytes.min(WINDOW_BYTES)
+    }
+
+    /// Takes the reply to a request. Returns false if that wasn't charged.
+    #[inline]
+    pub fn discharge(
+        &mut self,
+        totals: &mut Totals,
+        number: u64,
+        reply: &Reply,
+        is_paused: bool,
+    ) -> bool {
+        let charges = &mut self.charges;
+        let charge = charges.pop_front_if(|first| first.number == number).or_else(|| {
+            charges.remove(charges.binary_search_by_key(&number, |charge| charge.number).ok()?)
+        });
+        let Some(Charge { sizes, .. }) = charge else { return false };
+        if charges.is_empty() && charges.capacity() > KEPT_REQUESTS {
+            charges.shrink_to(KEPT_REQUESTS);
+        }
+        self.charged.remove(sizes);
+        totals.charged.remove(sizes);
+        // Nothing depends on the size of the last reply of a pipeline.
+        if is_paused || !self.charges.is_empty() {
+            let reply_bytes = reply.size_bytes();
+            self.excess_bytes += reply_bytes.saturating_sub(sizes.reply_bytes);
+            if is_paused {
+                self.untaken_bytes += reply_bytes;
+            }
+        }
+        true
+    }
+
+    /// Whether the replies have exceeded their estimates by a whole window.
+    #[inline]
+    pub fn is_overrun(&self) -> bool {
+        self.excess_bytes >= WINDOW_BYTES
+    }
+
+    /// Takes back the last reads of an overrun window, as far as they still wait in the group.
+    pub fn take_back_reads(
+        &mut self,
+        totals: &mut Totals,
+        group: &mut Group,
+        connection: u64,
+    ) -> Vec<PendingRequest> {
+        let excess_bytes = std::mem::take(&mut self.excess_bytes);
+        if mutants::on(Mutant::ExcessRepliesUncounted) {
+            return Vec::new();
+        }
+        let numbers = self.charges.iter().rev().map(|charge| charge.number);
+        let reads = group.take_back_last_reads(connection, numbers);
+        for Charge { sizes, .. } in self.charges.drain(self.charges.len() - reads.len()..) {
+            self.charged.remove(sizes);
+            totals.charged.remove(sizes);
+        }
+        if !reads.is_empty() {
+            self.untaken_bytes += excess_bytes;
+            self.is_resumed = false;
+        }
+        reads
+    }
+
+    /// Whether paused requests may begin. Large writes go on when half of the window is free, which
+    /// keeps the log busy. Large replies have to be made first, because they correct the estimates.
+    pub fn can_go_on(&self) -> bool {
+        let awaits_client =
+            if mutants::on(Mutant::PauseIgnoresClient) { false } else { self.awaits_client() };
+        !awaits_client
+            && self.charged.request_bytes < WINDOW_BYTES / 2
+            && self.charged.reply_bytes < SMALL_REPLIES_BYTES
+    }
+
+    /// Whether the client has to take replies before more requests begin.
+    pub fn awaits_client(&self) -> bool {
+        !self.is_resumed && self.untaken_bytes >= UNTAKEN_BYTES
+    }
+
+    /// Notes that the client has taken the replies before the first paused request.
+    pub fn resume(&mut self) {
+        self.is_resumed = true;
+    }
+
+    /// Notes that the first paused request begins.
+    pub fn note_release(&mut self) {
+        if std::mem::take(&mut self.is_resumed) {
+            self.untaken_bytes = 0;
+        }
+    }
+
+    /// Notes that no request is paused any more.
+    pub fn end_pause(&mut self) {
+        self.announced = None;
+        self.is_resumed = false;
+        self.untaken_bytes = 0;
+    }
+
+    /// Ends the window of a connection that has closed.
+    pub fn close(self, totals: &mut Totals) {
+        totals.charged.remove(self.charged);
+    }
+}

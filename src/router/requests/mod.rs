@@ -1,0 +1,24 @@
+//! The way of a request through the router, from its arrival to its reply.
+//!
+//! | file | job |
+//! |---|---|
+//! | `bundles` | joins the small writes of a pipeline into one request |
+//! | `arrival` | begins or pauses a client's request, and answers those that need no cluster |
+//! | `dispatch` | hands a request to the group or to the leader, or lets it wait |
+//! | `connection`, `connections` | the record of a connection with its queue, and the table of all records |
+//! | `backpressure` | limits how much a connection has in flight |
+//! | `timeouts` | ends the requests that have waited too long |
+//! | `unsettled` | the answered writes whose effect this node hasn't seen, such as those that ended UNKNOWN |
+//! | `hold` | holds back all requests while the node may have lost its disk |
+//! | `replies` | turns outcomes into replies, for a client or for the node that has forwarded the request |
+
+pub(super) mod arrival;
+pub(super) mod backpressure;
+pub(super) mod bundles;
+pub(super) mod connection;
+pub(super) mod connections;
+pub(super) mod dispatch;
+pub(super) mod hold;
+pub(super) mod replies;
+pub(super) mod timeouts;
+pub(super) mod unsettled;

@@ -1,0 +1,11 @@
+//! The clients that have to learn when a key changes.
+//!
+//! | file | job |
+//! |---|---|
+//! | `trackers` | the keys that clients have cached, and their invalidations |
+//! | `delayed_replies` | the leader's replies that wait for such an invalidation |
+//! | `watches` | the absent keys that clients watch, which have no version for EXEC to check |
+
+pub(super) mod delayed_replies;
+pub(super) mod trackers;
+pub(super) mod watches;

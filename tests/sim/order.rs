@@ -1,0 +1,204 @@
+//! Two rules on order that linearizability doesn't demand, but on which programs rely.
+//!
+//! *No holes:* a client keeps sending SETs on one connection. If one is refused for lack of a leader,
+//! no later one takes effect that its node had by then. A SET that was forwarded is exempt, because a
+//! link can lose it and deliver the next.
+//!
+//! *No overtaking:* once a node has appended or forwarded a SET, another client deletes that key at
+//! the same node. If the SET takes effect, the DEL must not be answered before it without an entry.
+
+use std::collections::BTreeMap;
+
+use raftcache::fsm::{Action, Proposal};
+use raftcache::group::{Effects, Input, PeerMessage, Ticket};
+use raftcache::raft::Payload;
+use raftcache::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Request};
+use rand::RngExt;
+
+use super::collections::input_for;
+use super::plan::MS;
+use super::world::{Event, World};
+
+/// The connections of these clients begin here.
+const FIRST_CONNECTION: u64 = 1 << 55;
+
+/// A SET of a pipeline that has no reply yet.
+#[derive(Default)]
+struct Pipelined {
+    was_forwarded: bool,
+    /// An earlier SET that was refused while this one was in the node.
+    follows_hole: Option<u64>,
+}
+
+/// A SET of a new key, and the DEL that follows it.
+struct Race {
+    machine: usize,
+    epoch: u64,
+    set: Ticket,
+    delete: Option<Ticket>,
+    is_stored: bool,
+    /// Whether the DEL was forwarded or appended.
+    is_delete_sent_on: bool,
+    /// Whether the DEL has found no key, without an entry.
+    has_delete_passed: bool,
+}
+
+#[derive(Default)]
+pub struct Order {
+    /// The connection to each process, by its machine and its epoch.
+    connections: BTreeMap<(usize, u64), u64>,
+    pipelined: BTreeMap<Ticket, Pipelined>,
+    /// The races, by the names of their keys.
+    races: BTreeMap<Vec<u8>, Race>,
+}
+
+/// The number of a request of these clients.
+pub fn number_of(input: &Input) -> Option<u64> {
+    let Input::Request { ticket, .. } = input else { return None };
+    (ticket.connection >= FIRST_CONNECTION).then_some(ticket.number)
+}
+
+impl Order {
+    /// Notes a command that a process has forwarded or has put into its log. Returns the name of a
+    /// key that has to be deleted now.
+    fn note_sent_on(&mut self, process: (usize, u64), command: &Command) -> Option<Key> {
+        let (Command::Set { key, .. } | Command::Delete(key)) = command else { return None };
+        let race = self.races.get_mut(&key.name[..])?;
+        if (race.machine, race.epoch) != process {
+            return None;
+        }
+        race.is_delete_sent_on |= matches!(command, Command::Delete(_));
+        race.delete.is_none().then(|| key.clone())
+    }
+
+    fn note_forward(&mut self, connection: u64, batch: &Batch) {
+        for command in &batch.commands {
+            let Command::Set { value, .. } = command else { continue };
+            let Some(number) = str::from_utf8(value).ok().and_then(|it| it.parse().ok()) else {
+                continue;
+            };
+            let ticket = Ticket { connection, number };
+            self.pipelined.entry(ticket).and_modify(|set| set.was_forwarded = true);
+        }
+    }
+
+    /// Checks the replies of one turn. Returns the number of writes that were cut off.
+    fn check_replies(&mut self, replies: &[(Ticket, Reply)], arrived_before: u64) -> usize {
+        let mut refused_later = 0;
+        for (ticket, reply) in replies.iter().filter(|it| it.0.connection >= FIRST_CONNECTION) {
+            self.check_race(*ticket, reply);
+            let Some(set) = self.pipelined.remove(ticket) else { continue };
+            if let Some(hole) = set.follows_hole {
+                assert!(matches!(reply, Reply::Error(..)), "{ticket:?} follows the hole {hole}");
+                refused_later += 1;
+            }
+            if matches!(reply, Reply::Error(ErrorKind::NoLeader, _)) && !set.was_forwarded {
+                let later = self.pipelined.range_mut(*ticket..);
+                let later = later.take_while(|(other, _)| other.connection == ticket.connection);
+                for (_, later) in later.filter(|(other, _)| other.number < arrived_before) {
+                    later.follows_hole = Some(ticket.number);
+                }
+            }
+        }
+        refused_later
+    }
+
+    fn check_race(&mut self, ticket: Ticket, reply: &Reply) {
+        let is_in = |race: &&mut Race| race.set == ticket || race.delete == Some(ticket);
+        let Some(race) = self.races.values_mut().find(is_in) else { return };
+        let Reply::Answers(answers) = reply else { return };
+        if race.set == ticket {
+            race.is_stored = true;
+        } else {
+            race.has_delete_passed = answers[..] == [Answer::Integer(0)] && !race.is_delete_sent_on;
+        }
+        assert!(!(race.is_stored && race.has_delete_passed), "a DEL has overtaken {:?}", race.set);
+    }
+}
+
+impl World {
+    /// Sends the next SETs of a pipeline, and sometimes begins a race.
+    pub fn send_in_order(&mut self) {
+        if !self.has_faults {
+            return;
+        }
+        let pause = self.within((MS, 150 * MS));
+        self.after(pause, Event::Order);
+        // Only a leader has entries that can be replaced.
+        let any = self.rng.random_range(0..self.machines.len());
+        let leads = |it: &usize| self.machines[*it].process.as_ref().is_some_and(|it| it.leads());
+        let mut machines = Vec::from_iter((0..self.machines.len()).filter(leads));
+        machines.push(any);
+        for machine in machines {
+            if self.machines[machine].process.is_some() {
+                self.send_to_pipeline(machine);
+            }
+        }
+        if self.machines[any].process.is_some() && self.rng.random_bool(0.3) {
+            self.begin_race(any);
+        }
+    }
+
+    fn send_to_pipeline(&mut self, machine: usize) {
+        let (number, epoch) = (self.next_number(), self.machines[machine].epoch);
+        let connection =
+            *self.order.connections.entry((machine, epoch)).or_insert(FIRST_CONNECTION + number);
+        let ticket = Ticket { connection, number };
+        self.order.pipelined.insert(ticket, Pipelined::default());
+        let set = Command::set(Key::new("in order"), number.to_string());
+        self.input(machine, input_for(ticket, Batch::of(set)));
+    }
+
+    fn begin_race(&mut self, machine: usize) {
+        let number = self.next_number();
+        let set = Ticket { connection: FIRST_CONNECTION + number, number };
+        let name = format!("race {number}");
+        let race = Race {
+            machine,
+            epoch: self.machines[machine].epoch,
+            set,
+            delete: None,
+            is_stored: false,
+            is_delete_sent_on: false,
+            has_delete_passed: false,
+        };
+        self.order.races.insert(name.clone().into_bytes(), race);
+        self.input(machine, input_for(set, Batch::of(Command::set(Key::new(name), "set"))));
+    }
+
+    /// Looks at the effects of a turn. The requests with a number below `arrived_before` were in the
+    /// node before that turn.
+    pub fn check_order(&mut self, machine: usize, effects: &Effects, arrived_before: u64) {
+        if self.order.connections.is_empty() {
+            return;
+        }
+        let mut commands = Vec::new();
+        for (_, message) in &effects.messages {
+            let message = if let PeerMessage::PassOn(_, inner) = message { inner } else { message };
+            let PeerMessage::Forward(forward) = message else { continue };
+            let Request::Run { batch, .. } = &forward.request else { continue };
+            self.order.note_forward(forward.connection, batch);
+            commands.extend(batch.commands.iter().cloned());
+        }
+        for entry in effects.write.iter().flat_map(|write| &write.entries) {
+            let Payload::Command(command) = &entry.payload else { continue };
+            if let Ok(Proposal { action: Action::Run { batch, .. }, .. }) =
+                Proposal::decode(command.clone())
+            {
+                commands.extend(batch.commands);
+            }
+        }
+        let process = (machine, self.machines[machine].epoch);
+        for command in commands {
+            let Some(key) = self.order.note_sent_on(process, &command) else { continue };
+            let number = self.next_number();
+            let ticket = Ticket { connection: FIRST_CONNECTION + number, number };
+            self.order.races.get_mut(&key.name[..]).unwrap().delete = Some(ticket);
+            self.input(machine, input_for(ticket, Batch::of(Command::Delete(key))));
+            self.trace.count("deletes behind a write in flight");
+        }
+        for _ in 0..self.order.check_replies(&effects.replies, arrived_before) {
+            self.trace.count("writes refused behind a failed one");
+        }
+    }
+}
