@@ -454,7 +454,8 @@ impl World {
                 return true;
             }
         }
-        self.now = until;
+        // The wait for one shard may have outlasted the time that is named for the next.
+        self.now = self.now.max(until);
         holds(self)
     }
 
