@@ -158,15 +158,20 @@ fn a_change_of_the_leader_makes_no_hole() {
         }
         _ => call("RPUSH list x"),
     };
-    // Each push returns the new length, and a read behind it has to find the same.
-    let requests = |numbers: std::ops::Range<usize>| {
-        numbers.flat_map(|number| [push(number), call("LLEN list")]).collect()
-    };
-    let (mut cluster, asked) = around_a_deposition(requests(0..4), requests(4..200));
-    for (place, asked) in asked.into_iter().enumerate() {
-        let Reply::Answers(mut answers) = cluster.wait_for(asked) else { panic!("{place} failed") };
-        let Answer::Value(length) = answers.remove(0) else { panic!("{answers:?}") };
-        assert_eq!(length.unpacked().unwrap(), Value::Integer(place as i64 / 2 + 1));
+    // Each push returns the new length, and a read behind it has to find the same. A waiting read
+    // holds back later writes by itself, so the pushes also run without reads.
+    for per_push in [1, 2] {
+        let requests = |numbers: std::ops::Range<usize>| {
+            let with_read = |number| [push(number), call("LLEN list")].into_iter().take(per_push);
+            numbers.flat_map(with_read).collect()
+        };
+        let (mut cluster, asked) = around_a_deposition(requests(0..4), requests(4..200));
+        for (place, asked) in asked.into_iter().enumerate() {
+            let reply = cluster.wait_for(asked);
+            let Reply::Answers(mut answers) = reply else { panic!("{place} got {reply:?}") };
+            let Answer::Value(length) = answers.remove(0) else { panic!("{answers:?}") };
+            assert_eq!(length.unpacked().unwrap(), Value::Integer((place / per_push) as i64 + 1));
+        }
     }
 }
 
