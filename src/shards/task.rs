@@ -177,7 +177,7 @@ impl TaskContext {
         let (stream, end) = (self.stream, self.deadline());
         self.as_node().send(self.own(), run_all(Vec::new())).await?;
         // A follower that lags or is cut off has let its leader serve that read.
-        while !self.look(move |group| group.has_applied_all_seen_by(stream)).await {
+        while !self.look(move |group| group.has_applied_all_of(stream)).await {
             self.retry(end, unreachable()).await?;
         }
         Ok(())

@@ -16,7 +16,7 @@ use super::texts::Texts;
 use super::warnings;
 use crate::acl::Claim;
 use crate::format::Format;
-use crate::group::requests::pending::PendingRequest;
+use crate::group::requests::pending::{PendingRequest, TOO_MANY_PENDING};
 use crate::group::{Counts, Effects, Group, Input, Now, SharedPush, Source, Ticket, TunnelEnd};
 use crate::mutants::{self, Mutant};
 use crate::raft::NodeId;
@@ -276,7 +276,7 @@ impl Shards {
         let may_be_refused =
             matches!(request, Request::Run { .. }) && changes_of(&request).is_none();
         if self.ledger.bytes >= self.ledger.limit_bytes && may_be_refused {
-            let reason = "too many pending requests, not applied: retry later".to_owned();
+            let reason = TOO_MANY_PENDING.to_owned();
             return self.ledger.replies.push((ticket, Reply::Error(ErrorKind::Busy, reason)));
         }
         let net = &mut self.net.borrow_mut();

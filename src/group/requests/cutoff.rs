@@ -73,7 +73,7 @@ impl Cutoff {
             && is_one_entry(request)
             // The requests that a node makes itself share a connection, but not a purpose.
             && claim.calls != Calls::Exempt
-            // UNSUBSCRIBE never fails, and a blocking command outlasts every failed attempt.
+            // UNSUBSCRIBE never fails, and a blocking command survives every failed attempt.
             && changes_of(request).is_none()
             && claim.blocking_call(request).is_none();
         is_refused.then_some(&self.error)

@@ -11,6 +11,9 @@ use crate::request::{Batch, ErrorKind, Reply, Request};
 /// The reason for an error after which the client can retry.
 pub const NO_LEADER: &str = "no leader, not applied: retry later";
 
+/// The reason for refusing a request because the node holds too many.
+pub const TOO_MANY_PENDING: &str = "too many pending requests, not applied: retry later";
+
 /// The reason for an error after which a retry may have a second effect.
 pub const OUTCOME_UNKNOWN: &str = "may or may not have been applied";
 

@@ -1,7 +1,9 @@
 //! Checks new requests, and starts those that this node executes.
 
 use super::deadlines::is_committed;
-use super::pending::{PendingRequest, Wait, is_one_entry, is_retryable, reads_of};
+use super::pending::{
+    PendingRequest, TOO_MANY_PENDING, Wait, is_one_entry, is_retryable, reads_of,
+};
 use super::prepare::{Admission, Prepared, prepare};
 use super::reads::Read;
 use super::streams::Streams;
@@ -71,7 +73,7 @@ impl Group {
         let is_full = count + self.pending_requests() >= self.core.config.max_pending_requests
             || bytes + self.streams.reads.bytes() >= self.core.config.max_pending_bytes;
         if is_full || self.tasks.is_too_many(request) {
-            let reason = "too many pending requests, not applied: retry later";
+            let reason = TOO_MANY_PENDING;
             return Err((ErrorKind::Busy, reason.to_owned()));
         }
         match request {
@@ -171,12 +173,6 @@ impl Group {
             let stream = self.streams.open(ticket);
             stream.last_write = stream.last_write.max(entry);
         }
-    }
-
-    /// Whether this node has applied all that the replies to a connection have reflected.
-    pub(crate) fn has_applied_all_seen_by(&self, connection: u64) -> bool {
-        let stream = self.streams.active.get(&connection);
-        stream.is_none_or(|stream| stream.last_write <= self.core.applied)
     }
 
     /// Prepares the entry of a request that this node executes, if it needs one.

@@ -236,8 +236,8 @@ mod tests {
         assert_eq!((settled.done, numbers(&settled.replaced)), (None, vec![5, 6, 7, 8, 4]));
         assert_eq!(writes.take_settled(EntryId::new(5, 5)).done.unwrap().number, 50);
         let expired = writes.take_expired(Time::from_millis(60), |_| false);
-        let expired = Vec::from_iter(expired.iter().map(|it| (it.0, it.1.ticket.number)));
-        assert_eq!(expired, [(EntryId::new(5, 6), 60)]);
+        let expired = Vec::from_iter(expired.iter().map(|(entry, write)| (*entry, write.ticket)));
+        assert_eq!(expired, [(EntryId::new(5, 6), Ticket { connection: 1, number: 60 })]);
         assert_eq!((writes.len(), writes.entry_bytes(), writes.deadline()), (0, 0, None));
     }
 }

@@ -3,7 +3,7 @@
 use super::replies::{Clients, no_leader};
 use super::timeouts::Start;
 use crate::acl::Claim;
-use crate::group::requests::pending::PendingRequest;
+use crate::group::requests::pending::{PendingRequest, TOO_MANY_PENDING};
 use crate::group::{Now, Ticket};
 use crate::request::call::pubsub::changes_of;
 use crate::request::{ErrorKind, Reply, Request};
@@ -45,7 +45,7 @@ impl Router {
             && changes_of(&pending.request).is_none()
             && !waiters.has(pending.ticket)
         {
-            let reason = "too many pending requests, not applied: retry later".to_owned();
+            let reason = TOO_MANY_PENDING.to_owned();
             return self.clients.reply(
                 &self.group,
                 pending.ticket,

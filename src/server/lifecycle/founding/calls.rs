@@ -86,7 +86,8 @@ impl Calls {
         let caller = format!("the member {name:?} of cluster {cluster}, at {address},");
         let at = Instant::now();
         let known = self.last.take().filter(|call| call.cluster == cluster);
-        let other = known.map(|it| it.caller).filter(|it| it.0 != caller && at < it.1 + HOLD_FOR);
+        let named = known.map(|call| call.caller);
+        let other = named.filter(|(name, named_at)| *name != caller && at < *named_at + HOLD_FOR);
         self.last.replace(Some(Call { cluster, caller: other.unwrap_or((caller, at)), at }));
     }
 
