@@ -16,7 +16,6 @@
 //! unknown one has taken effect before it, or never will.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use crate::format::{Feature, Format};
@@ -45,7 +44,7 @@ const IDLE_BYTES: usize = 4 << 10;
 /// Beyond this many answered writes, further ones share the last record.
 const MAX_ANSWERED: usize = 32;
 
-/// Stands for a key, whose name may be long. A collision only lets a read wait.
+/// The [fingerprint](Key::fingerprint) of a key. A collision only lets a read wait.
 type KeyHash = u64;
 
 /// Stands for all keys.
@@ -282,7 +281,7 @@ impl Unsettled {
 
 /// Calls `see` for each key that a batch names.
 fn each_key(batch: &Batch, see: &mut dyn FnMut(KeyHash)) {
-    let mut see_key = |key: &Key| see(BuildHasherDefault::<DefaultHasher>::new().hash_one(key));
+    let mut see_key = |key: &Key| see(key.fingerprint());
     batch.guards.iter().for_each(|guard| see_key(&guard.key));
     for command in &batch.commands {
         command.each_key(&mut |key| see_key(key));

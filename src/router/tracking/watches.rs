@@ -12,7 +12,6 @@
 //! EXEC with watched keys, until newer keys replace them, or until it closes.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::RangeInclusive;
 
 use crate::acl::{Calls, Claim};
@@ -22,12 +21,8 @@ use crate::raft::Index;
 use crate::request::event::Event;
 use crate::request::{Answer, Batch, Key, MAX_WATCHED_KEYS, Reply, Request};
 
-/// Stands for a key, whose name may be long. A collision can only make an EXEC fail.
+/// The [fingerprint](Key::fingerprint) of a key. A collision can only make an EXEC fail.
 type KeyHash = u64;
-
-fn hash_of(key: &Key) -> KeyHash {
-    BuildHasherDefault::<DefaultHasher>::new().hash_one(key)
-}
 
 /// The range of all watches on one key in [`Watches::by_key`].
 fn watches_on(key: KeyHash) -> RangeInclusive<(KeyHash, u64)> {
@@ -91,7 +86,7 @@ impl Watches {
     fn begin(&mut self, Ticket { connection, number }: Ticket, reads: &Batch) {
         let mut keys = Vec::new();
         for read in reads.commands.iter().take(MAX_WATCHED_KEYS) {
-            read.each_key(&mut |key| keys.push(hash_of(key)));
+            read.each_key(&mut |key| keys.push(key.fingerprint()));
         }
         let watcher = self.watchers.entry(connection).or_default();
         for &key in &keys {
@@ -142,7 +137,7 @@ impl Watches {
                 Event::Entry { index, .. } => entry = Index(*index),
                 // Removals don't count: an expired key is absent before it is removed.
                 Event::Changed(key) => {
-                    for (_, watch) in self.by_key.range_mut(watches_on(hash_of(key))) {
+                    for (_, watch) in self.by_key.range_mut(watches_on(key.fingerprint())) {
                         watch.stored_at = watch.stored_at.max(entry);
                     }
                 }
@@ -156,7 +151,7 @@ impl Watches {
     /// Ends the watches of a connection. Returns whether the absent keys of its EXEC have stayed so.
     fn end(&mut self, connection: u64, exec: &Batch) -> bool {
         let has_stayed_absent = |key: &Key| {
-            let watch = self.by_key.get(&(hash_of(key), connection));
+            let watch = self.by_key.get(&(key.fingerprint(), connection));
             watch.is_some_and(|watch| Some(watch.stored_at) <= watch.absent_at)
         };
         let mut absent = exec.guards.iter().filter(|guard| guard.version == 0);

@@ -1,5 +1,7 @@
 //! Keys, and the times at which they expire.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use bytes::Bytes;
 
 /// The number of databases. They are numbered from 0 to 15.
@@ -24,6 +26,12 @@ impl Key {
     /// A key in database 0.
     pub fn new(name: impl Into<Bytes>) -> Self {
         Self { db: 0, name: name.into() }
+    }
+
+    /// A hash that stands for this key in a table, because its name may be long. It is the same in
+    /// every run of one binary, and is never stored or sent.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(self)
     }
 }
 
