@@ -1,9 +1,10 @@
-//! A client that doesn't read its replies pauses its requests.
+//! A connection's requests wait for its client, and leave no hole behind one that has failed.
 
 use super::*;
 use crate::acl::Claim;
 use crate::group::Input;
 use crate::raft::Time;
+use crate::request::Key;
 
 fn ticket(number: u64) -> Ticket {
     Ticket { connection: 1, number }
@@ -52,4 +53,22 @@ fn a_paused_shard_is_resumed_by_the_client_or_by_a_refusal_before_it() {
         connection.advance(&mut ledger, &net, None);
         assert!(matches!(net.borrow().local[..], [Input::Resume(at)] if at == ticket(1)));
     }
+}
+
+#[test]
+fn the_writes_behind_a_failed_task_are_refused_for_every_shard() {
+    let (mut connection, mut ledger, net) = with_requests(0);
+    let write = |number| {
+        let request = Request::run(Command::set(Key::new("k"), "v"));
+        PendingRequest::new(ticket(number), request, Claim::default(), Time::MAX)
+    };
+    (0..2).for_each(|number| connection.add(&mut ledger, &mut net.borrow_mut(), write(number)));
+    let [first, second] = [(); 2].map(|()| connection.waiting.pop_front().unwrap());
+    let busy = Reply::Error(ErrorKind::Busy, "busy".to_owned());
+    connection.task = Some((first, Box::pin(std::future::ready(Err(busy)))));
+    connection.advance(&mut ledger, &net, None);
+
+    let shard = net.borrow().own.id;
+    let step = connection.send(&ledger, &mut net.borrow_mut(), second, shard, Target::Slot(0));
+    assert!(matches!(step, Step::Fails(_, Reply::Error(ErrorKind::Busy, _))));
 }

@@ -221,6 +221,21 @@ fn large_reads_from_both_shards_only_slow_their_client_down() {
     }
 }
 
+/// The pipeline has 150 MB, which is more than twice a node's limit on pending requests.
+#[test]
+fn large_writes_through_a_tunnel_only_slow_their_client_down() {
+    let shards = two();
+    let (client, value) = (&mut shards.client(0), "x".repeat(200_000));
+    for _ in 0..750 {
+        send(client, &format!("SET a {value}"));
+        send(client, "INCR {a}count");
+    }
+    for count in 1..=750 {
+        assert_eq!(client.receive().text(), "+OK");
+        assert_eq!(client.receive().integer(), Some(count));
+    }
+}
+
 #[test]
 fn the_messages_of_one_client_keep_their_order_through_all_shards() {
     let shards = Shards::start(3, 1, &[]);
