@@ -187,6 +187,8 @@ macro_rules! mutants_of_replication_and {
         UnknownWriteOvertaken,
         /// A write without an entry overtakes one that its node has got on another connection.
         IdleWritePassesOthers,
+        /// A write without an entry overtakes one that has come back, and is sent to the next leader.
+        ResentWriteOvertaken,
         /// A read misses a write that has ended as unknown at the same node, and takes effect later.
         ReadPassesUnknownWrite,
         /// The empty write that settles an unknown one overtakes it in the leader's queues.

@@ -59,6 +59,10 @@ impl Router {
         self.clients.waiters.now = now.time;
         self.clients.connections.now = now.time;
         self.clients.seniority.wake_at = None;
+        // A write that has come back stays unsettled for as long as it waits for the next leader.
+        if self.clients.connections.loads.begun.resends > 0 {
+            self.clients.unsettled.note_resend(now.time);
+        }
         let commit = self.group.raft().commit().max(self.forwarding.highest_applied);
         self.subscribers.starts.begin_turn(self.monitor.recent_commit(commit), now.wall_ms);
 

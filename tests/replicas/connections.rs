@@ -199,6 +199,22 @@ fn a_delete_follows_the_set_of_another_connection() {
     }
 }
 
+/// The restarted leader refuses the SET, which then waits through a slow election.
+#[test]
+fn a_delete_follows_a_set_that_has_to_be_sent_again() {
+    for role in [1, 2] {
+        let mut cluster = start();
+        let (leader, node) = (cluster.roles()[0], cluster.roles()[role]);
+        cluster.restart(leader);
+        cluster.fsync_ms = 100;
+        let stored = cluster.send(node, 1, set("k", "v"));
+        cluster.run_until("the election", |cluster| cluster.raft(node).leader().is_none());
+        let removed = cluster.send(node, 2, delete("k"));
+        assert_all_succeed(&mut cluster, vec![stored]);
+        assert_eq!(cluster.wait_for(removed), deleted(1), "{role}");
+    }
+}
+
 #[test]
 fn fifty_clients_that_try_a_taken_lock_append_nothing_beside_a_writer() {
     let (key, value, condition) = (Key::new("lock"), "mine".into(), Condition::IfAbsent);

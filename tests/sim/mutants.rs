@@ -140,6 +140,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::WatchSurvivesSnapshot, "replicas", "watches"),
     (Mutant::BundleHidesEntries, "replicas", "bundles"),
     (Mutant::UnknownWriteOvertaken, "replicas", "without_entry"),
+    (Mutant::ResentWriteOvertaken, "replicas", "connections::a_delete_follows_a_set"),
     (Mutant::ReadPassesUnknownWrite, "replicas", "connections::a_read_after"),
     (Mutant::EmptyWriteTakesOwnWay, "replicas", "connections::the_empty_write"),
     (Mutant::ReplacedWriteRefused, "replicas", "connections::a_change_of"),

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use raftcache::fsm::{Action, Proposal};
 use raftcache::group::{Effects, Input, PeerMessage, Ticket};
-use raftcache::raft::Payload;
+use raftcache::raft::{Entry, Message, Payload};
 use raftcache::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Request};
 use rand::RngExt;
 
@@ -56,6 +56,20 @@ pub struct Order {
 pub fn number_of(input: &Input) -> Option<u64> {
     let Input::Request { ticket, .. } = input else { return None };
     (ticket.connection >= FIRST_CONNECTION).then_some(ticket.number)
+}
+
+/// The commands of the batches in these entries.
+fn commands_in<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for entry in entries {
+        let Payload::Command(command) = &entry.payload else { continue };
+        if let Ok(Proposal { action: Action::Run { batch, .. }, .. }) =
+            Proposal::decode(command.clone())
+        {
+            commands.extend(batch.commands);
+        }
+    }
+    commands
 }
 
 impl Order {
@@ -180,13 +194,13 @@ impl World {
             self.order.note_forward(forward.connection, batch);
             commands.extend(batch.commands.iter().cloned());
         }
-        for entry in effects.write.iter().flat_map(|write| &write.entries) {
-            let Payload::Command(command) = &entry.payload else { continue };
-            if let Ok(Proposal { action: Action::Run { batch, .. }, .. }) =
-                Proposal::decode(command.clone())
-            {
-                commands.extend(batch.commands);
-            }
+        commands.extend(commands_in(effects.write.iter().flat_map(|write| &write.entries)));
+        // A leader with a busy disk sends an entry, and may commit it, before it writes it.
+        for (_, message) in &effects.messages {
+            let PeerMessage::Raft { envelope, .. } = message else { continue };
+            let Message::Append(append) = &envelope.message else { continue };
+            let is_delete = |command: &Command| matches!(command, Command::Delete(_));
+            commands.extend(commands_in(&append.entries).into_iter().filter(is_delete));
         }
         let process = (machine, self.machines[machine].epoch);
         for command in commands {

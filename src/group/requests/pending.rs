@@ -75,6 +75,8 @@ pub struct PendingRequest {
     pub(crate) cost: Option<Cost>,
     /// Present while this write may be answered without an entry.
     pub(crate) shortcut: Option<Shortcut>,
+    /// Whether this write was appended or forwarded before, and has come back without effect.
+    pub(crate) has_come_back: bool,
 }
 
 impl PendingRequest {
@@ -89,6 +91,7 @@ impl PendingRequest {
             arrived_at: deadline,
             cost: None,
             shortcut: None,
+            has_come_back: false,
         }
     }
 

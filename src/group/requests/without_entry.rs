@@ -108,6 +108,13 @@ impl Group {
         shortcut: &Shortcut,
         awaits_forward: impl FnOnce(u64) -> bool,
     ) -> Next {
+        // After a longer wait, as through an election, an earlier write may have been sent again
+        // under an id that the shortcut doesn't know.
+        let is_late = now.time >= shortcut.until;
+        let is_late = if mutants::on(Mutant::ResentWriteOvertaken) { false } else { is_late };
+        if is_late {
+            return Next::Log;
+        }
         let follows_unsettled =
             self.core.applied < shortcut.last_appended || awaits_forward(shortcut.last_forward);
         let follows_unsettled =
@@ -116,9 +123,6 @@ impl Group {
             self.is_confirmed(shortcut.read_id) || self.core.raft.can_serve_reads(now.time);
         if is_current && !follows_unsettled {
             return self.reply_without_effect(now, pending, batch).map_or(Next::Log, Next::Reply);
-        }
-        if now.time >= shortcut.until {
-            return Next::Log;
         }
         // Both waits run side by side, so that the write needs no second round trip.
         if !is_current {

@@ -26,6 +26,8 @@ use crate::router::forwarding::relay::Path;
 pub struct Load {
     pub count: usize,
     pub bytes: usize,
+    /// The number of writes among them that wait to be sent again.
+    pub resends: usize,
 }
 
 /// The sums over the queues of all connections.
@@ -39,24 +41,28 @@ impl Load {
     fn add(&mut self, queued: &Queued) {
         self.count += 1;
         self.bytes += queued.bytes;
+        self.resends += usize::from(queued.is_resend);
     }
 
     fn remove(&mut self, queued: &Queued) {
         self.count -= 1;
         self.bytes -= queued.bytes;
+        self.resends -= usize::from(queued.is_resend);
     }
 }
 
 #[derive(Debug)]
 struct Queued {
     pending: PendingRequest,
-    /// The size of the request, which stays known after the group has taken it.
+    /// The size of the request, and whether it has come back. Both stay known after the group has
+    /// taken it.
     bytes: usize,
+    is_resend: bool,
 }
 
 impl Queued {
     fn of(pending: PendingRequest) -> Self {
-        Self { bytes: pending.request.size_bytes(), pending }
+        Self { bytes: pending.request.size_bytes(), is_resend: pending.has_come_back, pending }
     }
 }
 

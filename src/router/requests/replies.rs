@@ -87,7 +87,7 @@ impl Clients {
     }
 
     /// Queues a request again that was dispatched, and has had no effect.
-    pub fn requeue(&mut self, group: &Group, pending: PendingRequest) {
+    pub fn requeue(&mut self, group: &Group, mut pending: PendingRequest) {
         let ticket = pending.ticket;
         let connection = self.connections.get(ticket.connection);
         // Its client has hung up.
@@ -99,6 +99,7 @@ impl Clients {
             return self.reply(group, ticket, error.clone());
         }
         if is_one_entry(&pending.request) {
+            pending.has_come_back = true;
             self.unsettled.note_resend(self.connections.now);
         }
         self.connections.queue(pending, Some(Wait::NoLeader));

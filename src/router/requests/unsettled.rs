@@ -27,8 +27,8 @@ use crate::request::{Batch, Command, Consistency, Guard, Key, Many, Reply, Reque
 /// The pause after an empty write has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// For this long after a write has come back to be sent again, it counts as unsettled. It gets a new
-/// id then, which no waiting write knows. The span is twice the longest wait of such a write.
+/// A write that has come back counts as unsettled for this long after it was sent again. It gets a new
+/// id then, which no waiting write knows. The span is twice the longest wait of a write without effect.
 const RESEND_SPAN: Duration = Duration::from_millis(200);
 
 /// An unknown write with more keys counts as a write of all keys, because noting each takes too long.
@@ -146,8 +146,11 @@ impl Unsettled {
         }
     }
 
-    /// Notes that a write has had no effect, and will be sent again.
+    /// Notes that a write has had no effect, and waits to be sent again.
     pub fn note_resend(&mut self, now: Time) {
+        if mutants::on(Mutant::ResentWriteOvertaken) {
+            return;
+        }
         self.resends_until = now + RESEND_SPAN;
     }
 
