@@ -7,7 +7,7 @@
 //! | [`pipeline`] | decodes requests, queues them for the ordering thread, and encodes replies |
 //! | [`recognition`] | finds the protocol of a connection from its first bytes |
 //! | [`codecs`] | creates the codec for that protocol |
-//! | [`replies`] | keeps the replies in order |
+//! | [`replies`] | keeps the replies in order, and estimates their sizes |
 //!
 //! Each of the other files has one reason for which a connection waits.
 //!

@@ -198,13 +198,14 @@ impl Pipeline {
                 SlotReply::Encoded(bytes)
             }
             Decoded::DelayedReply(after, bytes) => {
-                self.replies.add_slot(self.label, None);
+                self.replies.add_slot(None, self.label, None);
                 self.delayed = Some(Delayed::Reply(bytes, cx.read_clock() + after));
                 cx.common.blocked.insert(cx.id);
                 return;
             }
         };
-        let ticket = Ticket { connection: cx.id, number: self.replies.add_slot(self.label, None) };
+        let ticket =
+            Ticket { connection: cx.id, number: self.replies.add_slot(None, self.label, None) };
         self.set_reply(ticket, reply, &mut cx.common);
     }
 
@@ -243,7 +244,7 @@ impl Pipeline {
             client.gate.is_caught_up = None;
         }
         let claim = Claim { login: client.gate.login, calls };
-        let number = self.replies.add_slot(label, requested_at);
+        let number = self.replies.add_slot(Some(&request), label, requested_at);
         let follows_read = matches!(permit, ReadPermit::Granted(_));
         if is_paused {
             self.delayed = Some(Delayed::Request(request, claim));
@@ -403,7 +404,8 @@ impl Pipeline {
     pub fn has_room(&self, limits: &ClientLimits) -> bool {
         !self.is_closing
             && self.replies.count() < limits.pipeline_requests
-            && self.unsent_bytes() < self.pause_bytes(limits)
+            && self.unsent_bytes() + self.replies.expected_bytes < self.pause_bytes(limits)
+            && self.replies.expected_bytes < limits.output_pause_bytes
             && self.pauses.is_empty()
             && !self.is_stalled()
     }

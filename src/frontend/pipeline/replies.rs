@@ -3,15 +3,30 @@
 //! Each request has a slot, in which its reply waits until all earlier ones are encoded. In its
 //! slot, a reply shares its value with the data set.
 //!
-//! The queue counts only the replies that exist. The router estimates the others, and pauses a
-//! pipeline whose replies would be too large.
+//! The size of a reply is known only after the request was executed. So the queue expects each
+//! value to be about as large as the last ones, and the connection executes only as many reads at a
+//! time as fit into its limit. A client that requests 16 MiB a thousand times is therefore served
+//! as fast as it reads. If the values grow suddenly, the router notices that, and pauses the requests
+//! that it has got too early.
+//!
+//! The router has an estimate of its own, which goes by the data and not by earlier replies. That one
+//! can't replace this one. It doesn't foresee the reply of a script, or of a pop whose element is far
+//! larger than the average, and neither can be taken back. And once a shard has refused a request, all
+//! later ones that are in flight have to end before the client gets any reply.
 
 use std::collections::VecDeque;
 use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::request::Reply;
+use crate::request::{Command, Reply, Request, Verb};
+use crate::types::hidden::subscriptions;
+
+/// The size that is expected of the first value that a client reads.
+const FIRST_VALUE_BYTES: usize = 256 << 10;
+
+/// The smallest size that is expected of a value.
+const MIN_VALUE_BYTES: usize = 4 << 10;
 
 /// An idle connection keeps memory for this many slots.
 const KEPT_SLOTS: usize = 64;
@@ -37,7 +52,9 @@ pub struct Label {
 pub struct Slot {
     /// The reply, as soon as it is known.
     pub reply: Option<SlotReply>,
-    /// The size of the reply, or 0 while that is missing.
+    /// Maximum number of values in the reply.
+    values: usize,
+    /// The size of the reply, or its expected size.
     pub bytes: usize,
     /// When the request arrived. `None` if its duration doesn't count, because the codec answered
     /// it, or because it waits on purpose, for replicas or for the end of a pause.
@@ -65,6 +82,10 @@ pub struct ReplyQueue {
     pub unanswered: usize,
     /// Bytes of the replies in the slots.
     pub bytes: usize,
+    /// Bytes that the missing replies are expected to have.
+    pub expected_bytes: usize,
+    /// The expected size of the next value, which follows the largest of the last values.
+    value_bytes: usize,
     /// The largest size of a reply. The client gets an error instead of a larger one.
     max_reply_bytes: usize,
 }
@@ -72,7 +93,7 @@ pub struct ReplyQueue {
 impl ReplyQueue {
     /// Creates an empty queue for replies of at most this size.
     pub fn new(max_reply_bytes: usize) -> Self {
-        Self { max_reply_bytes, ..Self::default() }
+        Self { max_reply_bytes, value_bytes: FIRST_VALUE_BYTES, ..Self::default() }
     }
 
     /// Number of slots.
@@ -96,10 +117,34 @@ impl ReplyQueue {
         self.slots.get(index as usize).is_none_or(|slot| slot.reply.is_some())
     }
 
-    /// Adds a slot and returns its number.
-    pub fn add_slot(&mut self, label: Label, requested_at: Option<Instant>) -> u64 {
+    /// Adds a slot and returns its number. `request` is `None` if the codec makes the reply.
+    pub fn add_slot(
+        &mut self,
+        request: Option<&Request>,
+        label: Label,
+        requested_at: Option<Instant>,
+    ) -> u64 {
+        let (mut values, mut has_names) = (0, false);
+        if let Some(Request::Run { batch, .. }) = request {
+            for command in batch.commands.iter().flat_map(Command::steps) {
+                values += match command {
+                    // Changes of subscriptions have short replies, and have to share a commit.
+                    Command::Call(call) if subscriptions::is_change(call) => 0,
+                    Command::Get(_) | Command::Peek { .. } => 1,
+                    Command::Operation(_) | Command::Call(_) => 1,
+                    Command::Many(many) if many.verb() == Verb::Get => many.count(),
+                    _ => 0,
+                };
+                has_names |= matches!(command, Command::Scan { .. } | Command::ScanKind { .. });
+            }
+        }
+        // Names of keys may be long, and their number isn't known in advance. So no other request
+        // of this client is decoded until such a reply is known.
+        let bytes = if has_names { usize::MAX } else { values.saturating_mul(self.value_bytes) };
+        let bytes = bytes.min(self.max_reply_bytes);
+        self.expected_bytes += bytes;
         self.unanswered += 1;
-        self.slots.push_back(Slot { reply: None, bytes: 0, requested_at, label });
+        self.slots.push_back(Slot { reply: None, values, bytes, requested_at, label });
         self.last_number()
     }
 
@@ -111,10 +156,14 @@ impl ReplyQueue {
         };
         let index = usize::try_from(number - self.first_number).expect("slots are in memory");
         let slot = &mut self.slots[index];
-        slot.bytes = bytes;
+        self.expected_bytes -= std::mem::replace(&mut slot.bytes, bytes);
         self.bytes += bytes;
         slot.reply = Some(reply);
         self.unanswered -= 1;
+        if let Some(each) = bytes.checked_div(slot.values) {
+            let decayed = self.value_bytes - self.value_bytes / 16;
+            self.value_bytes = each.max(decayed).max(MIN_VALUE_BYTES);
+        }
     }
 
     /// Adds the parts of a message behind all replies, or before the last if that is missing and may
@@ -163,7 +212,13 @@ impl ReplyQueue {
                 self.pushed.shrink_to(KEPT_SLOTS);
             }
             let reply = Some(SlotReply::Encoded(message));
-            return Some(Slot { reply, bytes: 0, requested_at: None, label: Label::default() });
+            return Some(Slot {
+                reply,
+                values: 0,
+                bytes: 0,
+                requested_at: None,
+                label: Label::default(),
+            });
         }
         let slot = self.slots.pop_front_if(|slot| slot.reply.is_some())?;
         self.first_number += 1;
@@ -181,7 +236,7 @@ mod tests {
 
     fn with_slots(count: usize) -> ReplyQueue {
         let mut queue = ReplyQueue::new(1000);
-        (0..count).for_each(|_| _ = queue.add_slot(Label::default(), None));
+        (0..count).for_each(|_| _ = queue.add_slot(None, Label::default(), None));
         queue
     }
 
@@ -210,7 +265,7 @@ mod tests {
         let queue = &mut with_slots(1);
         answer(queue, 0);
         queue.postpone_pushed();
-        queue.add_slot(Label::default(), None);
+        queue.add_slot(None, Label::default(), None);
         queue.push_before(0, [&"a".into(), &Bytes::new()]);
         assert_eq!(answer(queue, 1), "1a");
     }

@@ -82,15 +82,16 @@ fn all_received_requests_are_read_before_the_first_reply_is_written() {
 /// Otherwise one client that requests a large value a thousand times, and reads no reply, could
 /// fill the buffers that all clients share.
 #[test]
-fn reads_without_a_turn_are_executed_no_faster_than_their_replies_are_read() {
-    let mut server = leader(1, (1 << 20) - 1);
-    let client = server.connect("GET 0\n".repeat(500));
-    for _ in 0..500 {
+fn a_pipeline_is_executed_no_faster_than_its_replies_are_read() {
+    let mut server = Server::start();
+    server.set("k", (1 << 20) - 1);
+    let client = server.connect("GET k\n".repeat(500));
+    for read in 0..500 {
         server.settle();
-        let buffered_bytes = server.frontend.common().buffered_bytes;
-        assert!(buffered_bytes < 4 << 20, "{buffered_bytes} bytes wait");
+        assert!(server.executed - read <= 4, "{} executed, {read} read", server.executed);
         assert_eq!(client.read().len(), 1 << 20);
     }
+    assert_eq!(server.executed, 500);
 }
 
 /// Otherwise thousands of commands without a reply, such as COMMAND, could run in one turn and
@@ -248,4 +249,15 @@ fn ping_tells_whether_the_node_can_serve() {
             assert!(reply.starts_with(expected) && reply.ends_with("\r\n"), "{reply:?}");
         }
     }
+}
+
+#[test]
+fn an_operation_is_expected_to_return_a_value() {
+    let [gets, operations] = ["GET k\r\n", "INCREX k\r\n"].map(|request| {
+        let mut server = Server::start();
+        server.connect_resp().write(request.repeat(100));
+        server.poll();
+        server.take_requests().len()
+    });
+    assert_eq!(operations, gets);
 }

@@ -132,8 +132,6 @@ impl Fsm {
                 (Some(offsets_between(*from, *to, sizes.of_string(key)).len()), 0)
             }
             Command::Many(many) if many.verb() == Verb::Get => (Some(sizes.of_strings(many)), 0),
-            // Names may be long, and their number isn't known in advance.
-            Command::Scan { .. } | Command::ScanKind { .. } => (Some(HUGE_BYTES), 0),
             Command::Rename { from, .. } | Command::Copy { from, .. } => (None, sizes.of_key(from)),
             Command::Call(call) if call.is_script() => {
                 let bytes = sizes.of_keys(call.named_keys()).clamp(SCRIPT_BYTES.0, SCRIPT_BYTES.1);

@@ -5,7 +5,7 @@ use crate::support::resp_client::RespClient;
 
 const VALUE_BYTES: usize = 1 << 20;
 
-/// Makes small reads, which must not let the node expect small replies. Then sends 100 MiB of reads
+/// Makes small reads, after which the front end expects small replies. Then sends 100 MiB of reads
 /// between two writes, before it takes any reply. The connection may leave 48 MiB untaken.
 pub fn check_pipeline(client: &mut RespClient, read: &str) {
     client.ask(&["CONFIG", "SET", "client-output-buffer-limit", "normal 48mb 0 0"]);
