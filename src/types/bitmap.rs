@@ -8,6 +8,7 @@
 
 mod bits;
 mod combine;
+mod search;
 
 use std::ops::Range;
 
@@ -123,8 +124,7 @@ fn bitcount(words: &Words, data: &Data) -> Outcome {
     let (unit, bits) = (parse_unit(words, 4)?, Bits::open(data, &words[1])?);
     let range = if stop < start && start < 0 { 0..0 } else { bit_range(&bits, start, stop, unit) };
     data.spend_bytes(range.len() / 8)?;
-    let ones = |piece: Vec<u8>| piece.into_iter().map(u8::count_ones).sum::<u32>() as usize;
-    Ok(count(bits.matches(range, true).map(|(_, piece)| ones(piece)).sum::<usize>()))
+    Ok(count(bits.pieces(range).map(|piece| piece.count_ones()).sum::<usize>()))
 }
 
 fn bitpos(words: &Words, data: &Data) -> Outcome {
@@ -137,10 +137,10 @@ fn bitpos(words: &Words, data: &Data) -> Outcome {
     let (start, unit, stop) = (optional(3)?, parse_unit(words, 5)?, optional(4)?);
     let bits = Bits::open(data, &words[1])?;
     let range = bit_range(&bits, start.unwrap_or(0), stop.unwrap_or(-1), unit);
-    for (offset, piece) in bits.matches(range.clone(), bit) {
-        data.spend_bytes(piece.len())?;
-        if let Some(at) = piece.iter().position(|&byte| byte != 0) {
-            return Ok(count(offset + at * 8 + piece[at].leading_zeros() as usize));
+    for piece in bits.pieces(range.clone()) {
+        data.spend_bytes(piece.bytes.len())?;
+        if let Some(offset) = piece.position(bit) {
+            return Ok(count(offset));
         }
     }
     let zeros_follow = data.object(&words[1])?.is_none() || (stop.is_none() && !range.is_empty());

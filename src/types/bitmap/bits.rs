@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::search::Piece;
 use crate::collection::{CHUNK_BYTES, Kind, Rows, chunk_name, joined_len};
 use crate::types::base::answer::Failure;
 use crate::types::base::data::{Content, Data, Outcome};
@@ -87,19 +88,21 @@ impl Bits {
         }
     }
 
-    /// Returns a range of bits in pieces, each with the offset of its first bit. A piece is whole
-    /// bytes, in which a bit is 1 if it lies in the range and equals `bit`.
-    pub fn matches(&self, bits: Range<usize>, bit: bool) -> impl Iterator<Item = (usize, Vec<u8>)> {
+    /// Returns a range of the stored bits, in one piece for each chunk.
+    pub fn pieces(&self, bits: Range<usize>) -> impl Iterator<Item = Piece<'_>> {
         const CHUNK_BITS: usize = 8 * CHUNK_BYTES;
-        let inversion = if bit { 0 } else { 0xff };
-        (bits.start / CHUNK_BITS..bits.end.div_ceil(CHUNK_BITS)).filter_map(move |number| {
-            let base = number * CHUNK_BITS;
-            let (start, end) = (bits.start.saturating_sub(base), CHUNK_BITS.min(bits.end - base));
-            let piece = self.chunk(number).get(start / 8..end.div_ceil(8))?;
-            let mut piece: Vec<u8> = piece.iter().map(|byte| byte ^ inversion).collect();
-            *piece.first_mut()? &= 0xff >> (start % 8);
-            *piece.last_mut()? &= 0xff << (end.next_multiple_of(8) - end);
-            Some((base + start / 8 * 8, piece))
+        debug_assert!(self.changed.is_empty(), "only a read looks at pieces");
+        let numbers = bits.start / CHUNK_BITS..bits.end.div_ceil(CHUNK_BITS);
+        let (whole, rows) = match &self.stored {
+            Content::String(bytes) => (&bytes[..], None),
+            Content::Rows(_, rows) => (&[][..], Some(rows.range(numbers.clone()))),
+        };
+        let of_rows = rows.into_iter().flatten().map(|row| row.value);
+        let chunks = whole.chunks(CHUNK_BYTES).skip(numbers.start).chain(of_rows);
+        numbers.zip(chunks).filter_map(move |(number, chunk)| {
+            let offset = number * CHUNK_BITS;
+            let within = bits.start.saturating_sub(offset)..CHUNK_BITS.min(bits.end - offset);
+            Piece::new(chunk, offset, within)
         })
     }
 
