@@ -58,6 +58,9 @@ const SPARSE_BYTES: usize = 3000;
 /// Visiting all registers takes about as long as this many rows.
 const SKETCH_ROWS: usize = 32;
 
+/// The number of registers with each value.
+type Histogram = [u32; 64];
+
 enum Sketch<'a> {
     /// The index and the value of each register that isn't 0, in order.
     Sparse(Vec<(u16, u8)>),
@@ -109,18 +112,36 @@ impl<'a> Sketch<'a> {
 
     /// Raises each of `all` to the register with its index.
     fn merge_into(&self, all: &mut [u8; REGISTERS]) {
-        let mut raise = |index: usize, value: u8| all[index] = value.max(all[index]);
         match self {
-            Self::Sparse(registers) => registers.iter().for_each(|it| raise(it.0.into(), it.1)),
+            Self::Sparse(registers) => {
+                for &(index, value) in registers {
+                    all[usize::from(index)] = value.max(all[usize::from(index)]);
+                }
+            }
             Self::Dense(bytes) => {
-                let values = bytes.as_chunks().0.iter().copied().flat_map(unpack);
-                values.enumerate().for_each(|(index, value)| raise(index, value));
+                // In a loop of its own, the comparison can use vector instructions.
+                let mut own = [[0; 4]; REGISTERS / 4];
+                own.iter_mut().zip(bytes.as_chunks().0).for_each(|(to, &from)| *to = unpack(from));
+                all.iter_mut().zip(own.as_flattened()).for_each(|(to, &own)| *to = own.max(*to));
             }
         }
     }
 
     fn dense(all: &[u8; REGISTERS]) -> Self {
-        Self::Dense(all.as_chunks().0.iter().copied().flat_map(pack).collect())
+        let groups: Vec<[u8; 3]> = all.as_chunks().0.iter().copied().map(pack).collect();
+        Self::Dense(groups.into_flattened().into())
+    }
+
+    fn histogram(&self) -> Histogram {
+        match self {
+            Self::Sparse(registers) => {
+                let mut histogram = [0; 64];
+                histogram[0] = (REGISTERS - registers.len()) as u32;
+                registers.iter().for_each(|&(_, value)| histogram[usize::from(value)] += 1);
+                histogram
+            }
+            Self::Dense(bytes) => histogram_of(bytes.as_chunks().0.iter().copied().map(unpack)),
+        }
     }
 
     /// Makes the string, whose cached count is stale.
@@ -145,11 +166,25 @@ impl<'a> Sketch<'a> {
 
 /// Three bytes of a dense sketch hold four registers.
 fn unpack([a, b, c]: [u8; 3]) -> [u8; 4] {
-    [a & 63, (a >> 6 | b << 2) & 63, (b >> 4 | c << 4) & 63, c >> 2]
+    let bits = u32::from_le_bytes([a, b, c, 0]);
+    let register = |place: u32| (bits >> (6 * place) & 63) << (8 * place);
+    (register(0) | register(1) | register(2) | register(3)).to_le_bytes()
 }
 
 fn pack([a, b, c, d]: [u8; 4]) -> [u8; 3] {
     [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]
+}
+
+/// Counts registers that come in groups of four.
+fn histogram_of(groups: impl Iterator<Item = [u8; 4]>) -> Histogram {
+    // Most registers are equal. With a single table, each addition would wait for the one before.
+    let mut tables = [[0; 64]; 4];
+    for group in groups {
+        for (table, value) in tables.iter_mut().zip(group) {
+            table[usize::from(value & 63)] += 1;
+        }
+    }
+    std::array::from_fn(|value| tables.iter().map(|table| table[value]).sum())
 }
 
 /// Returns `None` unless the runs cover exactly all registers.
@@ -204,7 +239,6 @@ fn pfadd(words: &Words, data: &mut Data) -> Outcome {
 
 /// The highest registers of all keys of a call, and whether one of the sketches is dense.
 fn union(words: &Words, data: &Data) -> Outcome<([u8; REGISTERS], bool)> {
-    data.spend(words.len() * SKETCH_ROWS)?;
     let (mut all, mut is_dense) = ([0; REGISTERS], false);
     for key in words.from(1) {
         let sketch = Sketch::open(data, key)?;
@@ -215,6 +249,7 @@ fn union(words: &Words, data: &Data) -> Outcome<([u8; REGISTERS], bool)> {
 }
 
 fn pfmerge(words: &Words, data: &mut Data) -> Outcome {
+    data.spend(words.len() * SKETCH_ROWS)?;
     let sketch = match union(words, data)? {
         (all, true) => Sketch::dense(&all),
         (all, false) => Sketch::Sparse((0..).zip(all).filter(|&(_, value)| value > 0).collect()),
@@ -226,8 +261,11 @@ fn pfmerge(words: &Words, data: &mut Data) -> Outcome {
 /// This is Otmar Ertl's improved estimator, which Redis uses too. It needs only operations that all
 /// platforms round alike. The count isn't cached, because that would make the call a write.
 fn pfcount(words: &Words, data: &Data) -> Outcome {
-    let mut histogram = [0u32; 64];
-    union(words, data)?.0.iter().for_each(|&value| histogram[usize::from(value)] += 1);
+    data.spend(words.len() * SKETCH_ROWS)?;
+    let histogram = match words.len() {
+        2 => Sketch::open(data, &words[1])?.histogram(),
+        _ => histogram_of(union(words, data)?.0.as_chunks().0.iter().copied()),
+    };
     let (histogram, m) = (histogram.map(f64::from), REGISTERS as f64);
     let full = m * tau(1.0 - histogram[REST_BITS + 1] / m);
     let used =
