@@ -11,8 +11,10 @@ use std::ops::Range;
 
 use super::row::{Name, Row, split_head};
 
-/// A leaf has at most this size, or else a single row.
-pub const LEAF_BYTES: usize = 4096;
+/// A leaf has at most this size, or else a single row. It has room for two chunks of a string.
+pub const LEAF_BYTES: usize = 2176;
+
+const CACHE_LINE_BYTES: usize = 64;
 
 const OFFSET_BYTES: usize = 2;
 
@@ -75,6 +77,14 @@ impl Leaf {
 
     pub fn rows(&self) -> impl Iterator<Item = Row<'_>> {
         (0..self.len()).map(|at| self.row(at))
+    }
+
+    /// Loads the leaf into the processor's cache. Unlike the steps of a search, these loads don't wait
+    /// for each other.
+    #[inline]
+    pub fn prefetch(&self) {
+        let lines = self.0.iter().take(LEAF_BYTES).step_by(CACHE_LINE_BYTES);
+        std::hint::black_box(lines.fold(0, |sum, byte| sum ^ byte));
     }
 
     /// The positions of the rows with this name: one, or none at the place where it belongs.

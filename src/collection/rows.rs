@@ -166,10 +166,15 @@ impl Rows {
     /// Removes the rows of these ranks. `also` gets each name, and may remove rows that belong to
     /// it, as long as they lie outside of the range.
     pub fn remove_range(&mut self, ranks: Range<usize>, mut also: impl FnMut(&mut Self, Name)) {
-        let owned = |Row { name, .. }| (name.section, name.number, name.bytes.to_vec());
-        for (section, number, bytes) in self.range(ranks).map(owned).collect::<Vec<_>>() {
-            self.remove(Name::new(section, number, &bytes));
-            also(self, Name::new(section, number, &bytes));
+        let mut heads = Vec::new();
+        let mut bytes = Vec::new();
+        for Row { name, .. } in self.range(ranks.clone()) {
+            heads.push((name.section, name.number, bytes.len()..bytes.len() + name.bytes.len()));
+            bytes.extend_from_slice(name.bytes);
+        }
+        self.cut(ranks);
+        for (section, number, place) in heads {
+            also(self, Name::new(section, number, &bytes[place]));
         }
     }
 
@@ -182,8 +187,10 @@ impl Rows {
         if count == 0 {
             return;
         }
-        if self.totals.is_some() {
-            rows.for_each(|row| removed.add(row));
+        match self.totals {
+            Some(totals) if count == self.len => removed = totals,
+            Some(_) => rows.for_each(|row| removed.add(row)),
+            None => {}
         }
         cut(&mut self.root, ranks.start..ranks.start + count);
         self.len -= count;

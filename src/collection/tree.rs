@@ -9,11 +9,54 @@ use super::row::{Name, Row};
 /// The maximum number of children of an inner node.
 const FANOUT: usize = 64;
 
+const PREFIXES_PER_CACHE_LINE: usize = 8;
+
 /// Invariants: all leaves have the same depth, and only a root can be empty.
 #[derive(Debug, Clone)]
 pub enum Node {
     Leaf(Leaf),
-    Inner(Vec<Child>),
+    Inner(Inner),
+}
+
+#[derive(Debug, Clone)]
+pub struct Inner {
+    children: Vec<Child>,
+    /// The [`prefix_of`] the separator of each child but the first. A search mostly needs only these,
+    /// which take a sixth of the memory of the children.
+    prefixes: Box<[u64]>,
+}
+
+/// The first 64 bits of a name. A higher name has no lower prefix.
+fn prefix_of(name: Name) -> u64 {
+    u64::from(name.section) << 60 | name.number >> 4
+}
+
+impl Inner {
+    fn new(children: Vec<Child>) -> Self {
+        let mut inner = Self { children, prefixes: Box::default() };
+        inner.update_prefixes();
+        inner
+    }
+
+    /// This has to follow each change of the list of children.
+    fn update_prefixes(&mut self) {
+        let later = self.children.iter().skip(1);
+        self.prefixes = later.map(|child| prefix_of(child.low.name())).collect();
+    }
+
+    /// The child in which a name belongs.
+    fn child_for(&self, name: Name) -> usize {
+        debug_assert_eq!(self.prefixes.len() + 1, self.children.len());
+        let prefix = prefix_of(name);
+        // The loads of the first count don't wait for each other, as those of a binary search would.
+        let lines = self.prefixes.iter().step_by(PREFIXES_PER_CACHE_LINE);
+        let lower_lines = lines.filter(|&&other| other < prefix).count();
+        let start = lower_lines.saturating_sub(1) * PREFIXES_PER_CACHE_LINE;
+        let line = self.prefixes[start..].iter().take(PREFIXES_PER_CACHE_LINE);
+        let lower = start + line.filter(|&&other| other < prefix).count();
+        let tied = self.prefixes[lower..].iter().take_while(|&&other| other == prefix).count();
+        lower + self.children[lower + 1..][..tied].partition_point(|child| child.low.name() <= name)
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -30,6 +73,10 @@ pub struct Child {
 struct Separator(u8, u64, Box<[u8]>);
 
 impl Separator {
+    fn name(&self) -> Name<'_> {
+        Name::new(self.0, self.1, &self.2)
+    }
+
     /// The shortest name above `before` that isn't above `after`.
     fn between(before: Name, after: Name) -> Self {
         let common = before.bytes.iter().zip(after.bytes).take_while(|(a, b)| a == b).count();
@@ -46,6 +93,15 @@ impl Child {
     fn new(low: Separator, node: Arc<Node>) -> Self {
         Self { low, rows: node.len(), node }
     }
+
+    /// Returns the node for a search. If it is a leaf, it is first loaded into the processor's cache.
+    #[inline]
+    fn load(&self) -> &Node {
+        if let Node::Leaf(leaf) = &*self.node {
+            leaf.prefetch();
+        }
+        &self.node
+    }
 }
 
 /// A write of one row, and what it has found.
@@ -57,28 +113,25 @@ pub struct Edit<'a> {
     pub old: Option<(u64, u64)>,
 }
 
-/// The child in which a name belongs.
-fn child_for(children: &[Child], name: Name) -> usize {
-    children[1..].partition_point(|Child { low, .. }| Name::new(low.0, low.1, &low.2) <= name)
-}
-
 impl Node {
     pub fn len(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.len(),
-            Self::Inner(children) => children.iter().map(|child| child.rows).sum(),
+            Self::Inner(inner) => inner.children.iter().map(|child| child.rows).sum(),
         }
     }
 
     /// The leaf in which a name belongs. `skip` gets the sizes of the subtrees before it.
     pub fn leaf_for(&self, name: Name, mut skip: impl FnMut(usize)) -> &Leaf {
-        match self {
-            Self::Leaf(leaf) => leaf,
-            Self::Inner(children) => {
-                let at = child_for(children, name);
-                children[..at].iter().for_each(|child| skip(child.rows));
-                children[at].node.leaf_for(name, skip)
-            }
+        let mut node = self;
+        loop {
+            let inner = match node {
+                Self::Leaf(leaf) => return leaf,
+                Self::Inner(inner) => inner,
+            };
+            let at = inner.child_for(name);
+            inner.children[..at].iter().for_each(|child| skip(child.rows));
+            node = inner.children[at].load();
         }
     }
 
@@ -88,7 +141,7 @@ impl Node {
         loop {
             let mut children = match node {
                 Self::Leaf(leaf) => return (leaf, first),
-                Self::Inner(children) => &children[..],
+                Self::Inner(inner) => &inner.children[..],
             };
             while first + children[0].rows <= rank {
                 (first, children) = (first + children[0].rows, &children[1..]);
@@ -101,7 +154,7 @@ impl Node {
     fn fill(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.0.len(),
-            Self::Inner(children) => children.len() * (LEAF_BYTES / FANOUT),
+            Self::Inner(inner) => inner.children.len() * (LEAF_BYTES / FANOUT),
         }
     }
 }
@@ -112,18 +165,21 @@ impl Edit<'_> {
         let mut children = self.descend(root);
         if !children.is_empty() {
             children.insert(0, Child::new(Separator::default(), Arc::clone(root)));
-            *root = Arc::new(Node::Inner(children));
+            *root = Arc::new(Node::Inner(Inner::new(children)));
         }
         shorten(root);
     }
 
     /// Writes the row below a node. Returns the siblings that were split off, if any.
     fn descend(&mut self, node: &mut Arc<Node>) -> Vec<Child> {
-        let children = match Arc::make_mut(node) {
+        let inner = match Arc::make_mut(node) {
             Node::Leaf(leaf) => return self.write(leaf),
-            Node::Inner(children) => children,
+            Node::Inner(inner) => inner,
         };
-        let at = child_for(children, self.name);
+        let at = inner.child_for(self.name);
+        let children = &mut inner.children;
+        let count_before = children.len();
+        children[at].load();
         let siblings = self.descend(&mut children[at].node);
         let moved: usize = siblings.iter().map(|sibling| sibling.rows).sum();
         children[at].rows += usize::from(self.value.is_some());
@@ -135,12 +191,18 @@ impl Edit<'_> {
         } else if self.old.is_some() {
             mend(children, at);
         }
-        if children.len() <= FANOUT {
+        if moved == 0 && children.len() == count_before {
             return Vec::new();
         }
-        let upper = children.split_off(FANOUT / 2);
-        children.shrink_to_fit();
-        vec![Child::new(upper[0].low.clone(), Arc::new(Node::Inner(upper)))]
+        let mut split_off = Vec::new();
+        if children.len() > FANOUT {
+            let upper = children.split_off(FANOUT / 2);
+            children.shrink_to_fit();
+            let low = upper[0].low.clone();
+            split_off.push(Child::new(low, Arc::new(Node::Inner(Inner::new(upper)))));
+        }
+        inner.update_prefixes();
+        split_off
     }
 
     fn write(&mut self, leaf: &mut Leaf) -> Vec<Child> {
@@ -163,8 +225,8 @@ impl Edit<'_> {
 
 /// Removes the levels at the root that have only one child.
 fn shorten(root: &mut Arc<Node>) {
-    while let Node::Inner(children) = &**root
-        && let [only] = &children[..]
+    while let Node::Inner(inner) = &**root
+        && let [only] = &inner.children[..]
     {
         *root = Arc::clone(&only.node);
     }
@@ -182,8 +244,8 @@ pub fn cut(root: &mut Arc<Node>, ranks: Range<usize>) {
 
 /// Does that below a node which keeps some of its rows.
 fn cut_below(node: &mut Arc<Node>, ranks: Range<usize>) {
-    let children = match Arc::make_mut(node) {
-        Node::Inner(children) => children,
+    let inner = match Arc::make_mut(node) {
+        Node::Inner(inner) => inner,
         Node::Leaf(leaf) => {
             let has_fitted = leaf.splice(ranks, None);
             debug_assert!(has_fitted, "a leaf that shrinks has room");
@@ -194,7 +256,7 @@ fn cut_below(node: &mut Arc<Node>, ranks: Range<usize>) {
     let mut thinned = Vec::new();
     let mut first = 0;
     let mut kept = 0;
-    children.retain_mut(|child| {
+    inner.children.retain_mut(|child| {
         let own = first..first + child.rows;
         first = own.end;
         let lost = ranks.start.max(own.start)..ranks.end.min(own.end);
@@ -211,8 +273,9 @@ fn cut_below(node: &mut Arc<Node>, ranks: Range<usize>) {
     });
     // A merge moves only the later children, so the positions of the earlier ones stay valid.
     for at in thinned.into_iter().rev() {
-        mend(children, at);
+        mend(&mut inner.children, at);
     }
+    inner.update_prefixes();
 }
 
 /// Spreads the rows of a full leaf and a new row over several leaves.
@@ -264,9 +327,9 @@ fn mend(children: &mut Vec<Child>, at: usize) {
             Node::Leaf(Leaf::of(&a.rows().chain(b.rows()).collect::<Vec<_>>()))
         }
         (Node::Inner(a), Node::Inner(b)) => {
-            let mut both = [&a[..], b].concat();
-            both[a.len()].low = right.low;
-            Node::Inner(both)
+            let mut both = [&a.children[..], &b.children].concat();
+            both[a.children.len()].low = right.low;
+            Node::Inner(Inner::new(both))
         }
         _ => unreachable!("all leaves have the same depth"),
     });
@@ -281,8 +344,8 @@ impl Garbage {
     pub fn free_some(&mut self, nodes: usize) -> bool {
         for _ in 0..nodes {
             let Some(node) = self.0.pop() else { break };
-            if let Some(Node::Inner(children)) = Arc::into_inner(node) {
-                self.0.extend(children.into_iter().map(|child| child.node));
+            if let Some(Node::Inner(inner)) = Arc::into_inner(node) {
+                self.0.extend(inner.children.into_iter().map(|child| child.node));
             }
         }
         !self.0.is_empty()

@@ -293,8 +293,14 @@ fn remove_ranks(data: &mut Data, key: &[u8], ranks: Range<usize>) -> Outcome<()>
     let set = data.get(key, SortedSet)?;
     slice(set, ranks.clone()).try_for_each(|(member, _)| spend_member(data, member))?;
     let rows = len(set) + ranks.start..len(set) + ranks.end;
-    if !rows.is_empty() {
-        let set = data.edit(key, SortedSet);
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let set = data.edit(key, SortedSet);
+    if 2 * rows.len() == set.len() {
+        // No member is left, so none has to be looked up.
+        set.cut(0..set.len());
+    } else {
         set.remove_range(rows, |set, name| _ = set.remove(Name::member(name.bytes)));
     }
     Ok(())
