@@ -1,21 +1,24 @@
 //! The index of deadlines: the keys of a database that have one, ordered by deadline.
 //!
-//! It is a sorted array, split into chunks of at most [`CHUNK_ENTRIES`], and takes about 22 bytes
-//! per key. An entry holds the key's hash instead of its name. The hash leads to a leaf of the hash
+//! It is a sorted array, split into chunks of at most [`CHUNK_ENTRIES`], which form groups. It takes
+//! about 22 bytes per key. An entry holds the key's hash instead of its name. The hash leads to a leaf of the hash
 //! table, and the deadline identifies the key there. If several keys have the same hash and
 //! deadline, there are as many equal entries.
 //!
-//! To count the expired keys, only the lengths of the chunks are added. So this is fast even if
+//! To count the expired keys, only the counts of groups and chunks are added. So this is fast even if
 //! many keys expire at the same time.
 
+mod parts;
+
+use self::parts::{Chunk, Level, Part};
 use super::key_hash::KeyHash;
 
 /// How many times a random entry is drawn, because the drawn position may be beyond the end of its
-/// chunk.
-const MAX_DRAWS: usize = 16;
+/// group or chunk.
+const MAX_DRAWS: usize = 32;
 
 /// The maximum number of entries in a chunk.
-pub const CHUNK_ENTRIES: usize = 512;
+pub const CHUNK_ENTRIES: usize = 64;
 
 /// The deadline of a key. Keys are removed in the order of their entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,121 +29,77 @@ pub struct ExpiryEntry {
     pub key_hash: KeyHash,
 }
 
+impl ExpiryEntry {
+    /// A number with the same order, which is compared without a branch.
+    fn order(self) -> u128 {
+        u128::from(self.deadline_ms) << 64 | u128::from(self.key_hash.bits())
+    }
+}
+
 /// The index of deadlines.
-///
-/// Invariants: the entries of all chunks together are sorted, no chunk is empty, and none has more
-/// than [`CHUNK_ENTRIES`]. `count` is the number of all entries.
 #[derive(Debug, Default)]
 pub struct ExpiryIndex {
-    chunks: Vec<Vec<ExpiryEntry>>,
-    count: usize,
+    groups: Level<Level<Chunk>>,
 }
 
 impl ExpiryIndex {
     /// Adds a key.
     pub fn insert(&mut self, entry: ExpiryEntry) {
-        self.count += 1;
-        let Some(mut at) = self.find_chunk(entry) else {
-            self.chunks.push(vec![entry]);
-            return;
-        };
-        if self.chunks[at].len() == CHUNK_ENTRIES {
-            at += self.split(at, entry);
-        }
-        let chunk = &mut self.chunks[at];
-        let position = chunk.partition_point(|other| *other < entry);
-        chunk.insert(position, entry);
+        self.groups.insert(entry);
     }
 
     /// Removes a key.
     pub fn remove(&mut self, entry: ExpiryEntry) {
-        let at = self.find_chunk(entry).expect("every key with a deadline has an entry");
-        let chunk = &mut self.chunks[at];
-        let position = chunk.binary_search(&entry).expect("every key with a deadline has an entry");
-        chunk.remove(position);
-        self.count -= 1;
-        if chunk.len() < CHUNK_ENTRIES / 4 {
-            self.merge(at);
-        }
+        self.groups.remove(entry);
     }
 
     /// The key that expires first.
     pub fn first(&self) -> Option<ExpiryEntry> {
-        self.chunks.first().map(|chunk| chunk[0])
+        (self.count() > 0).then(|| self.groups.first())
     }
 
     /// All entries, in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = ExpiryEntry> {
-        self.chunks.iter().flatten().copied()
+        self.chunks().flat_map(|chunk| &chunk.0).copied()
+    }
+
+    fn chunks(&self) -> impl Iterator<Item = &Chunk> {
+        self.groups.parts.iter().flat_map(|group| &group.parts)
     }
 
     /// The number of keys with a deadline.
     pub fn count(&self) -> usize {
-        self.count
+        self.groups.count()
     }
 
     /// The number of keys whose deadline is not after `now_ms`.
     pub fn count_due(&self, now_ms: u64) -> usize {
-        let is_due = |entry: &ExpiryEntry| entry.deadline_ms <= now_ms;
-        let begun = self.chunks.partition_point(|chunk| is_due(&chunk[0]));
-        let Some((last, whole)) = self.chunks[..begun].split_last() else { return 0 };
-        whole.iter().map(Vec::len).sum::<usize>() + last.partition_point(is_due)
+        self.groups.count_due(now_ms)
     }
 
     /// Returns a random entry if `number` is random. All entries are about equally likely.
-    pub fn choose(&self, number: u64) -> Option<ExpiryEntry> {
-        let mut left = number;
+    pub fn choose(&self, mut number: u64) -> Option<ExpiryEntry> {
+        let groups = &self.groups.parts;
         for _ in 0..MAX_DRAWS {
-            let [chunk, position] = [left >> 32, left & 0xffff_ffff].map(|part| part as usize);
-            let chunk = &self.chunks[chunk.checked_rem(self.chunks.len())?];
-            // The position may be beyond the end of the chunk, so a chunk that is half full is
-            // selected half as often.
-            if let Some(&entry) = chunk.get(position % CHUNK_ENTRIES) {
-                return Some(entry);
+            let [high, low] = [number >> 40, number >> 16].map(|part| part as usize & 0xff_ffff);
+            let drawn = match &groups[..] {
+                [] => return None,
+                // Nearly all positions of a small index are empty, so none of those is drawn.
+                [only] if only.width() == 1 => return Some(only.parts[0].0[low % only.count()]),
+                [only] => only.parts[high % only.width()].draw(low),
+                _ => groups[high % groups.len()].draw(low),
+            };
+            if drawn.is_some() {
+                return drawn;
             }
-            left = left.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         }
         self.first()
     }
 
-    /// Frees a chunk. Returns `false` if there is none.
+    /// Frees a group of chunks. Returns `false` if there is none.
     pub fn free_some(&mut self) -> bool {
-        let chunk = self.chunks.pop();
-        self.count -= chunk.as_ref().map_or(0, Vec::len);
-        chunk.is_some()
-    }
-
-    /// The last chunk that begins with `entry` or an earlier one, or else the first chunk.
-    fn find_chunk(&self, entry: ExpiryEntry) -> Option<usize> {
-        let after = self.chunks.partition_point(|chunk| chunk[0] <= entry);
-        if self.chunks.is_empty() { None } else { Some(after.saturating_sub(1)) }
-    }
-
-    /// Splits a full chunk. Returns 1 if `entry` belongs to the new chunk, which comes after it,
-    /// else 0. Deadlines often arrive in rising order, because many keys get the same TTL. They
-    /// fill the last chunk, so that one is split near its end, which leaves the first part almost
-    /// full.
-    fn split(&mut self, at: usize, entry: ExpiryEntry) -> usize {
-        let is_last = at + 1 == self.chunks.len();
-        let keep = if is_last { CHUNK_ENTRIES * 7 / 8 } else { CHUNK_ENTRIES / 2 };
-        let chunk = &mut self.chunks[at];
-        let next = chunk.split_off(keep);
-        let goes_into_next = next[0] <= entry;
-        self.chunks.insert(at + 1, next);
-        usize::from(goes_into_next)
-    }
-
-    /// Merges a chunk that has become short with the next one, if both together are at most half
-    /// full. An empty chunk is removed.
-    fn merge(&mut self, at: usize) {
-        let length = self.chunks[at].len();
-        let next_length = self.chunks.get(at + 1).map_or(CHUNK_ENTRIES, Vec::len);
-        if length == 0 {
-            self.chunks.remove(at);
-        } else if length + next_length <= CHUNK_ENTRIES / 2 {
-            let next = self.chunks.remove(at + 1);
-            self.chunks[at].extend(next);
-        }
+        self.groups.pop().is_some()
     }
 }
 
@@ -156,8 +115,8 @@ mod tests {
     }
 
     fn flat(expiry: &ExpiryIndex) -> Vec<ExpiryEntry> {
-        assert!(expiry.chunks.iter().all(|c| !c.is_empty() && c.len() <= CHUNK_ENTRIES));
-        expiry.chunks.concat()
+        assert!(expiry.chunks().all(|chunk| (1..=CHUNK_ENTRIES).contains(&chunk.0.capacity())));
+        expiry.iter().collect()
     }
 
     #[test]
@@ -190,13 +149,34 @@ mod tests {
     #[test]
     fn rising_deadlines_leave_chunks_almost_full() {
         let mut expiry = ExpiryIndex::default();
-        for ms in 0..100 * CHUNK_ENTRIES as u64 {
+        for ms in 0..1000 * CHUNK_ENTRIES as u64 {
             expiry.insert(due(ms, ms));
         }
-        assert!(expiry.chunks.len() <= 115, "{}", expiry.chunks.len());
+        assert!(expiry.chunks().count() <= 1150, "{}", expiry.chunks().count());
         while let Some(first) = expiry.first() {
             expiry.remove(first);
         }
-        assert!(expiry.chunks.is_empty());
+        assert!(expiry.groups.parts.is_empty());
+    }
+
+    #[test]
+    fn groups_are_split_and_merged_and_give_all_entries_a_chance() {
+        let (mut expiry, mut rng) = (ExpiryIndex::default(), SmallRng::seed_from_u64(1));
+        let mut all = Vec::from_iter((0..50_000).map(|i| due(rng.random_range(0..1000), i % 30)));
+        all.iter().for_each(|&entry| expiry.insert(entry));
+        assert!(expiry.groups.parts.len() > 5);
+        for kept in [50_000, 20_000, 3000, 200, 3] {
+            all.drain(kept..).for_each(|entry| expiry.remove(entry));
+            let mut sorted = all.clone();
+            sorted.sort();
+            assert_eq!(flat(&expiry), sorted);
+            let middle = sorted[kept / 2].deadline_ms;
+            let due = sorted.partition_point(|entry| entry.deadline_ms <= middle);
+            assert_eq!((expiry.count(), expiry.count_due(middle)), (kept, due));
+            let draws = (0..10_000).map(|_| expiry.choose(rng.random()).unwrap());
+            let early = draws.filter(|entry| entry.deadline_ms <= middle).count();
+            assert!(early.abs_diff(10_000 * due / kept) < 300, "{early} for {due} of {kept}");
+        }
+        assert!(expiry.groups.parts.len() <= 3);
     }
 }
