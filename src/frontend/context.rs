@@ -456,6 +456,10 @@ impl NodeContext for Context<'_> {
         metrics.text(status, &node, is_open_metrics)
     }
 
+    fn purge_memory(&mut self) {
+        self.shared.is_purge_due.store(true, Relaxed);
+    }
+
     fn reset_counts(&mut self) {
         let counts = self.host.counts();
         self.visit_all(|common| {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use parking_lot::Mutex;
@@ -58,6 +58,8 @@ pub struct Shared {
     pub durations: Durations,
     /// Asks the system for the room on the disk.
     pub(crate) disk_space: OnceLock<Box<dyn Fn() -> Option<DiskSpace> + Send + Sync>>,
+    /// Whether a client has sent MEMORY PURGE, and the node hasn't begun to return memory since.
+    pub(crate) is_purge_due: AtomicBool,
     pub(super) slow_log: Mutex<SlowLog>,
     pub(super) denials: Mutex<DenialLog>,
     ignored_settings: Mutex<BTreeMap<&'static str, String>>,
@@ -84,6 +86,7 @@ impl Shared {
             named: NamedClients::default(),
             durations: Durations::default(),
             disk_space: OnceLock::new(),
+            is_purge_due: false.into(),
             slow_log: Mutex::default(),
             denials: Mutex::default(),
             ignored_settings: Mutex::default(),

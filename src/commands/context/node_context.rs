@@ -408,6 +408,9 @@ pub trait NodeContext {
 
     /// Resets the counters of INFO.
     fn reset_counts(&mut self) {}
+
+    /// Asks the node to return its unused memory to the system soon.
+    fn purge_memory(&mut self) {}
 }
 
 /// The context of a codec that no node serves, as in tests.

@@ -48,9 +48,12 @@ commands! {
     "MEMORY MALLOC-STATS"
     "memory|malloc-stats" 2 [LOCAL NO_SCRIPT] [] =>
         |call| call.reply(|out| out.verbatim("Stats not supported for the current allocator"));
-    /// Has no effect, because the node returns unused memory by itself.
+    /// Makes the node return its unused memory to the system, beginning within a second.
     "MEMORY PURGE"
-    "memory|purge" 2 [LOCAL NO_SCRIPT] [] => |call| call.ok();
+    "memory|purge" 2 [LOCAL NO_SCRIPT] [] => |call| {
+        call.node.purge_memory();
+        call.ok()
+    };
     /// Returns figures about the memory.
     "MEMORY STATS"
     "memory|stats" 2 [LOCAL AT_EXEC NO_SCRIPT] [] => |_| about_node(write_memory_stats);

@@ -72,7 +72,7 @@ use super::peers::{Peers, checks, client_lists, incoming, tunnels};
 use super::queues::disk_reports::Reports;
 use super::queues::inbox::Inbox;
 use super::queues::own_requests::OwnRequests;
-use super::system::{memory, os};
+use super::system::{os, unused_memory};
 use crate::frontend::{Output, Shared};
 use crate::group::{Effects, Input};
 use crate::raft::Index;
@@ -236,7 +236,7 @@ impl EventLoop {
             spawn_local(history.report(Rc::clone(&router), Arc::clone(&shared)));
         }
         spawn_local(backup_notes::run(Rc::clone(&router), Rc::clone(&own_requests)));
-        spawn_local(memory::return_unused(Rc::clone(&router)));
+        spawn_local(unused_memory::return_it(Rc::clone(&router), Arc::clone(&shared)));
         Ok(Self {
             settings: settings.clone(),
             founder,

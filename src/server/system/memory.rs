@@ -1,39 +1,10 @@
-//! Finds out how much memory the process may use, and returns unused memory to the system.
-//!
-//! By itself, the allocator of glibc only returns memory behind the last block in use. After 90 %
-//! of a million keys were deleted, a node still occupied 60 MB, and 45 MB after it had asked the
-//! allocator to return the rest. That call blocks the event loop: for 1 to 7 ms in this case, and
-//! for longer if there is more to return. So the node makes it only if it is likely to help, and
-//! never if the node is so large that the call could take a tenth of a second. A busy node waits
-//! for a quiet second, unless it holds much more than it needs.
+//! Finds out how much memory the process may use.
 
-use std::cell::RefCell;
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::sync::LazyLock;
-use std::time::Duration;
-
-use tokio::time::sleep;
 
 use super::os;
-use crate::router::Router;
-
-/// Memory that a node needs besides 5/4 of its data set: for the log, for buffers, and for free
-/// space within the data set. Only a node that occupies more tries to return memory.
-const SPARE_BYTES: u64 = 16 << 20;
-
-/// A busy node returns memory only if it occupies this much more than it needs.
-const BUSY_SURPLUS_BYTES: u64 = 128 << 20;
-
-/// A node is busy if it has used more than this share of a core: one in so many.
-const BUSY_SHARE: u32 = 10;
-
-/// A node that occupies more than this returns no memory.
-const MAX_RESIDENT_BYTES: u64 = 1 << 30;
-
-const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(32);
 
 /// The memory of the machine or, if that is less, of the container, as it was at the start.
 pub fn system_bytes() -> u64 {
@@ -127,45 +98,9 @@ fn limited_cgroups(root: &Path, groups: &str) -> Vec<LimitedCgroup> {
     files.into_iter().filter_map(limited).collect()
 }
 
-/// Returns memory for as long as the node runs, less often if the last attempt had little effect.
-pub async fn return_unused(router: Rc<RefCell<Router>>) {
-    let held_bytes = || os::resident_bytes().unwrap_or(0);
-    let used_time = || {
-        let (user, system) = os::processor_times();
-        user + system
-    };
-    let mut pause = SHORTEST_PAUSE;
-    loop {
-        let time_before = used_time();
-        sleep(pause).await;
-        let is_busy = used_time() - time_before > pause / BUSY_SHARE;
-        let used_bytes = router.borrow().group().fsm().memory_bytes();
-        let before = held_bytes();
-        if !should_return(before, used_bytes, is_busy) {
-            pause = SHORTEST_PAUSE;
-            continue;
-        }
-        os::return_free_memory();
-        let is_worth_it = held_bytes() < before / 16 * 15;
-        pause = if is_worth_it { SHORTEST_PAUSE } else { (2 * pause).min(LONGEST_PAUSE) };
-    }
-}
-
-/// Whether a process of this size, with a data set of `used_bytes`, should try to return memory.
-fn should_return(resident_bytes: u64, used_bytes: u64, is_busy: bool) -> bool {
-    let spare_bytes = SPARE_BYTES + if is_busy { BUSY_SURPLUS_BYTES } else { 0 };
-    (used_bytes + used_bytes / 4 + spare_bytes..MAX_RESIDENT_BYTES).contains(&resident_bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_busy_node_holds_up_its_clients_only_to_return_much() {
-        let at = |mib: u64| [false, true].map(|is_busy| should_return(mib << 20, 8 << 20, is_busy));
-        assert_eq!([20, 60, 200, 2000].map(at), [[false; 2], [true, false], [true; 2], [false; 2]]);
-    }
 
     #[test]
     fn a_flag_raises_the_limit_of_a_machine_as_far_as_it_has_memory() {

@@ -85,9 +85,18 @@ pub fn random_key() -> [u8; 32] {
 
 /// The memory that this process occupies, in bytes. `None` if the system doesn't tell.
 pub fn resident_bytes() -> Option<u64> {
+    size_in_status("VmRSS:")
+}
+
+/// The private memory that this process has got from the system, whether it occupies it or not.
+pub fn mapped_bytes() -> Option<u64> {
+    size_in_status("VmData:")
+}
+
+fn size_in_status(name: &str) -> Option<u64> {
     // This file counts in KiB, whatever the size of a page is.
     let text = std::fs::read_to_string("/proc/self/status").ok()?;
-    let size = text.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let size = text.lines().find_map(|line| line.strip_prefix(name))?;
     Some(size.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
 }
 
@@ -187,10 +196,14 @@ pub fn sort_freed_memory() {
 pub unsafe fn release_pages(block: *mut u8, bytes: usize) {
     /// A multiple of every size of pages.
     const PIECE_BYTES: usize = 256 << 10;
-    let offsets = (block.align_offset(PIECE_BYTES)..).step_by(PIECE_BYTES);
-    for offset in offsets.take_while(|offset| offset + PIECE_BYTES <= bytes) {
+    // SAFETY: the call takes a number and no pointer.
+    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.cast_unsigned() as usize;
+    let start = block.align_offset(page_bytes).min(bytes);
+    let end = bytes - (bytes - start) % page_bytes;
+    for offset in (start..end).step_by(PIECE_BYTES) {
+        let length = PIECE_BYTES.min(end - offset);
         // SAFETY: the piece consists of whole pages within the block.
-        unsafe { libc::madvise(block.add(offset).cast(), PIECE_BYTES, libc::MADV_DONTNEED) };
+        unsafe { libc::madvise(block.add(offset).cast(), length, libc::MADV_DONTNEED) };
     }
 }
 
@@ -201,6 +214,13 @@ pub unsafe fn release_pages(block: *mut u8, bytes: usize) {
 /// This has no conditions.
 #[cfg(not(target_os = "linux"))]
 pub unsafe fn release_pages(_block: *mut u8, _bytes: usize) {}
+
+/// Gives the pages of a vector's unused capacity back to the system.
+pub fn release_spare_capacity(vector: &mut Vec<u8>) {
+    let spare = vector.spare_capacity_mut();
+    // SAFETY: the vector owns this memory, and it has no content.
+    unsafe { release_pages(spare.as_mut_ptr().cast(), spare.len()) };
+}
 
 /// The machine's memory in bytes.
 #[cfg(target_os = "linux")]

@@ -246,3 +246,25 @@ fn a_member_whose_machine_is_too_small_can_be_rebuilt() {
     cluster.rebuild(2);
     assert_eq!(keys(&cluster.nodes[2]), ":3000");
 }
+
+/// The last key lies behind all others, so the allocator returns nothing by itself.
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn a_node_above_a_gigabyte_returns_its_memory_after_flushall() {
+    let cluster = Cluster::one(&["--max-memory-bytes=2gb", "--request-timeout-ms=30000"]);
+    let node = &cluster.nodes[0];
+    let client = &mut RespClient::to(&node.address);
+    // These values take little room in the log.
+    for key in 0..1200 {
+        assert_eq!(ask(client, &format!("SETRANGE {key} 999999 x")), ":1000000");
+    }
+    for line in ["SELECT 1", "SETRANGE last 99999 x", "SELECT 0"] {
+        ask(client, line);
+    }
+    assert!(node.own_resident_bytes() > 1100 * MIB);
+    assert_eq!([ask(client, "FLUSHDB"), ask(client, "MEMORY PURGE")], ["+OK"; 2]);
+    eventually("the node returns its memory", || match node.own_resident_bytes() / MIB {
+        ..200 => Ok(()),
+        mib => Err(format!("{mib} MiB")),
+    });
+}

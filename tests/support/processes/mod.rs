@@ -264,8 +264,17 @@ impl Node {
 
     /// The maximum resident memory of the process so far, in bytes. 0 if the system doesn't tell.
     pub fn peak_resident_bytes(&self) -> u64 {
+        self.size_in_status("VmHWM:")
+    }
+
+    /// The resident memory of the process without that of its files, in bytes.
+    pub fn own_resident_bytes(&self) -> u64 {
+        self.size_in_status("RssAnon:")
+    }
+
+    fn size_in_status(&self, name: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+        let line = status.lines().find_map(|line| line.strip_prefix(name));
         let number = line.and_then(|line| line.trim().strip_suffix(" kB")).unwrap_or("0");
         number.parse::<u64>().expect("a number of kB") << 10
     }
