@@ -25,6 +25,31 @@ use crate::types::{Flags, Script, Words};
 /// The maximum length of a text. It also keeps the lexer from overflowing (CVE-2025-46819).
 const MAX_TEXT_BYTES: usize = 1 << 20;
 
+/// The digests of recent sources are kept until the sources take this much memory.
+const MAX_DIGESTED_BYTES: usize = 1 << 20;
+
+/// The memory that a source takes there besides its bytes.
+const DIGESTED_OVERHEAD_BYTES: usize = 128;
+
+/// The digests of recent sources. Clients of EVAL send the same source again and again, and
+/// comparing it takes a tenth of the time of hashing it.
+#[derive(Default)]
+struct Digests {
+    by_source: HashMap<Box<[u8]>, Digest, FixedState>,
+    memory_bytes: usize,
+}
+
+impl Digests {
+    fn insert(&mut self, source: &[u8], digest: Digest) {
+        let bytes = source.len() + DIGESTED_OVERHEAD_BYTES;
+        if self.memory_bytes + bytes > MAX_DIGESTED_BYTES {
+            *self = Self::default();
+        }
+        self.memory_bytes += bytes;
+        self.by_source.insert(source.into(), digest);
+    }
+}
+
 /// A script, or a function of a library.
 struct Compiled {
     function: RegistryKey,
@@ -49,6 +74,7 @@ struct Loaded {
 /// A sandbox with the texts that it has compiled.
 pub struct Interpreter {
     cache: Cache,
+    digests: Digests,
     pub sandbox: Sandbox,
 }
 
@@ -63,7 +89,8 @@ fn count_keys(words: &Words, not_a_number: &str) -> Result<usize> {
 
 impl Interpreter {
     pub fn new(host: &Rc<dyn Host>) -> Result<Self> {
-        Ok(Self { cache: Cache::default(), sandbox: Sandbox::new(host)? })
+        let sandbox = Sandbox::new(host)?;
+        Ok(Self { cache: Cache::default(), digests: Digests::default(), sandbox })
     }
 
     pub fn run(&mut self, call: &Call) -> Result<Value> {
@@ -106,10 +133,19 @@ impl Interpreter {
         sha1(self.sandbox.guard(), text).as_bytes().try_into().or_else(refuse)
     }
 
+    fn recent_digest(&mut self, text: &[u8]) -> Result<Digest> {
+        if let Some(&digest) = self.digests.by_source.get(text) {
+            return Ok(digest);
+        }
+        let digest = self.digest(text)?;
+        self.digests.insert(text, digest);
+        Ok(digest)
+    }
+
     fn eval(&mut self, call: &Call, text: Option<&[u8]>) -> Result<Value> {
         let keys = count_keys(call.words(), &NOT_AN_INTEGER.0)?;
         let digest = match text {
-            Some(text) => self.digest(text)?,
+            Some(text) => self.recent_digest(text)?,
             None => parse_digest(&call.words()[1]).map_or_else(|| refuse(NO_SCRIPT), Ok)?,
         };
         self.compile_script(&digest, text)?;
