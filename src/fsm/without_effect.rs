@@ -47,6 +47,14 @@ impl Fsm {
         *rows = if answers.is_some() { budget.short_rows } else { 0 };
         answers.map(Reply::Answers)
     }
+
+    /// Whether a batch is one call that would change nothing at this log time, and needs at most
+    /// `rows` to find that out.
+    pub(crate) fn changes_nothing(&self, batch: &Batch, at_ms: u64, rows: usize) -> bool {
+        let [Command::Call(call)] = &batch.commands[..] else { return false };
+        let mut budget = Budget { short_rows: rows, ..Budget::ENTRY };
+        self.view(at_ms).run_without_effect(call, &mut budget).is_some()
+    }
 }
 
 impl View<'_> {

@@ -8,8 +8,8 @@ use raftcache::format::Format;
 use raftcache::group::{Input, Ticket};
 use raftcache::request::call::Unblock;
 use raftcache::request::{
-    Answer, Batch, Call, Command, Consistency, EvictionPolicy, Guard, Key, Many, MemoryLimit,
-    Reply, Request, Value, Verb,
+    Answer, Batch, Call, Command, Condition, Consistency, EvictionPolicy, Expiry, Guard, Key, Many,
+    MemoryLimit, Reply, Request, Value, Verb,
 };
 
 use crate::cluster::Cluster;
@@ -319,4 +319,76 @@ fn info_in_a_script_has_the_role_and_the_run() {
     let text = "local info = redis.call('INFO') \
                 return info:match('role:(%a+)') .. #info:match('run_id:(%x+)')";
     assert_eq!(together(&mut cluster(), [eval(text)]), ["master40"]);
+}
+
+fn eval_ro(text: &str) -> Request {
+    Request::run(Command::Call(Call::parse(0, &["EVAL_RO", text, "0"]).unwrap()))
+}
+
+/// Calls a script at a follower twice, because the first call stores its source. Returns the second
+/// reply, and whether that call has taken an entry.
+fn at_follower(cluster: &mut Cluster, before: Request, text: &str) -> (String, bool) {
+    let [leader, follower, _] = cluster.roles();
+    cluster.call(follower, 1, eval_ro(text));
+    cluster.call(leader, 2, before);
+    let last = cluster.raft(leader).last();
+    let reply = cluster.call(follower, 1, eval_ro(text));
+    (shown(reply), cluster.raft(leader).last() != last)
+}
+
+fn cluster_with_usual_turns() -> Cluster {
+    let mut cluster = Cluster::with(3, |it| it.format = Format::NEWEST);
+    cluster.run_ms(200);
+    cluster
+}
+
+#[test]
+fn a_follower_runs_a_read_only_script_itself_and_sees_the_last_write() {
+    let cluster = &mut cluster_with_usual_turns();
+    for count in ["5", "10"] {
+        let outcome = at_follower(cluster, add(5), "return redis.call('GET', 'n')");
+        assert_eq!(outcome, (count.to_owned(), false));
+    }
+    let (reply, has_entry) = at_follower(cluster, add(5), "return redis.call('INCR', 'n')");
+    assert!(reply.contains("read-only scripts") && !has_entry, "{reply}");
+}
+
+#[test]
+fn a_read_only_script_goes_to_the_leader_if_it_is_long_or_reads_the_time() {
+    for beginning in ["for i = 1, 3e7 do end", "redis.call('TIME')"] {
+        let text = format!("{beginning} return redis.call('GET', 'n')");
+        let outcome = at_follower(&mut cluster_with_usual_turns(), add(5), &text);
+        assert_eq!(outcome, ("5".to_owned(), true), "{beginning}");
+    }
+}
+
+#[test]
+fn a_follower_without_its_leader_answers_no_read_only_script() {
+    let cluster = &mut cluster_with_usual_turns();
+    let text = "return redis.call('GET', 'n')";
+    at_follower(cluster, add(5), text);
+    let [leader, follower, _] = cluster.roles();
+    cluster.cut(leader, follower);
+    cluster.call(leader, 2, add(1));
+    let asked = cluster.send(follower, 1, eval_ro(text));
+    let reply = shown(cluster.wait_for(asked));
+    assert!(reply == "6" || reply.starts_with("Error"), "{reply}");
+}
+
+/// The leader may have a write in flight that prolongs the key, and would bring it back.
+#[test]
+fn a_read_only_script_finds_a_key_expired_only_when_the_log_says_so() {
+    let cluster = &mut cluster_with_usual_turns();
+    let text = "return redis.call('EXISTS', 'k')";
+    let (key, condition) = (Key::new("k"), Condition::Always);
+    let set = Command::Set { key, value: "v".into(), expiry: Expiry::AfterMs(500), condition };
+    assert_eq!(at_follower(cluster, Request::run(set), text), ("1".to_owned(), false));
+    let [leader, follower, other] = cluster.roles();
+    cluster.run_ms(480);
+    // The leader's heartbeats go on, but it commits nothing.
+    cluster.stuck_disks.extend([leader, follower, other]);
+    cluster.run_ms(40);
+    let asked = cluster.send(follower, 1, eval_ro(text));
+    cluster.run_ms(40);
+    assert_eq!(cluster.reply(asked), None);
 }

@@ -8,8 +8,10 @@
 //! While a batch takes several turns, its request and all other writes wait in the router's queue. If
 //! the request leaves the queue in another way, as at its deadline, the batch ends without effect.
 //!
-//! A batch without scripts gets the end of the log in the same way for a [dry run](dry_run).
+//! A batch without scripts gets the end of the log in the same way for a [dry run](dry_run). A follower
+//! runs only [scripts that read](at_follower).
 
+mod at_follower;
 mod dry_run;
 
 use std::hash::BuildHasher;
@@ -18,6 +20,7 @@ use std::time::Duration;
 
 use foldhash::quality::FixedState;
 
+use at_follower::Attempts;
 use dry_run::Trial;
 pub use dry_run::Tried;
 
@@ -89,7 +92,7 @@ impl Running {
     }
 }
 
-/// The scripts of a leader.
+/// The scripts of a node.
 #[derive(Default)]
 pub struct Scripts {
     /// Whether a batch has ever run here. Until then, a turn has nothing to do for the preview.
@@ -115,6 +118,7 @@ pub struct Scripts {
     /// Whether no batch begins until the node has had the chance to propose its own entries. This
     /// also keeps new requests from overtaking the queued ones.
     is_held: bool,
+    attempts: Attempts,
 }
 
 impl Scripts {
@@ -169,17 +173,24 @@ impl Scripts {
         }
         check_log(core, now, argument_bytes(batch))
             .map_err(|(kind, reason)| Reply::Error(kind, reason.to_owned()))?;
-        if self.stack.is_none() {
-            let Some(interpreter) = core.config.interpreter else {
-                return invalid("this node runs no scripts");
-            };
-            let stack = Stack::new(interpreter).map_err(|stop| refusal(batch, stop))?;
-            self.stack.insert(stack).slice.left.set(slice_of(core));
-        }
+        self.open_stack(core, batch)?;
         self.count += 1;
         let drawn = FixedState::with_seed(core.raft.seed()).hash_one(self.count);
         let seed = if core.fsm.format().has(Feature::ScriptSeeds) { drawn.max(1) } else { 0 };
         self.begin(core, Running { is_full, seed, ..Running::new(pending.ticket) });
+        Ok(())
+    }
+
+    /// Creates the stack at its first use. The error is the reply to the batch that needs it.
+    fn open_stack(&mut self, core: &Core, batch: &Batch) -> Result<(), Reply> {
+        if self.stack.is_some() {
+            return Ok(());
+        }
+        let Some(interpreter) = core.config.interpreter else {
+            return Err(Reply::Error(ErrorKind::Invalid, "this node runs no scripts".to_owned()));
+        };
+        let stack = Stack::new(interpreter).map_err(|stop| refusal(batch, stop))?;
+        self.stack.insert(stack).slice.left.set(slice_of(core));
         Ok(())
     }
 
@@ -264,20 +275,12 @@ impl Scripts {
                     if core.fsm.refuses(batch) {
                         return Err(Stop(ELSEWHERE.to_owned()));
                     }
-                    running.place =
-                        core.fsm.is_sharded().then(|| Place::of(batch).max(Place::First));
+                    running.place = place_of(core, batch);
                     running.stamp_ms = stamp_ms;
                     preview.seed = running.seed;
                     clock.was_read.set(false);
-                    let setting = Setting {
-                        users: core.users().clone(),
-                        login: pending.claim.login,
-                        unix_ms: to_wall_ms(stamp_ms, core.fsm.wall_offset_ms()),
-                        clock: Rc::clone(clock),
-                        run: (core.raft.id().0, core.config.run.0),
-                        format: core.fsm.format(),
-                        is_full: running.is_full,
-                    };
+                    let setting = setting_of(core, pending, stamp_ms, clock);
+                    let setting = Setting { is_full: running.is_full, ..setting };
                     Resume::Begin(batch.commands.clone(), setting)
                 }
                 // Lua may need further turns to free the script's memory.
@@ -295,7 +298,11 @@ impl Scripts {
                         Ok(reply) => {
                             check_changes(core, preview)?;
                             if !commands.is_write() {
-                                core.evictions.note_use(&commands.commands, &core.fsm, now.time);
+                                core.evictions.note_use(
+                                    &commands.commands,
+                                    &mut core.fsm,
+                                    now.time,
+                                );
                             }
                             Resume::With(Ok(reply))
                         }
@@ -378,6 +385,29 @@ impl Scripts {
         self.is_held = self.wants_turn || self.running.is_some();
         self.preview.release(&core.fsm);
         self.preview.reclaim(reclaimed_keys) | std::mem::take(&mut self.wants_turn)
+    }
+}
+
+/// The only data that the scripts of a batch may use, if there are shards.
+fn place_of(core: &Core, batch: &Batch) -> Option<Place> {
+    core.fsm.is_sharded().then(|| Place::of(batch).max(Place::First))
+}
+
+/// The setting of a request's scripts, if they run at this log time and memory isn't full.
+fn setting_of(
+    core: &Core,
+    pending: &PendingRequest,
+    stamp_ms: u64,
+    clock: &Rc<ScriptClock>,
+) -> Setting {
+    Setting {
+        users: core.users().clone(),
+        login: pending.claim.login,
+        unix_ms: to_wall_ms(stamp_ms, core.fsm.wall_offset_ms()),
+        clock: Rc::clone(clock),
+        run: (core.raft.id().0, core.config.run.0),
+        format: core.fsm.format(),
+        is_full: false,
     }
 }
 

@@ -11,6 +11,7 @@
 //!
 //! A script is known to change nothing only after it has run. So the leader runs it at once, and keeps
 //! its reply until it has confirmed that it still leads. If its term ends first, the script runs again.
+//! EVAL_RO and its relatives are known in advance, so a follower treats them like the other writes.
 //!
 //! | a write takes the log all the same if | because |
 //! |---|---|
@@ -86,10 +87,10 @@ impl Group {
             return self.release_kept_reply(now, pending);
         }
         // A script keeps its shortcut, because only its run shows whether it changes anything.
-        if batch.has_script() {
+        if batch.has_script() && self.core.leads {
             return Next::Log;
         }
-        let next = match self.may_answer(pending, batch) {
+        let next = match self.may_answer(now, pending, batch) {
             true => self.answer_or_wait(now, pending, batch, shortcut, awaits_forward),
             false => Next::Log,
         };
@@ -121,8 +122,13 @@ impl Group {
             if mutants::on(Mutant::IdleWritePassesOthers) { false } else { follows_unsettled };
         let is_current =
             self.is_confirmed(shortcut.read_id) || self.core.raft.can_serve_reads(now.time);
-        if is_current && !follows_unsettled {
+        let is_due = is_current && !follows_unsettled;
+        let lacks_time = is_due && batch.has_script() && !self.scripts.may_begin();
+        if is_due && !lacks_time {
             return self.reply_without_effect(now, pending, batch).map_or(Next::Log, Next::Reply);
+        }
+        if lacks_time {
+            return Next::Wait(Wait::Script);
         }
         // Both waits run side by side, so that the write needs no second round trip.
         if !is_current {
@@ -181,12 +187,16 @@ impl Group {
         Next::Log
     }
 
-    /// Whether a batch without scripts seems to change nothing, and this node may answer it.
-    fn may_answer(&self, pending: &PendingRequest, batch: &Batch) -> bool {
+    /// Whether a batch seems to change nothing, and this node may answer it from its applied state.
+    fn may_answer(&self, now: Now, pending: &PendingRequest, batch: &Batch) -> bool {
         let core = &self.core;
+        let seems_without_effect = || match batch.has_script() {
+            true => self.scripts.may_run_at_follower(core, now.time, batch),
+            false => core.fsm.seems_without_effect(batch),
+        };
         self.is_next_in_stream(pending)
             && !core.raft.is_loading()
-            && core.fsm.seems_without_effect(batch)
+            && seems_without_effect()
             && core.fault.is_none()
             && (core.leads || core.raft.has_room())
     }
@@ -221,8 +231,8 @@ impl Group {
         pending: &PendingRequest,
         batch: &Batch,
     ) -> Option<Reply> {
-        let Self { core, streams, .. } = self;
-        let growth_bytes = growth_bytes(batch);
+        let Self { core, streams, scripts, .. } = self;
+        let growth_bytes = if batch.has_script() { 0 } else { growth_bytes(batch) };
         let has_memory = growth_bytes == 0
             || victims::can_evict(core)
             || core.fsm.fits(growth_bytes, 0, core.config.memory.bytes);
@@ -232,6 +242,9 @@ impl Group {
         }
         let leader_time_ms = if core.leads { 0 } else { core.clock.leader_log_time.1 };
         let until_ms = core.log_time_ms(now).max(leader_time_ms);
+        if batch.has_script() {
+            return scripts.run_at_follower(core, now, pending, batch, until_ms);
+        }
         let short_rows = core.config.short_rows();
         let reply = streams.long_calls.try_write(&core.fsm, batch, until_ms, short_rows)?;
         core.note_read(now, batch);

@@ -1,0 +1,141 @@
+//! Runs EVAL_RO, EVALSHA_RO and FCALL_RO on a follower, once their read index is applied.
+//!
+//! Such a script needs no preview, because it changes nothing. It runs on the applied state and within
+//! one turn, so all its commands see the same data. Its result is dropped, and the request goes to
+//! the leader, in these cases:
+//!
+//! | the script | because |
+//! |---|---|
+//! | needs more than the time that scripts get in a turn, or calls a long command | the next turn may apply entries |
+//! | asks for TIME or INFO, or meets a key that has just expired | only the leader can advance log time |
+//! | has a source that the cluster has to store or to renew | that takes an entry |
+//! | exceeds a limit, or leaves its slot | the leader gives the error |
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::{Scripts, check_commands, place_of, setting_of, slice_of};
+use crate::group::core::Core;
+use crate::group::requests::pending::PendingRequest;
+use crate::group::time::log_clock::Now;
+use crate::lua::clock::ScriptClock;
+use crate::lua::stack::{Need, Resume};
+use crate::raft::Time;
+use crate::request::{Answer, Batch, Command, Reply};
+use crate::types::Flags;
+use crate::types::base::reply::ok;
+
+/// A script that has to build the Lua state first gets this many times the usual time.
+const COLD_FACTOR: u32 = 5;
+
+/// Stopping a script costs its time and the Lua state. So for this long afterwards, all scripts go
+/// to the leader.
+const PAUSE_AFTER_STOP: Duration = Duration::from_secs(1);
+
+/// What a follower remembers of its earlier scripts.
+#[derive(Debug, Default)]
+pub(super) struct Attempts {
+    /// Whether the last script has run to its end, and so has left a Lua state.
+    is_warm: bool,
+    paused_until: Time,
+}
+
+impl Scripts {
+    /// Whether a batch is a single read-only script, and this node would try it now.
+    pub fn may_run_at_follower(&self, core: &Core, now: Time, batch: &Batch) -> bool {
+        let [Command::Call(call)] = &batch.commands[..] else { return false };
+        call.definition().has(Flags::READ_ONLY)
+            && batch.guards.is_empty()
+            && !core.leads
+            && !self.is_running()
+            && now >= self.attempts.paused_until
+    }
+
+    /// Runs such a batch as of a log time. Returns `None` if it has to go to the leader.
+    pub fn run_at_follower(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+        at_ms: u64,
+    ) -> Option<Reply> {
+        if core.fsm.is_applying() || core.fsm.refuses(batch) || core.fsm.import_mode().is_some() {
+            return None;
+        }
+        self.open_stack(core, batch).ok()?;
+        self.is_in_use = true;
+
+        // The script gets a whole slice, so that it isn't stopped for the time of earlier ones.
+        let slice = Rc::clone(&self.stack.as_ref()?.slice);
+        let granted = slice_of(core) * if self.attempts.is_warm { 1 } else { COLD_FACTOR };
+        let left_in_turn = slice.left.replace(granted);
+        slice.read();
+        let ending = self.serve_needs(core, now, pending, batch, at_ms);
+        let used = if slice.is_over() { granted } else { granted - slice.left.get() };
+        slice.left.set(left_in_turn.saturating_sub(used));
+
+        self.attempts.is_warm = !matches!(ending, Ending::Stopped);
+        match ending {
+            Ending::Answered(answers) => return Some(Reply::Answers(answers)),
+            Ending::NeedsLeader => {}
+            Ending::Stopped => self.attempts.paused_until = now.time + PAUSE_AFTER_STOP,
+        }
+        None
+    }
+
+    /// Executes the commands of the script on the applied state, until the script ends.
+    fn serve_needs(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+        at_ms: u64,
+    ) -> Ending {
+        let stack = self.stack.as_mut().expect("the caller has opened the stack");
+        let (place, clock) = (place_of(core, batch), Rc::<ScriptClock>::default());
+        let setting = setting_of(core, pending, at_ms, &clock);
+        let mut with = Resume::Begin(batch.commands.clone(), setting);
+        // A script whose result is of no use still runs to its end, which keeps the Lua state.
+        let mut needs_leader = false;
+        loop {
+            let commands = match stack.resume(with) {
+                Need::Reply(commands) if !stack.slice.is_over() => commands,
+                Need::Reply(_) | Need::Turn => break,
+                Need::Batch(Err(_)) => return Ending::Stopped,
+                Need::Batch(Ok(_)) if needs_leader || clock.was_read.get() => {
+                    return Ending::NeedsLeader;
+                }
+                Need::Batch(Ok(answers)) => return Ending::Answered(answers),
+            };
+            if check_commands(core, &commands, place).is_err() {
+                break;
+            }
+            let mut rows = core.config.short_rows();
+            if commands.is_write() {
+                // Only the calls that store a script's source come here, and their reply is OK.
+                needs_leader |= !core.fsm.changes_nothing(&commands, at_ms, rows);
+                with = Resume::With(Ok(Reply::Answers(vec![Answer::Value(ok())])));
+                continue;
+            }
+            needs_leader |= core.fsm.may_see_expiry(&commands, at_ms);
+            self.count += 1;
+            let Ok(reply) = core.fsm.try_query(&commands, at_ms, self.count, &mut rows) else {
+                break;
+            };
+            core.note_read(now, &commands);
+            with = Resume::With(Ok(reply));
+        }
+        stack.stop();
+        Ending::Stopped
+    }
+}
+
+/// The way in which a script has ended.
+enum Ending {
+    Answered(Vec<Answer>),
+    /// It has run to its end, but its result doesn't count.
+    NeedsLeader,
+    Stopped,
+}
