@@ -251,6 +251,8 @@ features! {
     /// A forwarded request's timeout leaves out the time behind earlier requests of its connection,
     /// on the leader as on the follower.
     PipelineTimeouts = V5,
+    /// A follower names the keys that were read there by their places in the hash table.
+    ReadHintsWithSlots = V5,
 }
 
 /// The program that a node runs.

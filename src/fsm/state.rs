@@ -176,6 +176,21 @@ impl Fsm {
         self.store.choose(numbers, is_volatile)
     }
 
+    /// The store, for the samples of eviction.
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// The bits of use of a key, or `None` if it is absent. They belong to no state that nodes share.
+    pub(crate) fn usage_mut(&mut self, key: &Key) -> Option<&mut u32> {
+        self.store.usage_mut(key)
+    }
+
+    /// The same bits, for a key that another node has named by a hint.
+    pub(crate) fn hinted_usage_mut(&mut self, hint: u64) -> Option<&mut u32> {
+        self.store.hinted_usage_mut(hint)
+    }
+
     /// Whether [`Fsm::choose`] has a key to choose from.
     pub(crate) fn has_evictable_keys(&self, is_volatile: bool) -> bool {
         if is_volatile { self.store.has_volatile_keys() } else { self.store.totals().keys > 0 }

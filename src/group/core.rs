@@ -244,7 +244,7 @@ impl Core {
 
     /// Tells the eviction that a batch has used its keys without an entry.
     pub fn note_read(&mut self, now: Now, batch: &Batch) {
-        self.evictions.note_use(&batch.commands, &self.fsm, now.time);
+        self.evictions.note_use(&batch.commands, &mut self.fsm, now.time);
         if !self.leads {
             self.evictions.keep_for_leader(&batch.commands, &self.fsm);
         }

@@ -244,7 +244,9 @@ impl Group {
             PeerMessage::RunQuestion(_) if self.disk_check.evidence().is_lost => {}
             PeerMessage::RunQuestion(number) => core.send(from, PeerMessage::RunAnswer(number)),
             PeerMessage::RunAnswer(number) => self.runs.on_answer(now.time, from, number),
-            PeerMessage::ReadKeys(it) => core.evictions.note_read_keys(&it, &core.fsm, now.time),
+            PeerMessage::ReadKeys(it) => {
+                core.evictions.note_read_keys(&it, &mut core.fsm, now.time)
+            }
             PeerMessage::Removed => core.raft.note_removed(),
             PeerMessage::KeyProofs(_)
             | PeerMessage::Problems(_)

@@ -48,7 +48,8 @@ pub enum PeerMessage {
     RunQuestion(u64),
     /// The answer to that question, with its number.
     RunAnswer(u64),
-    /// The hashes of keys that were read on a follower, for eviction. This needs format 2.
+    /// The hashes of keys that were read on a follower, for eviction. This needs format 2. From
+    /// format 5 on, each also has its key's slot and database.
     ReadKeys(Vec<u64>),
     /// A client's request that a follower forwards to the leader. The receiver executes it or
     /// refuses it.

@@ -1,5 +1,6 @@
 //! Eviction: when memory is full, the same keys are deleted on every node.
 
+use raftcache::format::Format;
 use raftcache::group::{Input, Ticket};
 use raftcache::raft::NodeId;
 use raftcache::request::{
@@ -333,11 +334,14 @@ fn no_key_is_evicted_while_expired_keys_free_memory() {
 /// Otherwise a client that stays with one follower would lose its hottest keys first.
 #[test]
 fn keys_that_are_read_only_on_a_follower_are_kept() {
-    for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu] {
-        let mut cluster = cluster(policy);
+    let policies = [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu];
+    for (eviction, format) in
+        policies.into_iter().flat_map(|it| [(it, Format::V4), (it, Format::V5)])
+    {
+        let memory = MemoryLimit { bytes: LIMIT_BYTES, eviction };
+        let mut cluster = Cluster::with(3, |it| (it.memory, it.format) = (memory, format));
         let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
         cluster.run_ms(1000);
-        cluster.call(leader, 1, Request::Upgrade { check: false });
         fill(&mut cluster, leader, 0..50, 10);
         let mut found = 0;
         for first in (100..3000).step_by(100) {
@@ -346,6 +350,6 @@ fn keys_that_are_read_only_on_a_follower_are_kept() {
             cluster.run_ms(250);
             fill(&mut cluster, leader, first..first + 100, 10);
         }
-        assert!(found >= 48, "{policy:?} has kept {found} of 50");
+        assert!(found >= 48, "{eviction:?} has kept {found} of 50 in {format:?}");
     }
 }

@@ -23,6 +23,10 @@ impl KeyHash {
         self.0
     }
 
+    pub(super) fn from_bits(bits: u64) -> Self {
+        Self(bits)
+    }
+
     pub(super) fn slot(self) -> usize {
         (self.0 >> HASH_BITS) as usize
     }

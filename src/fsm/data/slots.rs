@@ -19,10 +19,13 @@
 //! The leaf of a key depends on the cluster's secret; see [`Hasher`]. In a cluster without one, a
 //! malicious client can choose keys that all end up in one leaf and make that leaf slow.
 
+mod usage;
+
 use std::cell::RefCell;
 
 use smallvec::SmallVec;
 
+pub(crate) use self::usage::Sampled;
 use super::hasher::Hasher;
 use super::heap::{COMPACTION_STEPS_PER_WRITE, CompactionStep, Heap, Location};
 use super::item::{Item, NewItem};
@@ -75,6 +78,9 @@ fn touch(words: impl Iterator<Item = u64>) {
 #[derive(Debug, Default)]
 struct Leaf {
     entries: Vec<Entry>,
+    /// The [bits of use](usage) of each entry. Missing ones are 0, so they take no memory unless a
+    /// policy of eviction needs them.
+    usage: Box<[u32]>,
     /// The number of the last snapshot that visited this leaf.
     last_snapshot: u32,
 }
@@ -90,6 +96,10 @@ impl Entry {
 
     fn item(self) -> Location {
         Location::untagged(self.0)
+    }
+
+    fn tag(self) -> u16 {
+        (self.0 >> Location::BITS) as u16
     }
 
     fn has_tag_of(self, key_hash: KeyHash) -> bool {
@@ -119,19 +129,24 @@ impl Leaf {
         None
     }
 
-    fn push(&mut self, entry: Entry) {
+    fn push(&mut self, entry: Entry, usage: u32) {
         if self.entries.len() == self.entries.capacity() {
             // Doubling the capacity would leave a quarter of the memory unused on average. Smaller
             // steps would leave gaps in the allocator's memory that nothing fits into.
             self.entries.reserve_exact((self.entries.len() / 8).max(16));
         }
         self.entries.push(entry);
+        self.set_usage(self.entries.len() - 1, usage);
     }
 
     fn remove(&mut self, position: usize) -> Location {
+        self.set_usage(position, self.usage(self.entries.len() - 1));
         let entry = self.entries.swap_remove(position);
         if self.entries.capacity() > 2 * self.entries.len() + 8 {
             self.entries.shrink_to_fit();
+            if !self.usage.is_empty() {
+                self.fit_usage();
+            }
         }
         entry.item()
     }
@@ -139,9 +154,11 @@ impl Leaf {
     /// Moves the items out that belong to leaf `to` when there are `leaves` leaves.
     fn split(&mut self, heap: &Heap, hasher: &Hasher, to: usize, leaves: usize) -> Self {
         let mut new = Self { last_snapshot: self.last_snapshot, ..Self::default() };
-        for entry in std::mem::take(&mut self.entries) {
+        let old =
+            std::mem::replace(self, Self { last_snapshot: new.last_snapshot, ..Self::default() });
+        for (position, &entry) in old.entries.iter().enumerate() {
             let leaf = hasher.key_hash(heap.get(entry.item()).name()).leaf(leaves);
-            if leaf == to { &mut new } else { &mut *self }.push(entry);
+            if leaf == to { &mut new } else { &mut *self }.push(entry, old.usage(position));
         }
         new
     }
@@ -183,7 +200,9 @@ impl Slot {
             return;
         }
         if let Some(leaf) = self.leaves.pop() {
-            leaf.entries.into_iter().for_each(|entry| self.leaves[into].push(entry));
+            for (position, &entry) in leaf.entries.iter().enumerate() {
+                self.leaves[into].push(entry, leaf.usage(position));
+            }
         }
     }
 
@@ -309,7 +328,7 @@ impl Slots {
             slot.leaves.push(Leaf::default());
         }
         let leaf = key_hash.leaf(slot.leaves.len());
-        slot.leaves[leaf].push(Entry::new(key_hash, self.heap.add(new_item)));
+        slot.leaves[leaf].push(Entry::new(key_hash, self.heap.add(new_item)), 0);
         slot.keys += 1;
         self.groups[key_hash.slot() / GROUP_SLOTS] += 1;
         slot.grow(&self.heap, &self.hasher);
@@ -431,6 +450,14 @@ impl Slots {
     /// of keys. The rank selects a slot, so that slots with more keys are selected more often, and
     /// the number selects an item in it.
     pub fn choose(&self, rank: u64, number: u64) -> Option<Item<'_>> {
+        let slot = &self.slots[self.slot_at(rank)?];
+        let [leaf, item] = [number >> 32, number].map(|part| part as usize);
+        let leaf = starting_at(&slot.leaves, leaf).find(|leaf| !leaf.entries.is_empty())?;
+        starting_at(&leaf.entries, item).next().map(|entry| self.heap.get(entry.item()))
+    }
+
+    /// The slot with the key of this rank.
+    fn slot_at(&self, rank: u64) -> Option<usize> {
         let mut rank = usize::try_from(rank).ok()?;
         let mut within = |count: usize| match rank.checked_sub(count) {
             Some(rest) => {
@@ -439,12 +466,8 @@ impl Slots {
             }
             None => true,
         };
-        let group = self.groups.iter().position(|&keys| within(keys))?;
-        let slots = &self.slots[group * GROUP_SLOTS..];
-        let slot = slots.iter().find(|slot| within(slot.keys))?;
-        let [leaf, item] = [number >> 32, number].map(|part| part as usize);
-        let leaf = starting_at(&slot.leaves, leaf).find(|leaf| !leaf.entries.is_empty())?;
-        starting_at(&leaf.entries, item).next().map(|entry| self.heap.get(entry.item()))
+        let first = self.groups.iter().position(|&keys| within(keys))? * GROUP_SLOTS;
+        Some(first + self.slots[first..].iter().position(|slot| within(slot.keys))?)
     }
 
     /// Frees a part of the heap, then a leaf or some empty slots at a time. Returns roughly how
@@ -540,13 +563,34 @@ mod tests {
     }
 
     #[test]
+    fn the_bits_of_use_follow_their_key_while_leaves_are_split_and_merged() {
+        let mut slots = Slots::new(hasher());
+        let name = |i: u32| format!("{{tag}}{i}").into_bytes();
+        let find = |slots: &Slots, i| slots.find(hash_of(&name(i)), &name(i)).unwrap();
+        let expected = |i: u32| if i.is_multiple_of(3) { 0 } else { i };
+        for i in 0..2000 {
+            put(&mut slots, &name(i), b"1");
+            let found = find(&slots, i);
+            assert_eq!(slots.usage(found), 0, "a new key");
+            if expected(i) != 0 {
+                *slots.usage_mut(found) = i;
+            }
+        }
+        for i in 0..2000 {
+            put(&mut slots, &name(i), b"longer");
+            assert_eq!(slots.usage(find(&slots, i)), expected(i));
+            slots.remove(find(&slots, i));
+        }
+    }
+
+    #[test]
     fn names_with_the_same_tag_are_distinguished() {
         let (mut leaf, mut heap) = (Leaf::default(), Heap::default());
         let key_hash = hash_of(b"all");
         for name in [b"a", b"b", b"c"] {
             let new_item =
                 NewItem { name, value: b"", deadline_ms: NEVER, version: 1, ..NewItem::default() };
-            leaf.push(Entry::new(key_hash, heap.add(&new_item)));
+            leaf.push(Entry::new(key_hash, heap.add(&new_item)), 0);
         }
         let find = |name: &[u8]| leaf.position(key_hash, |item| heap.get(item).name() == name);
         assert_eq!((find(b"b"), find(b"d")), (Some(1), None));

@@ -12,6 +12,7 @@
 mod due;
 mod grace;
 mod notify;
+mod usage;
 mod walking;
 
 use std::collections::VecDeque;
@@ -199,7 +200,7 @@ impl Store {
     /// if no more steps are needed.
     ///
     /// A large database is replaced in one step. A small one loses one key per step and keeps its
-    /// hash table, which takes 768 KiB even when it is empty. Otherwise a client that sets a key
+    /// hash table, which takes over 1 MiB even when it is empty. Otherwise a client that sets a key
     /// and clears the database, again and again, would allocate a new table each time.
     pub fn clear_some(&mut self, db: u8) -> Option<usize> {
         if self.is_cleared_key_by_key(db) {
@@ -291,29 +292,6 @@ impl Store {
             }
         }
         first
-    }
-
-    /// Returns a random key with its database, if both numbers are random. With `is_volatile`, only
-    /// keys with a deadline are considered. All keys are about equally likely.
-    pub fn choose(&self, [rank, number]: [u64; 2], is_volatile: bool) -> Option<(u8, Item<'_>)> {
-        let count = |database: &Database| match is_volatile {
-            true => database.expiry.count() as u64,
-            false => database.totals.keys,
-        };
-        let databases = || (0..DATABASES).filter_map(|db| Some((db, self.database(db)?)));
-        let total: u64 = databases().map(|(_, database)| count(database)).sum();
-        let mut rank = rank.checked_rem(total)?;
-        for (db, database) in databases() {
-            match rank.checked_sub(count(database)) {
-                Some(rest) => rank = rest,
-                None if is_volatile => {
-                    let due = database.expiry.choose(number)?;
-                    return Some((db, database.find_due(due)?));
-                }
-                None => return Some((db, database.slots.choose(rank, number)?)),
-            }
-        }
-        None
     }
 
     /// Whether a client's key has a deadline.

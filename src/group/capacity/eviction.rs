@@ -5,23 +5,27 @@
 //! could never be evicted. Because the log decides, all replicas keep the same keys,
 //! although each has seen other clients.
 //!
-//! As in Redis, a victim is the worst of a few keys drawn at random. The next best candidates stay
-//! in a pool and compete again. So a few draws per victim come close to an exact order of all keys.
-//! How recently and how often keys are used is an estimate ([`Usage`]).
+//! As in Redis, the choice is approximate. A *sample* is a few hundred keys from random leaves of the
+//! hash table, which keeps the [`Usage`] of each key beside its entry. The worst sixteenth of a sample
+//! become victims. So only the items of victims are read.
 //!
 //! Each node only sees the reads that it serves. So from format 2 on, followers send the hashes of
 //! the keys that were read there to the leader. Under a heavy load they send only a sample.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use foldhash::fast::FixedState;
+use hashbrown::HashSet;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 use super::key_usage::Usage;
+use crate::format::Feature;
 use crate::fsm::Fsm;
 use crate::fsm::data::item::{Item, NEVER};
+use crate::fsm::data::slots::Sampled;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::shards::slot_of;
@@ -30,14 +34,16 @@ use crate::request::{
     Test,
 };
 
-/// The number of keys that are drawn for each victim. Redis draws five.
-const DRAWS_PER_VICTIM: usize = 8;
+/// The number of keys in a sample, and how many of them there are for each victim. Redis draws five.
+const SAMPLE_KEYS: usize = 512;
+const KEYS_PER_VICTIM: usize = 16;
 
-/// The search for a victim fails after this many such draws.
-const MAX_ATTEMPTS: usize = 4;
+/// The same numbers for keys with a deadline. Those are drawn one by one, which takes longer.
+const VOLATILE_SAMPLE_KEYS: usize = 128;
+const VOLATILE_KEYS_PER_VICTIM: usize = 8;
 
-/// The largest number of candidates in the pool.
-const POOL_SIZE: usize = 16;
+/// The search for a victim fails after this many samples.
+const MAX_SAMPLES: usize = 2;
 
 /// The largest number of keys that one entry deletes, and of victims that a turn chooses besides
 /// those for writes. Deleting them takes some milliseconds.
@@ -53,21 +59,31 @@ const MAX_ENTRIES_IN_FLIGHT: usize = 64;
 /// The largest number of spared keys that are remembered.
 const MAX_SPARED: usize = 1 << 16;
 
+/// The largest number of keys that are remembered from the messages of followers before format 5.
+const MAX_READ_ELSEWHERE: usize = 1 << 16;
+
 /// The shortest time between two messages in which a follower names the keys that were read.
 const READS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The largest number of keys in such a message.
 pub const MAX_READ_KEYS: usize = 4096;
 
-/// A key that could be evicted.
-#[derive(Debug, Clone)]
+/// A key of a sample.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
+    /// The key with the highest score is evicted first.
+    score: u64,
+    db: u8,
+    sampled: Sampled,
+}
+
+/// A key that was chosen.
+#[derive(Debug, Clone)]
+struct Victim {
     key: Key,
     hash: u64,
     version: u64,
     memory_bytes: u64,
-    /// The key with the highest score is evicted first.
-    score: u64,
     has_deadline: bool,
 }
 
@@ -83,7 +99,6 @@ struct ProposedVictims {
 #[derive(Debug)]
 pub struct Evictions {
     policy: EvictionPolicy,
-    usage: Usage,
     /// Since when uses are noted although the policy doesn't need them, because a client has asked.
     asked_at: Option<Time>,
     /// The hashes of keys that were read here and that the leader hasn't been told of.
@@ -91,17 +106,21 @@ pub struct Evictions {
     /// The time from which it may be told again.
     read_keys_due_at: Time,
     rng: Xoshiro256PlusPlus,
-    /// At most [`POOL_SIZE`] candidates, ordered by score.
-    pool: Vec<Candidate>,
+    /// The hashes of keys that followers have read, before format 5. Such a hash doesn't lead to its
+    /// key, so the key is only passed over once when it would be chosen.
+    read_elsewhere: HashSet<u64, FixedState>,
+    /// The rest of the last sample, and the number of victims that it may still give.
+    sample: BinaryHeap<Candidate>,
+    victims_left: usize,
     /// Victims that are not proposed yet, and the length of their names together.
-    chosen: Vec<Candidate>,
+    chosen: Vec<Victim>,
     names_bytes: usize,
     /// The last applied entry when no victim was found or none could be proposed. Another attempt
     /// makes sense only when more is applied.
     pub no_victims_at: Option<EntryId>,
     in_flight: VecDeque<ProposedVictims>,
     /// The hashes of all victims that are not deleted yet.
-    victim_hashes: BTreeSet<u64>,
+    victim_hashes: HashSet<u64, FixedState>,
     /// The hashes of the keys that were spared since memory last sufficed.
     spared: BTreeSet<u64>,
     /// The memory that the victims take.
@@ -120,17 +139,18 @@ impl Evictions {
     pub fn new(policy: EvictionPolicy, seed: u64) -> Self {
         Self {
             policy,
-            usage: Usage::default(),
             asked_at: None,
             read_keys: Vec::new(),
             read_keys_due_at: Time::ZERO,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
-            pool: Vec::new(),
+            read_elsewhere: HashSet::default(),
+            sample: BinaryHeap::new(),
+            victims_left: 0,
             chosen: Vec::new(),
             names_bytes: 0,
             no_victims_at: None,
             in_flight: VecDeque::new(),
-            victim_hashes: BTreeSet::new(),
+            victim_hashes: HashSet::default(),
             spared: BTreeSet::new(),
             victim_bytes: 0,
             evicted: 0,
@@ -140,11 +160,11 @@ impl Evictions {
     /// Changes the policy.
     pub fn set_policy(&mut self, policy: EvictionPolicy) {
         self.policy = policy;
-        self.pool.clear();
+        self.sample.clear();
         // The old policy may have found no victim where the new one does.
         self.no_victims_at = None;
         if !self.is_by_usage() {
-            (self.usage, self.asked_at) = (Usage::default(), None);
+            self.asked_at = None;
         }
     }
 
@@ -175,15 +195,14 @@ impl Evictions {
     }
 
     /// Notes that the existing keys of these commands were used.
-    pub fn note_use(&mut self, commands: &[Command], fsm: &Fsm, now: Time) {
+    pub fn note_use(&mut self, commands: &[Command], fsm: &mut Fsm, now: Time) {
         if !self.is_by_usage() && self.asked_at.is_none() {
             return;
         }
-        let Self { usage, rng, .. } = self;
         for command in commands {
             command.each_key(&mut |key| {
-                if fsm.find(key).is_some() {
-                    usage.note(hash_of(fsm, key.db, &key.name), now, rng.random(), fsm.keys());
+                if let Some(bits) = fsm.usage_mut(key) {
+                    *bits = Usage(*bits).after_use(now, self.rng.random()).0;
                 }
             });
         }
@@ -194,10 +213,14 @@ impl Evictions {
         if !self.is_by_usage() {
             return;
         }
+        let has_slots = fsm.format().has(Feature::ReadHintsWithSlots);
         for command in commands {
             command.each_key(&mut |key| {
-                if self.read_keys.len() < MAX_READ_KEYS && fsm.find(key).is_some() {
-                    self.read_keys.push(hash_of(fsm, key.db, &key.name));
+                if self.read_keys.len() < MAX_READ_KEYS
+                    && let Some(hint) = fsm.store().hint_for(key)
+                {
+                    let hash = if has_slots { hint } else { hash_of(fsm, key.db, &key.name) };
+                    self.read_keys.push(hash);
                 }
             });
         }
@@ -213,11 +236,20 @@ impl Evictions {
     }
 
     /// Notes that the keys with these hashes were read on a follower.
-    pub fn note_read_keys(&mut self, hashes: &[u64], fsm: &Fsm, now: Time) {
-        if self.is_by_usage() {
-            hashes
-                .iter()
-                .for_each(|&hash| self.usage.note(hash, now, self.rng.random(), fsm.keys()));
+    pub fn note_read_keys(&mut self, hashes: &[u64], fsm: &mut Fsm, now: Time) {
+        if !self.is_by_usage() {
+            return;
+        }
+        if !fsm.format().has(Feature::ReadHintsWithSlots) {
+            if self.read_elsewhere.len() >= MAX_READ_ELSEWHERE {
+                self.read_elsewhere.clear();
+            }
+            return self.read_elsewhere.extend(hashes);
+        }
+        for &hint in hashes {
+            if let Some(bits) = fsm.hinted_usage_mut(hint) {
+                *bits = Usage(*bits).after_use(now, self.rng.random()).0;
+            }
         }
     }
 
@@ -225,85 +257,118 @@ impl Evictions {
     /// scale from 0 to 255. Noting uses costs time and memory, so under a policy that doesn't need
     /// them it begins only with the first question.
     pub fn usage_of(&mut self, key: &Key, fsm: &Fsm, now: Time) -> [u32; 2] {
-        let hash = hash_of(fsm, key.db, &key.name);
-        let mut idle_s = self.usage.idle(hash, now) / 4;
+        let usage = Usage(fsm.store().usage(key).unwrap_or(0));
+        let mut idle_s = usage.idle(now) / 4;
         if !self.is_by_usage() {
             let known_s = now.since(*self.asked_at.get_or_insert(now)).as_secs();
             idle_s = idle_s.min(u32::try_from(known_s).unwrap_or(u32::MAX));
         }
-        [idle_s, self.usage.frequency(hash, now).into()]
+        [idle_s, usage.frequency(now).into()]
     }
 
     /// Chooses another victim. Returns false if none was found.
     pub fn choose_victim(&mut self, fsm: &Fsm, now: Time) -> bool {
-        for _ in 0..MAX_ATTEMPTS {
-            (0..DRAWS_PER_VICTIM).for_each(|_| self.draw(fsm, now));
-            while let Some(candidate) = self.pool.pop() {
-                if self.is_still_valid(&candidate, fsm, now) {
-                    self.victim_hashes.insert(candidate.hash);
-                    self.victim_bytes += candidate.memory_bytes;
-                    self.names_bytes += candidate.key.name.len();
-                    self.chosen.push(candidate);
-                    return true;
+        let mut samples = 0;
+        loop {
+            if self.victims_left == 0 || self.sample.is_empty() {
+                if samples == MAX_SAMPLES {
+                    return false;
                 }
+                samples += 1;
+                self.take_sample(fsm, now);
             }
+            let candidate = self.sample.pop();
+            let Some(victim) = candidate.and_then(|it| self.victim_for(it, fsm)) else { continue };
+            // Followers may have read all keys, so the last sample gives a victim all the same.
+            if self.read_elsewhere.remove(&victim.hash) && samples < MAX_SAMPLES {
+                continue;
+            }
+            self.victims_left -= 1;
+            self.victim_hashes.insert(victim.hash);
+            self.victim_bytes += victim.memory_bytes;
+            self.names_bytes += victim.key.name.len();
+            self.chosen.push(victim);
+            return true;
         }
-        false
     }
 
-    /// Draws a key at random, and puts it into the pool if its score is high enough.
-    fn draw(&mut self, fsm: &Fsm, now: Time) {
-        let numbers = [self.rng.random(), self.rng.random()];
-        let Some((db, item)) = fsm.choose(numbers, self.policy.is_volatile()) else { return };
-        let hash = hash_of(fsm, db, item.name());
-        let is_known = self.pool.iter().any(|other| other.hash == hash);
-        // Expired keys are deleted anyway.
-        let is_due = !item.is_live(fsm.log_time_ms());
-        // An entry that is applied in part may write its keys again, with the same version. The
-        // eviction wouldn't notice that, and could delete a key that has lost its deadline.
-        let may_change = item.version() > fsm.version_at(fsm.applied());
-        if is_known || is_due || may_change || self.victim_hashes.contains(&hash) {
-            return;
-        }
-        let score = self.score(hash, item, now);
-        let mut place = self.pool.partition_point(|other| other.score < score);
-        if self.pool.len() >= POOL_SIZE {
-            // The pool is full, so the candidate with the lowest score is dropped.
-            if place == 0 {
-                return;
+    /// Replaces the sample by a new one.
+    fn take_sample(&mut self, fsm: &Fsm, now: Time) {
+        let is_volatile = self.policy.is_volatile();
+        let (most_keys, keys_per_victim) = match is_volatile {
+            true => (VOLATILE_SAMPLE_KEYS, VOLATILE_KEYS_PER_VICTIM),
+            false => (SAMPLE_KEYS, KEYS_PER_VICTIM),
+        };
+        // A larger sample of a small data set would only have the same keys more often.
+        let wanted_keys = most_keys.min(keys_per_victim + fsm.keys() as usize);
+        let mut candidates = std::mem::take(&mut self.sample).into_vec();
+        candidates.clear();
+        while candidates.len() < wanted_keys {
+            let count_before = candidates.len();
+            fsm.store().sample(self.rng.random(), is_volatile, |db, sampled, deadline_ms| {
+                let score = self.score(Usage(sampled.usage), deadline_ms, now);
+                candidates.push(Candidate { score, db, sampled });
+            });
+            if candidates.len() == count_before {
+                break;
             }
-            self.pool.remove(0);
-            place -= 1;
         }
-        let key = Key { db, name: Bytes::copy_from_slice(item.name()) };
-        let (version, memory_bytes) = (item.version(), item.memory_bytes());
-        let has_deadline = item.deadline_ms() != NEVER;
-        let candidate = Candidate { key, hash, version, memory_bytes, score, has_deadline };
-        self.pool.insert(place, candidate);
+        self.victims_left = candidates.len().div_ceil(keys_per_victim);
+        self.sample = candidates.into();
     }
 
-    fn score(&self, hash: u64, item: Item, now: Time) -> u64 {
-        match self.policy.order() {
-            Some(EvictionOrder::Lru) => u64::from(self.usage.idle(hash, now)),
+    fn score(&mut self, usage: Usage, deadline_ms: u64, now: Time) -> u64 {
+        let rank = match self.policy.order() {
+            Some(EvictionOrder::Lru) => u64::from(usage.idle(now)),
             // Of the keys that are used equally often, the one unused for longest goes first.
             Some(EvictionOrder::Lfu) => {
-                let rarity = u64::from(u8::MAX - self.usage.frequency(hash, now));
-                rarity << 32 | u64::from(self.usage.idle(hash, now))
+                u64::from(u8::MAX - usage.frequency(now)) << 32 | u64::from(usage.idle(now))
             }
-            Some(EvictionOrder::Ttl) => u64::MAX - item.end_ms(),
+            Some(EvictionOrder::Ttl) => return u64::MAX - deadline_ms,
             Some(EvictionOrder::Random) | None => 0,
-        }
+        };
+        // Chance decides between equals. Otherwise the highest database and slot would lose first.
+        rank << 16 | u64::from(self.rng.random::<u16>())
     }
 
-    /// Whether a candidate has neither been written nor used since it was drawn.
-    fn is_still_valid(&self, candidate: &Candidate, fsm: &Fsm, now: Time) -> bool {
-        let Some(item) = fsm.find(&candidate.key) else { return false };
+    /// Reads the item of a candidate. Returns it as a victim, unless it has been used since the sample
+    /// or must not be evicted now.
+    fn victim_for(&self, candidate: Candidate, fsm: &Fsm) -> Option<Victim> {
+        let Candidate { db, sampled, .. } = candidate;
+        for item in fsm.store().unused_since(db, sampled) {
+            let hash = hash_of(fsm, db, item.name());
+            if self.may_evict(candidate, item, fsm) && !self.victim_hashes.contains(&hash) {
+                return Some(Victim {
+                    key: Key { db, name: Bytes::copy_from_slice(item.name()) },
+                    hash,
+                    version: item.version(),
+                    memory_bytes: item.memory_bytes(),
+                    has_deadline: item.deadline_ms() != NEVER,
+                });
+            }
+        }
+        None
+    }
+
+    fn may_evict(&self, Candidate { score, db, .. }: Candidate, item: Item, fsm: &Fsm) -> bool {
+        // Expired keys are deleted anyway.
+        if !item.is_live(fsm.log_time_ms()) {
+            return false;
+        }
+        // An entry that is applied in part may write its keys again, with the same version. The
+        // eviction wouldn't notice that, and could delete a key that has lost its deadline.
+        if item.version() > fsm.version_at(fsm.applied()) {
+            return false;
+        }
         // One key of a slot that is moving would make the shard refuse all victims of the entry.
-        let Key { db, name } = &candidate.key;
-        fsm.standing().is_none_or(|own| *db != 0 || own.serves(slot_of(name)))
-            && item.version() == candidate.version
-            && item.is_live(fsm.log_time_ms())
-            && self.score(candidate.hash, item, now) >= candidate.score
+        if db == 0 && fsm.standing().is_some_and(|own| !own.serves(slot_of(item.name()))) {
+            return false;
+        }
+        // The key may have lost its deadline since the sample, or have got a later one.
+        if self.policy.order() == Some(EvictionOrder::Ttl) && u64::MAX - item.end_ms() < score {
+            return false;
+        }
+        !self.policy.is_volatile() || item.end_ms() != NEVER
     }
 
     /// The batch that deletes the chosen victims, if there are any.
@@ -313,7 +378,7 @@ impl Evictions {
     }
 
     /// The command that evicts a victim. The state machine knows an eviction by its shape.
-    fn eviction_of(&self, victim: &Candidate) -> Command {
+    fn eviction_of(&self, victim: &Victim) -> Command {
         let key = victim.key.clone();
         let is_volatile = self.policy.is_volatile();
         let was_spared = self.spared.contains(&victim.hash);
@@ -411,7 +476,7 @@ mod tests {
         fn look_up(&mut self, name: &Bytes, now: Time) -> bool {
             let key = Key::new(name.clone());
             let get = Batch::of(Command::Get(key.clone()));
-            self.evictions.note_use(&get.commands, &self.fsm, now);
+            self.evictions.note_use(&get.commands, &mut self.fsm, now);
             if self.fsm.find(&key).is_some() {
                 return true;
             }
@@ -419,7 +484,7 @@ mod tests {
             let set = Command::Set { key, value, expiry: Expiry::Never, condition };
             let set = Batch::of(set);
             self.apply(set.clone());
-            self.evictions.note_use(&set.commands, &self.fsm, now);
+            self.evictions.note_use(&set.commands, &mut self.fsm, now);
             while self.fsm.memory_bytes() - self.evictions.victim_bytes > self.limit_bytes {
                 assert!(self.evictions.choose_victim(&self.fsm, now));
             }
@@ -460,6 +525,17 @@ mod tests {
     /// policy.
     #[test]
     fn policies_find_as_many_keys_as_an_exact_lru_order() {
+        compare_with_exact_order(|rank| format!("key{rank:05}"));
+    }
+
+    /// Keys with one hash tag are neighbours, so a leaf may have only busy keys, or only idle ones.
+    #[test]
+    fn hash_tags_lower_no_hit_rate() {
+        compare_with_exact_order(|rank| format!("{{{:02}}}{:04}", rank / 500, rank % 500));
+    }
+
+    /// `name_of` gives the key of each rank a name of eight bytes.
+    fn compare_with_exact_order(name_of: fn(usize) -> String) {
         const KEYS: usize = 10_000;
         const ROOM: usize = 1000;
         let mut sums = Vec::new();
@@ -467,7 +543,7 @@ mod tests {
             sums.push(sum + 1.0 / rank as f64);
             sum + 1.0 / rank as f64
         });
-        let names: Vec<Bytes> = (0..KEYS).map(|i| format!("key{i:05}").into()).collect();
+        let names: Vec<Bytes> = (0..KEYS).map(|i| name_of(i).into()).collect();
         let cache = |policy| Cache {
             fsm: Fsm::new(Limits::default()),
             evictions: Evictions::new(policy, 1),
@@ -494,6 +570,22 @@ mod tests {
         assert!(lfu > lru && random + 30 < lru, "lru {lru}, lfu {lfu}, random {random}");
         assert!(caches.iter().all(|cache| cache.fsm.keys() == ROOM as u64));
         assert!(caches.iter().all(|cache| cache.evictions.evicted > 10_000));
+    }
+
+    #[test]
+    fn a_victim_is_found_although_followers_of_an_old_format_have_read_every_key() {
+        let mut cache = Cache {
+            fsm: Fsm::new(Limits::default()),
+            evictions: Evictions::new(EvictionPolicy::AllKeysLru, 1),
+            limit_bytes: u64::MAX,
+        };
+        let names = Vec::from_iter((0..50_000).map(|i| Bytes::from(i.to_string())));
+        names.iter().for_each(|name| _ = cache.look_up(name, Time::ZERO));
+        let hashes = Vec::from_iter(names.iter().map(|name| hash_of(&cache.fsm, 0, name)));
+        for _ in 0..20 {
+            cache.evictions.note_read_keys(&hashes, &mut cache.fsm, Time::ZERO);
+            assert!(cache.evictions.choose_victim(&cache.fsm, Time::ZERO));
+        }
     }
 
     /// An entry with 512 names of 64 KiB, each of them twice, would be larger than a frame between

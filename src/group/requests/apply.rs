@@ -247,13 +247,13 @@ fn begin(
 /// `first`, and if that is a `Many`, at offset `at` of its list.
 fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (usize, usize)) {
     let (last, last_at) = core.fsm.finished_commands().unwrap_or((commands.len(), 0));
-    core.evictions.note_use(&commands[first..last], &core.fsm, now);
+    core.evictions.note_use(&commands[first..last], &mut core.fsm, now);
     for (place, command) in (first..last + 1).zip(&commands[first..]) {
         while let Command::Many(many) = command
             && (place < last || at < last_at)
             && let Some(command) = Command::next_of(many, &mut at)
         {
-            core.evictions.note_use(&[command], &core.fsm, now);
+            core.evictions.note_use(&[command], &mut core.fsm, now);
         }
         at = 0;
     }

@@ -71,7 +71,7 @@ impl Group {
             return None;
         }
         let reply = self.streams.long_calls.query(&self.core.fsm, batch, at_ms, rows).ok()?;
-        self.core.evictions.note_use(&batch.commands, &self.core.fsm, now.time);
+        self.core.evictions.note_use(&batch.commands, &mut self.core.fsm, now.time);
         Some(reply)
     }
 }
