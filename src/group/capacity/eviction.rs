@@ -107,7 +107,7 @@ pub struct Evictions {
     read_keys_due_at: Time,
     rng: Xoshiro256PlusPlus,
     /// The hashes of keys that followers have read, before format 5. Such a hash doesn't lead to its
-    /// key, so the key is only passed over once when it would be chosen.
+    /// key, so the use is noted only when the key would be chosen.
     read_elsewhere: HashSet<u64, FixedState>,
     /// The rest of the last sample, and the number of victims that it may still give.
     sample: BinaryHeap<Candidate>,
@@ -200,11 +200,13 @@ impl Evictions {
             return;
         }
         for command in commands {
-            command.each_key(&mut |key| {
-                if let Some(bits) = fsm.usage_mut(key) {
-                    *bits = Usage(*bits).after_use(now, self.rng.random()).0;
-                }
-            });
+            command.each_key(&mut |key| self.note_use_of(key, fsm, now));
+        }
+    }
+
+    fn note_use_of(&mut self, key: &Key, fsm: &mut Fsm, now: Time) {
+        if let Some(bits) = fsm.usage_mut(key) {
+            *bits = Usage(*bits).after_use(now, self.rng.random()).0;
         }
     }
 
@@ -267,7 +269,7 @@ impl Evictions {
     }
 
     /// Chooses another victim. Returns false if none was found.
-    pub fn choose_victim(&mut self, fsm: &Fsm, now: Time) -> bool {
+    pub fn choose_victim(&mut self, fsm: &mut Fsm, now: Time) -> bool {
         let mut samples = 0;
         loop {
             if self.victims_left == 0 || self.sample.is_empty() {
@@ -281,6 +283,7 @@ impl Evictions {
             let Some(victim) = candidate.and_then(|it| self.victim_for(it, fsm)) else { continue };
             // Followers may have read all keys, so the last sample gives a victim all the same.
             if self.read_elsewhere.remove(&victim.hash) && samples < MAX_SAMPLES {
+                self.note_use_of(&victim.key, fsm, now);
                 continue;
             }
             self.victims_left -= 1;
@@ -486,7 +489,7 @@ mod tests {
             self.apply(set.clone());
             self.evictions.note_use(&set.commands, &mut self.fsm, now);
             while self.fsm.memory_bytes() - self.evictions.victim_bytes > self.limit_bytes {
-                assert!(self.evictions.choose_victim(&self.fsm, now));
+                assert!(self.evictions.choose_victim(&mut self.fsm, now));
             }
             if let Some(batch) = self.evictions.batch() {
                 let (entry, reply) = self.apply(batch);
@@ -584,7 +587,7 @@ mod tests {
         let hashes = Vec::from_iter(names.iter().map(|name| hash_of(&cache.fsm, 0, name)));
         for _ in 0..20 {
             cache.evictions.note_read_keys(&hashes, &mut cache.fsm, Time::ZERO);
-            assert!(cache.evictions.choose_victim(&cache.fsm, Time::ZERO));
+            assert!(cache.evictions.choose_victim(&mut cache.fsm, Time::ZERO));
         }
     }
 
@@ -602,7 +605,7 @@ mod tests {
             cache.look_up(&name, Time::ZERO);
         }
         while !cache.evictions.is_full() {
-            assert!(cache.evictions.choose_victim(&cache.fsm, Time::ZERO));
+            assert!(cache.evictions.choose_victim(&mut cache.fsm, Time::ZERO));
         }
         let batch = cache.evictions.batch().expect("victims were chosen");
         assert!(batch.size_bytes() < 1 << 20, "{} bytes", batch.size_bytes());

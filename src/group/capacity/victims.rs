@@ -83,7 +83,7 @@ fn choose(core: &mut Core, now: Now, growth_bytes: u64, max_victims: usize) {
         if !is_allowed(core) || fits(core, growth_bytes) || !may_choose(core) {
             return;
         }
-        if !core.evictions.choose_victim(&core.fsm, now.time) {
+        if !core.evictions.choose_victim(&mut core.fsm, now.time) {
             core.evictions.no_victims_at = Some(core.applied);
         } else if core.evictions.is_full() {
             propose(core, now);
