@@ -14,7 +14,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{Scripts, check_commands, place_of, setting_of, slice_of};
+use super::limits::check_commands;
+use super::{Scripts, place_of, setting_of, slice_of};
 use crate::group::core::Core;
 use crate::group::requests::pending::PendingRequest;
 use crate::group::time::log_clock::Now;

@@ -96,7 +96,9 @@ impl Scripts {
             match result {
                 Ok(reply) => break reply,
                 // The result of the last command may be larger, because nothing follows it.
-                Err(_) if super::is_too_large(core, preview) => return Some(Tried::TooLarge),
+                Err(_) if super::limits::is_too_large(core, preview) => {
+                    return Some(Tried::TooLarge);
+                }
                 Err(Delay::Pause) => {}
                 Err(Delay::Wait) => {
                     *ran_at = self.is_worker_busy.then_some(now.time);
