@@ -121,6 +121,9 @@ impl Semaphore<'_> {
 
     fn acquire(&self, client: &mut Client, number: usize, generation: usize) -> Option<u32> {
         let Run { timeline, report, .. } = self.run;
+        // The server can't keep a place for a client that is still logging in. If this fails, the
+        // request below tries again and is judged.
+        let _ = client.open();
         // A wait goes on after a timeout.
         let wait = Wait { start: timeline.now(), turns: 0 };
         self.generations.locked()[generation].waiting.entry(number).or_insert(wait);
