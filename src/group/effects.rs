@@ -46,6 +46,13 @@ pub enum Input {
     },
     /// The client has taken the replies before this request, which [`Effects::paused`] has named.
     Resume(Ticket),
+    /// The request that follows had been read, but not decoded, when an earlier one failed.
+    Held {
+        /// The request that follows.
+        ticket: Ticket,
+        /// The number of the earlier request, which belongs to the same connection.
+        failed: u64,
+    },
     /// The blocking command of the connection with this number has to end, if it has one.
     Unblock(u64, crate::types::Unblock),
     /// The connection with this number has news for CLIENT TRACKING.

@@ -106,6 +106,7 @@ impl Group {
             Input::Request { .. }
             | Input::CatchUp { .. }
             | Input::Resume(_)
+            | Input::Held { .. }
             | Input::Track(..)
             | Input::ClusterClient(_)
             | Input::Tunnel(..) => {

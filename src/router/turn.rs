@@ -111,6 +111,7 @@ impl Router {
                 self.on_arrival(now, ticket, request, claim)
             }
             Input::Resume(ticket) => self.clients.connections.resume(ticket),
+            Input::Held { ticket, failed } => self.clients.connections.note_held(ticket, failed),
             Input::Unblock(connection, how) => self.unblock(connection, how),
             Input::Track(connection, note) => self.clients.trackers.on_note(connection, note),
             Input::CatchUp { connection } => self.catch_up(now, connection),

@@ -228,7 +228,7 @@ impl Shards {
                 self.is_routed(ticket.connection) || matches!(request, Request::Shards(_))
             }
             Input::Unblock(connection, _) => self.is_routed(*connection),
-            Input::Resume(ticket) => self.is_routed(ticket.connection),
+            Input::Resume(ticket) | Input::Held { ticket, .. } => self.is_routed(ticket.connection),
             Input::Stop => self.has_routed,
             Input::ConnectionClosed { connection } => self.connections.contains_key(connection),
             Input::ClusterClient(_) | Input::Tunnel(..) => true,
@@ -258,6 +258,11 @@ impl Shards {
                 }
                 // The router may have paused the request before there were shards.
                 net.local.push(input);
+            }
+            Input::Held { ticket, failed } => {
+                if let Some(connection) = self.connections.get_mut(&ticket.connection) {
+                    connection.note_held(ticket, failed);
+                }
             }
             Input::ConnectionClosed { connection } => self.close(group, connection),
             Input::Tunnel(tunnel, event) => match TunnelEnd::of(tunnel) {

@@ -41,6 +41,9 @@ impl Pipeline {
         } else if changes_of(&request).is_some_and(|it| it.values().all(|is_on| !is_on)) {
             self.replies.removals.push_back(ticket.number);
         }
+        if let Some(held) = self.failure.input_before(ticket) {
+            cx.common.inputs.push(held);
+        }
         cx.common.inputs.push(Input::Request { ticket, request, claim });
     }
 

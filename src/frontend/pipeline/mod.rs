@@ -7,6 +7,7 @@
 //! | [`pipeline`] | decodes requests, queues them for the ordering thread, and encodes replies |
 //! | [`recognition`] | finds the protocol of a connection from its first bytes |
 //! | [`codecs`] | creates the codec for that protocol |
+//! | [`failures`] | names the requests that were read, but not decoded, when an earlier one failed |
 //! | [`replies`] | keeps the replies in order, and estimates their sizes |
 //!
 //! Each of the other files has one reason for which a connection waits.
@@ -22,6 +23,7 @@ mod blocking;
 pub mod client_pause;
 pub mod codecs;
 mod delays;
+mod failures;
 mod pauses;
 #[expect(clippy::module_inception, reason = "the module is named after its type `Pipeline`")]
 pub mod pipeline;

@@ -10,6 +10,7 @@ use bytes::{Buf, BytesMut};
 
 use super::codecs::{check_text_set, judge};
 use super::delays::Delayed;
+use super::failures::Failure;
 use super::pauses;
 use super::replies::{Label, ReplyQueue, SlotReply};
 use crate::acl::{Calls, Claim};
@@ -57,6 +58,7 @@ pub struct Pipeline {
     pub(super) replies: ReplyQueue,
     pub(super) delayed: Option<Delayed>,
     pub(super) pauses: Vec<pauses::Pause>,
+    pub(super) failure: Failure,
     /// The number of the blocking command that the router has.
     pub(super) blocking: Option<u64>,
     /// The request whose verdict is pending, unless the codec keeps it.
@@ -104,14 +106,18 @@ impl Pipeline {
             {
                 cx.host.prefetch(&|| codec.peek_keys(&self.input));
             }
+            let bytes_before = self.input.len();
             let decoded = self.decode_one(cx);
+            let decoded_bytes = bytes_before.saturating_sub(self.input.len());
             self.has_requests =
                 if decoded.is_some() { !self.input.is_empty() } else { self.is_stalled() };
             let Some(decoded) = decoded else {
+                self.failure.note_decoded(decoded_bytes);
                 self.wait_for_more(cx);
                 break;
             };
             self.handle(decoded, &mut permit, cx);
+            self.failure.note_decoded(decoded_bytes);
             count += 1;
         }
         if was_large && self.input.len() <= BUFFER_BYTES {
@@ -267,6 +273,9 @@ impl Pipeline {
 
     /// Stores the reply to a request, without encoding it yet.
     pub fn set_reply(&mut self, ticket: Ticket, reply: SlotReply, common: &mut Common) {
+        if let SlotReply::Reply(reply) = &reply {
+            self.failure.note_reply(ticket.number, reply, self.input.len());
+        }
         let reply = self.end_blocking(ticket, reply, common);
         self.replies.set(ticket.number, reply);
         if !self.replies.removals.is_empty() {

@@ -2,7 +2,7 @@
 //!
 //! Programs store something and then announce it, and rely on Redis to execute only a beginning of
 //! their pipeline. So after BUSY, CLUSTERDOWN or UNKNOWN, the writes that the node still holds for
-//! that connection are refused too. Requests that arrive later begin anew, because their client
+//! that connection are refused too, also those that its front end hasn't decoded yet. Requests that arrive later begin anew, because their client
 //! may have seen the error.
 
 use super::pending::{NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, is_one_entry};
@@ -56,6 +56,14 @@ impl Cutoff {
             self.failed = self.failed.min(earlier.failed);
         }
         self
+    }
+
+    /// Takes in a request that the front end held when the request `failed` ended. That changes nothing
+    /// if this cutoff is older than that request.
+    pub fn extend(&mut self, failed: u64, held: u64) {
+        if failed <= self.last {
+            self.last = self.last.max(held);
+        }
     }
 
     /// Whether the request with this number was behind the one that has failed.

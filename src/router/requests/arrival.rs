@@ -6,7 +6,7 @@ use crate::acl::Claim;
 use crate::group::requests::pending::{PendingRequest, TOO_MANY_PENDING};
 use crate::group::{Now, Ticket};
 use crate::request::call::pubsub::changes_of;
-use crate::request::{ErrorKind, Reply, Request};
+use crate::request::{Consistency, ErrorKind, Reply, Request};
 use crate::router::router::Router;
 use crate::types::Unblock;
 
@@ -76,6 +76,26 @@ impl Router {
         }
     }
 
+    /// The error for a request that was already in the node when an earlier one failed.
+    #[inline]
+    fn refusal_behind_failure(&self, pending: &PendingRequest) -> Option<Reply> {
+        let cutoff = self.clients.connections.get(pending.ticket.connection)?.cutoff.as_ref()?;
+        if let Some(error) = cutoff.refusal_of(pending) {
+            return Some(error.clone());
+        }
+        // Without this, each part of a pipeline of reads would wait a whole timeout for a leader.
+        let needs_leader = matches!(
+            &pending.request,
+            Request::Run { batch, consistency: Consistency::Linearizable, .. } if !batch.is_write()
+        );
+        let is_refused = needs_leader
+            && cutoff.covers(pending.ticket.number)
+            && pending.ticket.source().is_own_client()
+            && !self.clients.waiters.has(pending.ticket)
+            && self.path().is_none();
+        is_refused.then(no_leader)
+    }
+
     /// Handles a request that has room in its window.
     #[inline]
     fn begin(&mut self, now: Now, pending: PendingRequest) {
@@ -83,6 +103,9 @@ impl Router {
         // An element that is popped for a client that has hung up would be lost.
         if self.clients.waiters.is_abandoned(ticket) {
             return self.clients.reply(&self.group, ticket, no_leader());
+        }
+        if let Some(error) = self.refusal_behind_failure(&pending) {
+            return self.clients.reply(&self.group, ticket, error);
         }
         // A change of subscriptions travels on a connection of the node's own. It must not overtake
         // the client's earlier requests there.

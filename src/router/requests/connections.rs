@@ -172,6 +172,13 @@ impl Connections {
         refused
     }
 
+    /// Notes that the front end held this request when an earlier one failed.
+    pub fn note_held(&mut self, ticket: Ticket, failed: u64) {
+        if let Some(cutoff) = self.get_mut(ticket.connection).and_then(|it| it.cutoff.as_mut()) {
+            cutoff.extend(failed, ticket.number);
+        }
+    }
+
     /// Notes that a request of another node has ended without a failure.
     #[inline]
     pub fn note_progress(&mut self, ticket: Ticket) {

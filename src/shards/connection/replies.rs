@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Connection, Progress, Sent};
+use crate::group::Ticket;
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::PendingRequest;
 use crate::mutants::{self, Mutant};
@@ -96,6 +97,11 @@ impl Connection {
                 self.waiting.push_front(pending);
             }
         }
+    }
+
+    /// Notes that the front end held this request when an earlier one failed.
+    pub fn note_held(&mut self, ticket: Ticket, failed: u64) {
+        self.cutoffs.values_mut().for_each(|cutoff| cutoff.extend(failed, ticket.number));
     }
 
     /// Notes that a request for a shard ends with this reply. If that is a failure, the writes behind

@@ -1,6 +1,6 @@
-//! Pipelines whose replies are larger than the buffers of their connection.
+//! Pipelines whose replies are larger than the buffers of their connection, or are expected to be.
 
-use crate::support::processes::Cluster;
+use crate::support::processes::{Cluster, Node};
 use crate::support::resp_client::RespClient;
 
 const VALUE_BYTES: usize = 1 << 20;
@@ -36,4 +36,41 @@ fn large_reads_after_small_ones_only_slow_their_client_down() {
             check_pipeline(&mut RespClient::to(&cluster.nodes[node].address), "HGETALL {KEY}hash");
         }
     }
+}
+
+/// Sends a pipeline on a new connection, of which the front end decodes only four requests at first.
+/// The other nodes are paused until the first reply. Returns the replies.
+pub fn pipeline_through_outage(address: &str, paused: &[&Node], lines: &str) -> Vec<String> {
+    let mut client = RespClient::to(address);
+    client.ask(&["ECHO", "connected"]);
+    paused.iter().for_each(|node| node.pause());
+    client.send(lines.as_bytes());
+    let first = client.receive().text();
+    paused.iter().for_each(|node| node.resume());
+    [first].into_iter().chain(lines.lines().skip(1).map(|_| client.receive().text())).collect()
+}
+
+#[test]
+fn the_writes_that_are_not_decoded_yet_are_refused_behind_a_failed_one() {
+    let cluster = Cluster::of(3, &[]);
+    let (leader, nodes) = (cluster.wait_leader(), &cluster.nodes);
+    let followers = [1, 2].map(|step| &nodes[(leader + step) % 3]);
+    let lines = "RPUSH list x\r\n".repeat(60);
+    let replies = pipeline_through_outage(&nodes[leader].address, &followers, &lines);
+    assert!(replies.iter().all(|reply| reply.starts_with('-')), "{replies:?}");
+}
+
+#[test]
+fn without_a_leader_the_reads_that_are_not_decoded_yet_fail_with_the_first() {
+    let mut cluster = Cluster::of(3, &[]);
+    let follower = (cluster.wait_leader() + 1) % 3;
+    let mut client = RespClient::to(&cluster.nodes[follower].address);
+    client.ask(&["ECHO", "connected"]);
+    [1, 2].into_iter().for_each(|step| cluster.nodes[(follower + step) % 3].kill9());
+    client.send("GET k\r\n".repeat(3000).as_bytes());
+    assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
+    // With a timeout for each part of the pipeline, this would take a minute.
+    let start = std::time::Instant::now();
+    (1..3000).for_each(|_| assert!(client.receive().text().starts_with("-CLUSTERDOWN")));
+    assert!(start.elapsed().as_secs() < 20, "{:?}", start.elapsed());
 }

@@ -1,6 +1,7 @@
 //! What clients can do at any node. Of two shards, the first has the key `b`, and the second `a`.
 
 use super::{Shards, ask, check, cluster_address};
+use crate::serving::large_replies::pipeline_through_outage;
 use crate::support::processes::eventually;
 use crate::support::resp_client::{Reply, RespClient, command};
 
@@ -234,6 +235,18 @@ fn large_writes_through_a_tunnel_only_slow_their_client_down() {
         assert_eq!(client.receive().text(), "+OK");
         assert_eq!(client.receive().integer(), Some(count));
     }
+}
+
+#[test]
+fn a_failure_refuses_the_undecoded_writes_for_its_own_shard_only() {
+    let shards = Shards::start(2, 3, &[]);
+    shards.add(1);
+    let leader = shards.leader(0);
+    let followers = [1, 2].map(|step| &shards.all.nodes[(leader + step) % 3]);
+    let (address, lines) = (&shards.all.nodes[leader].address, "RPUSH b x\r\n".repeat(60));
+    let replies = pipeline_through_outage(address, &followers, &(lines + "RPUSH a x\r\n"));
+    assert!(replies[..60].iter().all(|reply| reply.starts_with('-')), "{replies:?}");
+    assert_eq!(replies[60], ":1");
 }
 
 #[test]
