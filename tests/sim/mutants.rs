@@ -257,7 +257,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::TurnRepliesUnlimited, "replicas", "windows::one_turn"),
     (Mutant::ShardsIgnoreClient, "lib", "shards::connection::"),
     (Mutant::TunnelResumesAtOnce, "lib", "shards::connection::"),
-    (Mutant::MessageCopiedPerPattern, "lib", "audiences::"),
+    (Mutant::MessageCopiedPerPattern, "lib", "pubsub::delivery"),
     (Mutant::TunnelMessagesUnlimited, "lib", "shards::host::"),
     (Mutant::InvalidationsUnlimited, "lib", "trackers::"),
     (Mutant::HeldInvalidationsUnlimited, "lib", "trackers::"),
