@@ -1,9 +1,9 @@
 //! The index of deadlines: the keys of a database that have one, ordered by deadline.
 //!
 //! It is a sorted array, split into chunks of at most [`CHUNK_ENTRIES`], which form groups. It takes
-//! about 22 bytes per key. An entry holds the key's hash instead of its name. The hash leads to a leaf of the hash
-//! table, and the deadline identifies the key there. If several keys have the same hash and
-//! deadline, there are as many equal entries.
+//! about 22 bytes per key. An entry holds the key's hash instead of its name. The hash leads to a leaf
+//! of the hash table, and the deadline identifies the key there. If several keys have the same hash
+//! and deadline, there are as many equal entries.
 //!
 //! To count the expired keys, only the counts of groups and chunks are added. So this is fast even if
 //! many keys expire at the same time.

@@ -2,8 +2,8 @@
 //!
 //! Programs store something and then announce it, and rely on Redis to execute only a beginning of
 //! their pipeline. So after BUSY, CLUSTERDOWN or UNKNOWN, the writes that the node still holds for
-//! that connection are refused too, also those that its front end hasn't decoded yet. Requests that arrive later begin anew, because their client
-//! may have seen the error.
+//! that connection are refused too, also those that its front end hasn't decoded yet. Requests that
+//! arrive later begin anew, because their client may have seen the error.
 
 use super::pending::{NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, is_one_entry};
 use crate::acl::Calls;
