@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use super::row::Name;
+use super::row::{Name, Row};
 use super::rows::Rows;
 
 /// The length of a full chunk. A part of the format.
@@ -38,6 +38,12 @@ pub fn joined_part(chunks: &Rows, bytes: Range<usize>) -> Vec<u8> {
 
 /// Writes bytes from an offset on. If that lies beyond the end, zeros fill the gap.
 pub fn overwrite(chunks: &mut Rows, offset: usize, part: &[u8]) {
+    // A whole string is being split. Building its tree at once saves two searches for each chunk.
+    if offset == 0 && chunks.is_empty() && chunks.flat().is_none() {
+        let row = |(number, value)| Row { name: chunk_name(number), value };
+        *chunks = Rows::tree_of(&Vec::from_iter(part.chunks(CHUNK_BYTES).enumerate().map(row)));
+        return;
+    }
     let end = offset + part.len();
     let first = offset.min(joined_len(chunks)) / CHUNK_BYTES;
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);

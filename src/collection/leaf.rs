@@ -76,7 +76,19 @@ impl Leaf {
     }
 
     pub fn rows(&self) -> impl Iterator<Item = Row<'_>> {
-        (0..self.len()).map(|at| self.row(at))
+        self.rows_at(0..self.len())
+    }
+
+    /// The rows at these positions, all of which exist.
+    #[inline]
+    pub fn rows_at(&self, positions: Range<usize>) -> impl Iterator<Item = Row<'_>> {
+        let offsets = &self.0.as_chunks().0[..self.len()];
+        let decode = |offset: &[u8; OFFSET_BYTES]| usize::from(u16::from_le_bytes(*offset));
+        positions.map(move |at| {
+            let end = offsets.get(at + 1).map_or(self.0.len(), decode);
+            let encoded = &self.0[decode(&offsets[at])..end];
+            Row::decode(encoded).expect("a leaf was written or checked here")
+        })
     }
 
     /// Loads the leaf into the processor's cache. Unlike the steps of a search, these loads don't wait

@@ -75,6 +75,16 @@ impl Rows {
         Self { totals: Some(Totals::default()), ..Self::default() }
     }
 
+    /// A tree of rows that are sorted by their names, which are distinct.
+    pub(super) fn tree_of(rows: &[Row]) -> Self {
+        debug_assert!(rows.is_sorted_by(|a, b| a.name < b.name));
+        let mut totals = Totals::default();
+        let root = super::tree::build(rows, |row| totals.add(row));
+        let sizes = rows.iter().map(|row| row.name.bytes.len() + row.value.len());
+        let longest_row_bytes = sizes.max().unwrap_or(0);
+        Self { root, len: rows.len(), totals: Some(totals), longest_row_bytes }
+    }
+
     /// The rows as one byte string, or `None` for a tree.
     pub fn flat(&self) -> Option<&[u8]> {
         match (&*self.root, self.totals) {
@@ -140,6 +150,13 @@ impl Rows {
     /// The rows of these ranks, as far as they exist.
     pub fn range(&self, ranks: Range<usize>) -> Iter<'_> {
         Iter { root: &self.root, ranks: ranks.start..ranks.end.min(self.len), leaf: None }
+    }
+
+    /// The same rows as [`Rows::range`]. This iterator can't skip or go backwards, but is faster
+    /// over many rows, above all with `try_for_each`.
+    #[inline]
+    pub(crate) fn forward(&self, ranks: Range<usize>) -> impl Iterator<Item = Row<'_>> {
+        self.root.rows(ranks.start..ranks.end.min(self.len))
     }
 
     /// The rows of a section.
@@ -256,6 +273,12 @@ impl<'a> Iterator for Iter<'a> {
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         self.ranks.size_hint()
+    }
+
+    /// `for_each` and `sum` come here. Going leaf by leaf saves them a check for each row.
+    #[inline]
+    fn fold<T, F: FnMut(T, Row<'a>) -> T>(self, initial: T, step: F) -> T {
+        self.root.rows(self.ranks).fold(initial, step)
     }
 }
 

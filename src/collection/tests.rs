@@ -13,6 +13,15 @@ fn assert_same(rows: &Rows, model: &Model, seed: u64) {
         model.iter().map(|(it, value)| Row { name: Name::new(it.0, it.1, &it.2), value });
     assert!(rows.iter().eq(expected.clone()), "seed {seed}");
     assert!(rows.iter().rev().eq(expected.clone().rev()), "seed {seed}");
+    let mut rng = SmallRng::seed_from_u64(seed);
+    for _ in 0..4 {
+        let ranks = rng.random_range(0..=rows.len() / 2 + 1)..rng.random_range(0..rows.len() + 3);
+        let within = expected.clone().take(ranks.end).skip(ranks.start);
+        assert!(rows.forward(ranks.clone()).eq(within.clone()), "seed {seed}");
+        let mut folded = Vec::new();
+        rows.range(ranks).for_each(|row| folded.push(row));
+        assert!(within.eq(folded), "seed {seed}");
+    }
     let mut totals = Totals::default();
     for (rank, row) in expected.enumerate() {
         assert_eq!((rows.rank(row.name), rows.at(rank)), (rank, Some(row)), "seed {seed}");
@@ -82,6 +91,42 @@ fn a_cut_removes_just_its_ranks_and_leaves_a_tree_that_can_be_written() {
             assert_same(&rows, &model, seed);
             assert_eq!(clone.iter().count(), before, "seed {seed}");
         }
+    }
+}
+
+#[test]
+fn a_tree_that_is_built_at_once_equals_a_map_and_can_be_written() {
+    for seed in 0..12 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        // Long rows get a leaf each, so 65 and 4097 of them end in an inner node with one child.
+        let (count, lengths) = [
+            (0, 0..1),
+            (1, 0..9),
+            (900, 0..90),
+            (900, 0..3000),
+            (65, 1100..1200),
+            (4097, 1100..1200),
+        ][seed as usize % 6]
+            .clone();
+        let mut model = Model::new();
+        for _ in 0..count {
+            let key = (0, rng.random_range(0..50), rng.random::<u64>().to_le_bytes().to_vec());
+            model.insert(key, vec![7; rng.random_range(lengths.clone())]);
+        }
+        let sorted =
+            model.iter().map(|(it, value)| Row { name: Name::new(it.0, it.1, &it.2), value });
+        let mut rows = Rows::tree_of(&Vec::from_iter(sorted));
+        assert!(rows.flat().is_none(), "seed {seed}");
+        assert_same(&rows, &model, seed);
+
+        for _ in 0..count / 2 {
+            let (last, _) = model.pop_last().unwrap();
+            assert!(rows.remove(Name::new(last.0, last.1, &last.2)), "seed {seed}");
+            let number = rng.random_range(0..50);
+            let is_new = model.insert((0, number, Vec::new()), vec![1]).is_none();
+            assert_eq!(rows.put(Name::new(0, number, &[]), &[1]), is_new, "seed {seed}");
+        }
+        assert_same(&rows, &model, seed);
     }
 }
 

@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use super::leaf::{LEAF_BYTES, Leaf, size_of_row};
 use super::row::{Name, Row};
 
@@ -150,6 +152,18 @@ impl Node {
         }
     }
 
+    /// The rows of these ranks, all of which exist, leaf by leaf.
+    #[inline]
+    pub fn rows(&self, ranks: Range<usize>) -> impl Iterator<Item = Row<'_>> {
+        let leaves = Leaves {
+            root: Some(self),
+            later_children: SmallVec::new(),
+            skipped_rows: ranks.start,
+            wanted_rows: ranks.len(),
+        };
+        leaves.flat_map(|(leaf, positions)| leaf.rows_at(positions))
+    }
+
     /// How full the node is. A full one gives [`LEAF_BYTES`].
     fn fill(&self) -> usize {
         match self {
@@ -157,6 +171,76 @@ impl Node {
             Self::Inner(inner) => inner.children.len() * (LEAF_BYTES / FANOUT),
         }
     }
+}
+
+/// An iterator over the leaves of a range of ranks, each with the positions of its wanted rows.
+struct Leaves<'a> {
+    /// The root, until the first leaf has been found.
+    root: Option<&'a Node>,
+    /// For each inner node above the last leaf, the children that haven't been visited.
+    later_children: SmallVec<[std::slice::Iter<'a, Child>; 4]>,
+    /// The number of rows that still lie before the range.
+    skipped_rows: usize,
+    /// The number of rows of the range that haven't been returned.
+    wanted_rows: usize,
+}
+
+impl<'a> Leaves<'a> {
+    /// The next subtree that reaches into the range.
+    fn next_subtree(&mut self) -> Option<&'a Node> {
+        while let Some(children) = self.later_children.last_mut() {
+            match children.next() {
+                Some(child) if child.rows <= self.skipped_rows => self.skipped_rows -= child.rows,
+                Some(child) => return Some(&child.node),
+                None => _ = self.later_children.pop(),
+            }
+        }
+        self.root.take()
+    }
+}
+
+impl<'a> Iterator for Leaves<'a> {
+    type Item = (&'a Leaf, Range<usize>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while self.wanted_rows > 0 {
+            match self.next_subtree()? {
+                Node::Inner(inner) => self.later_children.push(inner.children.iter()),
+                Node::Leaf(leaf) => {
+                    let start = std::mem::take(&mut self.skipped_rows);
+                    let positions = start..leaf.len().min(start + self.wanted_rows);
+                    self.wanted_rows -= positions.len();
+                    return Some((leaf, positions));
+                }
+            }
+        }
+        None
+    }
+}
+
+/// Builds a tree of sorted rows from its leaves up. `visit` gets each row just after it was copied,
+/// while its bytes are in the CPU cache.
+pub fn build(rows: &[Row], mut visit: impl FnMut(Row)) -> Arc<Node> {
+    let mut level = Vec::new();
+    let mut start = 0;
+    while start < rows.len() {
+        let own = &rows[start..][..fitting_rows(&rows[start..], LEAF_BYTES)];
+        let low = match start {
+            0 => Separator::default(),
+            _ => Separator::between(rows[start - 1].name, own[0].name),
+        };
+        level.push(Child::new(low, Arc::new(Node::Leaf(Leaf::of(own)))));
+        own.iter().copied().for_each(&mut visit);
+        start += own.len();
+    }
+    while level.len() > 1 {
+        let parent_of = |children: &[Child]| {
+            let inner = Inner::new(children.to_vec());
+            Child::new(children[0].low.clone(), Arc::new(Node::Inner(inner)))
+        };
+        level = level.chunks(FANOUT).map(parent_of).collect();
+    }
+    level.pop().map_or_else(|| Arc::new(Node::Leaf(Leaf::default())), |root| root.node)
 }
 
 impl Edit<'_> {
@@ -290,16 +374,21 @@ fn split(leaf: Leaf, old: Range<usize>, new: Row) -> Vec<Leaf> {
     rows.splice(old, [new]);
     let (mut rest, mut leaves) = (&rows[..], Vec::new());
     while !rest.is_empty() {
-        let mut room = if leaves.is_empty() { LEAF_BYTES / 2 } else { LEAF_BYTES };
-        let fitting = rest.iter().map_while(|&row| {
-            room = room.checked_sub(size_of_row(row))?;
-            Some(())
-        });
+        let room = if leaves.is_empty() { LEAF_BYTES / 2 } else { LEAF_BYTES };
         let taken;
-        (taken, rest) = rest.split_at(fitting.count().max(1));
+        (taken, rest) = rest.split_at(fitting_rows(rest, room));
         leaves.push(Leaf::of(taken));
     }
     leaves
+}
+
+/// The number of first rows that fit into `room` bytes of a leaf, and at least 1.
+fn fitting_rows(rows: &[Row], mut room: usize) -> usize {
+    let fitting = rows.iter().map_while(|&row| {
+        room = room.checked_sub(size_of_row(row))?;
+        Some(())
+    });
+    fitting.count().max(1)
 }
 
 fn trimmed(mut leaf: Leaf) -> Leaf {
