@@ -247,8 +247,9 @@ fn lrange(words: &Words, data: &Data) -> Outcome {
 fn ltrim(words: &Words, data: &mut Data) -> Outcome {
     let (start, stop, list) = (words.integer(2)?, words.integer(3)?, data.get(&words[1], List)?);
     let (kept, len) = (positions(start, stop, list.len()), list.len());
-    let mut removed = list.range(0..kept.start).chain(list.range(kept.end..len));
-    removed.try_for_each(|row| data.spend_row(row.value.len()))?;
+    for removed in [0..kept.start, kept.end..len] {
+        list.forward(removed).try_for_each(|row| data.spend_row(row.value.len()))?;
+    }
     if kept.len() < len {
         let list = data.edit(&words[1], List);
         Left.remove(list, kept.start);

@@ -282,7 +282,8 @@ impl Options {
         let wanted = if self.is_rough { self.roughly(stream, excess, len) } else { excess };
         // In place of the entries that ACKED keeps, MAXLEN removes later ones.
         let candidates = if matches!(keep, Keep::Newest(_)) { len } else { excess };
-        let oldest = entries.chain(new.map(|id| Entry { id, body: &[] })).take(candidates);
+        let stored = Entry::last(stream, entries.len());
+        let oldest = stored.chain(new.map(|id| Entry { id, body: &[] })).take(candidates);
         Removal::of_oldest(data, stream, oldest, wanted, self.policy.unwrap_or_default())
     }
 

@@ -122,10 +122,17 @@ impl<'a> Entry<'a> {
 
     pub fn range(stream: &'a Rows, ids: impl RangeBounds<Id>) -> impl Sequence<Self> {
         let rank = |id| Self::with_name(id, |name| stream.rank(name));
-        stream.range(narrow(ids, rank, || stream.len())).map(|Row { name, value }| {
-            let sequence = big_endian(name.bytes.get(1..).unwrap_or_default());
-            Self { id: Id::new(name.number, sequence as u64), body: value }
-        })
+        stream.range(narrow(ids, rank, || stream.len())).map(Self::decode)
+    }
+
+    /// The last `count` entries, oldest first. Over many, this is faster than a range.
+    pub fn last(stream: &'a Rows, count: usize) -> impl Iterator<Item = Self> {
+        stream.forward(stream.len() - count..stream.len()).map(Self::decode)
+    }
+
+    fn decode(Row { name, value }: Row<'a>) -> Self {
+        let sequence = big_endian(name.bytes.get(1..).unwrap_or_default());
+        Self { id: Id::new(name.number, sequence as u64), body: value }
     }
 
     /// The id of the oldest entry, or zero.

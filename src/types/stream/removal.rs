@@ -127,9 +127,7 @@ impl Removal {
             return Self::of_acknowledged(data, stream, oldest, wanted);
         }
         let mut removal = Self::default();
-        for entry in oldest.take(wanted) {
-            removal.add(data, entry)?;
-        }
+        oldest.take(wanted).try_for_each(|entry| removal.add(data, entry))?;
         if policy == Policy::DeleteReferences {
             removal.references = find_references(data, stream, &removal.entries)?;
             data.spend(2 * removal.references.len())?;
