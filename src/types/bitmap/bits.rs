@@ -38,7 +38,7 @@ impl Bits {
     }
 
     /// The chunk with this number, which is empty beyond the end.
-    pub fn chunk(&self, number: usize) -> &[u8] {
+    fn chunk(&self, number: usize) -> &[u8] {
         match (self.changed.get(&number), &self.stored) {
             (Some(chunk), _) => chunk,
             (_, Content::String(bytes)) => bytes.chunks(CHUNK_BYTES).nth(number).unwrap_or(&[]),
@@ -88,17 +88,22 @@ impl Bits {
         }
     }
 
+    /// The stored chunks with these numbers, as far as they exist.
+    pub fn chunks(&self, numbers: Range<usize>) -> impl Iterator<Item = &[u8]> {
+        debug_assert!(self.changed.is_empty(), "only a read walks through the chunks");
+        let (whole, rows) = match &self.stored {
+            Content::String(bytes) => (&bytes[..], None),
+            Content::Rows(_, rows) => (&[][..], Some(rows.forward(numbers.clone()))),
+        };
+        let of_rows = rows.into_iter().flatten().map(|row| row.value);
+        whole.chunks(CHUNK_BYTES).skip(numbers.start).take(numbers.len()).chain(of_rows)
+    }
+
     /// Returns a range of the stored bits, in one piece for each chunk.
     pub fn pieces(&self, bits: Range<usize>) -> impl Iterator<Item = Piece<'_>> {
         const CHUNK_BITS: usize = 8 * CHUNK_BYTES;
-        debug_assert!(self.changed.is_empty(), "only a read looks at pieces");
         let numbers = bits.start / CHUNK_BITS..bits.end.div_ceil(CHUNK_BITS);
-        let (whole, rows) = match &self.stored {
-            Content::String(bytes) => (&bytes[..], None),
-            Content::Rows(_, rows) => (&[][..], Some(rows.range(numbers.clone()))),
-        };
-        let of_rows = rows.into_iter().flatten().map(|row| row.value);
-        let chunks = whole.chunks(CHUNK_BYTES).skip(numbers.start).chain(of_rows);
+        let chunks = self.chunks(numbers.clone());
         numbers.zip(chunks).filter_map(move |(number, chunk)| {
             let offset = number * CHUNK_BITS;
             let within = bits.start.saturating_sub(offset)..CHUNK_BITS.min(bits.end - offset);

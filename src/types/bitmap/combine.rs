@@ -60,6 +60,7 @@ impl Operator {
     }
 
     /// Computes a chunk of the result, which holds zeros so far, from that chunk of each source.
+    /// It reads `chunks` to the end, which moves each source on to its next chunk.
     fn apply<'a>(self, result: &mut [u8], chunks: impl Iterator<Item = &'a [u8]>) {
         match self {
             Self::And => {
@@ -117,8 +118,10 @@ pub fn bitop(words: &Words, data: &mut Data) -> Outcome {
     let len = sources.iter().map(|source| source.len).max().unwrap_or(0);
     data.spend_bytes(len.saturating_mul(sources.len() + 1))?;
     let mut result = vec![0; len];
-    for (number, part) in result.chunks_mut(CHUNK_BYTES).enumerate() {
-        operator.apply(part, sources.iter().map(|source| source.chunk(number)));
+    let numbers = 0..len.div_ceil(CHUNK_BYTES);
+    let mut readers = Vec::from_iter(sources.iter().map(|source| source.chunks(numbers.clone())));
+    for part in result.chunks_mut(CHUNK_BYTES) {
+        operator.apply(part, readers.iter_mut().map(|chunks| chunks.next().unwrap_or_default()));
     }
     if len > 0 || data.object(&words[2])?.is_some() {
         let object = Object { content: Content::String(result.into()), deadline_ms: None };

@@ -32,9 +32,12 @@ impl<'a> Piece<'a> {
 
     /// The number of bits that are 1.
     pub fn count_ones(&self) -> usize {
-        let first = (self.bytes[0] & self.first_mask).count_ones() as usize;
-        let [_, between @ .., last] = self.bytes else { return first };
-        first + count_ones(between) + (last & self.last_mask).count_ones() as usize
+        // Counting all bytes lets a full chunk consist of whole blocks.
+        let mut outside = (self.bytes[0] & !self.first_mask).count_ones();
+        if let [_, .., last] = self.bytes {
+            outside += (last & !self.last_mask).count_ones();
+        }
+        count_ones(self.bytes) - outside as usize
     }
 
     /// The offset in the string of the first bit that equals `bit`.
@@ -53,11 +56,47 @@ impl<'a> Piece<'a> {
     }
 }
 
-/// Counts the bits that are 1. The compiler turns the loop over the words into vector instructions.
+/// Counts the bits that are 1, by the method of Harley and Seal.
+///
+/// The baseline of x86-64 has no instruction that counts bits, so counting a word is slow. Instead,
+/// a binary counter for each bit position adds the words up, and only its overflow is counted.
 fn count_ones(bytes: &[u8]) -> usize {
-    let (words, rest) = bytes.as_chunks();
-    let in_words = words.iter().map(|&word| u64::from_ne_bytes(word).count_ones() as usize);
-    in_words.sum::<usize>() + rest.iter().map(|byte| byte.count_ones() as usize).sum::<usize>()
+    let (words, last_bytes) = bytes.as_chunks::<8>();
+    let (blocks, _) = words.as_chunks::<LANES>().0.as_chunks::<8>();
+    let last_words = &words[blocks.len() * 8 * LANES..];
+    let [mut ones, mut twos, mut fours] = [[0; LANES]; 3];
+    let mut eights = 0;
+    for block in blocks {
+        let load = |at: usize| block[at].map(u64::from_ne_bytes);
+        let mut add_four = |at: usize| {
+            let first = add(&mut ones, load(at), load(at + 1));
+            let second = add(&mut ones, load(at + 2), load(at + 3));
+            add(&mut twos, first, second)
+        };
+        let (first, second) = (add_four(0), add_four(4));
+        eights += count_in(add(&mut fours, first, second));
+    }
+    let in_blocks = 8 * eights + 4 * count_in(fours) + 2 * count_in(twos) + count_in(ones);
+    let in_words = count_in(last_words.iter().copied().map(u64::from_ne_bytes));
+    in_blocks + in_words + count_in(last_bytes.iter().copied().map(u64::from))
+}
+
+/// The number of words that are added side by side, so that the compiler uses vector instructions.
+const LANES: usize = 4;
+
+/// Adds the bits of `a` and `b` to those of `sum`, each position by itself. Returns the carries.
+fn add(sum: &mut [u64; LANES], a: [u64; LANES], b: [u64; LANES]) -> [u64; LANES] {
+    let mut carries = [0; LANES];
+    for lane in 0..LANES {
+        let odd = a[lane] ^ b[lane];
+        carries[lane] = a[lane] & b[lane] | odd & sum[lane];
+        sum[lane] ^= odd;
+    }
+    carries
+}
+
+fn count_in(words: impl IntoIterator<Item = u64>) -> usize {
+    words.into_iter().map(|word| word.count_ones() as usize).sum()
 }
 
 /// The position of the first byte that differs from `skipped`.
