@@ -110,26 +110,34 @@ impl<'a> Sketch<'a> {
         true
     }
 
-    /// Raises each of `all` to the register with its index.
-    fn merge_into(&self, all: &mut [u8; REGISTERS]) {
-        match self {
-            Self::Sparse(registers) => {
-                for &(index, value) in registers {
-                    all[usize::from(index)] = value.max(all[usize::from(index)]);
-                }
-            }
-            Self::Dense(bytes) => {
-                // In a loop of its own, the comparison can use vector instructions.
-                let mut own = [[0; 4]; REGISTERS / 4];
-                own.iter_mut().zip(bytes.as_chunks().0).for_each(|(to, &from)| *to = unpack(from));
-                all.iter_mut().zip(own.as_flattened()).for_each(|(to, &own)| *to = own.max(*to));
-            }
+    /// A dense sketch whose registers are 0.
+    fn empty_dense() -> Self {
+        Self::Dense(vec![0; DENSE_BYTES - HEADER_BYTES].into())
+    }
+
+    /// Raises each register to that of another sketch.
+    fn merge(&mut self, other: &Sketch) {
+        if let (Self::Dense(own), Sketch::Dense(other)) = (&mut *self, other) {
+            merge_dense(own.to_mut(), other);
+        } else {
+            other.for_each_used(|index, value| _ = self.raise(index, value));
         }
     }
 
-    fn dense(all: &[u8; REGISTERS]) -> Self {
-        let groups: Vec<[u8; 3]> = all.as_chunks().0.iter().copied().map(pack).collect();
-        Self::Dense(groups.into_flattened().into())
+    /// Visits the index and the value of each register that isn't 0, in order.
+    fn for_each_used(&self, mut visit: impl FnMut(u16, u8)) {
+        match self {
+            Self::Sparse(registers) => {
+                registers.iter().for_each(|&(index, value)| visit(index, value));
+            }
+            Self::Dense(bytes) => {
+                let groups = (0..).step_by(4).zip(bytes.as_chunks().0);
+                for (first, &group) in groups.filter(|(_, group)| **group != [0; 3]) {
+                    let used = (first..).zip(unpack(group)).filter(|&(_, value)| value > 0);
+                    used.for_each(|(index, value)| visit(index, value));
+                }
+            }
+        }
     }
 
     fn histogram(&self) -> Histogram {
@@ -156,9 +164,9 @@ impl<'a> Sketch<'a> {
                 if let Some(runs) = encode_runs(registers) {
                     return string(1, &runs);
                 }
-                let mut all = [0; REGISTERS];
-                self.merge_into(&mut all);
-                Self::dense(&all).encode()
+                let mut dense = Sketch::empty_dense();
+                dense.merge(self);
+                dense.encode()
             }
         }
     }
@@ -173,6 +181,28 @@ fn unpack([a, b, c]: [u8; 3]) -> [u8; 4] {
 
 fn pack([a, b, c, d]: [u8; 4]) -> [u8; 3] {
     [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]
+}
+
+/// Raises each register of a dense sketch to that of another, eight at a time, still packed.
+fn merge_dense(own: &mut [u8], other: &[u8]) {
+    /// The highest bit of each register.
+    const HIGH: u64 = 0x8208_2082_0820;
+    let load = |bytes: &[u8; 6]| {
+        let mut word = [0; 8];
+        word[..6].copy_from_slice(bytes);
+        u64::from_le_bytes(word)
+    };
+    for (own, other) in own.as_chunks_mut().0.iter_mut().zip(other.as_chunks().0) {
+        let (a, b) = (load(own), load(other));
+        // The high bit that is set here takes the borrow. So it survives where the five low bits of
+        // `a` are at least those of `b`, and no register affects the next.
+        let by_low_bits = (a | HIGH) - (b & !HIGH);
+        // Where the high bits differ, they decide instead.
+        let is_kept = (a & !b | !(a ^ b) & by_low_bits) & HIGH;
+        // This spreads each high bit over its register.
+        let kept = (is_kept << 1) - (is_kept >> 5);
+        own.copy_from_slice(&(a & kept | b & !kept).to_le_bytes()[..6]);
+    }
 }
 
 /// Counts registers that come in groups of four.
@@ -237,23 +267,30 @@ fn pfadd(words: &Words, data: &mut Data) -> Outcome {
     Ok(count(is_changed))
 }
 
-/// The highest registers of all keys of a call, and whether one of the sketches is dense.
-fn union(words: &Words, data: &Data) -> Outcome<([u8; REGISTERS], bool)> {
-    let (mut all, mut is_dense) = ([0; REGISTERS], false);
-    for key in words.from(1) {
+/// A dense sketch with the highest registers of all keys of a call, and whether one of the keys
+/// has a dense sketch itself.
+fn union(words: &Words, data: &Data) -> Outcome<(Sketch<'static>, bool)> {
+    let (mut all, mut is_dense) = (Sketch::empty_dense(), false);
+    for (position, key) in words.from(1).enumerate() {
         let sketch = Sketch::open(data, key)?;
-        sketch.merge_into(&mut all);
         is_dense |= matches!(sketch, Sketch::Dense(_));
+        match sketch {
+            // A copy is faster than a merge into registers that are all 0.
+            Sketch::Dense(bytes) if position == 0 => all = Sketch::Dense(bytes.into_owned().into()),
+            sketch => all.merge(&sketch),
+        }
     }
     Ok((all, is_dense))
 }
 
 fn pfmerge(words: &Words, data: &mut Data) -> Outcome {
     data.spend(words.len() * SKETCH_ROWS)?;
-    let sketch = match union(words, data)? {
-        (all, true) => Sketch::dense(&all),
-        (all, false) => Sketch::Sparse((0..).zip(all).filter(|&(_, value)| value > 0).collect()),
-    };
+    let (mut sketch, is_dense) = union(words, data)?;
+    if !is_dense {
+        let mut registers = Vec::new();
+        sketch.for_each_used(|index, value| registers.push((index, value)));
+        sketch = Sketch::Sparse(registers);
+    }
     data.update(&words[1], sketch.encode());
     Ok(ok())
 }
@@ -264,7 +301,7 @@ fn pfcount(words: &Words, data: &Data) -> Outcome {
     data.spend(words.len() * SKETCH_ROWS)?;
     let histogram = match words.len() {
         2 => Sketch::open(data, &words[1])?.histogram(),
-        _ => histogram_of(union(words, data)?.0.as_chunks().0.iter().copied()),
+        _ => union(words, data)?.0.histogram(),
     };
     let (histogram, m) = (histogram.map(f64::from), REGISTERS as f64);
     let full = m * tau(1.0 - histogram[REST_BITS + 1] / m);
@@ -304,6 +341,8 @@ fn murmur(bytes: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use rand::{RngExt, SeedableRng, rngs::SmallRng};
+
     use super::*;
     use crate::types::tests::Keys;
 
@@ -325,5 +364,30 @@ mod tests {
         assert_eq!(len(keys.find(b"h").unwrap().content), DENSE_BYTES);
         // Redis 8.8 gives this count.
         keys.check("PFCOUNT h => 4985");
+    }
+
+    #[test]
+    fn a_merge_keeps_the_higher_of_each_pair_of_registers() {
+        let dense =
+            |all: &[u8]| Sketch::Dense(all.as_chunks().0.iter().copied().flat_map(pack).collect());
+        let used = |all: &[u8]| {
+            Vec::from_iter((0..).zip(all.iter().copied()).filter(|&(_, value)| value > 0))
+        };
+        for seed in 0..12 {
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let density = [1.0, 0.5, 0.01][seed as usize % 3];
+            let mut register =
+                |_| if rng.random_bool(density) { rng.random_range(0..64) } else { 0 };
+            let one: Vec<u8> = (0..REGISTERS).map(&mut register).collect();
+            let other: Vec<u8> = (0..REGISTERS).map(&mut register).collect();
+            let higher = Vec::from_iter(one.iter().zip(&other).map(|(&a, &b)| a.max(b)));
+            for other in [dense(&other), Sketch::Sparse(used(&other))] {
+                let mut merged = dense(&one);
+                merged.merge(&other);
+                let mut found = Vec::new();
+                merged.for_each_used(|index, value| found.push((index, value)));
+                assert_eq!(found, used(&higher), "seed {seed}");
+            }
+        }
     }
 }
