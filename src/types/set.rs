@@ -212,7 +212,7 @@ fn union(data: &Data, sets: Vec<&Rows>) -> Outcome<Rows> {
 
 fn intersection(data: &Data, mut sets: Vec<&Rows>) -> Outcome<Rows> {
     sets.sort_by_key(|set| set.len());
-    select(data, &sets, true, usize::MAX)
+    select(data, &sets, true)
 }
 
 /// Each member of the first set is looked up in all others. From format 4 on, the small ones among
@@ -221,23 +221,28 @@ fn difference(data: &Data, sets: Vec<&Rows>) -> Outcome<Rows> {
     let (small, large): (Vec<&Rows>, Vec<&Rows>) =
         sets[1..].iter().partition(|set| set.len() < sets[0].len() / 2);
     if small.len() < 2 || !data.format.has(Feature::UnitedDifference) {
-        return select(data, &sets, false, usize::MAX);
+        return select(data, &sets, false);
     }
     let united = union(data, small)?;
-    select(data, &[&[sets[0], &united], &large[..]].concat(), false, usize::MAX)
+    select(data, &[&[sets[0], &united], &large[..]].concat(), false)
 }
 
-/// Up to `limit` members of the first set that all other sets have, or that all of them lack.
-fn select(data: &Data, sets: &[&Rows], is_shared: bool, limit: usize) -> Outcome<Rows> {
+/// The members of the first set that all other sets have, or that all of them lack.
+fn select(data: &Data, sets: &[&Rows], is_shared: bool) -> Outcome<Rows> {
     let mut result = Rows::default();
     for Row { name, .. } in sets[0].iter() {
-        let passed = sets[1..].iter().take_while(|it| it.get(name).is_some() == is_shared).count();
-        (0..=passed).try_for_each(|_| data.spend_row(name.bytes.len()))?;
-        if passed + 1 == sets.len() && result.put(name, &[]) && result.len() == limit {
-            break;
+        if is_selected(data, name, &sets[1..], is_shared)? {
+            result.put(name, &[]);
         }
     }
     Ok(result)
+}
+
+/// Whether all of the other sets have a member, or all of them lack it. Spends for the lookups.
+fn is_selected(data: &Data, member: Name, others: &[&Rows], is_shared: bool) -> Outcome<bool> {
+    let passed = others.iter().take_while(|set| set.get(member).is_some() == is_shared).count();
+    (0..=passed).try_for_each(|_| data.spend_row(member.bytes.len()))?;
+    Ok(passed == others.len())
 }
 
 fn sintercard(words: &Words, data: &Data) -> Outcome {
@@ -254,5 +259,15 @@ fn sintercard(words: &Words, data: &Data) -> Outcome {
     }
     let mut sets = sets(data, words.from(2).take(keys))?;
     sets.sort_by_key(|set| set.len());
-    Ok(count(select(data, &sets, true, limit)?.len()))
+    let mut shared = 0;
+    for Row { name, .. } in sets[0].iter() {
+        if is_selected(data, name, &sets[1..], true)? {
+            shared += 1;
+            // A limit of 0, which means none, is never reached.
+            if shared == limit {
+                break;
+            }
+        }
+    }
+    Ok(count(shared))
 }
