@@ -19,17 +19,20 @@
 //! The leaf of a key depends on the cluster's secret; see [`Hasher`]. In a cluster without one, a
 //! malicious client can choose keys that all end up in one leaf and make that leaf slow.
 
+mod occupied;
+mod scan;
 mod usage;
 
 use std::cell::RefCell;
 
 use smallvec::SmallVec;
 
+use self::occupied::Occupied;
 pub(crate) use self::usage::Sampled;
 use super::hasher::Hasher;
 use super::heap::{COMPACTION_STEPS_PER_WRITE, CompactionStep, Heap, Location};
 use super::item::{Item, NewItem};
-use super::key_hash::{KeyHash, SLOTS, leaf_number};
+use super::key_hash::{KeyHash, SLOTS};
 use super::prefetched::Prefetched;
 use crate::collection::Rows;
 use crate::request::expected::{Expected, Few};
@@ -53,14 +56,6 @@ pub(in crate::fsm) fn extra_weight(name: &[u8]) -> u32 {
 /// advance. The processor loads the rest of a longer value by itself.
 const CACHE_LINE_BYTES: usize = 64;
 const PREFETCHED_LINES: usize = 8;
-
-/// Of the 2^32 positions in the scan of a slot, returns how many belong to a leaf.
-fn leaf_span(number: usize, leaves: usize) -> u64 {
-    let doubled = leaves.next_power_of_two();
-    let is_split = number >= doubled / 2 || number + doubled / 2 < leaves;
-    let parts = if is_split { doubled } else { doubled / 2 };
-    (1 << 32) / parts.max(1) as u64
-}
 
 /// All elements, beginning at `number` modulo their count.
 fn starting_at<T>(all: &[T], number: usize) -> impl Iterator<Item = &T> {
@@ -226,6 +221,7 @@ pub struct Slots {
     slots: Vec<Slot>,
     /// The number of keys in each group of [`GROUP_SLOTS`] slots.
     groups: Vec<usize>,
+    occupied: Occupied,
     pub(super) heap: Heap,
     /// Number of items that compaction has moved.
     pub moved_items: usize,
@@ -240,6 +236,7 @@ impl Slots {
         Self {
             slots,
             groups: vec![0; SLOTS / GROUP_SLOTS],
+            occupied: Occupied::none(),
             heap: Heap::default(),
             moved_items: 0,
             hasher,
@@ -329,6 +326,9 @@ impl Slots {
         }
         let leaf = key_hash.leaf(slot.leaves.len());
         slot.leaves[leaf].push(Entry::new(key_hash, self.heap.add(new_item)), 0);
+        if slot.keys == 0 {
+            self.occupied.insert(key_hash.slot());
+        }
         slot.keys += 1;
         self.groups[key_hash.slot() / GROUP_SLOTS] += 1;
         slot.grow(&self.heap, &self.hasher);
@@ -360,6 +360,9 @@ impl Slots {
         let slot = &mut self.slots[found.slot];
         self.heap.remove(slot.leaves[found.leaf].remove(found.position));
         slot.keys -= 1;
+        if slot.keys == 0 {
+            self.occupied.remove(found.slot);
+        }
         slot.shrink();
         self.groups[found.slot / GROUP_SLOTS] -= 1;
     }
@@ -404,46 +407,6 @@ impl Slots {
         let leaf = &mut self.slots[cursor.slot].leaves[leaf];
         leaf.last_snapshot = snapshot;
         Some(leaf.items(&self.heap))
-    }
-
-    /// Calls `show` for about `count` items, beginning at a cursor. Returns the next cursor. The
-    /// cursor 0 means the beginning, and at the end of a scan it is returned.
-    ///
-    /// ```text
-    /// cursor | slot, 14 bits | the lowest 32 bits of the name's hash, in reverse order |
-    /// ```
-    ///
-    /// The low bits of a hash are the number of its leaf. In reverse order they are the highest
-    /// bits, so each leaf is a range of cursors. If a leaf is split, each half gets a half of its
-    /// range. So leaves may be split and merged between two calls: everything before the cursor has
-    /// been shown, and nothing after it.
-    pub fn scan(&self, cursor: u64, count: u32, mut show: impl FnMut(Item)) -> u64 {
-        let (mut cursor, mut shown) = (cursor, 0);
-        while let Some(slot) = self.slots.get((cursor >> 32) as usize) {
-            // A slot keeps its leaves when its last key is deleted.
-            if slot.keys == 0 {
-                let number = (cursor >> 32) as usize;
-                let step = if self.groups[number / GROUP_SLOTS] == 0 { GROUP_SLOTS } else { 1 };
-                cursor = ((number + 1).next_multiple_of(step) as u64) << 32;
-                continue;
-            }
-            if shown >= count.max(1) {
-                return cursor;
-            }
-            let from = cursor as u32;
-            let number = leaf_number(from.reverse_bits() as usize, slot.leaves.len());
-            let leaf = &slot.leaves[number];
-            let is_ahead = |item: &Item| self.hasher.key_hash(item.name()).scan_order() >= from;
-            for item in leaf.items(&self.heap).filter(is_ahead) {
-                show(item);
-                shown = shown.saturating_add(extra_weight(item.name()));
-            }
-            shown = shown.saturating_add((leaf.entries.len() as u32).max(1));
-            let end =
-                u64::from((number as u32).reverse_bits()) + leaf_span(number, slot.leaves.len());
-            cursor = ((cursor >> 32) << 32) + end;
-        }
-        0
     }
 
     /// Returns a random item, if `number` is random and `rank` is a random number below the number

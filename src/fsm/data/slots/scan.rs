@@ -1,0 +1,55 @@
+//! Lists the items of a database in steps, for SCAN, KEYS and RANDOMKEY.
+
+use super::{Slots, extra_weight};
+use crate::fsm::data::item::Item;
+use crate::fsm::data::key_hash::leaf_number;
+
+/// Of the 2^32 positions in the scan of a slot, returns how many belong to a leaf.
+fn leaf_span(number: usize, leaves: usize) -> u64 {
+    let doubled = leaves.next_power_of_two();
+    let is_split = number >= doubled / 2 || number + doubled / 2 < leaves;
+    let parts = if is_split { doubled } else { doubled / 2 };
+    (1 << 32) / parts.max(1) as u64
+}
+
+impl Slots {
+    /// Calls `show` for about `count` items, beginning at a cursor. Returns the next cursor. The
+    /// cursor 0 means the beginning, and at the end of a scan it is returned.
+    ///
+    /// ```text
+    /// cursor | slot, 14 bits | the lowest 32 bits of the name's hash, in reverse order |
+    /// ```
+    ///
+    /// The low bits of a hash are the number of its leaf. In reverse order they are the highest
+    /// bits, so each leaf is a range of cursors. If a leaf is split, each half gets a half of its
+    /// range. So leaves may be split and merged between two calls: everything before the cursor has
+    /// been shown, and nothing after it.
+    pub fn scan(&self, cursor: u64, count: u32, mut show: impl FnMut(Item)) -> u64 {
+        let (mut cursor, mut shown) = (cursor, 0);
+        while let Some(slot) = self.slots.get((cursor >> 32) as usize) {
+            // A slot keeps its leaves when its last key is deleted.
+            if slot.keys == 0 {
+                cursor = (self.occupied.first_from((cursor >> 32) as usize + 1) as u64) << 32;
+                continue;
+            }
+            if shown >= count.max(1) {
+                return cursor;
+            }
+            let from = cursor as u32;
+            let number = leaf_number(from.reverse_bits() as usize, slot.leaves.len());
+            let leaf = &slot.leaves[number];
+            // At the beginning of a slot all items are ahead, so no name has to be hashed.
+            let is_ahead =
+                |item: &Item| from == 0 || self.hasher.key_hash(item.name()).scan_order() >= from;
+            for item in leaf.items(&self.heap).filter(is_ahead) {
+                show(item);
+                shown = shown.saturating_add(extra_weight(item.name()));
+            }
+            shown = shown.saturating_add((leaf.entries.len() as u32).max(1));
+            let end =
+                u64::from((number as u32).reverse_bits()) + leaf_span(number, slot.leaves.len());
+            cursor = ((cursor >> 32) << 32) + end;
+        }
+        0
+    }
+}
