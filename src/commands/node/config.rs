@@ -50,8 +50,11 @@ commands! {
         check_limits: check_limits;
 }
 
-/// Returns all settings and their values.
-fn settings(call: &Invocation<'_>) -> Vec<(&'static str, String)> {
+/// Returns the settings whose names are wanted, with their values.
+fn settings(
+    call: &Invocation<'_>,
+    mut is_wanted: impl FnMut(&str) -> bool,
+) -> Vec<(&'static str, String)> {
     let node_info = call.node.node_info();
     let latency = call.node.latency_settings();
     let slowlog_threshold_us = latency
@@ -60,35 +63,45 @@ fn settings(call: &Invocation<'_>) -> Vec<(&'static str, String)> {
     let is_open = call.node.users().default_user().needs_no_password;
     let ClientSettings { idle_timeout_s, keepalive_s, output_limit_bytes } =
         node_info.client_settings;
-    let output_limit = format!("normal {output_limit_bytes} 0 0 slave 0 0 0 pubsub 33554432 0 0");
-    let effective = [
-        ("client-output-buffer-limit", output_limit),
-        ("databases", DATABASES.to_string()),
-        ("election-timeout-ms", node_info.election_timeout.as_millis().to_string()),
-        ("io-threads", node_info.io_threads.to_string()),
-        ("latency-monitor-threshold", latency.latency_threshold.as_millis().to_string()),
-        ("latency-tracking-info-percentiles", PERCENTILES.map(|it| it.to_string()).join(" ")),
-        ("loglevel", name_of_level(call.node.log_level()).to_owned()),
-        ("maxclients", node_info.clients_limit.to_string()),
-        ("maxmemory", node_info.memory.bytes.to_string()),
-        ("maxmemory-policy", node_info.memory.eviction.name().to_owned()),
-        (ALL_SHARDS, if node_info.notifies_all_shards { "yes" } else { "no" }.to_owned()),
-        ("port", node_info.port.to_string()),
-        ("proto-max-bulk-len", call.limits.value_bytes.to_string()),
-        ("requirepass", if is_open { "" } else { "(hidden)" }.to_owned()),
-        ("slowlog-log-slower-than", slowlog_threshold_us.to_string()),
-        ("slowlog-max-len", latency.slowlog_length.to_string()),
-        ("tcp-keepalive", keepalive_s.to_string()),
-        ("timeout", idle_timeout_s.to_string()),
+    // A value is made only if it is wanted, because most calls ask for one setting.
+    let effective: [(&str, &dyn Fn() -> String); _] = [
+        ("client-output-buffer-limit", &|| {
+            format!("normal {output_limit_bytes} 0 0 slave 0 0 0 pubsub 33554432 0 0")
+        }),
+        ("databases", &|| DATABASES.to_string()),
+        ("election-timeout-ms", &|| node_info.election_timeout.as_millis().to_string()),
+        ("io-threads", &|| node_info.io_threads.to_string()),
+        ("latency-monitor-threshold", &|| latency.latency_threshold.as_millis().to_string()),
+        ("latency-tracking-info-percentiles", &|| PERCENTILES.map(|it| it.to_string()).join(" ")),
+        ("loglevel", &|| name_of_level(call.node.log_level()).to_owned()),
+        ("maxclients", &|| node_info.clients_limit.to_string()),
+        ("maxmemory", &|| node_info.memory.bytes.to_string()),
+        ("maxmemory-policy", &|| node_info.memory.eviction.name().to_owned()),
+        (ALL_SHARDS, &|| if node_info.notifies_all_shards { "yes" } else { "no" }.to_owned()),
+        ("port", &|| node_info.port.to_string()),
+        ("proto-max-bulk-len", &|| call.limits.value_bytes.to_string()),
+        ("requirepass", &|| if is_open { "" } else { "(hidden)" }.to_owned()),
+        ("slowlog-log-slower-than", &|| slowlog_threshold_us.to_string()),
+        ("slowlog-max-len", &|| latency.slowlog_length.to_string()),
+        ("tcp-keepalive", &|| keepalive_s.to_string()),
+        ("timeout", &|| idle_timeout_s.to_string()),
     ];
-    let ignored = settings::ignored().map(|(name, default)| match name {
-        SETTING if node_info.format.has(Feature::KeyspaceNotifications) => {
-            (name, node_info.notified.to_string())
-        }
-        _ => (name, call.node.ignored_setting(name).unwrap_or_else(|| default.to_owned())),
-    });
-    let fixed = settings::fixed().map(|(name, value)| (name, value.to_owned()));
-    effective.into_iter().chain(fixed).chain(ignored).collect()
+    let mut found = Vec::new();
+    for (name, value) in effective.into_iter().filter(|(name, _)| is_wanted(name)) {
+        found.push((name, value()));
+    }
+    for (name, value) in settings::fixed().filter(|(name, _)| is_wanted(name)) {
+        found.push((name, value.to_owned()));
+    }
+    for (name, default) in settings::ignored().filter(|(name, _)| is_wanted(name)) {
+        let value = if name == SETTING && node_info.format.has(Feature::KeyspaceNotifications) {
+            node_info.notified.to_string()
+        } else {
+            call.node.ignored_setting(name).unwrap_or_else(|| default.to_owned())
+        };
+        found.push((name, value));
+    }
+    found
 }
 
 /// Limits the number and the length of the names, patterns and values of settings.
@@ -100,19 +113,18 @@ fn check_limits(call: &Invocation<'_>) -> Result<(), CommandError> {
 fn config_get(call: &mut Invocation<'_>) -> PlanResult {
     check_limits(call)?;
     let patterns: Vec<Vec<u8>> = (2..call.len()).map(|i| call[i].to_ascii_lowercase()).collect();
-    // If a pattern is the whole name, the reply repeats it in the client's own case.
-    let name_to_report = |name: &'static str| {
-        let written = patterns.iter().position(|pattern| pattern == name.as_bytes());
-        let matches =
-            || patterns.iter().any(|pattern| Pattern::new(pattern).matches(name.as_bytes()));
-        match written {
-            Some(i) => Some(&call[2 + i]),
-            None => matches().then_some(name.as_bytes()),
-        }
+    let has_wildcard = |pattern: &&Vec<u8>| pattern.iter().any(|byte| b"*?[\\".contains(byte));
+    let mut globs = Vec::from_iter(patterns.iter().filter(has_wildcard).map(|it| Pattern::new(it)));
+    let position_of = |name: &str| patterns.iter().position(|pattern| pattern == name.as_bytes());
+    let is_wanted = |name: &str| {
+        position_of(name).is_some() || globs.iter_mut().any(|glob| glob.matches(name.as_bytes()))
     };
-    let found: Vec<_> = settings(call)
+    // If a pattern is the whole name, the reply repeats it in the client's own case.
+    let name_to_report =
+        |name: &'static str| position_of(name).map_or(name.as_bytes(), |i| &call[2 + i]);
+    let found: Vec<_> = settings(call, is_wanted)
         .into_iter()
-        .filter_map(|(name, value)| Some((name_to_report(name)?, value)))
+        .map(|(name, value)| (name_to_report(name), value))
         .collect();
     call.reply(|out| {
         out.map(found.len());
@@ -157,7 +169,7 @@ fn check_changes(
     if call.len() % 2 == 1 {
         return Err(SYNTAX);
     }
-    let (mut ignored, settings) = (Vec::new(), settings(call));
+    let (mut ignored, settings) = (Vec::new(), settings(call, |_| true));
     let (latency, clients) = (call.node.latency_settings(), call.node.node_info().client_settings);
     let mut changed = Changeable {
         cluster: SettingsChange::default(),

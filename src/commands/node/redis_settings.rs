@@ -2,6 +2,8 @@
 //!
 //! Charts, frameworks and consoles read and set them, and some give up if a name is unknown.
 
+use std::sync::LazyLock;
+
 /// Settings that only tune Redis, with its defaults. A client can set them, and reads back what it
 /// has set. `config` gives an effect to those for notifications and tracking.
 const IGNORED: &str = "\
@@ -90,14 +92,16 @@ pub fn advice_for(name: &str) -> Option<&'static str> {
 
 /// The settings that can be set, without an effect, and their defaults.
 pub fn ignored() -> impl Iterator<Item = (&'static str, &'static str)> {
-    pairs(IGNORED)
+    static PAIRS: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| pairs(IGNORED));
+    PAIRS.iter().copied()
 }
 
 /// The settings that can only be read, and their values.
 pub fn fixed() -> impl Iterator<Item = (&'static str, &'static str)> {
-    pairs(FIXED)
+    static PAIRS: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| pairs(FIXED));
+    PAIRS.iter().copied()
 }
 
-fn pairs(list: &str) -> impl Iterator<Item = (&str, &str)> {
-    list.split(' ').filter_map(|pair| pair.split_once('='))
+fn pairs(list: &str) -> Vec<(&str, &str)> {
+    list.split(' ').filter_map(|pair| pair.split_once('=')).collect()
 }
