@@ -41,8 +41,8 @@ LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
 .PHONY: help demo test build dist install run runfollower1 runfollower2 runset runget cluster \
-        clean clean-data check lint fix bench bench-build instructions sim mutants soak clients upgrades \
-        memcheck verify hosts
+        clean clean-data check lint fix bench bench-build bench-release instructions sim mutants soak \
+        clients upgrades memcheck verify hosts
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -176,6 +176,17 @@ fix: ## format the code, and fix what the lints can fix
 bench-build:
 	@$(MAKE) --no-print-directory build PROFILE=release
 	$(CARGO) build --locked --release $(COMPARISON) $(if $(PROTOBUF),--features etcd)
+
+# The build of `make upgrades` is hardly optimized and checks assertions, so it can't be compared.
+bench bench-release: RELEASED = $(abspath $(TARGET))/released/$(RELEASE)-optimized
+
+bench-release: ## build the last release with optimizations, so that `make bench` measures it too
+	mkdir -p '$(RELEASED)/source'
+	git archive $(RELEASE) | tar -x -C '$(RELEASED)/source'
+	CARGO_BUILD_BUILD_DIR='$(abspath $(TARGET))' $(CARGO) build --locked --release --bins \
+		--manifest-path '$(RELEASED)/source/Cargo.toml' --target-dir '$(RELEASED)/build'
+	cp '$(RELEASED)/build/release/cached' '$(RELEASED)/build/release/cachecli' '$(RELEASED)'
+	rm -rf '$(RELEASED)/source' '$(RELEASED)/build'
 
 bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=commands for one table, ONLY=zones, scale, growth or stability for further ones
 	@CACHED='$(TARGET)/release/cached' CACHECLI='$(TARGET)/release/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use crate::rows::median;
+use crate::servers::ours::Programs;
 use crate::servers::{etcd, memcached, redis};
 use crate::{Outcome, Settings};
 
@@ -28,6 +29,7 @@ pub fn collect(settings: &Settings) -> Outcome<Vec<(&'static str, String)>> {
         ("file system", said_by("stat", &["-f", "-c", "%T", &dir])),
         ("fdatasync of 4 KiB", format!("{:.0} µs, the median of 200", sync_us(&settings.dir)?)),
         ("raftcache", settings.programs.version()?),
+        ("the last release", orelse(settings.release().and_then(Programs::version))),
         ("redis", orelse(redis::REDIS.version())),
         ("valkey", orelse(redis::VALKEY.version())),
         ("memcached", orelse(memcached::version())),

@@ -10,7 +10,7 @@
 //!
 //! ```text
 //! CACHED, CACHECLI   the two programs of raftcache
-//! RELEASED           the directory with those of the last release; optional
+//! RELEASED           the directory with an optimized build of the last release; optional
 //! NODE_PACKAGES      the directory in which BullMQ is installed; optional
 //! WORK               an empty directory on the disk to measure
 //! RESULTS            the directory for the table, the JSON file and the chart
@@ -150,6 +150,11 @@ impl Settings {
             snapshot_load: Duration::from_secs(if is_quick { 1 } else { 15 }),
             stability_load: Duration::from_secs(if is_quick { 1 } else { 3600 }),
         })
+    }
+
+    /// Returns the programs of the last release, or the note for a cell that lacks them.
+    pub fn release(&self) -> Outcome<&Programs> {
+        Ok(self.released.as_ref().ok_or("skipped: `make bench-release` builds it")?)
     }
 
     /// Whether to measure the row with this title.

@@ -14,7 +14,7 @@ use contestant::{Contestant, Tls};
 use loads::{LOADS, Load};
 
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::{Cluster, Programs, note_new_leader};
+use crate::servers::ours::{Cluster, Programs, RELEASE_NAME, note_new_leader};
 use crate::servers::redis::{Links, VALKEY, tls_address};
 use crate::servers::{Promise, Server};
 use crate::tls::Certificate;
@@ -25,7 +25,7 @@ use crate::{Outcome, Settings};
 const NAMES: [&str; 5] = [
     "raftcache",
     "valkey with two replicas",
-    "raftcache, the last release",
+    RELEASE_NAME,
     "raftcache, TLS",
     "valkey with two replicas, TLS",
 ];
@@ -72,9 +72,9 @@ fn start<'a>(settings: &Settings, dir: &Path, certificate: &'a Certificate) -> O
     };
     let ours = plain(cluster(&settings.programs, "ours", &[])?);
     let peer = VALKEY.start_replicated(&dir.join("valkey"), Links::Plain).map(plain);
-    let released = match &settings.released {
-        Some(programs) => Ok(plain(cluster(programs, "released", &[])?)),
-        None => Err("skipped: `make upgrades` builds it".into()),
+    let released = match settings.release() {
+        Ok(programs) => Ok(plain(cluster(programs, "released", &[])?)),
+        Err(reason) => Err(reason),
     };
 
     let Certificate { cert, key, authority, .. } = certificate;

@@ -18,6 +18,9 @@ use crate::{Outcome, delay};
 
 const NAME: &str = "raftcache";
 
+/// The name of the last release in the table.
+pub const RELEASE_NAME: &str = "raftcache, the last release";
+
 /// The maximum number of nodes.
 const MOST: usize = 8;
 
