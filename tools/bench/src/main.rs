@@ -15,7 +15,10 @@
 //! WORK               an empty directory on the disk to measure
 //! RESULTS            the directory for the table, the JSON file and the chart
 //! QUICK              if set, the run is too short for figures and only shows that it works
-//! ONLY               measures only the rows whose title contains this text, such as "commands"
+//! ONLY               measures only the rows whose title contains this text, such as "commands";
+//!                    `|` separates several texts
+//! TLS                if 1, the rows about commands are also measured with TLS
+//! ROUNDS             the number of rounds in the rows about commands; optional
 //! ```
 //!
 //! These measurements run only if `ONLY` is their name:
@@ -64,6 +67,7 @@ mod zones;
 use std::env;
 use std::error::Error;
 use std::fs;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -95,10 +99,17 @@ pub struct Settings {
     pub rounds: usize,
     /// The duration of each measurement.
     pub duration: Duration,
-    /// Number of rounds in the rows about commands and zones, which have many servers.
+    /// Number of rounds in the rows about zones, which have many servers.
     pub paired_rounds: u64,
-    /// The duration of each measurement in the rows about commands.
+    /// Number of rounds in the rows about commands. An even number gives both orders of the
+    /// servers the same weight.
+    pub command_rounds: u64,
+    /// How long the load runs before each measurement in the rows about commands.
+    pub command_warm_up: Duration,
+    /// The duration of each such measurement.
     pub command_load: Duration,
+    /// Whether the rows about commands also have servers with TLS.
+    pub has_tls: bool,
     pub keys: u64,
     /// Number of keys in the rows about memory, restarts and snapshots.
     pub many_keys: u64,
@@ -118,7 +129,16 @@ impl Settings {
     fn of_environment() -> Outcome<Self> {
         let variable =
             |name| env::var(name).map_err(|_| format!("{name} is not set; see make bench"));
-        let is_quick = env::var("QUICK").is_ok_and(|quick| !quick.is_empty());
+        let optional = |name| env::var(name).ok().filter(|value| !value.is_empty());
+        let is_quick = optional("QUICK").is_some();
+        let command_rounds = match optional("ROUNDS") {
+            Some(text) => text
+                .parse::<NonZeroU64>()
+                .map_err(|_| format!("ROUNDS={text}: use a whole number of at least 1"))?
+                .get(),
+            None if is_quick => 1,
+            None => 4,
+        };
         let released = env::var_os("RELEASED").map(PathBuf::from).map(|dir| Programs {
             cached: dir.join("cached"),
             cachecli: dir.join("cachecli"),
@@ -141,7 +161,10 @@ impl Settings {
             rounds: if is_quick { 2 } else { 5 },
             duration: Duration::from_millis(if is_quick { 500 } else { 2000 }),
             paired_rounds: if is_quick { 1 } else { 3 },
-            command_load: Duration::from_millis(if is_quick { 100 } else { 1250 }),
+            command_rounds,
+            command_warm_up: Duration::from_millis(if is_quick { 20 } else { 500 }),
+            command_load: Duration::from_millis(if is_quick { 100 } else { 3000 }),
+            has_tls: is_quick || optional("TLS").is_some_and(|value| value != "0"),
             keys: if is_quick { 10_000 } else { 100_000 },
             many_keys: if is_quick { 50_000 } else { 1_000_000 },
             kills: if is_quick { 3 } else { 20 },
@@ -159,13 +182,13 @@ impl Settings {
 
     /// Whether to measure the row with this title.
     pub fn wants(&self, title: &str) -> bool {
-        title.contains(&self.only)
+        self.only.split('|').any(|text| title.contains(text))
     }
 
     /// Whether to make a measurement that takes long, and so has to be
     /// asked for by its name.
     fn wants_long(&self, name: &str) -> bool {
-        self.only == name || (self.is_quick && self.only.is_empty())
+        self.only.split('|').any(|text| text == name) || (self.is_quick && self.only.is_empty())
     }
 }
 

@@ -39,10 +39,9 @@ pub struct Tls<'a> {
 }
 
 impl Contestant<'_> {
-    /// Deletes the keys of the last load, and stores those of this one.
+    /// Configures a new server for the load, and stores its keys.
     pub fn prepare(&self, settings: &Settings, load: &Load) -> Outcome<()> {
         let mut connection = Connection::open(self.plain_address())?;
-        connection.call(&["FLUSHALL", "SYNC"])?;
         if load.kind == Kind::AsUser {
             let [user, password] = LOGIN;
             let rules = format!("on >{password} ~key:* +@all -@dangerous +info");
@@ -58,7 +57,7 @@ impl Contestant<'_> {
             keys = limit / VALUE_BYTES as u64;
         }
         if let Some(command) = load.filling {
-            self.run(&self.template(load, command)?, filling(0..keys, 0), || ())?;
+            self.run(&self.template(load, command)?, filling(0..keys, 0), |_, _| ())?;
         }
         if load.kind == Kind::FullCache
             && connection.call(&["INFO", "stats"])?.lines().any(|line| line == "evicted_keys:0")
@@ -76,7 +75,8 @@ impl Contestant<'_> {
         round: u64,
         cell: &mut Cell,
     ) -> Outcome<()> {
-        let duration = settings.command_load;
+        // Without writes there is no compaction to average over, so half the time is enough.
+        let duration = settings.command_load / if load.is_read_only { 2 } else { 1 };
         if load.kind == Kind::BullMq {
             let target = match self.tls {
                 Some(tls) => bullmq::Target::Tls(tls.address, tls.certificate),
@@ -89,16 +89,28 @@ impl Contestant<'_> {
             Kind::NewKeys | Kind::FullCache => (round * NEW_KEYS_PER_ROUND..u64::MAX, Order::Each),
             _ => (0..key_count(settings), Order::Random),
         };
+        let duration = settings.command_warm_up + duration;
         let work = Work { pipeline: load.pipeline, order, duration, ..filling(keys, 0) };
         let template = self.template(load, load.command)?;
         let mut before = Ok(Duration::ZERO);
-        let tally = self.run(&template, work, || before = self.server.processor_time())?;
+        // A server begins a round idle, but ends it with work left: a compaction, or replicas that
+        // lag. So the rate counts only after a warm-up, which leaves such work to the round, too.
+        let mut warm_up = None;
+        let tally = self.run(&template, work, |elapsed, replies| {
+            if elapsed.is_zero() {
+                before = self.server.processor_time();
+            }
+            if warm_up.is_none() && elapsed >= settings.command_warm_up {
+                warm_up = Some((elapsed, replies));
+            }
+        })?;
+        let (warm_up_time, warm_up_replies) = warm_up.ok_or("the load ended in its warm-up")?;
         // The work that replicas do afterwards belongs to these requests.
         self.settle(settings)?;
         let time = self.server.processor_time()? - before?;
-        let requests = tally.done() as f64;
-        cell.rounds.push(requests / tally.duration.as_secs_f64());
-        cell.cpu_us.push(time.as_secs_f64() * 1e6 / requests);
+        let replies = (tally.done() - warm_up_replies) as f64;
+        cell.rounds.push(replies / (tally.duration - warm_up_time).as_secs_f64());
+        cell.cpu_us.push(time.as_secs_f64() * 1e6 / tally.done() as f64);
         if load.kind == Kind::FullCache {
             let keys = Connection::open(self.plain_address())?.call(&["DBSIZE"])?;
             cell.note = Some(format!("holds {keys} keys"));
@@ -128,9 +140,14 @@ impl Contestant<'_> {
         Ok(template)
     }
 
-    /// Executes the work, and calls `begin` once all connections are ready. It fails if one reply
-    /// is an error or isn't the expected one.
-    fn run(&self, template: &Template, work: Work, mut begin: impl FnMut()) -> Outcome<Tally> {
+    /// Executes the work, and calls `watch` as [`load::run`] does. It fails if one reply is an
+    /// error or isn't the expected one.
+    fn run(
+        &self,
+        template: &Template,
+        work: Work,
+        watch: impl FnMut(Duration, u64),
+    ) -> Outcome<Tally> {
         let begin_tls = self.tls.map(|tls| move |_| tls.certificate.begin_session());
         let plan = Plan {
             wire: template,
@@ -139,11 +156,7 @@ impl Contestant<'_> {
             timeout: PATIENCE,
             work,
         };
-        let tally = load::run(&plan, |elapsed, _| {
-            if elapsed.is_zero() {
-                begin();
-            }
-        })?;
+        let tally = load::run(&plan, watch)?;
         if let Some(error) = &tally.last_error {
             return Err(format!("{:?}, the last one: {error}", tally.errors).into());
         }

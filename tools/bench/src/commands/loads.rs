@@ -8,6 +8,8 @@ pub struct Load {
     pub goal: f64,
     pub kind: Kind,
     pub pipeline: usize,
+    /// Whether the command adds nothing to the log of either server.
+    pub is_read_only: bool,
     /// The command that is sent once for each key before the first round, if any.
     pub filling: Option<Command>,
     pub command: Command,
@@ -61,14 +63,26 @@ const TAKEN_LOCK: Command = Command { reply: "$-1", ..FREE_LOCK };
 
 /// Returns a load without a pipeline, whose own command fills the keys.
 const fn single(title: &'static str, goal: f64, command: Command) -> Load {
-    Load { title, goal, kind: Kind::Plain, pipeline: 1, filling: Some(command), command }
+    Load {
+        title,
+        goal,
+        kind: Kind::Plain,
+        pipeline: 1,
+        is_read_only: false,
+        filling: Some(command),
+        command,
+    }
 }
 
 const fn pipelined(title: &'static str, goal: f64, command: Command) -> Load {
     Load { pipeline: 16, ..single(title, goal, command) }
 }
 
-/// The full cache comes last, because its limit stays in force.
+/// Returns a load whose command writes nothing, and whose keys are filled by another one, if any.
+const fn read_only(filling: Option<Command>, load: Load) -> Load {
+    Load { is_read_only: true, filling, ..load }
+}
+
 pub const LOADS: [Load; 16] = [
     pipelined("SET", 1.4, SET),
     Load { kind: Kind::AsUser, ..pipelined("SET as a user with a key pattern", 1.3, SET) },
@@ -78,16 +92,15 @@ pub const LOADS: [Load; 16] = [
     pipelined("LPUSH", 1.2, LPUSH),
     pipelined("ZADD", 1.2, ZADD),
     pipelined("XADD", 1.2, XADD),
-    Load { filling: Some(HSET), ..pipelined("HGET", 1.0, HGET) },
+    read_only(Some(HSET), pipelined("HGET", 1.0, HGET)),
     single("HSET", 1.0, HSET),
     Load { kind: Kind::Script(RATE_LIMITER), ..single("a rate limiter's script", 1.0, LIMIT) },
     Load {
         kind: Kind::Script(READER),
-        filling: Some(SET),
-        ..single("a script that only reads", 0.7, READ)
+        ..read_only(Some(SET), single("a script that only reads", 0.7, READ))
     },
-    Load { filling: None, ..single("RPOP of an empty list", 0.9, EMPTY_POP) },
-    Load { filling: Some(FREE_LOCK), ..single("SET NX of a taken lock", 0.9, TAKEN_LOCK) },
+    read_only(None, single("RPOP of an empty list", 0.9, EMPTY_POP)),
+    read_only(Some(FREE_LOCK), single("SET NX of a taken lock", 0.9, TAKEN_LOCK)),
     Load { kind: Kind::BullMq, filling: None, ..single("BullMQ jobs", 1.0, SET) },
     Load { kind: Kind::FullCache, ..pipelined("SET into a full LRU cache", 1.0, SET) },
 ];

@@ -1,8 +1,11 @@
 //! Measures the commands that applications send, on three nodes beside a Valkey with two replicas.
-//! The last release is measured too, and so are both servers with TLS.
+//! The last release is measured too, and on request so are both servers with TLS.
 //!
 //! The servers take turns, and each rate is divided by Valkey's of the same round. So a machine
 //! whose speed drifts affects both sides of a ratio alike.
+//!
+//! Both servers compact their log after 64 MB, which pipelined SETs write in about two seconds. A
+//! round has to be longer than that. Otherwise its ratio mostly tells which server compacted.
 
 mod contestant;
 mod loads;
@@ -37,8 +40,9 @@ const RELEASED: usize = 2;
 const OURS_TLS: usize = 3;
 const PEER_TLS: usize = 4;
 
-/// The servers in the order of [`NAMES`], or the reason why one is missing.
-type Field<'a> = [Outcome<Contestant<'a>>; 5];
+/// The servers in the order of [`NAMES`], or the reason why one is missing. Those with TLS are left
+/// out unless they are wanted.
+type Field<'a> = Vec<Outcome<Contestant<'a>>>;
 
 /// Measures all selected rows.
 pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
@@ -46,14 +50,18 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     if loads.is_empty() {
         return Ok(Vec::new());
     }
+    let certificate = Certificate::make(&settings.programs, &settings.dir.join("commands-certs"))?;
     let dir = settings.dir.join("commands");
-    let certificate = Certificate::make(&settings.programs, &dir.join("certs"))?;
-    let field = start(settings, &dir, &certificate)?;
-    let rows = loads.into_iter().map(|load| measure_load(settings, &field, load));
-    let mut rows = rows.collect::<Outcome<Vec<_>>>()?;
+    let mut rows = Vec::new();
+    for load in loads {
+        // Each load gets new servers. Both kinds compact their log when it has grown by the size
+        // of the last snapshot, so the data of one load would postpone that work in the next.
+        let field = start(settings, &dir, &certificate)?;
+        rows.push(measure_load(settings, &field, load)?);
+        drop(field);
+        std::fs::remove_dir_all(&dir)?;
+    }
     rows.extend(worst_beside_release(&rows));
-    drop(field);
-    std::fs::remove_dir_all(dir)?;
     Ok(rows)
 }
 
@@ -76,6 +84,10 @@ fn start<'a>(settings: &Settings, dir: &Path, certificate: &'a Certificate) -> O
         Ok(programs) => Ok(plain(cluster(programs, "released", &[])?)),
         Err(reason) => Err(reason),
     };
+    let mut field = vec![Ok(ours), peer, released];
+    if !settings.has_tls {
+        return Ok(field);
+    }
 
     let Certificate { cert, key, authority, .. } = certificate;
     let flags = ["--tls-cert", cert, "--tls-key", key, "--tls-ca", authority, "--peer-tls", "only"];
@@ -87,7 +99,8 @@ fn start<'a>(settings: &Settings, dir: &Path, certificate: &'a Certificate) -> O
         let address = tls_address(&server)?;
         Ok(secure(server, address))
     });
-    Ok([Ok(ours), peer, released, Ok(ours_tls), peer_tls])
+    field.extend([Ok(ours_tls), peer_tls]);
+    Ok(field)
 }
 
 fn measure_load(settings: &Settings, field: &Field, load: &Load) -> Outcome<Row> {
@@ -106,16 +119,21 @@ fn measure_load(settings: &Settings, field: &Field, load: &Load) -> Outcome<Row>
         }
         cells.push(cell);
     }
-    for round in 1..=settings.paired_rounds {
-        for (turn, contestant) in field.iter().enumerate() {
-            let Ok(contestant) = contestant else { continue };
+    let mut turns = Vec::from_iter(0..field.len());
+    for round in 1..=settings.command_rounds {
+        for &turn in &turns {
+            let Ok(contestant) = &field[turn] else { continue };
             let result = contestant.measure(settings, load, round, &mut cells[turn]);
             result.map_err(|error| explain(turn, error))?;
             note_new_leader(&contestant.server, &mut cells[turn])?;
         }
+        // In a fixed order, a steady drift of the machine would always favour the same server.
+        turns.reverse();
     }
     for (ours, peer) in [(OURS, PEER), (RELEASED, PEER), (OURS_TLS, PEER_TLS)] {
-        cells[ours].ratios = cells[ours].ratios_to(&cells[peer]);
+        if ours < cells.len() {
+            cells[ours].ratios = cells[ours].ratios_to(&cells[peer]);
+        }
     }
     Ok(Row { title, unit: Unit::PerSecond, floor: Some(Floor::Minimum(load.goal)), cells })
 }
