@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use hdrhistogram::Histogram;
+
 use super::loads::{Command, Kind, Load};
 use super::template::{Template, VALUE_BYTES};
 use crate::load::{self, BeginTls, Order, Plan, Tally, Work};
@@ -67,13 +69,15 @@ impl Contestant<'_> {
         self.settle(settings)
     }
 
-    /// Adds the figures of a round to the cell. Rounds are numbered from 1.
+    /// Adds the figures of a round to the cell, and its latencies to the histogram. Rounds are
+    /// numbered from 1.
     pub fn measure(
         &self,
         settings: &Settings,
         load: &Load,
         round: u64,
         cell: &mut Cell,
+        latencies_ns: &mut Histogram<u64>,
     ) -> Outcome<()> {
         // Without writes there is no compaction to average over, so half the time is enough.
         let duration = settings.command_load / if load.is_read_only { 2 } else { 1 };
@@ -111,6 +115,7 @@ impl Contestant<'_> {
         let replies = (tally.done() - warm_up_replies) as f64;
         cell.rounds.push(replies / (tally.duration - warm_up_time).as_secs_f64());
         cell.cpu_us.push(time.as_secs_f64() * 1e6 / tally.done() as f64);
+        *latencies_ns += &tally.writes;
         if load.kind == Kind::FullCache {
             let keys = Connection::open(self.plain_address())?.call(&["DBSIZE"])?;
             cell.note = Some(format!("holds {keys} keys"));

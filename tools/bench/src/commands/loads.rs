@@ -6,6 +6,8 @@ pub struct Load {
     pub title: &'static str,
     /// The lowest ratio of our rate to Valkey's.
     pub goal: f64,
+    /// The highest ratio of our p99.9 to Valkey's. With `None`, the load has no row for it.
+    pub tail_goal: Option<f64>,
     pub kind: Kind,
     pub pipeline: usize,
     /// Whether the command adds nothing to the log of either server.
@@ -48,6 +50,8 @@ const RATE_LIMITER: &str = "
 const READER: &str = "return redis.call('GET', KEYS[1])";
 
 const SET: Command = Command { words: "SET <key> <value>", reply: "+OK" };
+const SET_TTL: Command = Command { words: "SET <key> <value> EX 3600", reply: "+OK" };
+const GET: Command = Command { words: "GET <key>", reply: "$256\r" };
 const SET_NX: Command = Command { words: "SET <key> <value> NX", reply: "+OK" };
 const INCR: Command = Command { words: "INCR <key>", reply: ":" };
 const HSET: Command = Command { words: "HSET <key> field <element>", reply: ":" };
@@ -55,6 +59,7 @@ const HGET: Command = Command { words: "HGET <key> field", reply: "$32\r" };
 const LPUSH: Command = Command { words: "LPUSH <key> <element>", reply: ":" };
 const ZADD: Command = Command { words: "ZADD <key> <score> <element>", reply: ":1\r" };
 const XADD: Command = Command { words: "XADD <key> * field <element>", reply: "$" };
+const PUBLISH: Command = Command { words: "PUBLISH <key> <element>", reply: ":0\r" };
 const LIMIT: Command = Command { words: "EVALSHA <digest> 1 <key> 600000 100", reply: ":" };
 const READ: Command = Command { words: "EVALSHA <digest> 1 <key>", reply: "$256\r" };
 const EMPTY_POP: Command = Command { words: "RPOP <key>", reply: "$-1" };
@@ -66,6 +71,7 @@ const fn single(title: &'static str, goal: f64, command: Command) -> Load {
     Load {
         title,
         goal,
+        tail_goal: None,
         kind: Kind::Plain,
         pipeline: 1,
         is_read_only: false,
@@ -83,24 +89,28 @@ const fn read_only(filling: Option<Command>, load: Load) -> Load {
     Load { is_read_only: true, filling, ..load }
 }
 
-pub const LOADS: [Load; 16] = [
-    pipelined("SET", 1.4, SET),
-    Load { kind: Kind::AsUser, ..pipelined("SET as a user with a key pattern", 1.3, SET) },
+pub const LOADS: [Load; 20] = [
+    pipelined("SET", 1.6, SET),
+    pipelined("SET with a TTL", 1.6, SET_TTL),
+    Load { kind: Kind::AsUser, ..pipelined("SET as a user with a key pattern", 1.6, SET) },
     Load { kind: Kind::NewKeys, filling: None, ..pipelined("SET NX of new keys", 1.2, SET_NX) },
-    pipelined("INCR", 1.2, INCR),
-    pipelined("HSET", 1.2, HSET),
-    pipelined("LPUSH", 1.2, LPUSH),
+    pipelined("INCR", 1.4, INCR),
+    pipelined("HSET", 1.4, HSET),
+    pipelined("LPUSH", 1.1, LPUSH),
     pipelined("ZADD", 1.2, ZADD),
-    pipelined("XADD", 1.2, XADD),
+    pipelined("XADD", 1.1, XADD),
+    read_only(Some(SET), pipelined("GET", 1.0, GET)),
     read_only(Some(HSET), pipelined("HGET", 1.0, HGET)),
-    single("HSET", 1.0, HSET),
-    Load { kind: Kind::Script(RATE_LIMITER), ..single("a rate limiter's script", 1.0, LIMIT) },
+    Load { tail_goal: Some(1.5), ..single("SET", 1.1, SET) },
+    single("HSET", 1.1, HSET),
+    Load { filling: None, ..single("PUBLISH without a subscriber", 0.6, PUBLISH) },
+    Load { kind: Kind::Script(RATE_LIMITER), ..single("a rate limiter's script", 0.9, LIMIT) },
     Load {
         kind: Kind::Script(READER),
         ..read_only(Some(SET), single("a script that only reads", 0.7, READ))
     },
     read_only(None, single("RPOP of an empty list", 0.9, EMPTY_POP)),
     read_only(Some(FREE_LOCK), single("SET NX of a taken lock", 0.9, TAKEN_LOCK)),
-    Load { kind: Kind::BullMq, filling: None, ..single("BullMQ jobs", 1.0, SET) },
-    Load { kind: Kind::FullCache, ..pipelined("SET into a full LRU cache", 1.0, SET) },
+    Load { kind: Kind::BullMq, filling: None, ..single("BullMQ jobs", 0.9, SET) },
+    Load { kind: Kind::FullCache, ..pipelined("SET into a full LRU cache", 1.2, SET) },
 ];

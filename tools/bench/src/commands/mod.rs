@@ -14,8 +14,10 @@ mod template;
 use std::path::Path;
 
 use contestant::{Contestant, Tls};
+use hdrhistogram::Histogram;
 use loads::{LOADS, Load};
 
+use crate::load::histogram;
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::{Cluster, Programs, RELEASE_NAME, note_new_leader};
 use crate::servers::redis::{Links, VALKEY, tls_address};
@@ -57,7 +59,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         // Each load gets new servers. Both kinds compact their log when it has grown by the size
         // of the last snapshot, so the data of one load would postpone that work in the next.
         let field = start(settings, &dir, &certificate)?;
-        rows.push(measure_load(settings, &field, load)?);
+        rows.extend(measure_load(settings, &field, load)?);
         drop(field);
         std::fs::remove_dir_all(&dir)?;
     }
@@ -103,7 +105,8 @@ fn start<'a>(settings: &Settings, dir: &Path, certificate: &'a Certificate) -> O
     Ok(field)
 }
 
-fn measure_load(settings: &Settings, field: &Field, load: &Load) -> Outcome<Row> {
+/// Returns the row for the rate, and the one for the p99.9 if the load has a goal for it.
+fn measure_load(settings: &Settings, field: &Field, load: &Load) -> Outcome<Vec<Row>> {
     let title = title(load);
     eprintln!("{title}");
     let explain = |turn: usize, error| format!("{title}: {}: {error}", NAMES[turn]);
@@ -119,11 +122,18 @@ fn measure_load(settings: &Settings, field: &Field, load: &Load) -> Outcome<Row>
         }
         cells.push(cell);
     }
+    let mut latencies_ns = vec![histogram::new(); field.len()];
     let mut turns = Vec::from_iter(0..field.len());
     for round in 1..=settings.command_rounds {
         for &turn in &turns {
             let Ok(contestant) = &field[turn] else { continue };
-            let result = contestant.measure(settings, load, round, &mut cells[turn]);
+            let result = contestant.measure(
+                settings,
+                load,
+                round,
+                &mut cells[turn],
+                &mut latencies_ns[turn],
+            );
             result.map_err(|error| explain(turn, error))?;
             note_new_leader(&contestant.server, &mut cells[turn])?;
         }
@@ -135,7 +145,25 @@ fn measure_load(settings: &Settings, field: &Field, load: &Load) -> Outcome<Row>
             cells[ours].ratios = cells[ours].ratios_to(&cells[peer]);
         }
     }
-    Ok(Row { title, unit: Unit::PerSecond, floor: Some(Floor::Minimum(load.goal)), cells })
+    let rate = Row { title, unit: Unit::PerSecond, floor: Some(Floor::Minimum(load.goal)), cells };
+    let tail = load.tail_goal.map(|goal| tail_row(&rate, &latencies_ns, goal));
+    Ok([rate].into_iter().chain(tail).collect())
+}
+
+/// Returns a row with each server's p99.9 over all rounds together. That of a single round rests on
+/// one or two slow commits.
+fn tail_row(rate: &Row, latencies_ns: &[Histogram<u64>], goal: f64) -> Row {
+    let mut cells = Vec::new();
+    for (of_rate, latencies_ns) in rate.cells.iter().zip(latencies_ns) {
+        let mut cell = Cell::new(&of_rate.name, of_rate.promise);
+        cell.note.clone_from(&of_rate.note);
+        if !latencies_ns.is_empty() {
+            cell.rounds.push(latencies_ns.value_at_quantile(0.999) as f64 / 1e6);
+        }
+        cells.push(cell);
+    }
+    let title = format!("{}: p99.9", rate.title);
+    Row { title, unit: Unit::Milliseconds, floor: Some(Floor::Maximum(goal)), cells }
 }
 
 /// Returns a row for the load in which this version does worst beside the last release.
@@ -151,6 +179,7 @@ fn worst_beside_release(rows: &[Row]) -> Option<Row> {
         };
         Some((row.ratio()?, row))
     };
-    let worst = rows.iter().filter_map(beside_release).min_by(|(a, _), (b, _)| a.total_cmp(b));
+    let rates = rows.iter().filter(|row| row.unit == Unit::PerSecond);
+    let worst = rates.filter_map(beside_release).min_by(|(a, _), (b, _)| a.total_cmp(b));
     worst.map(|(_, row)| row)
 }
