@@ -11,33 +11,26 @@ use crate::{Outcome, Settings, too_many};
 
 const VALUE_BYTES: usize = 256;
 
-/// The goals in microseconds. They stand for 250,000 SETs and 500,000 GETs a second.
-const GOALS: [(&str, f64, f64); 2] = [("SET", 0.0, 3.5), ("GET", 1.0, 1.5)];
+/// Each command, its share of reads, and its goal in microseconds for each of the [`LOADS`].
+const GOALS: [(&str, f64, [f64; 2]); 2] = [("SET", 0.0, [2.0, 3.5]), ("GET", 1.0, [1.5, 1.5])];
 
 /// Clients and their pipelines. A node that takes so many requests has hundreds at a time.
 const LOADS: [(&str, usize, usize); 2] =
     [("50 clients, pipeline 16", 50, 16), ("1,000 clients", 1000, 1)];
 
-const SERVERS: [(&str, &str); 2] =
-    [("raftcache, two I/O threads", "--io-threads=2"), ("raftcache, one thread", "--io-threads=1")];
-
 /// Measures all selected rows.
 pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let keys = 0..settings.keys;
     let (mut rows, mut clusters) = (Vec::new(), Vec::new());
-    for (command, read_share, goal) in GOALS {
-        for (load, clients, pipeline) in LOADS {
+    for (command, read_share, goals) in GOALS {
+        for ((load, clients, pipeline), goal) in LOADS.into_iter().zip(goals) {
             let title = format!("ordering thread: {command}, {load}");
             if !settings.wants(&title) || too_many(clients, settings.descriptors).is_some() {
                 continue;
             }
             eprintln!("{title}");
-            for (name, flag) in &SERVERS[clusters.len()..] {
-                let dir = settings.dir.join(flag.trim_start_matches('-'));
-                let mut cluster = Cluster::start(&settings.programs, &dir, 3, &[flag])?;
-                cluster.server.name = name;
-                cluster.server.run_all(&filling(keys.clone(), VALUE_BYTES))?;
-                clusters.push(cluster);
+            if clusters.is_empty() {
+                clusters = start(settings)?;
             }
             let writes = writing(keys.clone(), VALUE_BYTES, settings.duration);
             let work = Work { clients, pipeline, read_share, ..writes };
@@ -54,6 +47,26 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     Ok(rows)
 }
 
+/// Starts the clusters that are compared, and stores their keys.
+fn start(settings: &Settings) -> Outcome<Vec<Cluster>> {
+    let mut servers = vec![
+        ("raftcache, two I/O threads", &settings.programs, "--io-threads=2"),
+        ("raftcache, one thread", &settings.programs, "--io-threads=1"),
+    ];
+    if let Some(released) = &settings.released {
+        servers.push(("raftcache, the last release, two I/O threads", released, "--io-threads=2"));
+    }
+    let mut clusters = Vec::new();
+    for (name, programs, flag) in servers {
+        let dir = settings.dir.join(format!("ordering-thread-{}", clusters.len()));
+        let mut cluster = Cluster::start(programs, &dir, 3, &[flag])?;
+        cluster.server.name = name;
+        cluster.server.run_all(&filling(0..settings.keys, VALUE_BYTES))?;
+        clusters.push(cluster);
+    }
+    Ok(clusters)
+}
+
 fn time_per_request_us(cluster: &mut Cluster, work: &Work) -> Outcome<f64> {
     cluster.wait_until_ready()?;
     let server = &cluster.server;
@@ -62,5 +75,8 @@ fn time_per_request_us(cluster: &mut Cluster, work: &Work) -> Outcome<f64> {
     if tally.wrong > 0 || tally.misses > 0 {
         return Err(format!("{}: values are wrong or missing", server.name).into());
     }
-    Ok((leader.first_thread_time()? - before?).as_secs_f64() * 1e6 / tally.done().max(1) as f64)
+    let time = leader.first_thread_time()? - before?;
+    // A snapshot would slow down the next cluster.
+    server.settle_briefly()?;
+    Ok(time.as_secs_f64() * 1e6 / tally.done().max(1) as f64)
 }

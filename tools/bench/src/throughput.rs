@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::load::Work;
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::Cluster;
+use crate::servers::ours::{Cluster, RELEASE_NAME, note_new_leader};
 use crate::servers::redis::{Links, REDIS, VALKEY};
 use crate::servers::{Promise, Server, etcd, filling, memcached, reading_back, writing};
 use crate::{Outcome, Settings, too_many};
@@ -29,6 +29,7 @@ enum Who {
     OurFollower,
     OursInACrowd,
     OursAlone,
+    Released,
     ValkeyReplicated,
     Valkey,
     Redis,
@@ -44,6 +45,7 @@ impl Who {
             Self::OurFollower => "raftcache, a follower",
             Self::OursInACrowd => "raftcache, beside 9,900 idle clients",
             Self::OursAlone => "raftcache, one node",
+            Self::Released => RELEASE_NAME,
             Self::ValkeyReplicated => "valkey with two replicas",
             Self::Valkey => VALKEY.durable_name,
             Self::Redis => REDIS.durable_name,
@@ -61,6 +63,9 @@ impl Who {
             }
             Self::OursAlone => Cluster::start(&settings.programs, dir, 1, &[])
                 .map(|cluster| Server { promise, ..cluster.server }),
+            Self::Released => settings
+                .release()
+                .and_then(|programs| Ok(Cluster::start(programs, dir, 3, &[])?.server)),
             Self::ValkeyReplicated => VALKEY.start_replicated(dir, Links::Plain),
             Self::Valkey => VALKEY.start_durable(dir, &[]),
             Self::Redis => REDIS.start_durable(dir, &[]),
@@ -87,7 +92,8 @@ fn specs(settings: &Settings) -> Vec<Spec> {
         let read_share = f64::from(verb == "GET");
         Spec {
             title: format!("throughput: {verb}, {size}, clients {clients}, pipeline {pipeline}"),
-            who: [&[Who::Ours, Who::ValkeyReplicated, Who::Valkey], further].concat(),
+            who: [&[Who::Ours, Who::ValkeyReplicated, Who::Valkey, Who::Released], further]
+                .concat(),
             work: Work {
                 clients,
                 pipeline,
@@ -171,6 +177,9 @@ impl Field {
             [by_all, by_one].map(|it| it.as_secs_f64() * 1e6 / tally.done().max(1) as f64);
         rate.cpu_us.push(by_all);
         time.rounds.push(by_one);
+        if who == Who::Released {
+            note_new_leader(server, rate)?;
+        }
         // Replicas that catch up, or a snapshot, would slow down the next server.
         if work.read_share > 0.0 { Ok(()) } else { server.settle() }
     }
@@ -201,7 +210,7 @@ fn measure_size(settings: &Settings, specs: &[Spec]) -> Outcome<Vec<Row>> {
     field.run_all(&reading_back(keys.clone()))?;
     let mut rows = Vec::new();
     for (Spec { title, goals, .. }, pairs) in specs.iter().zip(table) {
-        let times = vec![pairs[0][1].clone(), pairs[2][1].clone()];
+        let times = vec![pairs[0][1].clone(), pairs[2][1].clone(), pairs[3][1].clone()];
         let cells = pairs.into_iter().map(|[rate, _]| rate).collect();
         let floor = Some(Floor::Minimum(goals[0]));
         rows.push(Row { title: title.clone(), unit: Unit::PerSecond, floor, cells });
