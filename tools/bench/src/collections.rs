@@ -2,13 +2,14 @@
 //! grows with its collection. In a command, `#` stands for a number of eight digits.
 
 use std::ops::Range;
+use std::path::PathBuf;
 use std::time::Instant;
 
 use crate::resp_client::Connection;
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::Server;
-use crate::servers::ours::Cluster;
+use crate::servers::ours::{Cluster, RELEASE_NAME};
 use crate::servers::redis::VALKEY;
+use crate::servers::{Promise, Server};
 use crate::table::number;
 use crate::{Outcome, Settings};
 
@@ -50,7 +51,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
 
 /// Starts a cluster of this size in an empty directory, and Valkey if it is wanted and installed.
 pub fn start(settings: &Settings, nodes: usize, has_peer: bool) -> Outcome<Vec<Server>> {
-    let dir = settings.dir.join("collections");
+    let dir = directory(settings);
     let _ = std::fs::remove_dir_all(&dir);
     let mut servers = vec![Cluster::start(&settings.programs, &dir, nodes, &[])?.server];
     if has_peer && VALKEY.version().is_ok() {
@@ -59,24 +60,48 @@ pub fn start(settings: &Settings, nodes: usize, has_peer: bool) -> Outcome<Vec<S
     Ok(servers)
 }
 
+fn directory(settings: &Settings) -> PathBuf {
+    settings.dir.join("collections")
+}
+
 fn measure_memory(settings: &Settings, rows: &mut Vec<Row>) -> Outcome<()> {
+    let many = settings.many_keys;
     let job = format!(" {}", "#".repeat(25));
-    let small = "HSET # field-01 ## field-02 ## field-03 ## field-04 ## field-05 ##";
-    for (what, filling, goal) in [
-        ("hashes of 5 fields", (small, ""), 1.1),
-        ("jobs of 200 B in a list", ("RPUSH k", job.as_str()), 1.1),
-        ("fields of a hash", HASH, 0.8),
-        ("members of a set", SET, 0.8),
-        ("members of a sorted set", SORTED_SET, 0.8),
-    ] {
-        let title = format!("collections: memory of {} {what}", number(settings.many_keys as f64));
+    let hash = "HSET # field-01 ## field-02 ## field-03 ## field-04 ## field-05 ##";
+    // The members aren't numbers, for which Valkey has a special encoding.
+    let set = "SADD # a# b# c# d# e#";
+    let sorted_set = "ZADD # 1 a# 2 b# 3 c# 4 d# 5 e#";
+    let entry = ("XADD # * field-01 ##", "");
+    let loads: [(&str, u64, &[Filling], Option<f64>); 8] = [
+        ("hashes of 5 fields", many, &[(hash, "")], Some(1.1)),
+        ("sets of 5 members", many, &[(set, "")], None),
+        ("sorted sets of 5 members", many, &[(sorted_set, "")], None),
+        // There are fewer streams, because Valkey reserves several kilobytes for each.
+        ("streams of 5 entries", many / 10, &[entry; 5], None),
+        ("jobs of 200 B in a list", many, &[("RPUSH k", &job)], Some(1.1)),
+        ("fields of a hash", many, &[HASH], Some(0.8)),
+        ("members of a set", many, &[SET], Some(0.8)),
+        ("members of a sorted set", many, &[SORTED_SET], Some(0.8)),
+    ];
+    for (what, count, fillings, goal) in loads {
+        let title = format!("collections: memory of {} {what}", number(count as f64));
         eprintln!("{title}");
+        let mut servers = start(settings, 3, true)?;
+        if let Some(released) = &settings.released {
+            let cluster = Cluster::start(released, &directory(settings).join("released"), 3, &[])?;
+            servers.push(Server { name: RELEASE_NAME, ..cluster.server });
+        }
         let mut cells = Vec::new();
-        for server in start(settings, 3, true)? {
-            fill(&server, filling, 0..settings.many_keys)?;
+        for server in servers {
+            fillings.iter().try_for_each(|&filling| fill(&server, filling, 0..count))?;
             cells.push(Cell::of(&server).with(server.resident_mb()?));
         }
-        rows.push(Row { title, unit: Unit::Megabytes, floor: Some(Floor::Maximum(goal)), cells });
+        // The goal refers to the second cell, so the release must not take Valkey's place.
+        if let Err(reason) = VALKEY.version() {
+            let missing = Cell::new(VALKEY.durable_name, Promise::NONE);
+            cells.insert(1, Cell { note: Some(reason.to_string()), ..missing });
+        }
+        rows.push(Row { title, unit: Unit::Megabytes, floor: goal.map(Floor::Maximum), cells });
     }
     Ok(())
 }
