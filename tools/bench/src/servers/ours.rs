@@ -138,6 +138,11 @@ impl Cluster {
         self.addresses[0][2]
     }
 
+    /// The address that the leader gets after that flag.
+    pub fn leader_cluster_address(&self) -> SocketAddr {
+        self.addresses[self.server.leader][2]
+    }
+
     /// Returns the status of every node.
     pub fn status(&self) -> Option<Vec<Value>> {
         let addresses: Vec<_> = self.server.addresses.iter().map(SocketAddr::to_string).collect();

@@ -1,6 +1,8 @@
 //! Measures a cluster that grows from one shard to two and to four. One machine can't show more
 //! throughput, so these rows show what each node has to store and to do.
 
+mod write_cost;
+
 use std::collections::hash_map::{Entry, HashMap};
 use std::net::SocketAddr;
 use std::process::Command;
@@ -14,7 +16,7 @@ use crate::load::values::PREFIX;
 use crate::load::{Work, histogram};
 use crate::resp_client::Connection;
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::Cluster;
+use crate::servers::ours::{Cluster, Programs};
 use crate::servers::{Server, filling};
 use crate::{Outcome, Settings};
 
@@ -34,6 +36,7 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// The shards of a cluster, each of three nodes.
 struct Shards<'a> {
     settings: &'a Settings,
+    programs: &'a Programs,
     name: &'a str,
     flag: &'a str,
     all: Vec<Cluster>,
@@ -46,7 +49,7 @@ impl Shards<'_> {
             let dir = self.settings.dir.join(format!("shards-{}-{number}", self.name));
             let flags = [self.flag, &format!("--shard=s{number}")];
             let flags = if number == 0 { &flags[..1] } else { &flags };
-            self.all.push(Cluster::start(&self.settings.programs, &dir, 3, flags)?);
+            self.all.push(Cluster::start(self.programs, &dir, 3, flags)?);
         }
         Ok(())
     }
@@ -54,7 +57,7 @@ impl Shards<'_> {
     /// Adds the new clusters, and waits until they have their slots.
     fn rebalance(&self) -> Outcome<()> {
         let all = Vec::from_iter(self.servers().map(|it| it.addresses[0].to_string()));
-        let mut command = Command::new(&self.settings.programs.cachecli);
+        let mut command = Command::new(&self.programs.cachecli);
         let output =
             command.args(["--addr", &all[0], "shards", "add", "--yes"]).args(&all[1..]).output()?;
         output.status.success().then_some(()).ok_or(format!("{command:?}: {output:?}").into())
@@ -89,6 +92,11 @@ impl Shards<'_> {
     }
 }
 
+/// Returns the slot of a key that has no hash tag.
+fn slot_of(key: &[u8]) -> usize {
+    usize::from(CRC16.checksum(key)) % SLOTS
+}
+
 /// A client that knows the node for each slot, and follows `MOVED`.
 struct Client {
     owners: Vec<SocketAddr>,
@@ -111,7 +119,7 @@ impl Client {
 
     /// Sends a command whose second word is its key. A missing key is an error.
     fn call(&mut self, words: &[&str]) -> Outcome<String> {
-        let slot = usize::from(CRC16.checksum(words[1].as_bytes())) % SLOTS;
+        let slot = slot_of(words[1].as_bytes());
         // Common libraries follow this many redirections.
         for _ in 0..16 {
             let address = self.owners[slot];
@@ -181,7 +189,8 @@ fn measure_fit(settings: &Settings) -> Outcome<Row> {
     const STEP: u64 = 100;
     eprintln!("{FIT}");
     let flag = &format!("--max-memory-bytes={}mb", if settings.is_quick { 2 } else { 32 });
-    let mut shards = Shards { settings, name: "fit", flag, all: Vec::new() };
+    let mut shards =
+        Shards { settings, programs: &settings.programs, name: "fit", flag, all: Vec::new() };
     let (mut cells, mut next) = (Vec::new(), 0);
     for count in [1, 2, 4] {
         shards.start(count)?;
@@ -241,11 +250,20 @@ fn measure_rebalance(shards: &mut Shards) -> Outcome<[Cell; 3]> {
 /// Measures the rows that are selected.
 pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let mut rows = Vec::from_iter(settings.wants(FIT).then(|| measure_fit(settings)).transpose()?);
+    if settings.wants(write_cost::TITLE) {
+        rows.push(write_cost::measure(settings)?);
+    }
     if ![BUSIEST, ERRORS, TAIL, LONGEST].iter().any(|title| settings.wants(title)) {
         return Ok(rows);
     }
     eprintln!("{BUSIEST}");
-    let mut shards = Shards { settings, name: "load", flag: "--listen-cluster", all: Vec::new() };
+    let mut shards = Shards {
+        settings,
+        programs: &settings.programs,
+        name: "load",
+        flag: "--listen-cluster",
+        all: Vec::new(),
+    };
     shards.start(1)?;
     shards.all[0].server.run_all(&filling(0..settings.many_keys, 100))?;
     let (mut busiest, mut rebalances) = (vec![measure_busiest(&shards)?], Vec::new());
