@@ -382,7 +382,7 @@ fn usage(call: &Invocation<'_>, frequency: bool) -> PlanResult {
     const NOTE: &str = "Please note that when switching between policies at runtime LRU and LFU \
                         data will take some time to adjust.";
     let refuse = |why| Err(format!("ERR An LFU maxmemory policy is {why}. {NOTE}").into());
-    let node_info = call.node.node_info();
+    let node_info = call.node.node_settings();
     match (frequency, node_info.memory.eviction.order()) {
         (true, Some(EvictionOrder::Lfu)) => {}
         (true, _) => return refuse("not selected, access frequency not tracked"),

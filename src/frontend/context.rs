@@ -24,7 +24,7 @@ use crate::protocol::Protocol;
 use crate::protocol::denial_log::LoggedDenial;
 use crate::protocol::node_context::{
     Check, ClientCounts, ClientDescription, ClientInfo, ClientSettings, CommandEvent,
-    CommandStatistics, Judgement, LoginScope, NodeContext, NodeInfo, Pause, Verdict,
+    CommandStatistics, Judgement, LoginScope, NodeContext, NodeInfo, Pause, ProcessUsage, Verdict,
 };
 use crate::protocol::slow_log::{LatencySettings, SlowLog};
 use crate::request::client_list::ClientList;
@@ -153,6 +153,10 @@ impl NodeContext for Context<'_> {
     }
 
     fn node_info(&self) -> NodeInfo {
+        NodeInfo { usage: self.host.usage(), ..self.node_settings() }
+    }
+
+    fn node_settings(&self) -> NodeInfo {
         let (common, counts) = (&*self.common, self.host.counts());
         NodeInfo {
             process_id: std::process::id(),
@@ -170,7 +174,7 @@ impl NodeContext for Context<'_> {
             io_threads: self.shared.members.len(),
             memory: self.host.memory_limit(),
             clients_limit: common.limits.connections as u64,
-            usage: self.host.usage(),
+            usage: ProcessUsage::default(),
             peak_memory_bytes: counts.peak_memory_bytes,
             buffered_bytes: self.buffered_bytes() as u64,
             client_settings: ClientSettings {

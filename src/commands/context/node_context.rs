@@ -211,6 +211,11 @@ pub trait NodeContext {
         NodeInfo::default()
     }
 
+    /// The same, but it may leave out [`NodeInfo::usage`], which takes system calls.
+    fn node_settings(&self) -> NodeInfo {
+        self.node_info()
+    }
+
     /// The cluster format at the last entry that the node has applied.
     fn format(&self) -> Format {
         self.node_info().format

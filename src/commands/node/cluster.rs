@@ -101,7 +101,7 @@ fn unsupported(call: &mut Invocation<'_>) -> PlanResult {
 fn describe(call: &mut Invocation<'_>, write: fn(&Overview, &mut Writer<'_>)) -> PlanResult {
     if !call.state.knows_slots || call.state.is_in_transaction() {
         return unsupported(call);
-    } else if !call.node.node_info().format.has(Feature::Shards) {
+    } else if !call.node.node_settings().format.has(Feature::Shards) {
         return Err("CLUSTERDOWN this port needs cluster format 3: run `cachecli upgrade`".into());
     }
     let resume = move |answers: &[Answer], out: &mut Writer<'_>| {

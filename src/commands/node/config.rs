@@ -55,7 +55,7 @@ fn settings(
     call: &Invocation<'_>,
     mut is_wanted: impl FnMut(&str) -> bool,
 ) -> Vec<(&'static str, String)> {
-    let node_info = call.node.node_info();
+    let node_info = call.node.node_settings();
     let latency = call.node.latency_settings();
     let slowlog_threshold_us = latency
         .slowlog_threshold
@@ -170,7 +170,8 @@ fn check_changes(
         return Err(SYNTAX);
     }
     let (mut ignored, settings) = (Vec::new(), settings(call, |_| true));
-    let (latency, clients) = (call.node.latency_settings(), call.node.node_info().client_settings);
+    let (latency, clients) =
+        (call.node.latency_settings(), call.node.node_settings().client_settings);
     let mut changed = Changeable {
         cluster: SettingsChange::default(),
         notified: None,
@@ -193,7 +194,8 @@ fn check_changes(
             let advice = advice.map(|advice| format!(" ({advice})")).unwrap_or_default();
             return Err(format!("ERR {what} - '{word}'{advice}").into());
         };
-        if *name == SETTING && call.node.node_info().format.has(Feature::KeyspaceNotifications) {
+        if *name == SETTING && call.node.node_settings().format.has(Feature::KeyspaceNotifications)
+        {
             let wrong = || failed("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.");
             changed.notified = Some(Classes::parse(&call[i + 1]).ok_or_else(wrong)?);
             // This ends the warning about a value from before the upgrade.
