@@ -171,6 +171,34 @@ fn a_script_that_has_read_an_uncommitted_write_waits_for_it() {
     assert_eq!(returned(cluster.call(leader, 2, eval(other_key))), Value::Null);
 }
 
+/// Clients that kept trying a taken lock with a script appended an entry each, once one of them had.
+#[test]
+fn a_script_waits_for_no_entry_that_has_changed_nothing() {
+    let mut cluster = start(ReadMode::Lease);
+    let [leader, followers @ ..] = cluster.roles();
+    let try_lock = || eval("return redis.call('SET', 'k', 'mine', 'NX')");
+    cluster.call(leader, 1, try_lock());
+    cluster.stuck_disks.extend(followers);
+    // This try needs an entry, because it follows a write of its connection.
+    cluster.send(leader, 1, set("other", "v"));
+    cluster.send(leader, 1, try_lock());
+    cluster.run_ms(5);
+    let last = cluster.raft(leader).last();
+    for _ in 0..2 {
+        assert_eq!(returned(cluster.call(leader, 2, try_lock())), Value::Null);
+    }
+    assert_eq!(cluster.raft(leader).last(), last);
+
+    // An empty entry must not hide an earlier one that does change the key.
+    cluster.send(leader, 1, set("k", "new"));
+    cluster.send(leader, 1, try_lock());
+    let asked = cluster.send(leader, 2, eval(READ));
+    cluster.run_ms(20);
+    assert_eq!(cluster.reply(asked), None);
+    cluster.stuck_disks.clear();
+    assert_eq!(returned(cluster.wait_for(asked)), Value::Bytes("new".into()));
+}
+
 #[test]
 fn whatever_sees_an_expiry_or_reads_the_time_waits_for_an_entry() {
     let time = "return redis.call('TIME')";

@@ -46,8 +46,10 @@ pub struct Changes {
     pub(super) plain_bytes: i64,
     /// The memory that single commands have freed.
     pub(super) freed_bytes: i64,
-    /// Whether the script has used a key that an unapplied entry uses, or that only its stamp expires.
+    /// Whether the script has used a key that an unapplied entry may change, or that only its stamp expires.
     pub(crate) rests_on_log: bool,
+    /// Whether the script's entry has been made, and has no commands.
+    pub(super) has_empty_entry: bool,
 }
 
 impl Changes {
@@ -104,6 +106,7 @@ impl Changes {
     /// Removes the commands for the entry.
     pub(crate) fn take_commands(&mut self) -> Vec<Command> {
         self.end_list();
+        self.has_empty_entry = self.commands.is_empty();
         std::mem::take(&mut self.commands)
     }
 

@@ -172,7 +172,7 @@ impl Preview {
                     *budget_bytes = budget_bytes.saturating_sub(execution.work_bytes);
                 }
                 if !is_known {
-                    let last = Use { index: self.seen, is_known };
+                    let last = Use { index: self.seen, changed_at: self.seen, is_known };
                     each_key(batch, |key| _ = self.keys.insert(key.clone(), last));
                 }
             }
@@ -205,7 +205,8 @@ impl Preview {
         self.seen = index.unwrap_or(self.seen);
         let is_known = is_certain && index.is_some();
         let is_known = if mutants::on(Mutant::DiscardedScriptIsSeen) { true } else { is_known };
-        let Changes { keys: opened, is_wide, .. } = std::mem::take(&mut self.changes);
+        let Changes { keys: opened, is_wide, has_empty_entry, .. } =
+            std::mem::take(&mut self.changes);
         if is_wide {
             self.unknown_until = self.seen;
         }
@@ -215,7 +216,11 @@ impl Preview {
         }
         let is_discarded = index.is_none() && !opened.is_empty();
         for key in opened {
-            self.keys.insert(key, Use { index: self.seen, is_known });
+            // If an empty entry counted as a change, each try of a taken lock would need an entry
+            // because the try before it has one.
+            let earlier = self.keys.get(&key).filter(|_| has_empty_entry && is_known);
+            let changed_at = earlier.map_or(self.seen, |earlier| earlier.changed_at);
+            self.keys.insert(key, Use { index: self.seen, changed_at, is_known });
         }
         if is_discarded {
             self.drop_keys_until(self.released_at);
@@ -223,7 +228,7 @@ impl Preview {
     }
 
     /// Forgets the keys that the running script has opened. It must not have changed any of them, and
-    /// no unapplied entry may use them. Many keys are left to [`Self::end`].
+    /// no unapplied entry may change them. Many keys are left to [`Self::end`].
     pub(crate) fn close_unchanged_keys(&mut self) {
         if self.changes.keys.len() > MAX_PARTS {
             return;
@@ -255,7 +260,7 @@ impl Preview {
         }
         if self.changes.is_empty() && !self.changes.rests_on_log {
             self.changes.rests_on_log =
-                self.uses_pending_key(batch) || fsm.may_see_expiry(batch, self.now_ms);
+                self.uses_pending_key(fsm, batch) || fsm.may_see_expiry(batch, self.now_ms);
         }
         if !batch.is_write() {
             return self.query(fsm, batch, max_bytes);
@@ -346,8 +351,8 @@ impl Preview {
         }
     }
 
-    /// Whether a batch names a key that an unapplied entry uses.
-    fn uses_pending_key(&self, batch: &Batch) -> bool {
+    /// Whether a batch names a key that an unapplied entry may change.
+    fn uses_pending_key(&self, fsm: &Fsm, batch: &Batch) -> bool {
         if mutants::on(Mutant::UncommittedSeenWithoutEntry) {
             return false;
         }
@@ -355,7 +360,9 @@ impl Preview {
             return false;
         }
         let mut uses = false;
-        each_key(batch, |key| uses |= self.keys.get(key).is_some_and(|last| last.index != RUNNING));
+        each_key(batch, |key| {
+            uses |= self.keys.get(key).is_some_and(|last| last.changed_at > fsm.applied)
+        });
         uses
     }
 
@@ -373,8 +380,14 @@ impl Preview {
     fn open(&mut self, fsm: &Fsm, key: &Key, index: u64) {
         // The name shares the memory of all words of its command.
         let copy = || Key { db: key.db, name: Bytes::copy_from_slice(&key.name) };
-        let new = Use { index, is_known: true };
-        let before = self.keys.get_mut(key).map(|last| std::mem::replace(last, new));
+        let last = self.keys.get_mut(key);
+        // Only the end of a script shows whether it changes the key.
+        let changed_at = match index {
+            RUNNING => last.as_ref().map_or(0, |last| last.changed_at),
+            _ => index,
+        };
+        let new = Use { index, changed_at, is_known: true };
+        let before = last.map(|last| std::mem::replace(last, new));
         if index == RUNNING && before.is_none_or(|last| last.index != RUNNING) {
             self.changes.key_bytes += key.name.len();
             self.changes.keys.push(copy());

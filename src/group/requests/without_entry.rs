@@ -18,9 +18,10 @@
 //! | an earlier request of its connection is in flight | it has to take effect after that one |
 //! | it has waited for 100 ms | a follower that lags would be slower than the leader |
 //! | another node has forwarded it | if the reply were lost, that node's log wouldn't have the outcome |
+//! | it has come through a tunnel with a stored reply | if the tunnel broke, only the log could tell the sending node its outcome |
 //! | it belongs to a session, or to a waiter | a retry has to get the same reply, and waiters have their order in the log |
 //! | a key has expired, or a script has read TIME | only an entry advances log time for all nodes |
-//! | a script has used a key that an unapplied entry uses | that entry may never be committed |
+//! | a script has used a key that an unapplied entry may change | that entry may never be committed |
 //! | memory is full, and the write would add data | Redis refuses it, whatever it would do |
 
 use std::time::Duration;

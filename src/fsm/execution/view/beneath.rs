@@ -14,6 +14,8 @@ use crate::request::{Answer, Command, Key};
 #[derive(Debug, Clone, Copy)]
 pub(in crate::fsm) struct Use {
     pub(in crate::fsm) index: u64,
+    /// The last entry that may change the key; 0 if only the running script has used it.
+    pub(in crate::fsm) changed_at: u64,
     pub(in crate::fsm) is_known: bool,
 }
 
