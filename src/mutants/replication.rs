@@ -196,6 +196,12 @@ macro_rules! mutants_of_replication_and {
         /// The requests behind a write that waits for its read index are overtaken by UNSUBSCRIBE, and
         /// dropped with their connection.
         IdleWriteHoldsLane,
+        /// The requests that weren't decoded yet when an earlier one failed count as new ones.
+        HeldRequestsBeginAnew,
+        /// Without a leader, each part of a pipeline of reads waits a whole timeout.
+        HeldReadsWaitAgain,
+        /// Windows limit only bytes, so many pipelines of tiny writes exceed the leader's limit.
+        RequestCountUncounted,
         /// A write without the right to its key joins a bundle, whose other commands then fail too.
         DenialShared,
         /// A plain line such as `SET lock a NX` succeeds, and stores its options as a part of the value.

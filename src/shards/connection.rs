@@ -12,7 +12,8 @@
 //! It also pauses the requests that wait here, which no shard knows yet. A shard's pause takes a round
 //! trip, so this layer also stops the front end by itself while many bytes of requests are in flight.
 //!
-//! Once a request has timed out in a shard, the writes that still wait here for that shard are refused.
+//! Once a request has timed out in a shard, those that still wait here for that shard are
+//! [cut off](Cutoff).
 
 mod block;
 mod replies;
@@ -411,8 +412,10 @@ impl Connection {
         shard: ShardId,
         target: Target,
     ) -> Step {
+        // The requests for another shard fail at once below, as soon as that is known to be down.
+        let has_leader = shard != net.own.id || net.own.has_leader;
         let mut cutoffs = [Some(shard), None].into_iter().filter_map(|it| self.cutoffs.get(&it));
-        if let Some(error) = cutoffs.find_map(|cutoff| cutoff.refusal_of(&pending)) {
+        if let Some(error) = cutoffs.find_map(|it| it.refusal_at_start(&pending, has_leader)) {
             return Step::Fails(pending, error.clone());
         }
         let is_down = net.is_down(shard);

@@ -72,6 +72,7 @@ pub struct Cluster {
     pub limits: Limits,
     pub applied_bytes_per_turn: usize,
     pub max_backlog_bytes: usize,
+    pub max_pending_requests: usize,
     pub memory_reserve_bytes: u64,
     /// Why nodes don't serve clients.
     pub faults: BTreeMap<NodeId, String>,
@@ -178,6 +179,7 @@ impl Cluster {
             limits: Limits::default(),
             applied_bytes_per_turn: Config::new("", 0).applied_bytes_per_turn,
             max_backlog_bytes: Config::new("", 0).max_backlog_bytes,
+            max_pending_requests: Config::new("", 0).max_pending_requests,
             memory_reserve_bytes: Config::new("", 0).memory_reserve_bytes,
             faults: BTreeMap::new(),
             expects_faults: false,
@@ -238,6 +240,7 @@ impl Cluster {
             applied_bytes_per_turn: self.applied_bytes_per_turn,
             program: self.program_of(id(number)),
             max_backlog_bytes: self.max_backlog_bytes,
+            max_pending_requests: self.max_pending_requests,
             memory_reserve_bytes: self.memory_reserve_bytes,
             clock_note: self.clock_notes.get(&id(number)).copied(),
             boot: self.boot,

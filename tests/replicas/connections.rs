@@ -73,6 +73,21 @@ fn a_pipeline_of_large_writes_is_paused_and_not_refused() {
 }
 
 #[test]
+fn many_pipelines_of_tiny_writes_are_paused_and_not_refused() {
+    let mut cluster =
+        Cluster::with(5, |it| (it.format, it.max_pending_requests) = (Format::NEWEST, 1000));
+    cluster.run_ms(200);
+    let mut asked = Vec::new();
+    for node in Vec::from_iter(cluster.nodes.keys().copied()) {
+        for connection in (1..=4).flat_map(|connection| [connection; 100]) {
+            asked.push(cluster.send(node, connection, increment("n")));
+        }
+    }
+    assert_all_succeed(&mut cluster, asked);
+    assert_eq!(value(&cluster.call(cluster.follower(), 1, get("n"))).unwrap(), "2000");
+}
+
+#[test]
 fn the_time_behind_own_long_writes_does_not_count() {
     for role in 0..2 {
         for (count, took_ms) in [(60, 200), (3, 4000)] {

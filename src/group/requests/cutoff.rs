@@ -4,8 +4,13 @@
 //! their pipeline. So after BUSY, CLUSTERDOWN or UNKNOWN, the writes that the node still holds for
 //! that connection are refused too, also those that its front end hasn't decoded yet. Requests that
 //! arrive later begin anew, because their client may have seen the error.
+//!
+//! The reads among them are served if there is a leader. Otherwise they fail at once, or each part of
+//! a pipeline would wait a whole timeout.
 
-use super::pending::{NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, is_one_entry};
+use super::pending::{
+    NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, is_one_entry, linearizable_reads_of,
+};
 use crate::acl::Calls;
 use crate::mutants::{self, Mutant};
 use crate::request::call::pubsub::changes_of;
@@ -19,7 +24,7 @@ pub struct Cutoff {
     failed: u64,
     /// The number of the last request that had arrived by then.
     last: u64,
-    /// The reply to the writes among them.
+    /// The reply to those among them that are refused.
     error: Reply,
 }
 
@@ -61,6 +66,9 @@ impl Cutoff {
     /// Takes in a request that the front end held when the request `failed` ended. That changes nothing
     /// if this cutoff is older than that request.
     pub fn extend(&mut self, failed: u64, held: u64) {
+        if mutants::on(Mutant::HeldRequestsBeginAnew) {
+            return;
+        }
         if failed <= self.last {
             self.last = self.last.max(held);
         }
@@ -71,19 +79,31 @@ impl Cutoff {
         self.failed < number && number <= self.last
     }
 
-    /// The error for a request that has had no effect yet, if it must not have one any more.
+    /// The error for a write that has had no effect yet, if it must not have one any more.
     pub fn refusal_of(&self, pending: &PendingRequest) -> Option<&Reply> {
         if mutants::on(Mutant::PipelineGoesOnAfterFailure) {
             return None;
         }
-        let PendingRequest { ticket, request, claim, .. } = pending;
-        let is_refused = self.covers(ticket.number)
-            && is_one_entry(request)
+        (self.applies_to(pending) && is_one_entry(&pending.request)).then_some(&self.error)
+    }
+
+    /// The error for a write or a read that is about to begin, if it must not.
+    pub fn refusal_at_start(&self, pending: &PendingRequest, has_leader: bool) -> Option<&Reply> {
+        if linearizable_reads_of(&pending.request).is_none() {
+            return self.refusal_of(pending);
+        }
+        if mutants::on(Mutant::HeldReadsWaitAgain) {
+            return None;
+        }
+        (self.applies_to(pending) && !has_leader).then_some(&self.error)
+    }
+
+    fn applies_to(&self, PendingRequest { ticket, request, claim, .. }: &PendingRequest) -> bool {
+        self.covers(ticket.number)
             // The requests that a node makes itself share a connection, but not a purpose.
             && claim.calls != Calls::Exempt
             // UNSUBSCRIBE never fails, and a blocking command survives every failed attempt.
             && changes_of(request).is_none()
-            && claim.blocking_call(request).is_none();
-        is_refused.then_some(&self.error)
+            && claim.blocking_call(request).is_none()
     }
 }

@@ -6,7 +6,7 @@ use super::ticket::Ticket;
 use crate::acl::Claim;
 use crate::fsm::costs::forecast::Cost;
 use crate::raft::{EntryId, ReadId, Term, Time};
-use crate::request::{Batch, ErrorKind, Reply, Request};
+use crate::request::{Batch, Consistency, ErrorKind, Reply, Request};
 
 /// The reason for an error after which the client can retry.
 pub const NO_LEADER: &str = "no leader, not applied: retry later";
@@ -238,6 +238,12 @@ pub fn reads_of(request: &Request) -> Option<&Batch> {
         Request::Run { batch, .. } if !batch.is_write() => Some(batch),
         _ => None,
     }
+}
+
+/// The batch of a request that only reads, and accepts no stale data.
+pub fn linearizable_reads_of(request: &Request) -> Option<&Batch> {
+    let is_stale = matches!(request, Request::Run { consistency: Consistency::Stale, .. });
+    reads_of(request).filter(|_| !is_stale)
 }
 
 /// Whether a request can be sent twice without harm, because it changes nothing.

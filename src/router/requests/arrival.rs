@@ -6,7 +6,7 @@ use crate::acl::Claim;
 use crate::group::requests::pending::{PendingRequest, TOO_MANY_PENDING};
 use crate::group::{Now, Ticket};
 use crate::request::call::pubsub::changes_of;
-use crate::request::{Consistency, ErrorKind, Reply, Request};
+use crate::request::{ErrorKind, Reply, Request};
 use crate::router::router::Router;
 use crate::types::Unblock;
 
@@ -80,20 +80,11 @@ impl Router {
     #[inline]
     fn refusal_behind_failure(&self, pending: &PendingRequest) -> Option<Reply> {
         let cutoff = self.clients.connections.get(pending.ticket.connection)?.cutoff.as_ref()?;
-        if let Some(error) = cutoff.refusal_of(pending) {
-            return Some(error.clone());
+        // The attempts of a waiter are repeated until its own timeout.
+        if self.clients.waiters.has(pending.ticket) {
+            return None;
         }
-        // Without this, each part of a pipeline of reads would wait a whole timeout for a leader.
-        let needs_leader = matches!(
-            &pending.request,
-            Request::Run { batch, consistency: Consistency::Linearizable, .. } if !batch.is_write()
-        );
-        let is_refused = needs_leader
-            && cutoff.covers(pending.ticket.number)
-            && pending.ticket.source().is_own_client()
-            && !self.clients.waiters.has(pending.ticket)
-            && self.path().is_none();
-        is_refused.then(no_leader)
+        cutoff.refusal_at_start(pending, self.path().is_some()).cloned()
     }
 
     /// Handles a request that has room in its window.

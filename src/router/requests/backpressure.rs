@@ -39,6 +39,9 @@ const ALL_REPLIES_BYTES: usize = 64 << 20;
 /// They are also narrow while all requests take this part of the node's limit on pending writes.
 const ALL_REQUESTS_DIVISOR: usize = 4;
 
+/// The number of requests in a window while this node has its [share](share_of_requests) in flight.
+const NARROW_WINDOW_REQUESTS: usize = 4;
+
 /// Expected replies of less than this size together don't prolong a pause.
 const SMALL_REPLIES_BYTES: usize = 16 << 10;
 
@@ -51,20 +54,23 @@ const TRIALS_PER_TURN: usize = 8;
 /// An idle connection keeps memory for this many requests.
 const KEPT_REQUESTS: usize = 16;
 
-/// The size of requests in flight, and the expected size of their replies.
+/// The number and the size of requests in flight, and the expected size of their replies.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sizes {
+    requests: usize,
     request_bytes: usize,
     reply_bytes: usize,
 }
 
 impl Sizes {
     fn add(&mut self, other: Self) {
+        self.requests += other.requests;
         self.request_bytes += other.request_bytes;
         self.reply_bytes += other.reply_bytes;
     }
 
     fn remove(&mut self, other: Self) {
+        self.requests -= other.requests;
         self.request_bytes -= other.request_bytes;
         self.reply_bytes -= other.reply_bytes;
     }
@@ -72,6 +78,12 @@ impl Sizes {
     fn are_below(self, limit_bytes: usize) -> bool {
         self.request_bytes < limit_bytes && self.reply_bytes < limit_bytes
     }
+}
+
+/// The number of requests that the clients of one node may have in flight before their windows become
+/// narrow. The writes of all members meet at the leader, and together get half of its limit.
+fn share_of_requests(group: &Group) -> usize {
+    group.config().max_pending_requests / 2 / group.raft().membership().count().max(1)
 }
 
 /// A request that has begun and has no reply yet.
@@ -130,12 +142,24 @@ impl Window {
         if !self.charged.are_below(if is_scarce { NARROW_WINDOW_BYTES } else { WINDOW_BYTES }) {
             return false;
         }
+        // Tiny writes reach the limit on pending requests long before that on their bytes.
+        if self.charged.requests >= NARROW_WINDOW_REQUESTS
+            && totals.charged.requests >= share_of_requests(group)
+        {
+            return false;
+        }
+        // Thousands of idle workers must not narrow the other windows.
+        let is_blocking = pending.claim.blocking_call(&pending.request).is_some();
         let mut sizes = Sizes {
+            requests: usize::from(!is_blocking),
             request_bytes: pending.request.size_bytes(),
             reply_bytes: self.forecast_reply(totals, group, pending),
         };
         if mutants::on(Mutant::WindowNeverFull) {
             sizes.reply_bytes = 0;
+        }
+        if mutants::on(Mutant::RequestCountUncounted) {
+            sizes.requests = 0;
         }
         if mutants::on(Mutant::RequestBytesUncounted) {
             sizes.request_bytes = 0;

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use crate::format::{Feature, Format};
 use crate::group::Ticket;
+use crate::group::requests::pending::linearizable_reads_of;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index, Term, Time};
 use crate::request::{Batch, Command, Consistency, Guard, Key, Many, Reply, Request, Verb};
@@ -162,13 +163,8 @@ impl Unsettled {
 
     fn has_key_of(&mut self, request: &Request) -> bool {
         // A client that accepts stale data never waits.
-        let Request::Run { batch, consistency: Consistency::Linearizable, .. } = request else {
-            return false;
-        };
+        let Some(batch) = linearizable_reads_of(request) else { return false };
         if mutants::on(Mutant::ReadPassesUnknownWrite) {
-            return false;
-        }
-        if batch.is_write() {
             return false;
         }
         let has = |key| self.keys.range((key, 0)..=(key, u64::MAX)).next().is_some();

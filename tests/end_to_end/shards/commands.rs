@@ -250,6 +250,22 @@ fn a_failure_refuses_the_undecoded_writes_for_its_own_shard_only() {
 }
 
 #[test]
+fn the_undecoded_reads_of_a_shard_without_a_leader_fail_with_the_first() {
+    let mut shards = Shards::start(2, 3, &[]);
+    shards.add(1);
+    let follower = (shards.leader(0) + 1) % 3;
+    let mut client = RespClient::to(&shards.all.nodes[follower].address);
+    client.ask(&["ECHO", "connected"]);
+    [1, 2].into_iter().for_each(|step| shards.all.nodes[(follower + step) % 3].kill9());
+    client.send("GET b\r\n".repeat(3000).as_bytes());
+    assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
+    // With a timeout for each part of the pipeline, this would take a minute.
+    let start = std::time::Instant::now();
+    (1..3000).for_each(|_| assert!(client.receive().text().starts_with("-CLUSTERDOWN")));
+    assert!(start.elapsed().as_secs() < 20, "{:?}", start.elapsed());
+}
+
+#[test]
 fn the_messages_of_one_client_keep_their_order_through_all_shards() {
     let shards = Shards::start(3, 1, &[]);
     shards.cli(0, &format!("shards add --yes {}", shards.all.addresses()[1..].join(" ")));
