@@ -77,6 +77,7 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
     for warning in bound.filter_map(|it| system::listen::exposure(it, started.requires_login())) {
         log::warn!("{warning}");
     }
+    system::recent_blocks::renew();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let local = LocalSet::new();
     let result = runtime.block_on(local.run_until(async {

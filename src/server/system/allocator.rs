@@ -1,5 +1,5 @@
 //! The allocator of `cached`: mimalloc for small blocks, and that of the system for all others.
-//! A thread frees the largest.
+//! The smallest blocks are [reused at once](super::recent_blocks), and a thread frees the largest.
 //!
 //! A script makes hundreds of small blocks, for which mimalloc is much faster. Most of the data set
 //! lies in larger ones, whose return to the system `os` controls.
@@ -17,6 +17,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use mimalloc::MiMalloc;
 
 use super::os;
+use super::recent_blocks::Size;
 use crate::fsm::data::heap::BLOCK_BYTES;
 
 /// The size up to which a block comes from mimalloc.
@@ -72,17 +73,28 @@ impl Allocator {
     }
 }
 
-// SAFETY: the size of a block says which allocator owns it, and each call is passed on to that one,
+// SAFETY: the layout of a block says which allocator owns it, and each call is passed on to that one,
 // `dealloc` maybe later. A block that would change its owner is copied.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if let Some(size) = Size::of(layout) {
+            return size.allocate();
+        }
         // SAFETY: the caller keeps the contract of this function, which is the same.
         unsafe { if is_small(layout) { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if let Some(size) = Size::of(layout) {
+            let block = size.allocate();
+            if !block.is_null() {
+                // SAFETY: the block has at least this length.
+                unsafe { block.write_bytes(0, layout.size()) };
+            }
+            return block;
+        }
         // SAFETY: the caller keeps the contract of this function, which is the same.
         unsafe {
             if is_small(layout) {
@@ -99,9 +111,12 @@ unsafe impl GlobalAlloc for Allocator {
         // names the block's owner. A copy goes to a new block, and fits both.
         unsafe {
             let wanted = Layout::from_size_align_unchecked(size, layout.align());
-            match (is_small(layout), is_small(wanted)) {
-                (true, true) => MiMalloc.realloc(block, layout, size),
-                (false, false) => System.realloc(block, layout, size),
+            match (Size::of(layout), Size::of(wanted)) {
+                (Some(old), Some(new)) if old == new => block,
+                (None, None) if is_small(layout) && is_small(wanted) => {
+                    MiMalloc.realloc(block, layout, size)
+                }
+                _ if !is_small(layout) && !is_small(wanted) => System.realloc(block, layout, size),
                 _ => {
                     let new = self.alloc(wanted);
                     if !new.is_null() {
@@ -116,6 +131,10 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        if let Some(size) = Size::of(layout) {
+            // SAFETY: a block with this layout was allocated for this size.
+            return unsafe { size.free(block) };
+        }
         if is_small(layout) {
             // SAFETY: a block with a small layout has come from mimalloc.
             return unsafe { MiMalloc.dealloc(block, layout) };
@@ -139,7 +158,9 @@ mod tests {
         unsafe {
             let mut block = allocator.alloc(layout(4));
             block.cast::<[u8; 4]>().write(*b"text");
-            for &[old, new] in [4, SMALL_BYTES, SMALL_BYTES + 1, 9999, 4].array_windows() {
+            for &[old, new] in
+                [4, 9, 100, 600, SMALL_BYTES, SMALL_BYTES + 1, 9999, 4].array_windows()
+            {
                 block = allocator.realloc(block, layout(old), new);
                 assert_eq!(&block.cast::<[u8; 4]>().read(), b"text");
             }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::os;
+use super::{os, recent_blocks};
 use crate::frontend::Shared;
 use crate::router::Router;
 
@@ -79,6 +79,7 @@ pub async fn return_it(router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
                 continue;
             }
         }
+        recent_blocks::renew();
         if before > AT_ONCE_BYTES {
             return_in_slices().await;
         }
