@@ -14,7 +14,8 @@ use super::row::{Name, Row, split_head};
 /// A leaf has at most this size, or else a single row. It has room for two chunks of a string.
 pub const LEAF_BYTES: usize = 2176;
 
-const CACHE_LINE_BYTES: usize = 64;
+/// The size of a line of the CPU cache.
+pub const CACHE_LINE_BYTES: usize = 64;
 
 const OFFSET_BYTES: usize = 2;
 

@@ -127,6 +127,10 @@ impl Rows {
 
     /// The ranks of the rows of a section.
     pub fn section(&self, section: u8) -> Range<usize> {
+        // Every write to a hash asks for its deadlines, and few hashes have any.
+        if section == DEADLINES && self.root.last_row().is_none_or(|it| it.name.section < section) {
+            return self.len..self.len;
+        }
         let start = |section| match section {
             0 => 0,
             1..=DEADLINES => self.rank(Name::new(section, 0, &[])),
@@ -220,7 +224,7 @@ impl Rows {
     /// Returns whether the row existed.
     fn write(&mut self, name: Name, value: Option<&[u8]>) -> bool {
         debug_assert!(name.section <= DEADLINES, "a section has four bits");
-        let mut edit = Edit { name, value, old: None };
+        let mut edit = Edit { name, value, has_totals: self.totals.is_some(), old: None };
         edit.apply(&mut self.root);
         self.len = self.len + usize::from(value.is_some()) - usize::from(edit.old.is_some());
         if let Some(totals) = &mut self.totals {

@@ -111,7 +111,9 @@ pub struct Edit<'a> {
     pub name: Name<'a>,
     /// The new value, or `None` to remove the row.
     pub value: Option<&'a [u8]>,
-    /// The hash and the memory of the row that had this name.
+    /// Whether the rows have totals. Otherwise hashing the old row would be wasted.
+    pub has_totals: bool,
+    /// The hash and the memory of the row that had this name. Both are 0 without totals.
     pub old: Option<(u64, u64)>,
 }
 
@@ -134,6 +136,14 @@ impl Node {
             let at = inner.child_for(name);
             inner.children[..at].iter().for_each(|child| skip(child.rows));
             node = inner.children[at].load();
+        }
+    }
+
+    /// The row with the highest name.
+    pub fn last_row(&self) -> Option<Row<'_>> {
+        match self {
+            Self::Leaf(leaf) => leaf.len().checked_sub(1).map(|at| leaf.row(at)),
+            Self::Inner(inner) => inner.children.last()?.node.last_row(),
         }
     }
 
@@ -291,8 +301,10 @@ impl Edit<'_> {
 
     fn write(&mut self, leaf: &mut Leaf) -> Vec<Child> {
         let found = leaf.find(self.name);
-        self.old =
-            found.clone().next().map(|at| leaf.row(at)).map(|it| (it.hash(), it.memory_bytes()));
+        self.old = found.clone().next().map(|at| match self.has_totals {
+            true => (leaf.row(at).hash(), leaf.row(at).memory_bytes()),
+            false => (0, 0),
+        });
         let new = self.value.map(|value| Row { name: self.name, value });
         let has_fitted = leaf.splice(found.clone(), new);
         let Some(new) = new.filter(|_| !has_fitted) else { return Vec::new() };

@@ -37,12 +37,14 @@ impl Totals {
         }
         self.hash = self.hash.wrapping_add(other.hash);
     }
+}
 
-    fn subtract(&mut self, item: Item, hash: u64) {
-        self.keys -= 1;
-        self.memory_bytes -= item.memory_bytes();
-        self.hash = self.hash.wrapping_sub(hash);
-    }
+/// What an item adds to the totals and to the indexes of its database.
+struct Share {
+    memory_bytes: u64,
+    hash: u64,
+    end_ms: u64,
+    member_deadline_ms: u64,
 }
 
 /// A database.
@@ -77,31 +79,46 @@ impl Database {
         self.slots.find_due(due.key_hash, |item| item.end_ms() == due.deadline_ms)
     }
 
+    /// Reads the share of an item, in one pass over its record.
+    fn share_of(&self, db: u8, key_hash: KeyHash, found: ItemPosition) -> Share {
+        let item = self.slots.get(found);
+        Share {
+            memory_bytes: item.memory_bytes(),
+            hash: self.slots.hasher.state_hash(db, key_hash, item),
+            end_ms: item.end_ms(),
+            member_deadline_ms: item.member_deadline_ms(),
+        }
+    }
+
     /// Adds an item to the totals and to the index of deadlines.
     pub(super) fn register(&mut self, db: u8, key_hash: KeyHash, found: ItemPosition) {
-        let item = self.slots.get(found);
-        self.totals.add(item, self.slots.hasher.state_hash(db, key_hash, item));
-        if item.end_ms() != NEVER {
-            self.expiry.insert(ExpiryEntry { deadline_ms: item.end_ms(), key_hash });
+        let share = self.share_of(db, key_hash, found);
+        self.totals.keys += 1;
+        self.totals.memory_bytes += share.memory_bytes;
+        self.totals.hash = self.totals.hash.wrapping_add(share.hash);
+        if share.end_ms != NEVER {
+            self.expiry.insert(ExpiryEntry { deadline_ms: share.end_ms, key_hash });
         }
-        if item.member_deadline_ms() != NEVER {
-            self.member_expiry
-                .insert(ExpiryEntry { deadline_ms: item.member_deadline_ms(), key_hash });
+        if share.member_deadline_ms != NEVER {
+            let deadline_ms = share.member_deadline_ms;
+            self.member_expiry.insert(ExpiryEntry { deadline_ms, key_hash });
         }
-        *self.slots.memory_bytes_mut(found) += item.memory_bytes();
+        *self.slots.memory_bytes_mut(found) += share.memory_bytes;
     }
 
     /// Removes an item from the totals and the index, before it changes or is deleted.
     pub(super) fn unregister(&mut self, db: u8, key_hash: KeyHash, found: ItemPosition) {
-        let item = self.slots.get(found);
-        self.totals.subtract(item, self.slots.hasher.state_hash(db, key_hash, item));
-        if item.end_ms() != NEVER {
-            self.expiry.remove(ExpiryEntry { deadline_ms: item.end_ms(), key_hash });
+        let share = self.share_of(db, key_hash, found);
+        self.totals.keys -= 1;
+        self.totals.memory_bytes -= share.memory_bytes;
+        self.totals.hash = self.totals.hash.wrapping_sub(share.hash);
+        if share.end_ms != NEVER {
+            self.expiry.remove(ExpiryEntry { deadline_ms: share.end_ms, key_hash });
         }
-        if item.member_deadline_ms() != NEVER {
-            self.member_expiry
-                .remove(ExpiryEntry { deadline_ms: item.member_deadline_ms(), key_hash });
+        if share.member_deadline_ms != NEVER {
+            let deadline_ms = share.member_deadline_ms;
+            self.member_expiry.remove(ExpiryEntry { deadline_ms, key_hash });
         }
-        *self.slots.memory_bytes_mut(found) -= item.memory_bytes();
+        *self.slots.memory_bytes_mut(found) -= share.memory_bytes;
     }
 }

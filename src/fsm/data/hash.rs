@@ -35,19 +35,38 @@ pub fn bytes(seed: u64, input: &[u8]) -> u64 {
     let mut lanes = [seed ^ K[0], seed ^ K[1]];
     let mut chunks = input.chunks_exact(32);
     for chunk in &mut chunks {
-        absorb_chunk(&mut lanes, chunk);
+        absorb_words(&mut lanes, |i| LittleEndian::read_u64(&chunk[8 * i..8 * i + 8]));
     }
     let tail = chunks.remainder();
     if !tail.is_empty() {
-        let mut padded = [0; 32];
-        padded[..tail.len()].copy_from_slice(tail);
-        absorb_chunk(&mut lanes, &padded);
+        let word = |i: usize| padded_word(tail.get(8 * i..).unwrap_or_default());
+        absorb_words(&mut lanes, word);
     }
     close(lanes, input.len() as u64)
 }
 
-fn absorb_chunk(lanes: &mut [u64; 2], chunk: &[u8]) {
-    let word = |i: usize| LittleEndian::read_u64(&chunk[8 * i..8 * i + 8]);
+/// The first eight bytes as a word, with zeros for the missing ones. Padding them in memory would
+/// make the CPU wait for that copy.
+#[inline(always)]
+fn padded_word(bytes: &[u8]) -> u64 {
+    let length = bytes.len();
+    // Loads that overlap put the same bytes into the same places.
+    match length {
+        0 => 0,
+        1..4 => {
+            let byte = |at: usize| u64::from(bytes[at]) << (8 * at);
+            byte(0) | byte(length / 2) | byte(length - 1)
+        }
+        4..8 => {
+            let half = |at: usize| u64::from(LittleEndian::read_u32(&bytes[at..])) << (8 * at);
+            half(0) | half(length - 4)
+        }
+        _ => LittleEndian::read_u64(bytes),
+    }
+}
+
+#[inline(always)]
+fn absorb_words(lanes: &mut [u64; 2], word: impl Fn(usize) -> u64) {
     lanes[0] = absorb(lanes[0], word(0), word(1), K[2]);
     lanes[1] = absorb(lanes[1], word(2), word(3), K[3]);
 }
@@ -76,6 +95,21 @@ mod tests {
         assert_eq!(bytes(7, &[0x5a; 100]), 0xb9c0_5abc_bb85_0dab);
         assert_eq!(words([1, 2, 3, 4]), 0x2a34_7071_4642_96c2);
     }
+
+    #[test]
+    fn the_last_chunk_is_padded_with_zeros() {
+        let input = Vec::from_iter(1..=100);
+        for length in 0..input.len() {
+            let mut padded = input[..length].to_vec();
+            padded.resize(length.next_multiple_of(32), 0);
+            let mut lanes = [7 ^ K[0], 7 ^ K[1]];
+            for chunk in padded.chunks(32) {
+                absorb_words(&mut lanes, |i| LittleEndian::read_u64(&chunk[8 * i..]));
+            }
+            assert_eq!(bytes(7, &input[..length]), close(lanes, length as u64), "{length} bytes");
+        }
+    }
+
     #[test]
     fn zeros_of_different_lengths_have_different_hashes() {
         let zeros = [0; 100];

@@ -52,6 +52,7 @@ impl Hasher {
     }
 
     /// An item's part of the state hash.
+    #[inline(always)]
     pub fn state_hash(&self, db: u8, key_hash: KeyHash, item: Item) -> u64 {
         let plain = item.state_hash(db);
         match self.secret {

@@ -154,21 +154,25 @@ impl<'a> Item<'a> {
     }
 
     /// The log time at which the key expires, or [`NEVER`].
+    #[inline(always)]
     pub fn deadline_ms(self) -> u64 {
         LittleEndian::read_u64(self.record)
     }
 
     /// The index of the log entry that wrote the item last.
+    #[inline(always)]
     pub fn version(self) -> u64 {
         LittleEndian::read_u64(&self.record[VERSION..])
     }
 
     /// The key's name.
+    #[inline(always)]
     pub fn name(self) -> &'a [u8] {
         &self.record[NAME..][..self.name_length()]
     }
 
     /// The form of the value.
+    #[inline(always)]
     pub fn form(self) -> Form {
         Form(
             ((LittleEndian::read_u32(&self.record[NAME_LENGTH..]) & !REMOVED_FLAG) >> NAME_BITS)
@@ -219,17 +223,20 @@ impl<'a> Item<'a> {
     }
 
     /// The earliest deadline of a member, or [`NEVER`].
+    #[inline(always)]
     pub fn member_deadline_ms(self) -> u64 {
         if self.form().is_timed() { last_pair(self.value())[0] } else { NEVER }
     }
 
     /// The log time from which the key is absent: its deadline, or that of its last member.
+    #[inline(always)]
     pub fn end_ms(self) -> u64 {
         let members_ms = if self.form().is_timed() { last_pair(self.value())[1] } else { NEVER };
         self.deadline_ms().min(members_ms)
     }
 
     /// The bytes that the record has as its value; see [`Item::form`].
+    #[inline(always)]
     pub fn value(self) -> &'a [u8] {
         let rest = &self.record[self.value_start() - LENGTH_BYTES..];
         &rest[LENGTH_BYTES..][..LittleEndian::read_u32(rest) as usize]
@@ -275,6 +282,7 @@ impl<'a> Item<'a> {
     }
 
     /// The memory that the item takes, by a formula that is the same on all nodes.
+    #[inline(always)]
     pub fn memory_bytes(self) -> u64 {
         let deadline = if self.deadline_ms() == NEVER { 0 } else { DEADLINE_BYTES };
         let rows = || TREE_BYTES + self.form().totals(self.value()).memory_bytes;
@@ -283,12 +291,14 @@ impl<'a> Item<'a> {
     }
 
     /// The item's part of the state hash.
+    #[inline(always)]
     pub fn state_hash(self, db: u8) -> u64 {
         let place = u64::from(db) | u64::from(self.form().0) << 8;
         hash::words([self.content_hash(), place, self.deadline_ms(), self.version()])
     }
 
     /// The hash of the name and the value.
+    #[inline(always)]
     pub(in crate::fsm) fn content_hash(self) -> u64 {
         match self.value() {
             value if value.len() < HASHED_BYTES => content_hash(self.name(), value),

@@ -1,10 +1,14 @@
-//! The hashes of the keys that were prefetched last, so that their lookups needn't hash them again.
+//! The hashes of the keys that were prefetched or looked up last. A write looks its key up several
+//! times, and hashes its name only once.
 
 use std::ops::Range;
 
 use super::hasher::Hasher;
 use super::key_hash::KeyHash;
 use crate::request::expected::Few;
+
+/// A longer name isn't remembered, because copying and comparing it would save little.
+const LONGEST_NAME_BYTES: usize = 256;
 
 /// Names with their hashes, in the order in which they are expected.
 #[derive(Debug, Default)]
@@ -14,6 +18,9 @@ pub struct Prefetched {
     hashes: Vec<(Range<usize>, KeyHash)>,
     /// The number of names that were taken.
     taken: usize,
+    /// The last name that wasn't expected, and its hash.
+    other_name: Vec<u8>,
+    other_hash: Option<KeyHash>,
 }
 
 impl Prefetched {
@@ -30,9 +37,26 @@ impl Prefetched {
         self.hashes.iter().map(|it| it.1).collect()
     }
 
+    /// Returns the hash of a name, and computes it only if it isn't known.
+    #[inline]
+    pub fn hash_of(&mut self, name: &[u8], hasher: &Hasher) -> KeyHash {
+        if let Some(hash) = self.take(name) {
+            return hash;
+        }
+        if let Some(hash) = self.other_hash.filter(|_| self.other_name == name) {
+            return hash;
+        }
+        let hash = hasher.key_hash(name);
+        if name.len() <= LONGEST_NAME_BYTES {
+            name.clone_into(&mut self.other_name);
+            self.other_hash = Some(hash);
+        }
+        hash
+    }
+
     /// Takes the hash of a name if that is the next expected one, or the one that was taken last,
     /// because most writes look up their key before they change it.
-    pub fn take(&mut self, name: &[u8]) -> Option<KeyHash> {
+    fn take(&mut self, name: &[u8]) -> Option<KeyHash> {
         let hash_at =
             |at: usize| self.hashes.get(at).filter(|it| self.names[it.0.clone()] == *name);
         let next = hash_at(self.taken).inspect(|_| self.taken += 1);
@@ -43,6 +67,15 @@ impl Prefetched {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_remembered_hash_is_only_given_for_its_own_name() {
+        let (mut prefetched, hasher) = (Prefetched::default(), Hasher::default());
+        let long = "x".repeat(LONGEST_NAME_BYTES + 1);
+        for name in ["", "a", "a", &long, "a", "ab", "", ""].map(str::as_bytes) {
+            assert_eq!(prefetched.hash_of(name, &hasher), hasher.key_hash(name));
+        }
+    }
 
     #[test]
     fn only_the_next_name_and_the_last_taken_one_have_a_hash() {

@@ -34,7 +34,7 @@ use super::heap::{COMPACTION_STEPS_PER_WRITE, CompactionStep, Heap, Location};
 use super::item::{Item, NewItem};
 use super::key_hash::{KeyHash, SLOTS};
 use super::prefetched::Prefetched;
-use crate::collection::Rows;
+use crate::collection::{CACHE_LINE_BYTES, Rows};
 use crate::request::expected::{Expected, Few};
 use crate::request::shards::SlotSize;
 
@@ -52,9 +52,8 @@ pub(in crate::fsm) fn extra_weight(name: &[u8]) -> u32 {
     (name.len() / LONG_NAME_BYTES) as u32
 }
 
-/// The size of a line of the processor's caches, and how many lines of a value are loaded in
-/// advance. The processor loads the rest of a longer value by itself.
-const CACHE_LINE_BYTES: usize = 64;
+/// The number of cache lines of a value that are loaded in advance. The CPU loads the rest of a longer
+/// value by itself.
 const PREFETCHED_LINES: usize = 8;
 
 /// All elements, beginning at `number` modulo their count.
@@ -244,15 +243,24 @@ impl Slots {
         }
     }
 
-    /// The hash of a name, which may be known from the last prefetch.
+    /// The hash of a name, which may be known from the last prefetch or lookup.
     pub fn key_hash(&self, name: &[u8]) -> KeyHash {
-        self.prefetched.borrow_mut().take(name).unwrap_or_else(|| self.hasher.key_hash(name))
+        self.prefetched.borrow_mut().hash_of(name, &self.hasher)
     }
 
     /// Finds an item by its name, even if it has expired but is not removed yet.
     pub fn find(&self, key_hash: KeyHash, name: &[u8]) -> Option<ItemPosition> {
+        self.find_where(key_hash, |item| self.heap.get(item).name() == name)
+    }
+
+    /// Finds the first item with the tag of `key_hash` that `is_wanted` accepts.
+    #[inline]
+    fn find_where(
+        &self,
+        key_hash: KeyHash,
+        is_wanted: impl Fn(Location) -> bool,
+    ) -> Option<ItemPosition> {
         let (slot, leaf) = (key_hash.slot(), self.slots[key_hash.slot()].leaf(key_hash)?);
-        let is_wanted = |item| self.heap.get(item).name() == name;
         let position = self.slots[slot].leaves[leaf].position(key_hash, is_wanted)?;
         Some(ItemPosition { slot, leaf, position })
     }

@@ -50,8 +50,9 @@ const SMALL_DATABASE_BYTES: u64 = 32 << 20;
 #[derive(Debug, Default)]
 pub struct Store {
     hasher: Hasher,
-    /// Ends with the last database that was used, because every entry visits them all.
-    databases: Vec<Option<Database>>,
+    /// Ends with the last database that was used, because every entry visits them all. They are boxed
+    /// so that the absent ones before the hidden database share a few cache lines.
+    databases: Vec<Option<Box<Database>>>,
     /// Cleared databases whose memory [`Store::reclaim`] has to free.
     pub(super) garbage: Vec<Database>,
     /// Pieces of cancelled snapshots whose memory [`Store::reclaim`] has to free.
@@ -143,8 +144,8 @@ impl Store {
         if usize::from(db) >= self.databases.len() {
             self.databases.resize_with(usize::from(db) + 1, || None);
         }
-        let database =
-            self.databases[usize::from(db)].get_or_insert_with(|| Database::new(self.hasher));
+        let create = || Box::new(Database::new(self.hasher));
+        let database = self.databases[usize::from(db)].get_or_insert_with(create);
         let key_hash = database.slots.key_hash(new_item.name);
         let found = match database.slots.find(key_hash, new_item.name) {
             Some(found) => {
@@ -214,8 +215,8 @@ impl Store {
             }
         } else if let Some(database) = self.databases[usize::from(db)].take() {
             match &mut self.walk {
-                Some(walk) => walk.add_cleared(db, database),
-                None => self.garbage.push(database),
+                Some(walk) => walk.add_cleared(db, *database),
+                None => self.garbage.push(*database),
             }
         }
         self.end_oversized_walk();
@@ -368,11 +369,11 @@ impl Store {
     }
 
     pub(super) fn database(&self, db: u8) -> Option<&Database> {
-        self.databases.get(usize::from(db))?.as_ref()
+        self.databases.get(usize::from(db))?.as_deref()
     }
 
     pub(super) fn database_mut(&mut self, db: u8) -> Option<&mut Database> {
-        self.databases.get_mut(usize::from(db))?.as_mut()
+        self.databases.get_mut(usize::from(db))?.as_deref_mut()
     }
 }
 

@@ -5,7 +5,7 @@
 //! values   | 0, or 1 and maxmemory u64 | policy u8 |      and the same for the flags
 //! ```
 
-use crate::encoding::{Malformed, Reader, Wire, wire_structs};
+use crate::encoding::{Malformed, Reader, WireEnum, wire_structs};
 use crate::request::{MemoryLimit, MemoryValues};
 
 /// The memory settings of the cluster, and what they were derived from.
@@ -46,7 +46,12 @@ impl MemorySettings {
     /// The part of the state hash. It is a part of the format.
     pub(in crate::fsm) fn hash(&self) -> u64 {
         let bytes = |it: MemoryValues| it.bytes.unwrap_or(0);
-        let policies = [self.values.eviction, self.flags.eviction].map(|it| it.encoded()[0]);
+        let policies = [self.values.eviction, self.flags.eviction].map(|policy| {
+            // Most entries with a call compute this hash, so the number isn't read from a buffer.
+            let mut number = 0;
+            policy.encode_after(&mut Vec::new(), |_, head| number = head);
+            number
+        });
         let policies = u16::from_le_bytes(policies).into();
         crate::fsm::data::hash::words([
             bytes(self.values),

@@ -64,9 +64,7 @@ impl Slots {
 
     /// Finds an item by its hash alone. One time in a thousand, that is another item of its leaf.
     pub(in crate::fsm) fn find_by_tag(&self, key_hash: KeyHash) -> Option<ItemPosition> {
-        let (slot, leaf) = (key_hash.slot(), self.slots[key_hash.slot()].leaf(key_hash)?);
-        let position = self.slots[slot].leaves[leaf].position(key_hash, |_| true)?;
-        Some(ItemPosition { slot, leaf, position })
+        self.find_where(key_hash, |_| true)
     }
 
     /// Shows the keys that may have this hash. That is nearly always one.

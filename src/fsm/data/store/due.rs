@@ -30,7 +30,7 @@ impl Store {
             let members: usize = due.map(|due| database.count_due_members(due, now_ms)).sum();
             (members * collections).checked_div(sampled).unwrap_or(0)
         };
-        self.databases.iter().flatten().map(estimate).sum()
+        self.databases.iter().flatten().map(|database| estimate(database)).sum()
     }
 }
 
