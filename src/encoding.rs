@@ -109,6 +109,16 @@ impl Reader {
         Ok(self.rest.split_to(length))
     }
 
+    /// Skips these bytes if they are next. Returns whether they were.
+    #[inline]
+    pub(crate) fn skip_prefix(&mut self, prefix: &[u8]) -> bool {
+        let is_next = self.rest.starts_with(prefix);
+        if is_next {
+            self.rest.advance(prefix.len());
+        }
+        is_next
+    }
+
     /// A u32 length, then that many bytes.
     pub fn bytes(&mut self) -> Result<Bytes, Malformed> {
         let length = self.u32()? as usize;

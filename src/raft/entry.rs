@@ -16,7 +16,7 @@ use std::fmt;
 use bytes::{BufMut, Bytes};
 
 use super::membership::Membership;
-use crate::encoding::{Malformed, Reader, put_bytes};
+use crate::encoding::{Malformed, Reader};
 use crate::format::{Feature, Format, Secret};
 
 /// The id of a node: a random number that its data directory got when it was created.
@@ -225,30 +225,34 @@ impl Entry {
 
     /// Appends the bytes described in the module's documentation.
     pub fn encode(&self, buffer: &mut Vec<u8>) {
-        buffer.put_u64_le(self.id.term.0);
-        buffer.put_u64_le(self.id.index.0);
         match &self.payload {
-            Payload::Noop => {
-                buffer.put_u8(0);
-                buffer.put_u32_le(0);
-            }
-            Payload::Command(bytes) => {
-                buffer.put_u8(1);
-                put_bytes(buffer, bytes);
-            }
+            Payload::Noop => self.encode_with(0, &[], buffer),
+            Payload::Command(bytes) => self.encode_with(1, bytes, buffer),
             Payload::Membership(membership) => {
-                buffer.put_u8(2);
                 let mut bytes = Vec::new();
                 membership.encode(&mut bytes);
-                put_bytes(buffer, &bytes);
+                self.encode_with(2, &bytes, buffer);
             }
             Payload::Format { format, secret } => {
-                buffer.put_u8(3);
                 let mut bytes = vec![format.0];
                 Secret::encode(*secret, &mut bytes);
-                put_bytes(buffer, &bytes);
+                self.encode_with(3, &bytes, buffer);
             }
         }
+    }
+
+    /// Appends the entry with an encoded payload of this kind. The fields before that are appended
+    /// in one step, because a leader encodes each entry for its disk and for every follower.
+    #[inline]
+    fn encode_with(&self, kind: u8, payload: &[u8], buffer: &mut Vec<u8>) {
+        let length = u32::try_from(payload.len()).expect("all limits on sizes are far below 4 GiB");
+        let mut head = [0; Self::OVERHEAD];
+        head[..8].copy_from_slice(&self.id.term.0.to_le_bytes());
+        head[8..16].copy_from_slice(&self.id.index.0.to_le_bytes());
+        head[16] = kind;
+        head[17..].copy_from_slice(&length.to_le_bytes());
+        buffer.extend_from_slice(&head);
+        buffer.extend_from_slice(payload);
     }
 
     /// Reads one entry. A command shares the reader's memory.

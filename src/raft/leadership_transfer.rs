@@ -89,7 +89,9 @@ impl Leader {
             let is_majority = reached_by_majority(core.voters().map(stores)) == Some(true);
             is_majority && now.since(self.last_progress_at) <= core.config.election_timeout_max
         };
-        core.has_room() && (core.voters().all(has_room) || majority_stores())
+        // This is asked for every write, and looking up each voter takes longer than this test.
+        let all_have_room = self.progress.values().all(|progress| progress.has_room);
+        core.has_room() && (all_have_room || core.voters().all(has_room) || majority_stores())
     }
 
     /// Whether nothing can be committed, because a majority responds but has no room for the next

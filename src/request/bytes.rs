@@ -246,8 +246,18 @@ pub fn encode_batch(buffer: &mut Vec<u8>, batch: &Batch) {
 
 /// Reads what [`encode_batch`] wrote.
 pub fn decode_batch(reader: &mut Reader) -> Result<Batch, Malformed> {
+    // Nearly every batch has no guard and one command.
+    if reader.skip_prefix(&[0, 0, 0, 0, 1, 0, 0, 0]) {
+        let command = Command::decode(reader)?;
+        check_length(command.parts())?;
+        return check_nesting(Batch::of(command));
+    }
     let guards = Wire::decode(reader)?;
-    let batch = Batch { guards, commands: decode_nested_lists(reader, Command::parts)? };
+    check_nesting(Batch { guards, commands: decode_nested_lists(reader, Command::parts)? })
+}
+
+#[inline]
+fn check_nesting(batch: Batch) -> Result<Batch, Malformed> {
     match batch.commands.iter().any(Command::nests_many) {
         true => Err(Malformed("a condition contains a list of keys")),
         false => Ok(batch),

@@ -481,13 +481,28 @@ impl Command {
     }
 
     /// Roughly how many bytes the command needs in memory.
+    #[inline]
     pub fn size_bytes(&self) -> usize {
+        // This is asked several times for each request, so the most frequent ones come first.
+        match self {
+            Self::Get(key) | Self::Increment { key, .. } => FIXED_BYTES + key.name.len(),
+            Self::Set { key, value, condition: Condition::Always, .. } => {
+                FIXED_BYTES + key.name.len() + value.len()
+            }
+            Self::Call(call) => {
+                let key_bytes: usize = call.keys().iter().map(|(key, _)| key.name.len()).sum();
+                FIXED_BYTES * self.parts() + key_bytes + call.words().size_bytes()
+            }
+            _ => self.size_of_parts(),
+        }
+    }
+
+    fn size_of_parts(&self) -> usize {
         let mut bytes = FIXED_BYTES * self.parts();
         self.each_key(&mut |key| bytes += key.name.len());
         self.each_value(&mut |value| bytes += value.len());
         match self {
             Self::Many(many) => bytes + many.list().len(),
-            Self::Call(call) => bytes + call.words().size_bytes(),
             _ => bytes,
         }
     }

@@ -72,10 +72,14 @@ impl Call {
             return Err("ERR DB index is out of range".into());
         }
         let mut keys = SmallVec::new();
-        let fits = declaration.keys_of(words.len(), |i| &words[i]).all(|(i, access)| {
+        let mut add_key = |(i, access)| {
             keys.push((Key { db, name: words.bytes(i) }, access));
             keys.len() <= MAX_KEYS
-        });
+        };
+        let fits = match declaration.only_key(words.len()) {
+            Some(key) => add_key(key),
+            None => declaration.keys_of(words.len(), |i| &words[i]).all(add_key),
+        };
         if !fits {
             return Err(TOO_MANY_KEYS.into());
         }

@@ -179,7 +179,7 @@ impl Batch {
     /// Adds a record, whose payload is appended by `encode`. Returns its place in the batch.
     pub fn put(&mut self, kind: Kind, encode: impl FnOnce(&mut Vec<u8>)) -> Range<usize> {
         let start = self.bytes.len();
-        self.bytes.resize(start + HEADER_BYTES, 0);
+        self.bytes.extend_from_slice(&[0; HEADER_BYTES]);
         encode(&mut self.bytes);
         let record = &mut self.bytes[start..];
         let length = u32::try_from(record.len() - HEADER_BYTES).expect("entries are much smaller");
@@ -189,7 +189,11 @@ impl Batch {
         LittleEndian::write_u64(&mut record[16..24], self.tag.segment);
         LittleEndian::write_u64(&mut record[24..32], self.number);
         LittleEndian::write_u32(&mut record[32..36], GROUP);
-        self.chain = checksum(self.tag.salt, record);
+        // With a copy of the length in the place of the CRC, one pass covers what `checksum` does.
+        LittleEndian::write_u32(&mut record[4..8], length);
+        let mut hasher = crc32fast::Hasher::new_with_initial(self.tag.salt);
+        hasher.update(&record[4..]);
+        self.chain = hasher.finalize();
         LittleEndian::write_u32(&mut record[4..8], self.chain);
         start..self.bytes.len()
     }

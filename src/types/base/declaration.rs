@@ -81,6 +81,14 @@ impl Declaration {
             positions.step_by(step).map(move |position| (position, access))
         })
     }
+
+    /// The same, if the command has one key whatever its words are. Most commands do.
+    #[inline]
+    pub(crate) fn only_key(&self, count: usize) -> Option<(usize, Access)> {
+        let [spec] = self.keys else { return None };
+        let is_fixed = matches!(spec.extent, Extent::Fixed(1)) && spec.without_options.is_none();
+        (is_fixed && spec.first < count).then_some((spec.first, spec.access))
+    }
 }
 
 /// Returns the position after each use of an option. The arguments of other options are skipped,

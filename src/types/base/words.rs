@@ -73,7 +73,11 @@ impl Words {
 
     /// Returns the same words in a buffer that holds nothing else.
     pub fn compact(&self) -> Self {
-        if self.is_compact { self.clone() } else { Self::of(self.from(0)) }
+        if self.is_compact {
+            return self.clone();
+        }
+        let source = &self.buffer[..];
+        Self::of(self.spans.iter().map(|span| &source[span.range()]))
     }
 
     #[inline]
