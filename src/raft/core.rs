@@ -345,17 +345,28 @@ impl Core {
 
     /// Returns the next entry to apply, which counts as applied from now on.
     pub fn next_committed(&mut self) -> Option<Entry> {
-        if !self.has_committed() {
-            return None;
-        }
-        let entry = self.log.iter_from(self.applied.index.next()).next()?.clone();
-        self.applied = entry.id;
-        if let Payload::Membership(membership) = &entry.payload {
-            self.note_own_membership(membership);
-            self.configurations.applied(entry.id.index);
-        }
+        let entry = self.first_committed()?.clone();
+        self.mark_applied();
         self.trim();
         Some(entry)
+    }
+
+    /// The next entry to apply.
+    #[inline]
+    pub fn first_committed(&self) -> Option<&Entry> {
+        self.log.get(self.applied.index.next()).filter(|_| self.has_committed())
+    }
+
+    /// Lets the next entry count as applied. It stays in memory until the log is trimmed.
+    #[inline]
+    pub fn mark_applied(&mut self) {
+        let entry = self.first_committed().expect("only a committed entry is applied");
+        let id = entry.id;
+        if let Payload::Membership(membership) = &entry.payload {
+            self.note_own_membership(&membership.clone());
+            self.configurations.applied(id.index);
+        }
+        self.applied = id;
     }
 
     /// The committed entries that are not applied yet, in order.
@@ -434,7 +445,7 @@ impl Core {
     /// While all followers keep up, the tail is short: as long as what a leader has in flight to
     /// one follower, in case another node leads next. Memory that is reused soon is still in the
     /// processor's caches.
-    fn trim(&mut self) {
+    pub(super) fn trim(&mut self) {
         let removable = self.applied.index.min(self.durability.durable_index());
         self.log.trim(removable, self.config.log_tail_bytes);
         let short_tail = self.config.inflight_bytes.min(self.config.log_tail_bytes);

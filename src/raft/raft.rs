@@ -376,6 +376,23 @@ impl Raft {
         if self.fault.is_none() { self.core.next_committed() } else { None }
     }
 
+    /// The entry that [`Raft::next_committed`] would return, without a copy.
+    #[inline]
+    pub(crate) fn first_committed(&self) -> Option<&Entry> {
+        self.core.first_committed().filter(|_| self.fault.is_none())
+    }
+
+    /// Lets that entry count as applied. [`Raft::trim_log`] should follow a series of such calls.
+    #[inline]
+    pub(crate) fn mark_applied(&mut self) {
+        self.core.mark_applied();
+    }
+
+    /// Frees the applied entries that no follower is likely to need.
+    pub(crate) fn trim_log(&mut self) {
+        self.core.trim();
+    }
+
     /// The entries that [`Raft::next_committed`] will return next.
     pub fn peek_committed(&self) -> impl Iterator<Item = &Entry> {
         self.core.peek_committed()

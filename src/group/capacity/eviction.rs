@@ -196,12 +196,18 @@ impl Evictions {
 
     /// Notes that the existing keys of these commands were used.
     pub fn note_use(&mut self, commands: &[Command], fsm: &mut Fsm, now: Time) {
-        if !self.is_by_usage() && self.asked_at.is_none() {
+        if !self.notes_use() {
             return;
         }
         for command in commands {
             command.each_key(&mut |key| self.note_use_of(key, fsm, now));
         }
+    }
+
+    /// Whether the policy or a client needs to know when keys are used.
+    #[inline]
+    pub fn notes_use(&self) -> bool {
+        self.is_by_usage() || self.asked_at.is_some()
     }
 
     fn note_use_of(&mut self, key: &Key, fsm: &mut Fsm, now: Time) {

@@ -72,18 +72,20 @@ impl Applier {
             let Some(reply) = self.apply_next(core, streams, now, max_bytes, listener) else {
                 break;
             };
-            let entry = core.raft.next_committed().expect("the entry was just applied");
-            work_bytes += entry.size() + core.fsm.last_work_bytes();
-            core.replay_time.add_work(entry.size(), core.fsm.last_work_bytes());
-            core.applied = entry.id;
-            core.early_users.take_if(|early| early.are_outdated(&core.raft));
-            core.counts.expired += core.fsm.last_expired_count() as u64;
-            core.counts.expired_members += core.fsm.last_expired_members() as u64;
-            core.evictions.on_applied(entry.id, &reply);
+            let entry = core.raft.first_committed().expect("the entry was just applied");
+            let (id, entry_bytes) = (entry.id, entry.size());
             if let Payload::Membership(membership) = &entry.payload {
                 agreement.note_membership(membership);
             }
-            agreement.sample_state(core, entry.id.index);
+            core.raft.mark_applied();
+            work_bytes += entry_bytes + core.fsm.last_work_bytes();
+            core.replay_time.add_work(entry_bytes, core.fsm.last_work_bytes());
+            core.applied = id;
+            core.early_users.take_if(|early| early.are_outdated(&core.raft));
+            core.counts.expired += core.fsm.last_expired_count() as u64;
+            core.counts.expired_members += core.fsm.last_expired_members() as u64;
+            core.evictions.on_applied(id, &reply);
+            agreement.sample_state(core, id.index);
             streams.on_applied(core, reply);
             if core.fsm.events().len() > first_event {
                 let long_calls = &mut streams.long_calls;
@@ -93,6 +95,7 @@ impl Applier {
                 break;
             }
         }
+        core.raft.trim_log();
         // After a restart, the log may contain a later stamp than this leader's estimate.
         let is_behind = |estimate: u64| estimate < core.fsm.log_time_ms();
         if core.leads && core.clock.estimate_ms(now).is_some_and(is_behind) {
@@ -113,7 +116,7 @@ impl Applier {
         max_bytes: usize,
         listener: &mut dyn Listener,
     ) -> Option<Reply> {
-        let &Entry { id, ref payload } = core.raft.peek_committed().next()?;
+        let &Entry { id, ref payload } = core.raft.first_committed()?;
         let command = match payload {
             Payload::Command(command) => command.clone(),
             Payload::Format { format, secret } => {
@@ -143,37 +146,13 @@ impl Applier {
             core.config.planted_panic.as_ref().is_none_or(|key| core.fsm.find(key).is_none()),
             "the key for which a test has planted a panic is written"
         );
-        if let Action::Run { batch, .. } | Action::Scripted { batch, .. } = &proposal.action
-            && matches!(reply, None | Some(Reply::Answers(_)))
-        {
-            note_use(core, now.time, &batch.commands, first);
-        }
-        if let (Action::Secure { change, by }, Some(Reply::Answers(_))) = (&proposal.action, &reply)
-        {
-            let author = by.as_ref().map_or("a node".to_owned(), |by| format!("the user {by:?}"));
-            log::info!("{}: at index {}, {author} {change}", core.config.name, id.index.0);
-        }
-        if let Action::SetWallOffset(offset_ms) = proposal.action {
-            let (name, seconds) = (&core.config.name, offset_ms / 1000);
-            log::info!(
-                "{name}: at index {}, the wall clocks are {seconds} s ahead of log time",
-                id.index
-            );
-        }
-        if let Action::Configure(change) = proposal.action
-            && let Some(millis) = change.election_timeout.map(ElectionTimeout::millis)
-        {
-            let name = &core.config.name;
-            log::info!("{name}: at index {}, the election timeout is {millis} ms", id.index);
-        }
-        if let Action::UpdateMemory(_) | Action::Configure(_) = proposal.action
-            && let Some(limit) = core.fsm.memory_settings().map(|settings| settings.limit())
-        {
-            let (name, bytes, policy) = (&core.config.name, limit.bytes, limit.eviction.name());
-            log::info!(
-                "{name}: at index {}, the memory limit is {bytes} bytes, with {policy}",
-                id.index
-            );
+        match &proposal.action {
+            Action::Run { batch, .. } | Action::Scripted { batch, .. } => {
+                if matches!(reply, None | Some(Reply::Answers(_))) {
+                    note_use(core, now.time, &batch.commands, first);
+                }
+            }
+            action => log_change(core, id.index, action, reply.as_ref()),
         }
         if reply.is_none() {
             core.replay_time.add_work(0, core.fsm.last_work_bytes());
@@ -243,9 +222,37 @@ fn begin(
     Some(proposal)
 }
 
+/// Writes a line to the log if an applied entry has changed users or settings.
+#[cold]
+fn log_change(core: &Core, index: Index, action: &Action, reply: Option<&Reply>) {
+    let name = &core.config.name;
+    if let (Action::Secure { change, by }, Some(Reply::Answers(_))) = (action, reply) {
+        let author = by.as_ref().map_or("a node".to_owned(), |by| format!("the user {by:?}"));
+        log::info!("{name}: at index {index}, {author} {change}");
+    }
+    if let Action::SetWallOffset(offset_ms) = action {
+        let seconds = offset_ms / 1000;
+        log::info!("{name}: at index {index}, the wall clocks are {seconds} s ahead of log time");
+    }
+    if let Action::Configure(change) = action
+        && let Some(millis) = change.election_timeout.map(ElectionTimeout::millis)
+    {
+        log::info!("{name}: at index {index}, the election timeout is {millis} ms");
+    }
+    if let Action::UpdateMemory(_) | Action::Configure(_) = action
+        && let Some(limit) = core.fsm.memory_settings().map(|settings| settings.limit())
+    {
+        let (bytes, policy) = (limit.bytes, limit.eviction.name());
+        log::info!("{name}: at index {index}, the memory limit is {bytes} bytes, with {policy}");
+    }
+}
+
 /// Tells the eviction about the commands that have just been applied. They begin with command
 /// `first`, and if that is a `Many`, at offset `at` of its list.
 fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (usize, usize)) {
+    if !core.evictions.notes_use() {
+        return;
+    }
     let (last, last_at) = core.fsm.finished_commands().unwrap_or((commands.len(), 0));
     core.evictions.note_use(&commands[first..last], &mut core.fsm, now);
     for (place, command) in (first..last + 1).zip(&commands[first..]) {
