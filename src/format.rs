@@ -253,6 +253,8 @@ features! {
     PipelineTimeouts = V5,
     /// A follower names the keys that were read there by their places in the hash table.
     ReadHintsWithSlots = V5,
+    /// The entry of a bundle differs from that of a transaction, so a rewind can stop within it.
+    MarkedBundles = V5,
 }
 
 /// The program that a node runs.

@@ -31,7 +31,7 @@ pub enum Calls {
     Implied,
     /// A single Redis command.
     One(&'static Declaration),
-    /// The Redis commands of a transaction, each with its number of commands in the batch.
+    /// The Redis commands of a transaction or a bundle, each with its number of commands in the batch.
     Many(Arc<Vec<(&'static Declaration, u32)>>),
     /// The request needs neither a login nor a right.
     Exempt,
@@ -42,6 +42,12 @@ impl Calls {
     #[inline]
     pub(crate) fn is_watch(&self) -> bool {
         matches!(self, Self::One(command) if command.is_in(Category::Transaction) && !command.keys.is_empty())
+    }
+
+    /// Whether the commands are separate writes of a pipeline. A transaction always lists its EXEC.
+    #[inline]
+    pub(crate) fn is_bundle(&self) -> bool {
+        matches!(self, Self::Many(calls) if !calls.iter().any(|(call, _)| call.is_in(Category::Transaction)))
     }
 }
 

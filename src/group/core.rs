@@ -262,7 +262,8 @@ impl Core {
             return Err(ProposeError::LogFull);
         }
         let proposal = Proposal { stamp_ms: self.log_time_ms(now), action };
-        self.append(None, proposal).map(|(entry, command)| (entry, command.len()))
+        let is_bundle = false;
+        self.append(None, proposal, is_bundle).map(|(entry, command)| (entry, command.len()))
     }
 
     /// Proposes an entry that has its stamp already, with the origin of a forwarded write. No other
@@ -274,8 +275,17 @@ impl Core {
         &mut self,
         origin: Option<Origin>,
         proposal: Proposal,
+        is_bundle: bool,
     ) -> Result<(EntryId, Bytes), ProposeError> {
-        let encode = || self.command_arena.write(|buffer| proposal.encode_after(origin, buffer));
+        let is_marked = is_bundle && self.fsm.format().has(Feature::MarkedBundles);
+        let encode = || {
+            self.command_arena.write(|buffer| {
+                proposal.encode_after(origin, buffer);
+                if is_marked {
+                    Proposal::mark_as_bundle(buffer);
+                }
+            })
+        };
         let command = self.draft.finish(origin, &proposal).unwrap_or_else(encode);
         let entry = self.raft.propose(command.clone())?;
         self.clock.last_stamp_ms = self.clock.last_stamp_ms.max(proposal.stamp_ms);

@@ -19,6 +19,7 @@
 //!            16 script         batch, length u32, reply … (format 3)
 //!            17 shard          change, as in `request/shards.rs` (format 3)
 //!            18 script         as 16, then the seed u64 (format 4)
+//!            19 bundle         batch, with the same effect as 1 (format 5)
 //! ```
 //!
 //! The proposal of a forwarded write follows its [`Origin`].
@@ -37,7 +38,12 @@ use crate::request::{Batch, SecurityChange, SessionStamp, SettingsChange};
 pub use crate::types::base::key::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 
 const VERSION: u8 = 1;
+const RUN: u8 = 1;
 const SECURE: u8 = 4;
+const BUNDLE: u8 = 19;
+
+/// The offset of the action's number in a proposal, behind the version and the stamp.
+const ACTION_AT: usize = 1 + 8;
 
 /// The maximum length of an i64 in decimal notation.
 pub(in crate::fsm) const INTEGER_BYTES: u64 = 20;
@@ -121,7 +127,7 @@ impl Proposal {
     /// advance; see [`Expected`](crate::request::Expected).
     pub fn first_key(encoded: &[u8]) -> Option<(u8, &[u8])> {
         // The version, the stamp, a batch without a session, no guards, and the number of commands.
-        let (&[VERSION, _, _, _, _, _, _, _, _, 1, 0, 0, 0, 0, _, _, _, _], batch) =
+        let (&[VERSION, _, _, _, _, _, _, _, _, RUN | BUNDLE, 0, 0, 0, 0, _, _, _, _], batch) =
             encoded[Origin::length_in(encoded)..].split_first_chunk()?
         else {
             return None;
@@ -145,6 +151,20 @@ impl Proposal {
         Wire::decode(&mut Reader::new(encoded.slice(start + 10..))).ok()
     }
 
+    /// Notes in an encoded batch without a session that its commands are separate writes of a
+    /// pipeline. That changes no effect, and only tells a rewind that it may stop between them.
+    pub(crate) fn mark_as_bundle(encoded: &mut [u8]) {
+        let at = Origin::length_in(encoded) + ACTION_AT;
+        if encoded[at] == RUN {
+            encoded[at] = BUNDLE;
+        }
+    }
+
+    /// Whether an encoded proposal has that mark.
+    pub(crate) fn is_bundle(encoded: &[u8]) -> bool {
+        encoded.get(Origin::length_in(encoded) + ACTION_AT) == Some(&BUNDLE)
+    }
+
     /// Appends the encoding to a buffer, after the origin if there is one.
     pub fn encode_after(&self, origin: Option<Origin>, buffer: &mut Vec<u8>) {
         buffer.reserve(128 + self.action.size_bytes());
@@ -154,7 +174,7 @@ impl Proposal {
         match &self.action {
             Action::Tick => buffer.put_u8(0),
             Action::Run { batch, session: None } => {
-                buffer.put_u8(1);
+                buffer.put_u8(RUN);
                 encode_batch(buffer, batch);
             }
             Action::Run { batch, session: Some(stamp) } => {
@@ -216,7 +236,7 @@ fn split_word(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
     Ok(match reader.u8()? {
         0 => Action::Tick,
-        1 => Action::Run { batch: decode_batch(reader)?, session: None },
+        RUN | BUNDLE => Action::Run { batch: decode_batch(reader)?, session: None },
         2 => {
             let stamp = decode_stamp(reader)?;
             Action::Run { batch: decode_batch(reader)?, session: Some(stamp) }

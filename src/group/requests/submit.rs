@@ -44,13 +44,16 @@ struct Write {
     claim: Option<Claim>,
     /// Its batch, if that has scripts.
     scripts: Option<Box<Batch>>,
+    /// Whether its commands are separate writes of a pipeline.
+    is_bundle: bool,
 }
 
 impl Write {
     fn of(pending: &PendingRequest, origin: Option<Origin>, cost: Cost) -> Self {
         let &PendingRequest { ticket, deadline, .. } = pending;
         let claim = ticket.source().is_own_client().then(|| pending.claim.clone());
-        Self { ticket, deadline, origin, cost, claim, scripts: None }
+        let is_bundle = pending.claim.calls.is_bundle();
+        Self { ticket, deadline, origin, cost, claim, scripts: None, is_bundle }
     }
 }
 
@@ -382,10 +385,10 @@ impl Group {
     /// no entry is returned.
     fn append_write(&mut self, now: Now, write: Write, proposal: Proposal) -> Option<EntryId> {
         let Self { core, streams, .. } = self;
-        let Write { ticket, deadline, origin, cost, claim, scripts } = write;
+        let Write { ticket, deadline, origin, cost, claim, scripts, is_bundle } = write;
         let Proposal { action, .. } = &proposal;
         let replies_early = mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(action);
-        let (entry, command) = match core.append(origin, proposal).map_err(explain) {
+        let (entry, command) = match core.append(origin, proposal, is_bundle).map_err(explain) {
             Ok(appended) => appended,
             Err((kind, reason)) => {
                 core.refuse(ticket, kind, reason);

@@ -11,7 +11,7 @@ use crate::fsm::costs::forecast::Cost;
 use crate::fsm::entries::import_step::step_of;
 use crate::group::core::Core;
 use crate::mutants::{self, Mutant};
-use crate::request::{Batch, Category, ErrorKind, Reply, max_answer_bytes};
+use crate::request::{Batch, ErrorKind, Reply, max_answer_bytes};
 use crate::types::base::limit_errors;
 
 /// The reason for refusing a transaction whose dry run hasn't finished.
@@ -29,7 +29,7 @@ pub fn is_transaction(batch: &Batch, calls: &Calls) -> bool {
         && match calls {
             Calls::Implied => true,
             Calls::One(_) => false,
-            Calls::Many(calls) => calls.iter().any(|(call, _)| call.is_in(Category::Transaction)),
+            Calls::Many(_) => !calls.is_bundle(),
             // With shards, a node sends each shard its part of an import's transaction.
             Calls::Exempt => step_of(&batch.commands[0]).is_some(),
         }

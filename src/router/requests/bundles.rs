@@ -1,10 +1,11 @@
 //! Bundles: the small writes that follow each other in a pipeline travel as one request, and share an
 //! entry.
 //!
-//! Up to half of the cost of a small write is that of its request and its entry. A bundle is refused
+//! Up to a third of the cost of a small write is that of its request and its entry. A bundle is refused
 //! or applied as a whole, so it takes only commands that would all have the same fate by themselves:
 //! each is valid and allowed, and none can be refused for lack of memory. Its keys get the same
-//! version. Therefore it takes only commands of Redis, whose replies name none.
+//! version. Therefore it takes only commands of Redis, whose replies name none. Its entry has a
+//! mark, so that `cached rewind` can stop between its writes.
 
 use std::collections::BTreeMap;
 use std::vec::Drain;
@@ -50,9 +51,8 @@ impl Bundles {
                 note_call(&mut called, &claim);
             }
         }
-        if called.len() > 1 {
-            claim.calls = Calls::Many(called.into());
-        }
+        // By this list, the leader tells two DELs from one DEL of two keys.
+        claim.calls = Calls::Many(called.into());
         self.0.insert(*ticket, count as u64);
     }
 

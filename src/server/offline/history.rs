@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::Parser;
 
-use super::past::{self, parse_time, show_change, show_time};
+use super::past::{self, parse_time, show_change, show_place, show_time};
 use crate::protocol::calls::declaration_of;
 use crate::request::glob::Pattern;
 use crate::request::{Category, Key};
@@ -18,8 +18,9 @@ use crate::storage::history::{Dated, explain};
 ///
 /// It first says how far back the directory reaches. The node may run. Each line has the index and
 /// the time of an entry, a command, its database and its key. Values and passwords are never shown.
-/// `cached rewind` goes back to before such an entry. A mark such as `(write 3 of 5)` shows that the
-/// entry has several writes, which a rewind leaves out together.
+/// `cached rewind` goes back to before such a write. Where the writes of a pipeline share an entry,
+/// the index is followed by their number, as in `8173.2`. A mark such as `(write 3 of 5)` shows
+/// writes that a rewind leaves out together, such as those of a transaction.
 #[derive(Debug, Parser)]
 pub struct ListHistory {
     /// The data directory of a node, or a copy of it.
@@ -95,9 +96,10 @@ impl ListHistory {
                 continue;
             }
             let time = show_time(entry.wall_ms);
-            write!(output, "{}  {time}  {}", entry.index, show_change(change, key))?;
+            let place = show_place(entry.index, if entry.is_bundle { number } else { 1 });
+            write!(output, "{place}  {time}  {}", show_change(change, key))?;
             // The filters may hide the other writes, which a rewind to before this one leaves out too.
-            if changes.len() > 1 {
+            if changes.len() > 1 && !entry.is_bundle {
                 write!(output, "  (write {number} of {})", changes.len())?;
             }
             if !entry.is_committed {

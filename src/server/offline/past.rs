@@ -78,6 +78,11 @@ pub fn show_time(wall_ms: u64) -> String {
     }
 }
 
+/// Formats the place of a write, given its number in a bundle. The first has only the entry's index.
+pub fn show_place(index: Index, number: usize) -> String {
+    if number == 1 { index.to_string() } else { format!("{index}.{number}") }
+}
+
 /// Formats a write with one of its keys.
 pub fn show_change(change: &Change, key: Option<&Key>) -> String {
     let mut fields = vec![change.command.to_owned()];

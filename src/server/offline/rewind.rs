@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
-use super::past::{self, parse_time, show_change, show_time};
+use super::past::{self, parse_time, show_change, show_place, show_time};
 use super::progress::{self, Stage};
 use crate::raft::Index;
 use crate::server::disk::folder::Folder;
@@ -31,8 +31,8 @@ pub struct Rewind {
     #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
     data_dir: PathBuf,
 
-    /// The first entry to leave out: its index, a time such as 2026-12-29T14:05:00Z, or an age such
-    /// as 10m.
+    /// The first write to leave out: its place as `cached history` shows it, such as 8173 or 8173.2,
+    /// a time such as 2026-12-29T14:05:00Z, or an age such as 10m.
     #[arg(long, value_name = "INDEX|TIME", value_parser = parse_moment)]
     before: Moment,
 
@@ -45,11 +45,22 @@ pub struct Rewind {
 }
 
 fn parse_moment(text: &str) -> Result<Moment, String> {
+    if let Some((index, number)) = text.split_once('.')
+        && let (Ok(index), Ok(number)) = (index.parse(), number.parse())
+    {
+        return Ok(if number == 1 {
+            Moment::Index(index)
+        } else {
+            Moment::Write { index, number }
+        });
+    }
     text.parse().map(Moment::Index).or_else(|_| parse_time(text).map(Moment::WallMs))
 }
 
-/// Lists the writes of the entry before which a rewind stops, in complete lines.
-fn describe_left_out(index: Index, writes: &[Change]) -> String {
+/// Lists the writes before which a rewind stops, in complete lines.
+fn describe_left_out(before: Moment, index: Index, writes: &[Change]) -> String {
+    let index =
+        show_place(index, if let Moment::Write { number, .. } = before { number } else { 1 });
     let head = match writes.len() {
         0 => return String::new(),
         1 => format!("the backup will end before entry {index}, which has this write:\n"),
@@ -81,7 +92,8 @@ impl Rewind {
         // The list comes before the long work, so that the operator sees a wrong index at once.
         let writes = history.writes_after(&target).map_err(with_reach)?;
         // Standard error may be closed, which does the backup no harm.
-        let _ = io::stderr().write_all(describe_left_out(target.last.next(), &writes).as_bytes());
+        let left_out = describe_left_out(self.before, target.last.next(), &writes);
+        let _ = io::stderr().write_all(left_out.as_bytes());
 
         let spare_bytes = (memory::system_bytes() / SPARE_DIVISOR).min(MAX_SPARE_BYTES);
         let has_memory = |bytes: u64| {

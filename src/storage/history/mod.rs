@@ -59,6 +59,8 @@ pub(crate) struct Dated {
     pub is_committed: bool,
     /// Its action, if it has a command.
     pub action: Option<Action>,
+    /// Whether its writes are separate ones of a pipeline, between which a rewind can stop.
+    pub is_bundle: bool,
 }
 
 /// The states that one stretch of the log can give.
@@ -148,6 +150,7 @@ struct Clock {
 impl Clock {
     fn date(&mut self, entry: Entry, commit: Index) -> Dated {
         let index = entry.id.index;
+        let is_bundle = is_bundle(&entry);
         let proposal = proposal_of(entry);
         if let Some(Proposal { stamp_ms, action }) = &proposal {
             self.log_time_ms = self.log_time_ms.max(*stamp_ms);
@@ -160,6 +163,7 @@ impl Clock {
             wall_ms: to_wall_ms(self.log_time_ms, self.offset_ms),
             is_committed: index <= commit,
             action: proposal.map(|proposal| proposal.action),
+            is_bundle,
         }
     }
 }
@@ -170,6 +174,10 @@ fn proposal_of(entry: Entry) -> Option<Proposal> {
         Payload::Command(command) => Proposal::decode(command).ok(),
         _ => None,
     }
+}
+
+fn is_bundle(entry: &Entry) -> bool {
+    matches!(&entry.payload, Payload::Command(command) if Proposal::is_bundle(command))
 }
 
 fn check_cluster(ours: ClusterId, found: ClusterId, path: &str) -> Result<()> {

@@ -3,8 +3,9 @@
 use std::ops::ControlFlow;
 
 use super::changes::{Change, changes_of};
-use super::{History, Replay, Snapshot, explain, proposal_of};
-use crate::raft::{EntryId, Index};
+use super::{History, Replay, Snapshot, explain, is_bundle, proposal_of};
+use crate::fsm::Action;
+use crate::raft::{Entry, EntryId, Index, Payload};
 use crate::storage::restore;
 use crate::wal::past::Stretch;
 use crate::wal::{DiskFile, WalError};
@@ -19,6 +20,13 @@ pub enum Moment {
     Index(u64),
     /// The first entry with this time or a later one, in milliseconds since 1970.
     WallMs(u64),
+    /// A write in the entry of a bundle, other than the first.
+    Write {
+        /// The index of the entry.
+        index: u64,
+        /// The number of the write, counted from 1.
+        number: usize,
+    },
 }
 
 /// Why an earlier state can't be given.
@@ -34,6 +42,12 @@ pub enum RewindError {
         next = .0.next()
     )]
     BeyondEnd(Index),
+    /// The entry with this index is no bundle, or has fewer writes.
+    #[error(
+        "entry {0} has no such separate write: use a place as `cached history` shows it, or \
+         --before {0}"
+    )]
+    NoSuchWrite(Index),
     /// The state needs entries beyond this stored commit index.
     #[error(
         "the entries after {0} aren't marked as committed here, although clients may have had them \
@@ -61,8 +75,10 @@ impl From<WalError> for RewindError {
 /// A state that the log leads to.
 pub(crate) struct Target {
     before: Moment,
-    /// The index of its last entry.
+    /// The index of its last whole entry.
     pub last: Index,
+    /// The writes of the next entry that it has too, as an entry of their own.
+    part: Option<Entry>,
     stretch: Stretch,
 }
 
@@ -86,21 +102,52 @@ impl<F: DiskFile> History<F> {
     ) -> Result<Target, RewindError> {
         let last = self.index_before(before)?;
         let stretch = self.stretch_with(last)?;
-        if last > stretch.commit && !takes_uncommitted {
+        let part = match before {
+            Moment::Write { number, .. } => Some(self.writes_before(last.next(), number)?),
+            _ => None,
+        };
+        let needed = part.as_ref().map_or(last, |part| part.id.index);
+        if needed > stretch.last {
+            return Err(RewindError::OutOfReach);
+        }
+        if needed > stretch.commit && !takes_uncommitted {
             return Err(RewindError::Uncommitted(stretch.commit));
         }
-        Ok(Target { before, last, stretch })
+        Ok(Target { before, last, part, stretch })
     }
 
-    /// The writes of the entry that follows a state. There are none if the log lacks that entry.
-    pub(crate) fn writes_after(&self, target: &Target) -> Result<Vec<Change>, RewindError> {
-        let index = target.last.next();
+    /// Returns the entry of a bundle without the write with this number, and without all later ones.
+    fn writes_before(&self, index: Index, number: usize) -> Result<Entry, RewindError> {
+        let no_such_write = || RewindError::NoSuchWrite(index);
+        let entry = self.entry_at(index)?.filter(is_bundle).ok_or_else(no_such_write)?;
+        let id = entry.id;
+        let mut proposal = proposal_of(entry).ok_or_else(no_such_write)?;
+        match &mut proposal.action {
+            Action::Run { batch, .. } if (2..=batch.commands.len()).contains(&number) => {
+                batch.commands.truncate(number - 1);
+            }
+            _ => return Err(no_such_write()),
+        }
+        Ok(Entry { id, payload: Payload::Command(proposal.encode()) })
+    }
+
+    fn entry_at(&self, index: Index) -> Result<Option<Entry>, RewindError> {
         let has_entry = |stretch: &&Stretch| (stretch.first()..=stretch.last).contains(&index);
-        let Some(stretch) = self.log.stretches.iter().rfind(has_entry) else {
-            return Ok(Vec::new());
-        };
-        let proposal = self.log.walk(stretch, index, ControlFlow::Break)?.and_then(proposal_of);
-        Ok(proposal.map_or_else(Vec::new, |proposal| changes_of(&proposal.action)))
+        let Some(stretch) = self.log.stretches.iter().rfind(has_entry) else { return Ok(None) };
+        Ok(self.log.walk(stretch, index, ControlFlow::Break)?)
+    }
+
+    /// The writes that follow a state, and that a rewind can only leave out together. There are none
+    /// if the log lacks their entry.
+    pub(crate) fn writes_after(&self, target: &Target) -> Result<Vec<Change>, RewindError> {
+        let Some(entry) = self.entry_at(target.last.next())? else { return Ok(Vec::new()) };
+        let is_bundle = is_bundle(&entry);
+        let writes = proposal_of(entry).map_or_else(Vec::new, |it| changes_of(&it.action));
+        Ok(match target.before {
+            Moment::Write { number, .. } => writes.into_iter().skip(number - 1).take(1).collect(),
+            _ if is_bundle => writes.into_iter().take(1).collect(),
+            _ => writes,
+        })
     }
 
     /// Returns a state. Before each entry, `on_progress` gets the number of entries that are applied,
@@ -111,9 +158,12 @@ impl<F: DiskFile> History<F> {
         mut has_memory: impl FnMut(u64) -> bool,
         on_progress: impl FnMut(u64, u64),
     ) -> Result<Replay, RewindError> {
-        let Target { before, last, ref stretch } = *target;
+        let Target { before, last, ref part, ref stretch } = *target;
         let mut replay = self.load_base(stretch, last, &mut has_memory)?;
         self.apply_until(stretch, last, &mut replay, &mut has_memory, on_progress)?;
+        if let Some(part) = part {
+            replay.apply(part.clone()).map_err(RewindError::Unreadable)?;
+        }
         // The first entry after a gap may be much later than that time, and so may its base. A
         // state without any time is from before the cluster's first write.
         if matches!(before, Moment::WallMs(ms) if !(1..ms).contains(&replay.fsm.written_ms())) {
@@ -127,6 +177,7 @@ impl<F: DiskFile> History<F> {
         let end = self.log.stretches.last().map_or(Index(0), |stretch| stretch.last);
         let first_left_out = match moment {
             Moment::Index(index) => Some(Index(index)).filter(|&index| index <= end.next()),
+            Moment::Write { index, .. } => Some(Index(index)).filter(|&index| index <= end),
             Moment::WallMs(ms) => self.walk(|entry| match entry.wall_ms >= ms {
                 true => ControlFlow::Break(entry.index),
                 false => ControlFlow::Continue(()),

@@ -265,6 +265,35 @@ fn both_commands_show_the_writes_that_share_an_entry_with_a_mistake() {
     assert!(!said.contains("warning"), "{said}");
 }
 
+/// A rewind to before a DEL once also dropped the writes that its pipeline had made before it.
+#[test]
+fn a_rewind_keeps_the_earlier_writes_of_a_pipeline_but_never_splits_a_command() {
+    let cluster = Cluster::one(&KEEPING);
+    let client = &mut RespClient::to(&cluster.nodes[0].address);
+    // These arrive in one piece, so they share an entry.
+    let command = |name: &str| format!("*2\r\n${}\r\n{name}\r\n$1\r\nn\r\n", name.len());
+    client.send((command("INCR").repeat(20) + &command("DEL")).as_bytes());
+    (0..21).for_each(|_| assert!(client.receive().integer().is_some()));
+    assert_eq!(ask(client, "MSET a 1 b 2"), "+OK");
+    assert_eq!(ask(client, "SET later v"), "+OK");
+
+    let mistake = find(&cluster, "node1", "--command del");
+    let place = field(&mistake, 0);
+    assert!(place.ends_with(".21") && !mistake.contains("(write"), "{mistake}");
+    let line = format!("cached rewind --data-dir node1 --before {place} --uncommitted before");
+    let said = shell(&cluster, &format!("{line} 2>&1"), 0);
+    assert!(said.contains(&format!("{place}, which has this write:\n  del  db0")), "{said}");
+    shell(&cluster, "cachecli import before --match n", 0);
+    assert_eq!(ask(client, "INCR n"), ":21");
+
+    let of_mset = find(&cluster, "node1", "--key b");
+    assert!(of_mset.contains("(write 2 of 2)"), "{of_mset}");
+    for place in [format!("{}.2", field(&of_mset, 0)), place.replace(".21", ".22")] {
+        let line = format!("cached rewind --data-dir node1 --before {place} --uncommitted other");
+        says(&cluster, &line, 1, "no such separate write");
+    }
+}
+
 /// Waits until a node has pruned its history, in a round that began after this call.
 fn wait_pruned(node: &Node) {
     // Each round ends by deleting the notes of gaps that lie before the history.
