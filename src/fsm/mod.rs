@@ -72,7 +72,7 @@ pub mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
-mod without_effect;
+pub(crate) mod without_effect;
 
 #[doc(hidden)]
 pub use crate::old_paths::fsm::*;

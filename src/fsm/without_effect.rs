@@ -11,6 +11,27 @@ use crate::types::{Budget, Flags};
 /// A batch with more commands isn't examined.
 const MAX_COMMANDS: usize = 32;
 
+/// Whether a batch is one of the frequent writes that are never [examined](Fsm::seems_without_effect),
+/// whatever their keys hold.
+#[inline]
+pub(crate) fn always_has_effect(batch: &Batch) -> bool {
+    match &batch.commands[..] {
+        [Command::Set { condition: Condition::Always, .. } | Command::Increment { .. }] => true,
+        [Command::Call(call)] => !call.is_script() && creates_key(call),
+        _ => false,
+    }
+}
+
+/// Whether a call writes its key even if that is absent.
+fn creates_key(call: &Call) -> bool {
+    let definition = call.definition();
+    definition.has(Flags::GROWS) && !definition.uses_reserve && writes_key(call)
+}
+
+fn writes_key(call: &Call) -> bool {
+    call.keys().iter().any(|(_, access)| access.writes())
+}
+
 impl Fsm {
     /// Whether a batch of writes would probably change nothing. This runs no call.
     pub(crate) fn seems_without_effect(&self, batch: &Batch) -> bool {
@@ -65,11 +86,7 @@ impl View<'_> {
         if call.is_script() || definition.blocking.is_some() || call.has_absolute_deadline() {
             return false;
         }
-        if !call.keys().iter().any(|(_, access)| access.writes()) {
-            return true;
-        }
-        let creates_key = definition.has(Flags::GROWS) && !definition.uses_reserve;
-        !creates_key && self.find_live(first).is_none()
+        !writes_key(call) || (!creates_key(call) && self.find_live(first).is_none())
     }
 
     /// The answer to a write other than a call, if it would change nothing.

@@ -306,7 +306,7 @@ impl Core {
     }
 
     pub fn send(&mut self, to: NodeId, message: PeerMessage) {
-        self.outputs.push_back(Output::Message(to, message));
+        self.outputs.push_back(Output::Message(to, Box::new(message)));
     }
 
     pub fn end_request(&mut self, ticket: Ticket, outcome: Outcome) {

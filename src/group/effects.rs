@@ -225,13 +225,14 @@ pub struct Effects {
     pub fault: Option<String>,
 }
 
-/// What a group tells its router, in the order in which it happened.
+/// What a group tells its router, in the order in which it happened. Every request has one, so the
+/// large and rare ones are boxed.
 #[derive(Debug)]
 pub enum Output {
     /// A request has ended. The entry is the last one that was applied then.
     Ended(Ticket, Outcome, EntryId),
     /// A request had no effect and is for the next leader, because this node has stepped down.
-    Returned(PendingRequest),
+    Returned(Box<PendingRequest>),
     /// The write of this batch ends with an unknown outcome, and its entry may still be committed.
     Abandoned(Ticket, Batch, EntryId),
     /// This node doesn't lead any more.
@@ -241,7 +242,7 @@ pub enum Output {
     /// A removed node was found at this address.
     FormerMember(NodeId, String),
     /// A message for another node.
-    Message(NodeId, PeerMessage),
+    Message(NodeId, Box<PeerMessage>),
 }
 
 /// The way in which a request has ended.

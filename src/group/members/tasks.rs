@@ -167,7 +167,7 @@ impl Tasks {
             if task.has_effect {
                 core.refuse(task.pending.ticket, ErrorKind::Unknown, OUTCOME_UNKNOWN);
             } else if !task.is_transferring() {
-                core.outputs.push_back(Output::Returned(task.pending));
+                core.outputs.push_back(Output::Returned(Box::new(task.pending)));
             } else if let Some(leader) = leader {
                 finish_transfer(core, &task, leader);
             } else {

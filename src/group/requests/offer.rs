@@ -71,11 +71,13 @@ impl Group {
         };
 
         // Any node can answer a write that changes nothing, so this precedes forwarding.
-        let awaits_forward = |id| caller.awaits_forward(now, id);
-        match self.try_shortcut(now, pending, awaits_forward) {
-            Next::Reply(reply) => return Offer::Answered(reply),
-            Next::Wait(reason) => return Offer::Wait(reason),
-            Next::Log => {}
+        if pending.shortcut.is_some() {
+            let awaits_forward = |id| caller.awaits_forward(now, id);
+            match self.try_shortcut(now, pending, awaits_forward) {
+                Next::Reply(reply) => return Offer::Answered(reply),
+                Next::Wait(reason) => return Offer::Wait(reason),
+                Next::Log => {}
+            }
         }
         if !is_local {
             return Offer::Forward;

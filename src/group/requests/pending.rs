@@ -54,7 +54,7 @@ impl FromIterator<Time> for EarliestDeadline {
     }
 }
 
-/// A request that was not executed yet.
+/// A request that was not executed yet. It is moved several times, so what few requests have is boxed.
 #[derive(Debug, Clone)]
 pub struct PendingRequest {
     /// The request to reply to.
@@ -72,9 +72,9 @@ pub struct PendingRequest {
     /// some time before its deadline, unless this time is not before the deadline.
     pub(crate) arrived_at: Time,
     /// The cost for which the leader last made this write wait, if it has.
-    pub(crate) cost: Option<Cost>,
+    pub(crate) cost: Option<Box<Cost>>,
     /// Present while this write may be answered without an entry.
-    pub(crate) shortcut: Option<Shortcut>,
+    pub(crate) shortcut: Option<Box<Shortcut>>,
     /// Whether this write was appended or forwarded before, and has come back without effect.
     pub(crate) has_come_back: bool,
 }
@@ -136,7 +136,7 @@ pub(crate) struct Shortcut {
     pub last_forward: u64,
     /// The time at which it stops waiting, and is appended to the log.
     pub until: Time,
-    pub kept: Option<Box<KeptReply>>,
+    pub kept: Option<KeptReply>,
 }
 
 /// The reply of scripts that have changed nothing, until it is confirmed that this node leads.

@@ -85,7 +85,7 @@ pub fn prepare(
         ));
     }
     // The last cost spares a new estimate or dry run in each turn of the wait.
-    if let Some(cost) = pending.cost
+    if let Some(&cost) = pending.cost.as_deref()
         && let Some(reason) = reason_to_wait(core, judge(core, now, cost), cost)
     {
         return Err(reason);
@@ -274,7 +274,7 @@ fn end_without_entry(
         return Ok(Prepared::Ended(reply));
     }
     let shortcut = pending.shortcut.as_mut().expect("other replies need an entry");
-    shortcut.kept = Some(Box::new(KeptReply { reply, term: core.raft.term() }));
+    shortcut.kept = Some(KeptReply { reply, term: core.raft.term() });
     Err(Wait::ReadIndex)
 }
 
@@ -294,7 +294,7 @@ fn conclude(
     cost: Cost,
 ) -> Result<Prepared, Wait> {
     if let Some(reason) = reason_to_wait(core, verdict, cost) {
-        pending.cost = Some(cost);
+        pending.cost = Some(Box::new(cost));
         return Err(reason);
     }
     if verdict == Verdict::Admit {

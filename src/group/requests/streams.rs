@@ -245,13 +245,13 @@ impl Streams {
         let request = if mutants::on(Mutant::ReplacedWriteRefused) { None } else { request };
         match request {
             Some(pending) => {
-                core.outputs.push_back(Output::Returned(pending));
+                core.outputs.push_back(Output::Returned(Box::new(pending)));
                 // The reads of the stream have to keep their places before and behind the write.
                 if self.pending_reads(ticket) > 0 {
                     for read in self.reads.take(|read| read.ticket.connection == ticket.connection)
                     {
                         self.forget_read(core, ticket);
-                        core.outputs.push_back(Output::Returned(read.into_request()));
+                        core.outputs.push_back(Output::Returned(Box::new(read.into_request())));
                     }
                 }
             }

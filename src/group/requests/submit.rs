@@ -216,6 +216,15 @@ impl Group {
         self.scripts.is_running() && !self.scripts.blocks(ticket)
     }
 
+    /// Whether a request is a write that can't go on in this turn, because of other requests' scripts.
+    pub(crate) fn waits_for_scripts(&self, pending: &PendingRequest) -> bool {
+        let has_to_wait = match self.scripts.is_running() {
+            true => self.scripts.blocks(pending.ticket),
+            false => self.scripts.is_turn_full(),
+        };
+        has_to_wait && self.core.leads && is_one_entry(&pending.request)
+    }
+
     /// Notes that the router is about to try all queued requests again, in their order.
     pub(crate) fn begin_retries(&mut self) {
         self.core.backlog.wanted_bytes = None;
@@ -415,6 +424,11 @@ impl Group {
         self.streams.expire(&mut self.core, now);
         self.tasks.expire(&mut self.core, now);
         self.snapshots.backups.expire(&mut self.core, now);
+    }
+
+    #[inline]
+    pub(crate) fn has_output(&self) -> bool {
+        !self.core.outputs.is_empty()
     }
 
     /// Removes the oldest output.

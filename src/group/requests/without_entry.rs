@@ -30,6 +30,7 @@ use super::pending::{PendingRequest, Shortcut, Wait};
 use super::prepare::ScriptReply;
 use crate::acl::Calls;
 use crate::fsm::costs::growth::growth_bytes;
+use crate::fsm::without_effect::always_has_effect;
 use crate::group::capacity::victims;
 use crate::group::group::Group;
 use crate::group::time::log_clock::Now;
@@ -53,21 +54,24 @@ pub enum Next {
 impl Group {
     /// Returns the shortcut for a request of an own client that has just arrived, if it can have one.
     /// `last_forward` is the id of the last request that this node has forwarded.
+    #[inline]
     pub(crate) fn shortcut_for(
         &self,
         now: Time,
         pending: &PendingRequest,
         last_forward: u64,
-    ) -> Option<Shortcut> {
+    ) -> Option<Box<Shortcut>> {
         let Request::Run { batch, session: None, .. } = &pending.request else { return None };
-        let is_possible = pending.claim.calls != Calls::Exempt && batch.is_write();
-        is_possible.then(|| Shortcut {
+        if pending.claim.calls == Calls::Exempt || always_has_effect(batch) || !batch.is_write() {
+            return None;
+        }
+        Some(Box::new(Shortcut {
             read_id: self.core.raft.next_read(),
             last_appended: self.streams.last_appended,
             last_forward,
             until: now + LONGEST_WAIT,
             kept: None,
-        })
+        }))
     }
 
     /// Decides on a write that is next in its connection, and that this node could propose or forward.
@@ -166,7 +170,7 @@ impl Group {
 
     /// Asks for the read index of a write whose scripts have just run, if it keeps their reply.
     pub(super) fn confirm_kept_reply(&mut self, pending: &PendingRequest) {
-        if let Some(Shortcut { read_id, kept: Some(_), .. }) = pending.shortcut {
+        if let Some(&Shortcut { read_id, kept: Some(_), .. }) = pending.shortcut.as_deref() {
             self.ask_for_read_index(read_id);
         }
     }
@@ -182,7 +186,8 @@ impl Group {
         }
         if is_valid && now.time < shortcut.until {
             self.ask_for_read_index(shortcut.read_id);
-            pending.shortcut = Some(Shortcut { kept: Some(kept), ..shortcut });
+            shortcut.kept = Some(kept);
+            pending.shortcut = Some(shortcut);
             return Next::Wait(Wait::ReadIndex);
         }
         Next::Log

@@ -135,13 +135,18 @@ impl Forwarding {
 
     /// Asks the leader about all requests of its term if the path is new or is back, and otherwise
     /// about those that are overdue.
+    #[inline]
     pub fn inquire(&mut self, group: &Group, clients: &mut Clients, now: Time, path: Option<Path>) {
-        let has_changed = std::mem::replace(&mut self.last_path, path) != path;
-        let (due_at, overdue_id) = self.next_inquiry;
-        let Some(Path { leader, term, relay }) = path.filter(|_| has_changed || now >= due_at)
-        else {
-            return;
-        };
+        let has_changed = self.last_path != path;
+        if has_changed || now >= self.next_inquiry.0 {
+            self.last_path = path;
+            self.send_inquiry(group, clients, now, has_changed);
+        }
+    }
+
+    fn send_inquiry(&mut self, group: &Group, clients: &mut Clients, now: Time, has_changed: bool) {
+        let Some(Path { leader, term, relay }) = self.last_path else { return };
+        let (_, overdue_id) = self.next_inquiry;
         self.next_inquiry = (now + INQUIRY_INTERVAL, self.sent.last_id());
         let asked = self.sent.iter().take_while(|sent| has_changed || sent.id <= overdue_id);
         let asked =
@@ -252,6 +257,9 @@ impl Forwarding {
     /// Ends the requests that were sent to leaders of earlier terms, as far as that is possible
     /// yet. Those that had no effect are queued again. `led_term` is the term of the present path.
     pub fn settle(&mut self, group: &Group, clients: &mut Clients, led_term: Option<Term>) {
+        if self.sent.len() == 0 {
+            return;
+        }
         let applied_term = group.applied().term;
         let has_no_traced = |connection| {
             if mutants::on(Mutant::ForwardRetriesUnknown) {

@@ -1,11 +1,10 @@
 //! The forwarded requests without a reply, on the sender and on the receiver, by their ids.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::hash::BuildHasher;
 
+use super::id_map::IdMap;
 use super::relay::Path;
-
 use crate::group::requests::pending::{EarliestDeadline, PendingRequest, is_one_entry};
 use crate::group::requests::ticket::Ticket;
 use crate::group::{Forward, Inquiry, Origin, Run, Source};
@@ -38,7 +37,7 @@ pub struct SentForward {
 #[derive(Debug, Clone, Default)]
 pub struct SentForwards {
     last: u64,
-    sent: BTreeMap<u64, SentForward>,
+    sent: IdMap<SentForward>,
     bytes: usize,
     due: EarliestDeadline,
     /// A lower bound for the terms of all requests.
@@ -68,7 +67,7 @@ impl SentForwards {
         self.bytes += sent.bytes;
         self.due.note(sent.pending.deadline);
         self.lowest_term = self.lowest_term.min(sent.path.term);
-        self.sent.insert(sent.id, sent);
+        self.sent.add(sent.id, sent);
     }
 
     /// Removes the request with this id, if it still waits and fulfils a condition.
@@ -77,8 +76,7 @@ impl SentForwards {
         id: u64,
         is_taken: impl FnOnce(&SentForward) -> bool,
     ) -> Option<SentForward> {
-        let Entry::Occupied(entry) = self.sent.entry(id) else { return None };
-        let sent = is_taken(entry.get()).then(|| entry.remove())?;
+        let sent = self.sent.take_if(id, is_taken)?;
         self.bytes -= sent.bytes;
         Some(sent)
     }
@@ -93,8 +91,7 @@ impl SentForwards {
         id: u64,
         is_taken: impl Fn(&SentForward) -> bool,
     ) -> Vec<SentForward> {
-        let taken: Vec<SentForward> =
-            self.sent.extract_if(..id, |_, sent| is_taken(sent)).map(|(_, sent)| sent).collect();
+        let taken = self.sent.take_before(id, is_taken);
         self.bytes -= taken.iter().map(|sent| sent.bytes).sum::<usize>();
         taken
     }
@@ -120,7 +117,8 @@ impl SentForwards {
 
     /// Whether a write with this id or a lower one has no reply yet.
     pub fn has_write_through(&self, id: u64) -> bool {
-        self.sent.range(..=id).any(|(_, sent)| is_one_entry(&sent.pending.request))
+        let mut earlier = self.iter().take_while(|sent| sent.id <= id);
+        earlier.any(|sent| is_one_entry(&sent.pending.request))
     }
 
     /// All requests, in order, for a caller that changes them.
@@ -141,7 +139,9 @@ impl SentForwards {
             if mutants::on(Mutant::CommittedForwardExpires) { false } else { reads_log };
         if reads_log {
             for id in committed {
-                self.sent.entry(id).and_modify(|sent| sent.is_committed = true);
+                if let Some(sent) = self.sent.get_mut(id) {
+                    sent.is_committed = true;
+                }
             }
         }
         let in_time = self.iter().filter(|sent| !sent.is_committed && !is_late(sent));
@@ -151,7 +151,7 @@ impl SentForwards {
 
     /// The request with this id, if it has no reply yet.
     pub fn get(&self, id: u64) -> Option<&SentForward> {
-        self.sent.get(&id)
+        self.sent.get(id)
     }
 
     /// Lets the deadlines of the committed writes count again, because this node may never apply
@@ -168,7 +168,7 @@ impl SentForwards {
 
     /// Lets a request wait at least until this time.
     pub fn postpone(&mut self, id: u64, deadline: Time) {
-        if let Some(sent) = self.sent.get_mut(&id) {
+        if let Some(sent) = self.sent.get_mut(id) {
             sent.pending.deadline = sent.pending.deadline.max(deadline);
             self.due.note(sent.pending.deadline);
         }
@@ -214,7 +214,8 @@ impl Sender {
 #[derive(Debug, Clone, Default)]
 pub struct ReceivedForwards {
     last: u64,
-    waiting: BTreeMap<Ticket, Sender>,
+    /// The senders, by the numbers of the tickets. All connections of peers share these numbers.
+    waiting: IdMap<Sender>,
     /// The two latest processes of each node. A relay may still pass on requests of the earlier
     /// one.
     seen: BTreeMap<NodeId, [Seen; 2]>,
@@ -267,16 +268,13 @@ impl ReceivedForwards {
         self.last += 1;
         let connection = connection_of_peer(sender.node, connection);
         let ticket = Ticket { connection, number: self.last };
-        self.waiting.insert(ticket, sender);
+        self.waiting.add(ticket.number, sender);
         ticket
     }
 
     /// What the entry of a request has to name. `None` unless it was forwarded in format 2.
     pub fn origin_of(&self, ticket: Ticket) -> Option<Origin> {
-        if ticket.source() != Source::Peer {
-            return None;
-        }
-        let Sender { node, run, id, .. } = self.waiting.get(&ticket)?;
+        let Sender { node, run, id, .. } = self.waiting.get(number_of(ticket)?)?;
         Some(Origin { node: node.0, run: (*run)?.0, number: *id })
     }
 
@@ -289,14 +287,19 @@ impl ReceivedForwards {
 
     /// The id of a request on the node that has forwarded it, if that node's inquiry names it.
     pub fn id_in(&self, ticket: Ticket, from: NodeId, inquiry: &Inquiry) -> Option<u64> {
-        let sender = self.waiting.get(&ticket)?;
+        let sender = self.waiting.get(number_of(ticket)?)?;
         sender.is_in(from, inquiry).then_some(sender.id)
     }
 
     /// Removes a request, and returns its sender.
     pub fn remove(&mut self, ticket: Ticket) -> Option<Sender> {
-        self.waiting.remove(&ticket)
+        self.waiting.take_if(number_of(ticket)?, |_| true)
     }
+}
+
+/// The number of a ticket, if its request has come from another node.
+fn number_of(ticket: Ticket) -> Option<u64> {
+    (ticket.source() == Source::Peer).then_some(ticket.number)
 }
 
 /// The number that stands for a connection of another node. Two connections may get the same

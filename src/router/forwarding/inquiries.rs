@@ -18,6 +18,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::id_map::IdMap;
 use super::ids::Sender;
 use crate::group::{Forward, Inquiry, LeaderReply, Run};
 use crate::mutants::{self, Mutant};
@@ -51,7 +52,7 @@ const MAX_RUNS: usize = 1024;
 #[derive(Debug, Default)]
 struct RunReceipts {
     /// The ids of the requests that have arrived, and their replies as far as they are kept.
-    receipts: BTreeMap<u64, Option<LeaderReply>>,
+    receipts: IdMap<Option<LeaderReply>>,
     reply_bytes: usize,
     /// A lower bound for the ids of the kept replies.
     first_kept_id: u64,
@@ -65,10 +66,11 @@ impl RunReceipts {
     /// Drops the receipts up to this id, and more if there are too many.
     fn drop_through(&mut self, id: u64) {
         let is_full = self.receipts.len() > MAX_RECEIPTS;
-        let id = self.receipts.keys().next().filter(|_| is_full).map_or(id, |&first| id.max(first));
-        while let Some(first) = self.receipts.first_entry().filter(|first| *first.key() <= id) {
-            self.dropped_id = self.dropped_id.max(*first.key());
-            self.reply_bytes -= first.remove().map_or(0, |answer| answer.reply.size_bytes());
+        let id = self.receipts.first_id().filter(|_| is_full).map_or(id, |first| id.max(first));
+        while let Some(first) = self.receipts.first_id().filter(|&first| first <= id) {
+            let kept = self.receipts.take_if(first, |_| true).flatten();
+            self.dropped_id = self.dropped_id.max(first);
+            self.reply_bytes -= kept.map_or(0, |answer| answer.reply.size_bytes());
         }
     }
 
@@ -76,13 +78,13 @@ impl RunReceipts {
     fn keep(&mut self, id: u64, answer: &LeaderReply) {
         let bytes @ ..=MAX_REPLY_BYTES = answer.reply.size_bytes() else { return };
         while self.reply_bytes + bytes > MAX_REPLY_BYTES {
-            let mut later = self.receipts.range_mut(self.first_kept_id..);
-            let oldest = later.find_map(|(&id, kept)| Some((id, kept.take()?)));
+            let mut later = self.receipts.iter_mut_from(self.first_kept_id);
+            let oldest = later.find_map(|(id, kept)| Some((id, kept.take()?)));
             let (oldest_id, oldest) = oldest.expect("the bytes belong to replies");
             self.reply_bytes -= oldest.reply.size_bytes();
             self.first_kept_id = oldest_id;
         }
-        if let Some(kept @ None) = self.receipts.get_mut(&id) {
+        if let Some(kept @ None) = self.receipts.get_mut(id) {
             *kept = Some(answer.clone());
             self.reply_bytes += bytes;
             self.first_kept_id = self.first_kept_id.min(id);
@@ -118,7 +120,7 @@ impl Receipts {
         if is_closed {
             return false;
         }
-        run.receipts.entry(forward.id).or_default();
+        run.receipts.add(forward.id, None);
         run.drop_through(author.ended_id);
         true
     }
@@ -142,7 +144,7 @@ impl Receipts {
         run.closed_id = inquiry.ids.iter().copied().fold(run.closed_id, u64::max);
         let mut room = if inquiry.was_cut_off { usize::MAX } else { MAX_REPEATED_BYTES };
         let mut answer = |id| {
-            let Some(kept) = run.receipts.get(&id) else {
+            let Some(kept) = run.receipts.get(id) else {
                 return (id > run.dropped_id).then(|| refusal.clone());
             };
             room = room.checked_sub(size_of_val(kept) + kept.as_ref()?.reply.size_bytes())?;

@@ -12,7 +12,7 @@ use super::timeouts::{self, Start};
 use super::unsettled::Unsettled;
 use crate::acl::Claim;
 use crate::group::requests::offer::{Caller, Offer};
-use crate::group::requests::pending::{PendingRequest, Wait, reads_of};
+use crate::group::requests::pending::{PendingRequest, Wait, is_one_entry, reads_of};
 use crate::group::{Group, Now, Origin, Source, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Time};
@@ -272,6 +272,12 @@ impl Router {
             connection.waits_for = Wait::OwnForwards;
             return false;
         }
+        // A turn runs few scripts. Trying all the others would take longer than running those.
+        if connection.waits_for == Wait::Script
+            && connection.first().is_some_and(|first| self.group.waits_for_scripts(first))
+        {
+            return false;
+        }
         let mut has_moved = false;
         while self.dispatch_first(now, id, path) {
             has_moved = true;
@@ -279,19 +285,22 @@ impl Router {
         has_moved
     }
 
-    /// Dispatches the requests of a connection that only wait for a write to do without an entry.
-    /// That write is then appended to the log. This precedes whatever passes the queue or ends it.
+    /// Tries the waiting writes of a connection now. Those that wait to do without an entry are
+    /// appended to the log. This precedes whatever passes the queue or ends it.
     pub(in crate::router) fn hurry(&mut self, now: Now, id: u64) {
-        let Some(connection) = self.clients.connections.get_mut(id) else { return };
-        let mut had_shortcut = false;
+        let Clients { connections, waiters, .. } = &mut self.clients;
+        let Some(connection) = connections.get_mut(id) else { return };
+        let mut has_write = false;
         for pending in connection.waiting_mut() {
-            had_shortcut |= pending.shortcut.take().is_some();
+            pending.shortcut = None;
+            // The attempt of a waiter could pop an element for a client that has hung up.
+            has_write |= is_one_entry(&pending.request) && !waiters.has(pending.ticket);
         }
         if mutants::on(Mutant::IdleWriteHoldsLane) {
             return;
         }
         let path = self.path();
-        if had_shortcut && path.is_some() && !self.are_queues_stopped() {
+        if has_write && path.is_some() && !self.are_queues_stopped() {
             self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);
             self.dispatch_connection(now, id, path);
         }

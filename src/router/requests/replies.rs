@@ -48,7 +48,15 @@ pub struct Clients {
 
 impl Clients {
     /// Handles all outputs of the group.
+    #[inline]
     pub fn take_outputs(&mut self, group: &mut Group) {
+        // This follows every input, and most have none.
+        if group.has_output() {
+            self.handle_outputs(group);
+        }
+    }
+
+    fn handle_outputs(&mut self, group: &mut Group) {
         while let Some(output) = group.next_output() {
             match output {
                 Output::Ended(ticket, Outcome::Reply(reply), applied)
@@ -59,13 +67,13 @@ impl Clients {
                     self.tell(ticket, Outcome::Reply(error), applied);
                 }
                 Output::Ended(ticket, outcome, applied) => self.tell(ticket, outcome, applied),
-                Output::Message(to, message) => self.messages.push((to, message)),
+                Output::Message(to, message) => self.messages.push((to, *message)),
                 Output::FormerMember(node, address) => self.peers.note_former_member(node, address),
                 // A node that has forwarded a request sends it to the next leader itself.
                 Output::Returned(pending) if is_from_peer(pending.ticket) => {
                     self.reply(group, pending.ticket, no_leader());
                 }
-                Output::Returned(pending) => self.requeue(group, pending),
+                Output::Returned(pending) => self.requeue(group, *pending),
                 Output::Abandoned(ticket, batch, entry) => {
                     self.unsettled.note_unknown(ticket, &batch, Whereabouts::Appended(entry));
                 }

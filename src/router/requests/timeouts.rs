@@ -108,11 +108,15 @@ impl Timeouts {
     pub fn expire(&mut self, group: &Group, clients: &mut Clients, now: Time, is_held: bool) {
         let leads = group.raft().leader() == Some(group.raft().id()) && !is_held;
         self.leads_since = leads.then(|| self.leads_since.unwrap_or(now));
+        if clients.connections.waiting().is_empty() {
+            return;
+        }
+        let serves_since = self.serves_since(group, now);
         // A reply adds no connection to the list, so its positions stay valid.
         for place in 0..clients.connections.waiting().len() {
             let id = clients.connections.waiting()[place];
             while let Some(connection) = clients.connections.get(id)
-                && self.end_of_first(group, connection, now).is_some_and(|end| end <= now)
+                && end_of_first(group, connection, serves_since).is_some_and(|end| end <= now)
             {
                 let reason = connection.waits_for;
                 let ticket = clients.connections.pop(id).ticket;
@@ -124,32 +128,43 @@ impl Timeouts {
 
     /// The earliest time at which a waiting request ends, or has to be tried again.
     pub fn wake_at(&self, group: &Group, connections: &Connections, now: Time) -> Option<Time> {
+        if connections.waiting().is_empty() {
+            return None;
+        }
+        let serves_since = self.serves_since(group, now);
         let waiting = connections.waiting().iter().filter_map(|&id| connections.get(id));
         let times = waiting.flat_map(|connection| {
             let retry_at = connection.first().map(|first| match &first.shortcut {
                 Some(shortcut) => shortcut.until.max(first.not_before),
                 None => first.not_before,
             });
-            [self.end_of_first(group, connection, now), retry_at.filter(|&at| at > now)]
+            [end_of_first(group, connection, serves_since), retry_at.filter(|&at| at > now)]
         });
         times.flatten().min()
     }
 
-    /// The time at which the first request of a connection fails; `None` if no timeout runs.
-    fn end_of_first(&self, group: &Group, connection: &Connection, now: Time) -> Option<Time> {
-        let first = connection.first()?;
-        let (start, deadline) = match Start::of(group, connection, first) {
-            Start::Fixed => (first.arrived_at, first.deadline),
-            Start::At(start) => (start, first.deadline.max(start + timeout_of(group, first))),
-            Start::BehindOwn => return None,
-        };
-        let Some(leads_since) = self.leads_since.filter(|_| group.leads_with_majority(now)) else {
-            return Some(deadline);
-        };
-        let since = first.arrived_at.max(start).max(leads_since);
-        let end = gives_up_at(since, deadline).min(deadline);
-        Some(if is_repeated_by_sender(group, first) { end.min(since + ATTEMPT_WAIT) } else { end })
+    /// The time since which this node leads, if it also hears from a majority.
+    fn serves_since(&self, group: &Group, now: Time) -> Option<Time> {
+        self.leads_since.filter(|_| group.leads_with_majority(now))
     }
+}
+
+/// The time at which the first request of a connection fails; `None` if no timeout runs.
+fn end_of_first(
+    group: &Group,
+    connection: &Connection,
+    serves_since: Option<Time>,
+) -> Option<Time> {
+    let first = connection.first()?;
+    let (start, deadline) = match Start::of(group, connection, first) {
+        Start::Fixed => (first.arrived_at, first.deadline),
+        Start::At(start) => (start, first.deadline.max(start + timeout_of(group, first))),
+        Start::BehindOwn => return None,
+    };
+    let Some(serves_since) = serves_since else { return Some(deadline) };
+    let since = first.arrived_at.max(start).max(serves_since);
+    let end = gives_up_at(since, deadline).min(deadline);
+    Some(if is_repeated_by_sender(group, first) { end.min(since + ATTEMPT_WAIT) } else { end })
 }
 
 /// The outcome of a request that has waited too long for this reason.

@@ -20,7 +20,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 /// Reading the processor time takes a system call, so short turns share one reading for this long.
 /// The processor time of a turn may be overstated by as much.
-const READING_LASTS: Duration = Duration::from_micros(250);
+const READING_LASTS: Duration = Duration::from_millis(1);
 
 /// The durations of turns.
 #[derive(Debug)]

@@ -180,7 +180,12 @@ impl Peers {
     fn send(self: &Rc<Self>, messages: Vec<(NodeId, PeerMessage)>) {
         let mut touched: Vec<Rc<Link>> = Vec::new();
         for (to, message) in messages {
-            let Some(link) = self.link_to(to, LinkClass::of(&message)) else {
+            let class = LinkClass::of(&message);
+            if let Some(link) = touched.iter().find(|link| link.to == to && link.class == class) {
+                link.send(&message);
+                continue;
+            }
+            let Some(link) = self.link_to(to, class) else {
                 log::debug!(
                     "{}: the address of {} is unknown",
                     self.own.borrow().name,
@@ -190,9 +195,7 @@ impl Peers {
                 continue;
             };
             link.send(&message);
-            if !touched.iter().any(|other| Rc::ptr_eq(other, &link)) {
-                touched.push(link);
-            }
+            touched.push(link);
         }
         touched.iter().for_each(|link| link.flush_queue());
     }
