@@ -198,6 +198,27 @@ fn scripts_do_not_starve_an_entry_that_is_prepared_in_several_turns() {
 }
 
 #[test]
+fn an_entry_that_is_prepared_stays_so_while_a_script_waits() {
+    let mut cluster = cluster();
+    let [leader, ..] = cluster.roles();
+    cluster.stuck_workers = true;
+    cluster.send(leader, 1, crate::collections::call(&format!("RPUSH l{}", " x".repeat(500))));
+    cluster.send(leader, 2, eval("return redis.call('LPOP', 'l')"));
+    // Copying these names takes 31 turns.
+    let names = Vec::from_iter((0..4000).map(|n| format!("{n:01000}")));
+    let many = Many::new(Verb::Delete, 0, names.iter().map(String::as_bytes)).unwrap();
+    cluster.send(leader, 3, Request::run(Command::Many(many)));
+    cluster.run_ms(200);
+    let has_entry = |cluster: &Cluster| cluster.nodes[&leader].journal_bytes() > 1 << 20;
+    assert!(!has_entry(&cluster));
+
+    cluster.stuck_workers = false;
+    let began_ms = cluster.now_ms;
+    cluster.run_until("the DEL is in the log", has_entry);
+    assert!(cluster.now_ms - began_ms < 20, "{} ms", cluster.now_ms - began_ms);
+}
+
+#[test]
 fn scripts_do_not_outrun_eviction() {
     let limit = MemoryLimit { bytes: 2 << 20, eviction: EvictionPolicy::AllKeysRandom };
     let mut cluster = Cluster::with(3, |it| (it.format, it.memory) = (Format::NEWEST, limit));

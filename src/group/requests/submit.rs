@@ -222,7 +222,10 @@ impl Group {
             true => self.scripts.blocks(pending.ticket),
             false => self.scripts.is_turn_full(),
         };
-        has_to_wait && self.core.leads && is_one_entry(&pending.request)
+        // A long list of keys has to be offered in every turn, or its draft is given up.
+        let has_draft =
+            matches!(&pending.request, Request::Run { batch, .. } if batch.many().is_some());
+        has_to_wait && self.core.leads && is_one_entry(&pending.request) && !has_draft
     }
 
     /// Notes that the router is about to try all queued requests again, in their order.
