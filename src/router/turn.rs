@@ -66,7 +66,7 @@ impl Router {
         let commit = self.group.raft().commit().max(self.forwarding.highest_applied);
         self.subscribers.starts.begin_turn(self.monitor.recent_commit(commit), now.wall_ms);
 
-        let news = self.shards.begin_turn(&self.group, now);
+        let news = self.shards.begin_turn(&self.group, now, self.path().is_some());
         if news.has_more_notifiers {
             self.subscribers.disconnect_notified(&mut self.clients);
         }

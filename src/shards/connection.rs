@@ -413,7 +413,7 @@ impl Connection {
         target: Target,
     ) -> Step {
         // The requests for another shard fail at once below, as soon as that is known to be down.
-        let has_leader = shard != net.own.id || net.own.has_leader;
+        let has_leader = shard != net.own.id || net.own.has_path;
         let mut cutoffs = [Some(shard), None].into_iter().filter_map(|it| self.cutoffs.get(&it));
         if let Some(error) = cutoffs.find_map(|it| it.refusal_at_start(&pending, has_leader)) {
             return Step::Fails(pending, error.clone());

@@ -60,6 +60,8 @@ pub struct OwnShard {
     pub is_ready: bool,
     /// Whether the node reaches a leader.
     pub has_leader: bool,
+    /// Whether its requests reach one, maybe through another member.
+    pub has_path: bool,
     /// The node's estimate of log time.
     pub log_time_ms: u64,
 }

@@ -121,8 +121,8 @@ impl Shards {
             && net.is_listed()
     }
 
-    /// Begins a turn.
-    pub fn begin_turn(&mut self, group: &Group, now: Now) -> News {
+    /// Begins a turn. `has_path` says whether the router has a path to the leader.
+    pub fn begin_turn(&mut self, group: &Group, now: Now, has_path: bool) -> News {
         let was_routing = std::mem::replace(&mut self.routes, needs_routes(group));
         self.has_routed |= self.routes;
         self.is_active = self.has_routed
@@ -135,6 +135,7 @@ impl Shards {
             return News::default();
         }
         self.net.borrow_mut().own.log_time_ms = group.log_time_ms(now);
+        self.net.borrow_mut().own.has_path = has_path;
         self.observe(group);
         News {
             begins_routing: self.routes && !was_routing,
