@@ -2,7 +2,7 @@
 //!
 //! Small items are stored one after the other in blocks of up to [`BLOCK_BYTES`]. Only the newest
 //! block grows. If a value is replaced by one of the same length, it is overwritten. In all other
-//! cases, the old item leaves a hole.
+//! cases, the old item leaves a hole, which a later item of the same length may take.
 //!
 //! When holes take more than a quarter of the memory, the block with the most holes is compacted:
 //! each write that replaces or deletes an item also moves a few items of that block to the newest
@@ -16,10 +16,13 @@
 //! share it without a copy, and it is not changed while they do. The record of a tree counts as
 //! large, and its rows are kept under the same number.
 
+mod holes;
+
 use std::sync::Arc;
 
 use super::item::{Item, LARGE_BYTES, NewItem, mark_removed, set_deadline};
 use crate::collection::{Garbage, Rows};
+use holes::Holes;
 
 /// The maximum size of a block. `cached` makes the allocator get blocks of this size directly from
 /// the system and return them at once. With smaller blocks, that would also happen for replies of
@@ -100,6 +103,9 @@ struct Block {
     bytes: Vec<u8>,
     /// The size of all holes.
     holes_bytes: usize,
+    /// A number that no other block of the heap has had. It is 0 once the block is being compacted or
+    /// is freed, and its holes must not be filled then.
+    serial: u64,
 }
 
 /// The items of a database.
@@ -111,6 +117,10 @@ pub struct Heap {
     blocks: Vec<Block>,
     /// The index of the block that grows.
     open_block: usize,
+    /// The serial number of that block.
+    last_serial: u64,
+    /// Some of the holes, each with the serial number that its block had.
+    holes: Holes<(Location, u64)>,
     large: Vec<Option<Arc<[u8]>>>,
     /// The rows of those large items that are trees. It ends with the last that ever was one.
     trees: Vec<Option<Rows>>,
@@ -167,12 +177,28 @@ impl Heap {
             self.set_tree(Location::large(number), new_item.tree);
             return Location::large(number);
         }
+        if let Some(at) = self.take_hole(length) {
+            new_item.write(&mut self.small_mut(at)[..length]);
+            return at;
+        }
         let at = self.allocate(length);
         let bytes = &mut self.blocks[self.open_block].bytes;
         let offset = bytes.len();
         bytes.resize(offset + length, 0);
         new_item.write(&mut bytes[offset..]);
         at
+    }
+
+    /// Reserves a hole for a record of its length, if one is known.
+    fn take_hole(&mut self, length: usize) -> Option<Location> {
+        let is_usable = |&(at, serial): &(Location, u64)| {
+            self.blocks.get(at.block_and_offset().0).is_some_and(|block| block.serial == serial)
+        };
+        let (at, _) = self.holes.take(length, is_usable)?;
+        debug_assert!(self.get(at).is_removed() && self.get(at).record_bytes() == length);
+        self.blocks[at.block_and_offset().0].holes_bytes -= length;
+        self.holes_bytes -= length;
+        Some(at)
     }
 
     /// Reserves space for a record in the newest block.
@@ -187,6 +213,8 @@ impl Heap {
             if self.open_block == self.blocks.len() {
                 self.blocks.push(Block::default());
             }
+            self.last_serial += 1;
+            self.blocks[self.open_block].serial = self.last_serial;
             self.blocks[self.open_block].bytes.reserve_exact(capacity.max(length));
         }
         self.used_bytes += length;
@@ -266,6 +294,8 @@ impl Heap {
             self.holes_bytes -= block.holes_bytes;
             *block = Block::default();
             self.compacting = self.compacting.filter(|&(other, _)| other != number);
+        } else if block.serial != 0 {
+            self.holes.add(length, (at, block.serial));
         }
     }
 
@@ -276,6 +306,8 @@ impl Heap {
         else {
             return CompactionStep::Done;
         };
+        // An item in a hole that has been examined would never be moved out.
+        self.blocks[number].serial = 0;
         let at = Location::small(number, offset);
         let (length, is_removed) = (self.get(at).record_bytes(), self.get(at).is_removed());
         self.compacting = Some((number, offset + length));
@@ -408,7 +440,8 @@ mod tests {
                 match rng.random_range(0..10) {
                     0..4 => table.remove(name),
                     _ => {
-                        let length = rng.random_range(0..max_bytes);
+                        // The lengths drift, so that only some of the holes are filled again.
+                        let length = step / 20 + rng.random_range(0..max_bytes);
                         let value = (0..length).map(|_| rng.random()).collect();
                         let before = table.heap.open_block;
                         table.put(name, value);
@@ -448,6 +481,20 @@ mod tests {
             }
         }
         table.assert_compact();
+        table.check();
+    }
+
+    #[test]
+    fn new_items_take_the_places_of_deleted_ones() {
+        let (mut table, mut rng) = (Table::default(), SmallRng::seed_from_u64(1));
+        let mut names: Vec<u64> = (0..10_000).collect();
+        names.iter().for_each(|&name| table.put(name, vec![1; 100]));
+        let used_bytes = table.heap.used_bytes;
+        for new in 10_000..100_000 {
+            table.remove(std::mem::replace(&mut names[rng.random_range(0..10_000)], new));
+            table.put(new, vec![2; 100]);
+        }
+        assert_eq!((table.heap.used_bytes, table.heap.holes_bytes), (used_bytes, 0));
         table.check();
     }
 
