@@ -661,6 +661,21 @@ fn all_agree(cluster: &mut Cluster) {
 }
 
 #[test]
+fn nodes_seldom_take_their_snapshots_at_the_same_time() {
+    let mut cluster = with_journals_of(3, 20_000);
+    let leader = cluster.leader().unwrap();
+    let taken = |cluster: &Cluster| cluster.nodes.values().map(|it| it.files.taken).sum::<usize>();
+    let mut at_once = 0;
+    for _ in 0..2000 {
+        let before = taken(&cluster);
+        cluster.call(leader, 1, set("k", "v"));
+        cluster.run_ms(2);
+        at_once += usize::from(taken(&cluster) > before + 1);
+    }
+    assert!(taken(&cluster) >= 15 && at_once <= 1, "{at_once} of {}", taken(&cluster));
+}
+
+#[test]
 fn a_node_that_was_down_too_long_catches_up_by_snapshot_under_load() {
     let mut cluster = with_small_journals(3);
     let leader = cluster.leader().unwrap();

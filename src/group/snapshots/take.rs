@@ -7,6 +7,9 @@
 
 use std::time::Duration;
 
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt, SeedableRng};
+
 use super::jobs::{SnapshotInfo, SnapshotJob};
 use super::replay::loading_time;
 use crate::fsm::SnapshotProgress;
@@ -17,6 +20,9 @@ use crate::request::ErrorKind;
 
 /// How long to wait after a failed snapshot before the next one starts.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// A snapshot comes early by a random part of its limit on the journal, up to this many percent.
+const MAX_PERCENT_EARLY: u64 = 25;
 
 /// A snapshot of this node's own state that is not finished.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +47,9 @@ pub struct OwnSnapshots {
     pub journal_bytes: u64,
     /// The index of the newest snapshot, and about its size before compression. The work of a
     /// snapshot goes by this size.
-    uncompressed: (Index, u64),
+    uncompressed: Option<(Index, u64)>,
+    /// By how many percent of its limit on the journal the next snapshot comes early.
+    percent_early: u64,
     /// The part of the node's replay time that the newest snapshot covers.
     pub covered_replay_time: Duration,
     current: Option<OwnSnapshot>,
@@ -58,16 +66,18 @@ pub struct OwnSnapshots {
 }
 
 impl OwnSnapshots {
-    /// Whether the journal since the last snapshot is larger than the setting and than that snapshot.
-    /// So the work stays in proportion to the writes.
+    /// Whether the journal since the last snapshot is about as large as the setting and as that
+    /// snapshot. So the work stays in proportion to the writes.
     ///
     /// The size of the last snapshot counts only up to half of the data set's limit. When a node
     /// starts, it holds the journal in memory besides the data set. If both were as large as
     /// possible, it could run out of memory at each start.
     fn is_journal_large(&self, core: &Core) -> bool {
-        let last_bytes = self.newest.map_or(0, |it| it.size_bytes.max(self.uncompressed.1));
+        let uncompressed_bytes = self.uncompressed.map_or(0, |(_, bytes)| bytes);
+        let last_bytes = self.newest.map_or(0, |it| it.size_bytes.max(uncompressed_bytes));
         let max_bytes = core.config.memory.bytes.max(core.fsm.memory_bytes()) / 2;
         let limit_bytes = core.config.snapshot_log_bytes.max(last_bytes.min(max_bytes));
+        let limit_bytes = limit_bytes - limit_bytes / 100 * self.percent_early;
         // A snapshot covers only applied entries. Without the second condition, a node with a large
         // backlog would take one after the other.
         let applied_bytes = || self.journal_bytes.saturating_sub(core.raft.backlog_bytes() as u64);
@@ -89,8 +99,12 @@ impl OwnSnapshots {
     /// Starts a snapshot if one is due, or if a backup or a follower needs one.
     pub fn start(&mut self, core: &mut Core, now: Time) {
         let newest = self.newest.map_or(Index(0), |newest| newest.last.index);
-        if self.uncompressed.0 != newest {
-            self.uncompressed = (newest, core.fsm.snapshot_bytes());
+        if self.uncompressed.is_none_or(|(index, _)| index != newest) {
+            self.uncompressed = Some((newest, core.fsm.snapshot_bytes()));
+            // All nodes have the same log. If they took their snapshots at the same entry, each
+            // commit would have to wait for a follower that is slowed by one.
+            let mut rng = Xoshiro256PlusPlus::seed_from_u64(core.raft.seed() ^ newest.0);
+            self.percent_early = rng.random_range(0..=MAX_PERCENT_EARLY);
         }
         let is_needed = newest < self.backup_since
             || (newest < self.needed_since && self.needed_since <= core.applied.index);
