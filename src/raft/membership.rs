@@ -191,11 +191,6 @@ impl Membership {
         self.members.contains_key(&node)
     }
 
-    /// The number of members, voters and learners.
-    pub(crate) fn count(&self) -> usize {
-        self.members.len()
-    }
-
     /// Whether there are no members. A node that hasn't joined a cluster has this configuration.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()

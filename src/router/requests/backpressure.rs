@@ -83,7 +83,8 @@ impl Sizes {
 /// The number of requests that the clients of one node may have in flight before their windows become
 /// narrow. The writes of all members meet at the leader, and together get half of its limit.
 fn share_of_requests(group: &Group) -> usize {
-    group.config().max_pending_requests / 2 / group.raft().membership().count().max(1)
+    let members = group.raft().membership().iter().count();
+    group.config().max_pending_requests / 2 / members.max(1)
 }
 
 /// A request that has begun and has no reply yet.

@@ -1,0 +1,55 @@
+//! The size of a command: its parts, its work and its memory.
+
+use super::{Command, Condition, FIXED_BYTES};
+
+impl Command {
+    /// The number of commands and tests in the command, itself included. An operation counts once
+    /// for each of its keys.
+    pub fn parts(&self) -> usize {
+        match self {
+            Self::When { tests, then } | Self::Chain { tests, then } => {
+                usize::from(!self.is_exchange()) + tests.len() + then.len()
+            }
+            Self::Operation(operation) => operation.keys().len().max(1),
+            Self::Call(call) => call.keys().len().max(1),
+            _ => 1,
+        }
+    }
+
+    /// Roughly how many keys the command looks up.
+    pub fn work(&self) -> usize {
+        match self {
+            // Scanning eight keys takes about as long as looking up one.
+            Self::Scan { count, .. } | Self::ScanKind { count, .. } => *count as usize / 8,
+            Self::Many(many) => many.count(),
+            _ => self.parts(),
+        }
+    }
+
+    /// Roughly how many bytes the command needs in memory.
+    #[inline]
+    pub fn size_bytes(&self) -> usize {
+        // This is asked several times for each request, so the most frequent ones come first.
+        match self {
+            Self::Get(key) | Self::Increment { key, .. } => FIXED_BYTES + key.name.len(),
+            Self::Set { key, value, condition: Condition::Always, .. } => {
+                FIXED_BYTES + key.name.len() + value.len()
+            }
+            Self::Call(call) => {
+                let key_bytes: usize = call.keys().iter().map(|(key, _)| key.name.len()).sum();
+                FIXED_BYTES * self.parts() + key_bytes + call.words().size_bytes()
+            }
+            _ => self.size_of_parts(),
+        }
+    }
+
+    fn size_of_parts(&self) -> usize {
+        let mut bytes = FIXED_BYTES * self.parts();
+        self.each_key(&mut |key| bytes += key.name.len());
+        self.each_value(&mut |value| bytes += value.len());
+        match self {
+            Self::Many(many) => bytes + many.list().len(),
+            _ => bytes,
+        }
+    }
+}
