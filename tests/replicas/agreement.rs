@@ -172,7 +172,7 @@ fn a_restarted_node_with_a_wrong_state_is_found_without_writes() {
     let mut cluster = with_journals_of(3, 400_000);
     cluster.expects_faults = true;
     let leader = cluster.leader().expect("a leader");
-    while cluster.nodes[&leader].files.count() == 0 {
+    while cluster.nodes.values().any(|node| node.files.count() == 0) {
         write_hundred_keys(&mut cluster, leader);
     }
     assert!(is_stored(&cluster.call(leader, 1, set("precious", "right"))));

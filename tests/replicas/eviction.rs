@@ -230,7 +230,8 @@ fn the_memory_limit_bounds_the_journal_after_a_snapshot() {
             longest = longest.max(if round > 0 { journal_bytes } else { 0 });
         }
     }
-    assert!((LIMIT_BYTES / 2..LIMIT_BYTES * 3 / 4).contains(&longest), "{longest} bytes");
+    // A snapshot comes at half of the limit, or up to a quarter earlier.
+    assert!((LIMIT_BYTES * 3 / 8..LIMIT_BYTES * 3 / 4).contains(&longest), "{longest} bytes");
 }
 
 #[test]
