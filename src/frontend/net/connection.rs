@@ -226,16 +226,19 @@ impl Connection {
     }
 
     fn wants_input(&self, cx: &Context) -> bool {
-        let is_at_worker = self.tls.as_ref().is_some_and(|tls| tls.is_at_worker());
-        let has_room = || self.can_decode(cx) || self.may_read_ahead(cx);
-        self.lingering.is_some() || (!self.is_input_over && !is_at_worker && has_room())
+        // A client that doesn't read its replies may be waiting to send the rest of its pipeline.
+        let is_stuck = || !self.ready.is_writable && self.has_unsent();
+        let has_room = || self.can_decode(cx) || (is_stuck() && self.may_read_ahead(cx));
+        self.lingering.is_some() || (self.can_receive() && has_room())
     }
 
-    /// Whether to read requests that have to wait, because the client doesn't read its replies.
+    fn can_receive(&self) -> bool {
+        !self.is_input_over && !self.tls.as_ref().is_some_and(|tls| tls.is_at_worker())
+    }
+
+    /// Whether there is room for requests that would have to wait.
     fn may_read_ahead(&self, cx: &Context) -> bool {
-        !self.ready.is_writable
-            && self.has_unsent()
-            && !self.pipeline.is_closing
+        !self.pipeline.is_closing
             && !cx.is_paused()
             && self.pipeline.waiting_bytes() < cx.common.limits.buffers_per_client_bytes()
             // The node is catching up to judge the requests that have arrived. Later ones must not
@@ -280,6 +283,32 @@ impl Connection {
     }
 
     fn read(&mut self, cx: &mut Context) -> io::Result<()> {
+        if self.receive(cx)? {
+            self.decode(cx);
+        }
+        // Only small replies wait for the second half of the round.
+        if self.pipeline.unsent_bytes() < BUFFER_BYTES { Ok(()) } else { self.write(cx) }
+    }
+
+    /// Reads the rest of a pipeline before the client can see that one of its requests has failed.
+    /// Otherwise each part of it would wait a whole timeout, or be executed behind the hole.
+    #[cold]
+    fn read_before_error(&mut self, cx: &mut Context) -> io::Result<()> {
+        // Many such clients together must not reach the limit at which connections are closed.
+        let has_memory = cx.buffered_bytes() < cx.common.limits.buffers_total_bytes / 2;
+        while has_memory && self.ready.is_readable && self.can_receive() && self.may_read_ahead(cx)
+        {
+            if !cx.has_budget() {
+                return Ok(());
+            }
+            self.receive(cx)?;
+        }
+        self.pipeline.failure.note_sent(self.pipeline.input.len());
+        Ok(())
+    }
+
+    /// Reads from the socket once. Returns whether there may be new requests to decode.
+    fn receive(&mut self, cx: &mut Context) -> io::Result<bool> {
         let input = &mut self.pipeline.input;
         if input.capacity() - input.len() < BUFFER_BYTES {
             // A buffer that grows may be copied, so it grows in large steps.
@@ -301,7 +330,7 @@ impl Connection {
         self.ready.is_readable = count.is_some_and(|count| count == room || self.ready.has_hung_up);
         let Some(count) = count else {
             self.found_silent_at = Some(cx.now);
-            return Ok(());
+            return Ok(false);
         };
         cx.spend(0, count);
         cx.common.info.received_bytes += count as u64;
@@ -326,10 +355,8 @@ impl Connection {
             (self.waits.output, self.waits.idle) = (None, None);
             // Until the protocol is known, the timeout counts from the first byte.
             self.waits.input.take_if(|_| self.pipeline.codec.is_some());
-            self.decode(cx);
         }
-        // Only small replies wait for the second half of the round.
-        if self.pipeline.unsent_bytes() < BUFFER_BYTES { Ok(()) } else { self.write(cx) }
+        Ok(count > 0 && self.lingering.is_none())
     }
 
     fn decode(&mut self, cx: &mut Context) {
@@ -342,7 +369,13 @@ impl Connection {
 
     /// Encodes and writes replies, as far as the socket and the budget allow.
     fn write(&mut self, cx: &mut Context) -> io::Result<()> {
-        if !self.has_unsent() || !cx.has_budget() {
+        if !self.has_unsent() {
+            return Ok(());
+        }
+        if self.pipeline.failure.is_unsent() {
+            self.read_before_error(cx)?;
+        }
+        if !cx.has_budget() {
             return Ok(());
         }
         self.pipeline.encode(cx);

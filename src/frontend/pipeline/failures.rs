@@ -2,7 +2,8 @@
 //!
 //! The router [cuts a pipeline off](crate::group::requests::cutoff) behind such a failure, but it knows
 //! only the requests that were decoded. The client has sent the others without having seen the error
-//! too. So the front end names each of them, and the router treats it as if it had arrived before.
+//! too. So the front end names each of them, and the router treats it as if it had arrived before. That
+//! includes those in the socket, which the connection reads before it sends the error.
 
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::{Input, Ticket};
@@ -10,25 +11,45 @@ use crate::request::Reply;
 
 /// The last failure of a connection.
 #[derive(Debug, Default)]
-pub(super) struct Failure {
+pub struct Failure {
     /// The number of the request that has failed.
     number: u64,
-    /// The bytes that were in the input then, and aren't decoded yet.
+    /// The bytes that were in the input when the error was sent, and aren't decoded yet.
     held_bytes: usize,
     /// The number after that of the last request which came from these bytes.
     end_of_held: u64,
+    /// Whether no reply was written since the failure, so that the client can't have seen it.
+    is_unsent: bool,
 }
 
 impl Failure {
-    /// Looks at the reply to a request, while the input has this many bytes.
+    /// Looks at the reply to a request.
     #[inline]
-    pub fn note_reply(&mut self, number: u64, reply: &Reply, input_bytes: usize) {
+    pub fn note_reply(&mut self, number: u64, reply: &Reply) {
         // The errors of the held requests extend nothing. Otherwise a client that keeps sending would
         // be refused for ever.
-        if Cutoff::is_caused_by(reply) && number >= self.end_of_held && self.held_bytes == 0 {
+        if Cutoff::is_caused_by(reply) && number >= self.end_of_held && !self.holds() {
             self.number = number;
-            self.held_bytes = input_bytes;
+            self.is_unsent = true;
         }
+    }
+
+    /// Whether all that the client has sent so far counts as held.
+    #[inline]
+    pub fn is_unsent(&self) -> bool {
+        self.is_unsent
+    }
+
+    /// Notes that the client may see the error from now on, while the input has this many bytes.
+    pub fn note_sent(&mut self, input_bytes: usize) {
+        self.is_unsent = false;
+        self.held_bytes = input_bytes;
+    }
+
+    /// Whether the next request was sent before the client could see the error.
+    #[inline]
+    fn holds(&self) -> bool {
+        self.is_unsent || self.held_bytes > 0
     }
 
     /// Notes that this many bytes have left the input.
@@ -40,7 +61,7 @@ impl Failure {
     /// The input that has to precede a request which was just decoded, if that was held.
     #[inline]
     pub fn input_before(&mut self, ticket: Ticket) -> Option<Input> {
-        if self.held_bytes == 0 {
+        if !self.holds() {
             return None;
         }
         self.end_of_held = ticket.number + 1;

@@ -58,7 +58,8 @@ pub struct Pipeline {
     pub(super) replies: ReplyQueue,
     pub(super) delayed: Option<Delayed>,
     pub(super) pauses: Vec<pauses::Pause>,
-    pub(super) failure: Failure,
+    /// The last failure for lack of time, and the requests that were held behind it.
+    pub failure: Failure,
     /// The number of the blocking command that the router has.
     pub(super) blocking: Option<u64>,
     /// The request whose verdict is pending, unless the codec keeps it.
@@ -274,7 +275,7 @@ impl Pipeline {
     /// Stores the reply to a request, without encoding it yet.
     pub fn set_reply(&mut self, ticket: Ticket, reply: SlotReply, common: &mut Common) {
         if let SlotReply::Reply(reply) = &reply {
-            self.failure.note_reply(ticket.number, reply, self.input.len());
+            self.failure.note_reply(ticket.number, reply);
         }
         let reply = self.end_blocking(ticket, reply, common);
         self.replies.set(ticket.number, reply);

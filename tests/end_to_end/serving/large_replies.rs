@@ -67,10 +67,11 @@ fn without_a_leader_the_reads_that_are_not_decoded_yet_fail_with_the_first() {
     let mut client = RespClient::to(&cluster.nodes[follower].address);
     client.ask(&["ECHO", "connected"]);
     [1, 2].into_iter().for_each(|step| cluster.nodes[(follower + step) % 3].kill9());
-    client.send("GET k\r\n".repeat(3000).as_bytes());
+    // Most of these stay in the socket until the first has failed.
+    client.send("GET k\r\n".repeat(30_000).as_bytes());
     assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
-    // With a timeout for each part of the pipeline, this would take a minute.
+    // With a timeout for each part of the pipeline, this would take more than half a minute.
     let start = std::time::Instant::now();
-    (1..3000).for_each(|_| assert!(client.receive().text().starts_with("-CLUSTERDOWN")));
+    (1..30_000).for_each(|_| assert!(client.receive().text().starts_with("-CLUSTERDOWN")));
     assert!(start.elapsed().as_secs() < 20, "{:?}", start.elapsed());
 }
