@@ -55,6 +55,17 @@ enum Lane {
     Shard(ShardId),
 }
 
+/// The later requests that a failure cuts off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    /// Those that may go to this shard.
+    Shard(ShardId),
+    /// Those that have a task. The read of a task has failed, and it is unknown in which shard.
+    Tasks,
+    /// All. The write of a task has failed, which may have concerned any shard.
+    All,
+}
+
 /// How far a request has got that was sent to a shard.
 #[derive(Debug)]
 enum Progress {
@@ -123,9 +134,8 @@ pub struct Connection {
     progress_at: Time,
     /// The number of the last request that has arrived.
     last_number: u64,
-    /// For each shard, the requests behind the last one that has failed there. The write of a task
-    /// has no single shard, and counts for all.
-    cutoffs: BTreeMap<Option<ShardId>, Cutoff>,
+    /// For each scope, the requests behind the last one that has failed there.
+    cutoffs: BTreeMap<Scope, Cutoff>,
 }
 
 impl Connection {
@@ -326,7 +336,9 @@ impl Connection {
                 if !Cutoff::is_caused_by(&reply) {
                     self.progress_at = net.now;
                 } else if is_one_entry(&pending.request) {
-                    self.cut_off(None, &pending, &reply);
+                    self.cut_off(Scope::All, &pending, &reply);
+                } else {
+                    self.cut_off(Scope::Tasks, &pending, &reply);
                 }
                 self.block.take_if(|block| block.ticket == pending.ticket);
                 return ledger.reply(net, &pending, reply);
@@ -374,8 +386,11 @@ impl Connection {
             Way::To(shard, target) => self.send(ledger, net, pending, shard, target),
             Way::Task(_) if follows_unrouted || !self.sent.is_empty() => Step::Waits(pending),
             Way::Task(begin) => {
-                // A task may write to any shard.
-                if let Some(error) = self.cutoffs.values().find_map(|it| it.refusal_of(&pending)) {
+                // A task may use any shard.
+                let (mut cutoffs, has_leader) = (self.cutoffs.values(), net.own.has_path);
+                if let Some(error) =
+                    cutoffs.find_map(|it| it.refusal_at_start(&pending, has_leader))
+                {
                     return Step::Fails(pending, error.clone());
                 }
                 let task = begin(TaskContext {
@@ -414,7 +429,8 @@ impl Connection {
     ) -> Step {
         // The requests for another shard fail at once below, as soon as that is known to be down.
         let has_leader = shard != net.own.id || net.own.has_path;
-        let mut cutoffs = [Some(shard), None].into_iter().filter_map(|it| self.cutoffs.get(&it));
+        let mut cutoffs =
+            [Scope::Shard(shard), Scope::All].into_iter().filter_map(|it| self.cutoffs.get(&it));
         if let Some(error) = cutoffs.find_map(|it| it.refusal_at_start(&pending, has_leader)) {
             return Step::Fails(pending, error.clone());
         }
@@ -425,7 +441,7 @@ impl Connection {
             if may_wait && net.now < pending.deadline {
                 return Step::Delayed(pending, unreachable());
             }
-            self.cut_off(Some(shard), &pending, &unreachable());
+            self.cut_off(Scope::Shard(shard), &pending, &unreachable());
             return Step::Fails(pending, unreachable());
         }
         let lane = match target {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Connection, Progress, Sent};
+use super::{Connection, Progress, Scope, Sent};
 use crate::group::Ticket;
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::PendingRequest;
@@ -61,7 +61,7 @@ impl Connection {
             net.scripts.clear();
         }
         if Cutoff::is_caused_by(&reply) {
-            self.cut_off(Some(shard), pending, &reply);
+            self.cut_off(Scope::Shard(shard), pending, &reply);
         } else {
             self.progress_at = net.now;
         }
@@ -90,7 +90,7 @@ impl Connection {
             }
             if overtaken.contains(&target) || pending.deadline <= net.now {
                 // The later ones are in the queue again by now. They must not leave a hole.
-                self.cut_off(Some(shard), &pending, &refusal);
+                self.cut_off(Scope::Shard(shard), &pending, &refusal);
                 ledger.reply(net, &pending, refusal);
             } else {
                 pending.not_before = net.now + RETRY_AFTER;
@@ -104,17 +104,12 @@ impl Connection {
         self.cutoffs.values_mut().for_each(|cutoff| cutoff.extend(failed, ticket.number));
     }
 
-    /// Notes that a request for a shard ends with this reply. If that is a failure, the writes behind
-    /// it won't be sent there.
-    pub(super) fn cut_off(
-        &mut self,
-        shard: Option<ShardId>,
-        pending: &PendingRequest,
-        reply: &Reply,
-    ) {
+    /// Notes that a request ends with this reply. If that is a failure, the later writes in this scope
+    /// won't be sent.
+    pub(super) fn cut_off(&mut self, scope: Scope, pending: &PendingRequest, reply: &Reply) {
         if let Some(cutoff) = Cutoff::after(reply, pending.ticket.number, self.last_number) {
-            let earlier = self.cutoffs.remove(&shard);
-            self.cutoffs.insert(shard, cutoff.joined(earlier));
+            let earlier = self.cutoffs.remove(&scope);
+            self.cutoffs.insert(scope, cutoff.joined(earlier));
         }
     }
 }

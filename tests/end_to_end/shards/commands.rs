@@ -256,12 +256,17 @@ fn the_undecoded_reads_of_a_shard_without_a_leader_fail_with_the_first() {
     let follower = (shards.leader(0) + 1) % 3;
     let mut client = RespClient::to(&shards.all.nodes[follower].address);
     client.ask(&["ECHO", "connected"]);
+    let mut across_shards = RespClient::to(&shards.all.nodes[follower].address);
+    across_shards.ask(&["ECHO", "connected"]);
     [1, 2].into_iter().for_each(|step| shards.all.nodes[(follower + step) % 3].kill9());
-    client.send("GET b\r\n".repeat(3000).as_bytes());
+    across_shards.send("MGET a b\r\n".repeat(20).as_bytes());
+    // Most of these stay in the socket until the first has failed.
+    client.send("GET b\r\n".repeat(30_000).as_bytes());
     assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
-    // With a timeout for each part of the pipeline, this would take a minute.
+    // With a timeout for each part of the pipeline, this would take more than half a minute.
     let start = std::time::Instant::now();
-    (1..3000).for_each(|_| assert!(client.receive().text().starts_with("-CLUSTERDOWN")));
+    (1..30_000).for_each(|_| assert!(client.receive().text().starts_with("-CLUSTERDOWN")));
+    (0..20).for_each(|_| assert!(across_shards.receive().text().starts_with("-CLUSTERDOWN")));
     assert!(start.elapsed().as_secs() < 20, "{:?}", start.elapsed());
 }
 
