@@ -19,6 +19,7 @@ mod tests;
 mod tree;
 
 pub use chunks::{CHUNK_BYTES, chunk_name, joined, joined_len, joined_part, overwrite};
+#[cfg(feature = "server")]
 pub(crate) use leaf::CACHE_LINE_BYTES;
 pub use row::{DEADLINES, MEMBERS, Name, Row, put_varint, take_varint};
 pub use rows::{FLAT_BYTES, Iter, Rows, Totals};
