@@ -72,6 +72,8 @@ fn without_a_leader_the_reads_that_are_not_decoded_yet_fail_with_the_first() {
     assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
     // With a timeout for each part of the pipeline, this would take more than half a minute.
     let start = std::time::Instant::now();
-    (1..30_000).for_each(|_| assert!(client.receive().text().starts_with("-CLUSTERDOWN")));
-    assert!(start.elapsed().as_secs() < 20, "{:?}", start.elapsed());
+    for number in 1..30_000 {
+        assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
+        assert!(start.elapsed().as_secs() < 20, "only {number} have failed");
+    }
 }

@@ -265,9 +265,12 @@ fn the_undecoded_reads_of_a_shard_without_a_leader_fail_with_the_first() {
     assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
     // With a timeout for each part of the pipeline, this would take more than half a minute.
     let start = std::time::Instant::now();
-    (1..30_000).for_each(|_| assert!(client.receive().text().starts_with("-CLUSTERDOWN")));
-    (0..20).for_each(|_| assert!(across_shards.receive().text().starts_with("-CLUSTERDOWN")));
-    assert!(start.elapsed().as_secs() < 20, "{:?}", start.elapsed());
+    for (mut client, count) in [(client, 29_999), (across_shards, 20)] {
+        for number in 0..count {
+            assert!(client.receive().text().starts_with("-CLUSTERDOWN"));
+            assert!(start.elapsed().as_secs() < 20, "only {number} of {count} have failed");
+        }
+    }
 }
 
 #[test]
