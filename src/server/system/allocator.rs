@@ -1,5 +1,5 @@
 //! The allocator of `cached`: mimalloc for small blocks, and that of the system for all others.
-//! The smallest blocks are [reused at once](super::recent_blocks), and a thread frees the largest.
+//! The smallest blocks are reused at once (see `recent_blocks`), and a thread frees the largest.
 //!
 //! A script makes hundreds of small blocks, for which mimalloc is much faster. Most of the data set
 //! lies in larger ones, whose return to the system `os` controls.
