@@ -281,10 +281,13 @@ impl World {
             // A snapshot in tiny chunks on a lossy network may be outdated each time it arrives.
             self.rest_all(true);
             // Each lost chunk costs a second, so the wait goes on while the new node's disk fills.
-            let mut copied = self.bytes_of_shortest_log();
+            let (mut copied, mut setbacks) = (self.bytes_of_shortest_log(), 0);
             while !self.run_until(self.now + TIMEOUT_US, Self::is_formed) {
                 let before = std::mem::replace(&mut copied, self.bytes_of_shortest_log());
-                assert!(copied > before, "the cluster doesn't form:\n{}", self.states());
+                // Three losses in a row can end a transfer, which then begins at its first byte.
+                setbacks += usize::from(copied < before);
+                let may_wait = copied != before && setbacks <= 2;
+                assert!(may_wait, "the cluster doesn't form:\n{}", self.states());
             }
             self.rest_all(false);
         }
