@@ -23,10 +23,22 @@ pub struct Totals {
 }
 
 impl Totals {
-    pub(in crate::fsm) fn add(&mut self, item: Item, hash: u64) {
-        self.keys += 1;
-        self.memory_bytes += item.memory_bytes();
-        self.hash = self.hash.wrapping_add(hash);
+    /// The totals of a single item with this hash.
+    #[inline]
+    pub(in crate::fsm) fn of(item: Item, hash: u64) -> Self {
+        Self { keys: 1, memory_bytes: item.memory_bytes(), hash }
+    }
+
+    pub(in crate::fsm) fn add(&mut self, other: Self) {
+        self.keys += other.keys;
+        self.memory_bytes += other.memory_bytes;
+        self.hash = self.hash.wrapping_add(other.hash);
+    }
+
+    fn subtract(&mut self, other: Self) {
+        self.keys -= other.keys;
+        self.memory_bytes -= other.memory_bytes;
+        self.hash = self.hash.wrapping_sub(other.hash);
     }
 
     /// Adds a database. The hidden one counts only for the hash.
@@ -41,10 +53,9 @@ impl Totals {
 
 /// What an item adds to the totals and to the indexes of its database.
 struct Share {
-    memory_bytes: u64,
-    hash: u64,
-    end_ms: u64,
-    member_deadline_ms: u64,
+    totals: Totals,
+    expiry: Option<ExpiryEntry>,
+    member_expiry: Option<ExpiryEntry>,
 }
 
 /// A database.
@@ -82,43 +93,38 @@ impl Database {
     /// Reads the share of an item, in one pass over its record.
     fn share_of(&self, db: u8, key_hash: KeyHash, found: ItemPosition) -> Share {
         let item = self.slots.get(found);
+        let entry_at =
+            |deadline_ms| (deadline_ms != NEVER).then_some(ExpiryEntry { deadline_ms, key_hash });
         Share {
-            memory_bytes: item.memory_bytes(),
-            hash: self.slots.hasher.state_hash(db, key_hash, item),
-            end_ms: item.end_ms(),
-            member_deadline_ms: item.member_deadline_ms(),
+            totals: Totals::of(item, self.slots.hasher.state_hash(db, key_hash, item)),
+            expiry: entry_at(item.end_ms()),
+            member_expiry: entry_at(item.member_deadline_ms()),
         }
     }
 
     /// Adds an item to the totals and to the index of deadlines.
     pub(super) fn register(&mut self, db: u8, key_hash: KeyHash, found: ItemPosition) {
         let share = self.share_of(db, key_hash, found);
-        self.totals.keys += 1;
-        self.totals.memory_bytes += share.memory_bytes;
-        self.totals.hash = self.totals.hash.wrapping_add(share.hash);
-        if share.end_ms != NEVER {
-            self.expiry.insert(ExpiryEntry { deadline_ms: share.end_ms, key_hash });
+        self.totals.add(share.totals);
+        if let Some(entry) = share.expiry {
+            self.expiry.insert(entry);
         }
-        if share.member_deadline_ms != NEVER {
-            let deadline_ms = share.member_deadline_ms;
-            self.member_expiry.insert(ExpiryEntry { deadline_ms, key_hash });
+        if let Some(entry) = share.member_expiry {
+            self.member_expiry.insert(entry);
         }
-        *self.slots.memory_bytes_mut(found) += share.memory_bytes;
+        *self.slots.memory_bytes_mut(found) += share.totals.memory_bytes;
     }
 
     /// Removes an item from the totals and the index, before it changes or is deleted.
     pub(super) fn unregister(&mut self, db: u8, key_hash: KeyHash, found: ItemPosition) {
         let share = self.share_of(db, key_hash, found);
-        self.totals.keys -= 1;
-        self.totals.memory_bytes -= share.memory_bytes;
-        self.totals.hash = self.totals.hash.wrapping_sub(share.hash);
-        if share.end_ms != NEVER {
-            self.expiry.remove(ExpiryEntry { deadline_ms: share.end_ms, key_hash });
+        self.totals.subtract(share.totals);
+        if let Some(entry) = share.expiry {
+            self.expiry.remove(entry);
         }
-        if share.member_deadline_ms != NEVER {
-            let deadline_ms = share.member_deadline_ms;
-            self.member_expiry.remove(ExpiryEntry { deadline_ms, key_hash });
+        if let Some(entry) = share.member_expiry {
+            self.member_expiry.remove(entry);
         }
-        *self.slots.memory_bytes_mut(found) -= share.memory_bytes;
+        *self.slots.memory_bytes_mut(found) -= share.totals.memory_bytes;
     }
 }

@@ -163,7 +163,7 @@ impl Check {
             new_item.write(&mut record);
             let mut item = Item::small(&record);
             let hash = hasher.state_hash(db, hasher.key_hash(new_item.name), item);
-            self.found[usize::from(db)].add(item, hash);
+            self.found[usize::from(db)].add(Totals::of(item, hash));
             item.tree = new_item.tree;
             see(db, item);
             Ok(())
