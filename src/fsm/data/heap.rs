@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use super::item::{Item, LARGE_BYTES, NewItem, mark_removed, set_deadline};
 use crate::collection::{Garbage, Rows};
-use holes::Holes;
+use holes::{Hole, Holes};
 
 /// The maximum size of a block. `cached` makes the allocator get blocks of this size directly from
 /// the system and return them at once. With smaller blocks, that would also happen for replies of
@@ -119,8 +119,8 @@ pub struct Heap {
     open_block: usize,
     /// The serial number of that block.
     last_serial: u64,
-    /// Some of the holes, each with the serial number that its block had.
-    holes: Holes<(Location, u64)>,
+    /// Some of the holes, which new items can take.
+    holes: Holes,
     large: Vec<Option<Arc<[u8]>>>,
     /// The rows of those large items that are trees. It ends with the last that ever was one.
     trees: Vec<Option<Rows>>,
@@ -191,10 +191,10 @@ impl Heap {
 
     /// Reserves a hole for a record of its length, if one is known.
     fn take_hole(&mut self, length: usize) -> Option<Location> {
-        let is_usable = |&(at, serial): &(Location, u64)| {
+        let is_usable = |&Hole { at, serial }: &Hole| {
             self.blocks.get(at.block_and_offset().0).is_some_and(|block| block.serial == serial)
         };
-        let (at, _) = self.holes.take(length, is_usable)?;
+        let at = self.holes.take(length, is_usable)?.at;
         debug_assert!(self.get(at).is_removed() && self.get(at).record_bytes() == length);
         self.blocks[at.block_and_offset().0].holes_bytes -= length;
         self.holes_bytes -= length;
@@ -295,7 +295,7 @@ impl Heap {
             *block = Block::default();
             self.compacting = self.compacting.filter(|&(other, _)| other != number);
         } else if block.serial != 0 {
-            self.holes.add(length, (at, block.serial));
+            self.holes.add(length, Hole { at, serial: block.serial });
         }
     }
 
