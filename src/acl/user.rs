@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::mutants::{self, Mutant};
-use crate::request::glob::Pattern;
+use crate::request::glob::{Pattern, first_special};
 use crate::request::security::{KeyAccess, PasswordHash, Rule, Target};
 use crate::request::{Declaration, ErrorKind, Reply};
 
@@ -284,5 +284,5 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
 
 /// The prefix of a pattern whose only special character is a star at its end.
 fn plain_prefix(pattern: &[u8]) -> Option<&[u8]> {
-    pattern.strip_suffix(b"*").filter(|text| !text.iter().any(|byte| b"*?[\\".contains(byte)))
+    pattern.strip_suffix(b"*").filter(|text| first_special(text).is_none())
 }

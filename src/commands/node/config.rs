@@ -19,7 +19,8 @@ use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::tracking::Note;
 use crate::request::{
     Command, DATABASES, ElectionTimeout, EvictionPolicy, Request, SMALLEST_MEMORY_BYTES,
-    SettingsChange, glob::Pattern,
+    SettingsChange,
+    glob::{Pattern, first_special},
 };
 use crate::types::hidden::notifications::{set_all_shards, set_classes};
 use crate::types::{Route, commands};
@@ -113,7 +114,7 @@ fn check_limits(call: &Invocation<'_>) -> Result<(), CommandError> {
 fn config_get(call: &mut Invocation<'_>) -> PlanResult {
     check_limits(call)?;
     let patterns: Vec<Vec<u8>> = (2..call.len()).map(|i| call[i].to_ascii_lowercase()).collect();
-    let has_wildcard = |pattern: &&Vec<u8>| pattern.iter().any(|byte| b"*?[\\".contains(byte));
+    let has_wildcard = |pattern: &&Vec<u8>| first_special(pattern).is_some();
     let mut globs = Vec::from_iter(patterns.iter().filter(has_wildcard).map(|it| Pattern::new(it)));
     let position_of = |name: &str| patterns.iter().position(|pattern| pattern == name.as_bytes());
     let is_wanted = |name: &str| {

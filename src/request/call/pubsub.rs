@@ -2,6 +2,7 @@
 
 use crate::request::{Batch, Call, Command, Request};
 use crate::types::Flags;
+use crate::types::base::glob::first_special;
 #[cfg(feature = "server")]
 pub(crate) use crate::types::hidden::subscriptions::runs;
 use crate::types::hidden::subscriptions::{self, changes_in, is_change};
@@ -48,7 +49,7 @@ pub(crate) fn may_get_notifications((kind, name): &Topic) -> bool {
     let plain_bytes = match kind {
         TopicKind::Shard => return false,
         TopicKind::Channel => None,
-        TopicKind::Pattern => name.iter().position(|byte| b"*?[\\".contains(byte)),
+        TopicKind::Pattern => first_special(name),
     };
     NOTIFICATION_PREFIXES.iter().map(|prefix| prefix.as_bytes()).any(|prefix| {
         name.starts_with(prefix) || plain_bytes.is_some_and(|end| prefix.starts_with(&name[..end]))

@@ -15,6 +15,11 @@
 const MANY_STEPS: usize = 1 << 10;
 const STEPS_PER_BYTE: usize = 3;
 
+/// The position of the first byte of a pattern that doesn't just stand for itself.
+pub(crate) fn first_special(pattern: &[u8]) -> Option<usize> {
+    pattern.iter().position(|byte| b"*?[\\".contains(byte))
+}
+
 /// A pattern that can be matched against many names.
 pub struct Pattern<'a> {
     text: &'a [u8],
