@@ -8,9 +8,15 @@ use super::*;
 
 type Model = BTreeMap<(u8, u64, Vec<u8>), Vec<u8>>;
 
+fn rows_of(model: &Model) -> impl DoubleEndedIterator<Item = Row<'_>> + Clone {
+    model.iter().map(|((section, number, bytes), value)| {
+        let name = Name::new(*section, *number, bytes);
+        Row { name, value }
+    })
+}
+
 fn assert_same(rows: &Rows, model: &Model, seed: u64) {
-    let expected =
-        model.iter().map(|(it, value)| Row { name: Name::new(it.0, it.1, &it.2), value });
+    let expected = rows_of(model);
     assert!(rows.iter().eq(expected.clone()), "seed {seed}");
     assert!(rows.iter().rev().eq(expected.clone().rev()), "seed {seed}");
     let mut rng = SmallRng::seed_from_u64(seed);
@@ -113,15 +119,13 @@ fn a_tree_that_is_built_at_once_equals_a_map_and_can_be_written() {
             let key = (0, rng.random_range(0..50), rng.random::<u64>().to_le_bytes().to_vec());
             model.insert(key, vec![7; rng.random_range(lengths.clone())]);
         }
-        let sorted =
-            model.iter().map(|(it, value)| Row { name: Name::new(it.0, it.1, &it.2), value });
-        let mut rows = Rows::tree_of(&Vec::from_iter(sorted));
+        let mut rows = Rows::tree_of(&Vec::from_iter(rows_of(&model)));
         assert!(rows.flat().is_none(), "seed {seed}");
         assert_same(&rows, &model, seed);
 
         for _ in 0..count / 2 {
-            let (last, _) = model.pop_last().unwrap();
-            assert!(rows.remove(Name::new(last.0, last.1, &last.2)), "seed {seed}");
+            let ((section, number, bytes), _) = model.pop_last().unwrap();
+            assert!(rows.remove(Name::new(section, number, &bytes)), "seed {seed}");
             let number = rng.random_range(0..50);
             let is_new = model.insert((0, number, Vec::new()), vec![1]).is_none();
             assert_eq!(rows.put(Name::new(0, number, &[]), &[1]), is_new, "seed {seed}");
