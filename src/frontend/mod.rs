@@ -71,7 +71,10 @@ use siphasher::sip128::SipHasher13;
 pub use host::Host;
 pub use limits::ClientLimits;
 pub use net::listener::ACCEPT_RETRY_DELAY;
-pub use net::sockets::{LISTENERS, NumberedSocket, Readiness, Socket, Sockets, TcpSockets, Wake};
+pub use net::sockets::{
+    FIRST_PEER_TOKEN, LISTENERS, NumberedSocket, Readiness, Socket, Sockets, TcpSockets, Wake,
+};
+pub(crate) use net::sockets::{receive, unless_blocked};
 pub use node_state::Shared;
 pub use reports::metrics::{DiskSpace, Durations};
 pub use worker::{Job, Worker};
@@ -155,6 +158,15 @@ impl<S: Sockets> Frontend<S> {
     /// The sockets of this front end.
     pub fn sockets(&self) -> &S {
         &self.sockets
+    }
+
+    pub(crate) fn sockets_mut(&mut self) -> &mut S {
+        &mut self.sockets
+    }
+
+    /// Whether a poll has found clients that no round has served or accepted yet.
+    pub(crate) fn has_ready_clients(&self) -> bool {
+        !self.ready.is_empty() || self.accept_at.is_some()
     }
 
     fn common(&self) -> MutexGuard<'_, Common> {

@@ -7,11 +7,11 @@
 //!
 //! One thread runs the event loop. It owns the replica. On a small machine it also runs the
 //! [`frontend`](crate::frontend), which serves the clients, so a request needs no switch between
-//! threads. With `--io-threads`, several front ends have a thread each. The links to other nodes
-//! are tokio tasks on the thread of the event loop. Three more threads do work that would block
-//! it: one writes and fsyncs the journal, one reads and writes snapshot files, and one frees the
-//! disk space of deleted files (all in [`disk`]). Further threads accept clients, write the log,
-//! hash passwords, do the cryptography of handshakes, and free large blocks of memory.
+//! threads. With `--io-threads`, several front ends have a thread each. The links to other nodes stay
+//! on the thread of the event loop. Three more threads do work that would block it: one writes and
+//! fsyncs the journal, one reads and writes snapshot files, and one frees the disk space of deleted
+//! files (all in [`disk`]). Further threads accept clients, watch tokio's timers, write the log, hash
+//! passwords, do the cryptography of handshakes, and free large blocks of memory.
 //!
 //! # Folders
 //!
@@ -52,6 +52,7 @@ pub use config::{Flags, ServerConfig};
 pub use error::StartError;
 
 use event_loop::EventLoop;
+use event_loop::tasks::Runtime;
 use front_ends::ports::ClientPorts;
 
 /// Runs a node until it is asked to stop. The process has to end afterwards, because the state is
@@ -78,18 +79,18 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
         log::warn!("{warning}");
     }
     system::recent_blocks::renew();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = Runtime::start()?;
     let local = LocalSet::new();
-    let result = runtime.block_on(local.run_until(async {
-        let event_loop = EventLoop::start(&settings, started, asks_for_rebuild, clients, nodes)?;
-        let result = event_loop.run().await;
-        log::info!("{}: stopped", settings.name);
-        result
-    }));
+    let _context = (runtime.handle.enter(), local.enter());
+    let result = EventLoop::start(&settings, started, asks_for_rebuild, clients, nodes).and_then(
+        |event_loop| {
+            let result = event_loop.run(&local);
+            log::info!("{}: stopped", settings.name);
+            result
+        },
+    );
     // Freeing the keys one by one would take 100 ms per million. The end of the process frees them
     // at once.
     std::mem::forget(local);
-    // This doesn't wait for a lookup of a host name that is still running.
-    runtime.shutdown_background();
     result
 }

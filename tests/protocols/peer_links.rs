@@ -26,6 +26,7 @@ use raftcache::server::config::PeerLimits;
 use raftcache::server::disk::journal::{Journal, Unjoined};
 use raftcache::server::peers::auth::access::Access;
 use raftcache::server::peers::auth::handshake::Stream;
+use raftcache::server::peers::sockets::Sockets;
 use raftcache::server::peers::{Peers, incoming};
 use raftcache::server::queues::inbox::Inbox;
 use raftcache::wal::{Identity, StdDisk};
@@ -93,7 +94,10 @@ impl Node {
         let verdict = Rc::new(Cell::new(RunVerdict::Admitted));
         let shared = Rc::clone(&verdict);
         peers.run_verdict = Box::new(move |_, _| shared.get());
+        let poll = mio::Poll::new().unwrap();
+        peers.sockets = Sockets::new(poll.registry().try_clone().unwrap());
         let peers = Rc::new(peers);
+        spawn_local(serve_sockets(poll, Rc::clone(&peers)));
         let accepting = spawn_local(incoming::accept(listener, Rc::clone(&peers)));
         Self {
             id,
@@ -176,6 +180,20 @@ impl Node {
         self.accepting.abort();
         self.peers.close(TIMEOUT).await;
         sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Polls the sockets of a node as its event loop would.
+async fn serve_sockets(mut poll: mio::Poll, peers: Rc<Peers>) {
+    let mut events = mio::Events::with_capacity(256);
+    loop {
+        poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
+        peers.sockets.serve(events.iter().map(|event| (event.token().0, event.into())));
+        if peers.sockets.have_work() || !events.is_empty() {
+            tokio::task::yield_now().await;
+        } else {
+            sleep(Duration::from_millis(1)).await;
+        }
     }
 }
 

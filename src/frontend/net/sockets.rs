@@ -9,6 +9,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use mio::event::Event;
+use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use socket2::SockRef;
 
@@ -19,6 +21,9 @@ const WORKERS: Token = Token(usize::MAX);
 
 /// The number under which all listeners are reported. Connections are numbered from 1.
 pub const LISTENERS: u64 = 0;
+
+/// The sockets of other nodes share the poll of the ordering thread. Their tokens begin here.
+pub const FIRST_PEER_TOKEN: usize = usize::MAX / 2;
 
 /// Ends the wait of a front end for its sockets, from any thread.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;
@@ -34,6 +39,17 @@ pub struct Readiness {
     pub has_hung_up: bool,
     /// The connection is broken, for example by a reset.
     pub has_failed: bool,
+}
+
+impl From<&Event> for Readiness {
+    fn from(event: &Event) -> Self {
+        Self {
+            is_readable: event.is_readable(),
+            is_writable: event.is_writable(),
+            has_hung_up: event.is_read_closed(),
+            has_failed: event.is_error(),
+        }
+    }
 }
 
 /// The number of a connection, and its socket.
@@ -89,6 +105,14 @@ pub fn unless_blocked<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// Does what [`Socket::receive`] describes, for a TCP socket.
+pub fn receive(stream: &TcpStream, input: &mut BytesMut, most: usize) -> io::Result<usize> {
+    let count = SockRef::from(stream).recv(&mut input.spare_capacity_mut()[..most])?;
+    // SAFETY: `recv` has initialised the first `count` bytes of the spare capacity.
+    unsafe { input.set_len(input.len() + count) };
+    Ok(count)
+}
+
 /// TCP sockets in an event queue of the system, such as epoll.
 pub struct TcpSockets {
     poll: Poll,
@@ -97,6 +121,10 @@ pub struct TcpSockets {
     waker: Arc<Waker>,
     /// Connections whose jobs are done. Each poll empties this queue.
     finished: (mpsc::Sender<u64>, mpsc::Receiver<u64>),
+    /// The tokens of other nodes' sockets that polls have found ready, until they are taken.
+    peer_events: Vec<(usize, Readiness)>,
+    /// Whether a poll was woken since this was last reset.
+    pub(crate) was_woken: bool,
 }
 
 impl TcpSockets {
@@ -114,10 +142,19 @@ impl TcpSockets {
         Ok(all)
     }
 
-    fn new() -> io::Result<Self> {
+    /// Creates a poll without a listener.
+    pub(crate) fn new() -> io::Result<Self> {
         let (poll, events) = (Poll::new()?, Events::with_capacity(64));
         let (waker, finished) = (Arc::new(Waker::new(poll.registry(), WORKERS)?), mpsc::channel());
-        Ok(Self { poll, events, listener: None, waker, finished })
+        Ok(Self {
+            poll,
+            events,
+            listener: None,
+            waker,
+            finished,
+            peer_events: Vec::new(),
+            was_woken: false,
+        })
     }
 
     /// Returns a function by which another thread makes [`Sockets::poll`] report a number.
@@ -127,9 +164,14 @@ impl TcpSockets {
         move |id| drop((finished.send(id), waker.wake()))
     }
 
-    /// Returns a descriptor that becomes readable when [`Sockets::poll`] has something to report.
-    pub fn descriptor(&self) -> io::Result<Registry> {
+    /// Returns the registry of the poll, for sockets with tokens from [`FIRST_PEER_TOKEN`] on.
+    pub fn registry(&self) -> io::Result<Registry> {
         self.poll.registry().try_clone()
+    }
+
+    /// Takes the events that polls have found for those sockets.
+    pub fn take_peer_events(&mut self) -> impl Iterator<Item = (usize, Readiness)> {
+        self.peer_events.drain(..)
     }
 }
 
@@ -146,16 +188,14 @@ impl Sockets for TcpSockets {
             }
             for event in &self.events {
                 if event.token() == WORKERS {
+                    self.was_woken = true;
                     self.finished.1.try_iter().for_each(|id| report(id, Readiness::default()));
                     continue;
                 }
-                let readiness = Readiness {
-                    is_readable: event.is_readable(),
-                    is_writable: event.is_writable(),
-                    has_hung_up: event.is_read_closed(),
-                    has_failed: event.is_error(),
-                };
-                report(event.token().0 as u64, readiness);
+                match event.token().0 {
+                    token @ FIRST_PEER_TOKEN.. => self.peer_events.push((token, event.into())),
+                    id => report(id as u64, event.into()),
+                }
             }
             if self.events.iter().count() < self.events.capacity() {
                 return Ok(());
@@ -196,10 +236,8 @@ impl Socket for Accepted {
     }
 
     fn receive(&mut self, input: &mut BytesMut, most: usize) -> io::Result<usize> {
-        let count = SockRef::from(&*self.stream()).recv(&mut input.spare_capacity_mut()[..most])?;
+        let count = receive(self.stream(), input, most)?;
         self.has_left = count == 0;
-        // SAFETY: `recv` has initialised the first `count` bytes of the spare capacity.
-        unsafe { input.set_len(input.len() + count) };
         Ok(count)
     }
 

@@ -4,26 +4,29 @@
 //! [`queues`](super::queues). It must not block while the node serves.
 //!
 //! ```text
-//!  front end ----------requests-------------+
-//!  other nodes --------messages--> inbox -->+--> turn --> replies, messages to other nodes
-//!  disk threads -------reports------------->+        \--> jobs for the disk threads
-//!  timer ---------------------------------->+
+//!  clients ------------requests-----> front end -+
+//!  other nodes --------messages-----> inbox ---->+--> turn --> replies, messages to other nodes
+//!  disk threads -------reports------------------>+        \--> jobs for the disk threads
+//!  tasks --------------other inputs-> inbox ---->+
 //! ```
+//!
+//! One poll waits for all of these, and for the time at which the next turn is due. It has the
+//! sockets of clients and of other nodes. Other threads end it with the bell.
 //!
 //! The event loop works in *turns*. A turn takes all inputs that have arrived, reads the clock
 //! once, passes the inputs to the replica, and carries out the [`Effects`] that the replica
 //! returns: it queues jobs for the disk threads, sends messages to other nodes, and hands replies
 //! to the front end.
 //!
-//! Before a turn, the front end reads all sockets that are ready. So all requests that had arrived
-//! by then share one append to the log and one write to the disk.
+//! Before a turn, all sockets that are ready are read. So all requests that had arrived by then share
+//! one append to the log and one write to the disk. And no timeout ends while the awaited message
+//! lies in a socket, even if the process was paused.
 //!
 //! # The way of a request
 //!
 //! With one front end:
 //!
-//! 1. Tokio watches one descriptor for all sockets of clients. When it becomes readable, the event
-//!    loop lets the front end run.
+//! 1. The poll reports the client's socket, and the event loop lets the front end run a round.
 //! 2. `frontend/net/connection.rs` reads from the socket. In `frontend/pipeline/pipeline.rs`, the codec of the
 //!    client's protocol decodes a [`Request`](crate::request::Request).
 //! 3. If this node leads, its lease is valid, and no earlier request of the client is pending, it
@@ -38,19 +41,19 @@
 
 mod backup_notes;
 mod cluster_changes;
+pub(super) mod tasks;
 pub mod turn_timer;
 
 use std::cell::RefCell;
-use std::future::ready;
+use std::io;
 use std::net::TcpListener as StdListener;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio::task::{spawn_local, yield_now};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::task::{LocalSet, spawn_local};
+use tokio::time::Instant;
 
 use super::config::PeerLimits;
 use super::config::Settings;
@@ -68,7 +71,9 @@ use super::lifecycle::{change_cluster, invitation, rebuild, start};
 use super::offline::password_reset;
 use super::peers::auth::access::Access;
 use super::peers::auth::key_rotation;
+use super::peers::sockets::Sockets;
 use super::peers::{Peers, checks, client_lists, incoming, tunnels};
+use super::queues::bell::Bell;
 use super::queues::disk_reports::Reports;
 use super::queues::inbox::Inbox;
 use super::queues::own_requests::OwnRequests;
@@ -78,6 +83,7 @@ use crate::group::{Effects, Input};
 use crate::raft::Index;
 use crate::router::Router;
 use crate::storage::JournalJob;
+use tasks::Tasks;
 use turn_timer::TurnTimer;
 
 #[doc(hidden)]
@@ -90,17 +96,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a stopping node waits until the other nodes have received its last messages.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// If the last turn began this long ago, the sockets are read again before a timeout is judged.
+/// If the last poll was this long ago, the sockets are read again before a timeout is checked.
 const CATCH_UP_AFTER: Duration = Duration::from_millis(10);
-
-/// Makes sure that the alarm rings by `at`. It may ring earlier, which costs one turn. Setting it
-/// costs two system calls, and most turns only move their deadline to a later time. So the alarm is
-/// not moved to a later time before it has rung.
-fn set_alarm(alarm: &mut Pin<Box<Sleep>>, at: Instant) {
-    if alarm.is_elapsed() || at < alarm.deadline() {
-        alarm.as_mut().reset(at);
-    }
-}
 
 pub(super) struct EventLoop {
     settings: Settings,
@@ -114,6 +111,7 @@ pub(super) struct EventLoop {
     evidence_file: Arc<EvidenceFile>,
     reports: Reports,
     front_ends: FrontEnds,
+    bell: Bell,
     /// The count of connections, and the metrics.
     shared: Arc<Shared>,
     /// The inputs of clients. It is empty between two turns.
@@ -143,9 +141,10 @@ impl EventLoop {
         clients: ClientPorts,
         nodes: Vec<StdListener>,
     ) -> Result<Self, StartError> {
-        let reports = Reports::default();
         let frontends = clients.open(settings)?;
         let shared = Arc::clone(frontends[0].shared());
+        let (mut front_ends, bell) = FrontEnds::start(frontends)?;
+        let reports = Reports::new(bell.clone());
         let sync_duration = shared.durations.sync.clone();
         let journal = Rc::new(Journal::new(started.unjoined, reports.clone(), sync_duration));
         if let Some(wal) = started.journal {
@@ -169,6 +168,7 @@ impl EventLoop {
                 Some(shared_router.borrow().group().raft().membership().get(node)?.name.clone())
             },
         );
+        peers.sockets = Sockets::new(front_ends.sockets().registry()?);
         let judge = Rc::clone(&router);
         peers.run_verdict =
             Box::new(move |node, run| judge.borrow().group().run_verdict(node, run));
@@ -248,7 +248,8 @@ impl EventLoop {
             journal,
             evidence_file,
             reports,
-            front_ends: FrontEnds::start(frontends)?,
+            front_ends,
+            bell,
             shared,
             inputs: Vec::new(),
             outputs: Vec::new(),
@@ -262,10 +263,16 @@ impl EventLoop {
         })
     }
 
-    pub(super) async fn run(mut self) -> Result<(), StartError> {
-        // This is a task of its own, so that not every turn has to check for signals.
-        let mut stop = spawn_local(os::stop_signal());
-        let mut alarm = Box::pin(sleep(STOP_TIMEOUT));
+    /// Takes turns until the node has stopped. `tasks` has the tasks that [`Self::start`] has spawned.
+    pub(super) fn run(mut self, tasks: &LocalSet) -> Result<(), StartError> {
+        let tasks = Tasks::new(tasks, self.bell.clone());
+        let inbox = Rc::clone(&self.inbox);
+        let signal = Rc::new(RefCell::new(None));
+        let received = Rc::clone(&signal);
+        spawn_local(async move {
+            received.replace(Some(os::stop_signal().await));
+            inbox.request_turn();
+        });
         self.turn_timer.begin();
         loop {
             let effects = self.turn()?;
@@ -275,61 +282,69 @@ impl EventLoop {
                 break;
             }
             let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(os::now().time));
-            let turn_at = Instant::now() + wait.min(STOP_TIMEOUT);
             if wait.is_zero() {
                 os::sort_freed_memory();
             }
-            let is_busy = wait.is_zero() || self.front_ends.needs_turn();
-            if is_busy || self.inbox.needs_turn() || self.reports.needs_turn() {
-                // The next turn follows at once, so this lets tokio look at the sockets and run the
-                // links first. Otherwise that happens while the event loop waits.
-                yield_now().await;
-            }
-            self.end_turn();
-            let catch_up_at = self.turn_timer.begun() + CATCH_UP_AFTER;
-            let mut due_at;
-            loop {
-                due_at = self.front_ends.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
-                set_alarm(&mut alarm, due_at);
-                tokio::select! {
-                    biased;
-                    // The signal comes first, so that it is noticed however much work there is.
-                    result = &mut stop, if self.stop_by.is_none() => {
-                        result.expect("the task is never cancelled")?;
-                        log::info!("{}: stopping", self.settings.name);
-                        self.stop();
-                    }
-                    result = self.front_ends.ready() => {
-                        result?;
-                        self.turn_timer.begin();
-                        self.front_ends.poll(&mut self.router.borrow_mut())?;
-                        if self.front_ends.needs_turn() || self.turn_timer.begun() >= turn_at {
-                            break;
-                        }
-                        self.end_turn();
-                        continue;
-                    }
-                    () = ready(()), if is_busy => {}
-                    () = self.inbox.turn_requested() => {}
-                    () = self.reports.turn_requested() => {}
-                    () = &mut alarm => {}
-                }
-                self.turn_timer.begin();
-                break;
-            }
-            if Instant::now() >= due_at.max(catch_up_at) {
-                // This task runs before the links do, and after SIGCONT the alarm rings before any
-                // socket is reported. The first yield polls the sockets, the second runs the links.
-                yield_now().await;
-                yield_now().await;
-                self.front_ends.poll(&mut self.router.borrow_mut())?;
+            self.wait_for_turn(Instant::now() + wait.min(STOP_TIMEOUT), &tasks)?;
+            if self.stop_by.is_none()
+                && let Some(result) = signal.borrow_mut().as_mut()
+            {
+                // The result stays, as the sign that the operator wants the process to exit.
+                std::mem::replace(result, Ok(()))?;
+                log::info!("{}: stopping", self.settings.name);
+                self.stop();
             }
         }
-        self.peers.close(CLOSE_TIMEOUT).await;
+        self.close_links(&tasks)?;
         self.journal.close();
         self.evidence_file.save(self.router.borrow().group().evidence().clone());
-        if self.founding.starts_over.get() && !stop.is_finished() {
+        if self.founding.starts_over.get() && signal.borrow().is_none() {
             return Err(self.start_over());
+        }
+        Ok(())
+    }
+
+    /// Serves the sockets and the tasks until an input needs a turn, or until `turn_at`.
+    fn wait_for_turn(&mut self, turn_at: Instant, tasks: &Tasks) -> io::Result<()> {
+        let mut has_caught_up = false;
+        loop {
+            let due_at = self.front_ends.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
+            let has_work = self.needs_turn() || self.front_ends.have_news();
+            let timeout = if has_work { Duration::ZERO } else { due_at - Instant::now() };
+            self.end_turn();
+            self.poll(timeout, tasks)?;
+            self.front_ends.serve(&mut self.router.borrow_mut())?;
+            let now = Instant::now();
+            // If the process was paused since the poll, the turn would see a timeout although the
+            // awaited message has arrived. One more poll is enough, and busy clients get no more.
+            if now >= due_at.max(self.turn_timer.begun() + CATCH_UP_AFTER) && !has_caught_up {
+                has_caught_up = true;
+            } else if self.needs_turn() || now >= due_at || has_caught_up {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits up to `timeout`, then runs the tasks and reads the sockets of other nodes.
+    fn poll(&mut self, timeout: Duration, tasks: &Tasks) -> io::Result<()> {
+        let timeout = if self.peers.sockets.have_work() { Duration::ZERO } else { timeout };
+        self.bell.wait(timeout, |timeout| self.front_ends.wait(timeout, &self.router.borrow()))?;
+        self.turn_timer.begin();
+        tasks.run();
+        self.peers.sockets.serve(self.front_ends.sockets().take_peer_events());
+        Ok(())
+    }
+
+    fn needs_turn(&self) -> bool {
+        self.inbox.needs_turn() || self.reports.needs_turn() || self.front_ends.needs_turn()
+    }
+
+    /// Lets the other nodes receive the last messages, and closes the connections to them.
+    fn close_links(&mut self, tasks: &Tasks) -> io::Result<()> {
+        let peers = Rc::clone(&self.peers);
+        let closing = spawn_local(async move { peers.close(CLOSE_TIMEOUT).await });
+        while !closing.is_finished() {
+            self.poll(CLOSE_TIMEOUT, tasks)?;
         }
         Ok(())
     }

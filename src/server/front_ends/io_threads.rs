@@ -17,8 +17,6 @@ use std::{io, mem, thread};
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-use tokio::task::yield_now;
 
 use super::replica_view::View;
 use crate::frontend::{Frontend, Output, Shared, Sockets, Wake};
@@ -26,6 +24,7 @@ use crate::group::requests::pending::reads_of;
 use crate::group::{Input, READ_REPLY_BYTES_PER_TURN, ReadPermit, Ticket};
 use crate::request::{Expected, Reply, expected};
 use crate::router::Router;
+use crate::server::queues::bell::Bell;
 use crate::server::system::{os, recent_blocks};
 
 /// An I/O thread runs a round at least this often, so that its rate of requests is current.
@@ -55,14 +54,14 @@ struct Exchange {
     has_begun: OnceLock<()>,
     /// Whether an I/O thread has left inputs or a failure since the ordering thread last looked.
     has_news: AtomicBool,
-    news: Notify,
+    bell: Bell,
     failure: Mutex<Option<io::Error>>,
 }
 
 impl Exchange {
     fn announce(&self) {
         if !self.has_news.swap(true, Ordering::SeqCst) {
-            self.news.notify_one();
+            self.bell.ring();
         }
     }
 }
@@ -105,9 +104,10 @@ pub struct IoThreads {
 }
 
 impl IoThreads {
-    /// Starts a thread for each front end.
-    pub fn start(frontends: Vec<Frontend>) -> io::Result<Self> {
-        let (shared, exchange) = (Arc::clone(frontends[0].shared()), Arc::<Exchange>::default());
+    /// Starts a thread for each front end. They ring the bell when they have inputs.
+    pub fn start(frontends: Vec<Frontend>, bell: Bell) -> io::Result<Self> {
+        let shared = Arc::clone(frontends[0].shared());
+        let exchange = Arc::new(Exchange { bell, ..Exchange::default() });
         let mut handles = Vec::new();
         for (number, frontend) in (1..).zip(frontends) {
             let handle = Handle { mailbox: Arc::default(), wake: frontend.sockets().wake() };
@@ -121,15 +121,9 @@ impl IoThreads {
         Ok(Self { shared, handles, exchange, waiting, waiting_connections, view_due_at })
     }
 
-    /// Waits until an I/O thread has inputs. Other tasks run first, so that clients can't starve
-    /// the links.
-    pub async fn ready(&self) {
-        if self.exchange.has_news.load(Ordering::SeqCst) {
-            yield_now().await;
-        }
-        while !self.exchange.has_news.load(Ordering::SeqCst) {
-            self.exchange.news.notified().await;
-        }
+    /// Whether an I/O thread has left inputs that aren't taken yet.
+    pub fn has_news(&self) -> bool {
+        self.exchange.has_news.load(Ordering::SeqCst)
     }
 
     /// Takes the inputs of all threads, and serves the reads that need no turn. This does nothing
@@ -346,7 +340,7 @@ mod tests {
         let mut client = TcpStream::connect(listeners[0].local_addr().unwrap()).unwrap();
         let sockets = TcpSockets::start(listeners, 2, || ()).unwrap();
         let all = Frontend::for_each(sockets, &ClientLimits::default(), 1);
-        let threads = IoThreads::start(all).unwrap();
+        let threads = IoThreads::start(all, Bell::default()).unwrap();
         client.write_all(b"*2\r\n$4\r\nECHO\r\n$1\r\na\r\n").unwrap();
         client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         assert!(client.read(&mut [0]).is_err());

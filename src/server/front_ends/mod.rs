@@ -7,81 +7,98 @@ mod io_threads;
 pub mod ports;
 mod replica_view;
 
-use std::future::poll_fn;
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
-
-use crate::frontend::{Frontend, Output};
+use super::queues::bell::Bell;
+use crate::frontend::{Frontend, Output, Sockets, TcpSockets};
 use crate::group::Input;
 use crate::router::Router;
 use io_threads::IoThreads;
 
-/// The front ends of a node.
+/// The front ends of a node, with the poll in which the event loop waits.
 pub(super) enum FrontEnds {
-    /// The only one, with the descriptor that becomes readable when one of its sockets is ready.
-    Local(Box<Frontend>, AsyncFd<mio::Registry>),
-    Threads(IoThreads),
+    /// The only front end. The event loop waits in its poll.
+    Local(Box<Frontend>),
+    /// Front ends on I/O threads, and a poll without clients for the event loop.
+    Threads(IoThreads, TcpSockets),
 }
 
 impl FrontEnds {
-    /// Starts threads for the front ends, unless there is only one.
-    #[expect(unsafe_code, reason = "tokio has to be promised that a descriptor stays open")]
-    pub fn start(frontends: Vec<Frontend>) -> io::Result<Self> {
-        let [only] = match <[_; 1]>::try_from(frontends) {
-            Ok(only) => only,
-            Err(several) => return IoThreads::start(several).map(Self::Threads),
-        };
-        let descriptor = only.sockets().descriptor()?;
-        // SAFETY: the value owns its descriptor, which stays open and the same until it is dropped.
-        let watched = unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) };
-        Ok(Self::Local(Box::new(only), watched?))
+    /// Starts threads for the front ends, unless there is only one. Returns them with the bell that
+    /// ends a [wait](Self::wait).
+    pub fn start(frontends: Vec<Frontend>) -> io::Result<(Self, Bell)> {
+        match <[_; 1]>::try_from(frontends) {
+            Ok([only]) => {
+                let bell = Bell::new(only.sockets().wake());
+                Ok((Self::Local(Box::new(only)), bell))
+            }
+            Err(several) => {
+                let sockets = TcpSockets::new()?;
+                let bell = Bell::new(sockets.wake());
+                Ok((Self::Threads(IoThreads::start(several, bell.clone())?, sockets), bell))
+            }
+        }
     }
 
-    /// Waits until [`FrontEnds::poll`] has something to do. Clients can't starve anything else,
-    /// because this ends again only after the task has waited or yielded.
-    pub async fn ready(&self) -> io::Result<()> {
+    /// The poll in which the event loop waits.
+    pub fn sockets(&mut self) -> &mut TcpSockets {
         match self {
-            Self::Local(_, events) => poll_fn(|cx| events.poll_read_ready(cx)).await?.clear_ready(),
-            Self::Threads(threads) => threads.ready().await,
+            Self::Local(frontend) => frontend.sockets_mut(),
+            Self::Threads(_, sockets) => sockets,
         }
-        Ok(())
+    }
+
+    /// Waits up to `timeout` until a socket is ready or the bell rings.
+    pub fn wait(&mut self, timeout: Duration, router: &Router) -> io::Result<()> {
+        match self {
+            Self::Local(frontend) => frontend.wait(timeout, router),
+            Self::Threads(_, sockets) => sockets.poll(timeout, |_, _| ()),
+        }
+    }
+
+    /// Whether [`Self::serve`] has work that no poll will report again.
+    pub fn have_news(&self) -> bool {
+        matches!(self, Self::Threads(threads, _) if threads.has_news())
     }
 
     /// Takes what clients have sent, and serves the reads that need no turn.
-    pub fn poll(&mut self, router: &mut Router) -> io::Result<()> {
+    pub fn serve(&mut self, router: &mut Router) -> io::Result<()> {
         match self {
-            Self::Local(frontend, _) => frontend.poll(router),
-            Self::Threads(threads) => threads.poll(router),
+            Self::Local(frontend) if frontend.has_ready_clients() => {
+                self.deliver(std::iter::empty(), router);
+                Ok(())
+            }
+            Self::Local(_) => Ok(()),
+            Self::Threads(threads, _) => threads.poll(router),
         }
     }
 
     /// Whether inputs or connections wait for a turn.
     pub fn needs_turn(&self) -> bool {
         match self {
-            Self::Local(frontend, _) => frontend.needs_turn(),
-            Self::Threads(threads) => threads.needs_turn(),
+            // A front end that was woken needs a round, and each turn ends with one.
+            Self::Local(frontend) => frontend.sockets().was_woken || frontend.needs_turn(),
+            Self::Threads(threads, _) => threads.needs_turn(),
         }
     }
 
     /// The time at which a turn is needed even if nothing happens.
     pub fn wake_at(&self) -> Option<Instant> {
         match self {
-            Self::Local(frontend, _) => frontend.wake_at(),
-            Self::Threads(threads) => Some(threads.view_due_at),
+            Self::Local(frontend) => frontend.wake_at(),
+            Self::Threads(threads, _) => Some(threads.view_due_at),
         }
     }
 
     /// Moves the inputs for a turn into an empty list.
     pub fn take_inputs(&mut self, inputs: &mut Vec<Input>, router: &mut Router) -> io::Result<()> {
         match self {
-            Self::Local(frontend, _) => {
+            Self::Local(frontend) => {
                 frontend.take_inputs(inputs);
                 frontend.renew_budget();
             }
-            Self::Threads(threads) => {
+            Self::Threads(threads, _) => {
                 threads.poll(router)?;
                 threads.take_inputs(inputs);
             }
@@ -92,8 +109,11 @@ impl FrontEnds {
     /// Hands over the outputs of a turn.
     pub fn deliver(&mut self, outputs: impl Iterator<Item = Output>, router: &mut Router) {
         match self {
-            Self::Local(frontend, _) => frontend.deliver(outputs, router),
-            Self::Threads(threads) => threads.deliver(outputs, router),
+            Self::Local(frontend) => {
+                frontend.sockets_mut().was_woken = false;
+                frontend.deliver(outputs, router);
+            }
+            Self::Threads(threads, _) => threads.deliver(outputs, router),
         }
     }
 }

@@ -8,30 +8,29 @@
 //! strangers could keep the members out. The bytes of incomplete frames are limited for all
 //! connections together, because many connections with one large frame each could fill the memory.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::{BufMut, BytesMut};
-use tokio::io::AsyncReadExt;
+use bytes::BytesMut;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::task::yield_now;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
 use super::auth::accept;
-use super::auth::handshake::{Conversation, Stream};
+use super::auth::handshake::Conversation;
 use super::dial::configure_socket;
 use super::frame_queue::PIECE_BYTES;
+use super::sockets::{Progress, Received, Socket};
 use super::{Peers, tunnels};
 use crate::format::{Feature, Program};
-use crate::group::{Input, PeerMessage};
+use crate::group::{Input, KeyRing, PeerMessage};
 use crate::protocol::peer::{
-    Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, Intent, PeerError, Proof, Refusal, Side,
-    Step, Welcome,
+    Binding, Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, Intent, PeerError, Proof, Refusal,
+    Side, Step, Welcome,
 };
 use crate::raft::NodeId;
 use crate::server::system::listen;
@@ -39,11 +38,25 @@ use crate::server::system::listen;
 /// Minimum space in the buffer for each read from the socket.
 const READ_BYTES: usize = 64 << 10;
 
-/// A connection that has delivered this many bytes waits for the next turn.
+/// A connection that has received this many bytes waits for the next turn.
 const TURN_BYTES: usize = 256 << 10;
 
 /// The buffer of a large frame reserves at most this many times the bytes that have arrived.
 const MAX_GROWTH: usize = 128;
+
+/// The request to close a connection. From the moment it is sent, no further message passes.
+#[derive(Default)]
+pub struct CloseRequest {
+    is_sent: Cell<bool>,
+    sent: Notify,
+}
+
+impl CloseRequest {
+    pub(super) fn send(&self) {
+        self.is_sent.set(true);
+        self.sent.notify_one();
+    }
+}
 
 /// Connections in one stage of their handshake, the oldest first.
 #[derive(Default)]
@@ -137,26 +150,42 @@ async fn exchange(
             return Ok::<_, LinkError>(None);
         };
         let link = welcome(&mut talk, &hello, source, peers, places).await?;
-        Ok(link.map(|link| (talk, hello, RefCell::new(proofs), link)))
+        Ok(link.map(|link| (talk, hello, proofs, link)))
     };
     let accepted = stage.run(limit, source, handshake).await??;
     let Some((talk, hello, proofs, (endpoints, _permit))) = accepted else { return Ok(()) };
-    let (access, binding, has_tls) = (&peers.access, talk.binding(), talk.has_tls());
-    let is_valid = || {
-        let ring = access.ring();
-        let is_proved = binding.is_some_and(|it| it.verify(Side::Dialer, &ring, &proofs.borrow()));
-        (is_proved || !ring.is_demanded) && (has_tls || !access.requires_tls())
-    };
-    let mut changes = access.changes();
-    let outdated = async { while is_valid() && changes.changed().await.is_ok() {} };
-    let mut frames = LinkReader::new(talk, endpoints, peers);
+    let credentials = Rc::new(Credentials {
+        binding: talk.binding(),
+        has_tls: talk.has_tls(),
+        proofs: RefCell::new(proofs),
+    });
+    let mut input = BytesMut::with_capacity(READ_BYTES);
+    input.extend_from_slice(&talk.input);
+    let socket = Socket::new(talk.stream, &mut input)?;
     let close_requested = peers.register_incoming(&hello, source);
+    let mut reader = LinkReader {
+        from: hello.sender.node,
+        input,
+        decoder: FrameDecoder::new(endpoints, peers.limits.frame_bytes),
+        peers: Rc::clone(peers),
+        credentials: Rc::clone(&credentials),
+        changes: peers.access.changes(),
+        close_requested: Rc::clone(&close_requested),
+        bytes_this_turn: 0,
+        partial_frame_bytes: 0,
+    };
+    // The keys may have changed during the handshake.
+    reader.changes.mark_changed();
+    let mut changes = peers.access.changes();
+    let outdated =
+        async { while credentials.are_valid(peers) && changes.changed().await.is_ok() {} };
+    let receive = async { peers.sockets.add(socket, move |it| reader.receive(it))?.ended().await };
+    // The reader checks the first two itself. This closes a connection on which nothing arrives.
     let ended = tokio::select! {
-        // The check comes first, so that no frame passes after a change.
         biased;
         () = outdated => Err(LinkError::Outdated),
-        () = close_requested.notified() => Ok(()),
-        ended = receive(&mut frames, hello.sender.node, &proofs, peers) => ended,
+        () = close_requested.sent.notified() => Ok(()),
+        ended = receive => ended,
     };
     peers.unregister_incoming(&hello, &close_requested);
     if let Err(LinkError::Outdated) = ended {
@@ -201,30 +230,6 @@ async fn welcome(
 fn is_own_process(hello: &Hello, peers: &Peers) -> bool {
     let own = peers.own();
     hello.sender.node == own.node && hello.sender.run == own.run
-}
-
-async fn receive(
-    frames: &mut LinkReader,
-    from: NodeId,
-    proofs: &RefCell<Vec<Proof>>,
-    peers: &Peers,
-) -> Result<(), LinkError> {
-    while let Some(message) = frames.next().await? {
-        match message {
-            PeerMessage::KeyProofs(new) => {
-                proofs.replace(new.iter().copied().take(2).collect());
-                continue;
-            }
-            message => peers.inbox.submit(Input::Peer { from, message }),
-        }
-        // The inbox has no limit, so this waits until the next turn has emptied it.
-        if frames.bytes_this_turn >= TURN_BYTES {
-            frames.bytes_this_turn = 0;
-            peers.inbox.request_turn();
-            peers.inbox.next_turn().await;
-        }
-    }
-    Ok(())
 }
 
 /// Why this node closes a connection.
@@ -274,57 +279,96 @@ fn explain(hello: &Hello, refusal: Refusal, peers: &Peers) -> String {
     }
 }
 
+/// The facts by which a connection has shown that it belongs to a member.
+struct Credentials {
+    binding: Option<Binding>,
+    has_tls: bool,
+    proofs: RefCell<Vec<Proof>>,
+}
+
+impl Credentials {
+    /// Whether they satisfy the keys and the TLS that the cluster requires now.
+    fn are_valid(&self, peers: &Peers) -> bool {
+        let (ring, proofs) = (peers.access.ring(), self.proofs.borrow());
+        let is_proved = self.binding.is_some_and(|it| it.verify(Side::Dialer, &ring, &proofs));
+        (is_proved || !ring.is_demanded) && (self.has_tls || !peers.access.requires_tls())
+    }
+}
+
 /// Reads the messages of a connection.
 struct LinkReader {
-    stream: Stream,
+    from: NodeId,
     input: BytesMut,
     decoder: FrameDecoder,
     peers: Rc<Peers>,
-    /// Bytes of messages that were decoded since the connection last waited for a turn.
+    credentials: Rc<Credentials>,
+    /// Shows whether the credentials have to be checked again.
+    changes: watch::Receiver<KeyRing>,
+    close_requested: Rc<CloseRequest>,
+    /// Bytes that were received since the connection last waited for a turn.
     bytes_this_turn: usize,
     /// This connection's share of the bytes of all incomplete frames.
     partial_frame_bytes: usize,
 }
 
 impl LinkReader {
-    fn new(talk: Conversation, endpoints: Endpoints, peers: &Rc<Peers>) -> Self {
-        let mut input = BytesMut::with_capacity(READ_BYTES);
-        input.extend_from_slice(&talk.input);
-        let decoder = FrameDecoder::new(endpoints, peers.limits.frame_bytes);
-        let (stream, peers) = (talk.stream, Rc::clone(peers));
-        Self { stream, input, decoder, peers, bytes_this_turn: 0, partial_frame_bytes: 0 }
-    }
-
-    /// Returns the next message, or `None` if the connection has ended between two frames.
-    async fn next(&mut self) -> Result<Option<PeerMessage>, LinkError> {
-        let mut read_bytes = 0;
-        loop {
-            let before = self.input.len();
-            let message = self.decoder.decode(&mut self.input)?;
-            self.bytes_this_turn += before - self.input.len();
-            self.count(self.input.len())?;
-            if message.is_some() {
-                return Ok(message);
-            }
-            let length = self.input.first_chunk().map_or(0, |&it| u32::from_le_bytes(it)) as usize;
-            if length >= 2 * PIECE_BYTES && read_bytes >= PIECE_BYTES {
-                // A buffer that grows may be copied, so a large frame gets its room in one step.
-                let rest = FRAME_HEAD_BYTES + length - before;
-                if rest <= MAX_GROWTH * before {
-                    self.input.reserve(rest + READ_BYTES);
-                }
-                // The sender may keep the socket full, and the event loop has to run meanwhile.
-                read_bytes = 0;
-                yield_now().await;
-            }
-            // The declared size alone reserves nothing.
-            self.input.reserve(if before >= FRAME_HEAD_BYTES { READ_BYTES } else { 1 });
-            match self.stream.read_buf(&mut (&mut self.input).limit(PIECE_BYTES)).await? {
-                0 if before == 0 => return Ok(None),
-                0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-                count => read_bytes += count,
+    /// Passes the messages that have arrived to the inbox.
+    fn receive(&mut self, socket: &mut Socket) -> Result<Progress, LinkError> {
+        if self.changes.has_changed().unwrap_or(false) {
+            self.changes.mark_unchanged();
+            if !self.credentials.are_valid(&self.peers) {
+                return Err(LinkError::Outdated);
             }
         }
+        if self.close_requested.is_sent.get() {
+            return Ok(Progress::Ended);
+        }
+        loop {
+            self.decode()?;
+            // The inbox has no limit, so the next turn has to empty it first.
+            if self.bytes_this_turn >= TURN_BYTES {
+                self.bytes_this_turn = 0;
+                self.peers.inbox.request_turn();
+                return Ok(Progress::Pauses);
+            }
+            if !socket.is_readable() {
+                return Ok(Progress::Waits);
+            }
+            self.make_room();
+            match socket.read(&mut self.input, PIECE_BYTES)? {
+                Received::Bytes(count) => self.bytes_this_turn += count,
+                Received::Nothing => return Ok(Progress::Waits),
+                Received::End if self.input.is_empty() => return Ok(Progress::Ended),
+                Received::End => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+            }
+        }
+    }
+
+    /// Takes all complete frames off the input.
+    fn decode(&mut self) -> Result<(), LinkError> {
+        while let Some(message) = self.decoder.decode(&mut self.input)? {
+            match message {
+                PeerMessage::KeyProofs(new) => {
+                    self.credentials.proofs.replace(new.iter().copied().take(2).collect());
+                }
+                message => self.peers.inbox.submit(Input::Peer { from: self.from, message }),
+            }
+        }
+        self.count(self.input.len())
+    }
+
+    /// Reserves memory for the next read. The declared size of a frame alone reserves nothing.
+    fn make_room(&mut self) {
+        let arrived = self.input.len();
+        let length = self.input.first_chunk().map_or(0, |&it| u32::from_le_bytes(it)) as usize;
+        if length >= 2 * PIECE_BYTES && arrived >= PIECE_BYTES {
+            // A buffer that grows may be copied, so a large frame gets its room in one step.
+            let rest = FRAME_HEAD_BYTES + length - arrived;
+            if rest <= MAX_GROWTH * arrived {
+                self.input.reserve(rest + READ_BYTES);
+            }
+        }
+        self.input.reserve(if arrived >= FRAME_HEAD_BYTES { READ_BYTES } else { 1 });
     }
 
     /// Updates the share of this connection, which now holds `now` bytes of an incomplete frame.

@@ -1,7 +1,7 @@
 //! The other nodes: their addresses, and the links to them.
 //!
-//! This folder owns the sockets between nodes. It hands what arrives to the inbox of the event
-//! loop, and leaves handshakes to [`auth`].
+//! This folder owns the sockets between nodes. It leaves handshakes to [`auth`]. After that, the event
+//! loop reads the [`sockets`] itself, and what arrives goes to its inbox.
 //!
 //! ```text
 //!   messages of a turn --> urgent link  --connects to--> their listener
@@ -31,6 +31,7 @@ pub(crate) mod hooks;
 pub mod incoming;
 pub(crate) mod names;
 pub mod outgoing;
+pub mod sockets;
 pub(crate) mod tunnels;
 
 use std::cell::{Cell, RefCell};
@@ -39,7 +40,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::config::PeerLimits;
@@ -54,7 +55,9 @@ use auth::access::Access;
 use auth::handshake::Conversation;
 use dial::{DialError, dial, dial_member};
 use hooks::{Lifecycle, OnlyLinks};
+use incoming::CloseRequest;
 use outgoing::Link;
+use sockets::Sockets;
 
 /// The same warning is repeated only after this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -94,6 +97,8 @@ pub struct Peers {
     pub(crate) lifecycle: Box<dyn Lifecycle>,
     /// Returns the replica's verdict on a run of a node.
     pub run_verdict: Box<dyn Fn(NodeId, Run) -> RunVerdict>,
+    /// The sockets from which the event loop reads. They need its poll before a node connects.
+    pub sockets: Sockets,
     tunnels: tunnels::Tunnels,
     /// Describes this node to the others.
     own: RefCell<Peer>,
@@ -107,7 +112,7 @@ pub struct Peers {
     /// Addresses where a probe has found members that have another address in the log.
     probed_addresses: RefCell<BTreeMap<NodeId, String>>,
     links: RefCell<BTreeMap<(NodeId, LinkClass), Rc<Link>>>,
-    incoming: RefCell<BTreeMap<(NodeId, LinkClass), Rc<Notify>>>,
+    incoming: RefCell<BTreeMap<(NodeId, LinkClass), Rc<CloseRequest>>>,
     /// Bytes of frames that haven't arrived completely, on all connections.
     pub partial_frame_bytes: Cell<usize>,
     probe_permits: Semaphore,
@@ -135,6 +140,7 @@ impl Peers {
             inbox,
             lifecycle: Box::new(OnlyLinks),
             run_verdict: Box::new(|_, _| RunVerdict::Admitted),
+            sockets: Sockets::default(),
             tunnels: tunnels::Tunnels::default(),
             own: RefCell::new(own),
             own_peer_address,
@@ -273,7 +279,7 @@ impl Peers {
     pub fn close_run(&self, node: NodeId, run: Run) {
         if self.announced.borrow().get(&node).is_some_and(|known| known.run == run) {
             let incoming = self.incoming.borrow();
-            incoming.iter().filter(|(key, _)| key.0 == node).for_each(|(_, it)| it.notify_one());
+            incoming.iter().filter(|(key, _)| key.0 == node).for_each(|(_, it)| it.send());
         }
         self.links.borrow().values().filter(|it| it.to == node).for_each(|it| it.leave_run(run));
     }
@@ -396,9 +402,9 @@ impl Peers {
 
     /// Registers a connection of another node. It replaces an older one of the same class, because
     /// the machine at its other end may be gone without having closed it. The connection has to
-    /// close when the returned value is notified.
-    pub fn register_incoming(&self, hello: &Hello, source: IpAddr) -> Rc<Notify> {
-        let close_requested = Rc::new(Notify::new());
+    /// close when the returned request is sent.
+    pub fn register_incoming(&self, hello: &Hello, source: IpAddr) -> Rc<CloseRequest> {
+        let close_requested = Rc::<CloseRequest>::default();
         let from = hello.sender.node;
         let (program, run) = (hello.sender.program.clone(), hello.sender.run);
         let earlier = self.announced.borrow().get(&from).map(|known| known.run);
@@ -408,7 +414,7 @@ impl Peers {
         let has_changed = announced.get(&from).is_some_and(|known| known.program != program);
         for (&(node, class), old) in self.incoming.borrow().iter() {
             if node == from && (has_changed || class == hello.class) {
-                old.notify_one();
+                old.send();
             }
         }
         self.incoming.borrow_mut().insert((from, hello.class), Rc::clone(&close_requested));
@@ -431,7 +437,7 @@ impl Peers {
     }
 
     /// Removes a connection that was closed.
-    pub fn unregister_incoming(&self, hello: &Hello, close_requested: &Rc<Notify>) {
+    pub fn unregister_incoming(&self, hello: &Hello, close_requested: &Rc<CloseRequest>) {
         let from = hello.sender.node;
         let mut incoming = self.incoming.borrow_mut();
         // A newer connection may have replaced this one.
@@ -464,7 +470,7 @@ impl Peers {
     pub async fn close(&self, patience: Duration) {
         let links = self.links.take();
         links.values().for_each(|link| link.close());
-        self.incoming.borrow().values().for_each(|close_requested| close_requested.notify_one());
+        self.incoming.borrow().values().for_each(|close_requested| close_requested.send());
         let written = async {
             for link in links.values() {
                 link.wait_flushed().await;

@@ -18,25 +18,19 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
-use bytes::{Buf, BytesMut};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tokio_rustls::TlsStream;
 
 use super::Peers;
-use super::auth::handshake::{Conversation, Stream};
+use super::auth::handshake::Conversation;
 use super::frame_queue::FrameQueue;
+use super::sockets::Encryption;
 use crate::group::{Input, PeerMessage, Run};
 use crate::protocol::peer::{Endpoints, LargeFrame, LinkClass, Side, encode_frame};
 use crate::raft::NodeId;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
-use crate::tls::Session;
-
-/// Bytes of frames that are encrypted at a time.
-const ENCRYPTED_BYTES: usize = 64 << 10;
 
 /// The link to one node for one class of frames.
 pub struct Link {
@@ -62,9 +56,8 @@ struct State {
     address: String,
     run: Run,
     output: FrameQueue,
-    tls: Option<Session>,
-    /// Encrypted bytes that aren't written yet. In `output`, they count as written.
-    encrypted: BytesMut,
+    /// In `output`, the bytes that it has taken count as written.
+    encryption: Encryption,
     /// When the socket last accepted bytes, or when the oldest waiting ones were queued.
     stalled_since: Instant,
     /// Number of frames that were dropped since the queue was last empty.
@@ -84,8 +77,7 @@ impl State {
             address: String::new(),
             run: Run::default(),
             output: FrameQueue::default(),
-            tls: None,
-            encrypted: BytesMut::new(),
+            encryption: Encryption::default(),
             stalled_since: Instant::now(),
             dropped: 0,
             closing,
@@ -95,25 +87,18 @@ impl State {
     }
 
     fn queued_bytes(&self) -> usize {
-        self.output.size_bytes() + self.encrypted.len()
+        self.output.size_bytes() + self.encryption.unsent_bytes()
     }
 
     /// Writes some of the queued bytes. Returns false if the queue needs a pause instead.
     fn write_to(&mut self, stream: &TcpStream) -> io::Result<bool> {
-        if self.encrypted.is_empty() {
-            let waiting = self.output.front();
-            let count = match &mut self.tls {
-                _ if waiting.is_empty() => return Ok(false),
-                None => stream.try_write(waiting)?,
-                Some(tls) => {
-                    let count = waiting.len().min(ENCRYPTED_BYTES);
-                    tls.encrypt(&waiting[..count], &mut self.encrypted).map(|()| count)?
-                }
-            };
-            self.output.advance(count);
-        } else {
-            self.encrypted.advance(stream.try_write(&self.encrypted)?);
+        let has_unsent = self.encryption.unsent_bytes() > 0;
+        let waiting = if has_unsent { &[] } else { self.output.front() };
+        if waiting.is_empty() && !has_unsent {
+            return Ok(false);
         }
+        let count = self.encryption.send(waiting, |bytes| stream.try_write(bytes))?;
+        self.output.advance(count);
         Ok(true)
     }
 }
@@ -290,12 +275,12 @@ impl Link {
     }
 
     /// Uses a connection until it breaks, and returns the reason.
-    async fn use_connection(&self, talk: Conversation, address: String, run: Run) -> String {
+    async fn use_connection(&self, mut talk: Conversation, address: String, run: Run) -> String {
         let (access, binding, has_tls) = (&self.peers.access, talk.binding(), talk.has_tls());
         let (mut changes, mut keys) = (access.changes(), Vec::new());
         // The keys may have changed during the handshake.
         changes.mark_changed();
-        let (stream, tls) = split(talk.stream);
+        let (stream, encryption) = Encryption::split(talk.stream, &mut talk.input);
         let stream = Rc::new(stream);
         {
             let mut state = self.state.borrow_mut();
@@ -306,7 +291,7 @@ impl Link {
                 _ => log::Level::Debug,
             };
             log::log!(level, "connected to {} at {address}", self.peers.describe(self.to));
-            (state.stream, state.tls) = (Some(Rc::clone(&stream)), tls);
+            (state.stream, state.encryption) = (Some(Rc::clone(&stream)), encryption);
             (state.address, state.run, state.stalled_since) = (address, run, Instant::now());
             self.flush(&mut state);
         }
@@ -332,7 +317,7 @@ impl Link {
                         }
                         self.flush(&mut self.state.borrow_mut());
                         // The socket may take the next piece of a large frame at once.
-                        yield_now().await;
+                        self.peers.sockets.next_poll().await;
                     }
                     Err(error) => return error.to_string(),
                 },
@@ -369,18 +354,6 @@ impl Link {
             self.peers.inbox.submit(Input::LinkLost(self.to));
         }
         state.closing
-    }
-}
-
-/// Separates the socket from its encryption, so that a turn can write without waiting.
-fn split(stream: Stream) -> (TcpStream, Option<Session>) {
-    match stream {
-        Stream::Left(socket) => (socket, None),
-        Stream::Right(tls) => {
-            let TlsStream::Client(tls) = *tls else { unreachable!("a link connects as a client") };
-            let (socket, connection) = tls.into_inner();
-            (socket, Some(Session::new(connection)))
-        }
     }
 }
 

@@ -10,14 +10,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 use ring::signature::{ED25519, UnparsedPublicKey};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::auth::handshake::{Conversation, aside, denied, out_of_turn};
+use super::sockets::{Progress, Received, Socket};
 use super::{Peers, dial};
 use crate::encoding::Wire;
 use crate::format::Feature;
@@ -31,6 +31,9 @@ const MAX_TUNNELS: usize = 1024;
 /// The space for each read. A tunnel reads once for each turn, because the inbox has no limit.
 const READ_BYTES: usize = 128 << 10;
 
+/// Bytes that a tunnel writes before other sockets are served.
+const WRITE_BYTES: usize = 1 << 20;
+
 /// The time between two checks of a tunnel's key, and for its last replies once that is retired.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -40,7 +43,8 @@ const UNKNOWN_SHARD: &str = "the shards don't know each other's keys: see `cache
 #[derive(Default)]
 struct Output {
     bytes: RefCell<Vec<u8>>,
-    filled: Notify,
+    /// The token of the socket, once the handshake is complete.
+    token: Cell<Option<usize>>,
     closed: Notify,
 }
 
@@ -84,7 +88,7 @@ pub fn dispatch(peers: &Rc<Peers>, standing: Option<&Arc<Standing>>, events: Vec
                 output.closed.notify_one();
             } else {
                 encode_tunnel(&event, peers.limits.frame_bytes, bytes);
-                output.filled.notify_one();
+                output.token.get().into_iter().for_each(|token| peers.sockets.wake(token));
             }
         }
     }
@@ -186,7 +190,7 @@ pub async fn serve(
     talk: Conversation,
     guest: (ShardId, Vec<Bytes>),
     hello: &Hello,
-    peers: &Peers,
+    peers: &Rc<Peers>,
 ) -> io::Result<()> {
     peers.tunnels.accepted.update(|count| count + 1);
     let id = TunnelEnd::Host.number(peers.tunnels.accepted.get());
@@ -219,56 +223,98 @@ async fn verify(
 
 /// Reads and writes frames, for as long as the other shard has one of these keys.
 async fn carry(
-    peers: &Peers,
+    peers: &Rc<Peers>,
     id: u64,
-    output: &Output,
+    output: &Rc<Output>,
     talk: Conversation,
     (shard, keys): (ShardId, Vec<Bytes>),
 ) -> io::Result<()> {
-    let has_tls = talk.has_tls();
-    let submit = |event| submit(peers, id, event);
-    let ((mut reader, mut writer), mut input) = (tokio::io::split(talk.stream), talk.input);
-    let read = async {
-        loop {
-            let limit = peers.limits.frame_bytes;
-            while let Some(event) = decode_tunnel(&mut input, limit).map_err(io::Error::other)? {
-                submit(event);
-            }
-            if input.len() > READ_BYTES {
-                // A large frame is a sign of life too.
-                submit(Tunnel::Alive);
-            } else if input.is_empty() && input.try_reclaim(8 * READ_BYTES) {
-                input = Default::default();
-            }
-            if peers.inbox.needs_turn() {
-                peers.inbox.next_turn().await;
-            }
-            input.reserve(READ_BYTES);
-            if reader.read_buf(&mut input).await? == 0 {
-                return Ok(());
-            }
-        }
+    let (has_tls, mut input) = (talk.has_tls(), talk.input);
+    let socket = Socket::new(talk.stream, &mut input)?;
+    let mut carrier = Carrier {
+        peers: Rc::clone(peers),
+        id,
+        input,
+        output: Rc::clone(output),
+        sending: Bytes::new(),
     };
-    let write = async {
-        loop {
-            output.filled.notified().await;
-            writer.write_all(&output.bytes.take()).await?;
-            writer.flush().await?;
-        }
-    };
+    let registration = peers.sockets.add(socket, move |socket| carrier.serve(socket))?;
+    output.token.set(Some(registration.token));
     let check = async {
         while peers.tunnels.keys_of(shard).iter().any(|key| keys.contains(key))
             && (has_tls || !peers.access.requires_tls())
         {
             sleep(CHECK_INTERVAL).await;
         }
-        submit(Tunnel::Leaving);
+        submit(peers, id, Tunnel::Leaving);
         sleep(CHECK_INTERVAL).await;
         Err(denied("it lacks the key or the TLS that is now required"))
     };
     tokio::select! {
-        result = read => result,
-        result = write => result,
+        result = registration.ended() => result,
         result = check => result,
+    }
+}
+
+/// Moves the frames of one tunnel between its socket and the replica.
+struct Carrier {
+    peers: Rc<Peers>,
+    id: u64,
+    input: BytesMut,
+    output: Rc<Output>,
+    /// Frames that were taken from `output` and aren't written yet.
+    sending: Bytes,
+}
+
+impl Carrier {
+    fn serve(&mut self, socket: &mut Socket) -> io::Result<Progress> {
+        // The replica may have closed the tunnel, and its task may not have run since.
+        if !self.peers.tunnels.outputs.borrow().contains_key(&self.id) {
+            return Ok(Progress::Ended);
+        }
+        let has_more_to_write = self.write(socket)?;
+        if socket.is_readable() {
+            self.input.reserve(READ_BYTES);
+        }
+        let received = socket.read(&mut self.input, READ_BYTES)?;
+        if received != Received::Nothing || !self.input.is_empty() {
+            self.decode(received != Received::Nothing)?;
+        }
+        Ok(match received {
+            Received::End => Progress::Ended,
+            _ if has_more_to_write || socket.is_readable() => Progress::Pauses,
+            _ => Progress::Waits,
+        })
+    }
+
+    /// Writes waiting frames. Returns whether the socket has room for more of them.
+    fn write(&mut self, socket: &mut Socket) -> io::Result<bool> {
+        if self.sending.is_empty() {
+            self.sending = self.output.bytes.take().into();
+        }
+        let part = &self.sending[..self.sending.len().min(WRITE_BYTES)];
+        let count = socket.write(part)?;
+        let has_room = count == part.len();
+        self.sending.advance(count);
+        if self.sending.is_empty() {
+            // This frees the memory of the frames.
+            self.sending = Bytes::new();
+        }
+        Ok(has_room && !(self.sending.is_empty() && self.output.bytes.borrow().is_empty()))
+    }
+
+    /// Passes all complete frames to the inbox.
+    fn decode(&mut self, has_received: bool) -> io::Result<()> {
+        let limit = self.peers.limits.frame_bytes;
+        while let Some(event) = decode_tunnel(&mut self.input, limit).map_err(io::Error::other)? {
+            submit(&self.peers, self.id, event);
+        }
+        if has_received && self.input.len() > READ_BYTES {
+            // A large frame is a sign of life too.
+            submit(&self.peers, self.id, Tunnel::Alive);
+        } else if self.input.is_empty() && self.input.try_reclaim(8 * READ_BYTES) {
+            self.input = BytesMut::new();
+        }
+        Ok(())
     }
 }

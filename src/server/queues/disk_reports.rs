@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
+use super::bell::Bell;
 use crate::group::{CanWait, Input};
 use crate::wal::WalError;
 
@@ -14,7 +14,7 @@ pub type Report = Result<Input, WalError>;
 
 /// The reports that no turn has taken yet. Clones share one queue.
 #[derive(Clone, Default)]
-pub struct Reports(Arc<(Mutex<Queue>, Notify)>);
+pub struct Reports(Arc<(Mutex<Queue>, Bell)>);
 
 #[derive(Default)]
 struct Queue {
@@ -24,6 +24,11 @@ struct Queue {
 }
 
 impl Reports {
+    /// Creates a queue whose urgent reports ring this bell.
+    pub(crate) fn new(bell: Bell) -> Self {
+        Self(Arc::new((Mutex::default(), bell)))
+    }
+
     /// Queues a report, and wakes the event loop unless the report can wait.
     pub fn send(&self, report: Report) {
         let mut queue = self.0.0.lock();
@@ -31,7 +36,7 @@ impl Reports {
         queue.reports.push(report);
         if !can_wait && !std::mem::replace(&mut queue.needs_turn, true) {
             drop(queue);
-            self.0.1.notify_one();
+            self.0.1.ring();
         }
     }
 
@@ -49,13 +54,6 @@ impl Reports {
     /// Whether a report waits that needs a turn.
     pub fn needs_turn(&self) -> bool {
         self.0.0.lock().needs_turn
-    }
-
-    /// Waits until a report needs a turn.
-    pub async fn turn_requested(&self) {
-        while !self.needs_turn() {
-            self.0.1.notified().await;
-        }
     }
 }
 

@@ -7,7 +7,9 @@
 //! | [`inbox`] | inputs from the tasks on the event loop's thread, such as messages of other nodes |
 //! | [`disk_reports`] | reports from the disk threads |
 //! | [`own_requests`] | requests that the server makes itself, and their replies |
+//! | `bell` | nothing; it ends the wait of the event loop when another thread has left news |
 
+pub(crate) mod bell;
 pub mod disk_reports;
 pub mod inbox;
 pub mod own_requests;

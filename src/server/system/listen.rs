@@ -171,7 +171,8 @@ pub async fn accept(listener: TcpListener, mut serve: impl FnMut(TcpStream, Sock
             Ok((stream, source)) => {
                 serve(stream, source);
                 // In a flood, a member's hello has to be read before newer connections displace it.
-                tokio::task::yield_now().await;
+                // So this waits until tokio's thread has polled the sockets.
+                drop(tokio::spawn(tokio::task::yield_now()).await);
             }
             Err(error) => {
                 let delay_ms = ACCEPT_RETRY_DELAY.as_millis();
