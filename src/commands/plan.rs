@@ -246,7 +246,13 @@ impl Invocation<'_> {
     pub fn as_command(&self) -> Result<Command, CommandError> {
         let definition = self.spec.call.expect("the command is a call");
         let resp3 = self.state.dialect.has_resp3_shapes();
-        Call::of(definition, self.state.settings.db, resp3, self.compact()).map(Command::Call)
+        // A waiter, the source of a script and a queued command outlive their turn, so they don't
+        // share the input.
+        let is_kept = definition.blocking.is_some()
+            || definition.script().is_some()
+            || self.state.is_in_transaction();
+        let words = if is_kept { self.compact() } else { self.words.clone() };
+        Call::of(definition, self.state.settings.db, resp3, words).map(Command::Call)
     }
 
     /// Returns a plan whose reply is written by `write`.

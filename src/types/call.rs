@@ -53,12 +53,12 @@ impl Call {
         Self::new(0, true, Words::of(words.into_iter())).expect("the command is declared")
     }
 
-    /// Makes a call of compact words.
+    /// Makes a call of these words.
     pub(crate) fn new(db: u8, resp3: bool, words: Words) -> Result<Self, CommandError> {
         Self::of(find(&words).ok_or("ERR unknown command")?, db, resp3, words)
     }
 
-    /// Makes a call of compact words whose command is known already.
+    /// Makes a call of words whose command is known already.
     pub(crate) fn of(
         definition: &'static Definition,
         db: u8,

@@ -310,7 +310,12 @@ impl Connection {
     /// Reads from the socket once. Returns whether there may be new requests to decode.
     fn receive(&mut self, cx: &mut Context) -> io::Result<bool> {
         let input = &mut self.pipeline.input;
-        if input.capacity() - input.len() < BUFFER_BYTES {
+        // Waiting requests share the buffer. If each of them had a new one, they would keep far more
+        // memory than is counted for them.
+        let fills_shared_buffer = input.is_empty()
+            && input.capacity() >= BUFFER_BYTES / 4
+            && !input.try_reclaim(BUFFER_BYTES);
+        if input.capacity() - input.len() < BUFFER_BYTES && !fills_shared_buffer {
             // A buffer that grows may be copied, so it grows in large steps.
             let codec =
                 self.pipeline.codec.as_ref().filter(|_| !input.is_empty() && cx.has_login());

@@ -43,15 +43,26 @@ pub type Spans = SmallVec<[Span; 6]>;
 
 /// The name of a command, which is word 0, and its arguments. A word beyond the last is empty.
 ///
-/// The words that a parser has found lie in the connection's input, and keep all of it in memory.
-/// Words that are kept for long are [compact](Self::compact).
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The words that a parser has found stay in the connection's input until they are encoded for the log
+/// or for another node. They keep all of that input in memory, so words that are kept for long are
+/// [compact](Self::compact).
+#[derive(Debug, Clone)]
 pub struct Words {
     buffer: Bytes,
     spans: Spans,
     /// Whether the buffer has the layout of the log: each word after its length, a u32.
     is_compact: bool,
+    /// The length that the words have in that layout.
+    size_bytes: usize,
 }
+
+impl PartialEq for Words {
+    fn eq(&self, other: &Self) -> bool {
+        self.from(0).eq(other.from(0))
+    }
+}
+
+impl Eq for Words {}
 
 impl Words {
     /// Copies words into a compact buffer.
@@ -62,13 +73,14 @@ impl Words {
             put_bytes(&mut buffer, word);
             spans.push(Span::new(buffer.len() - word.len(), buffer.len()));
         }
-        Self { buffer: buffer.into(), spans, is_compact: true }
+        Self { size_bytes: buffer.len(), buffer: buffer.into(), spans, is_compact: true }
     }
 
     /// Returns the words at these places of a buffer, without a copy.
     #[inline]
     pub fn within(buffer: Bytes, spans: Spans) -> Self {
-        Self { buffer, spans, is_compact: false }
+        let size_bytes = spans.iter().map(|span| LENGTH_BYTES + span.range().len()).sum();
+        Self { buffer, spans, is_compact: false, size_bytes }
     }
 
     /// Returns the same words in a buffer that holds nothing else.
@@ -87,10 +99,7 @@ impl Words {
 
     /// The length of the encoding. Calls spend it of their budget, so it is a part of format 3.
     pub fn size_bytes(&self) -> usize {
-        if self.is_compact {
-            return self.buffer.len();
-        }
-        self.from(0).map(|word| LENGTH_BYTES + word.len()).sum()
+        self.size_bytes
     }
 
     /// The approximate memory that the words take.
@@ -240,8 +249,12 @@ impl Index<usize> for Words {
 
 impl Wire for Words {
     fn encode(&self, buffer: &mut Vec<u8>) {
-        assert!(self.is_compact, "only the words of a call are encoded");
-        self.buffer.encode(buffer);
+        if self.is_compact {
+            return self.buffer.encode(buffer);
+        }
+        buffer.reserve(LENGTH_BYTES + self.size_bytes);
+        u32::try_from(self.size_bytes).expect("a request is far below 4 GiB").encode(buffer);
+        self.spans.iter().for_each(|span| put_bytes(buffer, &self.buffer[span.range()]));
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
@@ -254,7 +267,7 @@ impl Wire for Words {
             rest = after_length.get(u32::from_le_bytes(length) as usize..).ok_or(ends_early)?;
             spans.push(Span::new(buffer.len() - after_length.len(), buffer.len() - rest.len()));
         }
-        Ok(Self { buffer, spans, is_compact: true })
+        Ok(Self { size_bytes: buffer.len(), buffer, spans, is_compact: true })
     }
 }
 
@@ -270,6 +283,8 @@ mod tests {
         let compact = Words::of([&b"SADD"[..], b"k", b""].into_iter());
         assert_eq!((parsed.size_bytes(), compact.size_bytes()), (17, 17));
         assert_eq!(parsed.compact(), compact);
+        assert_eq!(parsed.encoded(), compact.encoded());
+        assert_ne!(parsed, Words::of([&b"SADD"[..], b"", b"k"].into_iter()));
         assert_eq!(Words::decode_all(compact.encoded().into()), Ok(compact));
     }
 }
