@@ -44,6 +44,13 @@ impl Leaf {
         Self(bytes)
     }
 
+    /// Copies the bytes of a leaf, with room for a small row.
+    pub fn copy_of(bytes: &[u8]) -> Self {
+        let mut copy = Vec::with_capacity(bytes.len() + STEP_BYTES);
+        copy.extend_from_slice(bytes);
+        Self(copy)
+    }
+
     /// Whether bytes from outside are a leaf.
     pub fn is_valid(&self) -> bool {
         let rows: Option<Vec<Row>> = (0..self.len()).map(|at| self.try_row(at)).collect();

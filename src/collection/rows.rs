@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::leaf::Leaf;
 use super::row::{DEADLINES, Name, Row};
-use super::tree::{Edit, Garbage, Node, cut};
+use super::tree::{Edit, Garbage, Node, Root, cut};
 
 /// Rows whose leaf has ever been larger than this are a tree. A part of the format.
 pub const FLAT_BYTES: usize = 1024;
@@ -33,7 +33,7 @@ impl Totals {
 /// Rows that are sorted by name. The *rank* of a row is the number of rows before it.
 #[derive(Debug, Clone)]
 pub struct Rows {
-    root: Arc<Node>,
+    root: Root,
     len: usize,
     /// `None` while the rows are flat.
     totals: Option<Totals>,
@@ -42,16 +42,16 @@ pub struct Rows {
 
 impl Default for Rows {
     fn default() -> Self {
-        Self::from_flat(&[])
+        Self { root: Root::of(Leaf::default()), len: 0, totals: None, longest_row_bytes: 0 }
     }
 }
 
 impl Rows {
     /// Reads the result of [`Rows::flat`].
     pub fn from_flat(bytes: &[u8]) -> Self {
-        let leaf = Leaf(bytes.to_vec());
+        let leaf = Leaf::copy_of(bytes);
         let longest_row_bytes = bytes.len();
-        Self { len: leaf.len(), root: Arc::new(Node::Leaf(leaf)), totals: None, longest_row_bytes }
+        Self { len: leaf.len(), root: Root::of(leaf), totals: None, longest_row_bytes }
     }
 
     /// The number of rows in the result of [`Rows::flat`].
@@ -79,7 +79,7 @@ impl Rows {
     pub(super) fn tree_of(rows: &[Row]) -> Self {
         debug_assert!(rows.is_sorted_by(|a, b| a.name < b.name));
         let mut totals = Totals::default();
-        let root = super::tree::build(rows, |row| totals.add(row));
+        let root = Root::Shared(super::tree::build(rows, |row| totals.add(row)));
         let sizes = rows.iter().map(|row| row.name.bytes.len() + row.value.len());
         let longest_row_bytes = sizes.max().unwrap_or(0);
         Self { root, len: rows.len(), totals: Some(totals), longest_row_bytes }
@@ -235,14 +235,21 @@ impl Rows {
         } else if self.flat().is_none_or(|bytes| bytes.len() > FLAT_BYTES) {
             self.totals = Some(self.totals());
         }
+        // A tree is cloned for every command on it, and its only row can be large.
+        if self.totals.is_some() && matches!(self.root, Root::Owned(_)) {
+            self.root.share();
+        }
         edit.old.is_some()
     }
 
     /// Frees the rows, or leaves that to `garbage` if it would take long.
     pub fn discard(self, garbage: &mut Garbage) {
         let is_large = self.totals.is_some_and(|totals| totals.memory_bytes > SMALL_TREE_BYTES);
-        if is_large && Arc::strong_count(&self.root) == 1 {
-            garbage.0.push(self.root);
+        if is_large
+            && let Root::Shared(root) = self.root
+            && Arc::strong_count(&root) == 1
+        {
+            garbage.0.push(root);
         }
     }
 }

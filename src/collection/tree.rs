@@ -1,5 +1,7 @@
 //! A B+ tree of rows that counts them, and whose nodes are copied when written while shared.
 
+mod root;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -7,6 +9,7 @@ use smallvec::SmallVec;
 
 use super::leaf::{LEAF_BYTES, Leaf, size_of_row};
 use super::row::{Name, Row};
+pub use root::Root;
 
 /// The maximum number of children of an inner node.
 const FANOUT: usize = 64;
@@ -255,18 +258,18 @@ pub fn build(rows: &[Row], mut visit: impl FnMut(Row)) -> Arc<Node> {
 
 impl Edit<'_> {
     /// Writes the row, and lets the tree grow or shrink at its root.
-    pub fn apply(&mut self, root: &mut Arc<Node>) {
-        let mut children = self.descend(root);
+    pub fn apply(&mut self, root: &mut Root) {
+        let mut children = self.descend(root.make_mut());
         if !children.is_empty() {
-            children.insert(0, Child::new(Separator::default(), Arc::clone(root)));
-            *root = Arc::new(Node::Inner(Inner::new(children)));
+            children.insert(0, Child::new(Separator::default(), root.take()));
+            *root = Root::Shared(Arc::new(Node::Inner(Inner::new(children))));
         }
         shorten(root);
     }
 
     /// Writes the row below a node. Returns the siblings that were split off, if any.
-    fn descend(&mut self, node: &mut Arc<Node>) -> Vec<Child> {
-        let inner = match Arc::make_mut(node) {
+    fn descend(&mut self, node: &mut Node) -> Vec<Child> {
+        let inner = match node {
             Node::Leaf(leaf) => return self.write(leaf),
             Node::Inner(inner) => inner,
         };
@@ -274,7 +277,7 @@ impl Edit<'_> {
         let children = &mut inner.children;
         let count_before = children.len();
         children[at].load();
-        let siblings = self.descend(&mut children[at].node);
+        let siblings = self.descend(Arc::make_mut(&mut children[at].node));
         let moved: usize = siblings.iter().map(|sibling| sibling.rows).sum();
         children[at].rows += usize::from(self.value.is_some());
         children[at].rows -= usize::from(self.old.is_some()) + moved;
@@ -320,27 +323,27 @@ impl Edit<'_> {
 }
 
 /// Removes the levels at the root that have only one child.
-fn shorten(root: &mut Arc<Node>) {
+fn shorten(root: &mut Root) {
     while let Node::Inner(inner) = &**root
         && let [only] = &inner.children[..]
     {
-        *root = Arc::clone(&only.node);
+        *root = Root::Shared(Arc::clone(&only.node));
     }
 }
 
 /// Removes the rows of these ranks from a tree. There is at least one, and all of them exist.
-pub fn cut(root: &mut Arc<Node>, ranks: Range<usize>) {
+pub fn cut(root: &mut Root, ranks: Range<usize>) {
     if ranks.len() == root.len() {
-        *root = Arc::new(Node::Leaf(Leaf::default()));
+        *root = Root::of(Leaf::default());
         return;
     }
-    cut_below(root, ranks);
+    cut_below(root.make_mut(), ranks);
     shorten(root);
 }
 
 /// Does that below a node which keeps some of its rows.
-fn cut_below(node: &mut Arc<Node>, ranks: Range<usize>) {
-    let inner = match Arc::make_mut(node) {
+fn cut_below(node: &mut Node, ranks: Range<usize>) {
+    let inner = match node {
         Node::Inner(inner) => inner,
         Node::Leaf(leaf) => {
             let has_fitted = leaf.splice(ranks, None);
@@ -361,7 +364,8 @@ fn cut_below(node: &mut Arc<Node>, ranks: Range<usize>) {
         }
         if !lost.is_empty() {
             child.rows -= lost.len();
-            cut_below(&mut child.node, lost.start - own.start..lost.end - own.start);
+            let node = Arc::make_mut(&mut child.node);
+            cut_below(node, lost.start - own.start..lost.end - own.start);
             thinned.push(kept);
         }
         kept += 1;

@@ -2,7 +2,7 @@
 
 use super::form::Form;
 use super::item::{NEVER, NewItem};
-use super::store::Store;
+use super::store::{Place, Store};
 use crate::collection::{Name, Rows};
 use crate::mutants::{self, Mutant};
 use crate::request::Key;
@@ -14,8 +14,17 @@ impl Store {
     /// The store gives up a tree, so that it is edited without a copy. It keeps one that a snapshot
     /// still has to take.
     pub(in crate::fsm) fn lend(&mut self, key: &Key, now_ms: u64) -> Option<Object> {
-        let slots = &self.database(key.db)?.slots;
-        let found = slots.find(slots.key_hash(&key.name), &key.name)?;
+        self.lend_at(key, self.place_of(key)?, now_ms)
+    }
+
+    /// Does the same for a key whose place is known.
+    pub(in crate::fsm) fn lend_at(
+        &mut self,
+        key: &Key,
+        place: Place,
+        now_ms: u64,
+    ) -> Option<Object> {
+        let (slots, found) = (&self.database(key.db)?.slots, place.found?);
         let item = Some(slots.get(found)).filter(|item| item.is_live(now_ms))?;
         let object = item.object();
         let is_needed =
@@ -40,15 +49,28 @@ impl Store {
 
     /// Stores an object. A collection without rows deletes its key.
     pub(in crate::fsm) fn put_object(&mut self, key: &Key, object: Object, version: u64) {
+        self.put_object_at(key, None, object, version);
+    }
+
+    /// Does the same for a key whose place may be known.
+    pub(in crate::fsm) fn put_object_at(
+        &mut self,
+        key: &Key,
+        place: Option<Place>,
+        object: Object,
+        version: u64,
+    ) {
         let deadline_ms = object.deadline_ms.unwrap_or(NEVER);
         let item = NewItem { name: &key.name, deadline_ms, version, ..NewItem::default() };
         match object.content {
-            Content::String(value) => self.put(key.db, &NewItem { value: &value, ..item }),
+            Content::String(value) => {
+                self.put_at(key.db, place, &NewItem { value: &value, ..item })
+            }
             Content::Rows(_, rows) if rows.is_empty() => _ = self.remove(key.db, &key.name),
             Content::Rows(kind, rows) => {
                 let (form, value) = Form::of(kind, &rows);
                 let tree = form.is_tree().then_some(&rows);
-                self.put(key.db, &NewItem { value: &value, form, tree, ..item });
+                self.put_at(key.db, place, &NewItem { value: &value, form, tree, ..item });
             }
         }
     }

@@ -207,7 +207,7 @@ impl Slot {
 }
 
 /// Where an item was found. Any write makes the position invalid.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ItemPosition {
     slot: usize,
     leaf: usize,

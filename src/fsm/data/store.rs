@@ -46,6 +46,14 @@ const SMALL_DATABASE_KEYS: u64 = 4096;
 /// time.
 const SMALL_DATABASE_BYTES: u64 = 32 << 20;
 
+/// The result of looking a name up in its database. Any write to that database makes it invalid.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::fsm) struct Place {
+    key_hash: KeyHash,
+    /// `None` if no item has this name, not even an expired one.
+    pub(super) found: Option<ItemPosition>,
+}
+
 /// All databases.
 #[derive(Debug, Default)]
 pub struct Store {
@@ -128,6 +136,16 @@ impl Store {
 
     /// Stores an item, which replaces an item with the same name.
     pub fn put(&mut self, db: u8, new_item: &NewItem) {
+        self.put_at(db, None, new_item);
+    }
+
+    /// Looks a key up for a write. Returns `None` if its database doesn't exist yet.
+    pub(in crate::fsm) fn place_of(&self, key: &Key) -> Option<Place> {
+        Some(look_up(self.database(key.db)?, &key.name))
+    }
+
+    /// Does what [`Self::put`] does. If the place of the name is given, it isn't looked up again.
+    pub(super) fn put_at(&mut self, db: u8, place: Option<Place>, new_item: &NewItem) {
         if db == HIDDEN && new_item.name == SETTING.as_bytes() {
             self.classes = Classes::parse(new_item.value).unwrap_or_default();
         } else if db == HIDDEN && new_item.name == ALL_SHARDS.as_bytes() {
@@ -146,8 +164,9 @@ impl Store {
         }
         let create = || Box::new(Database::new(self.hasher));
         let database = self.databases[usize::from(db)].get_or_insert_with(create);
-        let key_hash = database.slots.key_hash(new_item.name);
-        let found = match database.slots.find(key_hash, new_item.name) {
+        let Place { key_hash, found } = place.unwrap_or_else(|| look_up(database, new_item.name));
+        debug_assert_eq!(found, look_up(database, new_item.name).found, "the place is outdated");
+        let found = match found {
             Some(found) => {
                 unregister(database, db, key_hash, found, self.walk.as_mut());
                 if let Some(walk) = self.walk.as_mut().filter(|_| new_item.tree.is_none()) {
@@ -375,6 +394,11 @@ impl Store {
     pub(super) fn database_mut(&mut self, db: u8) -> Option<&mut Database> {
         self.databases.get_mut(usize::from(db))?.as_deref_mut()
     }
+}
+
+fn look_up(database: &Database, name: &[u8]) -> Place {
+    let key_hash = database.slots.key_hash(name);
+    Place { key_hash, found: database.slots.find(key_hash, name) }
 }
 
 /// Removes an item from the totals and the index of its database, before it changes or is deleted.

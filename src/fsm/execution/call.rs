@@ -11,6 +11,7 @@ use crate::collection::CHUNK_BYTES;
 use crate::format::Format;
 use crate::fsm::data::hash;
 use crate::fsm::data::item::Item;
+use crate::fsm::data::store::Place;
 use crate::request::event::Events;
 use crate::request::{
     Answer, Batch, Call, Command, ErrorKind, Failure, Reply, Value, max_answer_bytes,
@@ -126,8 +127,17 @@ impl View<'_> {
 impl Execution<'_> {
     /// Executes a call within an entry. Returns `None` until its job is back, if it needs one.
     pub(super) fn run_call(&mut self, call: &Call) -> Option<Answer> {
+        // The only key of a write is looked up once. A job takes turns, in which the place may change.
+        let mut place = None;
         let (opened, answer) = match self.progress.long_call.take() {
-            None => self.begin_call(call)?,
+            None => {
+                if let [(key, _)] = call.keys()
+                    && call.is_write()
+                {
+                    place = self.store.place_of(key);
+                }
+                self.begin_call(call, place)?
+            }
             Some(LongCall::Finished(mut job)) => {
                 self.progress.budget = job.budget;
                 (job.calls.swap_remove(0).1, job.answers.swap_remove(0))
@@ -146,7 +156,7 @@ impl Execution<'_> {
             let index = self.index;
             match object.filter(|it| it.deadline_ms.is_none_or(|ms| ms > self.now_ms)) {
                 Some(object) if is_changed => {
-                    self.write(key.db, |store| store.put_object(&key, object, index));
+                    self.write(key.db, |store| store.put_object_at(&key, place, object, index));
                 }
                 Some(object) if call.is_write() => self.store.give_back(&key, object),
                 None if is_changed => _ = self.delete(&key),
@@ -157,7 +167,8 @@ impl Execution<'_> {
         Some(self.count_answer(answer))
     }
 
-    fn begin_call(&mut self, call: &Call) -> Option<(Opened, Answer)> {
+    /// Opens the keys of a call and runs it. `place` is that of its only key, if it is known.
+    fn begin_call(&mut self, call: &Call, place: Option<Place>) -> Option<(Opened, Answer)> {
         // The chance of a write follows from the stamp, the data and a script's seed. The preview
         // doesn't know the index that its entry will get.
         let (mut contents, now_ms) = (0, self.now_ms);
@@ -167,7 +178,7 @@ impl Execution<'_> {
                     let item = self.store.find(key).filter(|item| item.is_live(now_ms));
                     contents ^= item.map_or(0, Item::content_hash);
                 }
-                self.store.lend(key, now_ms)
+                self.store.lend_at(key, place.or_else(|| self.store.place_of(key))?, now_ms)
             });
             let events = Events(self.store.events.0.is_some().then(Vec::new));
             Opened {
