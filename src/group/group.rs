@@ -458,6 +458,11 @@ impl Group {
         self.core.writes.len() + self.streams.reads.len() + self.streams.long_calls.len() + others
     }
 
+    /// Whether this node stops, and its clients may not know yet that it has handed leadership over.
+    pub(crate) fn has_news_for_clients(&self, now: Time) -> bool {
+        self.stopping.is_some_and(|stopping| stopping.has_news_for_clients(&self.core, now))
+    }
+
     /// Whether this node refuses writes, because it stops and no other voter can take over.
     pub(crate) fn refuses_writes(&self) -> bool {
         self.stopping == Some(Stopping::NoSuccessor)

@@ -25,7 +25,8 @@
 //!
 //! If the client is connected to a follower, the group answers the offer with `Forward`, and
 //! `forwarding` takes the request to the leader and the reply back. Before all this,
-//! `requests/bundles` joins the small writes of a pipeline.
+//! `requests/bundles` joins the small writes of a pipeline. A client at the cluster port is
+//! redirected to the leader instead; see `requests/cluster_port`.
 //!
 //! # Why a request waits
 //!

@@ -104,8 +104,14 @@ impl Router {
         self.monitor.health(&self.group, &self.clients.peers, now)
     }
 
+    /// Whether a stopping node has to keep its connections for now. Many clients of Redis Cluster
+    /// would go on calling a closed port, so a leader first redirects them to its successor.
+    pub fn keeps_connections(&self, now: Time) -> bool {
+        !self.clients.cluster_clients.is_empty() && self.group.has_news_for_clients(now)
+    }
+
     /// The cluster as SENTINEL shows it.
-    pub(crate) fn directory(&self) -> Arc<Directory> {
+    pub fn directory(&self) -> Arc<Directory> {
         Arc::clone(&self.sentinel.directory)
     }
 

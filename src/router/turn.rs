@@ -88,7 +88,8 @@ impl Router {
             if self.shards.wants(&input) {
                 self.shards.take(&self.group, input);
             } else {
-                self.bundles.gather(&self.group, &mut input, &mut inputs);
+                let cluster_clients = &self.clients.cluster_clients;
+                self.bundles.gather(&self.group, cluster_clients, &mut input, &mut inputs);
                 self.take_input(now, input);
             }
         }
@@ -113,6 +114,7 @@ impl Router {
             Input::Resume(ticket) => self.clients.connections.resume(ticket),
             Input::Held { ticket, failed } => self.clients.connections.note_held(ticket, failed),
             Input::Unblock(connection, how) => self.unblock(connection, how),
+            Input::ClusterClient(connection) => self.add_cluster_client(connection),
             Input::Track(connection, note) => self.clients.trackers.on_note(connection, note),
             Input::CatchUp { connection } => self.catch_up(now, connection),
             Input::Peer { from, .. } if self.group.ignores(from) => {}
@@ -152,6 +154,7 @@ impl Router {
         // A client may send writes and hang up without waiting for their replies.
         self.hurry(now, connection);
         self.clients.connections.close(connection);
+        self.clients.cluster_clients.close(connection);
         self.bundles.close(connection);
 
         // These are indexed by keys and by channels, because entries have to find their clients.

@@ -391,7 +391,7 @@ impl Connection {
                 if let Some(error) =
                     cutoffs.find_map(|it| it.refusal_at_start(&pending, has_leader))
                 {
-                    return Step::Fails(pending, error.clone());
+                    return Step::Fails(pending, error);
                 }
                 let task = begin(TaskContext {
                     shared: Rc::clone(shared),
@@ -432,7 +432,7 @@ impl Connection {
         let mut cutoffs =
             [Scope::Shard(shard), Scope::All].into_iter().filter_map(|it| self.cutoffs.get(&it));
         if let Some(error) = cutoffs.find_map(|it| it.refusal_at_start(&pending, has_leader)) {
-            return Step::Fails(pending, error.clone());
+            return Step::Fails(pending, error);
         }
         let is_down = net.is_down(shard);
         if is_down || !net.can_send(shard, &pending.request) {

@@ -14,7 +14,7 @@ use crate::fsm::sharding::moves::slot_at;
 use crate::group::requests::pending::PendingRequest;
 use crate::raft::Time;
 use crate::request::call::pubsub::{Changes, changes_of};
-use crate::request::sentinel::host_and_port;
+use crate::request::shards::moved::{Moved, cluster_address};
 use crate::request::shards::{CROSSSLOT, Place, SLOTS, ShardId};
 use crate::request::{Batch, Call, Command, Consistency, Reply, Request, SecurityChange};
 use crate::types::hidden::scripts::NewText;
@@ -360,6 +360,6 @@ fn changes_scripts(net: &Net, call: &Call) -> bool {
 /// The error that sends a client of Redis Cluster to the owner of a slot, if that has a port for it.
 fn redirection(net: &Net, owner: ShardId, slot: usize) -> Option<Reply> {
     let node = net.standing().map.get(owner)?.nodes.iter().find(|node| node.cluster_port > 0)?;
-    let (host, _) = host_and_port(&node.client_address);
-    Some(refused(format!("MOVED {slot} {host}:{}", node.cluster_port)))
+    let address = &cluster_address(&node.client_address, node.cluster_port);
+    Some(Moved { slot, address }.reply())
 }

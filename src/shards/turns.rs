@@ -188,6 +188,12 @@ impl Shards {
         self.notifiers.len() > count_before
     }
 
+    /// Notes that a new connection is that of a client of Redis Cluster.
+    pub fn add_cluster_client(&mut self, connection: u64) {
+        self.is_active = true;
+        self.connections.entry(connection).or_default().client.knows_slots = true;
+    }
+
     /// Takes over a blocking command of the router, unless it has come through this layer.
     pub fn adopt(&mut self, pending: PendingRequest) {
         if pending.ticket.source() != Source::Client {
@@ -232,7 +238,7 @@ impl Shards {
             Input::Resume(ticket) | Input::Held { ticket, .. } => self.is_routed(ticket.connection),
             Input::Stop => self.has_routed,
             Input::ConnectionClosed { connection } => self.connections.contains_key(connection),
-            Input::ClusterClient(_) | Input::Tunnel(..) => true,
+            Input::Tunnel(..) => true,
             _ => false,
         }
     }
@@ -243,9 +249,6 @@ impl Shards {
         match input {
             Input::Request { ticket, request, claim } if self.is_routed(ticket.connection) => {
                 self.take_request(ticket, request, claim);
-            }
-            Input::ClusterClient(connection) => {
-                self.connections.entry(connection).or_default().client.knows_slots = true;
             }
             Input::Unblock(id, how) => {
                 self.connections.entry(id).and_modify(|connection| connection.unblock(how));

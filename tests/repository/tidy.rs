@@ -109,7 +109,8 @@ const FOLDERS: [(&str, &str); 8] = [
     ),
     (
         "router",
-        "forwarding/id_map requests/bundles requests/hold forwarding/peers forwarding/relay health/problems health/readiness \
+        "forwarding/id_map requests/hold forwarding/peers forwarding/relay requests/cluster_port requests/bundles \
+         health/problems health/readiness \
          requests/backpressure requests/connection requests/connections requests/unsettled \
          blocking/wait_queues blocking/idle_entries blocking/waiter blocking/waiters blocking/fairness \
          tracking/trackers tracking/watches forwarding/ids forwarding/inquiries requests/replies \

@@ -113,6 +113,8 @@ pub struct Client {
     /// The machine that it is connected to, and the number of the process.
     at: Option<(usize, u64)>,
     connection: u64,
+    /// Whether that connection is one at the cluster port.
+    knows_slots: bool,
     waiting: Option<Waiting>,
     /// A request with an unknown outcome that can be repeated, because it belongs to a session.
     unknown_outcome: Option<Waiting>,
@@ -136,6 +138,7 @@ impl Client {
             shard: 0,
             at: None,
             connection: 0,
+            knows_slots: false,
             waiting: None,
             unknown_outcome: None,
             has_session: rng.random_bool(0.4),
@@ -446,7 +449,8 @@ impl World {
         it.connection = ((client as u64 + 1) << 32) + (it.connection & 0xffff_ffff) + 1;
         it.at = self.machines[machine].process.as_ref().map(|process| (machine, process.epoch));
         it.shard = self.shard;
-        if self.plan.has_shards() && self.rng.random_bool(0.2) {
+        it.knows_slots = self.plan.has_shards() && self.rng.random_bool(0.2);
+        if it.knows_slots {
             let connection = it.connection;
             self.input(machine, Input::ClusterClient(connection));
         }
@@ -547,6 +551,12 @@ impl World {
             }
             Reply::Error(ErrorKind::Invalid, why) => panic!("client {client}: {waiting:?}: {why}"),
             Reply::Error(_, _) if waiting.is_retry => return self.unknown(client, waiting),
+            // The history doesn't get this request, so the checkers notice if it has had an effect.
+            Reply::Error(ErrorKind::Refused, why) if why.starts_with("MOVED ") => {
+                assert!(self.clients[client].knows_slots, "client {client} can't follow {why}");
+                self.trace.count("redirected requests");
+                self.clients[client].at = None;
+            }
             Reply::Error(_, _) => {
                 self.trace.count("refused requests");
                 self.clients[client].at = None;
@@ -606,6 +616,8 @@ impl World {
             (Act::GetStale(name), [answer]) => {
                 let (node, incarnation) = at.map_or((0, 0), |at| (at.0 as u64, at.1));
                 let (connection, key) = (it.connection, (*name).to_owned());
+                // At the cluster port, the leader may serve this read, which is then ahead of the node.
+                let incarnation = if it.knows_slots { connection } else { incarnation };
                 let version = found(answer).map(|item| item.version);
                 let seen = stale::Seen { connection, node, incarnation, key, version };
                 self.told.stale.push(seen);

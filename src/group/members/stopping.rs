@@ -14,6 +14,9 @@ use crate::request::{ErrorKind, Reply};
 /// How long a former leader waits to hear from the new one before it stops.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// How long a former leader redirects the clients of its cluster port before it stops.
+const REDIRECTING_TIME: Duration = Duration::from_secs(1);
+
 /// How far a node is that was asked to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stopping {
@@ -36,6 +39,15 @@ impl Stopping {
             *self = Self::NoSuccessor;
             let error = Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned());
             core.outputs.push_back(Output::Unavailable(error));
+        }
+    }
+
+    /// Whether this node hands leadership over, or has done so only a moment ago.
+    pub fn has_news_for_clients(self, core: &Core, now: Time) -> bool {
+        match self {
+            Self::HandingOver => core.leads,
+            Self::HandedOver(at) => now < at + REDIRECTING_TIME,
+            Self::NoSuccessor => false,
         }
     }
 

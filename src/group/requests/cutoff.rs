@@ -7,6 +7,10 @@
 //!
 //! The reads among them are served if there is a leader. Otherwise they fail at once, or each part of
 //! a pipeline would wait a whole timeout.
+//!
+//! A MOVED cuts a pipeline off too. The client repeats that request at another node, so a later one
+//! that ran here would overtake it. Therefore the writes and the reads of keys behind it get MOVED
+//! as well, and the client repeats them in their order.
 
 use super::pending::{
     NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, is_one_entry, linearizable_reads_of,
@@ -15,7 +19,8 @@ use crate::acl::Calls;
 use crate::mutants::{self, Mutant};
 use crate::request::call::pubsub::changes_of;
 use crate::request::shards::ELSEWHERE;
-use crate::request::{ErrorKind, Reply};
+use crate::request::shards::moved::{Moved, first_slot};
+use crate::request::{Category, ErrorKind, Reply, Request};
 
 /// The requests of a connection that had arrived behind one that has failed.
 #[derive(Debug, Clone)]
@@ -42,7 +47,8 @@ impl Cutoff {
         Some(Self { failed, last, error })
     }
 
-    /// Whether a reply says that the cluster couldn't serve a request in time.
+    /// Whether a reply says that the cluster couldn't serve a request in time, or that the client has
+    /// to repeat it at another node.
     #[inline]
     pub fn is_caused_by(reply: &Reply) -> bool {
         match reply {
@@ -51,14 +57,24 @@ impl Cutoff {
             Reply::Error(ErrorKind::NoLeader, _) => true,
             // The other reason is a reply that was too large, whose request has been executed.
             Reply::Error(ErrorKind::Unknown, reason) => reason.starts_with(OUTCOME_UNKNOWN),
+            Reply::Error(ErrorKind::Refused, _) => Moved::of(reply).is_some(),
             _ => false,
         }
+    }
+
+    /// Whether the requests get MOVED.
+    pub fn is_redirection(&self) -> bool {
+        Moved::of(&self.error).is_some()
     }
 
     /// Adds the requests of an earlier cutoff, if both overlap.
     pub fn joined(mut self, earlier: Option<Self>) -> Self {
         if let Some(earlier) = earlier.filter(|earlier| self.failed <= earlier.last) {
             self.failed = self.failed.min(earlier.failed);
+            // A client would repeat a write after MOVED, although an earlier one has failed.
+            if self.is_redirection() {
+                self.error = earlier.error;
+            }
         }
         self
     }
@@ -70,8 +86,13 @@ impl Cutoff {
             return;
         }
         if failed <= self.last {
-            self.last = self.last.max(held);
+            self.extend_to(held);
         }
+    }
+
+    /// Takes in the requests up to this number.
+    pub fn extend_to(&mut self, number: u64) {
+        self.last = self.last.max(number);
     }
 
     /// Whether the request with this number was behind the one that has failed.
@@ -79,31 +100,55 @@ impl Cutoff {
         self.failed < number && number <= self.last
     }
 
-    /// The error for a write that has had no effect yet, if it must not have one any more.
-    pub fn refusal_of(&self, pending: &PendingRequest) -> Option<&Reply> {
+    /// The error for a request that has had no effect yet, if it must not have one here any more.
+    pub fn refusal_of(&self, pending: &PendingRequest) -> Option<Reply> {
         if mutants::on(Mutant::PipelineGoesOnAfterFailure) {
             return None;
         }
-        (self.applies_to(pending) && is_one_entry(&pending.request)).then_some(&self.error)
+        if let Some(moved) = Moved::of(&self.error) {
+            return self.redirection_of(pending, moved);
+        }
+        (self.fails(pending) && is_one_entry(&pending.request)).then(|| self.error.clone())
     }
 
     /// The error for a write or a read that is about to begin, if it must not.
-    pub fn refusal_at_start(&self, pending: &PendingRequest, has_leader: bool) -> Option<&Reply> {
-        if linearizable_reads_of(&pending.request).is_none() {
+    pub fn refusal_at_start(&self, pending: &PendingRequest, has_leader: bool) -> Option<Reply> {
+        if linearizable_reads_of(&pending.request).is_none() || self.is_redirection() {
             return self.refusal_of(pending);
         }
         if mutants::on(Mutant::HeldReadsWaitAgain) {
             return None;
         }
-        (self.applies_to(pending) && !has_leader).then_some(&self.error)
+        (self.fails(pending) && !has_leader).then(|| self.error.clone())
+    }
+
+    /// The MOVED for a request, if that is behind the request that has got `first`.
+    fn redirection_of(&self, pending: &PendingRequest, first: Moved<'_>) -> Option<Reply> {
+        let Request::Run { batch, .. } = &pending.request else { return None };
+        if !self.applies_to(pending) {
+            return None;
+        }
+        if let Some(slot) = first_slot(batch) {
+            return Some(Moved { slot, ..first }.reply());
+        }
+        // A blocking command may begin with empty reads, which wait for the earlier requests.
+        let blocks =
+            matches!(pending.claim.calls, Calls::One(command) if command.is_in(Category::Blocking));
+        // A write without a key, such as PUBLISH, may announce the writes before it.
+        (batch.is_write() || blocks).then(|| first.reply())
+    }
+
+    /// Whether a failure for lack of time concerns a request. A blocking command survives every
+    /// failed attempt.
+    fn fails(&self, pending: &PendingRequest) -> bool {
+        self.applies_to(pending) && pending.claim.blocking_call(&pending.request).is_none()
     }
 
     fn applies_to(&self, PendingRequest { ticket, request, claim, .. }: &PendingRequest) -> bool {
         self.covers(ticket.number)
             // The requests that a node makes itself share a connection, but not a purpose.
             && claim.calls != Calls::Exempt
-            // UNSUBSCRIBE never fails, and a blocking command survives every failed attempt.
+            // UNSUBSCRIBE never fails, and subscribers stay with their node.
             && changes_of(request).is_none()
-            && claim.blocking_call(request).is_none()
     }
 }

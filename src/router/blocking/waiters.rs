@@ -166,6 +166,11 @@ impl Waiters {
         self.by_connection.get(&ticket.connection).is_some_and(|it| it.ticket == ticket)
     }
 
+    /// Whether this is the ticket of a waiter that has found nothing, and has a place in the queues.
+    pub fn is_queued(&self, ticket: Ticket) -> bool {
+        self.has(ticket) && !self.by_connection[&ticket.connection].queries.is_empty()
+    }
+
     /// Whether this is the ticket of a waiter whose client no longer wants an element.
     pub fn is_unblocked(&self, ticket: Ticket) -> bool {
         self.has(ticket) && self.by_connection[&ticket.connection].deadline == Time::ZERO

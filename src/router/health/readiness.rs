@@ -1,5 +1,5 @@
-//! Watches whether this node can serve clients, and which members work. This decides nothing about
-//! requests: it is what PING, `/status` and the metrics tell balancers and operators.
+//! Watches whether this node can serve clients, and which members work. This is what PING, `/status`
+//! and the metrics tell balancers and operators. It refuses no request.
 
 use std::time::Duration;
 
@@ -117,13 +117,18 @@ impl Monitor {
         }
     }
 
+    /// Whether this node has been without a leader for longer than a slow election takes.
+    pub fn has_given_up(&self, now: Time) -> bool {
+        self.leaderless_since.is_some_and(|since| now.since(since) >= ELECTION_GRACE)
+    }
+
     /// Whether clients should use this node.
     pub fn availability(&self, group: &Group, now: Time) -> Availability {
         let raft = group.raft();
         match self.leaderless_since {
             _ if !group.serves() => Availability::NotServing,
             _ if !self.is_ready(raft) => Availability::Loading,
-            Some(since) if now.since(since) >= ELECTION_GRACE => Availability::NoLeader,
+            _ if self.has_given_up(now) => Availability::NoLeader,
             _ if group.is_behind_leader() => Availability::Lagging,
             Some(since) if now.since(since) >= raft.election_timeout() => Availability::Interrupted,
             _ if raft.leads_without_majority(now) => Availability::Interrupted,

@@ -36,6 +36,12 @@ impl Router {
         }
     }
 
+    /// Notes that a new connection is one at the cluster port.
+    pub(in crate::router) fn add_cluster_client(&mut self, connection: u64) {
+        self.clients.cluster_clients.add(connection);
+        self.shards.add_cluster_client(connection);
+    }
+
     fn pause(&mut self, pending: PendingRequest) {
         let Clients { waiters, connections, .. } = &mut self.clients;
         // A front end decodes for one more turn before it hears of a pause. With very many clients,
@@ -81,10 +87,10 @@ impl Router {
     fn refusal_behind_failure(&self, pending: &PendingRequest) -> Option<Reply> {
         let cutoff = self.clients.connections.get(pending.ticket.connection)?.cutoff.as_ref()?;
         // The attempts of a waiter are repeated until its own timeout.
-        if self.clients.waiters.has(pending.ticket) {
+        if self.clients.waiters.has(pending.ticket) && !cutoff.is_redirection() {
             return None;
         }
-        cutoff.refusal_at_start(pending, self.path().is_some()).cloned()
+        cutoff.refusal_at_start(pending, self.path().is_some())
     }
 
     /// Handles a request that has room in its window.

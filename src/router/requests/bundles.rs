@@ -12,10 +12,13 @@ use std::vec::Drain;
 
 use smallvec::SmallVec;
 
+use super::cluster_port::ClusterClients;
 use crate::acl::{Calls, Claim};
 use crate::format::Feature;
 use crate::group::{Group, Input, Ticket};
 use crate::mutants::{self, Mutant};
+use crate::request::shards::moved::Moved;
+use crate::request::shards::slot_of;
 use crate::request::{Batch, Call, Category, Command, Condition, Declaration, Key, Reply, Request};
 use crate::types::Flags;
 
@@ -26,13 +29,27 @@ const MAX_COMMANDS: usize = 32;
 /// The largest size of a command. A larger one would gain little.
 const MAX_COMMAND_BYTES: usize = 2200;
 
-/// The bundles without a reply: the ticket of the first command, and the number of commands.
+/// The bundles without a reply, by the ticket of the first command.
 #[derive(Debug, Default)]
-pub struct Bundles(BTreeMap<Ticket, u64>);
+pub struct Bundles(BTreeMap<Ticket, Bundle>);
+
+#[derive(Debug)]
+struct Bundle {
+    /// The number of commands.
+    count: u64,
+    /// At the cluster port, the slot of each command, because a MOVED has to name it.
+    slots: Vec<usize>,
+}
 
 impl Bundles {
     /// Moves the commands of the next inputs into `first`, as far as they can share its entry.
-    pub fn gather(&mut self, group: &Group, first: &mut Input, rest: &mut Drain<Input>) {
+    pub fn gather(
+        &mut self,
+        group: &Group,
+        cluster_clients: &ClusterClients,
+        first: &mut Input,
+        rest: &mut Drain<Input>,
+    ) {
         let count = count_sharing(group, first, rest.as_slice());
         let Input::Request { ticket, request: Request::Run { batch, .. }, claim } = first else {
             return;
@@ -53,7 +70,11 @@ impl Bundles {
         }
         // By this list, the leader tells two DELs from one DEL of two keys.
         claim.calls = Calls::Many(called.into());
-        self.0.insert(*ticket, count as u64);
+        let mut slots = Vec::new();
+        if cluster_clients.has(ticket.connection) {
+            slots.extend(batch.commands.iter().map(slot_of_write));
+        }
+        self.0.insert(*ticket, Bundle { count: count as u64, slots });
     }
 
     /// Replaces the reply to each bundle by those to its commands.
@@ -62,11 +83,16 @@ impl Bundles {
             return;
         }
         for (first, reply) in std::mem::take(replies) {
-            let Some(count) = self.0.remove(&first) else {
+            let Some(Bundle { count, slots }) = self.0.remove(&first) else {
                 replies.push((first, reply));
                 continue;
             };
             let tickets = (0..count).map(|at| Ticket { number: first.number + at, ..first });
+            if let Some(moved) = Moved::of(&reply) {
+                let errors = slots.into_iter().map(|slot| Moved { slot, ..moved }.reply());
+                replies.extend(tickets.zip(errors));
+                continue;
+            }
             match reply {
                 Reply::Answers(all) => {
                     replies.extend(tickets.zip(all.into_iter().map(|it| Reply::Answers(vec![it]))));
@@ -81,6 +107,13 @@ impl Bundles {
         let all = Ticket { connection, number: 0 }..=Ticket { connection, number: u64::MAX };
         self.0.extract_if(all, |_, _| true).for_each(drop);
     }
+}
+
+/// The slot of a command in a bundle, each of which has one key.
+fn slot_of_write(command: &Command) -> usize {
+    let mut slot = 0;
+    command.each_key(&mut |key| slot = slot_of(&key.name));
+    slot
 }
 
 /// Adds a command of Redis to those of a bundle, each of which has its number of repetitions.

@@ -126,6 +126,8 @@ pub struct Connection {
     pub last_number: u64,
     /// The requests behind the last one that has failed.
     pub cutoff: Option<Cutoff>,
+    /// The time of the turn that has made the cutoff, if its requests get MOVED.
+    pub redirected_at: Option<Time>,
 }
 
 impl Connection {

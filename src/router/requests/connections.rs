@@ -99,6 +99,12 @@ impl Connections {
         }
         let connection = self.table.entry(connection).or_default();
         connection.last_number = number;
+        // Unlike a timeout, a MOVED may be decided before the turn has taken all of its requests.
+        if connection.redirected_at == Some(self.now)
+            && let Some(cutoff) = &mut connection.cutoff
+        {
+            cutoff.extend_to(number);
+        }
         if mutants::on(Mutant::WriteOvertakesHeldReads)
             && matches!(&pending.request, Request::Run { batch, .. } if batch.is_write())
             && connection.is_paused()
@@ -163,9 +169,14 @@ impl Connections {
         let Some(cutoff) = Cutoff::after(reply, ticket.number, connection.last_number) else {
             return Vec::new();
         };
+        // Only the first MOVED counts. Otherwise a client that keeps sending could be redirected for
+        // ever, even after this node has become the leader.
+        if !connection.is_cut_off(ticket.number) {
+            connection.redirected_at = cutoff.is_redirection().then_some(self.now);
+        }
         let cutoff = cutoff.joined(connection.cutoff.take());
         let refused = connection.take(&mut self.loads, |it, _| cutoff.refusal_of(it).is_some());
-        let error_of = |it: &PendingRequest| Some((it.ticket, cutoff.refusal_of(it)?.clone()));
+        let error_of = |it: &PendingRequest| Some((it.ticket, cutoff.refusal_of(it)?));
         let refused = refused.iter().filter_map(error_of).collect();
         connection.cutoff = Some(cutoff);
         self.changed.insert(ticket.connection);

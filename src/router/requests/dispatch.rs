@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use super::cluster_port::{self, ClusterClients};
 use super::connection::Forwarded;
 use super::hold::{self, Hold};
 use super::replies::{Clients, no_leader};
@@ -16,16 +17,96 @@ use crate::group::requests::pending::{PendingRequest, Wait, is_one_entry, reads_
 use crate::group::{Group, Now, Origin, Source, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Time};
-use crate::request::{Reply, Request};
+use crate::request::shards::moved::Moved;
+use crate::request::{Consistency, Reply, Request};
 use crate::router::blocking::fairness::Seniority;
+use crate::router::blocking::waiters::Waiters;
 use crate::router::forwarding::forward::Forwarding;
 use crate::router::forwarding::ids::ReceivedForwards;
 use crate::router::forwarding::relay::Path;
+use crate::router::health::readiness::Monitor;
 use crate::router::router::Router;
 
 /// Says what becomes of the next request of a connection, or why it waits.
 #[inline]
-fn try_request(group: &mut Group, now: Now, pending: &mut PendingRequest, mut view: View) -> Offer {
+fn try_request(group: &mut Group, now: Now, pending: &mut PendingRequest, view: View) -> Offer {
+    if view.cluster_clients.has(pending.ticket.connection) {
+        return try_at_cluster_port(group, now, pending, view);
+    }
+    try_to_serve(group, now, pending, view)
+}
+
+/// Applies the rules of the [cluster port](cluster_port) before the usual ones.
+#[inline(never)]
+fn try_at_cluster_port(
+    group: &mut Group,
+    now: Now,
+    pending: &mut PendingRequest,
+    mut view: View,
+) -> Offer {
+    if let Some(offer) = try_to_redirect(group, now.time, pending, &mut view) {
+        return offer;
+    }
+    let has_given_up = view.path.is_none() && view.monitor.has_given_up(now.time);
+    if has_given_up || !cluster_port::follows_readonly(pending) {
+        return try_to_serve(group, now, pending, view);
+    }
+    cluster_port::set_consistency(pending, Consistency::Linearizable);
+    let offer = try_to_serve(group, now, pending, view);
+    // The next try has to know of the READONLY too.
+    if matches!(offer, Offer::Wait(_)) {
+        cluster_port::set_consistency(pending, Consistency::Stale);
+    }
+    offer
+}
+
+/// Answers a request with MOVED, or lets it wait for that. Returns `None` if this node serves it.
+fn try_to_redirect(
+    group: &Group,
+    now: Time,
+    pending: &PendingRequest,
+    view: &mut View,
+) -> Option<Offer> {
+    let ticket = pending.ticket;
+    let leader = cluster_port::heard_leader(group.raft(), now, view.path);
+    let recent = view.cluster_clients.recent_redirection(now, ticket.connection);
+    if leader.is_none() && recent.is_none() {
+        return None;
+    }
+    // A blocked client keeps its place among the waiters.
+    if view.is_held || view.waiters.is_queued(ticket) {
+        return None;
+    }
+    let slot = cluster_port::slot_to_redirect(pending)?;
+    let of_leader = leader.and_then(|leader| cluster_port::address_of(group, leader));
+    let address = &of_leader.clone().or(recent)?;
+
+    // An earlier write may still end with an unknown outcome, and then this request must not be
+    // repeated. Or it may come back, and then it has to be redirected first.
+    if view.forwarded.count > 0 {
+        return Some(Offer::Wait(Wait::OwnForwards));
+    }
+    if group.has_pending_write(ticket.connection) {
+        return Some(Offer::Wait(Wait::OwnWrite));
+    }
+    // The leader doesn't know that a write of this key may still be on its way.
+    if view.unsettled.holds_back(&pending.request) {
+        return Some(Offer::Wait(Wait::UnknownWrite));
+    }
+    if let Some(address) = of_leader {
+        view.cluster_clients.note_redirection(now, ticket.connection, address);
+    }
+    Some(Offer::Answered(Moved { slot, address }.reply()))
+}
+
+/// Offers a request to the group, unless the router has a reason to hold it back.
+#[inline(always)]
+fn try_to_serve(
+    group: &mut Group,
+    now: Now,
+    pending: &mut PendingRequest,
+    mut view: View,
+) -> Offer {
     let source = pending.ticket.source();
     // This node may have lost its disk, so its data may be that of the wrong cluster.
     if view.is_held {
@@ -60,6 +141,9 @@ struct View<'a> {
     received: &'a ReceivedForwards,
     seniority: &'a mut Seniority,
     unsettled: &'a mut Unsettled,
+    cluster_clients: &'a mut ClusterClients,
+    waiters: &'a Waiters,
+    monitor: &'a Monitor,
 }
 
 impl Caller for View<'_> {
@@ -141,9 +225,20 @@ impl Router {
         // If the path has come back in this turn, the request must not overtake lost ones.
         forwarding.inquire(group, clients, now.time, path);
         let forwarded = forwarding.of(&clients.connections, pending.ticket.connection);
-        let Clients { received, seniority, unsettled, .. } = clients;
+        let Clients { received, seniority, unsettled, cluster_clients, waiters, .. } = clients;
         let is_held = self.hold.is_some();
-        let view = View { is_held, path, forwarded, forwarding, received, seniority, unsettled };
+        let view = View {
+            is_held,
+            path,
+            forwarded,
+            forwarding,
+            received,
+            seniority,
+            unsettled,
+            cluster_clients,
+            waiters,
+            monitor: &self.monitor,
+        };
         let deadline = pending.deadline;
         match try_request(group, now, &mut pending, view) {
             Offer::Taken => {}
@@ -159,7 +254,9 @@ impl Router {
     /// Tries the first waiting request of a connection. Returns whether it has left the queue.
     fn dispatch_first(&mut self, now: Now, id: u64, path: Option<Path>) -> bool {
         let Self { group, clients, forwarding, .. } = self;
-        let Clients { connections, waiters, received, seniority, unsettled, .. } = clients;
+        let Clients {
+            connections, waiters, received, seniority, unsettled, cluster_clients, ..
+        } = clients;
         let Some(connection) = connections.get_mut(id) else { return false };
         let Some(first) = connection.first() else { return false };
         let (forwarded, start) = (connection.forwarded, Start::of(group, connection, first));
@@ -172,7 +269,18 @@ impl Router {
         let (arrived_at, deadline) = (first.arrived_at, first.deadline);
         start.apply(group, now.time, first);
         let is_held = self.hold.is_some();
-        let view = View { is_held, path, forwarded, forwarding, received, seniority, unsettled };
+        let view = View {
+            is_held,
+            path,
+            forwarded,
+            forwarding,
+            received,
+            seniority,
+            unsettled,
+            cluster_clients,
+            waiters,
+            monitor: &self.monitor,
+        };
         let offer = match is_unwanted {
             true => Offer::Answered(no_leader()),
             false => try_request(group, now, first, view),

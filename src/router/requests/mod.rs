@@ -5,6 +5,7 @@
 //! | `bundles` | joins the small writes of a pipeline into one request |
 //! | `arrival` | begins or pauses a client's request, and answers those that need no cluster |
 //! | `dispatch` | hands a request to the group or to the leader, or lets it wait |
+//! | `cluster_port` | redirects the clients of Redis Cluster to the leader, and keeps their reads linearizable |
 //! | `connection`, `connections` | the record of a connection with its queue, and the table of all records |
 //! | `backpressure` | limits how much a connection has in flight |
 //! | `timeouts` | ends the requests that have waited too long |
@@ -15,6 +16,7 @@
 pub(super) mod arrival;
 pub(super) mod backpressure;
 pub(super) mod bundles;
+pub(super) mod cluster_port;
 pub(super) mod connection;
 pub(super) mod connections;
 pub(super) mod dispatch;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::cluster_port::ClusterClients;
 use super::connections::Connections;
 use super::unsettled::{Unsettled, Whereabouts};
 use crate::format::Feature;
@@ -15,6 +16,7 @@ use crate::group::{
 };
 use crate::raft::{EntryId, NodeId, Time};
 use crate::request::client_list::ClientList;
+use crate::request::shards::moved::Moved;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 use crate::router::blocking::fairness::Seniority;
 use crate::router::blocking::waiters::Waiters;
@@ -29,6 +31,7 @@ use crate::router::tracking::watches::Watches;
 #[derive(Debug, Default)]
 pub struct Clients {
     pub connections: Connections,
+    pub cluster_clients: ClusterClients,
     pub waiters: Waiters,
     pub seniority: Seniority,
     pub trackers: Trackers,
@@ -104,7 +107,7 @@ impl Clients {
         }
         let cutoff = connection.and_then(|connection| connection.cutoff.as_ref());
         if let Some(error) = cutoff.and_then(|cutoff| cutoff.refusal_of(&pending)) {
-            return self.reply(group, ticket, error.clone());
+            return self.reply(group, ticket, error);
         }
         if is_one_entry(&pending.request) {
             pending.has_come_back = true;
@@ -178,7 +181,8 @@ impl Clients {
             Outcome::Overtaken => error(ErrorKind::NoLeader, NO_LEADER),
         };
         // A failed attempt of a waiter is repeated, so it isn't the failure of a request.
-        if Cutoff::is_caused_by(&reply) && !self.waiters.has(ticket) {
+        let is_repeated = || self.waiters.has(ticket) && Moved::of(&reply).is_none();
+        if Cutoff::is_caused_by(&reply) && !is_repeated() {
             for (later, error) in self.connections.cut_off(ticket, &reply) {
                 self.deliver(later, error, applied);
             }

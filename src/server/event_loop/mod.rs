@@ -130,6 +130,8 @@ pub(super) struct EventLoop {
     /// When a stopping node ends, even if requests are unanswered. `None` until it is asked to
     /// stop.
     stop_by: Option<Instant>,
+    /// Whether the node is stopping, and hasn't told the front ends yet.
+    is_close_due: bool,
 }
 
 impl EventLoop {
@@ -260,6 +262,7 @@ impl EventLoop {
             pinned: None,
             turn_timer: TurnTimer::start(),
             stop_by: None,
+            is_close_due: false,
         })
     }
 
@@ -357,7 +360,7 @@ impl EventLoop {
     /// Accepts no more clients, and ends the event loop once all requests are answered.
     fn stop(&mut self) {
         // Connections of other nodes stay open, because one of them has to take over leadership.
-        self.outputs.push(Output::Close);
+        self.is_close_due = true;
         self.inbox.submit(Input::Stop);
         self.founding.is_stopping.set(true);
         self.stop_by = Some(Instant::now() + STOP_TIMEOUT);
@@ -426,6 +429,10 @@ impl EventLoop {
         }
         self.stop_if_removed(effects.removed);
         let mut router = self.router.borrow_mut();
+        if self.is_close_due && !router.keeps_connections(os::now().time) {
+            self.is_close_due = false;
+            self.outputs.push(Output::Close);
+        }
         let users = router.group().users();
         if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {
             self.outputs.push(Output::Users(Arc::clone(users)));
