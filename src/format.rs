@@ -255,6 +255,9 @@ features! {
     ReadHintsWithSlots = V5,
     /// The entry of a bundle differs from that of a transaction, so a rewind can stop within it.
     MarkedBundles = V5,
+    /// The leader chooses the master that all sentinels name, and members tell each other their
+    /// sentinel ports.
+    SentinelReports = V5,
 }
 
 /// The program that a node runs.

@@ -23,6 +23,8 @@ pub struct Config {
     pub shard: Option<String>,
     /// The port for clients of Redis Cluster, or 0.
     pub cluster_port: u16,
+    /// The port that is only a sentinel, or 0.
+    pub sentinel_port: u16,
     /// The maximum number of slots in one move.
     pub slots_per_move: usize,
     /// The node's cluster; `None` until it has joined one.
@@ -98,6 +100,7 @@ impl Config {
             sentinel_name: crate::request::sentinel::DEFAULT_NAME.to_owned(),
             shard: None,
             cluster_port: 0,
+            sentinel_port: 0,
             slots_per_move: 128,
             cluster: None,
             credentials: None,

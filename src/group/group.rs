@@ -252,6 +252,7 @@ impl Group {
             PeerMessage::KeyProofs(_)
             | PeerMessage::Problems(_)
             | PeerMessage::Applied(_)
+            | PeerMessage::Sentinel(_)
             | PeerMessage::Clients(_) => {}
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }

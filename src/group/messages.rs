@@ -34,6 +34,8 @@ pub enum PeerMessage {
     Applied(Index),
     /// The sender's named connections, in place of those it has sent before. This needs format 4.
     Clients(Arc<ClientList>),
+    /// What the sender knows as a sentinel, twice a second from format 5 on.
+    Sentinel(SentinelReport),
     /// A message of a state check.
     State(StateMessage),
     /// Identifies the password that the sender was started with, while the cluster has none.
@@ -95,6 +97,26 @@ impl PeerMessage {
             _ => self,
         }
     }
+}
+
+/// What a member tells the other members as a sentinel.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SentinelReport {
+    /// The latest choice that it knows; `None` if it has heard of none since its start.
+    pub choice: Option<MasterChoice>,
+    /// Its port that is only a sentinel, or 0.
+    pub port: u16,
+}
+
+/// A leader's choice of the node that sentinels name as the master. A later choice is greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MasterChoice {
+    /// The term of that leader.
+    pub term: Term,
+    /// The number of its earlier choices in that term.
+    pub number: u64,
+    /// The chosen voter.
+    pub master: NodeId,
 }
 
 /// The memory flags of a node, and the limit of its machine.

@@ -64,7 +64,8 @@ pub(crate) use group::Turn;
 pub use integrity::clone_check::RunVerdict;
 pub use integrity::evidence::{Acknowledged, Evidence, Report, Run};
 pub use messages::{
-    Author, Forward, Inquiry, LeaderReply, MemoryReport, Peer, PeerMessage, Probe, StateMessage,
+    Author, Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport, Peer, PeerMessage, Probe,
+    SentinelReport, StateMessage,
 };
 pub use pushes::SharedPush;
 pub use requests::lease_reads::ReadPermit;

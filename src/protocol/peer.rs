@@ -84,6 +84,7 @@
 //!        51 snapshot needed     since u64
 //!        52 problems (format 3) count u32, (severity u8, node u128, peer u128, text) …
 //!        53 applied (format 4)  index u64
+//!        55 sentinel (format 5) port u32, then 0 | 1, term u64, number u64, master u128
 //!        64 ask for state hash  index u64, 0
 //!        65 state hash          index u64, 0 | 1, hash u64
 //!        66 hash of majority    index u64, 0 | 1, hash u64
@@ -170,6 +171,7 @@ impl LinkClass {
             | PeerMessage::Report(_)
             | PeerMessage::Problems(_)
             | PeerMessage::Applied(_)
+            | PeerMessage::Sentinel(_)
             | PeerMessage::RunQuestion(_)
             | PeerMessage::RunAnswer(_)
             | PeerMessage::RelayQuestion

@@ -1,4 +1,4 @@
-//! What a node tells the clients that use it as a sentinel of Redis.
+//! What a node tells clients about the nodes and their roles, mostly as a sentinel of Redis.
 
 #[cfg(feature = "server")]
 pub use crate::types::hidden::subscriptions::SWITCH_CHANNEL;
@@ -17,6 +17,15 @@ pub struct Directory {
     pub nodes: Vec<Listed>,
 }
 
+impl Directory {
+    /// The master at the cluster port, if that is another node. As in CLUSTER NODES, it is the leader,
+    /// or else the first voter that has such a port.
+    pub fn other_cluster_master(&self) -> Option<&Listed> {
+        let with_port = self.nodes.iter().filter(|node| node.cluster_port > 0);
+        with_port.min_by_key(|node| !node.is_leader).filter(|master| !master.is_own)
+    }
+}
+
 /// A node in the directory.
 #[derive(Debug)]
 pub struct Listed {
@@ -24,7 +33,13 @@ pub struct Listed {
     pub node: u128,
     /// Its address for clients.
     pub address: String,
-    /// Whether clients are sent to it.
+    /// Its port for clients of Redis Cluster, or 0.
+    pub cluster_port: u32,
+    /// The port at which another node is only a sentinel, or 0.
+    pub sentinel_port: u16,
+    /// Whether it leads.
+    pub is_leader: bool,
+    /// Whether the clients of Sentinel are sent to it.
     pub is_named: bool,
     /// Whether it is the node that answers.
     pub is_own: bool,

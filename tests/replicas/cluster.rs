@@ -109,6 +109,8 @@ pub struct Cluster {
     pub format: Format,
     /// The nodes that run the release of that format from their next start on.
     pub old: BTreeSet<NodeId>,
+    /// The nodes that have a cluster port and a sentinel port from their next start on.
+    pub with_ports: BTreeSet<NodeId>,
     last_number: u64,
 }
 
@@ -125,7 +127,7 @@ fn member(number: u128) -> Member {
     Member {
         name: format!("node{number}"),
         peer_address: format!("peer{number}"),
-        client_address: format!("client{number}"),
+        client_address: format!("client{number}:3001"),
         voter: true,
     }
 }
@@ -199,6 +201,7 @@ impl Cluster {
             closed_runs: Vec::new(),
             format: Format::V1,
             old: BTreeSet::new(),
+            with_ports: BTreeSet::new(),
             last_number: 0,
         };
         set(&mut cluster);
@@ -228,8 +231,11 @@ impl Cluster {
         };
         let raft = Raft::new(config, journal.clone(), self.now().time);
         let run = self.next_run.take().unwrap_or(Run(seed));
+        let has_ports = self.with_ports.contains(&id(number));
         let config = Config {
             run,
+            cluster_port: if has_ports { 5001 } else { 0 },
+            sentinel_port: if has_ports { 26379 } else { 0 },
             evidence: self.evidence.get(&id(number)).cloned().unwrap_or_default(),
             cluster: (!journal.entries.is_empty()).then_some(CLUSTER),
             snapshot_log_bytes: self.snapshot_log_bytes,

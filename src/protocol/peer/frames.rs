@@ -9,8 +9,8 @@ use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, w
 use crate::group::capacity::eviction::MAX_READ_KEYS;
 use crate::group::time::log_clock::{ClockReading, WallReading};
 use crate::group::{
-    Acknowledged, Author, Evidence, Forward, Inquiry, LeaderReply, MemoryReport, PeerMessage,
-    Report, Run, SnapshotMessage, StateMessage,
+    Acknowledged, Author, Evidence, Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport,
+    PeerMessage, Report, Run, SentinelReport, SnapshotMessage, StateMessage,
 };
 use crate::protocol::resp::find_declaration;
 use crate::raft::message::{
@@ -47,6 +47,7 @@ const PASSED_ON: u8 = 47;
 const PROBLEMS: u8 = 52;
 const APPLIED: u8 = 53;
 const CLIENTS: u8 = 54;
+const SENTINEL: u8 = 55;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -203,6 +204,9 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             buffer.put_u8(CLIENTS);
             list.as_ref().encode(buffer);
         }
+        PeerMessage::Sentinel(SentinelReport { choice, port }) => {
+            (SENTINEL, u32::from(*port), *choice).encode(buffer);
+        }
         PeerMessage::Snapshot(message) => message.encode(buffer),
         PeerMessage::WallClock(it) => (WALL_CLOCK, it.offset_ms, it.is_doubted).encode(buffer),
         PeerMessage::State(said) => encode_state(*said, buffer),
@@ -301,6 +305,11 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         PROBLEMS => PeerMessage::Problems(decode_list(reader, 2 * Evidence::LIMIT)?),
         APPLIED => PeerMessage::Applied(Wire::decode(reader)?),
         CLIENTS => PeerMessage::Clients(ClientList::decode(reader)?.into()),
+        SENTINEL => {
+            let port = u16::try_from(reader.u32()?).or(Err(Malformed("a port is too high")))?;
+            let choice = Wire::decode(reader)?;
+            PeerMessage::Sentinel(SentinelReport { choice, port })
+        }
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
         WALL_CLOCK => {
             let (offset_ms, is_doubted) = Wire::decode(reader)?;
@@ -370,6 +379,11 @@ wire_enum! { Option<ClockReading>, "unknown kind of clock reading";
     1 (Some(ClockReading { estimate_ms: None, wall_ms })) wall_ms = decode_number;
     2 (Some(ClockReading { estimate_ms: Some(estimate_ms), wall_ms }))
         estimate_ms = decode_number, wall_ms = decode_number;
+}
+
+wire_enum! { Option<MasterChoice>, "unknown kind of choice";
+    0 (None);
+    1 (Some(MasterChoice { term, number, master })) term, number = decode_number, master;
 }
 
 wire_structs! {

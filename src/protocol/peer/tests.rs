@@ -229,6 +229,19 @@ fn the_bytes_of_format_4_do_not_change() {
 }
 
 #[test]
+fn the_bytes_of_format_5_do_not_change() {
+    use crate::group::{MasterChoice, SentinelReport};
+    let choice = MasterChoice { term: Term(3), number: 2, master: NodeId(9) };
+    let with_choice = [&[1][..], &3u64.to_le_bytes(), &2u64.to_le_bytes(), &9u128.to_le_bytes()];
+    for (choice, end) in [(None, vec![0]), (Some(choice), with_choice.concat())] {
+        let message = PeerMessage::Sentinel(SentinelReport { choice, port: 0x0107 });
+        let frame = encoded(&message);
+        assert_eq!(frame[FRAME_HEAD_BYTES..], [&[55, 7, 1, 0, 0][..], &end].concat());
+        assert_eq!(decoded(&frame), Ok(Some(message)));
+    }
+}
+
+#[test]
 fn the_bytes_of_format_2_do_not_change() {
     let claim =
         Claim { login: Login { user: 5, password: NonZeroU64::new(6) }, ..Claim::default() };

@@ -31,6 +31,7 @@ impl Router {
                     clients.lists.push((from, list));
                 }
             }
+            PeerMessage::Sentinel(report) => self.sentinel.on_report(group.raft(), from, report),
             PeerMessage::RelayQuestion => {
                 let offer = pathfinder.offer(group, now.time, from);
                 clients.messages.extend(offer.map(|offer| (from, offer)));

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `readiness` | whether this node can serve, and which members respond, for PING and the status |
 //! | `problems` | which disks and links don't work, as this node sees it and as the others report it |
-//! | `sentinel` | which node SENTINEL names to clients |
+//! | `sentinel` | which node SENTINEL names to clients, and how the members agree on it |
 
 pub(super) mod problems;
 pub(super) mod readiness;

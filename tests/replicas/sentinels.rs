@@ -1,0 +1,184 @@
+//! The nodes as sentinels: they agree on the master, and tell their subscribers of each change.
+
+use raftcache::format::Format;
+use raftcache::group::Input;
+use raftcache::raft::NodeId;
+use raftcache::request::call::pubsub::{TopicKind, request_for};
+use raftcache::request::{Reply, Request};
+
+use crate::cluster::{Cluster, id, remaining_node};
+
+const SUBSCRIBER: u64 = 5;
+
+fn start_with(count: u128, set: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = Cluster::with(count, |it| {
+        it.format = Format::NEWEST;
+        set(it);
+    });
+    cluster.run_ms(500);
+    (1..=count).for_each(|number| subscribe(&mut cluster, id(number)));
+    cluster
+}
+
+fn start() -> (Cluster, [NodeId; 3]) {
+    let cluster = start_with(3, |_| {});
+    let roles = cluster.roles();
+    (cluster, roles)
+}
+
+fn subscribe(cluster: &mut Cluster, node: NodeId) {
+    let request = request_for(&[((TopicKind::Channel, "+switch-master".into()), true)].into());
+    assert_eq!(cluster.call(node, SUBSCRIBER, request), Reply::Done);
+}
+
+fn named_by(cluster: &Cluster, node: NodeId) -> Option<NodeId> {
+    let directory = cluster.nodes[&node].router.directory();
+    directory.nodes.iter().find(|listed| listed.is_named).map(|listed| id(listed.node))
+}
+
+#[track_caller]
+fn assert_all_name(cluster: &Cluster, master: NodeId) {
+    for &node in cluster.nodes.keys() {
+        assert_eq!(named_by(cluster, node), Some(master), "the master of {node}");
+    }
+}
+
+/// The new masters that a node has announced to its subscriber.
+fn switches(cluster: &Cluster, node: NodeId) -> Vec<NodeId> {
+    let bytes = cluster.pushed.get(&(node, SUBSCRIBER)).cloned().unwrap_or_default();
+    let text = String::from_utf8(bytes).unwrap();
+    let hosts = text.lines().filter_map(|line| line.strip_prefix("mymaster ")?.split(' ').nth(2));
+    hosts.map(|host| id(host.trim_start_matches("client").parse().unwrap())).collect()
+}
+
+fn transfer(cluster: &mut Cluster, to: NodeId) {
+    let request = Request::Transfer { to: Some(format!("node{}", to.0)) };
+    assert_eq!(cluster.call(to, 99, request), Reply::Done);
+    cluster.run_ms(100);
+}
+
+/// Jedis stayed with a dead node that only its own sentinel had named.
+#[test]
+fn restarted_nodes_name_the_same_master_and_all_announce_its_end() {
+    let (mut cluster, [master, second, third]) = start();
+    for (leader, restarted) in [(second, third), (third, second)] {
+        transfer(&mut cluster, leader);
+        cluster.restart(restarted);
+        cluster.run_ms(1);
+        subscribe(&mut cluster, restarted);
+        cluster.run_ms(2000);
+        assert_all_name(&cluster, master);
+    }
+    assert!(
+        (1..=3).all(|node| switches(&cluster, id(node)).is_empty()),
+        "an election is no change"
+    );
+
+    cluster.end_process(master);
+    cluster.run_ms(3000);
+    assert_all_name(&cluster, third);
+    assert_eq!([switches(&cluster, second), switches(&cluster, third)], [[third], [third]]);
+}
+
+#[test]
+fn the_successor_of_a_dead_leader_is_named_right_after_its_election() {
+    let (mut cluster, [master, second, third]) = start();
+    cluster.end_process(master);
+    [second, third].into_iter().for_each(|node| cluster.input(node, Input::LinkLost(master)));
+    cluster.run_until("a leader", |it| it.leader().is_some());
+    cluster.run_ms(3);
+    assert_all_name(&cluster, cluster.leader().unwrap());
+}
+
+#[test]
+fn a_leader_that_has_just_restarted_keeps_the_master() {
+    let (mut cluster, [master, second, third]) = start();
+    transfer(&mut cluster, second);
+    cluster.restart(third);
+    cluster.run_ms(350);
+    transfer(&mut cluster, third);
+    cluster.run_ms(2000);
+    assert_all_name(&cluster, master);
+    assert!(switches(&cluster, second).is_empty());
+}
+
+#[test]
+fn a_master_that_was_paused_follows_the_others_and_tells_its_subscribers() {
+    let (mut cluster, [master, ..]) = start();
+    cluster.paused.insert(master);
+    cluster.run_ms(3000);
+    let new = cluster.leader().unwrap();
+    cluster.paused.clear();
+    cluster.run_ms(2000);
+    assert_all_name(&cluster, new);
+    assert!((1..=3).all(|node| switches(&cluster, id(node)) == [new]));
+}
+
+#[test]
+fn a_leader_that_is_cut_off_does_not_replace_the_master() {
+    let (mut cluster, [master, second, third]) = start();
+    transfer(&mut cluster, second);
+    for other in [master, third] {
+        cluster.cut(second, other);
+        cluster.input(second, Input::LinkLost(other));
+    }
+    cluster.run_ms(3000);
+    cluster.cut_links.clear();
+    cluster.run_ms(4000);
+    assert_all_name(&cluster, master);
+    assert!(switches(&cluster, master).is_empty() && switches(&cluster, third).is_empty());
+}
+
+#[test]
+fn a_node_without_a_link_to_the_leader_learns_the_choice_from_another() {
+    let mut cluster = start_with(5, |_| {});
+    let master = cluster.leader().unwrap();
+    let others = Vec::from_iter((1..=5).map(id).filter(|&node| node != master));
+    transfer(&mut cluster, others[0]);
+    cluster.cut(others[0], others[1]);
+    cluster.end_process(master);
+    cluster.run_ms(3000);
+    assert_all_name(&cluster, others[0]);
+    assert_eq!(switches(&cluster, others[1]), [others[0]]);
+}
+
+#[test]
+fn a_removed_master_is_replaced_by_a_voter() {
+    let (mut cluster, [master, second, _]) = start();
+    transfer(&mut cluster, second);
+    let reply = cluster.call(second, 99, Request::Leave { name: format!("node{}", master.0) });
+    assert_eq!(reply, Reply::Done);
+    cluster.kill(master);
+    cluster.run_ms(100);
+    assert_all_name(&cluster, second);
+}
+
+#[test]
+fn the_sentinels_come_to_agree_and_learn_their_ports_when_the_format_is_raised() {
+    let mut cluster = start_with(3, |it| {
+        it.format = Format::V4;
+        it.with_ports = [id(1), id(2)].into();
+    });
+    let (first, second) = (cluster.leader().unwrap(), cluster.follower());
+    let third = remaining_node(first, second);
+    transfer(&mut cluster, second);
+    cluster.restart(third);
+    cluster.run_ms(1000);
+    assert_eq!(
+        [named_by(&cluster, second), named_by(&cluster, third)],
+        [Some(first), Some(second)]
+    );
+    let ports_at_3 = |cluster: &Cluster| {
+        let directory = cluster.nodes[&id(3)].router.directory();
+        Vec::from_iter(directory.nodes.iter().map(|listed| listed.sentinel_port))
+    };
+    assert_eq!(ports_at_3(&cluster), [0; 3], "an older node would not understand a report");
+
+    let mut cluster = cluster.upgrade();
+    assert_all_name(&cluster, first);
+    assert_eq!(ports_at_3(&cluster), [26379, 26379, 0]);
+    cluster.with_ports.clear();
+    cluster.restart(id(2));
+    cluster.run_ms(2000);
+    assert_eq!(ports_at_3(&cluster), [26379, 0, 0]);
+}
