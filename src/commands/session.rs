@@ -12,12 +12,12 @@ use super::connection::{subscriptions, tracking};
 use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
 use super::context::statistics::CommandEvent;
-use super::node::slow;
+use super::node::{sentinel, slow};
 use super::pending_commands::{Length, PendingCommands};
 use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request};
 use super::reply::shape::ReplyShape;
 use super::reply::writer::{Dialect, Writer};
-use super::state::{State, Transaction};
+use super::state::{Port, State, Transaction};
 use super::{continuation, exec, rights, table, transaction};
 use crate::acl::{Calls, User};
 use crate::request::shards::Slots;
@@ -204,6 +204,9 @@ impl Session {
             Some(spec) if words.is(0, spec.name) && spec.fits(count) => spec,
             _ => {
                 let spec = table::look_up(words)?;
+                if self.state.port == Port::Sentinel {
+                    sentinel::check_offered(spec)?;
+                }
                 let is_one_word = spec.subcommands.is_empty() && spec.name.len() == words[0].len();
                 self.last_spec = is_one_word.then_some(spec);
                 spec

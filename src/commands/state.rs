@@ -29,6 +29,29 @@ pub enum ReplyMode {
     SkipNext,
 }
 
+/// The port to which a client of Redis has come. The node plays another part at each.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Port {
+    /// The port of `--listen`, at which every node is a master, and also a sentinel.
+    #[default]
+    Usual,
+    /// The port of `--listen-cluster`, at which the node is one of a Redis Cluster.
+    Cluster,
+    /// The port of `--listen-sentinel`, at which the node is only a sentinel.
+    Sentinel,
+}
+
+impl Port {
+    /// The mode that INFO and HELLO report.
+    pub fn mode(self) -> &'static str {
+        match self {
+            Self::Usual => "standalone",
+            Self::Cluster => "cluster",
+            Self::Sentinel => "sentinel",
+        }
+    }
+}
+
 /// A command in a transaction.
 pub enum Queued {
     /// The name of the command, and the shape of its reply.
@@ -93,7 +116,11 @@ impl Exec {
 pub struct ConnectionSettings {
     pub db: u8,
     pub name: Bytes,
+    /// It is stale after READONLY. At the cluster port, the router decides what that means.
     pub consistency: Consistency,
+    /// The switches CLIENT NO-EVICT and NO-TOUCH, which only CLIENT LIST shows.
+    pub no_evict: bool,
+    pub no_touch: bool,
 }
 
 /// The state of CLIENT TRACKING while it is on.
@@ -112,8 +139,7 @@ pub struct Tracking {
 pub struct State {
     /// The number of the connection.
     pub id: u64,
-    /// Whether the client has come to the port for Redis Cluster.
-    pub knows_slots: bool,
+    pub port: Port,
     /// The encoding of the replies, which HELLO changes.
     pub dialect: Dialect,
     pub settings: ConnectionSettings,
@@ -142,7 +168,7 @@ impl State {
     pub fn new(id: u64, seed: u64) -> Self {
         Self {
             id,
-            knows_slots: false,
+            port: Port::Usual,
             dialect: Dialect::Resp2,
             settings: ConnectionSettings::default(),
             reply_mode: ReplyMode::On,
@@ -160,6 +186,11 @@ impl State {
         }
     }
 
+    /// Whether the client has come to the port for Redis Cluster.
+    pub fn knows_slots(&self) -> bool {
+        self.port == Port::Cluster
+    }
+
     pub fn is_in_transaction(&self) -> bool {
         self.transaction.is_some()
     }
@@ -168,8 +199,9 @@ impl State {
     /// absent. Such a key has no version, so only the node can notice that it has existed meanwhile.
     pub fn guards_absent_key(&self) -> bool {
         let Some(transaction) = &self.transaction else { return false };
-        transaction.previous_settings.consistency != Consistency::Stale
-            && self.watched.iter().any(|guard| guard.version == 0)
+        let is_stale =
+            transaction.previous_settings.consistency == Consistency::Stale && !self.knows_slots();
+        !is_stale && self.watched.iter().any(|guard| guard.version == 0)
     }
 
     /// Whether the client expects only messages, as a subscriber does in RESP2.
@@ -202,6 +234,9 @@ impl State {
             queued_bytes: self.transaction.as_ref().map_or(0, Transaction::memory_bytes),
             watched: self.watched.len(),
             redirect: self.tracking.as_ref().map(|it| it.mode.redirect.unwrap_or(0)),
+            broadcasts: self.tracking.as_ref().is_some_and(|it| !it.mode.prefixes.is_empty()),
+            no_evict: self.settings.no_evict,
+            no_touch: self.settings.no_touch,
             subscriptions: self.subscription_counts,
         });
     }

@@ -136,6 +136,7 @@ fn with_subcommands(family: &[Spec]) -> Spec {
         let helps_scripts =
             family.iter().all(|it| it.has(Flags::LOCAL) && !it.has(Flags::NO_SCRIPT));
         facts.flags = if helps_scripts { Flags::LOCAL } else { Flags::LOCAL | Flags::NO_SCRIPT };
+        facts.flags.set(Flags::FOR_SENTINELS, last.has(Flags::FOR_SENTINELS));
         Spec::new(facts, help)
     };
     let (parent, mut subcommands) = match family {

@@ -189,6 +189,11 @@ impl<S: Sockets> Frontend<S> {
         self.common().cluster_addresses = addresses;
     }
 
+    /// Makes the node only a sentinel at these of its addresses.
+    pub(crate) fn set_sentinel_addresses(&mut self, addresses: Vec<SocketAddr>) {
+        self.common().sentinel_addresses = addresses;
+    }
+
     /// Makes binary clients at these addresses of the node speak the dialect of Cashe.
     pub fn set_cashe_addresses(&mut self, addresses: Vec<SocketAddr>) {
         self.common().cashe_addresses = addresses;

@@ -72,6 +72,8 @@ pub struct Common {
     pub cashe_addresses: Vec<SocketAddr>,
     /// The addresses at which they speak Redis Cluster.
     pub cluster_addresses: Vec<SocketAddr>,
+    /// The addresses at which the node is only a sentinel.
+    pub sentinel_addresses: Vec<SocketAddr>,
     /// The users, and the counts of logins.
     pub logins: Logins,
     /// The settings for HTTP.

@@ -43,9 +43,9 @@ impl RespCodec {
         Self { parser: Parser::default(), session: Session::new(limits, id, seed) }
     }
 
-    /// Sets whether the client has come to the port for Redis Cluster.
-    pub(crate) fn knowing_slots(mut self, knows_slots: bool) -> Self {
-        self.session.state.knows_slots = knows_slots;
+    /// Sets the port to which the client has come.
+    pub(crate) fn at_port(mut self, port: crate::commands::state::Port) -> Self {
+        self.session.state.port = port;
         self
     }
 }

@@ -134,7 +134,7 @@ const FOLDERS: [(&str, &str); 8] = [
          known_scripts/lua known_scripts/reply known_scripts/known known_scripts/texts state plan known_scripts/eval \
          peek strings keys transaction connection/subscriptions rights \
          connection/clients connection/tracking connection/settings \
-         node/sentinel node/cluster node/server node/info node/redis_settings node/config node/slow \
+         node/sentinel node/cluster node/role node/server node/info node/redis_settings node/config node/slow \
          node/acl describe table answer_limits effect exec continuation session native",
     ),
     ("lua/libraries", "stack call pattern strings bit structs message_pack json"),

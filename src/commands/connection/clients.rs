@@ -104,14 +104,20 @@ pub fn client_line(client: &ClientInfo) -> String {
     let Buffers { input_bytes, output_bytes, total_bytes } = client.buffers;
     let [sub, psub, ssub] = client.description.subscriptions;
     let redirect = client.description.redirect.map_or(-1, u64::cast_signed);
-    let flags =
-        [('P', client.description.is_subscriber()), ('x', queued.is_some()), ('t', redirect >= 0)];
+    let flags = [
+        ('O', client.is_monitor),
+        ('P', client.description.is_subscriber()),
+        ('x', queued.is_some()),
+        ('b', client.is_blocked),
+        ('t', redirect >= 0),
+        ('B', client.description.broadcasts),
+        ('e', client.description.no_evict),
+        ('T', client.description.no_touch),
+    ];
     let flags: String = flags.iter().filter(|it| it.1).map(|it| it.0).collect();
     let flags = if flags.is_empty() { "N" } else { &flags };
     let multi = queued.map_or(-1, |count| count as i64);
     let events = if output_bytes > 0 { "rw" } else { "r" };
-    let flags = if client.is_blocked { "b" } else { flags };
-    let flags = if client.is_monitor { "O" } else { flags };
     let command = if client.command.is_empty() { "NULL" } else { client.command };
     format!(
         "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age_s} \

@@ -6,7 +6,7 @@ use super::{subscriptions, tracking};
 use crate::commands::context::node_context::LoginScope;
 use crate::commands::plan::{Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::writer::Dialect;
-use crate::commands::state::{REDIS_VERSION, ReplyMode};
+use crate::commands::state::{Port, REDIS_VERSION, ReplyMode};
 use crate::encoding::parse_i64;
 use crate::request::Consistency;
 use crate::request::security::DEFAULT_USER;
@@ -36,10 +36,16 @@ commands! {
         |call| call.reply(|out| out.integer(call.state.id.cast_signed()));
     /// Has no effect.
     "CLIENT NO-EVICT <ON | OFF>"
-    "client|no-evict" 3 [LOCAL NO_SCRIPT] [Admin Connection] => client_switch;
+    "client|no-evict" 3 [LOCAL NO_SCRIPT] [Admin Connection] => |call| {
+        call.state.settings.no_evict = parse_switch(call)?;
+        call.ok()
+    };
     /// Has no effect.
     "CLIENT NO-TOUCH <ON | OFF>"
-    "client|no-touch" 3 [LOCAL NO_SCRIPT] [Connection] => client_switch;
+    "client|no-touch" 3 [LOCAL NO_SCRIPT] [Connection] => |call| {
+        call.state.settings.no_touch = parse_switch(call)?;
+        call.ok()
+    };
     /// Chooses which replies are sent.
     "CLIENT REPLY <ON | OFF | SKIP>"
     "client|reply" 3 [LOCAL NO_MULTI NO_SCRIPT NEEDS_RESP] [Connection] => |call| {
@@ -123,7 +129,7 @@ commands! {
     /// Selects a database.
     "SELECT index"
     "select" 2 [LOCAL NEEDS_RESP] [Fast Connection] => |call| {
-        if call.state.knows_slots && call.db(1)? != 0 {
+        if call.state.knows_slots() && call.db(1)? != 0 {
             return Err("ERR SELECT is not allowed in cluster mode".into());
         }
         call.state.settings.db = call.db(1)?;
@@ -208,21 +214,29 @@ fn hello(call: &mut Invocation<'_>) -> PlanResult {
     }
     call.state.dialect = dialect;
     call.state.settings.name = name;
+    let role = match call.state.port {
+        Port::Sentinel => None,
+        // In this reply alone, Redis has the newer word for a slave.
+        Port::Cluster if call.node.directory().other_cluster_master().is_some() => Some("replica"),
+        Port::Cluster | Port::Usual => Some("master"),
+    };
     call.reply(|out| {
-        out.map(7);
+        out.map(6 + usize::from(role.is_some()));
         out.bulks(["server", "redis", "version", REDIS_VERSION, "proto"]);
         out.integer(if dialect == Dialect::Resp3 { 3 } else { 2 });
         out.bulk("id");
         out.integer(call.state.id.cast_signed());
-        // Every node accepts writes, and forwards them if it isn't the leader.
-        let mode = if call.state.knows_slots { "cluster" } else { "standalone" };
-        out.bulks(["mode", mode, "role", "master", "modules"]);
+        out.bulks(["mode", call.state.port.mode()]);
+        if let Some(role) = role {
+            out.bulks(["role", role]);
+        }
+        out.bulk("modules");
         out.array(0);
     })
 }
 
-/// CLIENT NO-EVICT and NO-TOUCH have no effect: the limits on buffers hold for every client, and
-/// its commands always count as uses of a key.
-fn client_switch(call: &mut Invocation<'_>) -> PlanResult {
-    if call.is(2, "ON") || call.is(2, "OFF") { call.ok() } else { Err(SYNTAX) }
+/// Parses the ON or OFF of CLIENT NO-EVICT and NO-TOUCH. They only set a flag in CLIENT LIST: the
+/// limits on buffers hold for every client, and its commands always count as uses of a key.
+fn parse_switch(call: &Invocation<'_>) -> Result<bool, CommandError> {
+    if call.is(2, "ON") || call.is(2, "OFF") { Ok(call.is(2, "ON")) } else { Err(SYNTAX) }
 }

@@ -24,12 +24,12 @@ commands! {
     group "pubsub"
     /// Subscribes to the channels that match patterns.
     "PSUBSCRIBE pattern [pattern ...]"
-    "psubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+    "psubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
         |call| change(call, TopicKind::Pattern, true),
         check_limits: |call| check_limits(call, TopicKind::Pattern);
     /// Unsubscribes from some patterns, or from all.
     "PUNSUBSCRIBE [pattern ...]"
-    "punsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+    "punsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
         |call| change(call, TopicKind::Pattern, false);
     /// Subscribes to shard channels.
     "SSUBSCRIBE shardchannel [shardchannel ...]"
@@ -39,7 +39,7 @@ commands! {
         check_limits: |call| check_limits(call, TopicKind::Shard);
     /// Subscribes to channels.
     "SUBSCRIBE channel [channel ...]"
-    "subscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+    "subscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
         |call| change(call, TopicKind::Channel, true),
         check_limits: |call| check_limits(call, TopicKind::Channel);
     /// Unsubscribes from some shard channels, or from all.
@@ -49,7 +49,7 @@ commands! {
         |call| change(call, TopicKind::Shard, false);
     /// Unsubscribes from some channels, or from all.
     "UNSUBSCRIBE [channel ...]"
-    "unsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+    "unsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
         |call| change(call, TopicKind::Channel, false);
 }
 

@@ -56,7 +56,7 @@ fn set(call: &mut Invocation<'_>, tracking: Option<Tracking>) {
 }
 
 fn tracking(call: &mut Invocation<'_>) -> PlanResult {
-    if call.is(2, "on") && !call.state.knows_slots && call.node.has_shards() {
+    if call.is(2, "on") && !call.state.knows_slots() && call.node.has_shards() {
         return Err("ERR with shards, tracking needs a cluster client and --listen-cluster".into());
     }
     let (mut new, mut broadcasts, mut prefixes) = (Tracking::default(), false, Vec::new());

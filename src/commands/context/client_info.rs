@@ -61,6 +61,12 @@ pub struct ClientDescription {
     pub watched: usize,
     /// With CLIENT TRACKING, the connection to which it redirects, or else 0.
     pub redirect: Option<u64>,
+    /// Whether it tracks with BCAST.
+    pub broadcasts: bool,
+    /// Whether it has turned CLIENT NO-EVICT on.
+    pub no_evict: bool,
+    /// Whether it has turned CLIENT NO-TOUCH on.
+    pub no_touch: bool,
     /// The numbers of its channels, patterns and shard channels.
     pub subscriptions: [usize; 3],
 }

@@ -30,7 +30,7 @@ commands! {
     "cluster|info" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, info);
     /// Returns the slot of a key.
     "CLUSTER KEYSLOT key"
-    "cluster|keyslot" 3 [LOCAL] [] => |call| match call.state.knows_slots {
+    "cluster|keyslot" 3 [LOCAL] [] => |call| match call.state.knows_slots() {
         true => call.reply(|out| out.integer(slot_of(&call[2]) as i64)),
         false => unsupported(call),
     };
@@ -83,7 +83,7 @@ fn keys_in_slot(call: &mut Invocation<'_>) -> PlanResult {
 
 /// Plans the order for the slot in word 2.
 fn ask_about_slot(call: &mut Invocation<'_>, order_for: impl Fn(u32) -> Order) -> PlanResult {
-    if !call.state.knows_slots || call.state.is_in_transaction() {
+    if !call.state.knows_slots() || call.state.is_in_transaction() {
         return unsupported(call);
     }
     let slot = u32::try_from(call.integer(2)?).ok().filter(|&slot| (slot as usize) < SLOTS);
@@ -91,7 +91,7 @@ fn ask_about_slot(call: &mut Invocation<'_>, order_for: impl Fn(u32) -> Order) -
 }
 
 fn unsupported(call: &mut Invocation<'_>) -> PlanResult {
-    Err(match call.state.knows_slots {
+    Err(match call.state.knows_slots() {
         true => format!("ERR '{}' isn't supported here", call.spec.name).into(),
         false => "ERR This instance has cluster support disabled".into(),
     })
@@ -99,7 +99,7 @@ fn unsupported(call: &mut Invocation<'_>) -> PlanResult {
 
 /// Gets the node's overview, of which `write` makes the reply.
 fn describe(call: &mut Invocation<'_>, write: fn(&Overview, &mut Writer<'_>)) -> PlanResult {
-    if !call.state.knows_slots || call.state.is_in_transaction() {
+    if !call.state.knows_slots() || call.state.is_in_transaction() {
         return unsupported(call);
     } else if !call.node.node_settings().format.has(Feature::Shards) {
         return Err("CLUSTERDOWN this port needs cluster format 3: run `cachecli upgrade`".into());

@@ -2,15 +2,17 @@
 
 use std::fmt::{self, Display, Write as _};
 
+use super::role::{Endpoint, Role};
+use super::sentinel::{named_master, other_sentinels};
 use crate::commands::context::node_context::{ClientCounts, NodeInfo};
 use crate::commands::context::statistics::{CommandStatistics, PERCENTILES};
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, ShownToScript, Spec};
 use crate::commands::reply::shape::integer;
 use crate::commands::reply::writer::Writer;
-use crate::commands::state::REDIS_VERSION;
-use crate::request::sentinel::{host_and_port, long_id};
+use crate::commands::state::{Port, REDIS_VERSION};
+use crate::request::sentinel::{Directory, host_and_port, long_id};
 use crate::request::syntax::SYNTAX;
-use crate::request::{Answer, Availability, Command, DATABASES, Health, Request, Status, Value};
+use crate::request::{Answer, Availability, Command, DATABASES, Request, Status, Value};
 use crate::types::commands;
 
 commands! {
@@ -19,7 +21,7 @@ commands! {
     group "server"
     /// Describes the node.
     "INFO [section ...]"
-    "info" -1 [LOCAL AT_EXEC] [Dangerous] => info, at_exec: |_| count_keys(),
+    "info" -1 [LOCAL AT_EXEC FOR_SENTINELS] [Dangerous] => info, at_exec: |_| count_keys(),
         in_script: Some(info_in_script);
 }
 
@@ -29,9 +31,10 @@ const MAX_SECTIONS: usize = 64;
 /// Everything that INFO shows.
 struct Facts<'a> {
     node: &'a NodeInfo,
-    knows_slots: bool,
+    port: Port,
     availability: Availability,
-    health: &'a Health,
+    role: &'a Role,
+    directory: &'a Directory,
     counts: ClientCounts,
     /// The figures about each command, if a section needs them.
     commands: &'a [CommandStatistics],
@@ -56,9 +59,18 @@ const SECTIONS: [Section; 14] = [
     ("Commandstats", command_stats),
     ("Errorstats", error_stats),
     ("Latencystats", latency_stats),
-    ("Cluster", |it, text| put(text, &[("cluster_enabled", &u8::from(it.knows_slots))])),
+    ("Cluster", |it, text| put(text, &[("cluster_enabled", &u8::from(it.port == Port::Cluster))])),
     ("Raftcache", raftcache),
     ("Keyspace", keyspace),
+];
+
+/// The sections at the sentinel port.
+const SENTINEL_SECTIONS: [Section; 5] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("Stats", stats),
+    ("CPU", cpu),
+    ("Sentinel", sentinel),
 ];
 
 /// The sections with a line for each command. INFO has them only on request.
@@ -74,19 +86,22 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
         let is_usual = !ABOUT_COMMANDS.contains(title);
         is_named(title) || is_named("all") || is_named("everything") || (is_default && is_usual)
     };
-    let sections: Vec<Section> = SECTIONS.into_iter().filter(is_wanted).collect();
+    let port = call.state.port;
+    let offered = if port == Port::Sentinel { &SENTINEL_SECTIONS[..] } else { &SECTIONS };
+    let sections: Vec<Section> = offered.iter().copied().filter(is_wanted).collect();
     let (node, availability) = (call.node.node_info(), call.node.availability());
-    let (health, errors) = (call.node.health(), call.node.error_counts());
+    let (role, directory) = (Role::of(call.node, port), call.node.directory());
     let lists_commands = sections.iter().any(|(title, _)| ABOUT_COMMANDS.contains(title));
     let commands = if lists_commands { call.node.command_statistics() } else { Vec::new() };
-    let (counts, knows_slots) = (call.node.client_counts(), call.state.knows_slots);
+    let (counts, errors) = (call.node.client_counts(), call.node.error_counts());
     let write = move |status: &Status, key_counts: &[Answer], out: &mut Writer<'_>| {
         let facts = Facts {
             node: &node,
-            knows_slots,
+            port,
             counts,
             availability,
-            health: &health,
+            role: &role,
+            directory: &directory,
             commands: &commands,
             errors: &errors,
             status,
@@ -137,10 +152,10 @@ fn put_zeros(text: &mut String, names: &str) {
     names.split(' ').for_each(|name| put(text, &[(name, &0)]));
 }
 
-fn server(Facts { node, status, knows_slots, .. }: &Facts<'_>, text: &mut String) {
+fn server(Facts { node, status, port, .. }: &Facts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("redis_version", &REDIS_VERSION),
-        ("redis_mode", if *knows_slots { &"cluster" } else { &"standalone" }),
+        ("redis_mode", &port.mode()),
         ("raftcache_version", &env!("CARGO_PKG_VERSION")),
         ("os", &std::env::consts::OS),
         ("arch_bits", &usize::BITS),
@@ -238,17 +253,54 @@ fn stats(Facts { node, counts, errors, .. }: &Facts<'_>, text: &mut String) {
     put_zeros(text, "total_forks latest_fork_usec");
 }
 
-/// Every node accepts writes, so each reports itself as a master with the other nodes as replicas.
-fn replication(Facts { health, status, .. }: &Facts<'_>, text: &mut String) {
-    put(text, &[("role", &"master"), ("connected_slaves", &health.replicas.len())]);
-    for (number, replica) in health.replicas.iter().enumerate() {
-        let ((ip, port), offset) = (host_and_port(&replica.client_address), replica.durable);
-        // The lag is the seconds since the last response. After a second, a replica isn't listed.
-        let state = format!("ip={ip},port={port},state=online,offset={offset},lag=0");
-        put(text, &[(&format!("slave{number}"), &state)]);
+fn replication(Facts { role, status, .. }: &Facts<'_>, text: &mut String) {
+    match role {
+        Role::Master(replicas) => put_master(replicas, text),
+        Role::Replica(master) => put_replica(master, status, text),
     }
     let id = long_id(status.cluster);
     put(text, &[("master_replid", &id), ("master_repl_offset", &status.commit)]);
+}
+
+fn put_master(replicas: &[(Endpoint, u64)], text: &mut String) {
+    put(text, &[("role", &"master"), ("connected_slaves", &replicas.len())]);
+    for (number, (Endpoint { host, port }, offset)) in replicas.iter().enumerate() {
+        // The lag is the seconds since the last response. After a second, a replica isn't listed.
+        let state = format!("ip={host},port={port},state=online,offset={offset},lag=0");
+        put(text, &[(&format!("slave{number}"), &state)]);
+    }
+}
+
+fn put_replica(master: &Endpoint, status: &Status, text: &mut String) {
+    let has_leader = status.leader.is_some();
+    let fields: &[(_, &dyn Display)] = &[
+        ("role", &"slave"),
+        ("master_host", &master.host),
+        ("master_port", &master.port),
+        ("master_link_status", if has_leader { &"up" } else { &"down" }),
+        ("master_last_io_seconds_ago", if has_leader { &0 } else { &-1 }),
+        ("master_sync_in_progress", &0),
+        ("slave_read_repl_offset", &status.last),
+        ("slave_repl_offset", &status.applied),
+        ("slave_priority", &100),
+        ("slave_read_only", &1),
+        ("replica_announced", &1),
+        ("connected_slaves", &0),
+    ];
+    put(text, fields);
+}
+
+fn sentinel(Facts { directory, availability, port, .. }: &Facts<'_>, text: &mut String) {
+    let master = named_master(directory, *availability);
+    put(text, &[("sentinel_masters", &u8::from(master.is_some()))]);
+    put_zeros(text, "sentinel_tilt sentinel_running_scripts sentinel_scripts_queue_length");
+    let Some(master) = master else { return };
+    let sentinels = 1 + other_sentinels(directory, *port).len();
+    let (name, (host, port)) = (&directory.name, host_and_port(&master.address));
+    let status = if master.is_down { "sdown" } else { "ok" };
+    let state =
+        format!("name={name},status={status},address={host}:{port},slaves=0,sentinels={sentinels}");
+    put(text, &[("master0", &state)]);
 }
 
 fn cpu(Facts { node, .. }: &Facts<'_>, text: &mut String) {

@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod config;
 pub mod info;
 mod redis_settings;
+mod role;
 pub mod sentinel;
 pub mod server;
 pub mod slow;

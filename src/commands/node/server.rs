@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::role;
 use crate::commands::connection::clients;
 use crate::commands::context::node_context::NodeContext;
 use crate::commands::plan::{
@@ -9,7 +10,6 @@ use crate::commands::plan::{
 };
 use crate::commands::reply::writer::Writer;
 use crate::commands::state::REDIS_VERSION;
-use crate::request::sentinel::host_and_port;
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{Answer, Request, Status, Value};
 use crate::types::commands;
@@ -62,7 +62,8 @@ commands! {
     "module|list" 2 [LOCAL NO_SCRIPT] [Admin] => |call| call.reply(|out| out.array(0));
     /// Returns the node's role, and the other nodes that work.
     "ROLE"
-    "role" 1 [LOCAL AT_EXEC NO_SCRIPT] [Admin Fast] => |_| about_node(write_role);
+    "role" 1 [LOCAL AT_EXEC NO_SCRIPT FOR_SENTINELS] [Admin Fast] =>
+        |call| about_node(role::writer_for(call.state.port));
     /// Has no effect, because every acknowledged write is saved already.
     "SAVE"
     "save" 1 [LOCAL NO_MULTI NO_SCRIPT] [Admin] => |call| call.ok();
@@ -108,19 +109,6 @@ fn write_time(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
 fn time_in_script(&ShownToScript { unix_us, .. }: &ShownToScript) -> Value {
     let parts = [unix_us / 1_000_000, unix_us % 1_000_000];
     Value::List(parts.map(|part| Value::Bytes(part.to_string().into())).into())
-}
-
-/// Every node accepts writes, so each reports itself as a master with the other nodes as replicas.
-fn write_role(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
-    let replicas = node.health().replicas;
-    out.array(3);
-    out.bulk("master");
-    out.integer(status.applied.cast_signed());
-    out.array(replicas.len());
-    for replica in replicas {
-        let (host, port) = host_and_port(&replica.client_address);
-        out.list(&[host, port, &replica.durable.to_string()]);
-    }
 }
 
 fn write_memory_report(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {

@@ -6,6 +6,7 @@ use std::task::{Poll, ready};
 
 use crate::acl::{Calls, User};
 use crate::address::has_password;
+use crate::commands::state::Port;
 use crate::frontend::context::Context;
 use crate::frontend::reports::monitors::show_batch;
 use crate::group::Input;
@@ -25,24 +26,42 @@ const NO_OPTIONS: &str = "SET has no options in the text protocol, not applied: 
                           --plain-lines redis if these are options, or with --plain-lines text if \
                           they are a part of the value";
 
+/// Whether a connection to the address `local` has come in at one of the `bound` addresses.
+fn is_at(local: SocketAddr, bound: &[SocketAddr]) -> bool {
+    bound
+        .iter()
+        .any(|it| it.port() == local.port() && (it.ip() == local.ip() || it.ip().is_unspecified()))
+}
+
+/// The port to which the client has come.
+pub fn port_of(cx: &mut Context) -> Port {
+    let local = cx.client().local_address;
+    if is_at(local, &cx.common.cluster_addresses) {
+        Port::Cluster
+    } else if is_at(local, &cx.common.sentinel_addresses) {
+        Port::Sentinel
+    } else {
+        Port::Usual
+    }
+}
+
 /// Creates the codec for a client that speaks this protocol.
 pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> {
     let (limits, local) = (cx.common.limits.of(protocol), cx.client().local_address);
     cx.client().description.resp = if protocol == Protocol::Resp { 2 } else { 0 };
-    let is_reached = |bound: &SocketAddr| {
-        bound.port() == local.port() && (bound.ip() == local.ip() || bound.ip().is_unspecified())
-    };
     let seed = cx.common.seed.get_or_insert_with(|| cx.host.seed()).wrapping_add(cx.id);
     let caller = Caller::new(limits, cx.id, seed);
     match protocol {
-        Protocol::Binary if cx.common.cashe_addresses.iter().any(is_reached) => {
+        Protocol::Binary if is_at(local, &cx.common.cashe_addresses) => {
             Box::new(CasheCodec::new(limits))
         }
         Protocol::Binary => Box::new(BinaryCodec::new(limits).with_caller(caller)),
         Protocol::Resp => {
-            let knows_slots = cx.common.cluster_addresses.iter().any(is_reached);
-            cx.common.inputs.extend(knows_slots.then_some(Input::ClusterClient(cx.id)));
-            Box::new(RespCodec::new(limits, cx.id, seed).knowing_slots(knows_slots))
+            let port = port_of(cx);
+            if port == Port::Cluster {
+                cx.common.inputs.push(Input::ClusterClient(cx.id));
+            }
+            Box::new(RespCodec::new(limits, cx.id, seed).at_port(port))
         }
         Protocol::Http => {
             let is_loopback = cx.client().address.ip().to_canonical().is_loopback();

@@ -2,9 +2,10 @@
 
 use std::sync::Once;
 
-use super::codecs::new_codec;
+use super::codecs::{new_codec, port_of};
 use super::pipeline::{BYTES_BEFORE_LOGIN, Pipeline};
 use super::replies::ReplyQueue;
+use crate::commands::state::Port;
 use crate::frontend::context::Context;
 use crate::protocol::node_context::NodeContext;
 use crate::protocol::peer::JOIN_QUESTION;
@@ -16,6 +17,9 @@ const FILE_FROM_BYTES: usize = 8 << 10;
 
 /// Searching this many bytes of plain lines takes at most as long as executing one command.
 const SCANNED_BYTES_PER_COMMAND: usize = 64;
+
+/// The answer of the sentinel port to HTTP and to the binary protocol.
+const ONLY_A_SENTINEL: &str = "-ERR this port is only a sentinel: use the port of --listen\r\n";
 
 impl Pipeline {
     /// Creates the codec for the client's protocol, if enough bytes have arrived to tell.
@@ -33,6 +37,16 @@ impl Pipeline {
                 self.is_closing = true;
                 return self.output.buffer.extend_from_slice(&reason.farewell(cx));
             }
+        };
+        let protocol = match (port_of(cx), protocol) {
+            // Plain lines are inline commands of Redis there, such as the PING of a health check.
+            (Port::Sentinel, Protocol::Resp | Protocol::Text) => Protocol::Resp,
+            (Port::Sentinel, _) => {
+                log::info!("closing the connection of {cx}: the sentinel port speaks only RESP");
+                self.is_closing = true;
+                return self.output.buffer.extend_from_slice(ONLY_A_SENTINEL.as_bytes());
+            }
+            _ => protocol,
         };
         self.lines = (protocol == Protocol::Text).then(LineScanner::default);
         self.codec = Some((protocol, new_codec(protocol, cx)));

@@ -62,6 +62,14 @@ pub struct ClientFlags {
           value_parser = one_word)]
     pub(super) sentinel_name: String,
 
+    /// An address that is only a sentinel.
+    ///
+    /// StackExchange.Redis needs it. Other nodes list this port with the host of --advertise. Give
+    /// every node one, such as :26379.
+    #[arg(long, env = "CACHED_LISTEN_SENTINEL", value_name = "HOST:PORT",
+          value_parser = |text: &str| parse_address("--listen-sentinel", text))]
+    pub(super) listen_sentinel: Option<String>,
+
     /// An address for clients of Redis Cluster.
     ///
     /// They are sent to this port at the host of --advertise. Give every node one.

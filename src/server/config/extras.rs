@@ -79,6 +79,7 @@ mod tests {
         "--plain-lines=redis",
         "--io-threads=64",
         "--sentinel-name=other",
+        "--listen-sentinel=127.0.0.1:1",
         "--listen-cluster=127.0.0.1:1",
         "--shard=b",
         "--history=24h",

@@ -43,6 +43,8 @@ pub(crate) struct Extras {
     pub mistakes: Vec<String>,
     /// The value of `--sentinel-name`.
     pub sentinel_name: Option<String>,
+    /// The value of `--listen-sentinel`.
+    pub listen_sentinel: Option<String>,
     /// The value of `--listen-cluster`.
     pub listen_cluster: Option<String>,
     /// The value of `--shard`.
@@ -64,6 +66,7 @@ impl Extras {
             missing_password: credentials.missing_password(),
             mistakes: mistakes::of_flags(flags),
             sentinel_name: Some(clients.sentinel_name.clone()),
+            listen_sentinel: clients.listen_sentinel.clone(),
             listen_cluster: clients.listen_cluster.clone(),
             shard: clients.shard.clone(),
             history: clients.history.limits(),

@@ -18,6 +18,8 @@ pub struct ClientPorts {
     pub cashe: Vec<TcpListener>,
     /// The sockets of `--listen-cluster`.
     pub cluster: Vec<TcpListener>,
+    /// The sockets of `--listen-sentinel`.
+    pub sentinel: Vec<TcpListener>,
 }
 
 impl ClientPorts {
@@ -25,18 +27,22 @@ impl ClientPorts {
     pub fn bind(settings: &Settings) -> Result<Self, StartError> {
         let usual = listen::bind("--listen", &settings.listen)?;
         let cluster = listen::bind("--listen-cluster", settings.extras.listen_cluster.as_slice())?;
-        Ok(Self { usual, cluster, cashe: listen::bind("--listen-cashe", &settings.listen_cashe)? })
+        let sentinel =
+            listen::bind("--listen-sentinel", settings.extras.listen_sentinel.as_slice())?;
+        let cashe = listen::bind("--listen-cashe", &settings.listen_cashe)?;
+        Ok(Self { usual, cashe, cluster, sentinel })
     }
 
     /// Opens the ports and creates the front ends.
     pub fn open(self, config: &ServerConfig) -> Result<Vec<Frontend>, StartError> {
-        let Self { usual, cashe, cluster } = self;
+        let Self { usual, cashe, cluster, sentinel } = self;
         let limits = &config.clients;
         if !limits.keepalive.is_zero() {
             usual
                 .iter()
                 .chain(&cashe)
                 .chain(&cluster)
+                .chain(&sentinel)
                 .try_for_each(|it| listen::keep_alive(it, limits.keepalive))?;
         }
         listen::open("--listen", &usual)?;
@@ -44,7 +50,10 @@ impl ClientPorts {
         let cashe_addresses: Vec<_> = cashe.iter().flat_map(TcpListener::local_addr).collect();
         listen::open("--listen-cluster", &cluster)?;
         let cluster_addresses: Vec<_> = cluster.iter().flat_map(TcpListener::local_addr).collect();
-        let listeners = usual.into_iter().chain(cashe).chain(cluster).collect();
+        listen::open("--listen-sentinel", &sentinel)?;
+        let sentinel_addresses: Vec<_> =
+            sentinel.iter().flat_map(TcpListener::local_addr).collect();
+        let listeners = usual.into_iter().chain(cashe).chain(cluster).chain(sentinel).collect();
         let sockets = TcpSockets::start(listeners, limits.io_threads, os::lower_priority)?;
         let port = address::port_of(&config.advertise);
         let mut frontends = Frontend::for_each(sockets, limits, port);
@@ -61,6 +70,7 @@ impl ClientPorts {
             frontend.set_peer_address(&config.peer_advertise);
             frontend.set_cashe_addresses(cashe_addresses.clone());
             frontend.set_cluster_addresses(cluster_addresses.clone());
+            frontend.set_sentinel_addresses(sentinel_addresses.clone());
             if let Some(tls) = config.tls.clone() {
                 let worker =
                     Worker::start("tls", os::lower_priority, frontend.sockets().reporter())?;

@@ -166,6 +166,7 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         shard: extras.shard.clone(),
         requires_tls: extras.requires_peer_tls,
         cluster_port: extras.listen_cluster.as_deref().map_or(0, address::port_of),
+        sentinel_port: extras.listen_sentinel.as_deref().map_or(0, address::port_of),
         request_timeout: settings.request_timeout,
         snapshot_log_bytes: settings.snapshot_log_bytes,
         memory: settings.memory,

@@ -87,6 +87,8 @@ bitflags::bitflags! {
         const RUNS_SCRIPT = 1 << 13;
         /// Its script may not write.
         const READ_ONLY = 1 << 14;
+        /// The sentinel port offers it, as it does all commands of the category Connection.
+        const FOR_SENTINELS = 1 << 15;
     }
 }
 

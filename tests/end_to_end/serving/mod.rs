@@ -18,6 +18,7 @@ mod pubsub;
 mod scripts;
 mod sentinel;
 pub mod text_and_http;
+mod topology;
 mod tracking;
 mod transactions;
 mod watch;

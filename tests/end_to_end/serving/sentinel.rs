@@ -67,7 +67,7 @@ fn the_named_node_changes_only_when_it_stops_serving() {
     moved.ask(&["SUBSCRIBE", "+switch-master"]);
     expect_switch(&cluster, named, other, &mut subscriber);
     assert_eq!(moved.ask(&["PING"]).text(), "*[$pong $]", "a client that has moved gets no switch");
-    assert!(ask(&cluster, other, "REPLICAS jobs").contains("$flags $s_down,slave"));
+    assert!(ask(&cluster, other, "SENTINELS jobs").contains("$flags $s_down,sentinel"));
 
     cluster.nodes[third].kill9();
     eventually("a node without a majority names none", || {
@@ -84,10 +84,9 @@ fn a_node_that_hangs_is_replaced() {
             assert!(reply.contains(field), "{line} lacks {field}: {reply}");
         }
     }
-    for (line, absent) in [("SENTINELS jobs", other), ("SLAVES jobs", named)] {
-        let reply = ask(&cluster, other, line);
-        assert!((0..3).all(|it| reply.contains(&cluster.nodes[it].address) == (it != absent)));
-    }
+    let reply = ask(&cluster, other, "SENTINELS jobs");
+    assert!((0..3).all(|it| reply.contains(&cluster.nodes[it].address) == (it != other)));
+    assert_eq!(ask(&cluster, other, "SLAVES jobs"), "*[]");
     assert_eq!(ask(&cluster, other, "GET-MASTER-ADDR-BY-NAME mymaster"), "*-1");
     assert!(ask(&cluster, other, "MASTER mymaster").starts_with("-ERR No such master"));
     cluster.nodes[named].pause();

@@ -1,0 +1,207 @@
+//! The answers of the cluster port and of the sentinel port.
+
+use super::{
+    Nodes, address_at_start, address_in, ask, cluster_nodes, cluster_slots, elements, info, plain,
+    record, records, role, say,
+};
+use crate::support::processes::{Cluster, eventually};
+use crate::support::resp_client::RespClient;
+
+/// The fields of Redis 8.8 in all records, and the further ones of a master and of a sentinel.
+const FIELDS: &str = "name ip port runid flags link-pending-commands link-refcount last-ping-sent \
+    last-ok-ping-reply last-ping-reply down-after-milliseconds";
+const MASTER_FIELDS: &str = "info-refresh role-reported role-reported-time config-epoch num-slaves \
+    num-other-sentinels quorum failover-timeout parallel-syncs";
+const SENTINEL_FIELDS: &str = "last-hello-message voted-leader voted-leader-epoch";
+
+/// Collects the addresses that a node lists, each with the role that it gives them.
+fn listed_by(nodes: &Nodes, node: usize) -> Vec<(String, String)> {
+    let mut listed = Vec::new();
+    let mut add = |address, role: &str| listed.push((address, role.to_owned()));
+    for port in [nodes.usual_port(node), nodes.sentinel_port(node)] {
+        let named = ask(&port, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");
+        add(address_at_start(elements(&named)).unwrap_or_default(), "master");
+        for line in ["MASTERS", "REPLICAS mymaster", "SLAVES mymaster"] {
+            for listed in records(&ask(&port, &format!("SENTINEL {line}"))) {
+                add(address_in(&listed), &listed["role-reported"]);
+            }
+        }
+    }
+    for listed in records(&ask(&nodes.sentinel_port(node), "SENTINEL SENTINELS mymaster")) {
+        add(address_in(&listed), "sentinel");
+    }
+
+    let client = &mut RespClient::to(&nodes.cluster_port(node));
+    cluster_nodes(client).into_iter().for_each(|(address, role)| add(address, &role));
+    for (rank, address) in cluster_slots(client).into_iter().enumerate() {
+        add(address, if rank == 0 { "master" } else { "slave" });
+    }
+    for shard in elements(&say(client, "CLUSTER SHARDS")) {
+        for listed in records(&elements(shard)[3]) {
+            add(address_in(&listed), &listed["role"].replace("replica", "slave"));
+        }
+    }
+    let own = say(client, "ROLE");
+    let own = elements(&own);
+    if plain(&own[0]) == "slave" {
+        add(address_at_start(&own[1..]).unwrap(), "master");
+        let fields = info(client, "replication");
+        add(format!("{}:{}", fields["master_host"], fields["master_port"]), "master");
+    } else {
+        let replicas = elements(&own[2]).iter().filter_map(|it| address_at_start(elements(it)));
+        replicas.for_each(|address| add(address, "slave"));
+    }
+    listed
+}
+
+/// Checks that an address confirms its role in ROLE, INFO and HELLO.
+fn confirm(address: &str, listed: &str) -> Result<(), String> {
+    if address.is_empty() {
+        return Err("a sentinel names no master".to_owned());
+    }
+    let client = &mut RespClient::to(address);
+    let (hello, fields) = (record(&say(client, "HELLO 3")), info(client, "default"));
+    let (found, expected) = match listed {
+        "sentinel" => {
+            ([role(client), fields["redis_mode"].clone(), hello["mode"].clone()], [listed; 3])
+        }
+        _ => {
+            let in_hello = if listed == "slave" { "replica" } else { listed };
+            (
+                [role(client), fields["role"].clone(), hello["role"].clone()],
+                [listed, listed, in_hello],
+            )
+        }
+    };
+    if found == expected { Ok(()) } else { Err(format!("the {listed} {address} says {found:?}")) }
+}
+
+/// Predis refused to read, because the listed replicas called themselves masters.
+#[test]
+fn every_listed_address_confirms_its_role() {
+    let nodes = Nodes::start();
+    for leader in [1, 2] {
+        nodes.transfer(leader);
+        eventually("all roles are confirmed", || {
+            let mut listed = Vec::from_iter((0..3).flat_map(|node| listed_by(&nodes, node)));
+            listed.sort();
+            listed.dedup();
+            listed.iter().try_for_each(|(address, role)| confirm(address, role))?;
+            // These are the master of the sentinels, three cluster ports and three sentinel ports.
+            if listed.len() == 7 { Ok(()) } else { Err(format!("{listed:?}")) }
+        });
+    }
+    assert!((0..3).all(|node| confirm(&nodes.usual_port(node), "master").is_ok()));
+}
+
+#[test]
+fn the_sentinel_port_is_only_a_sentinel_and_has_the_users_of_the_usual_port() {
+    let nodes = Nodes::start();
+    let client = &mut RespClient::to(&nodes.sentinel_port(0));
+    let master = record(&say(client, "SENTINEL MASTER mymaster"));
+    let sentinel = &records(&say(client, "SENTINEL SENTINELS mymaster"))[0];
+    for (record, further) in [(&master, MASTER_FIELDS), (sentinel, SENTINEL_FIELDS)] {
+        for field in FIELDS.split(' ').chain(further.split(' ')) {
+            assert!(record.contains_key(field), "{field} is missing in {record:?}");
+        }
+    }
+    let state =
+        format!("name=mymaster,status=ok,address={},slaves=0,sentinels=3", address_in(&master));
+    assert_eq!(info(client, "sentinel")["master0"], state);
+    assert!(info(client, "replication").is_empty());
+    assert_eq!(say(client, "ROLE").text(), "*[$sentinel *[$mymaster]]");
+    for line in ["GET k", "SET k v", "MULTI", "PUBLISH a b", "CONFIG GET port", "CLUSTER NODES"] {
+        assert!(say(client, line).text().starts_with("-ERR unknown command"), "{line}");
+    }
+    for (bytes, reply) in [
+        ("PING\r\n", "+PONG"),
+        ("SET k v\r\n", "-ERR unknown command"),
+        ("GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n", "-ERR this port is only a sentinel"),
+    ] {
+        let other = &mut RespClient::to(&nodes.sentinel_port(0));
+        other.send(bytes.as_bytes());
+        assert!(other.receive().text().starts_with(reply), "{bytes}");
+    }
+
+    assert_eq!(ask(&nodes.usual_port(0), "ACL SETUSER app on >secret +sentinel").text(), "+OK");
+    assert!(say(client, "AUTH app wrong").text().starts_with("-WRONGPASS"));
+    assert_eq!(say(client, "AUTH app secret").text(), "+OK");
+    assert!(say(client, "INFO").text().starts_with("-NOPERM"));
+    assert_eq!(records(&say(client, "SENTINEL MASTERS")).len(), 1);
+}
+
+/// go-redis, Lettuce and phpredis kept calling a former leader after it had stopped.
+#[test]
+fn a_leader_that_is_stopped_first_redirects_its_cluster_clients() {
+    let mut nodes = Nodes::start();
+    let old = nodes.0.wait_leader();
+    let client = &mut RespClient::to(&nodes.cluster_port(old));
+    assert_eq!(say(client, "SET n 0").text(), "+OK");
+    nodes.0.nodes[old].signal_to_end();
+    let mut count = 0;
+    let moved = loop {
+        let reply = say(client, "INCR n");
+        let Some(counted) = reply.integer() else { break reply.text() };
+        count = counted;
+    };
+    assert!(nodes.0.nodes[old].wait_for_end().success());
+    let new = nodes.0.wait_leader();
+    assert_eq!(moved, format!("-MOVED 3432 {}", nodes.cluster_port(new)));
+    assert_eq!(plain(&ask(&nodes.usual_port(new), "GET n")), count.to_string());
+}
+
+#[test]
+fn a_long_pipeline_at_a_follower_is_redirected_as_a_whole() {
+    const ROUNDS: usize = 2000;
+    let nodes = Nodes::start();
+    let follower = (nodes.0.wait_leader() + 1) % 3;
+    let client = &mut RespClient::to(&nodes.cluster_port(follower));
+    say(client, "READONLY");
+    // A follower serves while it doesn't hear the leader, which a busy machine may cause.
+    eventually("the follower redirects", || {
+        ask(&nodes.usual_port(follower), "DEL a b");
+        client.send("INCR a\r\nINCR b\r\n".repeat(ROUNDS).as_bytes());
+        let replies = Vec::from_iter((0..2 * ROUNDS).map(|_| client.receive().text()));
+        let is_moved = |pair: &[String]| {
+            pair[0].starts_with("-MOVED 15495 ") && pair[1].starts_with("-MOVED 3300 ")
+        };
+        replies.chunks(2).find(|pair| !is_moved(pair)).map_or(Ok(()), |pair| Err(pair.join(" ")))
+    });
+    assert_eq!(say(client, "EXISTS a b").text(), ":0");
+}
+
+/// Redisson sends READONLY by default, and missed its own writes.
+#[test]
+fn reads_after_readonly_see_the_last_write_at_the_cluster_port() {
+    let nodes = Nodes::start();
+    let leader = nodes.0.wait_leader();
+    let writer = &mut RespClient::to(&nodes.usual_port(leader));
+    let reader = &mut RespClient::to(&nodes.cluster_port((leader + 1) % 3));
+    assert_eq!(say(reader, "READONLY").text(), "+OK");
+    for value in 0..100 {
+        assert_eq!(say(writer, &format!("SET k {value}")).text(), "+OK");
+        let read = match value % 2 {
+            0 => say(reader, "GET k"),
+            _ => reader.ask(&["EVAL_RO", "return redis.call('get', KEYS[1])", "1", "k"]),
+        };
+        assert_eq!(plain(&read), value.to_string());
+    }
+}
+
+#[test]
+fn client_info_has_the_flags_of_redis() {
+    let cluster = Cluster::one(&[]);
+    let client = &mut RespClient::to(&cluster.nodes[0].address);
+    for (line, flags) in [
+        ("CLIENT TRACKING ON BCAST PREFIX cache:", "tB"),
+        ("CLIENT NO-TOUCH ON", "tBT"),
+        ("CLIENT NO-EVICT ON", "tBeT"),
+        ("CLIENT NO-TOUCH OFF", "tBe"),
+        ("RESET", "N"),
+        ("CLIENT TRACKING ON", "t"),
+    ] {
+        say(client, line);
+        let described = say(client, "CLIENT INFO").text();
+        assert!(described.contains(&format!(" flags={flags} ")), "after {line}: {described}");
+    }
+}
