@@ -20,6 +20,10 @@ tls:
   # that exists, run `cachecli tls require`.
   peers: optional
 
+# A port at which each pod is only a sentinel, such as 26379. StackExchange.Redis needs it. 0 means
+# none, and any other value needs an image of 0.5 or later.
+sentinelPort: 0
+
 # Further variables of cached, such as CACHED_MAX_MEMORY_POLICY: allkeys-lru. Unless it is set here,
 # CACHED_READ_MODE is read-index.
 settings: {}

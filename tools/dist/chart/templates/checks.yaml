@@ -11,7 +11,7 @@ chart `enabled`.
   "serviceMonitor" (list "enabled" "labels")
   "backup" (list "place" "rcloneSecret" "keepDays" "keepAtLeast" "claim" "schedule" "timeoutSeconds") }}
 {{- $others := list "image" "imagePullSecrets" "replicas" "shards" "passwordSecret" "settings" "resources"
-  "spread" "nodeSelector" "tolerations" "podAnnotations" "clusterDomain" "fullnameOverride" "labels" "uid"
+  "sentinelPort" "spread" "nodeSelector" "tolerations" "podAnnotations" "clusterDomain" "fullnameOverride" "labels" "uid"
   "serviceAccountName" "maintenance" "allowOutageInRevision" "global" "enabled" }}
 {{- $unknown := list }}
 {{- range $name, $value := .Values }}

@@ -38,6 +38,9 @@ spec:
         {{- with .shard }}
         - --shard={{ . }}
         {{- end }}
+        {{- with .Values.sentinelPort }}
+        - --listen-sentinel=:{{ . }}
+        {{- end }}
         # The probes have no login.
         - --monitoring=open
         {{- if .Values.tls.secret }}
@@ -59,6 +62,9 @@ spec:
       ports:
         - {name: client, containerPort: 3001}
         - {name: peer, containerPort: 4001}
+        {{- with .Values.sentinelPort }}
+        - {name: sentinel, containerPort: {{ . }}}
+        {{- end }}
       resources: {{ toJson .Values.resources }}
       # An update stops the next pod once this one is ready, so all voters have to reach it by then.
       # One failure isn't enough, so that an election takes no node out of the service.

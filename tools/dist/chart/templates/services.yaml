@@ -19,6 +19,9 @@ spec:
   ports:
     - {name: client, port: 3001{{ if $hasShards }}, targetPort: client{{ end }}}
     - {name: peer, port: 4001{{ if $hasShards }}, targetPort: peer{{ end }}}
+    {{- with .Values.sentinelPort }}
+    - {name: sentinel, port: {{ . }}, targetPort: sentinel}
+    {{- end }}
 ---
 # This service leads clients to the nodes that are ready.
 apiVersion: v1
