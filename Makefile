@@ -35,7 +35,7 @@ MEMCHECK  = $(CARGO) test --locked --config "target.'cfg(all())'.runner = '$(VAL
 # The commit of the release that this version has to run beside, and where its build is kept.
 RELEASE   = eec5430d
 RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
-# .ci/install puts Redis, Valkey and Helm here.
+# .ci/install puts Redis, Valkey, Helm and Traefik here.
 SERVERS   = $(abspath $(TARGET))/servers
 LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
@@ -126,7 +126,7 @@ endif
 	@CACHED='$(BIN)/cached' CACHECLI='$(BIN)/cachecli' $(RUN_SOAK)
 
 clients: build ## run the installed Redis and HTTP clients against a cluster; ONLY='curl django' selects some
-	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' bash tests/compatibility/third_party/run.sh $(ONLY)
+	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' PATH="$$PATH:$(SERVERS)/traefik/bin" bash tests/compatibility/third_party/run.sh $(ONLY)
 
 upgrades: ## run this version beside the last release, or beside RELEASE=f89a6c44, a436f22 or d5b30b7
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
