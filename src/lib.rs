@@ -163,6 +163,7 @@
 //! | Why is a transaction that exceeds a limit refused whole? | `group/requests/transactions.rs`, by the bounds of `fsm/costs/demand.rs` or by a dry run |
 //! | Which keys are evicted when memory is full? | `group/capacity/victims.rs`, `group/capacity/eviction.rs`, `request/eviction.rs` |
 //! | Where does the memory limit come from? | `group/capacity/settings.rs`, `fsm/entries/memory.rs` |
+//! | How do clients find their node? | `router/health/sentinel.rs` names a master; `router/requests/cluster_port.rs` redirects to the leader |
 //! | How is a write forwarded to the leader? | `router/forwarding/forward.rs`; `router/forwarding/relay.rs` finds a relay if the link is lost |
 //! | What happens when the leader's process ends? | `raft/failover.rs`, then `router/forwarding/forward.rs` |
 //! | How does a follower serve reads? | `group/requests/reads.rs`, `raft/reads.rs` |
