@@ -28,11 +28,12 @@ const FAULTS_US: u64 = 15 * SECOND;
 const TOOL: u64 = 2;
 
 /// The kinds of events that have to happen in ten seeds.
-pub const EVENT_KINDS: [&str; 9] = [
+pub const EVENT_KINDS: [&str; 10] = [
     "broken tunnels",
     "messages of scripts",
     "moves aborted",
     "moves during faults",
+    "redirected requests",
     "shards put back",
     "shards removed",
     "shards restored",
