@@ -110,6 +110,8 @@ pub enum Output {
     Kill(u64),
     /// The users have changed.
     Users(Arc<Users>),
+    /// This node has become the leader, so it is the master at its cluster port now.
+    Promoted,
     /// The order to accept and read no more, and to close each connection after its last reply.
     Close,
 }
@@ -275,6 +277,7 @@ impl<S: Sockets> Frontend<S> {
                 Output::Users(users) => self.connections.set_users(users, &mut cx),
                 Output::Paused(ticket) => self.connections.pause(ticket, &mut cx.common),
                 Output::Kill(id) => cx.common.kill(id),
+                Output::Promoted => self.connections.end_with_outdated_role(&mut cx),
                 Output::Close => {
                     self.sockets.stop_listening();
                     cx.common.is_stopping = true;

@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 
 use super::connection::{Connection, Ended, earlier};
 use crate::acl::Users;
+use crate::commands::state::Port;
 use crate::frontend::context::Context;
 use crate::frontend::logins::revocation::Change;
 use crate::frontend::node_state::Shared;
+use crate::frontend::pipeline::codecs::port_of;
 use crate::frontend::pipeline::replies::SlotReply;
 use crate::frontend::thread_state::{ByConnection, Common};
 use crate::group::{Input, SharedPush, Ticket};
@@ -26,6 +28,10 @@ pub const CONNECTIONS_PER_ROUND: usize = 1024;
 
 /// For how long the buffers may exceed their total, while the connection that holds most is paused.
 pub const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The name by which StackExchange.Redis introduces itself. It asks for a node's role only once a
+/// minute, and writes to no node that was a replica then, not even after MOVED.
+const KEEPS_ROLES: &str = "SE.Redis";
 
 /// Times at which connections are woken, at most one for each.
 type Timers = BTreeSet<(Instant, u64)>;
@@ -85,6 +91,21 @@ impl Connections {
         }
         common.logins.set_users(users);
         cx.shared.monitors.note_users(common.logins.changes);
+    }
+
+    /// Closes the connections at the cluster port whose clients would keep taking this node for a
+    /// replica, after their last replies. They connect again at once, and ask for its role.
+    pub fn end_with_outdated_role(&mut self, cx: &mut Context) {
+        for (&id, connection) in &mut self.open {
+            cx.id = id;
+            let description = &cx.client().description;
+            let keeps_role =
+                description.library.starts_with(KEEPS_ROLES) && !description.is_subscriber();
+            if keeps_role && port_of(cx) == Port::Cluster {
+                connection.pipeline.is_closing = true;
+                cx.common.woken.push(id);
+            }
+        }
     }
 
     pub fn push(&mut self, push: &SharedPush, common: &mut Common) {

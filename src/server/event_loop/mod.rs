@@ -132,6 +132,8 @@ pub(super) struct EventLoop {
     stop_by: Option<Instant>,
     /// Whether the node is stopping, and hasn't told the front ends yet.
     is_close_due: bool,
+    /// Whether the node led after the last turn.
+    leads: bool,
 }
 
 impl EventLoop {
@@ -263,6 +265,7 @@ impl EventLoop {
             turn_timer: TurnTimer::start(),
             stop_by: None,
             is_close_due: false,
+            leads: false,
         })
     }
 
@@ -432,6 +435,11 @@ impl EventLoop {
         if self.is_close_due && !router.keeps_connections(os::now().time) {
             self.is_close_due = false;
             self.outputs.push(Output::Close);
+        }
+        let raft = router.group().raft();
+        let leads = raft.leader() == Some(raft.id());
+        if !std::mem::replace(&mut self.leads, leads) && leads {
+            self.outputs.push(Output::Promoted);
         }
         let users = router.group().users();
         if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {

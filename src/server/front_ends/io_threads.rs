@@ -221,6 +221,7 @@ impl IoThreads {
                     lists[self.shared.front_end_of(ticket.connection)].push(output);
                 }
                 Output::Users(new) => users = Some(new),
+                Output::Promoted => lists.iter_mut().for_each(|list| list.push(Output::Promoted)),
                 Output::Close => closes = true,
             }
         }
