@@ -10,6 +10,7 @@ use super::plan::{Continuation, Step, batch_request};
 use super::reply::shape;
 use super::reply::writer::Writer;
 use super::state::State;
+use crate::request::shards::moved::Moved;
 use crate::request::{Consistency, Guard, Reply, Request};
 
 /// Replaces a reply that exceeds the limit. The command has been executed.
@@ -52,6 +53,8 @@ pub fn write(
             state.publish_description(node);
             out.ok();
         }
+        // The client goes to the other node without an UNWATCH, and may use this connection again later.
+        (Continuation::Watch(_), _) if Moved::of(reply).is_some() => shape::write_error(reply, out),
         (Continuation::Watch(keys), Reply::Error(..)) => {
             // A client may pipeline WATCH and EXEC without looking at this error. With a
             // version that no key has, EXEC returns nil.

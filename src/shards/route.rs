@@ -245,7 +245,13 @@ impl Client {
             return None;
         }
         let (call, _) = claim.blocking_call(request)?;
-        let query = call.last_ids(Pinned::BeforeAttempt)?;
+        let batch = Batch::of(Command::Call(call.last_ids(Pinned::BeforeAttempt)?));
+        // At the cluster port, a follower serves the query only after READONLY, and linearizably.
+        let consistency = match request {
+            Request::Run { consistency, .. } if self.knows_slots => *consistency,
+            _ => Consistency::Linearizable,
+        };
+        let query = Request::Run { batch, consistency, session: None };
         let call = call.clone();
         Some(Way::task(async move |cx| {
             preparations::pin_ids(cx, target, call, query).await.map(Finish::Pinned)

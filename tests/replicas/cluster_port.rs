@@ -243,6 +243,17 @@ fn a_new_leader_serves_at_once_a_connection_that_has_only_read_there() {
     assert!(is_stored(&cluster.call(new, CLIENT, set("k", "v"))));
 }
 
+/// go-redis follows only three redirections.
+#[test]
+fn a_new_leader_sends_no_client_back_to_the_former_one() {
+    let (mut cluster, [old, new, _]) = start();
+    assert_eq!(cluster.call(new, CLIENT, set("k", "1")), moved("k", old));
+    cluster.send(old, 99, Request::Transfer { to: Some(format!("node{}", new.0)) });
+    cluster.run_until("the new leader", |it| it.leader() == Some(new));
+    assert_eq!(cluster.call(new, CLIENT, set("k", "2")), moved("k", new));
+    assert!(is_stored(&cluster.call(new, CLIENT, set("k", "2"))));
+}
+
 #[test]
 fn each_write_of_a_bundle_is_redirected_with_its_own_slot() {
     let (mut cluster, [leader, follower, _]) = start();
@@ -285,13 +296,22 @@ fn a_transaction_is_redirected_unless_it_follows_watch_or_only_reads() {
     let guards = vec![Guard { key: Key::new("k"), version }];
     let batch = Batch { guards, commands: vec![Command::set(Key::new("k"), "watched")] };
     let watched = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
-    let asked = send_as(&mut cluster, follower, 1, "multi exec", watched);
+    let asked = send_as(&mut cluster, follower, 1, "multi exec", watched.clone());
     assert!(is_stored(&cluster.wait_for(asked)));
 
     let asked = send_as(&mut cluster, follower, 2, "multi exec", get("k"));
     assert_eq!(value(&cluster.wait_for(asked)).as_deref(), Some("watched"));
     let asked = send_as(&mut cluster, follower, 3, "multi exec", set("k", "plain"));
     assert_eq!(cluster.wait_for(asked), moved("k", leader));
+
+    // Behind a MOVED it must neither overtake that write nor be repeated without its WATCH.
+    let Request::Run { mut batch, consistency, session } = watched else { panic!() };
+    batch.guards = vec![Guard { key: Key::new("absent"), version: 0 }];
+    let write = send_as(&mut cluster, follower, 4, "set", set("x", "1"));
+    let watched = Request::Run { batch, consistency, session };
+    let asked = send_as(&mut cluster, follower, 5, "multi exec", watched);
+    assert_eq!(cluster.wait_for(write), moved("x", leader));
+    assert_eq!(cluster.wait_for(asked), Reply::GuardFailed);
 }
 
 #[test]

@@ -128,6 +128,10 @@ impl Cutoff {
         if !self.applies_to(pending) {
             return None;
         }
+        // A client that repeated the transaction at another node would lose the protection of its WATCH.
+        if !batch.guards.is_empty() {
+            return Some(Reply::GuardFailed);
+        }
         if let Some(slot) = first_slot(batch) {
             return Some(Moved { slot, ..first }.reply());
         }

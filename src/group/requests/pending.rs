@@ -77,6 +77,8 @@ pub struct PendingRequest {
     pub(crate) shortcut: Option<Box<Shortcut>>,
     /// Whether this write was appended or forwarded before, and has come back without effect.
     pub(crate) has_come_back: bool,
+    /// Whether this read has already waited in the group, so that this node has agreed to serve it.
+    pub(crate) was_accepted: bool,
 }
 
 impl PendingRequest {
@@ -92,6 +94,7 @@ impl PendingRequest {
             cost: None,
             shortcut: None,
             has_come_back: false,
+            was_accepted: false,
         }
     }
 
@@ -120,6 +123,7 @@ impl PendingRequest {
         let claim = std::mem::take(&mut self.claim);
         Self {
             arrived_at: self.arrived_at,
+            was_accepted: self.was_accepted,
             ..Self::new(self.ticket, request, claim, self.deadline)
         }
     }

@@ -33,9 +33,9 @@ const REDIRECTION_SPAN: Duration = Duration::from_millis(50);
 
 /// The address to which a connection was last redirected, and the time until which that holds.
 #[derive(Debug)]
-struct Redirection {
-    address: String,
-    until: Time,
+pub struct Redirection {
+    pub address: String,
+    pub until: Time,
 }
 
 /// The connections at the cluster port.
@@ -66,10 +66,9 @@ impl ClusterClients {
         self.0.insert(connection, Some(Redirection { address, until: now + REDIRECTION_SPAN }));
     }
 
-    /// The address to which a connection was redirected a moment ago, if it was.
-    pub fn recent_redirection(&self, now: Time, connection: u64) -> Option<String> {
-        let last = self.0.get(&connection)?.as_ref()?;
-        (now < last.until).then(|| last.address.clone())
+    /// The last redirection of a connection, if that still held at this time.
+    pub fn redirection_at(&self, at: Time, connection: u64) -> Option<&Redirection> {
+        self.0.get(&connection)?.as_ref().filter(|last| at < last.until)
     }
 }
 
@@ -88,8 +87,13 @@ pub fn address_of(group: &Group, node: NodeId) -> Option<String> {
 }
 
 /// The slot that a MOVED names for a request; `None` if any node serves the request.
-pub fn slot_to_redirect(PendingRequest { request, claim, .. }: &PendingRequest) -> Option<usize> {
+pub fn slot_to_redirect(pending: &PendingRequest) -> Option<usize> {
+    let PendingRequest { request, claim, .. } = pending;
     let Request::Run { batch, consistency, .. } = request else { return None };
+    // A read that backpressure has taken out of the group no longer shows that it follows READONLY.
+    if pending.was_accepted {
+        return None;
+    }
     // This node has served the WATCH. A client that repeated only the transaction at another node
     // would lose that protection.
     if !batch.guards.is_empty() {

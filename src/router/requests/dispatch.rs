@@ -64,12 +64,14 @@ fn try_at_cluster_port(
 fn try_to_redirect(
     group: &Group,
     now: Time,
-    pending: &PendingRequest,
+    pending: &mut PendingRequest,
     view: &mut View,
 ) -> Option<Offer> {
     let ticket = pending.ticket;
     let leader = cluster_port::heard_leader(group.raft(), now, view.path);
-    let recent = view.cluster_clients.recent_redirection(now, ticket.connection);
+    let leads = group.raft().leader() == Some(group.raft().id());
+    let since = if leads { pending.arrived_at } else { now };
+    let recent = view.cluster_clients.redirection_at(since, ticket.connection);
     if leader.is_none() && recent.is_none() {
         return None;
     }
@@ -79,7 +81,16 @@ fn try_to_redirect(
     }
     let slot = cluster_port::slot_to_redirect(pending)?;
     let of_leader = leader.and_then(|leader| cluster_port::address_of(group, leader));
-    let address = &of_leader.clone().or(recent)?;
+    let address = &match recent {
+        // The former leader would send the client back here. So it repeats the request at this node,
+        // once the requests that were on their way have arrived.
+        Some(last) if leads && now < last.until => {
+            pending.not_before = last.until;
+            return Some(Offer::Wait(Wait::Retry));
+        }
+        Some(_) if leads => cluster_port::address_of(group, group.raft().id())?,
+        _ => of_leader.clone().or(recent.map(|last| last.address.clone()))?,
+    };
 
     // An earlier write may still end with an unknown outcome, and then this request must not be
     // repeated. Or it may come back, and then it has to be redirected first.

@@ -1,9 +1,9 @@
 //! The steps that have to precede a request to a single shard. The request is routed again after them.
 
 use crate::request::shards::{Change, Order, ShardId};
-use crate::request::{Answer, Call, ErrorKind, Reply};
+use crate::request::{Answer, Call, ErrorKind, Reply, Request};
 use crate::shards::errors::Outcome;
-use crate::shards::task::{Target, TaskContext, answers_of, run_call};
+use crate::shards::task::{Target, TaskContext, answers_of};
 use crate::types::Pinned;
 
 /// Opens a session of the first shard in another one, unless it is known there.
@@ -19,8 +19,13 @@ pub async fn introduce(cx: &TaskContext, session: u64, shard: ShardId) -> Outcom
 
 /// Replaces each `$` of a blocking XREAD by an id, so that it misses no entry if its slot moves.
 /// `query` finds those ids.
-pub async fn pin_ids(cx: &TaskContext, target: Target, call: Call, query: Call) -> Outcome<Call> {
-    let ask = async |shard| cx.send(shard, run_call(query.clone())).await;
+pub async fn pin_ids(
+    cx: &TaskContext,
+    target: Target,
+    call: Call,
+    query: Request,
+) -> Outcome<Call> {
+    let ask = async |shard| cx.send(shard, query.clone()).await;
     let Some(Answer::Value(ids)) = answers_of(cx.at(target, ask).await?)?.pop() else {
         return Ok(call);
     };

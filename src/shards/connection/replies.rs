@@ -8,6 +8,7 @@ use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::PendingRequest;
 use crate::mutants::{self, Mutant};
 use crate::request::shards::ShardId;
+use crate::request::shards::moved::Moved;
 use crate::request::{Answer, ErrorKind, Reply, Value};
 use crate::shards::errors::{is_elsewhere, is_interrupted, is_unserved};
 use crate::shards::ledger::Ledger;
@@ -61,7 +62,9 @@ impl Connection {
             net.scripts.clear();
         }
         if Cutoff::is_caused_by(&reply) {
-            self.cut_off(Scope::Shard(shard), pending, &reply);
+            // A PUBLISH goes to the first shard, and may announce the write that was redirected.
+            let scope = if Moved::of(&reply).is_some() { Scope::All } else { Scope::Shard(shard) };
+            self.cut_off(scope, pending, &reply);
         } else {
             self.progress_at = net.now;
         }

@@ -147,6 +147,27 @@ fn messages_users_scripts_and_functions_reach_all_shards() {
 }
 
 #[test]
+fn a_follower_of_the_second_shard_redirects_a_write_with_its_message_and_serves_readonly() {
+    let shards = Shards::start(2, 3, &[]);
+    shards.add(1);
+    let follower = &shards.all.nodes[3 + (shards.leader(1) + 1) % 3];
+    let client = &mut RespClient::to(&cluster_address(follower));
+    eventually("the follower redirects", || {
+        client.send(b"SET a new\r\nPUBLISH news a\r\n");
+        let [write, message] = [(); 2].map(|()| client.receive().text());
+        let leader = cluster_address(&shards.all.nodes[shards.leader(1)]);
+        if write != format!("-MOVED 15495 {leader}") {
+            return Err(write);
+        }
+        assert_eq!(message, write, "subscribers would read the old value");
+        Ok(())
+    });
+    check(client, "READONLY => +OK");
+    let reply = ask(client, "XREAD BLOCK 10 STREAMS {a}stream $");
+    assert!(!reply.starts_with('-'), "{reply}");
+}
+
+#[test]
 fn the_cluster_port_names_the_owners_and_redirects() {
     let shards = Shards::start(2, 1, &[]);
     let [own, other] = [0, 1].map(|it| cluster_address(&shards.all.nodes[it]));

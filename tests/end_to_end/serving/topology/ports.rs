@@ -189,6 +189,61 @@ fn reads_after_readonly_see_the_last_write_at_the_cluster_port() {
 }
 
 #[test]
+fn large_reads_after_readonly_are_paused_and_never_redirected() {
+    const VALUE_BYTES: usize = 1 << 20;
+    let nodes = Nodes::start();
+    let leader = nodes.0.wait_leader();
+    let value = "x".repeat(VALUE_BYTES);
+    RespClient::to(&nodes.usual_port(leader)).ask(&["HSET", "large", "field", &value]);
+    let reader = &mut RespClient::to(&nodes.cluster_port((leader + 1) % 3));
+    say(reader, "READONLY");
+    // After small replies, the node begins too many of the large reads at once.
+    reader.send("HLEN absent\r\n".repeat(100).as_bytes());
+    (0..100).for_each(|_| assert_eq!(reader.receive().text(), ":0"));
+    reader.send("HGETALL large\r\n".repeat(100).as_bytes());
+    for _ in 0..100 {
+        let reply = reader.receive().text();
+        assert!(reply.len() > VALUE_BYTES, "{reply}");
+    }
+}
+
+#[test]
+fn a_redirected_watch_does_not_fail_a_later_transaction() {
+    let nodes = Nodes::start();
+    let follower = (nodes.0.wait_leader() + 1) % 3;
+    let client = &mut RespClient::to(&nodes.cluster_port(follower));
+    eventually("the follower redirects", || {
+        say(client, "UNWATCH");
+        let reply = say(client, "WATCH k").text();
+        if reply.starts_with("-MOVED") { Ok(()) } else { Err(reply) }
+    });
+    nodes.transfer(follower);
+    eventually("the transaction runs", || {
+        let [.., reply] = ["MULTI", "SET k v", "EXEC"].map(|line| say(client, line).text());
+        assert!(reply == "*[+OK]" || reply.starts_with("-MOVED"), "{reply}");
+        if reply == "*[+OK]" { Ok(()) } else { Err(reply) }
+    });
+}
+
+/// StackExchange.Redis took the new leader for a replica, and wrote nothing for a minute.
+#[test]
+fn a_new_leader_makes_only_the_clients_that_keep_its_role_connect_again() {
+    let nodes = Nodes::start();
+    let follower = (nodes.0.wait_leader() + 1) % 3;
+    let (cluster_port, usual_port) = (nodes.cluster_port(follower), nodes.usual_port(follower));
+    let clients =
+        [(&cluster_port, "SE.Redis"), (&cluster_port, "jedis"), (&usual_port, "SE.Redis")];
+    let [mut outdated, mut other, mut usual] = clients.map(|(port, library)| {
+        let mut client = RespClient::to(port);
+        say(&mut client, &format!("CLIENT SETINFO lib-name {library}"));
+        client
+    });
+    nodes.transfer(follower);
+    assert!(outdated.is_closed());
+    assert_eq!([role(&mut other), role(&mut usual)], ["master"; 2]);
+}
+
+#[test]
 fn client_info_has_the_flags_of_redis() {
     let cluster = Cluster::one(&[]);
     let client = &mut RespClient::to(&cluster.nodes[0].address);
