@@ -21,7 +21,7 @@ pub(super) enum FrontEnds {
     /// The only front end. The event loop waits in its poll.
     Local(Box<Frontend>),
     /// Front ends on I/O threads, and a poll without clients for the event loop.
-    Threads(IoThreads, TcpSockets),
+    Threads(IoThreads, Box<TcpSockets>),
 }
 
 impl FrontEnds {
@@ -34,7 +34,7 @@ impl FrontEnds {
                 Ok((Self::Local(Box::new(only)), bell))
             }
             Err(several) => {
-                let sockets = TcpSockets::new()?;
+                let sockets = Box::new(TcpSockets::new()?);
                 let bell = Bell::new(sockets.wake());
                 Ok((Self::Threads(IoThreads::start(several, bell.clone())?, sockets), bell))
             }
