@@ -1,7 +1,6 @@
 //! What shards and `cachecli shards` ask of a node. It is no promised API.
 
 mod facts;
-#[cfg(feature = "server")]
 pub(crate) mod moved;
 mod place;
 #[cfg(feature = "server")]

@@ -30,14 +30,14 @@ use super::errors::{Outcome, unreachable};
 use super::ledger::Ledger;
 use super::net::{Net, Paused};
 use super::route::{Client, Finish, KnownSession, Way};
-use super::task::{Principal, Target, Task, TaskContext, poll};
+use super::task::{Principal, Target, Task, TaskContext, poll, with_call};
 use crate::group::Ticket;
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::{PendingRequest, is_one_entry};
 use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::request::shards::{ShardId, elsewhere};
-use crate::request::{Command, ErrorKind, Reply, Request};
+use crate::request::{ErrorKind, Reply};
 use crate::types::Unblock;
 
 /// Waiting requests are paused once the client has got replies of this size while they waited.
@@ -353,7 +353,7 @@ impl Connection {
             }
             Finish::Pinned(call) => {
                 ledger.remove(net, &pending);
-                pending.request = Request::run(Command::Call(call));
+                pending.request = with_call(&pending.request, call);
                 ledger.add(net, &pending);
                 self.client.has_ids = true;
             }

@@ -4,7 +4,7 @@ use super::*;
 use crate::acl::Claim;
 use crate::group::Input;
 use crate::raft::Time;
-use crate::request::Key;
+use crate::request::{Command, Key, Request};
 
 fn ticket(number: u64) -> Ticket {
     Ticket { connection: 1, number }
