@@ -442,8 +442,12 @@ fn silent_connections_do_not_keep_a_member_out() {
             "the member is still connected"
         );
 
-        // Connections with a hello have a limit of their own.
-        dial(&b.address, &hello(NodeId(3), CLUSTER, Some(B)), TIMEOUT).await.map(drop).unwrap();
+        // Connections with a hello have a limit of their own. A closed one frees its place as soon
+        // as the node has noticed its end.
+        let closed = dial(&b.address, &hello(NodeId(3), CLUSTER, Some(B)), TIMEOUT).await.unwrap();
+        b.wait_for_program(NodeId(3), Some(&Program::current())).await;
+        drop(closed);
+        b.wait_for_program(NodeId(3), None).await;
         let _held = dial(&b.address, &hello(NodeId(3), CLUSTER, Some(B)), TIMEOUT).await.unwrap();
         let fourth = dial(&b.address, &hello(NodeId(4), CLUSTER, Some(B)), TIMEOUT).await;
         assert!(fourth.unwrap_err().contains("as many connections"));
