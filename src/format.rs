@@ -258,6 +258,8 @@ features! {
     /// The leader chooses the master that all sentinels name, and members tell each other their
     /// sentinel ports.
     SentinelReports = V5,
+    /// A member can be a read replica, which stays a learner until an operator promotes it.
+    ReadReplicas = V5,
 }
 
 /// The program that a node runs.

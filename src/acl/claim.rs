@@ -238,10 +238,11 @@ impl User {
             (Request::Shards(order), _) if matches!(**order, Order::Layout | Order::Overview) => {
                 INFO
             }
-            (Request::Members, _) => LEADER,
+            (Request::Members | Request::ReadReplicas, _) => LEADER,
             (Request::AwaitDurable { .. }, _) => WAIT,
             (Request::Join { .. } | Request::Found { .. } | Request::Shards(_), _) => JOIN,
             (Request::Replace { .. }, _) => self.check_command(LEAVE).map(|()| JOIN)?,
+            (Request::Promote { .. }, _) => JOIN,
             (Request::Backup(_), _) => BACKUP,
             (Request::Leave { .. } | Request::Rebuild { .. }, _) => LEAVE,
             (Request::Transfer { .. }, _) => TRANSFER,

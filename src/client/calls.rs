@@ -236,6 +236,11 @@ impl Client {
         self.done(Request::Replace { old, peer_address }).await
     }
 
+    /// Makes a read replica a voter. `name` is its name or one of its addresses.
+    pub async fn promote(&mut self, name: String) -> Result<(), Error> {
+        self.done(Request::Promote { name }).await
+    }
+
     /// Lets a waiting node found its cluster without the nodes at these addresses of its `--join`
     /// list. They must never have held data.
     pub async fn found(&mut self, without: Vec<String>) -> Result<(), Error> {
@@ -250,6 +255,11 @@ impl Client {
     /// Returns the members of the cluster.
     pub async fn members(&mut self) -> Result<Vec<MemberInfo>, Error> {
         expect!(self.call(Request::Members).await?, Reply::Members(members) => members)
+    }
+
+    /// Returns the members that are read replicas. Nodes before version 0.5 don't know this request.
+    pub async fn read_replicas(&mut self) -> Result<Vec<MemberInfo>, Error> {
+        expect!(self.call(Request::ReadReplicas).await?, Reply::Members(members) => members)
     }
 
     /// Returns the status of the node that replies.

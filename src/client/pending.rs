@@ -41,6 +41,7 @@ impl PendingCall {
         match request {
             Request::Run { batch, .. } => batch.is_write(),
             Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. } => true,
+            Request::Promote { .. } => true,
             Request::Upgrade { check } => !check,
             Request::Rebuild { .. } | Request::Configure(_) | Request::Shards(_) => true,
             Request::Secure(_) | Request::Replace { .. } | Request::Found { .. } => true,
@@ -48,6 +49,7 @@ impl PendingCall {
             Request::Ping
             | Request::OpenSession
             | Request::Members
+            | Request::ReadReplicas
             | Request::Problems
             | Request::Status
             | Request::Version

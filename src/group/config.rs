@@ -25,6 +25,8 @@ pub struct Config {
     pub cluster_port: u16,
     /// The port that is only a sentinel, or 0.
     pub sentinel_port: u16,
+    /// Whether the node was started with `--read-replica`. Its role is in the membership.
+    pub has_read_replica_flag: bool,
     /// The maximum number of slots in one move.
     pub slots_per_move: usize,
     /// The node's cluster; `None` until it has joined one.
@@ -101,6 +103,7 @@ impl Config {
             shard: None,
             cluster_port: 0,
             sentinel_port: 0,
+            has_read_replica_flag: false,
             slots_per_move: 128,
             cluster: None,
             credentials: None,

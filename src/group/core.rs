@@ -41,6 +41,8 @@ pub struct Counts {
     pub serves: bool,
     /// Whether it is loading the keys of a snapshot from its leader.
     pub loads_snapshot: bool,
+    /// The number of members that are read replicas.
+    pub read_replicas: usize,
     /// The number of shards in its map, or 0 without one.
     pub shards: usize,
     /// Whether its keys are divided by their slots.

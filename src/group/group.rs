@@ -3,7 +3,7 @@
 use super::auth::key_rotation;
 use super::auth::passwords::Passwords;
 use super::capacity::backlog::Backlog;
-use super::capacity::settings::Memory;
+use super::capacity::settings::{Memory, stop_if_too_small};
 use super::capacity::victims;
 use super::config::Config;
 use super::core::Core;
@@ -309,7 +309,8 @@ impl Group {
         self.runs.advance(core, now.time);
         self.disk_check.restrain_raft(core, &self.runs, now.time);
         key_rotation::begin_turn(core);
-        self.tasks.advance(core, now.time, self.stopping == Some(Stopping::NoSuccessor));
+        let stops = self.stopping == Some(Stopping::NoSuccessor);
+        self.tasks.advance(core, now.time, &self.memory, stops);
         self.replacements.advance(core, now.time);
         self.passwords.advance(core, now);
         self.wall_clocks.advance(core, now);
@@ -337,6 +338,7 @@ impl Group {
             turn.has_more_work |= self.applier.apply(core, streams, agreement, now, listener);
         }
         core.note_memory();
+        stop_if_too_small(core);
         self.lag.advance(core, now.time);
         if let Some(timeout) = core.fsm.election_timeout() {
             core.raft.set_election_timeout(now.time, timeout.duration());

@@ -197,6 +197,8 @@ pub struct Peer {
     pub rebuild: bool,
     /// Whether it knows from a committed entry that it was a member.
     pub member: bool,
+    /// Whether it asks to join as a read replica. A hello doesn't say that, only a welcome.
+    pub read_replica: bool,
     /// The program that it runs.
     pub program: Program,
     /// Its present process; unknown for version 0.1.

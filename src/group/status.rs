@@ -10,6 +10,7 @@ use super::group::Group;
 use super::integrity::clone_check::RunVerdict;
 use super::integrity::evidence::{Evidence, Run};
 use super::members::lookup::member_called;
+use super::members::read_replicas::flag_warning;
 use super::members::upgrade::explain_too_old;
 use super::time::clock_note::ClockNote;
 use super::time::log_clock::{AGREEMENT_MS, Now};
@@ -118,6 +119,13 @@ impl Group {
         })
     }
 
+    /// Logs a warning if the role of this node differs from its flag.
+    pub(crate) fn check_role(&self) {
+        if let Some(warning) = flag_warning(&self.core) {
+            log::warn!("{}: {warning}", self.core.config.name);
+        }
+    }
+
     /// Keeps a default memory limit from growing any further, because the node has caught up.
     /// Warns if the data set is too large for this machine.
     pub(crate) fn fix_memory_limit(&mut self) {
@@ -171,6 +179,7 @@ impl Group {
     pub(crate) fn counts(&self, forwarded: u64) -> Counts {
         Counts {
             serves: self.serves(),
+            read_replicas: self.core.raft.membership().read_replicas().len(),
             loads_snapshot: self.core.raft.is_loading(),
             notified: self.core.fsm.notified_classes(),
             expiring_collections: self.core.fsm.expiring_collections(),
@@ -207,6 +216,13 @@ impl Group {
         });
         let mut members: Vec<MemberInfo> = members.collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));
+        members
+    }
+
+    /// The members that are read replicas, ordered by name.
+    pub(crate) fn read_replicas(&self) -> Vec<MemberInfo> {
+        let mut members = self.members();
+        members.retain(|member| self.raft().membership().is_read_replica(NodeId(member.node)));
         members
     }
 
@@ -307,6 +323,9 @@ impl Group {
                 "an import is unfinished, so {effect}: if `cachecli import` doesn't run, start it \
                  again, or accept the data as it is with `cachecli import --finish`"
             ));
+        }
+        if let Some(warning) = flag_warning(&self.core) {
+            warn(warning);
         }
         if let Some(refusal) = self.snapshots.warning() {
             warn(&refusal);

@@ -112,6 +112,20 @@ macro_rules! mutants_of_replication_and {
         // Consensus: membership.
         /// A learner counts for the leader's majority.
         LearnerCounted,
+        /// A read replica counts for commits and for the lease.
+        ReadReplicaCounted,
+        /// A read replica starts elections.
+        ReadReplicaCampaigns,
+        /// The leader promotes a read replica like any other learner.
+        ReadReplicaPromoted,
+        /// The state hash of a read replica counts for the majority.
+        ReadReplicaHashCounted,
+        /// The clock of a read replica counts for the majority.
+        ReadReplicaClockCounted,
+        /// The machine of a read replica limits the memory of the cluster.
+        ReadReplicaLimitsMemory,
+        /// A pop waits for an older waiter at a read replica.
+        PopWaitsForReadReplica,
         /// A leader changes the members before an entry of its own term is committed.
         ChangeBeforeOwnCommit,
         /// A leader changes the members while another change is not committed yet.

@@ -76,6 +76,8 @@ mod op {
     pub const FOUND: u8 = 0x0e;
     pub const BACKUP: u8 = 0x0f;
     pub const PROBLEMS: u8 = 0x10;
+    pub const PROMOTE: u8 = 0x11;
+    pub const REPLICAS: u8 = 0x12;
     pub const CALL: u8 = 0x20;
 }
 

@@ -25,6 +25,7 @@
 //!  challenge  6 | X25519 key, 32 bytes
 //!  options    1 has a cluster   2 rebuild   4 has an addressee (ids that are absent are 0)
 //!             8 a committed entry has made the node a member
+//!             16 it joins as a read replica (only in a welcome, to a node that reads format 5)
 //! ```
 //!
 //! The first 16 bytes are the same in every version. A node connects with version 2, and with

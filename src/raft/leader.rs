@@ -125,13 +125,16 @@ impl Leader {
     where
         T: Copy + 'a,
     {
-        let counts = |member: &Member| {
+        let counts = |node, member: &Member| {
             if mutants::on(Mutant::LearnerCounted) {
+                return true;
+            }
+            if mutants::on(Mutant::ReadReplicaCounted) && core.membership().is_read_replica(node) {
                 return true;
             }
             member.voter
         };
-        let counted = core.membership().iter().filter(move |(_, member)| counts(member));
+        let counted = core.membership().iter().filter(move |&(node, member)| counts(node, member));
         counted.map(move |(voter, _)| {
             if mutants::on(Mutant::RemovedCounted) && self.is_replaced(core, voter) {
                 return own;

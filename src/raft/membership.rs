@@ -6,21 +6,18 @@
 //!
 //! A change adds or removes at most one voter, so any majority of the old configuration overlaps
 //! with any majority of the new one. A new member starts as a learner: it receives the whole log,
-//! but doesn't count in any majority until it has caught up.
+//! but doesn't count in any majority until it has caught up. A *read replica* is a learner that
+//! stays one until an operator promotes it. That role needs cluster format 5.
 //!
 //! From cluster format 2 on, a configuration also says which member replaces which, and which nodes
 //! were removed. So every later leader knows that, too.
 
-use std::collections::{BTreeMap, VecDeque};
+mod encoding;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
-use bytes::BufMut;
-
 use super::entry::NodeId;
-use crate::encoding::{Malformed, Reader, put_bytes};
-
-/// This bit in the encoded number of members says that replacements and removed nodes follow.
-const HAS_RECORDS: u32 = 1 << 31;
 
 /// The number of removed nodes that are remembered.
 const MAX_REMOVED: usize = 64;
@@ -65,7 +62,9 @@ pub struct Replacement {
 pub enum Change {
     /// Adds a node as a learner.
     AddLearner(NodeId, Member),
-    /// Makes a learner a voter.
+    /// Adds a node as a read replica. This needs format 5.
+    AddReadReplica(NodeId, Member),
+    /// Makes a learner a voter, also one that is a read replica.
     Promote(NodeId),
     /// Replaces the addresses of a member.
     UpdateAddresses {
@@ -80,8 +79,8 @@ pub enum Change {
     Remove(NodeId),
     /// Removes a member for good, and records its id. This needs format 2.
     RemoveAndRecord(NodeId),
-    /// Records that a node replaces a member. If it isn't a member itself, it is added as a learner.
-    /// This needs format 2.
+    /// Records that a node replaces a member. If it isn't a member itself, it is added as a learner,
+    /// and as a read replica if the old member is one. This needs format 2.
     Replace(NodeId, Member, Replacement),
 }
 
@@ -103,6 +102,9 @@ pub enum InvalidChange {
     /// A member with this name is the old or the new one in another replacement.
     #[error("{0:?} takes part in another replacement: wait for its end, or remove the new node")]
     Replacing(String),
+    /// Only one of the two nodes of a replacement is a read replica.
+    #[error("only one of {0:?} and its replacement is a read replica: both need the same role")]
+    OtherRole(String),
     /// The cluster would have no voter left.
     #[error("the last voter can't be removed")]
     LastVoter,
@@ -118,6 +120,8 @@ pub enum InvalidChange {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {
     members: BTreeMap<NodeId, Member>,
+    /// The learners that the leader doesn't promote by itself.
+    read_replicas: BTreeSet<NodeId>,
     /// The unfinished replacements, by the id of the new member.
     replacements: BTreeMap<NodeId, Replacement>,
     /// The last [`MAX_REMOVED`] nodes whose removal was recorded, the oldest first.
@@ -181,9 +185,19 @@ impl Membership {
         self.members.iter().filter(|(_, member)| member.voter).map(|(&node, _)| node)
     }
 
+    /// The ids of all read replicas.
+    pub fn read_replicas(&self) -> &BTreeSet<NodeId> {
+        &self.read_replicas
+    }
+
     /// Whether this node is a member and a voter.
     pub fn is_voter(&self, node: NodeId) -> bool {
         self.get(node).is_some_and(|member| member.voter)
+    }
+
+    /// Whether this node is a member and a read replica.
+    pub fn is_read_replica(&self, node: NodeId) -> bool {
+        self.read_replicas.contains(&node)
     }
 
     /// Whether this node is a member, voter or not.
@@ -196,27 +210,16 @@ impl Membership {
         self.members.is_empty()
     }
 
-    /// Number of bytes of the encoding.
-    pub fn size(&self) -> usize {
-        let member =
-            |m: &Member| 16 + 1 + 12 + m.name.len() + m.peer_address.len() + m.client_address.len();
-        let records = 4 + (16 + 16 + 1) * self.replacements.len() + 4 + 16 * self.removed.len();
-        let records = if self.has_records() { records } else { 0 };
-        4 + self.members.values().map(member).sum::<usize>() + records
-    }
-
     /// The configuration after a change. `Err` says why the change is invalid.
     pub fn with(&self, change: &Change) -> Result<Self, InvalidChange> {
         let mut next = self.clone();
         match change {
             Change::AddLearner(node, member) => next.add_learner(*node, member, None)?,
-            Change::Promote(node) => {
-                let member = next.members.get_mut(node).ok_or(InvalidChange::NotMember(*node))?;
-                if member.voter {
-                    return Err(InvalidChange::AlreadyVoter(*node));
-                }
-                member.voter = true;
+            Change::AddReadReplica(node, member) => {
+                next.add_learner(*node, member, None)?;
+                next.read_replicas.insert(*node);
             }
+            Change::Promote(node) => next.promote(*node)?,
             Change::UpdateAddresses { node, peer_address, client_address } => {
                 let member = next.members.get_mut(node).ok_or(InvalidChange::NotMember(*node))?;
                 check_text(peer_address, client_address)?;
@@ -259,8 +262,24 @@ impl Membership {
         Ok(())
     }
 
+    fn promote(&mut self, node: NodeId) -> Result<(), InvalidChange> {
+        let is_replacing =
+            self.replacements.contains_key(&node) || self.replacement_of(node).is_some();
+        let member = self.members.get_mut(&node).ok_or(InvalidChange::NotMember(node))?;
+        if member.voter {
+            return Err(InvalidChange::AlreadyVoter(node));
+        }
+        // Both nodes of a replacement have to keep the same role.
+        if self.read_replicas.remove(&node) && is_replacing {
+            return Err(InvalidChange::Replacing(member.name.clone()));
+        }
+        member.voter = true;
+        Ok(())
+    }
+
     fn remove(&mut self, node: NodeId) -> Result<(), InvalidChange> {
         self.members.remove(&node).ok_or(InvalidChange::NotMember(node))?;
+        self.read_replicas.remove(&node);
         self.replacements.retain(|&new, it| new != node && it.old != node);
         self.voters().next().map(|_| ()).ok_or(InvalidChange::LastVoter)
     }
@@ -272,7 +291,7 @@ impl Membership {
         replacement: Replacement,
     ) -> Result<(), InvalidChange> {
         let old = replacement.old;
-        let old_name = &self.get(old).ok_or(InvalidChange::NotMember(old))?.name;
+        let old_name = &self.get(old).ok_or(InvalidChange::NotMember(old))?.name.clone();
         let others = self.replacements.iter().map(|(&node, it)| [node, it.old]);
         let busy: Vec<NodeId> = others.filter(|&pair| pair != [new, old]).flatten().collect();
         for (node, name) in [(old, old_name), (new, &member.name)] {
@@ -282,6 +301,11 @@ impl Membership {
         }
         if new == old || !self.contains(new) {
             self.add_learner(new, member, Some(old))?;
+            if self.is_read_replica(old) {
+                self.read_replicas.insert(new);
+            }
+        } else if self.is_read_replica(new) != self.is_read_replica(old) {
+            return Err(InvalidChange::OtherRole(old_name.clone()));
         }
         self.replacements.insert(new, replacement);
         Ok(())
@@ -311,7 +335,11 @@ impl Membership {
             Some(before) if before.voter == *voter => {
                 format!("{name} has moved to {peer_address}, for clients {client_address}")
             }
+            _ if *voter && previous.is_read_replica(node) => {
+                format!("{name} is a voter now: {}", self.fault_tolerance())
+            }
             _ if *voter => format!("{name} has joined: {}", self.fault_tolerance()),
+            _ if self.is_read_replica(node) => format!("{name} has joined as a read replica"),
             _ => format!("{name} is copying the data; then it joins"),
         })
     }
@@ -323,70 +351,6 @@ impl Membership {
             // A forged configuration can have no voters.
             nodes => format!("{nodes} nodes, {} may fail", nodes.saturating_sub(1) / 2),
         }
-    }
-
-    /// Appends the number of members (u32), then for each member its id (u128), whether it is a
-    /// voter (u8), its name, peer address and client address.
-    ///
-    /// If the highest bit of that number is set, two lists follow, each after its length (u32): the
-    /// replacements (new id u128, old id u128, is requested u8), and the removed ids (u128).
-    pub fn encode(&self, buffer: &mut Vec<u8>) {
-        let count =
-            u32::try_from(self.members.len()).expect("a configuration has at most LIMIT members");
-        buffer.put_u32_le(if self.has_records() { count | HAS_RECORDS } else { count });
-        for (node, member) in self.iter() {
-            buffer.put_u128_le(node.0);
-            buffer.put_u8(u8::from(member.voter));
-            put_bytes(buffer, member.name.as_bytes());
-            put_bytes(buffer, member.peer_address.as_bytes());
-            put_bytes(buffer, member.client_address.as_bytes());
-        }
-        if self.has_records() {
-            buffer.put_u32_le(self.replacements.len() as u32);
-            for (new, replacement) in &self.replacements {
-                buffer.put_u128_le(new.0);
-                buffer.put_u128_le(replacement.old.0);
-                buffer.put_u8(u8::from(replacement.is_requested));
-            }
-            buffer.put_u32_le(self.removed.len() as u32);
-            self.removed.iter().for_each(|node| buffer.put_u128_le(node.0));
-        }
-    }
-
-    /// Reads what [`Membership::encode`] wrote.
-    pub fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let head = reader.u32()?;
-        let count = (head & !HAS_RECORDS) as usize;
-        if count > Self::LIMIT {
-            return Err(Malformed("too many members"));
-        }
-        let mut membership = Self::default();
-        for _ in 0..count {
-            let node = NodeId(reader.u128()?);
-            let voter = reader.bool()?;
-            let name = reader.string()?;
-            let peer_address = reader.string()?;
-            let client_address = reader.string()?;
-            membership.insert(node, Member { name, peer_address, client_address, voter });
-        }
-        if head & HAS_RECORDS != 0 {
-            membership.decode_records(reader)?;
-        }
-        Ok(membership)
-    }
-
-    fn decode_records(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
-        for _ in 0..reader.count(16 + 16 + 1)? {
-            let (new, old) = (NodeId(reader.u128()?), NodeId(reader.u128()?));
-            if new == old || !self.contains(new) || !self.contains(old) {
-                return Err(Malformed("a replacement isn't between two members"));
-            }
-            self.replacements.insert(new, Replacement { old, is_requested: reader.bool()? });
-        }
-        for _ in 0..reader.count(16)? {
-            remember(&mut self.removed, NodeId(reader.u128()?));
-        }
-        Ok(())
     }
 }
 
@@ -404,12 +368,14 @@ fn check_text(peer_address: &str, client_address: &str) -> Result<(), InvalidCha
 }
 
 impl fmt::Display for Membership {
-    /// `{n1 n2 n3+}`: the ids of all members, with a plus after each learner.
+    /// `{n1 n2 n3+}`: the ids of all members, with a plus after each learner, and `r` after each
+    /// read replica.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("{")?;
         for (i, (node, member)) in self.iter().enumerate() {
             let space = if i == 0 { "" } else { " " };
-            let mark = if member.voter { "" } else { "+" };
+            let learner = if self.is_read_replica(node) { "r" } else { "+" };
+            let mark = if member.voter { "" } else { learner };
             write!(f, "{space}{node}{mark}")?;
         }
         f.write_str("}")
@@ -419,6 +385,7 @@ impl fmt::Display for Membership {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::encoding::Reader;
 
     fn three() -> Membership {
         let mut membership = Membership::default();
@@ -476,6 +443,33 @@ mod tests {
         }
     }
 
+    fn with_read_replica() -> Membership {
+        three().with(&Change::AddReadReplica(NodeId(4), Member::test("d", true))).unwrap()
+    }
+
+    #[test]
+    fn a_read_replica_keeps_its_role_until_it_is_promoted_or_removed() {
+        let four = with_read_replica();
+        assert_eq!(four.to_string(), "{n1 n2 n3 n4r}");
+        let promoted = four.with(&Change::Promote(NodeId(4))).unwrap();
+        assert!(promoted.is_voter(NodeId(4)) && !promoted.is_read_replica(NodeId(4)));
+        assert_eq!(four.with(&Change::Remove(NodeId(4))), Ok(three()));
+    }
+
+    #[test]
+    fn both_nodes_of_a_replacement_have_the_same_role() {
+        let five = with_read_replica().with(&replace(5, "d", 4)).unwrap();
+        assert_eq!(five.to_string(), "{n1 n2 n3 n4r n5r}");
+        for node in [4, 5] {
+            let promoted = five.with(&Change::Promote(NodeId(node)));
+            assert_eq!(promoted, Err(InvalidChange::Replacing("d".into())));
+        }
+        for (change, old) in [(replace(4, "d", 1), "a"), (replace(1, "a", 4), "d")] {
+            let replaced = with_read_replica().with(&change);
+            assert_eq!(replaced, Err(InvalidChange::OtherRole(old.into())));
+        }
+    }
+
     #[test]
     fn only_the_last_removals_are_recorded() {
         let mut membership = three();
@@ -489,7 +483,9 @@ mod tests {
     #[test]
     fn encoding_and_decoding_returns_the_same_members() {
         let two = three().with(&Change::RemoveAndRecord(NodeId(1))).unwrap();
-        for membership in [three(), two.with(&replace(4, "c", 3)).unwrap(), two] {
+        for membership in
+            [three(), two.with(&replace(4, "c", 3)).unwrap(), two, with_read_replica()]
+        {
             let mut bytes = Vec::new();
             membership.encode(&mut bytes);
             assert_eq!(bytes.len(), membership.size());

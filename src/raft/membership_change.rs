@@ -1,7 +1,7 @@
 //! Membership changes: the leader adds, promotes and removes members.
 //!
 //! This is a part of [`Leader`]. It changes one member at a time. A new member starts as a learner,
-//! and the leader promotes it to a voter once it has caught up.
+//! and the leader promotes it to a voter once it has caught up, unless it is a read replica.
 
 use super::core::Core;
 use super::entry::{EntryId, NodeId, Payload};
@@ -93,13 +93,19 @@ impl Leader {
         self.progress.get(&node).is_none_or(has_log) && self.heard_lately(core, node, now)
     }
 
-    /// Makes a learner a voter, if it keeps up. One that replaces a member is left to the caller,
-    /// which may have to remove that member first.
+    /// Makes a learner a voter, if it keeps up. A read replica is left to the caller, and so is a
+    /// learner that replaces a member, because that member may have to be removed first.
     pub(super) fn promote_learner(&mut self, core: &mut Core, now: Time) {
-        let replacements = core.membership().replacements();
-        let learners = core.membership().iter().filter(|(_, member)| !member.voter);
-        let is_ready =
-            |node: &_| !replacements.contains_key(node) && self.keeps_up(core, *node, now);
+        let membership = core.membership();
+        let learners = membership.iter().filter(|(_, member)| !member.voter);
+        let is_ready = |&node: &NodeId| {
+            if mutants::on(Mutant::ReadReplicaPromoted) && membership.is_read_replica(node) {
+                return self.keeps_up(core, node, now);
+            }
+            let is_left_to_caller =
+                membership.is_read_replica(node) || membership.replacements().contains_key(&node);
+            !is_left_to_caller && self.keeps_up(core, node, now)
+        };
         let Some(node) = learners.map(|(node, _)| node).find(is_ready) else { return };
         let voters = core.voters().count();
         match self.change_membership(core, now, &Change::Promote(node), false) {

@@ -18,6 +18,7 @@
 //!            12 upgrade        check u8 (only sent to a node that reads format 2)
 //!            13 secure         change (format 2)
 //!            16 set memory     optional maxmemory u64, optional policy u8 (format 2)
+//!            18 promote        name (format 5)
 //! batch     | number of guards u32 | guard … | number of commands u32 | command …
 //! guard     | key | version u64 |
 //! key       | database u8 | length u32 | name … |
@@ -124,6 +125,7 @@ pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
         | Request::Login { .. }
         | Request::Security
         | Request::Problems
+        | Request::ReadReplicas
         | Request::Found { .. }
         | Request::Backup(_) => buffer.put_u8(0),
         Request::Run { batch, consistency, session } => {
@@ -170,6 +172,7 @@ pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
             put_bytes(buffer, peer_address.as_bytes());
         }
         Request::Rebuild { name, reason } => (15_u8, name.clone(), *reason).encode(buffer),
+        Request::Promote { name } => (18_u8, name.clone()).encode(buffer),
         Request::Configure(change) => (16_u8, *change).encode(buffer),
         Request::Shards(order) => {
             buffer.put_u8(17);
@@ -207,6 +210,7 @@ pub fn decode_request(reader: &mut Reader) -> Result<Request, Malformed> {
         15 => Request::Rebuild { name: reader.string()?, reason: Wire::decode(reader)? },
         16 => Request::Configure(Wire::decode(reader)?),
         17 => Request::Shards(Box::new(Wire::decode(reader)?)),
+        18 => Request::Promote { name: reader.string()? },
         _ => return Err(Malformed("unknown request")),
     })
 }

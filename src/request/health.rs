@@ -11,7 +11,8 @@ pub enum Availability {
     /// The node has had no leader for an election timeout, leads without a majority, or is new and
     /// listens for another cluster. Requests wait meanwhile.
     Interrupted,
-    /// The node hasn't caught up with a leader since its start, or isn't a committed voter.
+    /// The node hasn't caught up with a leader since its start, or is neither a committed voter nor a
+    /// read replica.
     Loading,
     /// The node has been without a leader for longer than a slow election takes.
     NoLeader,

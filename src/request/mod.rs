@@ -56,6 +56,7 @@ pub(crate) mod sentinel;
 pub mod settings;
 #[doc(hidden)]
 pub mod shards;
+mod status;
 pub mod tracking;
 
 use std::time::Duration;
@@ -77,9 +78,10 @@ pub use many::{Many, Packer, Verb};
 pub use operation::Operation;
 pub use security::{Password, Security, SecurityChange};
 pub use settings::{ElectionTimeout, SettingsChange};
+pub use status::{MemberInfo, RoleName, Status, Upgrade, Version};
 pub use value::Value;
 
-use crate::format::{Format, Program};
+use crate::format::Format;
 pub(crate) use crate::types::base::key;
 pub use crate::types::base::{
     answer, decimal, declaration, event, glob, notification, syntax, value,
@@ -213,6 +215,14 @@ pub enum Request {
     Problems,
     /// Concerns the shards of the cluster. Only nodes and `cachecli` make this request.
     Shards(Box<shards::Order>),
+    /// Makes a read replica a voter. The reply is [`Reply::Done`].
+    Promote {
+        /// The member's name, or one of its addresses.
+        name: String,
+    },
+    /// Lists the members that are read replicas. Every node answers it itself, with
+    /// [`Reply::Members`].
+    ReadReplicas,
 }
 
 /// The reason why a node wants to set its data aside.
@@ -236,7 +246,9 @@ impl Request {
                 FIXED + name.len() + peer_address.len()
             }
             Self::Found { without } => FIXED + without.iter().map(String::len).sum::<usize>(),
-            Self::Leave { name } | Self::Rebuild { name, .. } => FIXED + name.len(),
+            Self::Leave { name } | Self::Promote { name } | Self::Rebuild { name, .. } => {
+                FIXED + name.len()
+            }
             Self::Transfer { to } => FIXED + to.as_ref().map_or(0, String::len),
             Self::Usage(key) => FIXED + key.name.len(),
             Self::Login { user, password } => FIXED + user.len() + password.0.len(),
@@ -246,6 +258,7 @@ impl Request {
             | Self::Security
             | Self::OpenSession
             | Self::Members
+            | Self::ReadReplicas
             | Self::Problems
             | Self::Status
             | Self::Version
@@ -267,7 +280,8 @@ impl Request {
             Self::OpenSession => "open_session",
             Self::Join { .. } => "join",
             Self::Leave { .. } => "leave",
-            Self::Members => "members",
+            Self::Members | Self::ReadReplicas => "members",
+            Self::Promote { .. } => "promote",
             Self::Transfer { .. } => "transfer",
             Self::Status | Self::Problems => "status",
             Self::AwaitDurable { .. } => "await_durable",
@@ -294,6 +308,7 @@ impl Request {
                 Format::V2
             }
             Self::Shards(order) => order.format(),
+            Self::Promote { .. } => Format::V5,
             _ => Format::V1,
         }
     }
@@ -333,7 +348,7 @@ pub enum Reply {
         /// The session's id: the index of the log entry that opened it.
         session: u64,
     },
-    /// The reply to `Members`.
+    /// The reply to `Members` and to `ReadReplicas`.
     Members(Vec<MemberInfo>),
     /// The reply to `Status`.
     Status(Box<Status>),
@@ -378,114 +393,4 @@ impl Reply {
             | Self::Security(_) => OTHERS,
         }
     }
-}
-
-/// A member of the cluster, by the latest configuration in the answering node's log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberInfo {
-    /// The member's name.
-    pub name: String,
-    /// The member's incarnation: a random number that its data directory got when it was created.
-    pub node: u128,
-    /// The address for other nodes.
-    pub peer_address: String,
-    /// The address for clients.
-    pub client_address: String,
-    /// True for a voter, false for a learner.
-    pub voter: bool,
-    /// Whether the member is the leader, as far as the answering node knows.
-    pub leader: bool,
-    /// The index of the last entry that the member has fsynced. Only the leader knows it.
-    pub durable: Option<u64>,
-}
-
-/// The role of a node in its cluster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum RoleName {
-    /// Follows a leader, or waits for one to be elected.
-    Follower,
-    /// Runs an election, or asks whether it could win one.
-    Candidate,
-    /// Leads the cluster.
-    Leader,
-    /// Receives the log but doesn't vote yet.
-    Learner,
-    /// Has not joined a cluster yet.
-    #[default]
-    Joining,
-}
-
-impl RoleName {
-    /// The name in scripts and replies.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Follower => "follower",
-            Self::Candidate => "candidate",
-            Self::Leader => "leader",
-            Self::Learner => "learner",
-            Self::Joining => "joining",
-        }
-    }
-}
-
-/// The version of a node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Version {
-    /// The program that the node runs.
-    pub program: Program,
-    /// The cluster format at the last entry that the node has applied.
-    pub format: Format,
-}
-
-/// The result of an upgrade. Both formats are equal if the cluster had the newest one already.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Upgrade {
-    /// The cluster format before the request.
-    pub from: Format,
-    /// The format that the cluster has now or, after a check, can be raised to.
-    pub to: Format,
-}
-
-/// The state of a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Status {
-    /// The node's name.
-    pub name: String,
-    /// The node's incarnation: a random number that its data directory got when it was created.
-    pub node: u128,
-    /// The cluster's id, or 0 if the node hasn't joined one yet.
-    pub cluster: u128,
-    /// The node's role.
-    pub role: RoleName,
-    /// The leader's name, if the node knows a leader.
-    pub leader: Option<String>,
-    /// The current term.
-    pub term: u64,
-    /// The index of the last log entry.
-    pub last: u64,
-    /// The index of the last log entry that this node has fsynced.
-    pub durable: u64,
-    /// The index of the last entry that this node knows to be committed.
-    pub commit: u64,
-    /// The index of the last applied entry.
-    pub applied: u64,
-    /// The size of the journal since the last snapshot, in bytes.
-    pub log_bytes: u64,
-    /// The number of stored keys, including expired keys that are not removed yet.
-    pub keys: u64,
-    /// The size of the data set in memory.
-    pub memory_bytes: u64,
-    /// The limit for `memory_bytes`.
-    pub memory_limit_bytes: u64,
-    /// A hash of all keys, sessions and log time. Nodes that have applied the same entries have the
-    /// same hash.
-    pub state_hash: u64,
-    /// The cluster's time, in milliseconds since 1970: log time, which TTLs go by, plus its offset.
-    pub log_time_ms: u64,
-    /// How many milliseconds that time is ahead of this node's wall clock.
-    pub clock_offset_ms: i64,
-    /// The members that this node knows.
-    pub members: Vec<MemberInfo>,
-    /// Problems that need an operator's attention.
-    pub warnings: Vec<String>,
 }

@@ -15,14 +15,30 @@ pub struct Directory {
     pub term: u64,
     /// The voters.
     pub nodes: Vec<Listed>,
+    /// The read replicas.
+    pub read_replicas: Vec<Listed>,
 }
 
 impl Directory {
-    /// The master at the cluster port, if that is another node. As in CLUSTER NODES, it is the leader,
-    /// or else the first voter that has such a port.
-    pub fn other_cluster_master(&self) -> Option<&Listed> {
-        let with_port = self.nodes.iter().filter(|node| node.cluster_port > 0);
-        with_port.min_by_key(|node| !node.is_leader).filter(|master| !master.is_own)
+    /// Whether the member with this incarnation is a read replica.
+    pub fn is_read_replica(&self, node: u128) -> bool {
+        self.read_replicas.iter().any(|replica| replica.node == node)
+    }
+
+    /// The master of this node and its port, if this node is a replica at its usual port or at its
+    /// cluster port.
+    pub fn master_at(&self, is_cluster_port: bool) -> Option<(&Listed, u32)> {
+        // As in CLUSTER NODES, it is the leader, or else the first voter that has such a port.
+        let with_port = self.nodes.iter().filter(|node| is_cluster_port && node.cluster_port > 0);
+        if let Some(master) = with_port.min_by_key(|node| !node.is_leader) {
+            return (!master.is_own).then_some((master, master.cluster_port));
+        }
+        if !self.read_replicas.iter().any(|replica| replica.is_own) {
+            return None;
+        }
+        // Until the sentinels name a master, any voter serves as one.
+        let master = self.nodes.iter().min_by_key(|node| !node.is_named)?;
+        Some((master, host_and_port(&master.address).1.parse().unwrap_or(0)))
     }
 }
 
@@ -37,6 +53,8 @@ pub struct Listed {
     pub cluster_port: u32,
     /// The port at which another node is only a sentinel, or 0.
     pub sentinel_port: u16,
+    /// The last entry that it is known to have on its disk, or 0.
+    pub durable: u64,
     /// Whether it leads.
     pub is_leader: bool,
     /// Whether the clients of Sentinel are sent to it.

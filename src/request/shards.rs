@@ -77,6 +77,10 @@ pub enum Order {
     Keys(u32, u64),
     /// Returns the named connections of the shard's node with this id, as far as they are known.
     Clients(u128),
+    /// Returns what [`Order::Survey`] does, and the read replicas of the shard.
+    SurveyWithReplicas(ShardId),
+    /// Returns the node's [`Overview`], with the read replicas behind the voters of each shard.
+    OverviewWithReplicas,
 }
 
 /// An entry of the log that concerns shards.
@@ -171,8 +175,9 @@ impl Order {
             Self::Report | Self::Layout | Self::Common => Format::V3,
             Self::Owner(_) | Self::Pick(_) | Self::Copy(..) => Format::V3,
             // A node answers this only for its own clients, and stores nothing.
-            Self::Overview => Format::V3,
+            Self::Overview | Self::OverviewWithReplicas => Format::V3,
             Self::Survey(_) | Self::Details | Self::Relayed => Format::V4,
+            Self::SurveyWithReplicas(_) => Format::V5,
             Self::Hold(..) | Self::CountKeys(_) | Self::Keys(..) | Self::Clients(_) => Format::V4,
         }
     }
@@ -228,6 +233,8 @@ wire_enum! { Order, "unknown order";
     12 (Order::CountKeys(slot)) slot;
     13 (Order::Keys(slot, count)) slot, count;
     14 (Order::Clients(node)) node;
+    15 (Order::SurveyWithReplicas(asker)) asker;
+    16 (Order::OverviewWithReplicas);
 }
 
 wire_enum! { Change, "unknown change of a shard";

@@ -229,6 +229,7 @@ impl Router {
     fn keep_house(&mut self, now: Now, effects: &mut Effects) {
         if self.monitor.end_turn(&self.group, now.time, self.path().is_some()) {
             self.group.fix_memory_limit();
+            self.group.check_role();
         }
         let Self { group, clients, .. } = self;
         clients.take_outputs(group);

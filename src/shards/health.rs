@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::raft::Time;
-use crate::request::shards::Survey;
+use crate::request::shards::{Node, Survey};
 
 /// The failed probes since the last answer.
 #[derive(Debug, Clone, Copy)]
@@ -18,6 +18,8 @@ struct Failures {
 pub struct Probes {
     /// The last answer.
     pub survey: Option<Survey>,
+    /// The read replicas that it has named.
+    pub read_replicas: Vec<Node>,
     failures: Option<Failures>,
     is_down: bool,
 }
@@ -28,8 +30,8 @@ impl Probes {
         self.is_down
     }
 
-    pub fn on_answer(&mut self, survey: Survey) {
-        *self = Self { survey: Some(survey), failures: None, is_down: false };
+    pub fn on_answer(&mut self, survey: Survey, read_replicas: Vec<Node>) {
+        *self = Self { survey: Some(survey), read_replicas, failures: None, is_down: false };
     }
 
     /// Notes the failure of a probe that has begun at `begun_at`.
@@ -51,13 +53,13 @@ mod tests {
         let mut probes = Probes::default();
         probes.on_failure(at(0), at(60_000), timeout);
         assert!(!probes.is_down(), "this node may have been paused");
-        probes.on_answer(Survey::default());
+        probes.on_answer(Survey::default(), Vec::new());
         for (begun_ms, ended_ms, is_down) in [(0, 10, false), (20, 2999, false), (2999, 3000, true)]
         {
             probes.on_failure(at(begun_ms), at(ended_ms), timeout);
             assert_eq!(probes.is_down(), is_down);
         }
-        probes.on_answer(Survey::default());
+        probes.on_answer(Survey::default(), Vec::new());
         assert!(!probes.is_down());
     }
 }

@@ -3,7 +3,8 @@
 /* global document, location, Text */
 
 /**
- * @typedef {{id: string, client_address: string, voter?: boolean, durable_index?: number | null}} Member
+ * @typedef {{id: string, client_address: string, voter?: boolean, read_replica?: boolean,
+ *   durable_index?: number | null}} Member
  * @typedef {{me: Member, leader: Member | null, followers: Member[], role: string,
  *   warnings: string[], silent_members: string[], tolerated_failures: number | null,
  *   login: string, version: string, cluster: string, cluster_format: number, term: number}} Status
@@ -122,7 +123,8 @@ function verdict(status, layout) {
   const { me, leader, warnings, tolerated_failures: spare } = status;
   if (status.role === "joining") return ["warn", `${me.id} hasn't joined a cluster yet`, "It serves no keys until it has."];
   if (warnings.some((text) => text.startsWith("not serving"))) {
-    return ["bad", `${me.id} doesn't trust its data`, "It refuses requests. Use another member."];
+    const headline = me.read_replica ? `The read replica ${me.id} doesn't serve` : `${me.id} doesn't trust its data`;
+    return ["bad", headline, "It refuses requests. Use another member."];
   }
   if (isRelayed(status)) return ["warn", `${me.id} is cut off from the leader`, "Another member passes its requests on."];
   const voters = membersOf(status).filter((member) => member.voter);
@@ -179,7 +181,7 @@ function memberItem(member, status) {
   const isOwn = id === status.me.id && address === status.me.client_address;
   const follows = status.leader && !status.silent_members.includes(id);
   const ofOther = !member.voter ? "learner" : follows ? "follower" : "voter";
-  const role = member === status.leader ? "leader" : isOwn ? status.role : ofOther;
+  const role = member.read_replica ? "replica" : member === status.leader ? "leader" : isOwn ? status.role : ofOther;
   const [tone, state] = stateOf(member, status);
   return element("li", `card ${tone}`,
     element("div", "row", element("b", "", id), element("span", `role ${role}`, role)),

@@ -209,6 +209,7 @@ fn peer(id: NodeId, cluster: Option<ClusterId>) -> Peer {
         program: Program::current(),
         run: Default::default(),
         machine_limit_bytes: None,
+        read_replica: false,
     }
 }
 

@@ -10,7 +10,7 @@ use raftcache::raft::{Index, NodeId, Payload, Recovered};
 use raftcache::request::{Command, ErrorKind, Request};
 
 /// Writes until every node has kept the hash of its state once more.
-fn write_until_next_sample(cluster: &mut Cluster, through: NodeId) {
+pub fn write_until_next_sample(cluster: &mut Cluster, through: NodeId) {
     let last = |cluster: &Cluster| cluster.nodes[&through].router.group().raft().last().index.0;
     let until = (last(cluster) / SAMPLE_EVERY + 1) * SAMPLE_EVERY + 10;
     while last(cluster) < until {

@@ -11,6 +11,7 @@ use raftcache::request::{
 };
 
 use crate::cluster::Cluster;
+use crate::read_replicas::add_read_replica;
 use crate::{set, with_small_journals};
 
 type Asked = (NodeId, Ticket);
@@ -279,6 +280,29 @@ fn the_oldest_waiter_of_all_nodes_comes_first() {
         assert!(cluster.now_ms - began_ms < 20, "{} ms", cluster.now_ms - began_ms);
         cluster.run_ms(20);
     }
+}
+
+#[test]
+fn a_waiter_at_a_read_replica_is_served_but_delays_no_pop() {
+    let (mut cluster, [leader, follower, _]) = three();
+    let replica = add_read_replica(&mut cluster, 4);
+    let waiter = block(&mut cluster, replica, "BLPOP q 0");
+    run(&mut cluster, "RPUSH q x");
+    assert_eq!(told(&mut cluster, waiter), "q x");
+
+    // The voters' waiters keep their order among each other.
+    let [distant, older, younger] =
+        [replica, follower, leader].map(|node| block(&mut cluster, node, "BLPOP q 0"));
+    cluster.paused.insert(replica);
+    for waiter in [older, younger] {
+        let began_ms = cluster.now_ms;
+        run(&mut cluster, "RPUSH q x");
+        assert_eq!(told(&mut cluster, waiter), "q x");
+        assert!(cluster.now_ms - began_ms < 20, "{} ms", cluster.now_ms - began_ms);
+    }
+    cluster.paused.clear();
+    run(&mut cluster, "RPUSH q y");
+    assert_eq!(told(&mut cluster, distant), "q y");
 }
 
 #[test]

@@ -111,6 +111,8 @@ pub struct Cluster {
     pub old: BTreeSet<NodeId>,
     /// The nodes that have a cluster port and a sentinel port from their next start on.
     pub with_ports: BTreeSet<NodeId>,
+    /// The nodes that have `--read-replica` from their next start on.
+    pub with_replica_flag: BTreeSet<NodeId>,
     last_number: u64,
 }
 
@@ -202,6 +204,7 @@ impl Cluster {
             format: Format::V1,
             old: BTreeSet::new(),
             with_ports: BTreeSet::new(),
+            with_replica_flag: BTreeSet::new(),
             last_number: 0,
         };
         set(&mut cluster);
@@ -236,6 +239,7 @@ impl Cluster {
             run,
             cluster_port: if has_ports { 5001 } else { 0 },
             sentinel_port: if has_ports { 26379 } else { 0 },
+            has_read_replica_flag: self.with_replica_flag.contains(&id(number)),
             evidence: self.evidence.get(&id(number)).cloned().unwrap_or_default(),
             cluster: (!journal.entries.is_empty()).then_some(CLUSTER),
             snapshot_log_bytes: self.snapshot_log_bytes,
@@ -298,6 +302,7 @@ impl Cluster {
             client_address,
             rebuild,
             member,
+            read_replica: self.with_replica_flag.contains(&id(number)),
             program: self.program_of(id(number)),
             run: self.nodes[&id(number)].run,
             machine_limit_bytes: Some(self.machine_limit_bytes),

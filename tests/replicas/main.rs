@@ -33,6 +33,7 @@ mod old_program;
 mod order;
 mod pipelines;
 mod pubsub;
+mod read_replicas;
 mod rebuilds;
 mod relays;
 mod released;
@@ -567,6 +568,7 @@ fn a_join_is_refused_if_no_node_or_the_wrong_one_is_at_the_address() {
         program: Program::current(),
         run: Default::default(),
         machine_limit_bytes: None,
+        read_replica: false,
     };
     cluster.nodes_by_address.insert("other".into(), peer(8, "node8", Some(1234), false));
     let reply = cluster.call(leader, 1, join("node8", "other"));

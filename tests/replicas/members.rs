@@ -277,6 +277,7 @@ fn a_leader_keeps_its_address_if_it_finds_itself_at_a_loopback_address() {
         member: true,
         run: cluster.nodes[&leader].run,
         machine_limit_bytes: None,
+        read_replica: false,
     };
     cluster.nodes_by_address.insert(here.clone(), known);
     let address = |cluster: &Cluster| {

@@ -13,7 +13,7 @@ use crate::{is_stored, members, set, warnings};
 const NEW: NodeId = NodeId(9);
 
 /// Starts an empty node with the name of a member. Returns its request to join.
-fn start_namesake(cluster: &mut Cluster, new: NodeId, old: NodeId, rebuild: bool) -> Request {
+pub fn start_namesake(cluster: &mut Cluster, new: NodeId, old: NodeId, rebuild: bool) -> Request {
     cluster.start_newcomer(new.0);
     let (name, peer_address) = (format!("node{}", old.0), format!("peer{}", new.0));
     let peer = cluster.nodes_by_address.get_mut(&peer_address).unwrap();

@@ -100,7 +100,7 @@ const FOLDERS: [(&str, &str); 8] = [
          requests/interests core requests/listener \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
          capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
-         members/replacement members/lookup members/joining members/rebuild members/upgrade \
+         members/replacement members/lookup members/joining members/read_replicas members/rebuild members/upgrade \
          members/tasks members/lag integrity/state_check snapshots/take snapshots/backups \
          snapshots/skip snapshots/transfer \
          capacity/victims capacity/admission requests/deadlines requests/streams time/ticks \

@@ -11,7 +11,7 @@ use super::plan::{Fault, MS, SECOND, SLOWEST};
 use super::world::{Event, World};
 
 impl World {
-    fn send_as_operator(&mut self, machine: usize, request: Request) {
+    pub fn send_as_operator(&mut self, machine: usize, request: Request) {
         let ticket = Ticket { connection: OPERATOR, number: self.next_number() };
         let epoch = self.machines[machine].epoch;
         self.after(1, Event::Request { machine, epoch, ticket, request: Box::new(request) });
@@ -75,6 +75,9 @@ impl World {
             Fault::CrashAll => {
                 self.trace.count("crashes of all nodes");
                 (0..self.machines.len()).for_each(|number| self.crash_randomly(number));
+            }
+            Fault::Isolate if self.plan.read_replicas > 0 && self.rng.random_bool(0.5) => {
+                self.leave_leader_with_read_replicas();
             }
             Fault::Isolate => {
                 self.trace.count("isolations");

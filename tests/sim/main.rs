@@ -23,6 +23,7 @@
 //!  costs      the time that applying takes    trackers    clients that cache a key
 //!  splits     commands on several slots       starts      the format of a new cluster
 //!  transactions  those near a limit, which have to be applied whole or not at all
+//!  read_replicas  members that never vote
 //!  order      no holes in a pipeline, and no overtaking between connections
 //! ```
 //!
@@ -55,6 +56,7 @@ mod order;
 mod pipelines;
 mod plan;
 mod queues;
+mod read_replicas;
 mod scenarios;
 mod shards;
 mod splits;
@@ -91,7 +93,7 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 75] = [
+const EVENT_KINDS: [&str; 78] = [
     "address changes",
     "answered retries",
     "bridges",
@@ -121,6 +123,7 @@ const EVENT_KINDS: [&str; 75] = [
     "jobs that workers waited for",
     "late snapshots",
     "leaders left with learners",
+    "leaders left with read replicas",
     "leaders without a majority",
     "lease reads",
     "lost disks noticed",
@@ -140,6 +143,8 @@ const EVENT_KINDS: [&str; 75] = [
     "one-way cuts",
     "pauses",
     "promotions",
+    "read replicas added",
+    "read replicas promoted",
     "reads by read index",
     "rebuilds",
     "refused requests",
@@ -174,14 +179,14 @@ const OPERATIONS: u64 = 1000;
 
 impl World {
     fn is_formed(&self) -> bool {
-        let voters = |number: usize| {
-            let process = self.machines[number].process.as_ref()?;
-            Some(process.raft().applied_membership().voters().count())
+        let roles = |number: usize| {
+            let members = self.machines[number].process.as_ref()?.raft().applied_membership();
+            Some((members.voters().count(), members.read_replicas().len()))
         };
-        self.leader().and_then(voters) == Some(self.plan.nodes)
+        self.leader().and_then(roles) == Some((self.plan.nodes, self.plan.read_replicas))
     }
 
-    /// Whether all nodes that were not removed are running, are voters, and have applied the whole
+    /// Whether all nodes that were not removed are running, have their roles, and have applied the whole
     /// log.
     fn is_healthy(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
@@ -190,7 +195,10 @@ impl World {
         let is_healthy = |machine: &Machine| {
             let Some(process) = &machine.process else { return machine.retired };
             let there = process.raft();
-            raft.applied_membership().is_voter(process.node())
+            let (node, members) = (process.node(), raft.applied_membership());
+            let is_read_replica =
+                members.is_read_replica(node) && members.replacements().is_empty();
+            (if machine.read_replica { is_read_replica } else { members.is_voter(node) })
                 && there.applied() == raft.applied()
                 && there.leader() == Some(raft.id())
                 && there.has_room()
@@ -204,7 +212,7 @@ impl World {
     /// Whether the cluster's time is near that of the wall clocks, if those agree and have a say.
     fn has_right_time(&self) -> bool {
         let mut errors_ms = Vec::new();
-        for machine in &self.machines {
+        for machine in self.machines.iter().filter(|machine| !machine.read_replica) {
             let Some(process) = &machine.process else { continue };
             let now = machine.clock.read(self.now);
             let Some(note) = process.router.group().clock_note(now) else { return false };

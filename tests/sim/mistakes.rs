@@ -8,6 +8,7 @@ use rand::RngExt;
 
 use super::operator::OPERATOR;
 use super::plan::{MS, SECOND};
+use super::read_replicas::unsettled;
 use super::world::{Event, World};
 
 /// A member, and a second machine with its name. In the end, one of them is switched off.
@@ -35,11 +36,16 @@ pub struct HungDisk {
 impl World {
     /// The node of a machine, if it is an intact voter, and the operator has nothing else to do.
     pub fn voter_at_rest(&self, machine: usize) -> Option<NodeId> {
+        self.member_at_rest(machine).filter(|_| !self.machines[machine].read_replica)
+    }
+
+    /// Like [`World::voter_at_rest`], also for a read replica.
+    pub fn member_at_rest(&self, machine: usize) -> Option<NodeId> {
         let raft = self.machines[self.leader()?].process.as_ref()?.raft();
         let node = self.machines[machine].process.as_ref()?.node();
         let is_at_rest = self.operator.is_at_rest(self.now)
             && raft.applied_membership() == raft.membership()
-            && raft.membership().iter().all(|(_, member)| member.voter);
+            && unsettled(raft.membership()).next().is_none();
         (is_at_rest && raft.membership().contains(node) && !self.machines[machine].damaged)
             .then_some(node)
     }

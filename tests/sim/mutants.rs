@@ -91,6 +91,9 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::SnapshotBeforeFormatMark, 9, 200),
     (Mutant::PipelineGoesOnAfterFailure, UNLISTED_SEEDS + 1, 400),
     (Mutant::IdleWritePassesOthers, UNLISTED_SEEDS + 1, 200),
+    (Mutant::ReadReplicaCounted, UNLISTED_SEEDS + 1, 400),
+    (Mutant::ReadReplicaCampaigns, UNLISTED_SEEDS + 1, 200),
+    (Mutant::ReadReplicaPromoted, UNLISTED_SEEDS + 1, 200),
     (Mutant::MovingSlotWritten, SHARD_SEEDS + 2, 200),
     (Mutant::MovingSlotRead, SHARD_SEEDS + 7, 200),
     (Mutant::MovedKeysStay, SHARD_SEEDS + 2, 200),
@@ -270,6 +273,10 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::BlockingAfterHangUp, "lib", "tests::waiting::"),
     (Mutant::AttemptAfterHangUp, "replicas", "blocking::"),
     (Mutant::NearestWaiterWins, "replicas", "blocking::"),
+    (Mutant::PopWaitsForReadReplica, "replicas", "blocking::"),
+    (Mutant::ReadReplicaHashCounted, "replicas", "read_replicas::"),
+    (Mutant::ReadReplicaClockCounted, "replicas", "read_replicas::"),
+    (Mutant::ReadReplicaLimitsMemory, "replicas", "read_replicas::"),
 ];
 
 /// Whether these tests fail with this mutant, or without any.

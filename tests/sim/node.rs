@@ -67,6 +67,8 @@ pub struct Machine {
     pub late: Option<(u64, u64)>,
     /// Whether its state differs from what its log says.
     pub state_fault: StateFault,
+    /// Whether its node has `--read-replica`.
+    pub read_replica: bool,
     /// Whether a file on its disk was damaged.
     pub damaged: bool,
     /// Messages of processes up to this number are lost if they have not arrived yet.
@@ -96,6 +98,7 @@ impl Machine {
             network_slowdown: 1,
             late: None,
             state_fault: StateFault::None,
+            read_replica: false,
             damaged: false,
             silent_up_to: 0,
         }
@@ -393,6 +396,7 @@ impl Process {
             program: machine.program.clone(),
             run: self.run,
             machine_limit_bytes: None,
+            read_replica: machine.read_replica,
             member: self.raft().applied_membership().contains(self.node()),
         }
     }

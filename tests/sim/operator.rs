@@ -8,6 +8,7 @@ use rand::RngExt;
 use super::faulty_disk::Crash;
 use super::mistakes::{HungDisk, Namesakes};
 use super::plan::{MS, SECOND};
+use super::read_replicas::unsettled;
 use super::world::{Event, World};
 use super::wrong_disks::WrongDisk;
 
@@ -15,13 +16,15 @@ use super::wrong_disks::WrongDisk;
 pub const OPERATOR: u64 = 1;
 
 /// The smallest and the largest number of voters.
-const VOTERS: (usize, usize) = (3, 5);
+pub const VOTERS: (usize, usize) = (3, 5);
 
 /// The operator, who does one thing at a time.
 #[derive(Default)]
 pub struct Operator {
     /// The node that is being removed.
     leaving: Option<(usize, NodeId)>,
+    /// The machine whose read replica is being promoted.
+    pub promoted: Option<usize>,
     /// The time until which some node may still process a request to remove a node by its name.
     busy_until: u64,
     /// Two machines that have the same name.
@@ -39,7 +42,7 @@ impl Operator {
     /// Whether no node is being removed, and no request to remove one can still take effect.
     pub fn is_at_rest(&self, now: u64) -> bool {
         let has_mistake = self.namesakes.is_some() || self.wrong_disk.is_some();
-        self.leaving.is_none() && !has_mistake && !self.is_pausing(now)
+        self.leaving.is_none() && self.promoted.is_none() && !has_mistake && !self.is_pausing(now)
     }
 
     /// Whether the operator waits for earlier requests to time out.
@@ -82,7 +85,7 @@ impl World {
         }
         let Some(own) = &self.machines[number].process else { return false };
         let own = own.node();
-        if members.iter().any(|(node, member)| node != own && !member.voter) {
+        if unsettled(members).any(|node| node != own) {
             return false;
         }
         let holds = |node: &NodeId| {
@@ -104,9 +107,12 @@ impl World {
         let Some(leader) = self.leader() else { return };
         let Some(leading) = &self.machines[leader].process else { return };
         let voters = leading.raft().membership().voters().count();
-        let size = leading.raft().membership().iter().count();
-        if size != voters || !self.operator.is_at_rest(self.now) {
+        let is_settled = unsettled(leading.raft().membership()).next().is_none();
+        if !is_settled || !self.operator.is_at_rest(self.now) {
             return;
+        }
+        if self.plan.read_replicas > 0 && self.rng.random_bool(0.5) {
+            return self.change_read_replicas(voters);
         }
         let anyone = self.rng.random_range(0..self.machines.len());
         let victim = if self.rng.random_bool(0.4) { leader } else { anyone };
@@ -131,6 +137,7 @@ impl World {
         self.machines[number].retired = false;
         self.machines[number].disk = Default::default();
         self.machines[number].founder = false;
+        self.machines[number].read_replica = false;
         self.after(MS, Event::Start { machine: number });
         number
     }

@@ -1,7 +1,7 @@
 //! What is drawn once per seed. Each seed has its own set of faults with its own rates, because
 //! faults that always happen together hide each other.
 
-use raftcache::format::Format;
+use raftcache::format::{Feature, Format};
 use raftcache::raft::ReadMode;
 use raftcache::request::shards::{SLOTS, slot_of};
 use rand::RngExt;
@@ -178,6 +178,8 @@ pub struct Plan {
     /// The number of clusters, and of nodes in each.
     pub shards: usize,
     pub nodes: usize,
+    /// The number of read replicas that each cluster gets besides these nodes.
+    pub read_replicas: usize,
     pub slots_per_move: usize,
     pub clients: usize,
     pub read_mode: ReadMode,
@@ -331,6 +333,7 @@ impl Plan {
             shards: 1,
             slots_per_move: SLOTS,
             nodes: rng.random_range(3..=5),
+            read_replicas: 0,
             clients: rng.random_range(5..=10),
             read_mode,
             drift_ppm,
@@ -375,12 +378,18 @@ impl Plan {
             // An upgrade would restart the nodes. Format 1 is simulated only with an upgrade.
             plan.start = Start::staying_in(plan.start.format.max(Format::V2));
         }
+        let read_replicas = |start: Start| {
+            let is_listed = seed % SLOW_APPLY_SEEDS < UNLISTED_SEEDS;
+            let has_some = !is_listed && seed % 3 == 1 && start.format.has(Feature::ReadReplicas);
+            if has_some { 1 + (seed / 3 % 2) as usize } else { 0 }
+        };
         if seed < SHARD_SEEDS {
-            return plan;
+            return Self { read_replicas: read_replicas(plan.start), ..plan };
         }
         Self {
             shards: [2, 2, 3, 3, 4][rng.random_range(0..5)],
             nodes: 3,
+            read_replicas: read_replicas(Start::of_shards(seed)).min(1),
             slots_per_move: rng.random_range(SLOTS / 8..=SLOTS / 2),
             // A move needs up to three shards at once, and each has faults of its own.
             fault_every_ms: 2 * plan.fault_every_ms,

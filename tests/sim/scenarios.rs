@@ -11,6 +11,7 @@ use rand::seq::SliceRandom;
 use super::faulty_disk::Crash;
 use super::node::Machine;
 use super::plan::{Fault, MS, SECOND};
+use super::read_replicas::unsettled;
 use super::world::{Event, World};
 
 /// The scenarios that are going on.
@@ -202,8 +203,8 @@ impl World {
         let Some(leader) = self.leader() else { return };
         let Some(process) = &self.machines[leader].process else { return };
         let members = process.raft().membership();
-        let (voters, size) = (members.voters().count(), members.iter().count());
-        if size == voters && self.operator.is_at_rest(self.now) {
+        let voters = members.voters().count();
+        if unsettled(members).next().is_none() && self.operator.is_at_rest(self.now) {
             self.scenarios.split_change = SplitChange::Wanted;
             if voters < 5 { _ = self.add_node() } else { self.remove(leader) }
         }
@@ -285,8 +286,7 @@ impl World {
             }
             _ => false,
         };
-        let learners = raft.membership().iter().filter(|(_, member)| !member.voter);
-        let learners: Vec<NodeId> = learners.map(|(node, _)| node).collect();
+        let learners: Vec<NodeId> = unsettled(members).collect();
         if learners.len() > 1 && self.now >= self.scenarios.learners_from {
             self.trace.count("leaders left with learners");
             self.scenarios.learners_from = self.now + 5 * SECOND;
@@ -305,7 +305,7 @@ impl World {
         }
     }
 
-    fn cut_off_with(&mut self, leader: usize, others: &[NodeId]) {
+    pub fn cut_off_with(&mut self, leader: usize, others: &[NodeId]) {
         let is_here = |world: &Self, machine: usize| {
             let node = world.machines[machine].process.as_ref().map(|process| process.node());
             machine == leader || node.is_some_and(|node| others.contains(&node))

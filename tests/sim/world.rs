@@ -153,6 +153,8 @@ pub enum Event {
     FaultInMove,
     Heal,
     Operate,
+    /// The operator asks for the promotion of a read replica, or sees that it is done.
+    Promote,
     /// A client subscribes, leaves or publishes.
     PubSub,
     /// The operator looks after two machines with the same name.
@@ -354,6 +356,9 @@ impl World {
                     world.machines[number].program = world.old_program();
                 }
             }
+            for _ in 0..world.plan.read_replicas {
+                world.add_read_replica();
+            }
         });
         for number in 0..world.plan.clients {
             let client = Client::new(&mut world.rng, &world.plan);
@@ -499,6 +504,7 @@ impl World {
             Event::FaultInMove => self.fault_in_move(),
             Event::Heal => self.heal_some(),
             Event::Operate => self.operate(),
+            Event::Promote => self.continue_promotion(),
             Event::PubSub => self.use_channel(),
             Event::SettleNames => self.settle_names(),
             Event::SettleDisks => self.settle_disks(),
@@ -737,6 +743,7 @@ impl World {
         self.invariants.check_turn(number, machine, &self.plan, now, &mut self.trace);
         self.check_slots(number);
         self.check_removal(number);
+        self.check_role(number);
         self.advance_scenarios(number);
         if let Some(point) = crash_point {
             self.crash_at_point(number, point);

@@ -49,18 +49,19 @@ impl Machine {
 }
 
 impl World {
-    /// The node of a machine, if the machines are exactly the voters, and all are intact.
+    /// The node of a machine, if it is a voter, the machines are exactly the members, and all are intact.
     fn voter_among_intact(&self, machine: usize) -> Option<NodeId> {
         let in_use = || (0..self.machines.len()).filter(|&it| !self.machines[it].retired);
         let raft = self.machines[self.leader()?].process.as_ref()?.raft();
         let voters = raft.membership().voters().count();
+        let members = raft.membership().iter().count();
         let is_current = |it: usize| {
             let own = self.machines[it].process.as_ref().map(|process| process.raft());
             own.is_some_and(|own| own.membership() == raft.membership())
         };
-        let are_intact = in_use().all(|it| self.voter_at_rest(it).is_some() && is_current(it));
+        let are_intact = in_use().all(|it| self.member_at_rest(it).is_some() && is_current(it));
         self.voter_at_rest(machine)
-            .filter(|_| are_intact && voters == in_use().count() && voters > 2)
+            .filter(|_| are_intact && members == in_use().count() && voters > 2)
     }
 
     /// Begins a mistake.

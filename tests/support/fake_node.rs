@@ -209,6 +209,7 @@ impl Fake {
             (Request::Secure(change), _) => state.apply(Action::Secure { change, by: None }),
             (Request::Problems, _) => Reply::Problems(Vec::new()),
             (Request::Members, _) => Reply::Members(state.members.clone()),
+            (Request::ReadReplicas, _) => Reply::Members(Vec::new()),
             (Request::Status, _) => Reply::Status(Box::new(self.status(&state))),
             (Request::Leave { name }, _) if state.members.iter().all(|m| m.name != name) => {
                 Reply::Error(ErrorKind::Refused, format!("no member is called {name}"))
@@ -225,7 +226,9 @@ impl Fake {
             (Request::Shards(_), _) => Reply::Error(ErrorKind::Refused, "no shards".to_owned()),
             (Request::Backup(_), _) => Reply::Error(ErrorKind::Refused, "no backups".to_owned()),
             (Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. }, _)
-            | (Request::Replace { .. } | Request::Found { .. }, _) => Reply::Done,
+            | (Request::Replace { .. } | Request::Promote { .. } | Request::Found { .. }, _) => {
+                Reply::Done
+            }
         }
     }
 

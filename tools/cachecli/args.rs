@@ -368,6 +368,15 @@ pub enum Command {
         #[arg(value_parser = node)]
         peer_address: String,
     },
+    /// Make a read replica a voter
+    ///
+    /// It has to run, keep up with the leader, and have room for the data. The way back is `leave`
+    /// and a new join.
+    Promote {
+        /// The member's name, or one of its addresses
+        #[arg(value_parser = node)]
+        name: String,
+    },
     /// Remove a member for good
     Leave {
         /// The member's name, or one of its addresses

@@ -32,11 +32,20 @@ const UNFIT: [&str; 3] = ["not serving", "the disk is full", "this node doesn't 
 const FROM_OUTSIDE: &str = "This machine doesn't reach the members' own addresses, so those that it \
     couldn't ask may be healthy: name them all in --addr, or run this beside a node.";
 
+/// The answers of one member.
+struct Answer {
+    status: Status,
+    problems: Vec<Problem>,
+    read_replicas: BTreeSet<u128>,
+}
+
 /// The result of one round of questions.
 #[derive(Default)]
 struct Survey {
     members: Vec<MemberInfo>,
     problems: Vec<Problem>,
+    /// The members that any node has named as read replicas.
+    read_replicas: BTreeSet<u128>,
     has_leader: bool,
     /// Whether there are at most two voters, and no running learner is about to change that.
     is_too_small: bool,
@@ -79,17 +88,18 @@ impl Survey {
         }
         let answers = BTreeMap::from_iter(asked.join_all().await);
         let all = || answers.values().flatten();
-        let leaders = all().map(|it| &it.0).filter(|it| it.role == RoleName::Leader);
+        let leaders = all().map(|it| &it.status).filter(|it| it.role == RoleName::Leader);
         let leader = leaders.max_by_key(|it| it.term);
         if let Some(leader) = leader {
             self.members.clone_from(&leader.members);
             commit.get_or_insert(leader.commit);
         }
         self.has_leader = leader.is_some();
-        self.problems = all().flat_map(|it| it.1.clone()).collect();
+        self.problems = all().flat_map(|it| it.problems.clone()).collect();
+        self.read_replicas = all().flat_map(|it| it.read_replicas.clone()).collect();
         for member in &self.members {
             let reason = match answers.get(&member.node) {
-                Some(Ok((status, _))) => explain_unfit(member, status, leader, *commit),
+                Some(Ok(Answer { status, .. })) => explain_unfit(member, status, leader, *commit),
                 Some(Err(error)) => Some(error.to_string()),
                 None => Some("it has only just joined".to_owned()),
             };
@@ -98,7 +108,8 @@ impl Survey {
                 .extend(text.map(|it| Problem::new([member.node; 2], Severity::Absent, &it)));
         }
         let runs = |it: &MemberInfo| answers.get(&it.node).is_some_and(Result::is_ok);
-        let count = self.members.iter().filter(|it| it.voter || runs(it)).count();
+        let will_vote = |it: &MemberInfo| runs(it) && !self.read_replicas.contains(&it.node);
+        let count = self.members.iter().filter(|it| it.voter || will_vote(it)).count();
         self.is_too_small = matches!(count, 1 | 2);
     }
 
@@ -124,6 +135,10 @@ impl Survey {
                 return Err((format!("{name} is ambiguous; name one of these: {all}"), true));
             }
         };
+        // Only the leader knows for certain that the member hasn't been promoted.
+        if self.has_leader && !member.voter && self.read_replicas.contains(&member.node) {
+            return Ok(());
+        }
         let refusal = format!("the cluster would stop without {name}");
         if member.voter && self.voters().len() <= 2 {
             let reason = format!("{refusal}: one or two voters tolerate no failure, so add a node");
@@ -162,19 +177,17 @@ async fn members_around(session: &mut Session, name: &str) -> Result<Vec<MemberI
     }
 }
 
-async fn ask_problems(
-    options: Options,
-    member: MemberInfo,
-) -> Result<(Status, Vec<Problem>), Error> {
+async fn ask_problems(options: Options, member: MemberInfo) -> Result<Answer, Error> {
     let mut client = options.client(&[&member.client_address]).with_timeout(PATIENCE);
     let node = ask(options, member).await;
-    let status = node.status?;
+    let mut answer =
+        Answer { status: node.status?, problems: Vec::new(), read_replicas: node.read_replicas };
     if node.version.is_none_or(|it| it.program.reads.has(Feature::ProblemReports))
         && let Reply::Problems(problems) = client.call(Request::Problems).await?
     {
-        return Ok((status, problems));
+        answer.problems = problems;
     }
-    Ok((status, Vec::new()))
+    Ok(answer)
 }
 
 /// Says why a member doesn't count by its status, if so. `member` is what the leader knows of it.

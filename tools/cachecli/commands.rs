@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache::client::{Client, Error, SetOutcome, TlsError, Trust};
+use raftcache::format::Feature;
 use raftcache::protocol::calls::declaration_of;
 use raftcache::raft::Membership;
 use raftcache::request::security::SecurityChange;
@@ -291,6 +292,7 @@ impl Session {
                 self.client.join(name.clone(), peer_address).await?;
                 Ok(done(&format!("{name} joins")))
             }
+            Command::Promote { name } => self.promote(name).await,
             Command::Leave { name } => {
                 // A user may have the right to remove members, but not to list them.
                 let before = self.client.members().await.unwrap_or_default();
@@ -308,6 +310,18 @@ impl Session {
                 Ok(done("leadership is handed over"))
             }
         }
+    }
+
+    async fn promote(&mut self, name: String) -> Outcome {
+        // An older node would close the connection, which reads like a failure of the network.
+        let version = upgrade::version_at(&mut self.client).await;
+        let needed = Feature::ReadReplicas.first_format();
+        if let Some(reason) = version.and_then(|it| it.program.explain_too_old("the node", needed))
+        {
+            return Err(Failure::Condition(reason));
+        }
+        self.client.promote(name.clone()).await?;
+        Ok(done(&format!("{name} is a voter; take --read-replica out of its flags")))
     }
 
     /// Whether there is a user at a terminal.

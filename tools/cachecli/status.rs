@@ -4,11 +4,15 @@
 //! that doesn't answer says "unreachable", also if a node with another identity answers in its
 //! place. A node that belongs to another cluster than most gets a warning, and no lag.
 
+mod members;
 mod outside;
+mod read_replicas;
 
+pub use members::members;
 pub use outside::is_outside;
+use read_replicas::{ask_read_replicas, mark_read_replicas, read_replicas_at};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -19,7 +23,7 @@ use raftcache::request::{ErrorKind, EvictionPolicy, MemberInfo, Security, Status
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::args::{Options, Output};
+use crate::args::Options;
 use crate::commands::{Outcome, Session};
 use crate::output::{Shown, raw_rows, size};
 use crate::shards::overview_at;
@@ -47,6 +51,10 @@ pub struct Node {
     pub status: Result<Status, Error>,
     /// Its role according to another node, if this machine can't reach it.
     reported_role: Option<&'static str>,
+    /// Whether the member is a read replica.
+    is_read_replica: bool,
+    /// The read replicas that its node has named.
+    pub read_replicas: BTreeSet<u128>,
     /// The status of another node that has answered at the member's address.
     stranger: Option<Status>,
     pub version: Option<Version>,
@@ -66,6 +74,11 @@ impl Node {
     /// Its name in the lines below the table.
     fn name(&self) -> String {
         self.shard.as_ref().map(|it| format!("{it}/")).unwrap_or_default() + &self.member.name
+    }
+
+    /// The word for its role in a table, given the role that it or another node has reported.
+    fn role(&self, reported: &'static str) -> &'static str {
+        if self.is_read_replica && reported == "learner" { "replica" } else { reported }
     }
 
     /// The status of the node at the member's address, whichever that is.
@@ -135,6 +148,10 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         let asked = tokio::time::timeout(timeout, memory::ask_policy(&member.client_address));
         policy = asked.await.ok().flatten();
     }
+    let mut read_replicas = BTreeSet::new();
+    if let (Ok(status), Some(version)) = (&status, &version) {
+        read_replicas = ask_read_replicas(&mut client, &status.members, version).await;
+    }
     let mut info = String::new();
     if version.as_ref().is_some_and(|it| it.program.reads.has(Feature::History)) {
         info = ask_info(&mut client).await.unwrap_or_default();
@@ -149,6 +166,8 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         address,
         status,
         reported_role: None,
+        is_read_replica: false,
+        read_replicas,
         stranger,
         version,
         security,
@@ -190,9 +209,12 @@ fn histories(nodes: &[Node]) -> String {
 /// Asks a node for the members, and then every member for its status. The result is sorted by name.
 pub async fn ask_all(session: &mut Session) -> Result<Vec<Node>, Error> {
     let members = ask_members(session).await?;
+    let read_replicas = read_replicas_at(session, &members).await;
     // Its node would count this connection among the clients without a password.
     session.client.disconnect();
-    Ok(ask_each(&session.options, members).await)
+    let mut nodes = ask_each(&session.options, members).await;
+    mark_read_replicas(&mut nodes, read_replicas);
+    Ok(nodes)
 }
 
 async fn ask_each(options: &Options, members: Vec<MemberInfo>) -> Vec<Node> {
@@ -232,6 +254,7 @@ pub async fn show(session: &mut Session) -> Outcome {
     }
     refuse_if_denied(nodes.iter().map(|node| &node.status))?;
     let hearsay = outside::complete(&session.options, &mut nodes, &shards).await?;
+    mark_read_replicas(&mut nodes, BTreeSet::new());
     let (mut rows, mut json, mut reports) = (Vec::new(), Vec::new(), Vec::new());
     let (mut note, mut latest, mut has_leader) = (String::new(), None, true);
     for nodes in nodes.chunk_by(|a, b| a.shard == b.shard) {
@@ -416,7 +439,7 @@ fn row(node: &Node, lag: Option<u64>) -> Vec<String> {
         vec![member.name.clone(), member.client_address.clone(), member.peer_address.clone()];
     match &node.status {
         Ok(status) => row.extend([
-            status.role.name().to_owned(),
+            node.role(status.role.name()).to_owned(),
             status.term.to_string(),
             status.commit.to_string(),
             status.applied.to_string(),
@@ -426,7 +449,7 @@ fn row(node: &Node, lag: Option<u64>) -> Vec<String> {
             lag.map_or("-".to_owned(), |lag| lag.to_string()),
         ]),
         Err(_) => {
-            row.push(node.reported_role.unwrap_or("unreachable").to_owned());
+            row.push(node.role(node.reported_role.unwrap_or("unreachable")).to_owned());
             row.resize(HEADER.len(), "-".to_owned());
         }
     }
@@ -434,7 +457,7 @@ fn row(node: &Node, lag: Option<u64>) -> Vec<String> {
 }
 
 fn node_json(node: &Node, lag: Option<u64>) -> Value {
-    let mut json = member_json(&node.member);
+    let mut json = member_json(node);
     security::add_fields(&mut json, node.security);
     match &node.status {
         Ok(status) => {
@@ -465,39 +488,14 @@ fn node_json(node: &Node, lag: Option<u64>) -> Value {
     json
 }
 
-fn member_json(member: &MemberInfo) -> Value {
+fn member_json(Node { member, is_read_replica, .. }: &Node) -> Value {
     json!({
         "id": member.name,
         "node": format!("{:032x}", member.node),
         "client_address": member.client_address,
         "peer_address": member.peer_address,
         "voter": member.voter,
+        "read_replica": is_read_replica,
         "leader": member.leader,
     })
-}
-
-/// `members`
-pub async fn members(session: &mut Session) -> Outcome {
-    const HEADER: [&str; 5] = ["id", "client", "peer", "part", "leads"];
-    let row = |member: &MemberInfo| {
-        let part = if member.voter { "voter" } else { "learner" };
-        let leads = if member.leader { "leader" } else { "" };
-        vec![
-            member.name.clone(),
-            member.client_address.clone(),
-            member.peer_address.clone(),
-            part.to_owned(),
-            leads.to_owned(),
-        ]
-    };
-    // Raw output has no versions, so it need not wait for a member that doesn't answer.
-    if session.options.output == Output::Raw {
-        let rows: Vec<_> = ask_members(session).await?.iter().map(row).collect();
-        return Ok(Shown::rows(&HEADER, &rows, Value::Null));
-    }
-    let nodes = ask_all(session).await?;
-    let members = || nodes.iter().map(|node| &node.member);
-    let rows: Vec<_> = members().map(row).collect();
-    let json: Vec<_> = members().map(member_json).collect();
-    Ok(with_versions(&nodes, &HEADER, rows, json))
 }

@@ -51,10 +51,13 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} doesn't trust its data."
+          summary: "{{ $labels.instance }} doesn't trust its data, or is a read replica that is too small."
           description: Follow its warning at /ui.
       - alert: RaftcacheFewerFailuresTolerated
-        expr: max by (job) (raftcache_tolerated_failures < floor((raftcache_members - 1) / 2))
+        # Read replicas add no tolerance. Versions before 0.5 have none, and don't tell their number.
+        expr: >-
+          max by (job) (raftcache_tolerated_failures
+          < floor((((raftcache_members - raftcache_read_replicas) or raftcache_members) - 1) / 2))
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -217,7 +217,9 @@ fn hello(call: &mut Invocation<'_>) -> PlanResult {
     let role = match call.state.port {
         Port::Sentinel => None,
         // In this reply alone, Redis has the newer word for a slave.
-        Port::Cluster if call.node.directory().other_cluster_master().is_some() => Some("replica"),
+        _ if call.node.directory().master_at(call.state.port == Port::Cluster).is_some() => {
+            Some("replica")
+        }
         Port::Cluster | Port::Usual => Some("master"),
     };
     call.reply(|out| {

@@ -1,6 +1,7 @@
 //! CLUSTER, for the clients of Redis Cluster at their own port, and SHARDS for `cachecli`.
 //!
-//! Each shard appears with its leader as the master. A node without a cluster port is left out.
+//! Each shard appears with its leader as the master, and its other voters and its read replicas as
+//! replicas. A node without a cluster port is left out.
 
 use std::fmt::Write;
 
@@ -112,7 +113,7 @@ fn describe(call: &mut Invocation<'_>, write: fn(&Overview, &mut Writer<'_>)) ->
         write(&overview, out);
         None
     };
-    Ok(Plan::Request((Order::Overview.into(), Continuation::Then(0, Box::new(resume)))))
+    Ok(Plan::Request((Order::OverviewWithReplicas.into(), Continuation::Then(0, Box::new(resume)))))
 }
 
 fn host(node: &Node) -> &str {

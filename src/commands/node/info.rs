@@ -253,10 +253,10 @@ fn stats(Facts { node, counts, errors, .. }: &Facts<'_>, text: &mut String) {
     put_zeros(text, "total_forks latest_fork_usec");
 }
 
-fn replication(Facts { role, status, .. }: &Facts<'_>, text: &mut String) {
+fn replication(facts @ Facts { role, status, .. }: &Facts<'_>, text: &mut String) {
     match role {
         Role::Master(replicas) => put_master(replicas, text),
-        Role::Replica(master) => put_replica(master, status, text),
+        Role::Replica(master) => put_replica(master, facts, text),
     }
     let id = long_id(status.cluster);
     put(text, &[("master_replid", &id), ("master_repl_offset", &status.commit)]);
@@ -271,7 +271,8 @@ fn put_master(replicas: &[(Endpoint, u64)], text: &mut String) {
     }
 }
 
-fn put_replica(master: &Endpoint, status: &Status, text: &mut String) {
+fn put_replica(master: &Endpoint, facts: &Facts<'_>, text: &mut String) {
+    let Facts { status, directory, port, .. } = facts;
     let has_leader = status.leader.is_some();
     let fields: &[(_, &dyn Display)] = &[
         ("role", &"slave"),
@@ -282,8 +283,10 @@ fn put_replica(master: &Endpoint, status: &Status, text: &mut String) {
         ("master_sync_in_progress", &0),
         ("slave_read_repl_offset", &status.last),
         ("slave_repl_offset", &status.applied),
-        ("slave_priority", &100),
-        ("slave_read_only", &1),
+        // The priority 0 says that no failover promotes it.
+        ("slave_priority", if directory.is_read_replica(status.node) { &0 } else { &100 }),
+        // At the usual port, writes are forwarded.
+        ("slave_read_only", &u8::from(*port == Port::Cluster)),
         ("replica_announced", &1),
         ("connected_slaves", &0),
     ];
@@ -298,8 +301,10 @@ fn sentinel(Facts { directory, availability, port, .. }: &Facts<'_>, text: &mut 
     let sentinels = 1 + other_sentinels(directory, *port).len();
     let (name, (host, port)) = (&directory.name, host_and_port(&master.address));
     let status = if master.is_down { "sdown" } else { "ok" };
-    let state =
-        format!("name={name},status={status},address={host}:{port},slaves=0,sentinels={sentinels}");
+    let replicas = directory.read_replicas.len();
+    let state = format!(
+        "name={name},status={status},address={host}:{port},slaves={replicas},sentinels={sentinels}"
+    );
     put(text, &[("master0", &state)]);
 }
 

@@ -1,8 +1,8 @@
 //! The role of a node, as ROLE and INFO report it.
 //!
 //! Clients check that an address has the role with which SENTINEL or CLUSTER has listed it. At the
-//! usual port, every node accepts writes, so each is a master. At the cluster port, a shard has one
-//! master, and its other nodes are replicas.
+//! usual port, each voter is a master, and a read replica is a replica of the master that sentinels
+//! name. At the cluster port, a shard has one master, and its other nodes are replicas.
 
 use crate::commands::context::node_context::NodeContext;
 use crate::commands::plan::WriteStatus;
@@ -30,9 +30,9 @@ impl Role {
     pub fn of(node: &dyn NodeContext, port: Port) -> Self {
         let directory = node.directory();
         let endpoint = |address: &str| endpoint_of(&directory, address, port);
-        let master = directory.other_cluster_master().filter(|_| port == Port::Cluster);
-        if let Some(master) = master.and_then(|master| endpoint(&master.address)) {
-            return Self::Replica(master);
+        if let Some((master, port)) = directory.master_at(port == Port::Cluster) {
+            let host = host_and_port(&master.address).0.to_owned();
+            return Self::Replica(Endpoint { host, port });
         }
         let replicas = node.health().replicas.into_iter();
         let replicas = replicas.filter_map(|it| Some((endpoint(&it.client_address)?, it.durable)));
@@ -45,7 +45,8 @@ fn endpoint_of(directory: &Directory, client_address: &str, port: Port) -> Optio
     let (host, usual_port) = host_and_port(client_address);
     let port = match port {
         Port::Cluster => {
-            directory.nodes.iter().find(|it| it.address == client_address)?.cluster_port
+            let mut members = directory.nodes.iter().chain(&directory.read_replicas);
+            members.find(|member| member.address == client_address)?.cluster_port
         }
         _ => usual_port.parse().ok()?,
     };

@@ -4,8 +4,8 @@
 //! for a mere sentinel, unless INFO corrects that. It then finds no sentinel at the usual port, which
 //! is the reason for the sentinel port.
 //!
-//! No replica is listed. Every voter says at its usual port that it is a master, and clients such as
-//! Predis fail if a listed replica does that.
+//! Only read replicas are listed as replicas. Every voter says at its usual port that it is a master,
+//! and clients such as Predis fail if a listed replica does that.
 
 use crate::commands::plan::{Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::writer::Writer;
@@ -28,7 +28,7 @@ commands! {
     /// Returns a list of that one description.
     "SENTINEL MASTERS"
     "sentinel|masters" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
-    /// Returns an empty list, because every voter is a master.
+    /// Describes the read replicas.
     "SENTINEL REPLICAS master-name"
     "sentinel|replicas" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
     /// Describes all voters but the one that answers.
@@ -51,12 +51,20 @@ const LINK_FIELDS: [[&str; 2]; 6] = [
 ];
 
 /// The further fields of a master that mean nothing here. They have the defaults of Redis.
-const MASTER_FIELDS: [[&str; 2]; 5] = [
+const MASTER_FIELDS: [[&str; 2]; 4] = [
     ["info-refresh", "0"],
     ["role-reported-time", "0"],
-    ["num-slaves", "0"],
     ["failover-timeout", "180000"],
     ["parallel-syncs", "1"],
+];
+
+/// The further fields of a replica that never change. The priority 0 says that no failover promotes it.
+const REPLICA_FIELDS: [[&str; 2]; 5] = [
+    ["info-refresh", "0"],
+    ["role-reported-time", "0"],
+    ["master-link-down-time", "0"],
+    ["slave-priority", "0"],
+    ["replica-announced", "1"],
 ];
 
 /// The further fields of a sentinel, which has never voted in a failover.
@@ -118,6 +126,12 @@ fn answer(call: &mut Invocation<'_>) -> PlanResult {
                 write_record(node, [&own_name, port, "sentinel"], &SENTINEL_FIELDS, out);
             }
         }
+        ("replicas" | "slaves", Some(master)) => {
+            out.array(directory.read_replicas.len());
+            for replica in &directory.read_replicas {
+                describe_replica(replica, master, out);
+            }
+        }
         _ => out.array(0),
     })
 }
@@ -126,10 +140,29 @@ fn describe_master(directory: &Directory, node: &Listed, sentinels: usize, out: 
     let term = directory.term.to_string();
     let sentinels = sentinels.to_string();
     let quorum = (directory.nodes.len() / 2 + 1).to_string();
-    let mut fields =
-        vec![["config-epoch", &term], ["num-other-sentinels", &sentinels], ["quorum", &quorum]];
+    let replicas = directory.read_replicas.len().to_string();
+    let mut fields = vec![
+        ["config-epoch", &term],
+        ["num-slaves", &replicas],
+        ["num-other-sentinels", &sentinels],
+        ["quorum", &quorum],
+    ];
     fields.extend(MASTER_FIELDS);
     write_record(node, [&directory.name, host_and_port(&node.address).1, "master"], &fields, out);
+}
+
+fn describe_replica(replica: &Listed, master: &Listed, out: &mut Writer<'_>) {
+    let (master_host, master_port) = host_and_port(&master.address);
+    let offset = replica.durable.to_string();
+    let mut fields = vec![
+        ["master-link-status", if replica.is_down { "err" } else { "ok" }],
+        ["master-host", master_host],
+        ["master-port", master_port],
+        ["slave-repl-offset", &offset],
+    ];
+    fields.extend(REPLICA_FIELDS);
+    let port = host_and_port(&replica.address).1;
+    write_record(replica, [&replica.address, port, "slave"], &fields, out);
 }
 
 /// Writes the fields that all records have, and `further` ones. As in Redis, numbers are strings too.

@@ -112,7 +112,9 @@ fn names_password(request: &Request) -> bool {
         Request::Join { name, peer_address } | Request::Replace { old: name, peer_address } => {
             has_password(name) || has_password(peer_address)
         }
-        Request::Leave { name } | Request::Transfer { to: Some(name) } => has_password(name),
+        Request::Leave { name }
+        | Request::Promote { name }
+        | Request::Transfer { to: Some(name) } => has_password(name),
         Request::Found { without } => has_password(&without.join(",")),
         _ => false,
     }

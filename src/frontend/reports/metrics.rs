@@ -380,6 +380,7 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     ] {
         registry.register(name, help, ConstCounter::new(value));
     }
+    gauge(registry, "read_replicas", "Members that never vote", counts.read_replicas as u64);
     gauge(registry, "shards", "Shards in this node's map", counts.shards.max(1) as u64);
     let help = "Shards that haven't answered this node for the request timeout";
     gauge(registry, "shards_down", help, counts.shards_down);
@@ -396,7 +397,7 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     seconds(registry, "last_backup_timestamp", help, last_backup_ms as f64 / 1000.0);
     let help = "Unix time from which on this node's history has every state; 0 without --history";
     seconds(registry, "history_since_timestamp", help, counts.history_since_ms as f64 / 1000.0);
-    let help = "0 if this node refuses requests because its state may be wrong; see /status";
+    let help = "0 if this node refuses requests because its state may be wrong, or is too large for it; see /status";
     gauge(registry, "serving", help, u64::from(counts.serves));
 }
 

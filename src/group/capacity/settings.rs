@@ -8,16 +8,19 @@
 //! - All members have the same new value for a flag.
 //! - The limit of the smallest machine has changed. A machine that is too small for the present
 //!   data set doesn't count, because adding or shrinking a machine must never evict keys.
+//!
+//! Read replicas don't count for any of this. One whose machine is too small stops serving.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::format::Feature;
-use crate::fsm::{Action, MemorySettings};
+use crate::fsm::{Action, Fsm, MemorySettings};
 use crate::group::core::Core;
 use crate::group::messages::{MemoryReport, Peer, PeerMessage};
 use crate::group::time::log_clock::Now;
-use crate::raft::{EntryId, NodeId, Term, Time};
+use crate::mutants::{self, Mutant};
+use crate::raft::{EntryId, Membership, NodeId, Term, Time};
 use crate::request::{MemoryChange, MemoryValues};
 
 /// The time between two reports of a follower, and between two checks of the leader.
@@ -119,10 +122,20 @@ impl Memory {
             flags: self.own.flags,
             machine_bytes: self.own.machine_bytes.max(core.config.memory.bytes),
         };
-        let members = core.raft.membership().iter();
-        let reports: Vec<_> = members.map(|(node, _)| self.report_of(core, node)).collect();
+        let members = core.raft.membership().iter().map(|(node, _)| node);
+        let counted = members.filter(|&node| counts_for_settings(core, node));
+        let reports: Vec<_> = counted.map(|node| self.report_of(core, node)).collect();
         let new = by_reports(old.unwrap_or(first), &reports, held_bytes(core));
         (old != Some(new)).then_some(new)
+    }
+
+    /// Says why the memory of a read replica keeps it from becoming a voter.
+    pub fn explain_unfit_voter(&self, core: &Core, node: NodeId) -> Option<String> {
+        let name = core.raft.name_of(node);
+        match self.report_of(core, node) {
+            Some(report) => explain_much_too_small(core, &name, report.machine_bytes),
+            None => Some(format!("{name} hasn't reported its memory yet: retry later")),
+        }
     }
 
     /// Names the members whose flags have no effect, and those whose machines are too small. A
@@ -132,6 +145,10 @@ impl Memory {
         let mut warnings = Vec::new();
         for (node, member) in core.raft.membership().iter() {
             let (Some(report), name) = (self.report_of(core, node), &member.name) else { continue };
+            if !counts_for_settings(core, node) {
+                // A read replica that is too small says so itself.
+                continue;
+            }
             if report.flags != settings.flags {
                 warnings.push(format!(
                     "the memory flags of {name} ({}) have no effect until all members have them: \
@@ -157,14 +174,62 @@ impl Memory {
     }
 }
 
+fn counts_for_settings(core: &Core, node: NodeId) -> bool {
+    if mutants::on(Mutant::ReadReplicaLimitsMemory) {
+        return true;
+    }
+    !core.raft.membership().is_read_replica(node)
+}
+
+/// Stops a read replica whose data set has outgrown its machine. The cluster doesn't hold back for
+/// it, so it would otherwise apply entries until it runs out of memory.
+pub fn stop_if_too_small(core: &mut Core) {
+    if core.raft.membership().is_read_replica(core.raft.id()) {
+        stop_if_outgrown(core, core.fsm.memory_settings(), held_bytes(core));
+    }
+}
+
+/// Stops a read replica before it loads a snapshot that its machine can't hold. Returns whether it
+/// has. `members` and `head` are those of the snapshot.
+pub fn refuse_large_snapshot(core: &mut Core, members: &Membership, head: &Fsm) -> bool {
+    // A new node may be a member in neither its own log nor the snapshot.
+    let known =
+        [core.raft.membership(), members].into_iter().find(|it| it.contains(core.raft.id()));
+    let is_read_replica = known
+        .map_or(core.config.has_read_replica_flag, |known| known.is_read_replica(core.raft.id()));
+    is_read_replica && stop_if_outgrown(core, head.memory_settings(), head.memory_bytes())
+}
+
+fn stop_if_outgrown(core: &mut Core, settings: Option<MemorySettings>, held_bytes: u64) -> bool {
+    let machine_bytes = core.config.machine_limit_bytes;
+    let is_outgrown =
+        settings.is_some_and(|it| is_too_small(it, with_tolerance(machine_bytes), held_bytes));
+    if is_outgrown && core.fault.is_none() {
+        core.fail(format!(
+            "the machine of this read replica is too small: its limit is {machine_bytes} bytes, and \
+             the data set has reached {held_bytes}; restart it with more memory or a higher \
+             --max-memory-bytes, or with --rebuild once the data set has shrunk"
+        ));
+    }
+    is_outgrown
+}
+
 /// Says why a node can't become a member, if its machine is too small for the data set. A node that
 /// is rebuilt has given up its copy already, so it is let back in.
 pub fn check_newcomer(core: &Core, peer: &Peer) -> Option<String> {
     let bytes = peer.machine_limit_bytes.filter(|_| !peer.rebuild)?;
-    // Machines of one type differ a little, and a full cache must be able to replace one.
-    let generous_bytes = bytes.saturating_add(bytes / 32);
-    explain_too_small(core, &peer.name, generous_bytes)?;
-    explain_too_small(core, &peer.name, bytes)
+    explain_much_too_small(core, &peer.name, bytes)
+}
+
+/// Machines of one type differ a little, and a full cache must be able to use any of them.
+fn with_tolerance(machine_bytes: u64) -> u64 {
+    machine_bytes.saturating_add(machine_bytes / 32)
+}
+
+/// Says what to do if a machine is too small for the data set even with the tolerance.
+fn explain_much_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<String> {
+    explain_too_small(core, name, with_tolerance(machine_bytes))?;
+    explain_too_small(core, name, machine_bytes)
 }
 
 /// Says what to do if the limit of a machine is too small for the data set.

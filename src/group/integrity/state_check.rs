@@ -26,6 +26,7 @@ use crate::group::core::Core;
 use crate::group::messages::{PeerMessage, StateMessage};
 use crate::group::snapshots::jobs::SnapshotMessage;
 use crate::group::time::log_clock::Now;
+use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Membership, NodeId, Time};
 
 /// A node keeps the hash of its state at the multiples of this index.
@@ -328,8 +329,20 @@ impl Agreement {
             false => check.answers.get(&node).copied().flatten(),
         };
         let others = core.other_members();
-        let all_answered = others.iter().all(|node| check.answers.contains_key(node));
+        // A read replica that is down or doesn't serve must not delay the next check of the voters.
+        let is_awaited = |&node: &NodeId| {
+            let raft = &core.raft;
+            !raft.membership().is_read_replica(node)
+                || (raft.heard_lately(node, now) && raft.is_serving(node))
+        };
+        let all_answered =
+            others.iter().all(|it| check.answers.contains_key(it) || !is_awaited(it));
         let hashes: Vec<Option<u64>> = core.raft.membership().voters().map(hash_of).collect();
+        let hashes = if mutants::on(Mutant::ReadReplicaHashCounted) {
+            core.raft.membership().iter().map(|(node, _)| hash_of(node)).collect()
+        } else {
+            hashes
+        };
         let finding = check.majority.map_or_else(|| compare_hashes(&hashes), Comparison::Majority);
         let can_answer = |&voter: &NodeId| {
             let raft = &core.raft;
@@ -363,14 +376,15 @@ impl Agreement {
             }
             Comparison::NoMajority | Comparison::Pending => (None, [others, vec![id]].concat()),
         };
-        let lets_resume = recipients.iter().any(|&node| !core.raft.is_serving(node));
+        let awaited_recipients = Vec::from_iter(recipients.iter().copied().filter(is_awaited));
+        let lets_resume = awaited_recipients.iter().any(|&node| !core.raft.is_serving(node));
         // A member that can't be reached gets its verdict in a later check.
         let is_in_touch = |&node: &NodeId| node == id || core.raft.heard_lately(node, now);
-        let is_delivered = recipients.is_empty()
+        let is_delivered = awaited_recipients.is_empty()
             || (verdict.is_some()
                 && is_late
                 && (now.since(check.begun) >= IDLE_INTERVAL
-                    || !recipients.iter().any(is_in_touch)));
+                    || !awaited_recipients.iter().any(is_in_touch)));
         if let Some(check) = &mut self.check {
             check.majority = verdict;
             check.let_node_resume |= verdict.is_some() && lets_resume;

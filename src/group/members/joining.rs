@@ -57,6 +57,12 @@ impl Joining {
         {
             return no_member(name);
         }
+        // The role of a member is in the membership, whatever its flag says by now.
+        if !membership.contains(peer.node)
+            && let Some(reason) = check_role(core, peer, old)
+        {
+            return refused(reason);
+        }
         let is_requested = self.replaces.is_some() || peer.rebuild;
         match old {
             Some(old) => {
@@ -66,7 +72,9 @@ impl Joining {
                 update_addresses(core, now, peer.node, member)
             }
             None => self.await_key(core, peer.node, &member).unwrap_or_else(|| {
-                propose_change(core, now, &Change::AddLearner(peer.node, member))
+                let add =
+                    if peer.read_replica { Change::AddReadReplica } else { Change::AddLearner };
+                propose_change(core, now, &add(peer.node, member))
             }),
         }
     }
@@ -190,6 +198,38 @@ impl Joining {
         let (address, newcomer) = (self.address.clone(), Some(member.name.clone()));
         await_newcomer(core, node, Recipient { address, newcomer, is_invited: self.is_invited })
     }
+}
+
+/// Says why a node that isn't a member can't get the role that it asks for. `predecessor` is the
+/// member whose place it is to take.
+fn check_role(core: &Core, peer: &Peer, predecessor: Option<NodeId>) -> Option<String> {
+    let Some(old) = predecessor else {
+        // The entry of the format must be committed. Otherwise an older program could still lead.
+        let is_too_early = peer.read_replica && !core.fsm.format().has(Feature::ReadReplicas);
+        return is_too_early.then(explain_read_replica_format);
+    };
+    let was_read_replica = core.raft.membership().is_read_replica(old);
+    if peer.rebuild || peer.read_replica == was_read_replica {
+        return None;
+    }
+    let (role, advice) = match was_read_replica {
+        true => ("a read replica", "with"),
+        false => ("no read replica", "without"),
+    };
+    let name = core.raft.name_of(old);
+    Some(format!(
+        "{name} is {role}, and its replacement needs the same role: start the new node {advice} \
+         --read-replica, or first remove {name} with `cachecli leave`"
+    ))
+}
+
+/// The reason why a read replica doesn't join a cluster of an older format.
+pub fn explain_read_replica_format() -> String {
+    let format = Feature::ReadReplicas.first_format();
+    format!(
+        "a read replica needs {format}: run `cachecli upgrade` once all members run {}",
+        format.readers()
+    )
 }
 
 /// Refuses to replace a member by the node at `address`, unless it has been silent for long enough.

@@ -6,6 +6,7 @@
 pub(super) mod joining;
 pub(super) mod lag;
 pub(super) mod lookup;
+pub(super) mod read_replicas;
 pub(super) mod rebuild;
 pub(super) mod removal;
 pub(super) mod replacement;

@@ -32,6 +32,8 @@ impl Rebuild {
         }
         let membership = core.raft.membership();
         let named = membership.by_name(&self.name).map(|(node, _)| node);
+        // No majority depends on the data of a read replica.
+        let needs_data = |&node: &NodeId| !membership.is_read_replica(node);
         let node = match (self.reason, named) {
             (RebuildReason::Unwanted(node), _) if membership.contains(NodeId(node)) => {
                 Some(NodeId(node))
@@ -44,7 +46,7 @@ impl Rebuild {
             (RebuildReason::Damaged, Some(node)) if core.raft.heard_lately(node, now) => {
                 return Step::Blocked(format!("a member called {:?} is alive", self.name));
             }
-            (RebuildReason::Damaged, _) if !membership.replacements().is_empty() => {
+            (RebuildReason::Damaged, _) if membership.replacements().keys().any(needs_data) => {
                 return Step::Blocked("another node is being replaced".to_owned());
             }
             (RebuildReason::Damaged, _) => named,
@@ -56,7 +58,7 @@ impl Rebuild {
         if too_few {
             return refused(format!("the voters are no majority without {:?}", self.name));
         }
-        let needs_all = self.reason == RebuildReason::Damaged;
+        let needs_all = self.reason == RebuildReason::Damaged && node.iter().all(needs_data);
         let needs_all = if mutants::on(Mutant::RepairBesideFault) { false } else { needs_all };
         let needed = if needs_all { others.len() } else { majority.min(others.len()) };
         if let Some(step) = self.removal.await_disks(core, now, &others, needed) {

@@ -59,7 +59,7 @@ impl Removal {
         }
     }
 
-    /// Holds back a removal until this many of the remaining voters have stored an empty entry.
+    /// Holds back a change until this many of the remaining voters have stored an empty entry.
     pub fn await_disks(
         &mut self,
         core: &mut Core,
@@ -74,7 +74,7 @@ impl Removal {
                 let mut names: Vec<_> = lacking.map(|&voter| core.raft.name_of(voter)).collect();
                 names.sort();
                 return Some(Step::Blocked(format!(
-                    "too few voters would store entries without that node: first start these, or \
+                    "too few voters would store entries after that change: first start these, or \
                      check their disks: {}",
                     names.join(", ")
                 )));

@@ -7,6 +7,7 @@
 //! - If the old member lives, the new one is promoted first, because the majority may need the old
 //!   one until then.
 //! - If it is dead, it is removed first, because a further voter would enlarge the majority.
+//! - If it is a read replica, it is only removed. The new node has that role from the start.
 //!
 //! Format 1 can't record this. There the old member is removed at once, and the new node keeps
 //! asking to join until a leader has added it.
@@ -91,7 +92,7 @@ fn take_step(
     }
     let lives = is_heard && core.raft.durable_at(old).is_some();
     let lives = if mutants::on(Mutant::ReplacedInWrongOrder) { !lives } else { lives };
-    if is_learner && lives {
+    if is_learner && lives && !core.raft.membership().is_read_replica(new) {
         propose_change(core, now, &Change::Promote(new))
     } else {
         removal.advance(core, now, old)

@@ -1,5 +1,5 @@
-//! Requests that change the members, the leader or the format: join, replace, leave, transfer and
-//! upgrade. `AwaitDurable` waits on the leader in the same way.
+//! Requests that change the members, the leader or the format: join, replace, promote, leave,
+//! transfer and upgrade. `AwaitDurable` waits on the leader in the same way.
 //!
 //! Each request is stored as a goal. In every turn the leader compares the goal with the
 //! configuration in use, and takes the next step towards it once the step before is committed. So a
@@ -11,10 +11,12 @@
 
 use super::joining::{Joining, finish_when_committed, no_member};
 use super::lookup::{is_called, member_called};
+use super::read_replicas::promote;
 use super::rebuild::Rebuild;
 use super::removal::{NO_SUCCESSOR, Removal};
 use super::upgrade::{UpgradeProgress, upgrade};
 use crate::acl::Calls;
+use crate::group::capacity::settings::Memory;
 use crate::group::core::Core;
 use crate::group::effects::Output;
 use crate::group::messages::Peer;
@@ -23,7 +25,7 @@ use crate::group::requests::pending::{OUTCOME_UNKNOWN, PendingRequest, Step, ref
 use crate::raft::{NodeId, Time};
 use crate::request::{ErrorKind, Reply, Request};
 
-/// The maximum number of pending join, replace, leave, transfer and upgrade requests.
+/// The maximum number of pending requests of those kinds.
 const MAX_ADMIN_REQUESTS: usize = 32;
 
 const TIMED_OUT: &str = "timed out: check the members and the leader, then retry";
@@ -39,6 +41,8 @@ const GIVEN_UP: &str =
 enum Goal {
     /// The node at an address is a member. If it is to replace another, that is recorded.
     Member { joining: Joining, found: Option<Peer>, probe: Option<u64> },
+    /// The member with this identity, name or address is a voter.
+    Voter { name: String, disks: Removal },
     /// No member has this identity, name or address.
     Absent { name: String, nodes: Vec<NodeId>, removal: Removal },
     /// A node may set its data aside.
@@ -100,6 +104,7 @@ impl Tasks {
             Request::Replace { old, peer_address } => {
                 member(String::new(), peer_address, Some(old), removal)
             }
+            Request::Promote { name } => Goal::Voter { name, disks: removal },
             Request::Leave { name } => Goal::Absent { name, nodes: Vec::new(), removal },
             Request::Rebuild { name, reason } => Goal::Spared(Rebuild::new(name, reason)),
             Request::Transfer { to } => Goal::Transferred { to, has_started: false },
@@ -143,12 +148,12 @@ impl Tasks {
 
     /// Tries to take the next step of each task, and replies to the finished ones. `stops` says
     /// that this node stops without a successor.
-    pub fn advance(&mut self, core: &mut Core, now: Time, stops: bool) {
+    pub fn advance(&mut self, core: &mut Core, now: Time, memory: &Memory, stops: bool) {
         if !core.leads {
             return;
         }
         for mut task in std::mem::take(&mut self.0) {
-            match take_step(core, now, &mut task, stops) {
+            match take_step(core, now, &mut task, memory, stops) {
                 Step::Finished(reply) => finish_task(core, &task, reply),
                 step => {
                     task.has_effect |= matches!(step, Step::Proposed);
@@ -212,7 +217,7 @@ fn finish_transfer(core: &mut Core, task: &Task, leader: NodeId) {
     core.reply(task.pending.ticket, reply);
 }
 
-fn take_step(core: &mut Core, now: Time, task: &mut Task, stops: bool) -> Step {
+fn take_step(core: &mut Core, now: Time, task: &mut Task, memory: &Memory, stops: bool) -> Step {
     match &mut task.goal {
         Goal::Member { joining, found: Some(peer), .. } => joining.advance(core, now, peer),
         Goal::Member { joining, probe, .. } => {
@@ -222,6 +227,7 @@ fn take_step(core: &mut Core, now: Time, task: &mut Task, stops: bool) -> Step {
             Step::Wait
         }
         Goal::Upgraded { check, progress } => upgrade(core, now, *check, progress),
+        Goal::Voter { name, disks } => promote(core, now, name, memory, disks),
         Goal::Spared(rebuild) => rebuild.advance(core, now),
         Goal::Durable(wait) => wait.check(&core.raft, now, stops),
         Goal::Absent { name, nodes, removal } => remove_members(core, now, name, nodes, removal),
@@ -281,11 +287,12 @@ fn transfer_leadership(
 
 /// Whether a request changes the cluster's members, its leader or its format.
 fn is_admin(request: &Request) -> bool {
-    use Request::{Join, Leave, Rebuild, Replace, Transfer, Upgrade};
+    use Request::{Join, Leave, Promote, Rebuild, Replace, Transfer, Upgrade};
     matches!(
         request,
         Join { .. }
             | Replace { .. }
+            | Promote { .. }
             | Rebuild { .. }
             | Leave { .. }
             | Transfer { .. }

@@ -89,6 +89,9 @@ impl Group {
             Request::Leave { name } | Request::Replace { old: name, .. } if name.is_empty() => {
                 Err((ErrorKind::Invalid, "the name of the member to remove is missing".to_owned()))
             }
+            Request::Promote { name } if name.is_empty() => {
+                Err((ErrorKind::Invalid, "the name of the member to promote is missing".to_owned()))
+            }
             Request::Found { .. } => {
                 let reason = "this node doesn't wait to found a cluster: name one that does";
                 Err((ErrorKind::Refused, reason.to_owned()))

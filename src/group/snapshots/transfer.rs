@@ -16,16 +16,17 @@
 //! - *Refusing:* after a snapshot didn't fit on the disk, the node ignores offers for a while, and
 //!   twice as long each time. Otherwise the leader would fill that disk again and again.
 
+mod loading;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-use bytes::Bytes;
 
 use super::backups::Backups;
 use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
 use super::skip::Skip;
 use super::take::OwnSnapshots;
 use crate::fsm::Restore;
+use crate::group::capacity::settings::refuse_large_snapshot;
 use crate::group::core::Core;
 use crate::group::integrity::state_check::Agreement;
 use crate::group::members::lag::Lag;
@@ -414,6 +415,9 @@ impl Snapshots {
                 }
                 let receiving = self.receiving.take_if(|it| it.last == last);
                 let term = receiving.filter(|_| !core.raft.is_loading()).map(|it| it.term);
+                if refuse_large_snapshot(core, &meta.membership, &restore.stand_in()) {
+                    return;
+                }
                 let is_taken_over = term.is_some_and(|term| {
                     core.raft.snapshot_received(now.time, term, meta.clone())
                         || (self.skip.target.is_some() && core.raft.skip_to_snapshot(meta))
@@ -443,39 +447,6 @@ impl Snapshots {
         let length = length.min(core.config.longest_snapshot_refusal);
         self.refusal = Some(Refusal { what, since: now, length });
         log::error!("{}: {}", core.config.name, self.warning().unwrap_or_default());
-    }
-
-    /// Drops the state and begins to load that of a received snapshot, because Raft asks for it.
-    pub fn restore(&mut self, core: &mut Core, last: EntryId) {
-        let fsm = self.loading.as_ref().expect("a snapshot comes with its head").stand_in();
-        assert_eq!(fsm.applied(), last.index.0, "Raft asks for the snapshot that was received");
-        self.own.abandon(core);
-        self.own.covered_replay_time = core.replay_time.total();
-        core.counts.snapshots_installed += 1;
-        log::info!("{} has installed the snapshot at {last}, and loads it", core.config.name);
-        let old = std::mem::replace(&mut core.fsm, fsm);
-        core.out.snapshots.extend([SnapshotJob::Drop(Box::new(old)), SnapshotJob::Load(last)]);
-        core.applied = last;
-        core.evictions.on_skipped(last);
-    }
-
-    fn load(
-        &mut self,
-        core: &mut Core,
-        agreement: &mut Agreement,
-        now: Time,
-        pieces: Vec<Bytes>,
-        is_last: bool,
-    ) {
-        self.loading.take_if(|state| pieces.into_iter().any(|piece| state.push(piece).is_err()));
-        if !is_last {
-            return core.out.snapshots.push(SnapshotJob::Load(core.applied));
-        }
-        core.raft.set_loading(now, false);
-        match self.loading.take().and_then(|state| state.finish().ok()) {
-            Some(fsm) => core.fsm = fsm,
-            None => agreement.on_damage(core),
-        }
     }
 }
 

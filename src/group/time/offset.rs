@@ -51,6 +51,9 @@ pub struct WallClocks {
 impl WallClocks {
     /// Notes the reading of a member.
     pub fn on_reading(&mut self, core: &Core, now: Time, from: NodeId, reading: WallReading) {
+        if mutants::on(Mutant::ReadReplicaClockCounted) {
+            self.readings.insert(from, (now, reading));
+        }
         if core.raft.membership().is_voter(from) {
             self.readings.insert(from, (now, reading));
         }
@@ -69,6 +72,11 @@ impl WallClocks {
         // Machines without a battery start in 1970.
         let is_possible = now.wall_ms >= core.config.built_ms;
         let voters: Vec<NodeId> = core.raft.membership().voters().collect();
+        let voters = if mutants::on(Mutant::ReadReplicaClockCounted) {
+            core.raft.membership().iter().map(|(node, _)| node).collect()
+        } else {
+            voters
+        };
         // Each voter follows the agreement, so that the probation outlasts a change of the leader.
         for &node in voters.iter().filter(|_| is_possible) {
             match node == core.raft.id() {

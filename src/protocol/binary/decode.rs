@@ -58,7 +58,7 @@ pub(super) fn keys_of_gets(input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 /// Takes a request with the opcode 0x1F off the front of `input`.
 pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameResult {
     let Some(&opcode) = input.get(1) else { return Ok(None) };
-    if !matches!(opcode, op::SESSION..=op::PROBLEMS) {
+    if !matches!(opcode, op::SESSION..=op::REPLICAS) {
         return Err(ProtocolError::UnknownOpcode(opcode));
     }
     let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
@@ -74,6 +74,8 @@ pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameRes
             one(Request::Transfer { to: Some(fields.name()?).filter(|name| !name.is_empty()) })
         }
         op::PROBLEMS => one(Request::Problems),
+        op::PROMOTE => one(Request::Promote { name: fields.name()? }),
+        op::REPLICAS => one(Request::ReadReplicas),
         op::VERSION => one(Request::Version),
         op::UPGRADE => one(Request::Upgrade { check: fields.reader.bool()? }),
         op::AUTH => one(Request::Login {

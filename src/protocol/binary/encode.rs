@@ -126,6 +126,10 @@ impl Writer<'_> {
             }),
             Request::Status => self.frame(&[op::EXTENDED, op::STATUS], |_| Ok(())),
             Request::Problems => self.frame(&[op::EXTENDED, op::PROBLEMS], |_| Ok(())),
+            Request::Promote { name } => {
+                self.frame(&[op::EXTENDED, op::PROMOTE], |frame| frame.name(name))
+            }
+            Request::ReadReplicas => self.frame(&[op::EXTENDED, op::REPLICAS], |_| Ok(())),
             Request::Version => self.frame(&[op::EXTENDED, op::VERSION], |_| Ok(())),
             Request::Upgrade { check } => self.frame(&[op::EXTENDED, op::UPGRADE], |frame| {
                 frame.output.put_u8((*check).into());

@@ -915,6 +915,14 @@ fn the_frames_for_operators_have_the_documented_bytes() {
     let (done, old, peer_address) = ("01 00000000", "b".to_owned(), ":4".to_owned());
     let sent = "1f0d 0b000000 01000000 62 02000000 3a34";
     check(Request::Replace { old, peer_address }, sent, Reply::Done, done);
+    check(
+        Request::Promote { name: "d".to_owned() },
+        "1f11 05000000 01000000 64",
+        Reply::Done,
+        done,
+    );
+    let no_members = "01 05000000 01 00000000";
+    check(Request::ReadReplicas, "1f12 00000000", Reply::Members(Vec::new()), no_members);
     let sent = "1f0e 0b000000 01000000 03000000 633a31";
     check(Request::Found { without: vec!["c:1".to_owned()] }, sent, Reply::Done, done);
     check(Request::Backup(BackupStep::Begin), "1f0f 01000000 00", Reply::Done, done);

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::commands::table;
 use crate::format::{Format, VERSION};
+use crate::request::sentinel::Directory;
 use crate::request::shards::{Overview, Stage};
 use crate::request::value::Token;
 use crate::request::{self, Declaration, Health, MemberInfo, Security, Status, operation};
@@ -165,7 +166,13 @@ fn write_element(token: Token, out: &mut Vec<u8>) -> serde_json::Result<()> {
 }
 
 /// The document of `/status`. Ids and the hash are strings, because they don't fit into a double.
-pub fn status(status: &Status, format: Format, security: &Security, health: &Health) -> Value {
+pub fn status(
+    status: &Status,
+    format: Format,
+    security: &Security,
+    health: &Health,
+    directory: &Directory,
+) -> Value {
     let leader = status.members.iter().find(|member| member.leader);
     let followers = status.members.iter().filter(|member| !member.leader);
     let me = status.members.iter().find(|member| member.node == status.node);
@@ -175,6 +182,7 @@ pub fn status(status: &Status, format: Format, security: &Security, health: &Hea
             "address": member.peer_address,
             "client_address": member.client_address,
             "voter": member.voter,
+            "read_replica": directory.is_read_replica(member.node),
             "durable_index": durable_index(member, status, health),
         })
     };

@@ -121,7 +121,8 @@ impl ReplyFormat {
             (_, Reply::GuardFailed) => Response::error(409, "the key has another version"),
             (Self::Status, Reply::Status(status)) => {
                 let (node, security) = (node_context.node_info(), node_context.security());
-                let mut body = json::status(status, node.format, &security, &node_context.health());
+                let (health, directory) = (node_context.health(), node_context.directory());
+                let mut body = json::status(status, node.format, &security, &health, &directory);
                 if node.history_since_ms > 0 {
                     body["history_since_ms"] = node.history_since_ms.into();
                 }

@@ -11,7 +11,8 @@
 //!  link       <- Welcome     then frames follow, unless the hello was a probe
 //!  join       an admission and -> Done, unless a key was proved     <- Done
 //!  delivery   <- Done, or an admission      -> Ring        <- Stored
-//!  rebuild    without a key, an admission that ends with <- Done     -> Rebuild     <- Done
+//!  rebuild    without a key, an admission that ends with <- Done     -> Rebuild
+//!             <- Role and -> Done, for a running member of format 5     <- Done
 //!  inspection <- LastEntry, if the hello names the cluster of the node
 //!  question   a login, unless a key was proved      <- Standing
 //!  founding   a login      <- Done      -> Offer    <- Done
@@ -116,6 +117,8 @@ pub enum Step {
     /// The sender's map lacks the shard that opens a tunnel. This has an encoded testimony, and a
     /// signature of it and of the binding by each key of the sender's shard. It needs format 4.
     Dismissal(Bytes, Vec<Bytes>),
+    /// Whether the member that asks for a rebuild is a read replica. This needs format 5.
+    Role(bool),
 }
 
 wire_enum! { Step, "unknown step of a handshake";
@@ -137,6 +140,7 @@ wire_enum! { Step, "unknown step of a handshake";
     15 (Step::Invitation(name)) name;
     16 (Step::Signatures(all)) all;
     17 (Step::Dismissal(testimony, signatures)) testimony, signatures;
+    18 (Step::Role(is_read_replica)) is_read_replica;
 }
 
 /// An end of a connection.

@@ -34,6 +34,7 @@ mod tests {
             program: if is_new { Program::current() } else { Program::first() },
             run: crate::group::Run(if is_new { rng.random() } else { 0 }),
             machine_limit_bytes: is_new.then_some(1 << 30),
+            read_replica: false,
         };
         let to = rng.random_bool(0.8).then(|| NodeId(rng.random()));
         Hello { class: LinkClass::Urgent, sender, peer_address: "a:2".to_owned(), to }

@@ -23,6 +23,8 @@ const HAS_CLUSTER: u8 = 1;
 const REBUILDS: u8 = 2;
 const HAS_ADDRESSEE: u8 = 4;
 const MEMBER: u8 = 8;
+/// Only a welcome has this option, and only for a node that reads format 5.
+const READ_REPLICA: u8 = 16;
 
 /// The options that describe a node, in a hello as in a welcome.
 const PEER_OPTIONS: u8 = HAS_CLUSTER | REBUILDS | MEMBER;
@@ -87,6 +89,7 @@ impl Hello {
             client_address,
             rebuild,
             member,
+            read_replica: false,
             program,
             run,
             machine_limit_bytes,
@@ -147,7 +150,8 @@ impl Welcome {
         let (mut body, mut version) = (Vec::new(), 1);
         match self {
             Self::Accepted(peer) => {
-                body.put_slice(&[0, options(peer)]);
+                let read_replica = if peer.read_replica { READ_REPLICA } else { 0 };
+                body.put_slice(&[0, options(peer) | read_replica]);
                 body.put_u128_le(peer.cluster.map_or(0, |cluster| cluster.0));
                 body.put_u128_le(peer.node.0);
                 put_bytes(&mut body, peer.name.as_bytes());
@@ -216,7 +220,7 @@ fn decode_process(
 }
 
 fn decode_peer(version: u16, reader: &mut Reader) -> Result<Peer, Malformed> {
-    let options = Options::decode(reader, PEER_OPTIONS)?;
+    let options = Options::decode(reader, PEER_OPTIONS | READ_REPLICA)?;
     let cluster = options.if_set(HAS_CLUSTER, ClusterId(reader.u128()?));
     let node = NodeId(reader.u128()?);
     let (name, client_address) = (text(reader)?, text(reader)?);
@@ -229,6 +233,7 @@ fn decode_peer(version: u16, reader: &mut Reader) -> Result<Peer, Malformed> {
         client_address,
         rebuild,
         member,
+        read_replica: options.has(READ_REPLICA),
         program,
         run,
         machine_limit_bytes,

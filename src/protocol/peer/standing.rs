@@ -6,6 +6,7 @@
 //!            1 waiting: count u32, node u128 … | is forced u8
 //!            2 joined:  cluster u128 | has a log u8 | has a leader u8
 //!            3 restored: backup u64 | index u64 | founder u128 (only to readers of format 3)
+//!            4 read replica (only to readers of format 5)
 //! ```
 
 use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
@@ -65,6 +66,8 @@ pub enum Stage {
         /// The node that it has chosen to found the cluster; 0 while something forbids a founding.
         founder: u128,
     },
+    /// It has no cluster, and waits to join one as a read replica. The others bootstrap without it.
+    ReadReplica,
 }
 
 /// Texts end up in the log, where a line break could forge a line.
@@ -90,4 +93,5 @@ wire_enum! { Stage, "unknown stage of a node";
     1 (Stage::Waiting { voters, is_forced }) voters = decode_voters, is_forced;
     2 (Stage::Joined { cluster, has_log, has_leader }) cluster, has_log, has_leader;
     3 (Stage::Restored { backup, index, founder }) backup, index, founder;
+    4 (Stage::ReadReplica);
 }

@@ -45,6 +45,7 @@ fn peer(cluster: Option<u128>) -> Peer {
         program: Program::first(),
         run: Default::default(),
         machine_limit_bytes: None,
+        read_replica: false,
     }
 }
 

@@ -73,6 +73,7 @@ fn every_request() -> Vec<Request> {
         Request::Join { name: "b".into(), peer_address: "b:4001".into() },
         Request::Leave { name: "b".into() },
         Request::Members,
+        Request::Promote { name: "d".into() },
         Request::Transfer { to: None },
         Request::Transfer { to: Some("c".into()) },
         Request::AwaitDurable { others: 3, own: true, within: Duration::from_millis(7) },

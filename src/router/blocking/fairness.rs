@@ -9,6 +9,9 @@
 //! and then forgets that waiter. It never pops for a waiter by itself, and a new leader begins
 //! without an order.
 //!
+//! No attempt is held for a waiter at a read replica, because that may be slow or far away. Such a
+//! waiter has its place in the order, but stands in no queue.
+//!
 //! The client of a held attempt may hang up too, and its element would be lost. So an attempt of
 //! another node is soon refused. That node repeats it while the client is there.
 
@@ -23,7 +26,7 @@ use super::waiters::is_nil;
 use crate::group::requests::pending::PendingRequest;
 use crate::group::{Group, Ticket};
 use crate::mutants::{self, Mutant};
-use crate::raft::Time;
+use crate::raft::{NodeId, Time};
 use crate::request::{Call, ErrorKind, Reply};
 
 /// The longest time for which an attempt is held back.
@@ -59,6 +62,8 @@ impl Attempt {
 struct Waiter {
     /// Its node, unless that is the leader.
     node: Option<u128>,
+    /// Whether younger waiters are held back for it.
+    is_awaited: bool,
     place: Place,
     call: Call,
     /// The queries of its queues. It joins them when it gets a nil or meets other waiters.
@@ -108,7 +113,7 @@ impl Seniority {
             return false;
         }
         call.is_write() && {
-            self.note_attempt(now, pending.ticket, call, timeout, node());
+            self.note_attempt(group, now, pending.ticket, call, timeout, node());
             self.holds_attempt(group, now, pending.ticket)
         }
     }
@@ -116,6 +121,7 @@ impl Seniority {
     /// Finds or adds the waiter of an attempt.
     fn note_attempt(
         &mut self,
+        group: &Group,
         now: Time,
         ticket: Ticket,
         call: &Call,
@@ -138,8 +144,13 @@ impl Seniority {
         }
         self.remove(connection);
         self.arrivals += 1;
+        let members = group.raft().membership();
+        let is_awaited = !node.is_some_and(|node| members.is_read_replica(NodeId(node)));
+        let is_awaited =
+            if mutants::on(Mutant::PopWaitsForReadReplica) { true } else { is_awaited };
         let waiter = Waiter {
             node,
+            is_awaited,
             place: Place { arrival: self.arrivals, connection },
             call: call.clone(),
             queries: Vec::new(),
@@ -236,7 +247,9 @@ impl Seniority {
         let waiter = self.waiters.get_mut(&connection).expect("the waiter is known");
         if waiter.queries.is_empty() {
             waiter.queries = waiter.call.queries();
-            waiter.queries.iter().for_each(|query| self.queues.join(query, waiter.place));
+            if waiter.is_awaited {
+                waiter.queries.iter().for_each(|query| self.queues.join(query, waiter.place));
+            }
             self.bytes += waiter.queued_bytes();
         }
     }

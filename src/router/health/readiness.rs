@@ -101,11 +101,12 @@ impl Monitor {
         self.has_caught_up
     }
 
-    /// Whether this node has caught up, and a committed entry makes it a voter.
+    /// Whether this node has caught up, and a committed entry makes it a voter or a read replica.
     fn is_ready(&self, raft: &Raft) -> bool {
-        let votes = raft.applied_membership().is_voter(raft.id());
-        let votes = if mutants::on(Mutant::ReadyBeforeVoter) { true } else { votes };
-        self.has_caught_up && votes
+        let members = raft.applied_membership();
+        let has_role = members.is_voter(raft.id()) || members.is_read_replica(raft.id());
+        let has_role = if mutants::on(Mutant::ReadyBeforeVoter) { true } else { has_role };
+        self.has_caught_up && has_role
     }
 
     /// Tells the other members about the problems that this node sees, if that is due.
@@ -217,9 +218,18 @@ pub fn warning(raft: &Raft, path: Option<Path>, health: &Health) -> Option<Strin
              {relay}: check the network between the two"
         ));
     }
-    let names = health.silent_members.join(" and ");
+    let members = raft.membership();
+    let is_read_replica =
+        |name: &&str| members.by_name(name).is_some_and(|(node, _)| members.is_read_replica(node));
+    let silent = health.silent_members.iter().map(String::as_str);
+    let (replicas, others): (Vec<_>, Vec<_>) = silent.partition(is_read_replica);
+    let names = others.join(" and ");
     Some(match (raft.leader(), names.is_empty()) {
-        (Some(_), true) => return None,
+        (Some(_), true) if replicas.is_empty() => return None,
+        (Some(_), true) => format!(
+            "the leader doesn't hear the read replica {}, which affects no write",
+            replicas.join(" and ")
+        ),
         (Some(_), false) => {
             let voters = match health.tolerated_failures.unwrap_or(0) {
                 0 => "no further voter".to_owned(),

@@ -20,7 +20,7 @@ use crate::format::Feature;
 use crate::group::{Group, MasterChoice, PeerMessage, SentinelReport, SharedPush};
 use crate::raft::{NodeId, Raft, Time};
 use crate::request::sentinel::{Directory, Listed, SWITCH_CHANNEL, host_and_port};
-use crate::request::{Availability, Severity};
+use crate::request::{Availability, MemberInfo, Severity};
 use crate::router::forwarding::peers::Peers;
 use crate::router::pubsub::delivery::Audiences;
 use crate::router::requests::replies::Clients;
@@ -241,22 +241,28 @@ impl Sentinel {
         down: &BTreeSet<NodeId>,
     ) -> Directory {
         let raft = group.raft();
-        let voters = group.members().into_iter().filter(|member| member.voter);
-        let nodes = voters.map(|member| {
+        let list = |member: MemberInfo| {
             let node = NodeId(member.node);
+            let acknowledged = group.evidence().acknowledged.get(&node);
             Listed {
                 node: member.node,
                 address: member.client_address,
                 cluster_port: group.fsm().cluster_port(member.node),
                 sentinel_port: self.ports.get(&node).copied().unwrap_or(0),
+                durable: acknowledged.map_or(0, |it| it.entry.index.0),
                 is_leader: member.leader,
                 is_named: Some(node) == master,
                 is_own: node == raft.id(),
                 is_down: down.contains(&node),
             }
-        });
-        let name = group.config().sentinel_name.clone();
-        Directory { name, term: raft.term().0, nodes: nodes.collect() }
+        };
+        let voters = group.members().into_iter().filter(|member| member.voter);
+        Directory {
+            name: group.config().sentinel_name.clone(),
+            term: raft.term().0,
+            nodes: voters.map(list).collect(),
+            read_replicas: group.read_replicas().into_iter().map(list).collect(),
+        }
     }
 }
 

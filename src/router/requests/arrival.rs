@@ -121,6 +121,7 @@ impl Router {
             Request::Ping => Reply::Pong,
             Request::Status => Reply::Status(Box::new(self.status(now))),
             Request::Members => Reply::Members(self.group.members()),
+            Request::ReadReplicas => Reply::Members(self.group.read_replicas()),
             Request::Problems => Reply::Problems(self.monitor.all_problems(
                 &self.group,
                 &self.clients.peers,

@@ -132,6 +132,12 @@ impl TryFrom<Flags> for Settings {
             );
         }
         let extras = Extras::of_flags(&flags);
+        if extras.read_replica && join.is_empty() {
+            return Err(
+                "--read-replica also needs --join: name members of the cluster to copy the data from"
+                    .into(),
+            );
+        }
         if let Some(reason) = extras.missing_password {
             log::warn!("{reason}, so this node has no password and founds no cluster");
         }

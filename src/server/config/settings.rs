@@ -53,6 +53,8 @@ pub(crate) struct Extras {
     pub history: Option<Limits>,
     /// Whether `--peer-tls` is `only`.
     pub requires_peer_tls: bool,
+    /// The value of `--read-replica`.
+    pub read_replica: bool,
 }
 
 impl Extras {
@@ -71,6 +73,7 @@ impl Extras {
             shard: clients.shard.clone(),
             history: clients.history.limits(),
             requires_peer_tls: clients.site.requires_peer_tls(),
+            read_replica: clients.site.read_replica,
         }
     }
 

@@ -1,5 +1,6 @@
-//! The flags for the format of the log and for TLS between nodes.
+//! The flags that fit a node to its site: the format of the log, TLS between nodes, and its role.
 
+use clap::builder::FalseyValueParser;
 use clap::{Args, ValueEnum};
 
 use crate::tls::TlsMode;
@@ -28,6 +29,15 @@ pub struct SiteFlags {
     #[arg(long, env = "CACHED_PEER_TLS", value_name = "MODE", default_value = "optional")]
     #[arg(help_heading = "Security", requires_if("only", "tls_ca"), hide_possible_values = true)]
     peer_tls: TlsMode,
+
+    /// Join as a member that never votes.
+    ///
+    /// A read replica has all data and serves all requests, but doesn't enlarge the majority. It
+    /// needs --join. The flag counts only at the first join; `cachecli promote` makes the node a
+    /// voter later.
+    #[arg(long, env = "CACHED_READ_REPLICA", value_parser = FalseyValueParser::new())]
+    #[arg(help_heading = "Cluster")]
+    pub(super) read_replica: bool,
 }
 
 impl SiteFlags {

@@ -11,6 +11,7 @@ pub(super) mod history;
 pub mod journal;
 pub mod key_file;
 pub mod permissions;
+pub(super) mod rebuilt;
 pub mod set_aside;
 pub(super) mod small_file;
 mod workers;

@@ -328,6 +328,7 @@ mod tests {
             program: Program::current(),
             run: Default::default(),
             machine_limit_bytes: None,
+            read_replica: false,
         }
     }
 

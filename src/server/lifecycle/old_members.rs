@@ -4,6 +4,7 @@
 //! the question only names the cluster's id, which strangers don't know. A node of that cluster
 //! answers with its last entry. Version 0.1 doesn't know the question, and is asked as by a client.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::time::Duration;
 
@@ -66,7 +67,7 @@ async fn ask_all(cluster: ClusterId, members: &Membership) -> Vec<Survivor> {
         asking.spawn_local(ask(cluster, member.clone()));
     }
     let mut survivors: Vec<_> = asking.join_all().await.into_iter().flatten().collect();
-    survivors.sort_by(|a, b| (b.last, &a.member.name).cmp(&(a.last, &b.member.name)));
+    survivors.sort_by_key(|it| (Reverse(it.last), !it.member.voter, it.member.name.clone()));
     survivors
 }
 
@@ -108,6 +109,7 @@ pub async fn ask(cluster: ClusterId, member: Member) -> Option<Survivor> {
         program: Program::current(),
         run: Default::default(),
         machine_limit_bytes: None,
+        read_replica: false,
     };
     let hello = Hello { class: LinkClass::Urgent, sender, peer_address: String::new(), to: None };
     let access = Access::default();

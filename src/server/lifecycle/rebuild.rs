@@ -24,8 +24,8 @@ use crate::request::RebuildReason;
 use crate::server::config::{ServerConfig, Settings};
 use crate::server::disk::evidence_file;
 use crate::server::disk::key_file::KeyFile;
+use crate::server::disk::rebuilt;
 use crate::server::disk::set_aside::{self, REBUILT};
-use crate::server::disk::small_file;
 use crate::server::error::StartError;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::access::Access;
@@ -104,11 +104,16 @@ fn needs_rebuild(error: &StartError) -> bool {
 
 /// Marks the data directory as rebuilt, and creates it if it has just been renamed.
 pub fn mark(config: &ServerConfig) -> io::Result<()> {
+    mark_with_role(config, None)
+}
+
+/// Does what [`mark`] does, and keeps the role that the node has noted.
+pub(crate) fn mark_with_role(config: &ServerConfig, role: Option<&str>) -> io::Result<()> {
     let dir = &config.data_dir;
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     // An empty mark fits on a full disk, and already keeps the node from founding a cluster.
     File::options().append(true).create(true).mode(0o600).open(dir.join(REBUILT))?;
-    small_file::write(dir, REBUILT, config.name.as_bytes(), None)
+    rebuilt::write(dir, &config.name, role)
 }
 
 fn repair(settings: &Settings, damage: &StartError) -> io::Result<()> {
@@ -146,6 +151,7 @@ fn await_consent(settings: &Settings, disk: &StdDisk, reason: RebuildReason) -> 
         program: Program::current(),
         run: Default::default(),
         machine_limit_bytes: None,
+        read_replica: false,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let asking = keep_asking(&settings.join, &remembered, &own, reason, &access);

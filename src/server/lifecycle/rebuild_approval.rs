@@ -6,6 +6,8 @@
 use std::io;
 use std::time::Duration;
 
+use tokio::task::spawn_blocking;
+
 use super::join::{PROBE_TIMEOUT, find_peer_address};
 use super::old_members;
 use crate::address::is_known_as;
@@ -16,6 +18,7 @@ use crate::mutants::{self, Mutant};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
 use crate::raft::{ClusterId, Member};
 use crate::request::{ErrorKind, MemberInfo, RebuildReason, Reply, Request};
+use crate::server::disk::rebuilt;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::enrol::{check_caller, log_in};
@@ -82,8 +85,19 @@ async fn ask_at(
         return Err(out_of_turn());
     }
     talk.send(Step::Rebuild(reason)).await?;
-    let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
-    Ok(())
+    let mut answer = talk.receive().await?;
+    if let Step::Role(is_read_replica) = answer {
+        let dir = access.disk.as_ref().ok_or(io::ErrorKind::NotFound)?.root().to_owned();
+        // A full disk must not prevent the rebuild. The flag then decides the role.
+        if let Err(error) =
+            spawn_blocking(move || rebuilt::note_role(&dir, is_read_replica)).await?
+        {
+            log::warn!("{}: cannot note the role for the rebuild: {error}", own.name);
+        }
+        talk.send(Step::Done).await?;
+        answer = talk.receive().await?;
+    }
+    if answer == Step::Done { Ok(()) } else { Err(out_of_turn()) }
 }
 
 /// Whether another cluster answers in the place of a member. That member may have lost its disk and
@@ -138,6 +152,14 @@ pub async fn answer(
     {
         agree_in_format_1(reason, call).await
     } else {
+        // The leader removes a running member, so that has to store its role first.
+        if let RebuildReason::Unwanted(node) = reason
+            && hello.sender.program.reads.has(Feature::ReadReplicas)
+            && let Some(is_read_replica) = role_of(node, access).await
+        {
+            talk.send(Step::Role(is_read_replica)).await?;
+            let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
+        }
         let reply = call(Request::Rebuild { name: hello.sender.name.clone(), reason }).await;
         let is_repair = reason == RebuildReason::Damaged;
         let is_repair = if mutants::on(Mutant::RepairByName) { false } else { is_repair };
@@ -145,6 +167,19 @@ pub async fn answer(
         checked.and(done(reply))
     };
     talk.send(outcome.map_or_else(Step::Failed, |()| Step::Done)).await
+}
+
+/// Whether a node is a read replica. `None` if it isn't a member, or the format has no such role.
+async fn role_of(node: u128, access: &Access) -> Option<bool> {
+    let Reply::Version(version) = access.requests.call(Request::Version).await else { return None };
+    let lists = async |request| match access.requests.call(request).await {
+        Reply::Members(members) => members.iter().any(|member| member.node == node),
+        _ => false,
+    };
+    // A removal between these two questions must not make a read replica look like a voter.
+    let is_read_replica = lists(Request::ReadReplicas).await;
+    let is_member = lists(Request::Members).await;
+    (is_member && version.format.has(Feature::ReadReplicas)).then_some(is_read_replica)
 }
 
 /// Checks that a damaged node is the member of its name, about which the leader has just decided.

@@ -18,7 +18,7 @@ use crate::server::disk::history::Keeper;
 use crate::server::disk::journal::{Unjoined, wal_config};
 use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::{self, keys_set_aside, names_in, own_names, unexpected_file};
-use crate::server::disk::{clock_file, evidence_file, permissions};
+use crate::server::disk::{clock_file, evidence_file, permissions, rebuilt};
 use crate::server::error::StartError;
 use crate::server::system::os;
 use crate::storage;
@@ -73,7 +73,7 @@ pub fn open(settings: &Settings) -> Result<Started, StartError> {
     let disk = StdDisk::open_with(&settings.data_dir, calls).map_err(unusable)?;
     // A node with a seed is a new one, and stores nothing until it founds or joins a cluster.
     let identity =
-        if has_seed { new_identity(settings, false) } else { load_identity(settings, &disk)? };
+        if has_seed { restored_identity(settings) } else { load_identity(settings, &disk)? };
     if identity.founder && !identity.has_journal {
         settings.extras.check_may_found()?;
     }
@@ -89,6 +89,8 @@ pub fn open(settings: &Settings) -> Result<Started, StartError> {
         client_address: settings.advertise.clone(),
         rebuild: settings.rebuild,
         member: false,
+        read_replica: rebuilt::was_read_replica(&settings.data_dir)
+            .unwrap_or(settings.extras.read_replica),
         program: Program::current(),
         run: settings.run,
         machine_limit_bytes: Some(settings.machine_limit_bytes),
@@ -167,6 +169,7 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         requires_tls: extras.requires_peer_tls,
         cluster_port: extras.listen_cluster.as_deref().map_or(0, address::port_of),
         sentinel_port: extras.listen_sentinel.as_deref().map_or(0, address::port_of),
+        has_read_replica_flag: extras.read_replica,
         request_timeout: settings.request_timeout,
         snapshot_log_bytes: settings.snapshot_log_bytes,
         memory: settings.memory,
@@ -308,6 +311,14 @@ pub(super) fn new_identity(config: &ServerConfig, founds: bool) -> Identity {
     }
 }
 
+/// Generates the identity of a node with a seed. Of several such nodes, the one with the smallest
+/// becomes the first voter, so the highest bit puts read replicas last.
+fn restored_identity(settings: &Settings) -> Identity {
+    let identity = new_identity(settings, false);
+    let highest_bit = u128::from(settings.extras.read_replica) << 127;
+    Identity { node: NodeId(highest_bit | (identity.node.0 >> 1)), ..identity }
+}
+
 /// Loads the identity from the data directory, or creates one if the directory is unused.
 fn load_identity(settings: &Settings, disk: &StdDisk) -> Result<Identity, StartError> {
     let (dir, founds) = (|| settings.data_dir.clone(), settings.founds_alone());
@@ -386,6 +397,14 @@ mod tests {
     fn is_newcomer(started: &Started) -> bool {
         assert_eq!(started.own.cluster.is_none(), started.unjoined.is_some());
         started.own.cluster.is_none()
+    }
+
+    #[test]
+    fn a_restored_read_replica_leaves_the_bootstrap_to_a_restored_voter() {
+        let id_with = |args: &[&str]| restored_identity(&config(Path::new("unused"), args)).node;
+        for _ in 0..20 {
+            assert!(id_with(&["--join", "a:1"]) < id_with(&["--join", "a:1", "--read-replica"]));
+        }
     }
 
     #[test]

@@ -89,7 +89,8 @@ pub struct Recover {
     #[arg(long, required = true)]
     unsafe_new_cluster: bool,
 
-    /// The data directory of a stopped member. Of several, the one with the latest entry is taken.
+    /// The data directory of a stopped member. Of several, the one with the latest entry is taken,
+    /// and of equal ones a voter's.
     #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
     data_dir: Vec<PathBuf>,
 
@@ -97,6 +98,9 @@ pub struct Recover {
     #[arg(long)]
     force: bool,
 }
+
+const WAS_READ_REPLICA: &str = " It was a read replica, for which no write has waited, so \
+    acknowledged writes may be missing. It becomes the first voter, despite --read-replica.";
 
 /// The locked directory of a stopped member.
 struct Remains<'a> {
@@ -112,6 +116,10 @@ struct Remains<'a> {
 }
 
 impl Remains<'_> {
+    fn is_read_replica(&self) -> bool {
+        self.members.is_read_replica(self.journal.node)
+    }
+
     /// Whether the evidence in any of these directories shows that this one has lost entries.
     fn is_old_copy(&self, all: &[Remains]) -> bool {
         if mutants::on(Mutant::OldCopyRecovered) {
@@ -140,7 +148,8 @@ impl Recover {
     pub fn run(self) -> Result<String, String> {
         let all = self.data_dir.iter().map(|dir| inspect(dir)).collect::<Result<Vec<_>, _>>()?;
         // Of equal ones, this takes the first.
-        let best = all.iter().rev().max_by_key(|it| (it.last, !it.is_old_copy(&all)));
+        let rank = |it: &&Remains| (it.last, !it.is_old_copy(&all), !it.is_read_replica());
+        let best = all.iter().rev().max_by_key(rank);
         let best = best.expect("the flag has a default");
         let (cluster, dir) = (best.journal.cluster, best.dir.display());
         if let Some(other) = all.iter().find(|it| it.journal.cluster != cluster) {
@@ -159,9 +168,10 @@ impl Recover {
         let planted = backup::plant_journal(&best.disk, best.journal.clone());
         let (keys, next_steps) = finish(&best.disk, planted)?;
         let later = better.map_or(String::new(), |it| format!(" Later entries were on {it}."));
+        let role = if best.is_read_replica() { WAS_READ_REPLICA } else { "" };
         let (name, index) = (&best.name, best.last.index);
         Ok(format!(
-            "{dir}, the directory of {name:?}, is recovered: {keys} keys, up to index {index}.{later} \
+            "{dir}, the directory of {name:?}, is recovered: {keys} keys, up to index {index}.{later}{role} \
              {next_steps}"
         ))
     }
@@ -204,7 +214,8 @@ fn check_none_answers(best: &Remains, stopped: &[Remains]) -> Result<(), String>
         stopped.iter().any(|it| it.journal.node == node && !it.is_old_copy(stopped))
             || survivors.iter().any(|it| it.member == *member)
     });
-    let latest = if first.last > best.last { &first.member.name } else { &best.name };
+    let is_first_better = (first.last, first.member.voter) > (best.last, !best.is_read_replica());
+    let latest = if is_first_better { &first.member.name } else { &best.name };
     let advice = match 2 * left.count() > voters().count() {
         true => {
             "With the stopped ones they are a majority, so starting those loses nothing. \

@@ -213,6 +213,7 @@ async fn welcome(
         // Version 0.1 understands only a welcome in its own form.
         own.program = Program::first();
     }
+    own.read_replica &= hello.sender.program.reads.has(Feature::ReadReplicas);
     let welcome = checked.as_ref().err().map_or(Welcome::Accepted(own), |&it| Welcome::Refused(it));
     match talk.channel {
         Some(_) => talk.send(Step::Welcome(welcome.encode().into())).await?,

@@ -7,7 +7,7 @@ use crate::format::{Feature, Format};
 use crate::group::Group;
 use crate::raft::{NodeId, Time};
 use crate::request::client_list::{ClientList, PAUSE_PER_CLIENT};
-use crate::request::shards::{Change, Order, Report, ShardId, Survey, Testimony};
+use crate::request::shards::{Change, Node, Order, Report, ShardId, Survey, Testimony};
 use crate::shards::errors::Outcome;
 use crate::shards::net::Net;
 use crate::shards::task::TaskContext;
@@ -29,16 +29,16 @@ pub async fn probe(cx: &TaskContext, shard: ShardId) {
 }
 
 /// Stores the result of a probe, and wakes the streams for which it is news.
-fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<Survey>) {
+fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, Vec<Node>)>) {
     let probes = net.probes.entry(shard).or_default();
     let was_down = probes.is_down();
     match result {
-        Ok(survey) => {
+        Ok((survey, read_replicas)) => {
             net.testimonies.insert(shard, survey.testimony.clone());
             if shard != net.own.id && !survey.listing_nodes.is_empty() {
                 net.client_lists.offered_by.insert(shard);
             }
-            probes.on_answer(survey);
+            probes.on_answer(survey, read_replicas);
         }
         Err(_) => probes.on_failure(begun_at, net.now, net.timeout),
     }
@@ -47,23 +47,31 @@ fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<Survey>) 
     }
 }
 
-async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<Survey> {
+/// Returns the survey and the read replicas of a shard.
+async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Vec<Node>)> {
     let order = Order::Survey(cx.own());
     cx.reach(shard, &order.clone().into(), cx.deadline()).await?;
-    if cx.net().link(shard).is_none_or(|link| link.host_reads.has(Feature::ShardProbes)) {
-        return cx.order(shard, order).await;
+    let known = cx.net().probes.get(&shard).and_then(|it| Some(it.survey.as_ref()?.format));
+    let host_reads = cx.net().link(shard).map(|link| link.host_reads);
+    // A shard that was restored from an old backup may have an older format than at its last answer.
+    if [known, host_reads].iter().all(|it| it.is_some_and(|it| it.has(Feature::ReadReplicas))) {
+        return cx.order(shard, Order::SurveyWithReplicas(cx.own())).await;
+    }
+    if host_reads.is_none_or(|format| format.has(Feature::ShardProbes)) {
+        return Ok((cx.order(shard, order).await?, Vec::new()));
     }
     // A node of version 0.3 has only the report, which is larger and needs a read index.
     let report: Report = cx.order(shard, Order::Report).await?;
     let testimony = report.standing.map(|theirs| theirs.testimony_on(cx.own()));
-    Ok(Survey {
+    let survey = Survey {
         format: Format::V3,
         keys: report.keys,
         memory_bytes: report.memory_bytes,
         limit_bytes: report.limit_bytes,
         testimony: testimony.unwrap_or_default(),
         ..Survey::default()
-    })
+    };
+    Ok((survey, Vec::new()))
 }
 
 /// Whether a testimony puts slots in doubt, as far as this node has applied its log.

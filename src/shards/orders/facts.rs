@@ -1,6 +1,7 @@
 //! Describes this node's shard.
 
 use crate::group::Group;
+use crate::request::MemberInfo;
 use crate::request::shards::{
     Change, Details, FIRST_NAME, Map, Node, Overview, Report, SLOTS, Settings, Shard, ShardId,
     Slots, Standing, Survey,
@@ -17,13 +18,21 @@ fn nodes(group: &Group) -> Vec<Node> {
     let mut voters = group.members();
     voters.retain(|member| member.voter);
     voters.sort_by_key(|member| !member.leader);
-    let nodes = voters.into_iter().map(|member| Node {
+    voters.into_iter().map(|member| node_of(group, member)).collect()
+}
+
+/// The read replicas.
+pub fn read_replicas(group: &Group) -> Vec<Node> {
+    group.read_replicas().into_iter().map(|member| node_of(group, member)).collect()
+}
+
+fn node_of(group: &Group, member: MemberInfo) -> Node {
+    Node {
         id: member.node,
         peer_address: member.peer_address,
         client_address: member.client_address,
         cluster_port: group.fsm().cluster_port(member.node),
-    });
-    nodes.collect()
+    }
 }
 
 /// The overview without the health. A cluster without shards appears as a single one.

@@ -14,7 +14,9 @@ use super::errors::{Outcome, unreachable};
 use super::task::TaskContext;
 use crate::group::Group;
 use crate::raft::NodeId;
-use crate::request::shards::{Change, Map, Order, Overview, Report, ShardId, answer, elsewhere};
+use crate::request::shards::{
+    Change, Map, Order, Overview, Report, ShardId, Survey, answer, elsewhere,
+};
 use crate::request::{Answer, Reply, Value};
 use crate::types::hidden::outbox::{OUTBOX, waiting_in};
 
@@ -24,7 +26,10 @@ const OUTBOX_INTERVAL: Duration = Duration::from_millis(1);
 /// Executes an order that isn't a change.
 pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
     // Reports on health must work without a leader, and many probes must cost the shard nothing.
-    if !matches!(order, Order::Layout | Order::Overview | Order::Survey(_) | Order::Clients(_)) {
+    let is_survey = matches!(order, Order::Survey(_) | Order::SurveyWithReplicas(_));
+    let is_overview =
+        matches!(order, Order::Layout | Order::Overview | Order::OverviewWithReplicas);
+    if !is_survey && !is_overview && !matches!(order, Order::Clients(_)) {
         cx.catch_up().await?;
     }
     Ok(match order {
@@ -37,11 +42,10 @@ pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
             let overview = cx.look(facts::overview).await;
             answer(&Overview { health: cx.net().health(), ..overview })
         }
-        Order::Survey(_) if !cx.net().own.has_leader => return Err(unreachable()),
-        Order::Survey(asker) => {
-            let now = cx.now();
-            let listing_nodes = cx.net().client_lists.listing_nodes(now);
-            answer(&cx.look(move |group| facts::survey(group, asker, listing_nodes)).await)
+        Order::OverviewWithReplicas => answer(&overview_with_replicas(cx).await),
+        Order::Survey(asker) => answer(&survey(cx, asker).await?),
+        Order::SurveyWithReplicas(asker) => {
+            answer(&(survey(cx, asker).await?, cx.look(facts::read_replicas).await))
         }
         Order::Clients(node) => {
             let now = cx.now();
@@ -64,6 +68,38 @@ pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
         Order::Relayed => answer(&await_relay(cx).await?),
         Order::Hold(holder, is_on) => answer(&hold(cx, holder, is_on).await?),
     })
+}
+
+async fn survey(cx: &TaskContext, asker: ShardId) -> Outcome<Survey> {
+    if !cx.net().own.has_leader {
+        return Err(unreachable());
+    }
+    let now = cx.now();
+    let listing_nodes = cx.net().client_lists.listing_nodes(now);
+    Ok(cx.look(move |group| facts::survey(group, asker, listing_nodes)).await)
+}
+
+/// The map has only voters, so that no shard routes through a read replica. Those of other shards are
+/// known from the probes.
+async fn overview_with_replicas(cx: &TaskContext) -> Overview {
+    let mut overview = cx.look(facts::overview).await;
+    let own_replicas = cx.look(facts::read_replicas).await;
+    let net = cx.net();
+    for shard in &mut overview.map.shards {
+        // The first node with a cluster port appears as the master, and has to be a voter.
+        if shard.nodes.iter().all(|node| node.cluster_port == 0) {
+            continue;
+        }
+        let mut replicas = match net.probes.get(&shard.id) {
+            _ if shard.id == overview.own => own_replicas.clone(),
+            Some(probes) => probes.read_replicas.clone(),
+            None => Vec::new(),
+        };
+        // The map may know of a promotion before the next probe does.
+        replicas.retain(|replica| shard.nodes.iter().all(|voter| voter.id != replica.id));
+        shard.nodes.extend(replicas);
+    }
+    Overview { health: net.health(), ..overview }
 }
 
 /// Waits until the messages that are in the outbox now have left it.

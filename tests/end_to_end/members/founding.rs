@@ -235,6 +235,7 @@ async fn offer(address: &str, to: u128) -> io::Result<()> {
         program: Program::current(),
         run: Default::default(),
         machine_limit_bytes: None,
+        read_replica: false,
     };
     let hello = Hello {
         class: LinkClass::Urgent,

@@ -4,4 +4,5 @@ mod founding;
 mod invitations;
 mod lost_first_node;
 mod membership;
+mod read_replicas;
 mod rebuilds;

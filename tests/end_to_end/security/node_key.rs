@@ -98,6 +98,7 @@ pub fn hello(cluster: u128, to: Option<u128>) -> Hello {
         program: Program::current(),
         run: Default::default(),
         machine_limit_bytes: None,
+        read_replica: false,
     };
     let peer_address = sender.client_address.clone();
     Hello { class: LinkClass::Urgent, sender, peer_address, to: to.map(NodeId) }

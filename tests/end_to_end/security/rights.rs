@@ -103,6 +103,7 @@ fn administration_needs_its_category() {
             Request::Join { name: node.name.clone(), peer_address: node.peer_address.clone() },
             Request::Leave { name: "none".into() },
             Request::Transfer { to: Some("none".into()) },
+            Request::Promote { name: "none".into() },
             Request::Upgrade { check: true },
             Request::Replace { old: "none".into(), peer_address: node.peer_address.clone() },
             Request::Found { without: Vec::new() },

@@ -32,6 +32,30 @@ fn a_new_cluster_admits_no_old_node() {
     assert_new_cluster_refuses(RELEASE.version);
 }
 
+/// The old leader would promote it like any learner.
+#[test]
+#[ignore = "needs version 0.4: run `make upgrades`"]
+fn a_read_replica_refuses_an_old_leader_and_joins_after_the_upgrade() {
+    let mut cluster = Cluster::empty(&[]);
+    cluster.add();
+    cluster.nodes[0].program = released("cached");
+    cluster.nodes[0].start();
+    let replica = cluster.add_joining();
+    cluster.nodes[replica].flags.push("--read-replica".to_owned());
+    cluster.nodes[replica].start();
+    cluster.nodes[replica].wait_log("can't join yet, trying again");
+    cluster.nodes[replica].wait_log("a read replica needs format 5");
+    assert_eq!(cluster.nodes[0].user().status().unwrap().members.len(), 1);
+
+    cluster.nodes[0].program = CACHED.into();
+    cluster.nodes[0].restart();
+    cluster.wait_serving(0);
+    cli(env!("CARGO_BIN_EXE_cachecli"), &cluster.nodes[0], "upgrade", 0);
+    cluster.wait_serving(replica);
+    // The old tool shows it as a learner.
+    assert!(cli(released("cachecli"), &cluster.nodes[0], "status", 0).contains("learner"));
+}
+
 #[test]
 #[ignore = "needs version 0.4: run `make upgrades`"]
 fn slots_move_between_both_versions_under_load_until_all_shards_are_upgraded() {

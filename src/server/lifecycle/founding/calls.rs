@@ -179,6 +179,7 @@ mod tests {
             program: Program::current(),
             run: Default::default(),
             machine_limit_bytes: None,
+            read_replica: false,
         };
         Hello { class: LinkClass::Urgent, sender, peer_address: "b:2".to_owned(), to }
     }

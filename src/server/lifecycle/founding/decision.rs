@@ -1,5 +1,7 @@
 //! Decides from the answers of all `--join` addresses what a node does. These are pure functions.
 
+mod restoring;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -7,13 +9,10 @@ use crate::address;
 use crate::mutants::{self, Mutant};
 use crate::protocol::peer::{Stage, Standing};
 use crate::raft::{Change, ClusterId, InvalidChange, Member, Membership, NodeId};
+pub(crate) use restoring::{Restored, Restoring, Sightings};
 
 /// For this long, a call of another cluster holds a founding, and a silent address a restored node.
 pub(crate) const HOLD_FOR: Duration = Duration::from_secs(10);
-
-/// A cluster counts as working once it has had a leader for this long. A member that has just lost
-/// its majority still names its leader for a moment.
-const LED_FOR: Duration = Duration::from_secs(1);
 
 /// The node that decides.
 #[derive(Debug, Clone, Copy)]
@@ -22,6 +21,8 @@ pub struct Own {
     pub node: u128,
     /// Whether it may take part in a founding.
     pub is_willing: bool,
+    /// Whether it is new and joins as a read replica, so that the others bootstrap without it.
+    pub is_read_replica: bool,
     /// Whether it has a password, so that other nodes have to prove that they know it too.
     pub is_closed: bool,
 }
@@ -70,6 +71,9 @@ pub fn decide(
     without: &[String],
     caller: Option<&str>,
 ) -> (Decision, Stage) {
+    if own.is_read_replica {
+        return (join(answers).unwrap_or_else(|| await_voters(own, answers)), Stage::ReadReplica);
+    }
     let is_forced = !without.is_empty();
     let voters = || voters(own, answers, without, caller);
     let (decision, voters) = match join(answers).map_or_else(voters, Err) {
@@ -137,6 +141,16 @@ fn join(answers: &[Answer]) -> Option<Decision> {
     })
 }
 
+/// Returns the decision of a read replica while no listed node belongs to a cluster.
+fn await_voters(own: Own, answers: &[Answer]) -> Decision {
+    if !nodes(answers).any(|(_, node)| node.node == own.node) {
+        return Decision::Unlisted;
+    }
+    let reason =
+        "this read replica joins once the other nodes of --join have a cluster: start them";
+    Decision::Wait(refusal(answers).map_or(reason, String::as_str).to_owned())
+}
+
 /// Returns the voters with which this node would found a cluster, or why it wouldn't.
 fn voters(
     own: Own,
@@ -148,8 +162,14 @@ fn voters(
         return Err(Decision::Unlisted);
     }
     let call = called(caller, "add that address to --join");
-    if let Some(reason) = call.or_else(|| flaw(own, answers)).or_else(|| silence(answers, without))
-    {
+    if let Some(reason) = call.or_else(|| flaw(own, answers)) {
+        return Err(Decision::Wait(reason));
+    }
+    // A read replica counts for no majority of the list. A silent address may be a voter's.
+    let is_read_replica =
+        |answer: &Answer| answer.nodes.iter().flatten().any(|it| it.stage == Stage::ReadReplica);
+    let answers = &Vec::from_iter(answers.iter().filter(|it| !is_read_replica(it)).cloned());
+    if let Some(reason) = silence(answers, without) {
         return Err(Decision::Wait(reason));
     }
     let add = |voters: Membership, (answer, node): (&Answer, &Standing)| {
@@ -269,171 +289,10 @@ fn compare(own: Own, answers: &[Answer], expected: &[u128]) -> Option<Decision> 
             )));
         }
     }
-    let founder =
-        nodes(answers).min_by_key(|(_, node)| node.node).filter(|it| it.1.node != own.node);
+    let first = expected.first().filter(|&&first| first != own.node);
+    let founder = nodes(answers).find(|(_, node)| Some(&node.node) == first);
     let founder = founder.map(|(it, _)| format!("{} is to found it; see its log", it.address));
     unready.or(founder).map(Decision::Agree)
-}
-
-/// The facts about a seed that decide what its node does.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Restored {
-    /// A digest of the data. It becomes the lower half of the new cluster's id, by which later
-    /// nodes with the same data know that cluster.
-    pub backup: u64,
-    /// The log index at which the data ends.
-    pub index: u64,
-    /// The cluster that the data comes from.
-    pub original: u128,
-    /// Whether the new cluster may run beside that one.
-    pub is_copy: bool,
-    /// Whether the disk has the note that another cluster was seen working.
-    pub is_held: bool,
-}
-
-/// The next step of a restored node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Restoring {
-    /// It founds a cluster from its seed.
-    Found,
-    /// It gives up its seed, and joins the cluster that was founded from the same data.
-    Join,
-    /// It notes on its disk that another cluster works.
-    Hold,
-    /// It can do nothing, for this reason.
-    Wait(String),
-}
-
-/// What a restored node remembers of earlier answers. Times count from its first question.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Sightings {
-    heard_at: BTreeMap<String, Duration>,
-    led_since: Option<Duration>,
-}
-
-const TAKE_BACK: &str = "move the file `restored` out of the data directory, and start this node \
-                         again with a member in --join";
-
-impl Restored {
-    /// The stage of a node that has chosen this founder.
-    pub fn stage(self, founder: u128) -> Stage {
-        Stage::Restored { backup: self.backup, index: self.index, founder }
-    }
-
-    /// Returns the next step of the node `own`, and the stage that it tells the others.
-    pub fn decide(
-        self,
-        own: u128,
-        answers: &[Answer],
-        caller: Option<&str>,
-        seen: &mut Sightings,
-        now: Duration,
-    ) -> (Restoring, Stage) {
-        for Answer { address, nodes, .. } in answers {
-            let heard_at = seen.heard_at.entry(address.clone()).or_default();
-            if !matches!(nodes, Err(Failure::Silent(_))) {
-                *heard_at = now;
-            }
-        }
-        let obstacle = || self.obstacle(answers, caller).map(Restoring::Wait);
-        if let Some(step) = self.meet_clusters(answers, seen, now).or_else(obstacle) {
-            return (step, self.stage(0));
-        }
-        let rivals = || {
-            nodes(answers)
-                .filter(|(_, it)| it.node != own && matches!(it.stage, Stage::Restored { .. }))
-        };
-        let founder = rivals().map(|(_, it)| it.node).fold(own, u128::min);
-        // A node that hasn't chosen this one may have missed its start, and be founding already.
-        let rival = rivals().find(|(_, it)| it.node == founder);
-        let unready = rivals().find(|(_, it)| it.stage != self.stage(own));
-        let unready = if mutants::on(Mutant::RestoreWithoutAgreement) { None } else { unready };
-        let silent = seen.heard_at.iter().find(|&(_, &at)| at < now && now < at + HOLD_FOR);
-        let silent = if mutants::on(Mutant::RestoreIgnoresSilence) { None } else { silent };
-        let step = match (rival.or(unready), silent) {
-            (Some((Answer { address, .. }, _)), _) => Restoring::Wait(format!(
-                "{address} has restored the same data, and may found the cluster; see its log"
-            )),
-            (None, Some((address, _))) => Restoring::Wait(format!(
-                "{address} doesn't answer; after {HOLD_FOR:?}, this node founds the cluster without it"
-            )),
-            (None, None) => Restoring::Found,
-        };
-        (step, self.stage(founder))
-    }
-
-    /// Returns the step if a member of a cluster answers, other than the original of a copy.
-    fn meet_clusters(
-        self,
-        answers: &[Answer],
-        seen: &mut Sightings,
-        now: Duration,
-    ) -> Option<Restoring> {
-        let (mut clusters, mut led) = (BTreeMap::<_, BTreeMap<_, _>>::new(), BTreeSet::new());
-        for (answer, node) in nodes(answers) {
-            if let Stage::Joined { cluster, has_leader, .. } = node.stage
-                && !(self.is_copy && cluster == self.original)
-            {
-                clusters.entry(cluster).or_default().insert(&node.name, &answer.address);
-                led.extend(has_leader.then_some(cluster));
-            }
-        }
-        let is_foreign = |cluster: &u128| *cluster as u64 != self.backup;
-        // A closed cluster doesn't tell a node that it refuses whether it has a leader.
-        let may_be_led = led.iter().any(is_foreign) || refusal(answers).is_some();
-        seen.led_since = may_be_led.then(|| seen.led_since.unwrap_or(now));
-        let holds = !self.is_held && seen.led_since.is_some_and(|since| now >= since + LED_FOR);
-        let Some((&cluster, members)) = clusters.iter().max_by_key(|(it, _)| is_foreign(it)) else {
-            return holds.then_some(Restoring::Hold);
-        };
-        if !is_foreign(&cluster) && clusters.len() == 1 && !led.is_empty() {
-            return Some(Restoring::Join);
-        } else if holds {
-            return Some(Restoring::Hold);
-        }
-        if mutants::on(Mutant::RestoreIgnoresCluster) {
-            return None;
-        }
-        let members: Vec<_> =
-            members.iter().map(|(name, at)| format!("{name:?} at {at}")).collect();
-        let (which, copy) = match cluster == self.original {
-            true => ("the old cluster".to_owned(), "; to run beside it, restore with --copy"),
-            false => (format!("cluster {}", ClusterId(cluster)), ""),
-        };
-        let repeat = match self.is_held || seen.led_since.is_some() {
-            true => ", and then repeat `cached restore` or `cached recover`",
-            false => "",
-        };
-        Some(Restoring::Wait(format!(
-            "members of {which} still answer: {}. To replace that cluster, stop its nodes for \
-             good{repeat}; to keep it, {TAKE_BACK}{copy}",
-            members.join(", ")
-        )))
-    }
-
-    /// Returns what forbids a founding although no member of a cluster answers.
-    fn obstacle(self, answers: &[Answer], caller: Option<&str>) -> Option<String> {
-        let is_held = if mutants::on(Mutant::RestoreForgetsLeader) { false } else { self.is_held };
-        if is_held && refusal(answers).is_none() {
-            return Some(format!(
-                "this node has seen another cluster working, which may have newer data. If that is \
-                 gone for good, repeat `cached restore` or `cached recover`; to keep it, {TAKE_BACK}"
-            ));
-        }
-        let others = nodes(answers).filter_map(|(Answer { address, .. }, node)| match &node.stage {
-            Stage::Restored { backup, index, .. } if *backup != self.backup => Some(format!(
-                "{:?} at {address} has restored different data, up to index {index}, and this node \
-                 up to {}: choose one, and start the other with a new, empty data directory",
-                node.name, self.index
-            )),
-            Stage::Waiting { voters, .. } if !voters.is_empty() => Some(format!(
-                "{address} is about to found an empty cluster: name this node in its --join"
-            )),
-            _ => None,
-        });
-        let others = others.reduce(|all, next| format!("{all}; {next}"));
-        others.or_else(|| refusal(answers).cloned()).or_else(|| called(caller, TAKE_BACK))
-    }
 }
 
 /// What a node has stored in its cluster.

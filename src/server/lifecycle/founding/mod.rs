@@ -12,6 +12,8 @@
 //! 4. It stands for election. Each voter is bound to the cluster by the first link that proves the
 //!    key, like any newcomer. From then on, it agrees to no founding.
 //!
+//! A listed node that waits to join as a read replica takes no part in this, and joins afterwards.
+//!
 //! A founder may lose its disk after step 3, so that the same nodes found another cluster. The
 //! first one can never commit an entry then: all its other voters have replaced its key, and it
 //! would need a leader to admit them again.
@@ -47,7 +49,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::join::Joiner;
 use super::start;
 use crate::format::{Feature, Format};
-use crate::group::{Group, Input, KeyReport, KeyRing, Now, Ticket};
+use crate::group::{Group, Input, KeyReport, KeyRing, Now, Peer, Ticket};
 use crate::protocol::peer::{Stage, Standing};
 use crate::raft::{ClusterId, Membership};
 use crate::request::{ErrorKind, Reply};
@@ -190,9 +192,14 @@ impl Founder {
     ) -> Rc<Self> {
         // A rebuilt node that remembers members asks those. It has held data, so it founds nothing.
         let is_rebuilt = peers.access.cluster().is_none() && !joiner.remembered.is_empty();
-        let is_willing = settings.bootstrap && !settings.rebuild && !is_rebuilt;
-        let own =
-            Own { node: peers.own().node.0, is_willing, is_closed: settings.credentials.is_some() };
+        let is_new = !settings.rebuild && !is_rebuilt;
+        let Peer { node, read_replica, .. } = peers.own();
+        let own = Own {
+            node: node.0,
+            is_willing: is_new && settings.bootstrap && !read_replica,
+            is_read_replica: is_new && read_replica,
+            is_closed: settings.credentials.is_some(),
+        };
         let mut list = settings.join.join(",").replace(char::is_control, "");
         list.truncate(list.floor_char_boundary(Standing::TEXT_LIMIT_BYTES));
         shared.list.replace(list);

@@ -3,22 +3,17 @@
 //! The name is stored before the node asks any other, so it can't wait for the answers that show
 //! which listed address leads here. A node that doesn't find its address keeps the default name.
 
-use std::fs::File;
-use std::io::{Read, read_to_string};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 
 use crate::server::config::{ServerConfig, check_name};
-use crate::server::disk::set_aside::REBUILT;
+use crate::server::disk::rebuilt;
 use crate::server::lifecycle::start::stored_identity;
 
 /// Returns the name in the data directory, or else this node's address in a founding list.
 pub fn choose(config: &ServerConfig, listeners: &[TcpListener]) -> Option<String> {
     let bound: Vec<_> = listeners.iter().flat_map(TcpListener::local_addr).collect();
     let listed = || own_address(&config.join, &config.advertise, &bound);
-    let before_rebuild = || {
-        let mark = File::open(config.data_dir.join(REBUILT)).ok()?;
-        read_to_string(mark.take(1024)).ok().filter(|name| check_name(name).is_ok())
-    };
+    let before_rebuild = || rebuilt::name(&config.data_dir).filter(|name| check_name(name).is_ok());
     let stored = stored_identity(&config.data_dir).map(|identity| identity.name);
     stored.or_else(before_rebuild).or_else(listed)
 }

@@ -162,9 +162,12 @@ pub async fn answer(
     }
     let Hello { sender, peer_address, .. } = peers.hello(LinkClass::Urgent, None);
     let (mut stage, list) = shared.stage(sender.cluster);
-    if matches!(stage, Stage::Restored { .. })
-        && !hello.sender.program.reads.has(Feature::RestoredStage)
-    {
+    let needed = match stage {
+        Stage::Restored { .. } => Some(Feature::RestoredStage),
+        Stage::ReadReplica => Some(Feature::ReadReplicas),
+        _ => None,
+    };
+    if needed.is_some_and(|feature| !hello.sender.program.reads.has(feature)) {
         stage = Stage::Unwilling;
     }
     let (node, name, client_address) = (sender.node.0, sender.name, sender.client_address);

@@ -15,7 +15,7 @@ use crate::raft::{Member, Membership, NodeId};
 type Nodes<'a> = &'a [&'a [&'a Standing]];
 
 fn own(node: u128) -> Own {
-    Own { node, is_willing: true, is_closed: false }
+    Own { node, is_willing: true, is_read_replica: false, is_closed: false }
 }
 
 fn standing(node: u128, stage: Stage) -> Standing {
@@ -55,6 +55,26 @@ fn list(nodes: Nodes) -> Vec<Answer> {
 fn assert_says(result: impl std::fmt::Debug, parts: &str) {
     let text = format!("{result:?}");
     assert!(parts.split(" … ").all(|part| text.contains(part)), "no {parts:?} in {text}");
+}
+
+#[test]
+fn a_read_replica_takes_no_part_in_bootstrapping() {
+    let [two, three] = &[2, 3].map(|node| waiting(node, &[2, 3]));
+    let [replica, other] = &[1, 4].map(|node| standing(node, Stage::ReadReplica));
+    let decide_as = |own, nodes: Nodes| decide(own, &list(nodes), &[], None);
+    // The read replica has the smallest identity.
+    let all: Nodes = &[&[replica], &[two], &[three]];
+    assert_says(decide_as(own(2), all), "Found … voters: [2, 3]");
+    assert_says(decide_as(own(3), all), "Agree(\"b:1 is to");
+    assert_says(decide_as(own(2), &[&[replica], &[two]]), "Found … voters: [2]");
+    // Read replicas make no majority of the list, whatever the operator says.
+    let mostly_replicas = list(&[&[replica], &[other], &[two], &[]]);
+    assert_says(decide(own(2), &mostly_replicas, &[address(3)], None), "needs most nodes");
+
+    let own = Own { is_willing: false, is_read_replica: true, ..own(1) };
+    assert_says(decide_as(own, all), "Wait(\"this read replica joins once … ReadReplica");
+    assert_says(decide_as(own, &[&[two], &[three]]), "Unlisted");
+    assert_says(decide_as(own, &[&[replica], &[&member(2, 7, true)]]), "Join([\"b:1\"])");
 }
 
 #[test]

@@ -12,6 +12,7 @@ use tokio_rustls::TlsAcceptor;
 use super::enrol;
 use super::handshake::{Conversation, Stream, aside, denied, out_of_turn, within};
 use crate::format::Feature;
+use crate::group::explain_read_replica_format;
 use crate::protocol::peer::{
     Hello, Intent, NOT_FOR_CLIENTS, PeerError, Proof, Refusal, Side, Step, Welcome,
 };
@@ -99,7 +100,8 @@ pub async fn open(
         hello.sender.program.explain_too_old("it", Feature::NodeKey.first_format())
     {
         peers.lifecycle.on_hello(hello, Intent::Link, source, peers);
-        if access.trusts_unproved(hello) && !peers.lifecycle.is_restored() {
+        let is_open = !peers.lifecycle.is_restored() && !would_be_promoted(hello, peers);
+        if access.trusts_unproved(hello) && is_open {
             return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
         }
         talk.write(&Welcome::Refused(Refusal::UnknownVersion).encode()).await?;
@@ -123,6 +125,13 @@ fn is_waiting(peers: &Peers) -> bool {
     peers.access.cluster().is_none() && !peers.access.ring().is_demanded
 }
 
+/// Whether this node wants to join as a read replica, and the sender is too old to know that role.
+fn would_be_promoted(hello: &Hello, peers: &Peers) -> bool {
+    peers.access.cluster().is_none()
+        && peers.own().read_replica
+        && !hello.sender.program.reads.has(Feature::ReadReplicas)
+}
+
 /// Checks the sender of a hello. Returns its proofs if it waits for a welcome, and `None` if it had
 /// another intent and was served.
 pub async fn check(
@@ -140,6 +149,9 @@ pub async fn check(
     match intent {
         Intent::Link | Intent::Deliver if peers.lifecycle.is_restored() => {
             talk.fail(IS_RESTORED).await
+        }
+        Intent::Link | Intent::Deliver if would_be_promoted(hello, peers) => {
+            talk.fail(&explain_read_replica_format()).await
         }
         Intent::Link if is_trusted() => Ok(Some(proofs)),
         Intent::Link => {

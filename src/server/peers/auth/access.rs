@@ -231,6 +231,7 @@ mod tests {
             program: Program::current(),
             run: Default::default(),
             machine_limit_bytes: None,
+            read_replica: false,
         };
         let reports = Default::default();
         let journal = Rc::new(Journal::new(None, reports, Durations::default().sync));

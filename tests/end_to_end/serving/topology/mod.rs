@@ -1,6 +1,7 @@
 //! The topology that nodes describe at their three ports, and how clients find their way by it.
 
 mod ports;
+mod read_replicas;
 mod replays;
 
 use std::collections::BTreeMap;

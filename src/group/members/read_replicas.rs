@@ -1,0 +1,98 @@
+//! Read replicas: learners that the leader doesn't promote by itself.
+//!
+//! Raft counts no learner for a commit, a lease or an election, so most rules need no word about read
+//! replicas. The role is a part of the membership. `--read-replica` only asks for it when a node
+//! joins. These rules are their own:
+//!
+//! | rule | reason | where |
+//! |---|---|---|
+//! | It joins only a cluster of format 5. | An older leader would promote it. | `joining.rs` |
+//! | A node that is rebuilt gets the role of its predecessor. Any other replacement must ask for it. | A forgotten flag must not change the number of voters. | `joining.rs` |
+//! | It is promoted only if it serves, keeps up, and has room for the data. | As a voter, it enlarges the majority at once. | here |
+//! | Its machine and its flags don't count for the memory limit. It stops serving instead. | It must not cause evictions or refusals. | `capacity/settings.rs` |
+//! | No pop waits for its blocked clients. | It may be slow or far away. | `router/blocking/fairness.rs` |
+//!
+//! A read replica answers requests for votes like any node, because it may have missed the entry that
+//! promoted it.
+
+use super::joining::{finish_when_committed, no_member};
+use super::lookup::member_called;
+use super::removal::{Removal, propose_change};
+use crate::group::capacity::settings::Memory;
+use crate::group::core::Core;
+use crate::group::requests::pending::{Step, refused};
+use crate::raft::{Change, NodeId, Time};
+
+/// Takes the next step towards making the member with this name a voter.
+pub fn promote(
+    core: &mut Core,
+    now: Time,
+    name: &str,
+    memory: &Memory,
+    disks: &mut Removal,
+) -> Step {
+    let membership = core.raft.membership();
+    let node = match member_called(membership, name, None) {
+        Ok(Some(node)) => node,
+        Ok(None) => return no_member(name),
+        Err(reason) => return refused(reason),
+    };
+    if membership.is_voter(node) {
+        return finish_when_committed(core);
+    }
+    if !membership.is_read_replica(node) {
+        return refused(format!("{name} is no read replica: it votes once it has caught up"));
+    }
+    // A new leader doesn't know yet which members respond.
+    if !core.raft.is_settled(now) {
+        return Step::Wait;
+    }
+    if let Some(reason) = explain_unfit(core, now, node, memory) {
+        return Step::Blocked(reason);
+    }
+    // A node whose disk hangs still responds, and keeps up with an idle log. As with a removal, an empty
+    // entry shows that the new majority can commit the change.
+    let voters = Vec::from_iter(core.raft.membership().voters().chain([node]));
+    for (nodes, needed) in [(&[node][..], 1), (&voters, voters.len() / 2 + 1)] {
+        if let Some(step) = disks.await_disks(core, now, nodes, needed) {
+            return step;
+        }
+    }
+    propose_change(core, now, &Change::Promote(node))
+}
+
+/// Says why a read replica would be of no use as a voter at the moment.
+fn explain_unfit(core: &Core, now: Time, node: NodeId, memory: &Memory) -> Option<String> {
+    let raft = &core.raft;
+    let name = raft.name_of(node);
+    if !raft.heard_lately(node, now) {
+        return Some(format!("{name} doesn't respond: start it, and check the network"));
+    }
+    if !raft.is_serving(node) || raft.has_rolled_back(node) {
+        return Some(format!("{name} doesn't serve clients: its status says why"));
+    }
+    if raft.is_full(node) {
+        return Some(format!("{name} has a full disk: free space"));
+    }
+    if !raft.keeps_up(node, now) {
+        return Some(format!("{name} lags behind: wait until it has caught up"));
+    }
+    memory.explain_unfit_voter(core, node)
+}
+
+/// Warns if this node's role differs from the one that its flag asks for.
+pub fn flag_warning(core: &Core) -> Option<&'static str> {
+    // A node that replays its log passes through its earlier roles.
+    let membership = Some(core.raft.membership()).filter(|_| core.is_current())?;
+    match (membership.is_read_replica(core.raft.id()), core.config.has_read_replica_flag) {
+        (true, false) => Some(
+            "this node is a read replica although it lacks --read-replica, which counts only at the \
+             first join: add the flag, or make it a voter with `cachecli promote`",
+        ),
+        (false, true) => Some(
+            "this node is no read replica although it has --read-replica, which counts only at the \
+             first join: remove the flag, and restart the node",
+        ),
+        _ => None,
+    }
+}

@@ -1,0 +1,44 @@
+//! Replaces the state machine by a received snapshot, a few pieces in each turn.
+
+use bytes::Bytes;
+
+use super::Snapshots;
+use crate::group::core::Core;
+use crate::group::integrity::state_check::Agreement;
+use crate::group::snapshots::jobs::SnapshotJob;
+use crate::raft::{EntryId, Time};
+
+impl Snapshots {
+    /// Drops the state and begins to load that of a received snapshot, because Raft asks for it.
+    pub fn restore(&mut self, core: &mut Core, last: EntryId) {
+        let fsm = self.loading.as_ref().expect("a snapshot comes with its head").stand_in();
+        assert_eq!(fsm.applied(), last.index.0, "Raft asks for the snapshot that was received");
+        self.own.abandon(core);
+        self.own.covered_replay_time = core.replay_time.total();
+        core.counts.snapshots_installed += 1;
+        log::info!("{} has installed the snapshot at {last}, and loads it", core.config.name);
+        let old = std::mem::replace(&mut core.fsm, fsm);
+        core.out.snapshots.extend([SnapshotJob::Drop(Box::new(old)), SnapshotJob::Load(last)]);
+        core.applied = last;
+        core.evictions.on_skipped(last);
+    }
+
+    pub(super) fn load(
+        &mut self,
+        core: &mut Core,
+        agreement: &mut Agreement,
+        now: Time,
+        pieces: Vec<Bytes>,
+        is_last: bool,
+    ) {
+        self.loading.take_if(|state| pieces.into_iter().any(|piece| state.push(piece).is_err()));
+        if !is_last {
+            return core.out.snapshots.push(SnapshotJob::Load(core.applied));
+        }
+        core.raft.set_loading(now, false);
+        match self.loading.take().and_then(|state| state.finish().ok()) {
+            Some(fsm) => core.fsm = fsm,
+            None => agreement.on_damage(core),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Decides what a node does after `cached restore` or `cached recover`. These are pure functions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{Answer, Failure, HOLD_FOR, called, nodes, refusal};
+use crate::mutants::{self, Mutant};
+use crate::protocol::peer::Stage;
+use crate::raft::ClusterId;
+
+/// A cluster counts as working once it has had a leader for this long. A member that has just lost
+/// its majority still names its leader for a moment.
+const LED_FOR: Duration = Duration::from_secs(1);
+
+/// The facts about a seed that decide what its node does.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Restored {
+    /// A digest of the data. It becomes the lower half of the new cluster's id, by which later
+    /// nodes with the same data know that cluster.
+    pub backup: u64,
+    /// The log index at which the data ends.
+    pub index: u64,
+    /// The cluster that the data comes from.
+    pub original: u128,
+    /// Whether the new cluster may run beside that one.
+    pub is_copy: bool,
+    /// Whether the disk has the note that another cluster was seen working.
+    pub is_held: bool,
+}
+
+/// The next step of a restored node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Restoring {
+    /// It founds a cluster from its seed.
+    Found,
+    /// It gives up its seed, and joins the cluster that was founded from the same data.
+    Join,
+    /// It notes on its disk that another cluster works.
+    Hold,
+    /// It can do nothing, for this reason.
+    Wait(String),
+}
+
+/// What a restored node remembers of earlier answers. Times count from its first question.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Sightings {
+    heard_at: BTreeMap<String, Duration>,
+    led_since: Option<Duration>,
+}
+
+const TAKE_BACK: &str = "move the file `restored` out of the data directory, and start this node \
+                         again with a member in --join";
+
+impl Restored {
+    /// The stage of a node that has chosen this founder.
+    pub fn stage(self, founder: u128) -> Stage {
+        Stage::Restored { backup: self.backup, index: self.index, founder }
+    }
+
+    /// Returns the next step of the node `own`, and the stage that it tells the others.
+    pub fn decide(
+        self,
+        own: u128,
+        answers: &[Answer],
+        caller: Option<&str>,
+        seen: &mut Sightings,
+        now: Duration,
+    ) -> (Restoring, Stage) {
+        for Answer { address, nodes, .. } in answers {
+            let heard_at = seen.heard_at.entry(address.clone()).or_default();
+            if !matches!(nodes, Err(Failure::Silent(_))) {
+                *heard_at = now;
+            }
+        }
+        let obstacle = || self.obstacle(answers, caller).map(Restoring::Wait);
+        if let Some(step) = self.meet_clusters(answers, seen, now).or_else(obstacle) {
+            return (step, self.stage(0));
+        }
+        let rivals = || {
+            nodes(answers)
+                .filter(|(_, it)| it.node != own && matches!(it.stage, Stage::Restored { .. }))
+        };
+        let founder = rivals().map(|(_, it)| it.node).fold(own, u128::min);
+        // A node that hasn't chosen this one may have missed its start, and be founding already.
+        let rival = rivals().find(|(_, it)| it.node == founder);
+        let unready = rivals().find(|(_, it)| it.stage != self.stage(own));
+        let unready = if mutants::on(Mutant::RestoreWithoutAgreement) { None } else { unready };
+        let silent = seen.heard_at.iter().find(|&(_, &at)| at < now && now < at + HOLD_FOR);
+        let silent = if mutants::on(Mutant::RestoreIgnoresSilence) { None } else { silent };
+        let step = match (rival.or(unready), silent) {
+            (Some((Answer { address, .. }, _)), _) => Restoring::Wait(format!(
+                "{address} has restored the same data, and may found the cluster; see its log"
+            )),
+            (None, Some((address, _))) => Restoring::Wait(format!(
+                "{address} doesn't answer; after {HOLD_FOR:?}, this node founds the cluster without it"
+            )),
+            (None, None) => Restoring::Found,
+        };
+        (step, self.stage(founder))
+    }
+
+    /// Returns the step if a member of a cluster answers, other than the original of a copy.
+    fn meet_clusters(
+        self,
+        answers: &[Answer],
+        seen: &mut Sightings,
+        now: Duration,
+    ) -> Option<Restoring> {
+        let (mut clusters, mut led) = (BTreeMap::<_, BTreeMap<_, _>>::new(), BTreeSet::new());
+        for (answer, node) in nodes(answers) {
+            if let Stage::Joined { cluster, has_leader, .. } = node.stage
+                && !(self.is_copy && cluster == self.original)
+            {
+                clusters.entry(cluster).or_default().insert(&node.name, &answer.address);
+                led.extend(has_leader.then_some(cluster));
+            }
+        }
+        let is_foreign = |cluster: &u128| *cluster as u64 != self.backup;
+        // A closed cluster doesn't tell a node that it refuses whether it has a leader.
+        let may_be_led = led.iter().any(is_foreign) || refusal(answers).is_some();
+        seen.led_since = may_be_led.then(|| seen.led_since.unwrap_or(now));
+        let holds = !self.is_held && seen.led_since.is_some_and(|since| now >= since + LED_FOR);
+        let Some((&cluster, members)) = clusters.iter().max_by_key(|(it, _)| is_foreign(it)) else {
+            return holds.then_some(Restoring::Hold);
+        };
+        if !is_foreign(&cluster) && clusters.len() == 1 && !led.is_empty() {
+            return Some(Restoring::Join);
+        } else if holds {
+            return Some(Restoring::Hold);
+        }
+        if mutants::on(Mutant::RestoreIgnoresCluster) {
+            return None;
+        }
+        let members: Vec<_> =
+            members.iter().map(|(name, at)| format!("{name:?} at {at}")).collect();
+        let (which, copy) = match cluster == self.original {
+            true => ("the old cluster".to_owned(), "; to run beside it, restore with --copy"),
+            false => (format!("cluster {}", ClusterId(cluster)), ""),
+        };
+        let repeat = match self.is_held || seen.led_since.is_some() {
+            true => ", and then repeat `cached restore` or `cached recover`",
+            false => "",
+        };
+        Some(Restoring::Wait(format!(
+            "members of {which} still answer: {}. To replace that cluster, stop its nodes for \
+             good{repeat}; to keep it, {TAKE_BACK}{copy}",
+            members.join(", ")
+        )))
+    }
+
+    /// Returns what forbids a founding although no member of a cluster answers.
+    fn obstacle(self, answers: &[Answer], caller: Option<&str>) -> Option<String> {
+        let is_held = if mutants::on(Mutant::RestoreForgetsLeader) { false } else { self.is_held };
+        if is_held && refusal(answers).is_none() {
+            return Some(format!(
+                "this node has seen another cluster working, which may have newer data. If that is \
+                 gone for good, repeat `cached restore` or `cached recover`; to keep it, {TAKE_BACK}"
+            ));
+        }
+        let others = nodes(answers).filter_map(|(Answer { address, .. }, node)| match &node.stage {
+            Stage::Restored { backup, index, .. } if *backup != self.backup => Some(format!(
+                "{:?} at {address} has restored different data, up to index {index}, and this node \
+                 up to {}: choose one, and start the other with a new, empty data directory",
+                node.name, self.index
+            )),
+            Stage::Waiting { voters, .. } if !voters.is_empty() => Some(format!(
+                "{address} is about to found an empty cluster: name this node in its --join"
+            )),
+            _ => None,
+        });
+        let others = others.reduce(|all, next| format!("{all}; {next}"));
+        others.or_else(|| refusal(answers).cloned()).or_else(|| called(caller, TAKE_BACK))
+    }
+}
