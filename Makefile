@@ -115,7 +115,7 @@ endif
 # The soak gets no SETTINGS, because their SHARDS would keep it from drawing the number of shards.
 soak: PROFILE = release
 soak: RUN_SOAK = PATH="$(SERVERS)/redis/bin:$$PATH" RESULTS='$(TARGET)/soak' '$(TARGET)/debug/raftcache-soak'
-soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1, MOVES=1, CONTROL=1
+soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1, REPLICAS=1, MOVES=1, CONTROL=1
 	$(CARGO) build --locked $(SOAK)
 ifeq ($(CONTROL),)
 	@CONTROL=1 MINUTES= $(RUN_SOAK)
@@ -188,7 +188,7 @@ bench-release: ## build the last release with optimizations, so that `make bench
 	cp '$(RELEASED)/build/release/cached' '$(RELEASED)/build/release/cachecli' '$(RELEASED)'
 	rm -rf '$(RELEASED)/source' '$(RELEASED)/build'
 
-bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=commands for one table (TLS=1 adds TLS, ROUNDS=8 more rounds), ONLY=zones, scale, growth or stability for further ones
+bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=commands for one table (TLS=1 adds TLS, ROUNDS=8 more rounds), ONLY=zones, replicas, scale, growth or stability for further ones
 	@CACHED='$(TARGET)/release/cached' CACHECLI='$(TARGET)/release/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
 		TLS='$(TLS)' ROUNDS='$(ROUNDS)' \
 		RELEASED='$(RELEASED)' RESULTS='$(TARGET)/bench-results' NODE_PACKAGES='$(TARGET)/clients/node' \

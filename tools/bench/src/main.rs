@@ -26,6 +26,7 @@
 //! ```text
 //! growth             draws charts of how the cost of a request grows
 //! stability          counts the elections in an hour of slow syncs and pauses
+//! replicas           measures what a read replica costs the writes
 //! zones              puts a round trip of 1 ms between the nodes
 //! scale              compares twenty million keys with two million
 //! ```
@@ -51,6 +52,7 @@ mod many_keys;
 mod noise;
 mod ordering_thread;
 mod process;
+mod read_replicas;
 mod resp_client;
 mod rows;
 mod scale;
@@ -230,6 +232,9 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     rows.extend(shards::measure(settings)?);
     if settings.wants_long("stability") {
         rows.push(stability::measure(settings)?);
+    }
+    if settings.wants_long("replicas") {
+        rows.extend(read_replicas::measure(settings)?);
     }
     if settings.wants_long("zones") {
         rows.extend(zones::measure(settings)?);

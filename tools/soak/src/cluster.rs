@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::node::{Node, without_settings};
-use crate::plan::{NODES_PER_SHARD, Plan, REQUEST_TIMEOUT};
+use crate::plan::{Plan, REQUEST_TIMEOUT, VOTERS_PER_SHARD};
 use crate::{Result, control};
 
 /// The name of the shard that comes and goes.
@@ -27,6 +27,7 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     /// Their number without the visitor, to which no client connects.
     pub lasting_nodes: usize,
+    nodes_per_shard: usize,
     /// The logins and the authority's certificate are absent in an open cluster.
     pub admin: Option<Login>,
     pub application: Option<Login>,
@@ -43,12 +44,13 @@ impl Cluster {
             return Ok(Self {
                 nodes,
                 lasting_nodes: 1,
+                nodes_per_shard: 1,
                 admin: None,
                 application: None,
                 authority: None,
             });
         }
-        let lasting_nodes = plan.shards * NODES_PER_SHARD;
+        let lasting_nodes = plan.shards * plan.nodes_per_shard();
         let count = lasting_nodes + usize::from(plan.has_visitor);
         let ports = free_ports(2 * count)?;
         let (client_ports, peer_ports) = ports.split_at(count);
@@ -56,6 +58,7 @@ impl Cluster {
         let mut cluster = Self {
             nodes: nodes.collect(),
             lasting_nodes,
+            nodes_per_shard: plan.nodes_per_shard(),
             admin: None,
             application: None,
             authority: None,
@@ -80,12 +83,12 @@ impl Cluster {
 
     /// Returns the numbers of a shard's nodes.
     pub fn members(&self, shard: usize) -> std::ops::Range<usize> {
-        shard * NODES_PER_SHARD..self.nodes.len().min((shard + 1) * NODES_PER_SHARD)
+        shard * self.nodes_per_shard..self.nodes.len().min((shard + 1) * self.nodes_per_shard)
     }
 
     /// Returns the number of shards, with the visitor.
     pub fn shard_count(&self) -> usize {
-        self.nodes.len().div_ceil(NODES_PER_SHARD)
+        self.nodes.len().div_ceil(self.nodes_per_shard)
     }
 
     /// Runs `cachecli` as the administrator, at the first node.
@@ -125,8 +128,9 @@ pub fn address(port: u16) -> String {
 
 fn node(plan: &Plan, number: usize, client_ports: &[u16], peer_port: u16) -> Node {
     let name = format!("node{}", number + 1);
-    let shard = number / NODES_PER_SHARD;
-    let members = client_ports[shard * NODES_PER_SHARD..].iter().take(NODES_PER_SHARD);
+    let size = plan.nodes_per_shard();
+    let shard = number / size;
+    let members = client_ports[shard * size..].iter().take(size);
     let members: Vec<String> = members.copied().map(address).collect();
     let data = plan.folder.join(&name);
 
@@ -157,6 +161,9 @@ fn node(plan: &Plan, number: usize, client_ports: &[u16], peer_port: u16) -> Nod
         flag("--tls-ca", certs.join("ca.crt").into());
         flag("--tls-cert", certs.join(format!("{name}.crt")).into());
         flag("--tls-key", certs.join(format!("{name}.key")).into());
+    }
+    if number % size >= VOTERS_PER_SHARD {
+        flags.push("--read-replica".into());
     }
     Node {
         log: plan.folder.join(format!("{name}.log")),

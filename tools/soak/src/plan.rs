@@ -9,7 +9,7 @@ use fastrand::Rng;
 use crate::Result;
 
 pub const MIB: u64 = 1 << 20;
-pub const NODES_PER_SHARD: usize = 3;
+pub const VOTERS_PER_SHARD: usize = 3;
 /// The election timeout is long, because all nodes and all clients share one machine.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
@@ -28,6 +28,8 @@ pub struct Plan {
     pub is_secure: bool,
     /// Whether the cluster is kept at its memory limit, and evicts keys that have a TTL.
     pub is_full: bool,
+    /// Whether each shard has a read replica, which is the last of its nodes.
+    pub has_read_replicas: bool,
     /// The names of the selected workloads. An empty list selects all of them.
     pub only: Vec<String>,
     pub cached: PathBuf,
@@ -59,6 +61,7 @@ impl Plan {
         let has_two_shards = choice("SHARDS", "1", "2", rng.bool())?;
         let is_secure = choice("TLS", "0", "1", rng.bool())?;
         let is_full = choice("FULL", "0", "1", rng.bool())?;
+        let has_read_replicas = choice("REPLICAS", "0", "1", rng.bool())?;
         let has_visitor = choice("MOVES", "0", "1", false)? && !is_control;
         let only = text("ONLY").unwrap_or_default().replace(',', " ");
         Ok(Self {
@@ -70,6 +73,7 @@ impl Plan {
             has_visitor,
             is_secure: is_secure && !is_control,
             is_full: is_full && !is_control,
+            has_read_replicas: has_read_replicas && !is_control,
             only: only.split_whitespace().map(str::to_owned).collect(),
             cached: path("CACHED", "target/release/cached"),
             cachecli: path("CACHECLI", "target/release/cachecli"),
@@ -85,7 +89,8 @@ impl Plan {
         if self.is_control {
             command += " CONTROL=1";
         } else {
-            command += &format!(" SHARDS={shards} TLS={tls} FULL={full}");
+            let replicas = u8::from(self.has_read_replicas);
+            command += &format!(" SHARDS={shards} TLS={tls} FULL={full} REPLICAS={replicas}");
         }
         if self.has_visitor {
             command += " MOVES=1";
@@ -101,6 +106,10 @@ impl Plan {
         let mix = |seed: u64, part: u64| Rng::with_seed(seed ^ part).u64(..);
         let parts = purpose.bytes().map(u64::from).chain([number as u64]);
         Rng::with_seed(parts.fold(self.seed, mix))
+    }
+
+    pub fn nodes_per_shard(&self) -> usize {
+        VOTERS_PER_SHARD + usize::from(self.has_read_replicas)
     }
 
     pub fn length(&self) -> Duration {
@@ -144,10 +153,11 @@ mod tests {
 
     #[test]
     fn seeds_draw_every_kind_of_cluster() {
-        let plans = (0..100).map(|seed| plan(&format!("SEED={seed}")).unwrap());
-        let kinds: BTreeSet<_> =
-            plans.map(|plan| (plan.shards, plan.is_secure, plan.is_full)).collect();
-        assert_eq!(kinds.len(), 8);
+        let plans = (0..200).map(|seed| plan(&format!("SEED={seed}")).unwrap());
+        let kinds: BTreeSet<_> = plans
+            .map(|plan| (plan.shards, plan.is_secure, plan.is_full, plan.has_read_replicas))
+            .collect();
+        assert_eq!(kinds.len(), 16);
     }
 
     #[test]

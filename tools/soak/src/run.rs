@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::Result;
 use crate::cluster::Cluster;
-use crate::plan::{NODES_PER_SHARD, Plan};
+use crate::plan::Plan;
 use crate::report::{Check, Report};
 use crate::timeline::Timeline;
 
@@ -48,7 +48,7 @@ impl Run {
     /// Returns the number of nodes for which the application has clients. In the control, one Redis
     /// serves the clients of a whole shard.
     pub fn node_count(&self) -> usize {
-        self.plan.shards * NODES_PER_SHARD
+        self.plan.shards * self.plan.nodes_per_shard()
     }
 
     /// Runs `work` with the number of each node, on a thread for each.

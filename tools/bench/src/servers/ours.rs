@@ -91,8 +91,42 @@ impl Cluster {
 
     /// Starts one more node. It joins the others if there are any.
     pub fn add(&mut self) -> Outcome<()> {
+        let [_, peer, _, proxy] = self.addresses[self.server.nodes.len()];
+        if self.delay.is_zero() {
+            return self.add_with(Vec::new());
+        }
+        delay::serve(TcpListener::bind(proxy)?, peer, self.delay);
+        self.add_with(vec!["--peer-advertise".to_owned(), proxy.to_string()])
+    }
+
+    /// Starts a read replica, whose round trips to the other nodes take this much longer.
+    pub fn add_read_replica(&mut self, delay: Duration) -> Outcome<()> {
+        let mut flags = vec!["--read-replica".to_owned()];
+        if !delay.is_zero() {
+            // A node answers on a connection of its own, so the way to it has to take all the time.
+            let proxy = delay::delayed(self.addresses[self.server.nodes.len()][1], 2 * delay)?;
+            flags.extend(["--peer-advertise".to_owned(), proxy.to_string()]);
+        }
+        self.add_with(flags)
+    }
+
+    /// Removes the node that was added last, with its data.
+    pub fn remove_newest(&mut self) -> Outcome<()> {
+        let name = format!("node{}", self.server.nodes.len());
+        self.server.nodes.pop().ok_or("there is no node")?.kill();
+        self.server.addresses.pop();
+        let leader = self.server.addresses[self.server.leader].to_string();
+        let mut leave = Command::new(&self.programs.cachecli);
+        let output = leave.args(["--addr", &leader, "leave", &name]).output()?;
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).into_owned().into());
+        }
+        Ok(std::fs::remove_dir_all(self.data_dir(self.server.nodes.len()))?)
+    }
+
+    fn add_with(&mut self, own_flags: Vec<String>) -> Outcome<()> {
         let number = self.server.nodes.len();
-        let [client, peer, cluster, proxy] = self.addresses[number];
+        let [client, peer, cluster, _] = self.addresses[number];
         let dir = self.data_dir(number);
         // The default assumes that a node has the machine to itself. Unlike a flag, the variable
         // can be overridden, and a release without that setting ignores it.
@@ -102,10 +136,7 @@ impl Cluster {
         command.extend(["--id".to_owned(), format!("node{}", number + 1)]);
         command.extend(["--listen".to_owned(), client.to_string()]);
         command.extend(["--peer-listen".to_owned(), peer.to_string()]);
-        if !self.delay.is_zero() {
-            delay::serve(TcpListener::bind(proxy)?, peer, self.delay);
-            command.extend(["--peer-advertise".to_owned(), proxy.to_string()]);
-        }
+        command.extend(own_flags);
         command.extend(["--data-dir".to_owned(), dir.display().to_string()]);
         let others = &self.server.addresses;
         command.extend(others.iter().flat_map(|other| ["--join".to_owned(), other.to_string()]));

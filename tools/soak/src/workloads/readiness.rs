@@ -7,7 +7,7 @@ use fastrand::Rng;
 use crate::checkers::answers::Kind;
 use crate::client::{Client, Outcome};
 use crate::operator::Operator;
-use crate::plan::{NODES_PER_SHARD, REQUEST_TIMEOUT};
+use crate::plan::REQUEST_TIMEOUT;
 use crate::report::Check;
 use crate::run::{Run, in_parallel};
 use crate::timeline::Span;
@@ -43,7 +43,7 @@ impl FalseClaim {
 pub fn perform(run: &Run, _: &mut Rng) -> Result<()> {
     // Database 1 lies in the first shard, so at its nodes no other shard can make the read fail.
     let read = [command!["SELECT", 1], command!["GET", "app:probe"]];
-    in_parallel(NODES_PER_SHARD, |node| {
+    in_parallel(run.plan.nodes_per_shard(), |node| {
         let mut client = Client::new(run, NAME, node);
         let mut balancer = Operator::new(run, node);
         let mut claim = FalseClaim::default();
