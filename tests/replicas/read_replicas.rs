@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use raftcache::format::Format;
+use raftcache::group::Input;
 use raftcache::raft::{Membership, NodeId, Role};
 use raftcache::request::{Answer, ErrorKind, RebuildReason, Reply, Request};
 
@@ -73,6 +74,9 @@ fn while_it_is_cut_off_it_serves_only_stale_reads_and_never_campaigns() {
     assert!(is_stored(&cluster.call(leader, 1, set("precious", "newer"))));
     assert_eq!(error(&cluster.call(id(4), 1, get("precious"))).0, ErrorKind::NoLeader);
     assert_eq!(value(&cluster.call(id(4), 2, stale("precious"))).as_deref(), Some("right"));
+    // Clients of Redis Cluster send READONLY by themselves.
+    cluster.input(id(4), Input::ClusterClient(3));
+    assert_eq!(error(&cluster.call(id(4), 3, stale("precious"))).0, ErrorKind::NoLeader);
     for _ in 0..3000 {
         cluster.run_ms(1);
         assert!(matches!(cluster.raft(id(4)).role(), Role::Follower(_)));
@@ -243,7 +247,7 @@ fn only_one_that_keeps_up_is_promoted() {
     assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
     cluster.run_ms(1000);
     assert_refused(cluster.call(leader, 1, promote(id(4))), "lags behind");
-    assert_refused(cluster.call(leader, 1, promote(id(5))), "doesn't respond");
+    assert_refused(cluster.call(follower, 1, promote(id(5))), "doesn't respond");
     cluster.stuck_disks.clear();
     // The request can be repeated, and any node takes it.
     for node in [id(4), follower] {

@@ -321,7 +321,7 @@ impl Session {
             return Err(Failure::Condition(reason));
         }
         self.client.promote(name.clone()).await?;
-        Ok(done(&format!("{name} is a voter; take --read-replica out of its flags")))
+        Ok(done(&format!("{name} is a voter; if it has --read-replica, remove that flag")))
     }
 
     /// Whether there is a user at a terminal.

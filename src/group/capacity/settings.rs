@@ -18,6 +18,7 @@ use crate::format::Feature;
 use crate::fsm::{Action, Fsm, MemorySettings};
 use crate::group::core::Core;
 use crate::group::messages::{MemoryReport, Peer, PeerMessage};
+use crate::group::requests::pending::{Step, refused};
 use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Membership, NodeId, Term, Time};
@@ -129,13 +130,11 @@ impl Memory {
         (old != Some(new)).then_some(new)
     }
 
-    /// Says why the memory of a read replica keeps it from becoming a voter.
-    pub fn explain_unfit_voter(&self, core: &Core, node: NodeId) -> Option<String> {
-        let name = core.raft.name_of(node);
-        match self.report_of(core, node) {
-            Some(report) => explain_much_too_small(core, &name, report.machine_bytes),
-            None => Some(format!("{name} hasn't reported its memory yet: retry later")),
-        }
+    /// Holds back the promotion of a read replica until it has reported its memory, and refuses it if
+    /// that is too small.
+    pub fn check_promotion(&self, core: &Core, node: NodeId) -> Option<Step> {
+        let Some(report) = self.report_of(core, node) else { return Some(Step::Wait) };
+        explain_much_too_small(core, &core.raft.name_of(node), report.machine_bytes).map(refused)
     }
 
     /// Names the members whose flags have no effect, and those whose machines are too small. A

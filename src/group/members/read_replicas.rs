@@ -47,8 +47,14 @@ pub fn promote(
     if !core.raft.is_settled(now) {
         return Step::Wait;
     }
-    if let Some(reason) = explain_unfit(core, now, node, memory) {
-        return Step::Blocked(reason);
+    if let Some(reason) = explain_unfit(core, now, node) {
+        return refused(reason);
+    }
+    if !core.raft.keeps_up(node, now) {
+        return Step::Blocked(format!("{name} lags behind: wait until it has caught up"));
+    }
+    if let Some(step) = memory.check_promotion(core, node) {
+        return step;
     }
     // A node whose disk hangs still responds, and keeps up with an idle log. As with a removal, an empty
     // entry shows that the new majority can commit the change.
@@ -62,7 +68,7 @@ pub fn promote(
 }
 
 /// Says why a read replica would be of no use as a voter at the moment.
-fn explain_unfit(core: &Core, now: Time, node: NodeId, memory: &Memory) -> Option<String> {
+fn explain_unfit(core: &Core, now: Time, node: NodeId) -> Option<String> {
     let raft = &core.raft;
     let name = raft.name_of(node);
     if !raft.heard_lately(node, now) {
@@ -71,13 +77,7 @@ fn explain_unfit(core: &Core, now: Time, node: NodeId, memory: &Memory) -> Optio
     if !raft.is_serving(node) || raft.has_rolled_back(node) {
         return Some(format!("{name} doesn't serve clients: its status says why"));
     }
-    if raft.is_full(node) {
-        return Some(format!("{name} has a full disk: free space"));
-    }
-    if !raft.keeps_up(node, now) {
-        return Some(format!("{name} lags behind: wait until it has caught up"));
-    }
-    memory.explain_unfit_voter(core, node)
+    raft.is_full(node).then(|| format!("{name} has a full disk: free space"))
 }
 
 /// Warns if this node's role differs from the one that its flag asks for.

@@ -91,7 +91,11 @@ impl Problems {
         let raft = group.raft();
         let judge = |(&node, &(_, since)): (&NodeId, &(Index, Time))| {
             let since = if mutants::on(Mutant::HangingDiskCounts) { now } else { since };
-            Some(if raft.has_rolled_back(node) || (node == raft.id() && !group.serves()) {
+            let is_own_fault = node == raft.id() && !group.serves();
+            Some(if is_own_fault && raft.membership().is_read_replica(node) {
+                // It may only be too small for the data.
+                about(raft, node, Severity::Broken, "doesn't serve: see its status")
+            } else if raft.has_rolled_back(node) || is_own_fault {
                 about(raft, node, Severity::Broken, "can't trust its data: see its status")
             } else if raft.is_full(node) {
                 about(raft, node, Severity::Broken, "has a full disk: free space")

@@ -11,7 +11,7 @@
 //!
 //! Clients send READONLY by themselves in order to read from a replica, so their users haven't asked
 //! for stale data. Here it only exempts reads from MOVED. They stay linearizable until the node has
-//! given up on finding a leader.
+//! given up on finding a leader, and at a read replica for good.
 
 use std::time::Duration;
 

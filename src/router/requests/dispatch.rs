@@ -47,8 +47,11 @@ fn try_at_cluster_port(
     if let Some(offer) = try_to_redirect(group, now.time, pending, &mut view) {
         return offer;
     }
-    let has_given_up = view.path.is_none() && view.monitor.has_given_up(now.time);
-    if has_given_up || !cluster_port::follows_readonly(pending) {
+    // A read replica is often cut off while the cluster goes on. Errors make its clients move.
+    let accepts_stale = view.path.is_none()
+        && view.monitor.has_given_up(now.time)
+        && !group.raft().membership().is_read_replica(group.raft().id());
+    if accepts_stale || !cluster_port::follows_readonly(pending) {
         return try_to_serve(group, now, pending, view);
     }
     cluster_port::set_consistency(pending, Consistency::Linearizable);

@@ -15,7 +15,7 @@ use super::task::TaskContext;
 use crate::group::Group;
 use crate::raft::NodeId;
 use crate::request::shards::{
-    Change, Map, Order, Overview, Report, ShardId, Survey, answer, elsewhere,
+    Change, Map, Node, Order, Overview, Report, ShardId, Survey, answer, elsewhere,
 };
 use crate::request::{Answer, Reply, Value};
 use crate::types::hidden::outbox::{OUTBOX, waiting_in};
@@ -45,7 +45,7 @@ pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
         Order::OverviewWithReplicas => answer(&overview_with_replicas(cx).await),
         Order::Survey(asker) => answer(&survey(cx, asker).await?),
         Order::SurveyWithReplicas(asker) => {
-            answer(&(survey(cx, asker).await?, cx.look(facts::read_replicas).await))
+            answer(&(survey(cx, asker).await?, read_replicas(cx).await))
         }
         Order::Clients(node) => {
             let now = cx.now();
@@ -79,11 +79,16 @@ async fn survey(cx: &TaskContext, asker: ShardId) -> Outcome<Survey> {
     Ok(cx.look(move |group| facts::survey(group, asker, listing_nodes)).await)
 }
 
+async fn read_replicas(cx: &TaskContext) -> Vec<Node> {
+    let now = cx.now();
+    cx.look(move |group| facts::read_replicas(group, now)).await
+}
+
 /// The map has only voters, so that no shard routes through a read replica. Those of other shards are
 /// known from the probes.
 async fn overview_with_replicas(cx: &TaskContext) -> Overview {
     let mut overview = cx.look(facts::overview).await;
-    let own_replicas = cx.look(facts::read_replicas).await;
+    let own_replicas = read_replicas(cx).await;
     let net = cx.net();
     for shard in &mut overview.map.shards {
         // The first node with a cluster port appears as the master, and has to be a voter.

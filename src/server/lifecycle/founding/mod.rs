@@ -370,6 +370,11 @@ impl Founder {
         if shared.is_restored() {
             return Err("this node is restored, and leaves silent nodes out by itself".to_owned());
         }
+        if self.own.is_read_replica {
+            return Err(
+                "a read replica bootstraps no cluster: ask one of the other nodes".to_owned()
+            );
+        }
         let listed = |address: &String| {
             let found = parse_join_address(address).ok().filter(|it| list.contains(it));
             found.ok_or_else(|| {

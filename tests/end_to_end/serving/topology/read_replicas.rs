@@ -72,7 +72,6 @@ fn every_shard_lists_it_as_a_replica_of_its_own_and_none_routes_through_it() {
                 Err(listed.join(" "))
             }
         });
-        assert!(cluster_nodes(&mut client).contains(&(ports[replica].clone(), "slave".to_owned())));
     }
     // It serves the keys of all shards at its usual port.
     let mut client = RespClient::to(&shards.all.nodes[replica].address);
@@ -80,6 +79,14 @@ fn every_shard_lists_it_as_a_replica_of_its_own_and_none_routes_through_it() {
         assert_eq!(say(&mut client, &format!("SET {key} v")).text(), "+OK");
     }
     let map = ask(shards.address(0), "SHARDS MAP").text();
-    let [voter, replica] = [1, replica].map(|node| &shards.all.nodes[node].peer_address);
-    assert!(map.contains(voter) && !map.contains(replica), "{map}");
+    let is_in_map = |node: usize| map.contains(&shards.all.nodes[node].peer_address);
+    assert!(is_in_map(1) && !is_in_map(replica), "{map}");
+
+    shards.all.nodes[replica].pause();
+    for port in &ports[..2] {
+        eventually("a replica that doesn't answer is left out", || {
+            let listed = cluster_slots(&mut RespClient::to(port));
+            if listed.len() == 2 { Ok(()) } else { Err(listed.join(" ")) }
+        });
+    }
 }
