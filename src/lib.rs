@@ -17,8 +17,8 @@
 //!
 //! # The map of the code
 //!
-//! [`server`] and [`frontend`] own threads, sockets, clocks and files. Everything up to [`storage`]
-//! is pure: time, randomness and the disk are passed in as values. That lets the tests run whole
+//! [`server`] and [`frontend`] own threads, sockets, clocks and files. Everything up to [`storage`],
+//! except [`os`], is pure: time, randomness and the disk are passed in as values. That lets the tests run whole
 //! clusters, faults included, from one seed, and repeat each run exactly.
 //!
 //! # Modules, from the bottom up
@@ -34,10 +34,11 @@
 //! | [`request`] | what a client can ask, the replies, and their encoding | `types` `collection` `slots` `encoding` |
 //! | [`acl`] | users and their rights; `fsm` and the modules that handle requests import it | `request` `encoding` |
 //! | `commands` | the one table of Redis' commands, and the session that makes requests of a client's words | `acl` `request` `units` `encoding` |
-//! | `lua` | the interpreter for scripts, in a sandbox | `commands` `acl` `request` `encoding` |
+//! | `lua` | the interpreter for scripts, in a sandbox | `commands` `acl` `request` `encoding`; `json.rs` also `os` |
 //! | [`raft`] | consensus: elections, replication, commits, membership, leases | `encoding` |
 //! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
-//! | [`wal`] | the files: the write-ahead log, called the journal, and snapshots | `raft` `encoding` |
+//! | [`os`] | all that differs between Linux, macOS and Windows: files, clocks, sockets, signals and statistics | – |
+//! | [`wal`] | the files: the write-ahead log, called the journal, and snapshots | `raft` `encoding`; `disk.rs` also `os` |
 //! | [`group`] | what the cluster decides: `raft`, `fsm`, log time, snapshots, admission and eviction | `raft` `fsm` `lua` `commands` `request` `encoding` |
 //! | `shards` | several clusters as one: routing by slot, tunnels, and the coordinator of moves | `group` `fsm` `raft` `commands` `request` `collection` `encoding` |
 //! | [`router`] | what a client hears, and when: queued and forwarded requests, deadlines | `shards` `group` `raft` `request` |
@@ -46,7 +47,7 @@
 //! | [`address`] | completes addresses whose host or port is left open | – |
 //! | [`command_line`] | the rules by which both programs read their arguments and variables | `address` |
 //! | [`tls`] | certificates, their checks, and the encryption of a connection | – |
-//! | [`frontend`] | client connections and metrics | `protocol` `commands` `group` `request` `address` `tls` |
+//! | [`frontend`] | client connections and metrics | `protocol` `commands` `group` `request` `address` `tls` `os` |
 //! | [`server`] | the event loop, links between nodes, disk threads, flags | all |
 //! | [`client`] | an async client for the binary protocol | `request` `protocol` `tls` |
 //! | [`mutants`] | rules that tests break on purpose; not part of a normal build | – |
@@ -251,6 +252,8 @@ mod lua;
 pub mod mutants;
 #[cfg(feature = "server")]
 mod old_paths;
+#[cfg(feature = "server")]
+pub mod os;
 pub mod protocol;
 #[cfg(feature = "server")]
 pub mod raft;

@@ -1,6 +1,5 @@
 //! `cached`: runs one node of a cluster.
 
-use std::os::unix::fs::DirBuilderExt;
 use std::path::absolute;
 use std::process::ExitCode;
 
@@ -31,6 +30,10 @@ fn main() -> ExitCode {
             Err(reason) => return fail(&reason),
         }
         return ExitCode::SUCCESS;
+    }
+    // On Windows, the node runs in a child of this process, so that it can start over.
+    if let Some(result) = os::supervise() {
+        return result.unwrap_or_else(|error| fail(&format!("cannot start the node: {error}")));
     }
     os::return_freed_blocks();
     ALLOCATOR.start();
@@ -68,7 +71,7 @@ fn start_log(flags: &Flags) -> std::io::Result<()> {
         && let Some(folder) = absolute(file)?.parent()
         && folder.starts_with(absolute(&flags.data_dir)?)
     {
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        os::create_private_dir(folder)?;
     }
     if flags.clients.logs_json() {
         logging::use_json();

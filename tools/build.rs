@@ -1,5 +1,5 @@
 //! The build script. It finds the commit and its date for `--version`, and a time that every
-//! right clock has passed.
+//! right clock has passed. On Windows, it also sets the size of the main thread's stack.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,6 +9,19 @@ fn main() {
     let source = from_git().or_else(from_package).unwrap_or_else(|| "unknown commit".to_owned());
     println!("cargo::rustc-env=RAFTCACHE_SOURCE={source}");
     println!("cargo::rustc-env=RAFTCACHE_BUILT_MS={}", built_s() * 1000);
+    enlarge_stack();
+}
+
+/// The event loop runs on the main thread, whose stack has 8 MiB on Linux and macOS. Windows takes
+/// the size from the binary, and its linkers choose 1 or 2 MiB.
+fn enlarge_stack() {
+    const STACK_BYTES: usize = 8 << 20;
+    let target = std::env::var("TARGET").unwrap_or_default();
+    if target.ends_with("windows-msvc") {
+        println!("cargo::rustc-link-arg-bins=/STACK:{STACK_BYTES}");
+    } else if target.contains("windows") {
+        println!("cargo::rustc-link-arg-bins=-Wl,--stack,{STACK_BYTES}");
+    }
 }
 
 /// The time of the commit keeps the build reproducible. A day less allows for a clock that was ahead.

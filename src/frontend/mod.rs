@@ -74,10 +74,12 @@ pub use net::listener::ACCEPT_RETRY_DELAY;
 pub use net::sockets::{
     FIRST_PEER_TOKEN, LISTENERS, NumberedSocket, Readiness, Socket, Sockets, TcpSockets, Wake,
 };
-pub(crate) use net::sockets::{receive, unless_blocked};
+pub(crate) use net::sockets::{is_still_readable, receive, unless_blocked};
 pub use node_state::Shared;
-pub use reports::metrics::{DiskSpace, Durations};
+pub use reports::metrics::Durations;
 pub use worker::{Job, Worker};
+
+pub use crate::os::DiskSpace;
 
 use crate::acl::Users;
 use crate::group::{Input, SharedPush, Ticket};

@@ -16,11 +16,12 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use parking_lot::Mutex;
 
 use super::net::sockets::Wake;
-use super::reports::metrics::{DiskSpace, Durations};
+use super::reports::metrics::Durations;
 use super::reports::monitors::Monitors;
 use super::reports::named_clients::{self, NamedClients};
 use super::thread_state::Common;
 use crate::commands::context::time::later_than;
+use crate::os::DiskSpace;
 use crate::protocol::denial_log::DenialLog;
 use crate::protocol::slow_log::SlowLog;
 use crate::request::client_list::NamedClient;

@@ -14,6 +14,7 @@ mod strings;
 mod structs;
 #[cfg(test)]
 mod tests;
+mod wide_integers;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -31,6 +32,9 @@ pub(super) fn install(
     let tick = lua.create_function(move |_, ()| tick())?;
     stack::install(lua, &tick)?;
     strings::install(lua, &context)?;
+    if wide_integers::ARE_NEEDED {
+        wide_integers::install(lua, &context)?;
+    }
     let settings = Rc::new(Cell::new(json::DEFAULTS));
     let globals = lua.globals();
     globals.raw_set("cjson", json::library(lua, &context, &settings)?)?;

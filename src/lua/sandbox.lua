@@ -115,9 +115,11 @@ end)
 -- A serial number takes the place of an address.
 local serials, last_serial = setmetatable({}, { __mode = 'k' }), 0
 local has_address = { table = true, ['function'] = true, thread = true }
+-- The C library of Windows prints an address as 16 digits, without the prefix.
+local ADDRESS = tostring(serials):find('0x') and '^%l+: 0x%x+$' or '^%l+: ' .. ('%x'):rep(16) .. '$'
 function globals.tostring(value)
   local text, kind = tostring(value), type(value)
-  if not (has_address[kind] and type(text) == 'string' and text:find('^%l+: 0x%x+$')) then
+  if not (has_address[kind] and type(text) == 'string' and text:find(ADDRESS)) then
     return text
   elseif not serials[value] then
     last_serial = last_serial + 1

@@ -26,12 +26,14 @@
 //! | [`front_ends`] | opens the ports for clients, and runs the front ends |
 //! | [`peers`] | finds and authenticates the other nodes, and exchanges messages with them |
 //! | [`lifecycle`] | opens the data directory, and gets this node into a cluster: by bootstrapping, joining, a rebuild or a restore |
-//! | [`offline`] | has the subcommands of `cached`, which work on a data directory |
+//! | `demo` | is `cached demo`: it runs a cluster in child processes, and kills its leader |
+//! | [`offline`] | has the subcommands of `cached`; all but the demo work on a data directory |
 //! | [`event_loop`] | runs the turns; it also tells the way of a request |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operations.md"))]
 
 pub mod config;
+mod demo;
 pub mod disk;
 mod error;
 pub mod event_loop;
@@ -60,6 +62,7 @@ use front_ends::ports::ClientPorts;
 /// that finds its port in use leaves no trace.
 pub fn run(config: ServerConfig) -> Result<(), StartError> {
     let mut settings = config::extras::reunite(config);
+    settings.read_mode = system::os::safe_read_mode(settings.read_mode);
     let descriptors = system::os::raise_descriptor_limit();
     let clients = ClientPorts::bind(&settings)?;
     let nodes = system::listen::listen("--peer-listen", &settings.peer_listen)?;
@@ -78,6 +81,7 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
     for warning in bound.filter_map(|it| system::listen::exposure(it, started.requires_login())) {
         log::warn!("{warning}");
     }
+    system::os::warn_about_missing_statistics(&settings.data_dir);
     system::recent_blocks::renew();
     let runtime = Runtime::start()?;
     let local = LocalSet::new();

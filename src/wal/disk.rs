@@ -18,7 +18,6 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -26,6 +25,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::archive::{Archive, with_space};
 use super::record::SECTOR_BYTES;
+use crate::os::{self, Readers};
 use crate::raft::Index;
 
 /// A directory. Clones stand for the same directory.
@@ -144,6 +144,8 @@ struct Shared {
     /// The operating system releases the lock when the last clone is dropped, or when the process
     /// ends in any way.
     lock: File,
+    /// Whether the lock is held. Windows refuses to take or release it twice.
+    is_locked: Mutex<bool>,
 }
 
 impl StdDisk {
@@ -152,7 +154,8 @@ impl StdDisk {
 
     /// Opens the directory, or creates it, and locks it.
     ///
-    /// Fails with `WouldBlock` if another process uses the directory.
+    /// Fails with `WouldBlock` if another process uses the directory. It also fails if the file
+    /// system can't make writes durable.
     pub fn open(root: impl AsRef<Path>) -> io::Result<Self> {
         Self::open_with(root, SystemCalls::default())
     }
@@ -160,7 +163,7 @@ impl StdDisk {
     /// Opens the directory like [`Self::open`], and uses what the operating system offers.
     pub fn open_with(root: impl AsRef<Path>, calls: SystemCalls) -> io::Result<Self> {
         let root = root.as_ref().to_path_buf();
-        create_durably(&root, |directory| File::open(directory)?.sync_all())?;
+        create_durably(&root, os::sync_directory)?;
         let lock = create_private(&root, Self::LOCK, false)?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -173,9 +176,11 @@ impl StdDisk {
             }
             Err(TryLockError::Error(error)) => return Err(error),
         }
-        let directory = File::open(&root)?;
+        let directory = os::open_directory(&root)?;
+        os::check_durability(&directory)?;
         let archive = OnceLock::new();
-        Ok(Self { shared: Arc::new(Shared { root, directory, calls, archive, lock }) })
+        let is_locked = Mutex::new(true);
+        Ok(Self { shared: Arc::new(Shared { root, directory, calls, archive, lock, is_locked }) })
     }
 
     /// Gives the retired files to an archive from now on. Only the first call counts.
@@ -189,7 +194,14 @@ impl StdDisk {
 
     /// Releases the lock, or takes it again. Without it, the caller must not use the files.
     pub(crate) fn set_locked(&self, is_locked: bool) -> io::Result<()> {
-        if is_locked { Ok(self.shared.lock.try_lock()?) } else { self.shared.lock.unlock() }
+        let mut was_locked = self.shared.is_locked.lock();
+        match (*was_locked, is_locked) {
+            (false, true) => self.shared.lock.try_lock()?,
+            (true, false) => self.shared.lock.unlock()?,
+            _ => {}
+        }
+        *was_locked = is_locked;
+        Ok(())
     }
 
     /// The directory.
@@ -207,19 +219,8 @@ impl StdDisk {
 /// Opens or creates a file for its owner alone, or also for a group with rights to the directory.
 fn create_private(root: &Path, name: &str, truncate: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
-    options.create(true).truncate(truncate).read(true).write(true).mode(0o600);
-    share_with_group(options.open(root.join(name))?, root)
-}
-
-/// Gives a group the rights to a file that it has to the file's directory.
-pub(crate) fn share_with_group(file: File, root: &Path) -> io::Result<File> {
-    let directory = root.metadata()?;
-    let of_group = directory.mode() & 0o060;
-    if of_group != 0 && file.metadata()?.gid() == directory.gid() {
-        // The file may belong to another user of the group, and some file systems have no modes.
-        let _ = file.set_permissions(fs::Permissions::from_mode(0o600 | of_group));
-    }
-    Ok(file)
+    options.truncate(truncate).read(true).write(true);
+    os::share_with_group(os::open_or_create(&mut options, &root.join(name), Readers::Owner)?, root)
 }
 
 /// Creates a directory and its parents, and makes their names durable. Each name is synced in the
@@ -230,17 +231,19 @@ pub(crate) fn share_with_group(file: File, root: &Path) -> io::Result<File> {
 /// This stops at a mount point, whose name belongs to another file system.
 fn create_durably(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    os::create_private_dir(path)?;
     let path = path.canonicalize()?;
-    let device = path.metadata()?.dev();
+    let device = os::file_id(&path)?.device;
     for parent in path.ancestors().skip(1) {
-        if parent.metadata()?.dev() != device {
+        if os::file_id(parent)?.device != device {
             break;
         }
         match sync(parent) {
             // This user can't read the directories from here on up, so the operator has to make
             // their names durable.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => break,
+            // The top of the tree is read-only on macOS, so it has no new names.
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => break,
             other => other?,
         }
     }
@@ -288,7 +291,7 @@ impl Drop for StdFile {
     /// background.
     fn drop(&mut self) {
         self.direct = Default::default();
-        if self.file.metadata().is_ok_and(|file| file.nlink() == 0)
+        if os::is_unlinked(&self.file)
             && let Ok(file) = self.file.try_clone()
         {
             (self.calls.discard)(file);
@@ -303,7 +306,7 @@ fn write_sectors(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
     let start = buffer.as_ptr().align_offset(SECTOR_BYTES);
     buffer.resize(start, 0);
     buffer.extend_from_slice(bytes);
-    file.write_all_at(&buffer[start..], offset)
+    os::write_all_at(file, &buffer[start..], offset)
 }
 
 impl Disk for StdDisk {
@@ -333,14 +336,14 @@ impl Disk for StdDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.shared.root.join(from), self.shared.root.join(to))
+        os::rename(&self.shared.root.join(from), &self.shared.root.join(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         // While the file is open, removing it only removes its name. Dropping `_open_file` then
         // frees its space in the background.
         let _open_file = self.open(name);
-        fs::remove_file(self.shared.root.join(name))
+        os::remove_file(&self.shared.root.join(name))
     }
 
     fn retire(&self, name: &str) -> io::Result<()> {
@@ -385,12 +388,12 @@ impl DiskFile for StdFile {
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(into, offset)
+        os::read_exact_at(&self.file, into, offset)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let _changing = self.change();
-        with_space(self.archive.as_deref(), || self.file.write_all_at(bytes, offset))
+        with_space(self.archive.as_deref(), || os::write_all_at(&self.file, bytes, offset))
     }
 
     fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -443,6 +446,16 @@ mod tests {
         assert!(error.to_string().contains("in use by another process"), "{error}");
         drop(disk);
         StdDisk::open(&root).unwrap();
+    }
+
+    #[test]
+    fn the_lock_can_be_released_and_taken_repeatedly() {
+        let temp = tempfile::tempdir().unwrap();
+        let disk = StdDisk::open(temp.path()).unwrap();
+        for is_locked in [true, false, false, true, true, false] {
+            disk.set_locked(is_locked).unwrap();
+            assert_eq!(StdDisk::open(temp.path()).is_err(), is_locked);
+        }
     }
 
     #[test]

@@ -8,10 +8,10 @@
 //! Set `TMPDIR` to a directory on the disk that you want to measure.
 
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use raftcache::os::write_all_at;
 use raftcache::raft::*;
 use raftcache::wal::{Config, StdDisk, Wal};
 
@@ -64,21 +64,21 @@ fn writes_of_1_kib() {
     let file = File::options().write(true).open(&path).unwrap();
     file.sync_all().unwrap();
     let times = timed(|round| {
-        file.write_all_at(&[7; 4096], round * 4096).unwrap();
+        write_all_at(&file, &[7; 4096], round * 4096).unwrap();
         file.sync_data().unwrap();
     });
     report("bare write and sync, pre-written file", times);
 
     let times = timed(|round| {
-        file.write_all_at(&[8; 4096], round * 4096).unwrap();
+        write_all_at(&file, &[8; 4096], round * 4096).unwrap();
         file.sync_data().unwrap();
-        file.write_all_at(&[9; 4096], 0).unwrap();
+        write_all_at(&file, &[9; 4096], 0).unwrap();
     });
     report("the same with a second changed page", times);
 
     let file = File::create(temp.path().join("growing")).unwrap();
     let times = timed(|round| {
-        file.write_all_at(&[7; 4096], (round - 1) * 4096).unwrap();
+        write_all_at(&file, &[7; 4096], (round - 1) * 4096).unwrap();
         file.sync_data().unwrap();
     });
     report("bare write and sync, growing file", times);

@@ -50,7 +50,8 @@ const FORBIDDEN: [(&str, &str); 12] = [
 ];
 
 /// For each layer, the modules that it may import besides `mutants`.
-const LAYERS: [(&str, &str); 19] = [
+const LAYERS: [(&str, &str); 20] = [
+    ("os", ""),
     ("mutants.rs", ""),
     ("encoding.rs", ""),
     ("format.rs", "encoding"),
@@ -69,7 +70,7 @@ const LAYERS: [(&str, &str); 19] = [
     ("router", "format types request acl raft group shards"),
     ("protocol", "encoding format units collection types request acl commands old_paths"),
     ("storage", "encoding format types request raft fsm wal group"),
-    ("frontend", "address format types request acl commands group protocol tls"),
+    ("frontend", "address format types request acl commands group protocol tls os"),
 ];
 
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
@@ -125,7 +126,10 @@ const FOLDERS: [(&str, &str); 8] = [
          reports/monitors reports/named_clients node_state context reports/counting logins/revocation \
          pipeline net/encryption net/excess net/connection net/rounds",
     ),
-    ("server", "error system config queues disk front_ends peers lifecycle offline event_loop"),
+    (
+        "server",
+        "error system config queues disk front_ends peers lifecycle demo offline event_loop",
+    ),
     (
         "commands",
         "context/limits context/protocol context/slow_log context/statistics context/time \
@@ -137,7 +141,7 @@ const FOLDERS: [(&str, &str); 8] = [
          node/sentinel node/cluster node/role node/server node/info node/redis_settings node/config node/slow \
          node/acl describe table answer_limits effect exec continuation session native",
     ),
-    ("lua/libraries", "stack call pattern strings bit structs message_pack json"),
+    ("lua/libraries", "stack call pattern strings bit structs message_pack json wide_integers"),
 ];
 
 fn root() -> PathBuf {
@@ -268,6 +272,9 @@ fn layers_import_only_what_lies_below() {
         for (file, code) in product_code(layer) {
             // The codec for messages between nodes has to know those messages.
             let more = if file.starts_with("src/protocol/peer") { "raft group" } else { "" };
+            // The real disk isn't pure, and JSON gets its numbers from the system's C library.
+            let needs_system = ["src/wal/disk.rs", "src/lua/libraries/json.rs"].contains(&&*file);
+            let more = if needs_system { "os" } else { more };
             let allowed = format!("mutants {} {below} {more}", layer.trim_end_matches(".rs"));
             for name in imports(&file, &code) {
                 if !allowed.split_whitespace().any(|module| Path::new(&name).starts_with(module)) {
@@ -398,18 +405,49 @@ fn comparisons_of_names_are_found() {
     assert_eq!(declared_commands("    \"GET key\"\n    \"get\" 2 [] [Read] => get;"), ["get"]);
 }
 
+/// Whether a line of code is written for some operating systems only.
+fn names_a_system(line: &str) -> bool {
+    const OF_SYSTEMS: [&str; 9] = [
+        "std::os::",
+        "libc::",
+        "rustix::",
+        "windows_sys::",
+        "winapi_util::",
+        "::unix::",
+        "::windows::",
+        "\"/proc/",
+        "\"/sys/",
+    ];
+    let is_condition = ["unix", "windows", "target_"].iter().any(|word| line.contains(word));
+    (line.contains("cfg") && is_condition) || OF_SYSTEMS.iter().any(|name| line.contains(name))
+}
+
 #[test]
-fn code_for_single_operating_systems_is_in_one_file() {
+fn only_the_module_os_names_an_operating_system() {
     let mut wrong = Vec::new();
-    for file in sources("src").iter().filter(|file| short(file) != "src/server/system/os.rs") {
-        for (line, text) in code(file) {
-            let names_a_system = ["unix", "windows", "target_"].iter().any(|s| text.contains(s));
-            if text.contains("cfg") && names_a_system {
-                wrong.push(format!("{}:{line}: belongs in src/server/system/os.rs", short(file)));
-            }
+    let files = ["src", "tools/cachecli"].into_iter().flat_map(sources);
+    for file in files.filter(|file| !short(file).starts_with("src/os/")) {
+        for (line, _) in code(&file).iter().filter(|(_, text)| names_a_system(text)) {
+            wrong.push(format!("{}:{line}: belongs in src/os", short(&file)));
         }
     }
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
+fn names_of_systems_are_found() {
+    for line in [
+        "use std::os::fd::AsRawFd;",
+        "#[cfg(not(windows))]",
+        "if cfg!(target_os = \"linux\") {",
+        "use tokio::signal::unix::signal;",
+        "read_to_string(\"/proc/self/status\")",
+    ] {
+        assert!(names_a_system(line), "{line}");
+    }
+    for line in ["use crate::os::Readers;", "for pair in list.windows(2) {", "let unix_ms = 0;"] {
+        assert!(!names_a_system(line), "{line}");
+    }
 }
 
 /// Whether a line of code compares a format with a numbered one, or with a number.

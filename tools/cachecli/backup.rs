@@ -1,13 +1,12 @@
 //! `backup`: copies the state of the cluster into a file, or one for each shard, or checks them.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, BufReader, IsTerminal, Read, Write};
-use std::os::fd::AsFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftcache::os::{self, Lock, Readers};
 use raftcache::request::call::export::{Dialect, Writer};
 use raftcache::request::shards::FIRST_NAME;
 use raftcache::storage::{self, backup};
@@ -195,9 +194,7 @@ fn needs_directory() -> Failure {
 
 /// Whether this is a link such as `/dev/stdout`.
 fn links_to_standard_output(path: &Path) -> bool {
-    let stdout = io::stdout().as_fd().try_clone_to_owned().and_then(|it| File::from(it).metadata());
-    let both = stdout.ok().zip(path.metadata().ok());
-    path.is_symlink() && both.is_some_and(|(a, b)| (a.dev(), a.ino()) == (b.dev(), b.ino()))
+    path.is_symlink() && os::is_standard_output(path)
 }
 
 fn to_standard_output(options: &Options, product: Product) -> Outcome {
@@ -250,16 +247,16 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
         }
         if !is_dir && files.len() > 1 {
             fs::create_dir(path)?;
-            File::open(path.with_file_name("."))?.sync_all()?;
+            os::sync_directory(&path.with_file_name("."))?;
         }
         names.iter().try_for_each(|name| refuse_if_in_use(name))?;
         for (number, name) in names.iter().enumerate() {
             if !is_export {
                 keep_other_cluster(name, &temporary(number))?;
             }
-            fs::rename(temporary(number), name)?;
+            os::rename(&temporary(number), name)?;
         }
-        File::open(names[0].with_file_name("."))?.sync_all().map(|()| names)
+        os::sync_directory(&names[0].with_file_name(".")).map(|()| names)
     };
     let store = |parts: &[Part]| {
         if is_dir && parts[0].standing.is_none() {
@@ -286,7 +283,7 @@ fn keep_other_cluster(old: &Path, new: &Path) -> io::Result<()> {
     let cluster_of = |path| Some(backup::open(File::open(path).ok()?, "").ok()?.cluster());
     if let Some(other) = cluster_of(old).filter(|&it| Some(it) != cluster_of(new)) {
         let aside = old.with_added_extension("other-cluster");
-        fs::rename(old, &aside)?;
+        os::rename(old, &aside)?;
         eprintln!(
             "cachecli: warning: {old:?} held a backup of another cluster ({other}), which is now \
              in {aside:?}"
@@ -298,7 +295,7 @@ fn keep_other_cluster(old: &Path, new: &Path) -> io::Result<()> {
 /// Fails if an earlier backup still renames or uploads this file. Without this, its set could get
 /// the shards of two backups, between which slots have moved.
 fn refuse_if_in_use(path: &Path) -> io::Result<()> {
-    match File::open(path).map(|file| file.try_lock_shared()) {
+    match File::open(path).map(|file| os::try_lock(&file, Lock::Shared)) {
         Ok(Err(TryLockError::WouldBlock)) => Err(io::Error::other("another backup still uses it")),
         _ => Ok(()),
     }
@@ -308,9 +305,9 @@ fn refuse_if_in_use(path: &Path) -> io::Result<()> {
 fn create(path: &Path) -> io::Result<File> {
     let in_use = |_| io::Error::other("another backup or export writes to it");
     if let Ok(left) = File::open(path) {
-        left.try_lock().map_err(in_use)?;
+        os::try_lock(&left, Lock::Exclusive).map_err(in_use)?;
         fs::remove_file(path)?;
     }
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    file.try_lock().map_err(in_use).map(|()| file)
+    let file = os::create_new(path, Readers::Owner)?;
+    os::try_lock(&file, Lock::Exclusive).map_err(in_use).map(|()| file)
 }

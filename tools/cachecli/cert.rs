@@ -1,11 +1,11 @@
 //! `cert`: makes an authority and the certificates of nodes. It talks to no cluster.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use raftcache::command_line::split_list;
+use raftcache::os::{self, Readers};
 use raftcache::tls::{Authority, Issued};
 use rustls::pki_types::ServerName;
 use serde_json::json;
@@ -85,12 +85,12 @@ pub fn run(Cert { nodes, dir, days }: &Cert) -> Outcome {
 
 /// Writes a certificate and its key. Fails if one of the files exists.
 fn create([certificate, key]: &[PathBuf; 2], issued: &Issued) -> io::Result<()> {
-    let write = |path: &Path, text: &str, mode| {
-        let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+    let write = |path: &Path, text: &str, readers| {
+        let mut file = os::create_new(path, readers)?;
         file.write_all(text.as_bytes()).and_then(|()| file.sync_all())
     };
-    write(key, &issued.key, 0o600)?;
-    write(certificate, &issued.certificate, 0o644)
+    write(key, &issued.key, Readers::Owner)?;
+    write(certificate, &issued.certificate, Readers::All)
 }
 
 /// Replaces the files of a node once the new ones are complete, so a full disk destroys nothing.
@@ -99,5 +99,5 @@ fn replace(paths: &[PathBuf; 2], issued: &Issued) -> io::Result<()> {
     // An interrupted run may have left these files.
     new.iter().for_each(|path| drop(fs::remove_file(path)));
     create(&new, issued)?;
-    new.iter().zip(paths).try_for_each(|(new, path)| fs::rename(new, path))
+    new.iter().zip(paths).try_for_each(|(new, path)| os::rename(new, path))
 }

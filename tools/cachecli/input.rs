@@ -7,11 +7,11 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
-use std::os::unix::ffi::OsStringExt;
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 use raftcache::client::Error;
+use raftcache::os;
 use raftcache::protocol::Limits;
 use raftcache::{command_line, request};
 
@@ -20,6 +20,8 @@ use crate::commands::Failure;
 use crate::data_words::{self, Arranged};
 
 const OPEN_QUOTE: &str = "a quote is not closed";
+const NOT_TEXT: &str =
+    "on this system, a word has to be UTF-8: use --key-hex for a key, or - for a value";
 const INNER_QUOTE: &str =
     r#"a quote is inside a word: quote the whole word, like '{"a":1}' or "it's""#;
 const UNKNOWN_ESCAPE: &str =
@@ -77,7 +79,7 @@ fn split(line: &[u8]) -> Result<Vec<Word>, &'static str> {
         if rest.first().is_some_and(|byte| !byte.is_ascii_whitespace()) {
             return Err(INNER_QUOTE);
         }
-        words.push(Word { text: OsString::from_vec(text), is_quoted });
+        words.push(Word { text: os::string_from_bytes(text).ok_or(NOT_TEXT)?, is_quoted });
         rest = rest.trim_ascii_start();
     }
     Ok(words)

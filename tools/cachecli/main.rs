@@ -39,6 +39,8 @@ mod upgrade;
 
 use std::process::ExitCode;
 
+use raftcache::os::SHORT_READ_EMPTIES_SOCKET;
+
 use args::Args;
 
 fn main() -> ExitCode {

@@ -113,7 +113,7 @@ fn may_hold_password(line: &str) -> bool {
 }
 
 fn history_file() -> Option<PathBuf> {
-    let home = variable("HOME")?;
+    let home = variable(raftcache::os::HOME_VARIABLE)?;
     Some(PathBuf::from(home).join(".cachecli_history"))
 }
 

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Buf;
 
 use super::encryption::Encryption;
-use super::sockets::{Readiness, Socket, unless_blocked};
+use super::sockets::{Readiness, Socket, is_still_readable, unless_blocked};
 use crate::frontend::context::Context;
 use crate::frontend::pipeline::pipeline::{BUFFER_BYTES, Pipeline};
 use crate::protocol::Protocol;
@@ -331,8 +331,7 @@ impl Connection {
             Some(tls) if tls.has_client_closed() => Some(0),
             _ => unless_blocked(self.socket.receive(input, room))?,
         };
-        // A short read has emptied the socket, but the end of the input takes a read of its own.
-        self.ready.is_readable = count.is_some_and(|count| count == room || self.ready.has_hung_up);
+        self.ready.is_readable = is_still_readable(count, room, self.ready.has_hung_up);
         let Some(count) = count else {
             self.found_silent_at = Some(cx.now);
             return Ok(false);

@@ -4,7 +4,6 @@
 
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener as StdListener};
-use std::os::fd::AsRawFd;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use socket2::SockRef;
 
 use super::listener::{Accepted, Listener};
+use crate::os;
 
 /// The token with which workers announce that they have finished jobs.
 const WORKERS: Token = Token(usize::MAX);
@@ -105,12 +105,36 @@ pub fn unless_blocked<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Does what [`Socket::receive`] describes, for a TCP socket.
+/// Does what [`Socket::receive`] describes, for a TCP socket. After it has returned fewer than `most`
+/// bytes, the poll reports the next ones on every system.
 pub fn receive(stream: &TcpStream, input: &mut BytesMut, most: usize) -> io::Result<usize> {
-    let count = SockRef::from(stream).recv(&mut input.spare_capacity_mut()[..most])?;
+    let mut count = receive_once(stream, input, most)?;
+    while !os::SHORT_READ_EMPTIES_SOCKET && (1..most).contains(&count) {
+        match receive_once(stream, input, most - count) {
+            Ok(more @ 1..) => count += more,
+            // The poll reports an end or a failure by itself, and the next read then finds it.
+            Ok(0) | Err(_) => break,
+        }
+    }
+    Ok(count)
+}
+
+#[inline]
+fn receive_once(stream: &TcpStream, input: &mut BytesMut, most: usize) -> io::Result<usize> {
+    let room = &mut input.spare_capacity_mut()[..most];
+    // Through `try_io`, mio learns that the socket is empty.
+    let count = stream.try_io(|| SockRef::from(stream).recv(room))?;
     // SAFETY: `recv` has initialised the first `count` bytes of the spare capacity.
     unsafe { input.set_len(input.len() + count) };
     Ok(count)
+}
+
+/// Whether another read may find something without a new report from the poll. The last read had
+/// `room` for so many bytes, and has returned `count` of them, or `None` if it would have blocked.
+#[inline]
+pub(crate) fn is_still_readable(count: Option<usize>, room: usize, has_hung_up: bool) -> bool {
+    // A short read has emptied the socket, but the end of the input takes a read of its own.
+    count.is_some_and(|count| count == room || has_hung_up)
 }
 
 /// TCP sockets in an event queue of the system, such as epoll.
@@ -232,7 +256,7 @@ impl Socket for Accepted {
     }
 
     fn descriptor(&self) -> i32 {
-        self.stream.as_ref().map_or(-1, AsRawFd::as_raw_fd)
+        self.stream.as_ref().map_or(-1, os::descriptor)
     }
 
     fn receive(&mut self, input: &mut BytesMut, most: usize) -> io::Result<usize> {

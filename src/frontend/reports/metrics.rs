@@ -25,6 +25,7 @@ use prometheus_client::registry::{Registry, Unit};
 use super::statistics::ErrorCounts;
 use crate::format::{Format, VERSION};
 use crate::group::Counts;
+use crate::os::DiskSpace;
 use crate::protocol::Protocol;
 use crate::protocol::node_context::{ClientCounts, NodeInfo};
 use crate::request::security::{LoginMode, Security};
@@ -42,16 +43,6 @@ pub struct NodeState {
     pub security: Security,
     pub health: Health,
     pub disk: Option<DiskSpace>,
-}
-
-/// The room on the file system of the data directory.
-#[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
-pub struct DiskSpace {
-    /// The bytes that this process may still use.
-    pub free_bytes: u64,
-    /// The size of the file system.
-    pub size_bytes: u64,
 }
 
 /// The counts and durations of the requests of a front end, since the start of the process.

@@ -442,7 +442,7 @@ mod tests {
                     _ => {
                         // The lengths drift, so that only some of the holes are filled again.
                         let length = step / 20 + rng.random_range(0..max_bytes);
-                        let value = (0..length).map(|_| rng.random()).collect();
+                        let value = (0..length).map(|_| rng.random::<u8>()).collect();
                         let before = table.heap.open_block;
                         table.put(name, value);
                         moved += usize::from(table.heap.open_block != before);

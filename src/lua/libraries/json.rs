@@ -6,7 +6,6 @@
 #![expect(unsafe_code, reason = "numbers are read by `strtod`, as in Redis")]
 
 use std::cell::Cell;
-use std::ffi::c_char;
 use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Table, Value};
@@ -382,9 +381,6 @@ fn unicode_escape(text: &[u8]) -> Option<char> {
 
 /// Reads a number and its length. If `lenient`, it also takes `+1`, `01`, `0x1`, `inf` and `nan`.
 fn number(text: &[u8], lenient: bool) -> (Token, usize) {
-    unsafe extern "C" {
-        fn strtod(text: *const c_char, end: *mut *mut c_char) -> f64;
-    }
     let unsigned = text.strip_prefix(b"-").unwrap_or(text);
     let begins = |word: &[u8]| unsigned.get(..3).is_some_and(|it| it.eq_ignore_ascii_case(word));
     let is_irregular = matches!(unsigned, [b'+', ..] | [b'0', b'x' | b'X' | b'0'..=b'9', ..])
@@ -396,7 +392,7 @@ fn number(text: &[u8], lenient: bool) -> (Token, usize) {
     assert_eq!(text.last(), Some(&0));
     let mut end = std::ptr::null_mut();
     // SAFETY: The text ends with a zero.
-    let number = unsafe { strtod(text.as_ptr().cast(), &raw mut end) };
+    let number = unsafe { crate::os::strtod(text.as_ptr().cast(), &raw mut end) };
     match end.addr() - text.as_ptr().addr() {
         length @ 1.. if lenient || !is_irregular => (Token::Scalar(Value::Number(number)), length),
         _ => (Token::Invalid("invalid number"), 0),

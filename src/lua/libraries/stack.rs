@@ -47,6 +47,28 @@ pub fn raising(lua: &Lua, function: &Function, bound: Option<Table>) -> mlua::Re
     closure(lua, call_and_raise, (function, bound))
 }
 
+/// Wraps one of Lua's own functions, so that it gets the results of `rewrite` as its arguments.
+pub fn with_rewritten_arguments(
+    lua: &Lua,
+    inner: &Function,
+    rewrite: &Function,
+) -> mlua::Result<Function> {
+    closure(lua, rewrite_and_run, (inner, rewrite))
+}
+
+unsafe extern "C-unwind" fn rewrite_and_run(state: *mut lua_State) -> c_int {
+    const REWRITE: c_int = lua_upvalueindex(2);
+    // SAFETY: The inner function uses no upvalues, so it can run in this frame. That keeps its name
+    // and its caller's line in its errors. It gets the free slots that Lua would give it.
+    unsafe {
+        lua_pushvalue(state, REWRITE);
+        lua_insert(state, 1);
+        lua_call(state, lua_gettop(state) - 1, LUA_MULTRET);
+        luaL_checkstack(state, LUA_MINSTACK, c"too many arguments".as_ptr());
+        lua_tocfunction(state, INNER).map_or(0, |inner| inner(state))
+    }
+}
+
 /// Makes a function of the C API. One that calls [`tick`] has that function as its second upvalue.
 pub fn closure(
     lua: &Lua,

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -65,8 +64,8 @@ impl Credentials {
                 Password::of_file(&content)
             }
             (None, Some(value)) => {
-                let password = Password::of_file(value.as_bytes());
-                if password.0 != value.as_bytes() {
+                let password = Password::of_file(value.as_encoded_bytes());
+                if password.0 != value.as_encoded_bytes() {
                     log::warn!(
                         "{PASSWORD_VARIABLE} has a line end or a byte order mark, which is no part \
                          of the password: clients have to log in without it"

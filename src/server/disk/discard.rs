@@ -60,7 +60,6 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::wal::{Disk, DiskFile, StdDisk};
 
     #[test]
     fn a_file_that_is_open_elsewhere_is_not_freed() {
@@ -79,7 +78,10 @@ mod tests {
 
     /// It may be closed by the code that deletes it, or later by a reader that still had it open.
     #[test]
+    #[cfg(unix)]
     fn a_deleted_file_is_discarded_when_it_is_closed() {
+        use crate::wal::{Disk, DiskFile, StdDisk};
+
         static DISCARDED: std::sync::Mutex<Vec<u64>> = std::sync::Mutex::new(Vec::new());
         let discard = |file: File| {
             DISCARDED.lock().unwrap().push(file.metadata().unwrap().len() / 4096);

@@ -2,11 +2,11 @@
 //!
 //! Unlike [`StdDisk`](crate::wal::StdDisk), nothing here takes a lock or creates a lock file.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use crate::os::{self, Readers};
 use crate::wal::{Disk, DiskFile};
 
 /// An open file.
@@ -36,12 +36,12 @@ impl DiskFile for PlainFile {
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.on_disk()?.read_exact_at(into, offset)
+        os::read_exact_at(self.on_disk()?, into, offset)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         match self {
-            Self::OnDisk(file) => file.write_all_at(bytes, offset),
+            Self::OnDisk(file) => os::write_all_at(file, bytes, offset),
             Self::Stdout => io::stdout().write_all(bytes),
         }
     }
@@ -77,9 +77,7 @@ impl Disk for Folder {
         match self {
             Self::ReadOnly(_) => Err(io::ErrorKind::ReadOnlyFilesystem.into()),
             Self::Writable(root) => {
-                let mut options = File::options();
-                options.write(true).create_new(true).mode(0o600);
-                options.open(root.join(name)).map(PlainFile::OnDisk)
+                os::create_new(&root.join(name), Readers::Owner).map(PlainFile::OnDisk)
             }
             Self::Stdout => Ok(PlainFile::Stdout),
         }
@@ -94,17 +92,17 @@ impl Disk for Folder {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let Self::Writable(root) = self else { return Ok(()) };
-        fs::rename(root.join(from), root.join(to))
+        os::rename(&root.join(from), &root.join(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let Self::Writable(root) = self else { return Ok(()) };
-        fs::remove_file(root.join(name))
+        os::remove_file(&root.join(name))
     }
 
     fn sync_dir(&self) -> io::Result<()> {
         let Self::Writable(root) = self else { return Ok(()) };
-        File::open(root)?.sync_all()
+        os::sync_directory(root)
     }
 
     fn path(&self, name: &str) -> String {

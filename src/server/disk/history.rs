@@ -9,8 +9,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirEntry, File, Permissions};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::fs::{self, DirEntry, File};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -135,7 +134,7 @@ impl Keeper {
             let file = File::options().write(true).open(&path);
             // Freeing cuts the file short, and an operator may have given it another name.
             if let (Ok(file), Ok(())) = (file, fs::remove_file(&path))
-                && file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+                && os::is_unlinked(&file)
             {
                 discard::free(&file);
             }
@@ -185,11 +184,7 @@ impl Keeper {
         if self.folder.is_dir() {
             return Ok(());
         }
-        let mode = self.data_dir.metadata()?.permissions().mode() & 0o2770;
-        fs::DirBuilder::new().recursive(true).create(&self.folder)?;
-        // Some file systems have no modes.
-        let _ = fs::set_permissions(&self.folder, Permissions::from_mode(mode));
-        Ok(())
+        os::create_dir_like(&self.folder, &self.data_dir)
     }
 
     /// Lists the files. The subfolder comes last, so that a file that is retired meanwhile is found.
@@ -255,7 +250,7 @@ fn describe(entry: &DirEntry, is_retired: bool) -> Option<retention::File> {
 
 impl Archive for Keeper {
     fn take(&self, name: &str) -> bool {
-        let rename = |()| fs::rename(self.data_dir.join(name), self.folder.join(name));
+        let rename = |()| os::rename(&self.data_dir.join(name), &self.folder.join(name));
         let result = self.create_folder().and_then(rename);
         if let Err(error) = &result {
             let folder = self.folder.display();

@@ -3,13 +3,13 @@
 //! The `operator_files` are those that flags name, such as the log file and the certificate. They may
 //! lie in the data directory, but don't count as its content, and keep their paths.
 
-use std::fs::{DirEntry, File};
+use std::fs::DirEntry;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::key_file::{self, KeyFile};
 use super::permissions;
+use crate::os;
 use crate::storage::backup::SEED;
 use crate::wal::{Identity, StdDisk};
 
@@ -64,7 +64,7 @@ pub(crate) fn own_names(dir: &Path, operator_files: &[PathBuf]) -> io::Result<Ve
     // Links may form a circle.
     const MAX_PATHS: usize = 256;
     let mut names = names_in(dir)?;
-    let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    let inode = |path: &Path| os::file_id(path).ok();
     let mut paths: Vec<_> = operator_files.iter().flat_map(std::path::absolute).collect();
     for next in 0..MAX_PATHS {
         let Some(path) = paths.get(next).cloned() else { break };
@@ -86,8 +86,9 @@ pub(crate) fn own_names(dir: &Path, operator_files: &[PathBuf]) -> io::Result<Ve
 /// Renames a directory that this process has locked to `DIR.old-N`, or moves its files to
 /// `DIR/old-N`.
 pub fn put_aside(dir: &Path, operator_files: &[PathBuf]) -> io::Result<()> {
-    // A directory on which a volume is mounted can't be renamed. A link shouldn't be, because it
-    // points to a disk with enough space. The operator's files have to keep their paths.
+    // A directory on which a volume is mounted can't be renamed, and on Windows neither can one with
+    // open files. A link shouldn't be, because it points to a disk with enough space. The operator's
+    // files have to keep their paths.
     let old = match dir.is_symlink() || own_names(dir, operator_files)?.len() < names_in(dir)?.len()
     {
         true => move_aside(dir, operator_files),
@@ -130,10 +131,10 @@ pub fn move_aside(dir: &Path, operator_files: &[PathBuf]) -> io::Result<PathBuf>
         (name == Identity::NAME, name.starts_with(Identity::NAME), name == key_file::NAME)
     });
     for name in names {
-        std::fs::rename(dir.join(&name), old.join(&name))?;
+        os::rename(&dir.join(&name), &old.join(&name))?;
     }
     // Otherwise a power failure could lose both the old and the new name of a file.
-    File::open(&old)?.sync_all()?;
+    os::sync_directory(&old)?;
     Ok(old)
 }
 
@@ -156,10 +157,13 @@ pub fn keys_set_aside(dir: &Path) -> Option<KeyFile> {
         old.extend(names.filter(|name| name.starts_with(prefix)).map(|name| place.join(name)));
     }
     // In a shared directory such as /tmp, another user could have planted a key.
-    let owner = dir.join(Identity::NAME).metadata().ok()?.uid();
+    let owner = os::owner_of(&dir.join(Identity::NAME)).ok()?;
     let dated = old.into_iter().filter_map(|old| {
-        let file = old.join(key_file::NAME).metadata().ok().filter(|it| it.uid() == owner)?;
-        Some((file.modified().ok()?, old))
+        let file = old.join(key_file::NAME);
+        if os::owner_of(&file).ok()? != owner {
+            return None;
+        }
+        Some((file.metadata().ok()?.modified().ok()?, old))
     });
     KeyFile::load(&dated.max()?.1).ok()?.filter(|file| file.ring.is_demanded)
 }

@@ -1,33 +1,34 @@
 //! Writes a small file durably. After a power failure, it has either its old or its new content.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, fchown};
 use std::path::Path;
 
-use crate::wal::disk::share_with_group;
+use crate::os::{self, Readers, User};
 
 /// Creates or replaces a file in a data directory, with the same rights as the journal's files.
 /// With an `owner`, only that user can read it: root may write it for a node of another user.
-pub fn write(dir: &Path, name: &str, bytes: &[u8], owner: Option<u32>) -> io::Result<()> {
+pub fn write(dir: &Path, name: &str, bytes: &[u8], owner: Option<User>) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
     // A leftover isn't opened, because it could be a link to a file elsewhere.
     let _ = fs::remove_file(&temporary);
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    let mut file = os::create_new(&temporary, Readers::Owner)?;
     match owner {
-        Some(_) => fchown(&file, owner, None)?,
-        None => file = share_with_group(file, dir)?,
+        Some(owner) => os::give_to(&file, owner)?,
+        None => file = os::share_with_group(file, dir)?,
     }
     file.write_all(bytes)?;
     file.sync_all()?;
     drop(file);
-    let directory = File::open(dir)?;
-    fs::rename(temporary, dir.join(name))?;
+    let directory = os::open_directory(dir)?;
+    os::rename(&temporary, &dir.join(name))?;
     directory.sync_all()
 }
 
 #[cfg(test)]
 mod tests {
+    #![cfg(unix)]
+
     use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
     use super::*;

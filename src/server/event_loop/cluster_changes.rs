@@ -1,8 +1,6 @@
 //! The event loop's part when this node founds a cluster, is removed from one, or starts over.
 
 use std::io;
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 
 use super::EventLoop;
 use crate::group::Input;
@@ -15,7 +13,7 @@ use crate::server::error::StartError;
 use crate::server::lifecycle::founding::decision::Holdings;
 use crate::server::lifecycle::founding::holdings;
 use crate::server::lifecycle::rebuild;
-use crate::server::system::logging;
+use crate::server::system::{logging, os};
 
 impl EventLoop {
     /// Takes the requests to found a cluster, which only a node without one serves.
@@ -52,7 +50,7 @@ impl EventLoop {
     }
 
     /// Sets the data directory of a stopped node aside, and replaces the process by a new one with
-    /// the same arguments. That keeps the process id, and leaves no state of the old cluster.
+    /// the same arguments. That leaves no state of the old cluster.
     pub(super) fn start_over(&self) -> StartError {
         let dir = &self.settings.data_dir;
         let operator_files = &self.settings.extras.files;
@@ -71,12 +69,7 @@ impl EventLoop {
             return StartError::DataDir(dir.clone(), error);
         }
         logging::finish(String::new());
-        let mut arguments = std::env::args_os();
-        let name = arguments.next().unwrap_or_default();
-        let error = match std::env::current_exe() {
-            Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
-            Err(error) => error,
-        };
+        let error = os::start_over();
         io::Error::other(format!("cannot start over ({error}): start this node again")).into()
     }
 }

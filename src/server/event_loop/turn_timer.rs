@@ -107,7 +107,7 @@ impl TurnTimer {
 mod tests {
     use super::*;
 
-    #[cfg(target_os = "linux")]
+    #[cfg(unix)]
     #[test]
     fn a_turn_counts_only_its_own_work_as_processor_time() {
         let work = |duration| {

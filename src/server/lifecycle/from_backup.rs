@@ -108,7 +108,7 @@ pub fn await_old_members(config: &ServerConfig) -> Result<(), StartError> {
 /// Notes that the seed must found no cluster. The note is empty, so that it fits on a full disk.
 pub(crate) fn hold(dir: &Path) -> io::Result<()> {
     File::create(dir.join(HELD))?.sync_all()?;
-    File::open(dir)?.sync_all()
+    os::sync_directory(dir)
 }
 
 /// Deletes that note, if there is one, and syncs the directory.

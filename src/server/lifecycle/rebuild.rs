@@ -6,9 +6,8 @@
 //! `--rebuild`, which may have been left in a service file, until a start without that flag deletes
 //! the mark.
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -110,9 +109,9 @@ pub fn mark(config: &ServerConfig) -> io::Result<()> {
 /// Does what [`mark`] does, and keeps the role that the node has noted.
 pub(crate) fn mark_with_role(config: &ServerConfig, role: Option<&str>) -> io::Result<()> {
     let dir = &config.data_dir;
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    os::create_private_dir(dir)?;
     // An empty mark fits on a full disk, and already keeps the node from founding a cluster.
-    File::options().append(true).create(true).mode(0o600).open(dir.join(REBUILT))?;
+    os::open_or_create(File::options().append(true), &dir.join(REBUILT), os::Readers::Owner)?;
     rebuilt::write(dir, &config.name, role)
 }
 
@@ -132,7 +131,7 @@ fn repair(settings: &Settings, damage: &StartError) -> io::Result<()> {
     mark(settings)?;
     let old = set_aside::move_aside(dir, &settings.extras.files)?;
     set_aside::announce(&old);
-    File::open(dir)?.sync_all()
+    os::sync_directory(dir)
 }
 
 /// Asks until a leader agrees, for a node that can't run. Only a repair gives up.

@@ -521,6 +521,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(unix)]
     fn what_belongs_to_a_volume_counts_as_empty_and_is_left_alone() {
         use std::os::unix::fs::PermissionsExt;
 
@@ -540,6 +541,7 @@ mod tests {
     /// Otherwise the link itself would be renamed, and the new journal would be on the small disk
     /// that holds the link.
     #[test]
+    #[cfg(unix)]
     fn a_rebuild_keeps_a_link_to_the_data_directory() {
         let temp = tempfile::tempdir().unwrap();
         let (disk, dir) = (temp.path().join("disk"), temp.path().join("data"));
@@ -551,6 +553,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(unix)]
     fn files_that_flags_name_stay_in_the_data_directory() {
         let temp = tempfile::tempdir().unwrap();
         let (dir, link) = (temp.path().join("data"), temp.path().join("link"));

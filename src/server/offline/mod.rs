@@ -1,4 +1,4 @@
-//! The subcommands of `cached`: the ways back after a disaster.
+//! The subcommands of `cached`: the ways back after a disaster. The demo has its own folder.
 //!
 //! `history` and `rewind` only read a data directory, so its node may run. Each of the others locks
 //! the directory of a stopped node, and leaves a file there that the next start acts on. None changes
@@ -18,6 +18,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 
 use super::config::Flags;
+use super::demo::Demo;
 use crate::command_line;
 
 /// Shown when an argument is unknown, for example in `cached start` or `cached --config FILE`.
@@ -40,8 +41,7 @@ impl CommandLine {
     pub fn read(args: &[OsString]) -> Result<Self, clap::Error> {
         let command = Command::augment_subcommands(Flags::command())
             .args_conflicts_with_subcommands(true)
-            .disable_help_subcommand(true)
-            .subcommand_help_heading("Commands on a data directory");
+            .disable_help_subcommand(true);
         command_line::parse(command, args).map_err(|mut error| {
             use ErrorKind::{ArgumentConflict, InvalidSubcommand, UnknownArgument};
             let is_unknown = match error.kind() {
@@ -66,6 +66,7 @@ pub enum Command {
     Rewind(rewind::Rewind),
     ResetPassword(password_reset::ResetPassword),
     NewNodeKey(key_reset::NewNodeKey),
+    Demo(Demo),
 }
 
 impl Command {
@@ -79,6 +80,7 @@ impl Command {
             Self::Rewind(command) => command.run(),
             Self::ResetPassword(command) => command.run(),
             Self::NewNodeKey(command) => command.run(),
+            Self::Demo(command) => command.run(),
         }
     }
 }

@@ -8,9 +8,8 @@
 //! note | CRC-32 of the change u32 | change |
 //! ```
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,6 +18,7 @@ use clap::Parser;
 
 use crate::encoding::{Reader, Wire};
 use crate::format::Feature;
+use crate::os::{self, User};
 use crate::raft::ClusterId;
 use crate::request::{ErrorKind, Password, Reply, Request, SecurityChange};
 use crate::server::config::credentials::{CredentialFlags, Credentials};
@@ -67,16 +67,16 @@ impl ResetPassword {
     }
 }
 
-/// Locks the directory of a stopped member in format 2. The number is the user who owns its files.
-pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, u32), String> {
+/// Locks the directory of a stopped member in format 2. The user is the owner of its files.
+pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, User), String> {
     let dir = path.display();
-    let owner = fs::metadata(path.join(Identity::NAME))
+    let owner = os::owner_of(&path.join(Identity::NAME))
         .map_err(|error| format!("cannot find a member in {dir} ({error}): check --data-dir"))?;
     let disk = StdDisk::open(path)
         .map_err(|error| format!("cannot lock {dir} ({error}): stop its node first"))?;
     let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
     match identity.filter(|it| it.format.has(Feature::Users)).and_then(|it| it.cluster) {
-        Some(cluster) => Ok((disk, cluster, owner.uid())),
+        Some(cluster) => Ok((disk, cluster, owner)),
         None => Err(format!("the node of {dir} isn't a member of a cluster with passwords")),
     }
 }
@@ -106,7 +106,7 @@ pub async fn propose_note(dir: PathBuf, requests: Rc<OwnRequests>) {
         }
     }
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = fs::remove_file(&path).and_then(|()| File::open(dir)?.sync_all()) {
+        if let Err(error) = os::remove_file(&path).and_then(|()| os::sync_directory(&dir)) {
             log::error!("delete {path:?}, or the next start resets the password again: {error}");
         }
     });

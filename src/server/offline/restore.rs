@@ -9,7 +9,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
-use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
@@ -17,6 +16,7 @@ use clap::Parser;
 use crate::fsm::Fsm;
 use crate::group::Evidence;
 use crate::mutants::{self, Mutant};
+use crate::os;
 use crate::raft::{EntryId, Membership, Payload, Term};
 use crate::server::config::Flags;
 use crate::server::disk::evidence_file;
@@ -237,9 +237,8 @@ fn lock(dir: &Path) -> Result<StdDisk, String> {
 
 /// Gives a file to the owner of its directory, if root runs this for a node of another user.
 fn hand_over(dir: &Path, name: &str) -> Result<(), String> {
-    let (path, is_root) = (dir.join(name), crate::server::system::os::user_and_group().0 == 0);
-    let change = |owner: std::fs::Metadata| lchown(&path, Some(owner.uid()), Some(owner.gid()));
-    let changed = if is_root { dir.metadata().and_then(change) } else { Ok(()) };
+    let path = dir.join(name);
+    let changed = os::hand_over(&path, dir);
     changed.map_err(|error| format!("cannot set the owner of {}: {error}", path.display()))
 }
 

@@ -9,7 +9,7 @@ use super::past::{self, parse_time, show_change, show_place, show_time};
 use super::progress::{self, Stage};
 use crate::raft::Index;
 use crate::server::disk::folder::Folder;
-use crate::server::system::memory;
+use crate::server::system::{memory, os};
 use crate::storage::history::changes::Change;
 use crate::storage::history::{Moment, RewindError, explain};
 
@@ -79,7 +79,7 @@ impl Rewind {
     pub fn run(self) -> Result<String, String> {
         let (folder, name) = self.destination()?;
         // If memory runs out after all, Linux then kills this process and not the node.
-        let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+        os::prefer_to_be_killed();
         let (cluster, history) = progress::show(Stage::ReadingLog, |_| past::open(&self.data_dir))?;
         let reach = past::describe(&history.reaches());
         let with_reach = |error: RewindError| match error {
@@ -97,7 +97,7 @@ impl Rewind {
 
         let spare_bytes = (memory::system_bytes() / SPARE_DIVISOR).min(MAX_SPARE_BYTES);
         let has_memory = |bytes: u64| {
-            memory::free_bytes().is_none_or(|free| free.saturating_sub(spare_bytes) >= bytes)
+            os::free_memory_bytes().is_none_or(|free| free.saturating_sub(spare_bytes) >= bytes)
         };
         let replay = progress::show(Stage::LoadingSnapshot, |enter| {
             let on_progress = |applied, total| enter(Stage::Applying { applied, total });

@@ -6,7 +6,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -69,7 +68,7 @@ pub async fn run(
             problems.extend(hangs.then(|| stalled(router.borrow().group().raft(), own.node)));
         } else if synced_at.elapsed() >= CHECK_INTERVAL {
             let (file, latest) = (file.clone(), router.borrow().group().raft().durable_index());
-            sync = (latest == durable).then(|| spawn_blocking(|| File::open(file)?.sync_data()));
+            sync = (latest == durable).then(|| spawn_blocking(move || os::sync_file(&file)));
             (synced_at, durable) = (Instant::now(), latest);
         }
         if let Some(tls) = tls.as_ref().filter(|tls| tls.days_left() < 0) {

@@ -218,7 +218,7 @@ pub fn configure_socket(stream: &TcpStream, patience: Duration) -> io::Result<()
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
-    socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_RETRIES))?;
+    os::keep_alive(&socket, keepalive, KEEPALIVE_RETRIES)?;
     os::limit_unacknowledged(&socket, patience.max(KEEPALIVE * KEEPALIVE_RETRIES))
 }
 

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio_rustls::TlsStream;
 
 use super::auth::handshake::Stream;
-use crate::frontend::{FIRST_PEER_TOKEN, Readiness, receive, unless_blocked};
+use crate::frontend::{FIRST_PEER_TOKEN, Readiness, is_still_readable, receive, unless_blocked};
 use crate::tls::Session;
 
 /// Bytes that are encrypted or decrypted at a time.
@@ -125,8 +125,7 @@ impl Socket {
         };
         let room = most.min(target.capacity() - target.len());
         let count = unless_blocked(receive(&self.stream, target, room))?;
-        // A short read has emptied the socket, but the end of the input takes a read of its own.
-        self.is_readable = count.is_some_and(|count| count == room || self.has_hung_up);
+        self.is_readable = is_still_readable(count, room, self.has_hung_up);
         match (count, &mut self.encryption.session) {
             (None, _) => Ok(Received::Nothing),
             (Some(0), _) => Ok(Received::End),

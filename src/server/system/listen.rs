@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use crate::address;
 use crate::frontend::ACCEPT_RETRY_DELAY;
+use crate::os;
 use crate::server::error::StartError;
 
 /// Number of connections that the system may queue until they are accepted, unless its own limit is
@@ -41,8 +42,9 @@ pub fn listen(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListene
     open(flag, &sockets).map(|()| sockets)
 }
 
-/// Binds the addresses of a flag, which fails if another process listens there. The system refuses
-/// connections until [`open`] is called, which fails if one has begun to listen in between.
+/// Binds the addresses of a flag, which fails if another process listens there. No connection is
+/// accepted until [`open`] is called, which fails if one has begun to listen in between. Until then,
+/// Linux and Windows refuse connections, and macOS lets them wait.
 ///
 /// A name, or an address without a host, stands for several addresses. One of them has to work. The
 /// others are taken if they can be: the machine may lack IPv6, or the flag may name them too.
@@ -97,12 +99,14 @@ fn resolve(address: &str) -> io::Result<std::vec::IntoIter<SocketAddr>> {
 
 /// Without `is_only_v6`, it depends on the system whether `[::]` also takes clients of IPv4.
 fn bind_one(address: SocketAddr, is_only_v6: bool) -> io::Result<StdListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    socket.set_reuse_address(true)?;
-    if is_only_v6 && address.is_ipv6() {
-        socket.set_only_v6(true)?;
-    }
-    socket.bind(&address.into())?;
+    let new = || {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+        if is_only_v6 && address.is_ipv6() {
+            socket.set_only_v6(true)?;
+        }
+        Ok(socket)
+    };
+    let socket = os::bind(new, address)?;
     socket.set_nonblocking(true)?;
     Ok(socket.into())
 }
@@ -123,7 +127,7 @@ pub fn keep_alive(listener: &StdListener, silence: Duration) -> io::Result<()> {
     const PROBES: u32 = 3;
     let interval = (silence / PROBES).max(Duration::from_secs(1));
     let keepalive = TcpKeepalive::new().with_time(silence).with_interval(interval);
-    SockRef::from(listener).set_tcp_keepalive(&keepalive.with_retries(PROBES))
+    os::keep_alive(&SockRef::from(listener), keepalive, PROBES)
 }
 
 /// The warning for an address at which other machines are served without a login.
@@ -142,10 +146,11 @@ fn explain_lookup(error: &io::Error) -> String {
 
 fn explain_bind(error: &io::Error) -> String {
     let next_step = match error.kind() {
-        io::ErrorKind::AddrInUse => {
-            "another process uses this port, perhaps another node: stop it (\"ss -ltnp\" lists \
-             the processes that listen) or choose another port"
-        }
+        io::ErrorKind::AddrInUse => &format!(
+            "another process uses this port, perhaps another node: stop it (\"{}\" lists the \
+             processes that listen) or choose another port",
+            os::LIST_LISTENERS
+        ),
         io::ErrorKind::AddrNotAvailable => {
             "this machine doesn't have that address: name one of its own, or leave the host out \
              to listen on all of them"
@@ -197,6 +202,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "other systems limit the backlog to 200 or less")]
     fn hundreds_of_clients_can_connect_before_any_is_accepted() {
         let listeners = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap();
         let address = listeners[0].local_addr().unwrap();
@@ -206,6 +212,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(target_os = "macos", ignore = "macOS lets early connections wait")]
     fn localhost_is_reached_by_both_versions_of_ip_but_only_once_it_is_opened() {
         let sockets = bind("--listen", &["localhost:0".to_owned()]).unwrap();
         let port = sockets[0].local_addr().unwrap().port();
@@ -215,7 +222,7 @@ mod tests {
         open("--listen", &sockets).unwrap();
         assert_eq!(reached(), [true, has_v6]);
         let error = listen("--listen", &[format!("localhost:{port}")]).unwrap_err().to_string();
-        assert!(error.contains("in use"), "{error}");
+        assert!(error.contains("another process uses"), "{error}");
     }
 
     #[test]
@@ -235,6 +242,7 @@ mod tests {
         let accepted = listener.accept().unwrap().0;
         let socket = SockRef::from(&accepted);
         assert!(socket.keepalive().unwrap());
+        #[cfg(target_os = "linux")]
         assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(300));
     }
 
@@ -243,7 +251,7 @@ mod tests {
         let taken = StdListener::bind("127.0.0.1:0").unwrap();
         let address = taken.local_addr().unwrap().to_string();
         let error = listen("--listen", std::slice::from_ref(&address)).unwrap_err().to_string();
-        for part in ["--listen", &address, "in use", "choose another port"] {
+        for part in ["--listen", &address, "another process uses", "choose another port"] {
             assert!(error.contains(part), "no {part:?} in {error:?}");
         }
         let error = io::Error::from(io::ErrorKind::AddrNotAvailable);

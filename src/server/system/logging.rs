@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -16,7 +15,7 @@ use std::time::{Duration, Instant};
 use env_logger::Target;
 use log::LevelFilter;
 
-use super::os;
+use super::os::{self, Readers};
 
 /// Maximum size of the lines that wait to be written.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
@@ -69,7 +68,9 @@ pub fn start(level: LevelFilter, path: Option<PathBuf>) -> io::Result<()> {
 
 fn open(path: Option<&Path>) -> io::Result<Box<dyn Write + Send>> {
     Ok(match path {
-        Some(path) => Box::new(File::options().create(true).append(true).mode(0o640).open(path)?),
+        Some(path) => {
+            Box::new(os::open_or_create(File::options().append(true), path, Readers::Group)?)
+        }
         None => Box::new(io::stderr()),
     })
 }

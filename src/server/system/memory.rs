@@ -1,101 +1,20 @@
 //! Finds out how much memory the process may use.
 
-use std::fs::read_to_string;
-use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use super::os;
 
 /// The memory of the machine or, if that is less, of the container, as it was at the start.
 pub fn system_bytes() -> u64 {
-    static BYTES: LazyLock<u64> = LazyLock::new(|| {
-        let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let (meminfo, root) = (Path::new("/proc/meminfo"), Path::new("/sys/fs/cgroup"));
-        os::machine_memory_bytes().min(container_limit(meminfo, root, &groups))
-    });
+    static BYTES: LazyLock<u64> =
+        LazyLock::new(|| os::machine_memory_bytes().min(os::container_memory_bytes()));
     *BYTES
-}
-
-/// The lowest limit that a container shows in its files, or `u64::MAX` if they have none.
-fn container_limit(meminfo: &Path, root: &Path, groups: &str) -> u64 {
-    // LXC hides the control group that has the limit, and shows that as the total memory instead.
-    // The system call for the total still tells that of the host.
-    let total_kib = number_in(meminfo, "MemTotal:").filter(|&kib| kib > 0);
-    let total_bytes = total_kib.map_or(u64::MAX, |kib| kib.saturating_mul(1024));
-    total_bytes.min(cgroup_limit(root, groups))
 }
 
 /// The largest data set that a machine can hold: half of its memory, unless `--max-memory-bytes`
 /// grants more. A flag that exceeds all its memory was meant for another machine.
 pub fn machine_limit(system_bytes: u64, flag_bytes: Option<u64>) -> u64 {
     flag_bytes.filter(|&bytes| bytes <= system_bytes).unwrap_or(0).max(system_bytes / 2)
-}
-
-/// The lowest memory limit of the control groups of a process and of all groups above them, or
-/// `u64::MAX` if none has one. A container may see its own group at the `root`, whatever its path.
-fn cgroup_limit(root: &Path, groups: &str) -> u64 {
-    limited_cgroups(root, groups).iter().map(|group| group.limit_bytes).min().unwrap_or(u64::MAX)
-}
-
-/// The memory that the machine and the container have free now; `None` if the system doesn't tell.
-/// Cached files count as free.
-pub(crate) fn free_bytes() -> Option<u64> {
-    let of_machine = number_in(Path::new("/proc/meminfo"), "MemAvailable:").map(|kib| kib << 10);
-    let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let groups = limited_cgroups(Path::new("/sys/fs/cgroup"), &groups);
-    groups.iter().map(LimitedCgroup::free_bytes).chain(of_machine).min()
-}
-
-/// The number that follows a word at the beginning of a line of a file.
-fn number_in(file: &Path, word: &str) -> Option<u64> {
-    let text = read_to_string(file).ok()?;
-    let mut lines = text.lines().map(str::split_whitespace);
-    lines
-        .find_map(|mut words| words.next().filter(|&it| it == word).and(words.next()?.parse().ok()))
-}
-
-/// A control group with a limit on memory.
-struct LimitedCgroup {
-    folder: PathBuf,
-    limit_bytes: u64,
-}
-
-impl LimitedCgroup {
-    fn free_bytes(&self) -> u64 {
-        let stat = |word| number_in(&self.folder.join("memory.stat"), word);
-        // The second name is that of version 1.
-        let used_bytes = stat("anon").or_else(|| stat("total_rss")).unwrap_or(0);
-        let shared_bytes = stat("total_shmem").or_else(|| stat("shmem")).unwrap_or(0);
-        self.limit_bytes.saturating_sub(used_bytes + shared_bytes)
-    }
-}
-
-fn limited_cgroups(root: &Path, groups: &str) -> Vec<LimitedCgroup> {
-    let mut files = Vec::new();
-    for line in groups.lines() {
-        let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { continue };
-        let (mount, names): (_, &[_]) = match controllers {
-            "" => ("", &["memory.max", "memory.high"]),
-            // In version 1, each controller has a tree of its own.
-            _ if controllers.split(',').any(|it| it == "memory") => {
-                ("memory", &["memory.limit_in_bytes", "memory.stat"])
-            }
-            _ => continue,
-        };
-        for group in Path::new(path.trim_start_matches('/')).ancestors() {
-            files.extend(names.iter().map(|name| root.join(mount).join(group).join(name)));
-        }
-    }
-    let limited = |file: PathBuf| {
-        let limit_bytes = if file.ends_with("memory.stat") {
-            // This includes the groups above that are out of sight, such as that of a task in ECS.
-            number_in(&file, "hierarchical_memory_limit")?
-        } else {
-            read_to_string(&file).ok()?.trim().parse().ok()?
-        };
-        Some(LimitedCgroup { folder: file.parent()?.to_owned(), limit_bytes })
-    };
-    files.into_iter().filter_map(limited).collect()
 }
 
 #[cfg(test)]
@@ -106,56 +25,5 @@ mod tests {
     fn a_flag_raises_the_limit_of_a_machine_as_far_as_it_has_memory() {
         let limits = [None, Some(10), Some(80), Some(101)].map(|flag| machine_limit(100, flag));
         assert_eq!(limits, [50, 50, 80, 50]);
-    }
-
-    #[test]
-    fn the_limit_of_a_group_that_is_out_of_sight_counts() {
-        const HOST: &str = "MemTotal:       67108864 kB\nMemFree:         1024 kB\n";
-        const LXC: &str = "MemTotal:        1048576 kB\nMemFree:         1024 kB\n";
-        const NO_LIMIT: u64 = 9_223_372_036_854_771_712;
-        for (meminfo, of_parents, expected) in [
-            (LXC, NO_LIMIT, 1 << 30),
-            (HOST, 2 << 30, 2 << 30),
-            (LXC, 1 << 29, 1 << 29),
-            (HOST, NO_LIMIT, 64 << 30),
-            ("MemTotal: 0 kB\n", 2 << 30, 2 << 30),
-            ("MemTotal: many\n", 2 << 30, 2 << 30),
-        ] {
-            let root = tempfile::tempdir().unwrap();
-            let write = |name, text: &str| std::fs::write(root.path().join(name), text).unwrap();
-            std::fs::create_dir(root.path().join("memory")).unwrap();
-            write("meminfo", meminfo);
-            write("memory/memory.limit_in_bytes", &NO_LIMIT.to_string());
-            let stat = format!("cache 7\nhierarchical_memory_limit {of_parents}\ntotal_rss 9\n");
-            write("memory/memory.stat", &stat);
-            let groups = "4:memory:/ecs/task/container\n";
-            let found = container_limit(&root.path().join("meminfo"), root.path(), groups);
-            assert_eq!(found, expected, "{meminfo} {of_parents}");
-        }
-    }
-
-    #[test]
-    fn the_lowest_limit_above_the_process_counts() {
-        let root = tempfile::tempdir().unwrap();
-        for (file, limit) in [
-            ("memory.max", "max"),
-            ("pod/memory.max", "500"),
-            ("pod/a/memory.max", "900"),
-            ("pod/b/memory.high", "400"),
-            ("memory/memory.limit_in_bytes", "700"),
-        ] {
-            let file = root.path().join(file);
-            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-            std::fs::write(file, format!("{limit}\n")).unwrap();
-        }
-        for (groups, expected) in [
-            ("0::/pod/a\n", 500),
-            ("0::/pod/b\n", 400),
-            ("0::/\n", u64::MAX),
-            ("5:cpu,cpuacct:/pod/a\n4:memory:/docker/unseen\n0::/\n", 700),
-            ("", u64::MAX),
-        ] {
-            assert_eq!(cgroup_limit(root.path(), groups), expected, "{groups}");
-        }
     }
 }

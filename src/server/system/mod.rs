@@ -1,6 +1,6 @@
 //! What the process needs from the operating system: clocks, signals, memory, ports and its log.
 //!
-//! This folder decides nothing about the cluster. Only [`os`] has code for single systems.
+//! This folder decides nothing about the cluster. The code for single systems is in [`crate::os`].
 
 pub mod allocator;
 pub mod listen;

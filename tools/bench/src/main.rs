@@ -81,6 +81,9 @@ use growth::Growth;
 use rows::Row;
 use servers::ours::Programs;
 
+/// The load generator asks for this fact about sockets. The comparison runs only on Linux.
+const SHORT_READ_EMPTIES_SOCKET: bool = true;
+
 /// A result, or an error whose text explains it.
 pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 

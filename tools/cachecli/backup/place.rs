@@ -4,12 +4,12 @@
 //! bucket, or on the local disk below a share that isn't mounted. So a place is checked first: a
 //! folder has to exist, and of a path in object storage, the bucket has to.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use raftcache::mutants::{self, Mutant};
+use raftcache::os::{self, Readers};
 use serde_json::Value;
 
 use super::cannot;
@@ -29,7 +29,7 @@ impl Place {
         if mutants::on(Mutant::MissingPlaceCreated) {
             return Ok(Self::Remote(place.to_owned()));
         }
-        if place.starts_with('/') {
+        if Path::new(place).is_absolute() {
             return Self::open_folder(Path::new(place));
         }
         // The name of a remote doesn't show its kind. An alias may even stand for a local folder.
@@ -119,7 +119,7 @@ fn write_durably(folder: &Path, path: &str, mut content: impl Read) -> io::Resul
                 created => created?,
             }
         }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&target)?;
+        let mut file = os::create_new(&target, Readers::Owner)?;
         io::copy(&mut content, &mut file)?;
         if mutants::on(Mutant::CopyNotSynced) {
             return Ok(());
@@ -132,7 +132,7 @@ fn write_durably(folder: &Path, path: &str, mut content: impl Read) -> io::Resul
 
 fn sync_folder(folder: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, Unsupported};
-    match File::open(folder)?.sync_all() {
+    match os::sync_directory(folder) {
         // Some network file systems have no fsync for folders, and leave the names to their server.
         Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
         synced => synced,

@@ -85,7 +85,7 @@ impl Upload {
 /// rclone takes a place without a colon for a local folder. A relative one is most likely a mistyped
 /// remote, and its backups would never leave the machine.
 fn parse_place(text: &str) -> Result<String, &'static str> {
-    if text.contains(':') || text.starts_with('/') {
+    if text.contains(':') || Path::new(text).is_absolute() {
         return Ok(text.to_owned());
     }
     Err("name a remote of rclone, as in s3:bucket/cache, or the absolute path of a mounted folder")

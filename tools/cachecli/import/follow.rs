@@ -7,9 +7,9 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use raftcache::os;
 use raftcache::request::call::rdb::Record;
 use tokio::runtime::Runtime;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::examine::{Examined, warn};
 use super::link::Reply;
@@ -44,7 +44,7 @@ const UNCONFIRMED: &str = "no new connection to the source shows the stream that
 
 /// The presses of Ctrl-C, which no longer end the process.
 struct Interrupts {
-    signal: Signal,
+    signal: os::Interrupts,
     runtime: Runtime,
 }
 
@@ -52,8 +52,8 @@ impl Interrupts {
     fn new() -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("a runtime with one thread can always be built");
-        let signal = runtime.block_on(async { signal(SignalKind::interrupt()) });
-        Self { signal: signal.expect("SIGINT can be handled"), runtime }
+        let signal = runtime.block_on(async { os::interrupts() });
+        Self { signal: signal.expect("Ctrl-C can be handled"), runtime }
     }
 
     /// Whether Ctrl-C was pressed since the last call.

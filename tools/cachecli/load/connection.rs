@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Result as IoResult, Write};
 use std::time::Instant;
 
+use mio::event::Event;
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 
@@ -11,6 +12,7 @@ use super::requests::{Operation, Requests};
 use super::tally::{Error, Tally};
 use super::wire::Reply;
 use super::{Cipher, PAUSE, Plan};
+use crate::SHORT_READ_EMPTIES_SOCKET;
 
 /// State that all connections share.
 pub(super) struct Shared<'a> {
@@ -91,11 +93,11 @@ impl Connection {
         }
     }
 
-    /// Handles the received replies, and sends the next requests.
-    pub fn continue_exchange(&mut self, shared: &mut Shared, is_closed: bool) {
+    /// Handles the received replies, if an event reports any, and sends the next requests.
+    pub fn continue_exchange(&mut self, shared: &mut Shared, event: Option<&Event>) {
         // The event may be older than the loss of the connection.
         let Some(mut stream) = self.stream.take() else { return };
-        match self.exchange(&mut stream, shared, is_closed) {
+        match self.exchange(&mut stream, shared, event) {
             Ok(()) => self.stream = Some(stream),
             Err(why) => self.close(&why, shared),
         }
@@ -105,12 +107,16 @@ impl Connection {
         &mut self,
         stream: &mut TcpStream,
         shared: &mut Shared,
-        is_closed: bool,
+        event: Option<&Event>,
     ) -> Result<(), String> {
         if !self.is_open && !self.set_up(stream, shared).map_err(|error| error.to_string())? {
             return Ok(());
         }
-        self.receive(stream, shared, is_closed)?;
+        // On Windows, each read of an empty socket causes another event, so none is tried blindly.
+        let has_input = |it: &&Event| it.is_readable() || it.is_read_closed() || it.is_error();
+        if let Some(event) = event.filter(has_input) {
+            self.receive(stream, shared, event.is_read_closed())?;
+        }
         if self.is_active && self.flights.len() < shared.plan.work.pipeline {
             self.queue_requests(shared);
         }
@@ -156,8 +162,8 @@ impl Connection {
         Ok(true)
     }
 
-    /// Reads until the socket is empty. A short read means that it is, unless the server has closed
-    /// the connection.
+    /// Reads until the socket is empty. On most systems a short read shows that, unless the server has
+    /// closed the connection.
     fn receive(
         &mut self,
         stream: &mut TcpStream,
@@ -177,7 +183,7 @@ impl Connection {
                 result.map_err(|error| error.to_string())?;
             }
             self.take_replies(if self.tls.is_some() { 0 } else { count }, shared)?;
-            if count < shared.scratch.len() && !is_closed {
+            if SHORT_READ_EMPTIES_SOCKET && count < shared.scratch.len() && !is_closed {
                 return Ok(());
             }
         }

@@ -151,7 +151,7 @@ pub fn run(plan: &Plan, mut watch: impl FnMut(Duration, u64)) -> io::Result<Tall
     let start = Instant::now();
     shared.requests.begin(start + plan.work.duration);
     shared.tally.begin(start);
-    connections.iter_mut().for_each(|connection| connection.continue_exchange(&mut shared, false));
+    connections.iter_mut().for_each(|connection| connection.continue_exchange(&mut shared, None));
     while shared.requests.is_running() || shared.in_flight > 0 {
         if turn(&mut poll, &mut events, &mut connections, &mut shared)? {
             watch(start.elapsed(), shared.tally.done());
@@ -173,7 +173,7 @@ fn turn(
         result => result?,
     }
     for event in events.iter() {
-        connections[event.token().0].continue_exchange(shared, event.is_read_closed());
+        connections[event.token().0].continue_exchange(shared, Some(event));
     }
     let now = Instant::now();
     let is_time = shared.requests.check_clock(now);
