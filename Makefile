@@ -37,22 +37,24 @@ RELEASE   = eec5430d
 RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
 # .ci/install puts Redis, Valkey, Helm and Traefik here.
 SERVERS   = $(abspath $(TARGET))/servers
+# A shell on macOS allows only 256 open files, which is too few for the tests.
+MORE_FILES = $(if $(filter Darwin,$(shell uname)),ulimit -S -n 8192;)
 LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
 .PHONY: help demo test build dist install run runfollower1 runfollower2 runset runget cluster \
         clean clean-data check lint fix bench bench-build bench-release instructions sim mutants soak \
-        clients upgrades memcheck verify hosts
+        clients upgrades memcheck verify hosts platforms
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
 
 demo: build ## start a cluster, kill its leader, and show that nothing is lost
-	@$(SETTINGS) bash tools/demo.sh
+	@'$(BIN)/cached' demo --nodes '$(NODES)' --host '$(HOST)' $(if $(PATIENCE),--patience-s '$(PATIENCE)')
 
 test: ## run the test suites; `make verify` has the long checks
 	@# Tests with real processes mostly wait, so more of them run at once than there are cores.
-	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(getconf _NPROCESSORS_ONLN) + 2))} $(CARGO) test --locked
+	$(MORE_FILES) RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(getconf _NPROCESSORS_ONLN) + 2))} $(CARGO) test --locked
 
 build: ## build cached and cachecli
 	$(CARGO) build --locked --profile $(PROFILE) --bins
@@ -137,6 +139,9 @@ hosts: dist ## run the package under systemd, the image under Docker and the cha
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
 	RELEASE=$(RELEASE) RELEASED='$(RELEASED)' tools/dist/hosts/run.sh $(or $(ONLY),systemd docker kubernetes)
 
+platforms: ## run clippy for macOS, and test a build for Windows under Wine; ONLY=windows selects one
+	tools/platforms/run.sh $(or $(ONLY),macos windows)
+
 check: lint test ## check format, lints, documentation and tests; changes no file
 	$(CARGO) test --locked $(COMPARISON)
 	$(CARGO) test --locked $(SOAK)
@@ -145,6 +150,7 @@ verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) sim SEEDS=2000 SHARD_SEEDS=5000
 	$(MAKE) mutants
 	$(MAKE) memcheck
+	$(MAKE) platforms
 	$(MAKE) soak MINUTES=5 SHARDS=1
 	FUZZ_SECONDS=60 $(CARGO) test --locked --lib types::rdb
 	$(OPTIMIZED) --test end_to_end the_longest_commands_cause_no_election -- --ignored

@@ -157,7 +157,7 @@ nodes_ready() {
     status_lines |
         awk -F '\t' '($4 == "leader" || $4 == "follower") && $11 == 0 { ready++ }
                      $4 == "leader" { leaders++ }
-                     END { print leaders == 1 ? ready + 0 : 0 }'
+                     END { print (leaders == 1 ? ready + 0 : 0) }'
 }
 
 all_ready() { [[ $(nodes_ready) == "$NODES" ]]; }

@@ -33,15 +33,15 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The upgrade tests build the last release from the history.
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v6
         with:
           node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -53,12 +53,38 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
 
+  # No other job needs this one, so a failure here doesn't hold back the packages for Linux.
+  platforms:
+    if: github.event_name != 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - runner: macos-15
+            demo: make demo PROFILE=test
+            test: make test
+          - runner: windows-2025
+            demo: cargo run --locked --profile test -- demo
+            test: cargo test --locked --no-fail-fast
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: ${{ matrix.demo }}
+      # With CI=true, a test would fail if it lacks a tool, such as Redis or systemd.
+      - run: CI=false ${{ matrix.test }}
+
   dependencies:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: cargo install --locked cargo-deny@0.19.0
@@ -75,7 +101,7 @@ jobs:
     # The programs run on no older Linux than the one that has built them.
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - name: Build the tarball and the .deb
@@ -86,7 +112,7 @@ jobs:
         run: |
           read -r _ version _ < <(target/release/cached --version)
           test "v$version" = "$GITHUB_REF_NAME"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: packages-${{ runner.arch }}
           path: target/dist
@@ -101,7 +127,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - name: Build the image
@@ -110,7 +136,7 @@ jobs:
           docker build --file tools/dist/Containerfile --tag "$image" .
           docker run --rm "$image" --version
           docker save "$image" | gzip >raftcache-image.tar.gz
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: image-${{ runner.arch }}
           path: raftcache-image.tar.gz

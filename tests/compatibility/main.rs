@@ -2,6 +2,8 @@
 //!
 //! `third_party` has clients by other authors. `make clients` runs them.
 
+// Redis doesn't run on Windows. `make platforms` compares it with a node under Wine.
+#![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
 mod commands;

@@ -63,7 +63,6 @@ fn row(metric: &str) -> String {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "only Linux has the metrics on the disk")]
 fn the_table_of_metrics_is_that_of_a_node() {
     let table: String = all_metrics().split("# HELP ").skip(1).map(row).collect();
     let page = fs::read_to_string(METRICS_PAGE).unwrap();

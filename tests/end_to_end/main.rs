@@ -4,6 +4,8 @@
 //! process doesn't lose what the system has cached for the disk. `wal/crash.rs` tests that, by
 //! simulating a power failure.
 
+// These tests need bash and signals. `tests/platforms` has those that also run on Windows.
+#![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
 mod disks;

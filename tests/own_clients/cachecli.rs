@@ -127,6 +127,7 @@ fn exit_codes_are_as_documented_in_the_help() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "only Linux has /dev/full")]
 fn a_result_that_could_not_be_written_is_a_failure() {
     let fakes = cluster(1);
     prints(&fakes, &["set", "a", "1"], 0);
@@ -414,6 +415,7 @@ fn bench_continues_if_one_address_is_dead() {
 
 /// Shells pass keys as bytes, and other clients may have stored keys that are no UTF-8.
 #[test]
+#[cfg(unix)]
 fn a_key_may_be_any_bytes() {
     use std::ffi::OsStr;
     use std::os::unix::ffi::OsStrExt;
@@ -556,6 +558,7 @@ fn a_line_stores_what_was_meant_or_is_refused_with_its_number() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows has no /dev/zero")]
 fn endless_input_is_refused_at_a_limit() {
     let fakes = cluster(1);
     for (args, code) in [(&[][..], 2), (&["set", "k", "-"], 4)] {
@@ -602,6 +605,7 @@ fn version_0_1_has_a_status_but_no_logins() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn the_history_is_private_and_has_no_passwords() {
     use std::os::unix::fs::PermissionsExt;
     let (fakes, home) = (cluster(1), tempfile::tempdir().unwrap());

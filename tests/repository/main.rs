@@ -1,5 +1,7 @@
 //! Checks of the repository itself: the sources, the manual, the scripts and the packages.
 
+// These checks need bash and make, and their result is the same on every system.
+#![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
 mod dist;

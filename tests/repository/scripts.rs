@@ -1,4 +1,4 @@
-//! Tests how the scripts in `tools` choose the flags of a node. `make demo` tests that they start
+//! Tests how the scripts in `tools` choose the flags of a node. `.ci/run` tests that they start
 //! and stop whole clusters.
 
 use std::fs;
@@ -52,7 +52,8 @@ fn the_first_node_joins_if_only_its_own_data_is_gone() {
 
 #[test]
 fn nodes_that_start_together_get_the_same_list() {
-    let script = "TOGETHER=1; for n in $(seq $NODES); do flags_of $n; echo ${flags[-1]}; done";
+    let script =
+        "TOGETHER=1; for n in $(seq $NODES); do flags_of $n; echo ${flags[${#flags[@]} - 1]}; done";
     let last_flags = |nodes| String::from_utf8(bash(nodes, Path::new("d"), script).stdout).unwrap();
     assert_eq!(last_flags("2"), "127.0.0.1:3001,127.0.0.1:3002\n".repeat(2));
     assert_eq!(last_flags("1"), "d/node1\n", "a list of one node founds no cluster");

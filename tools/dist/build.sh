@@ -2,6 +2,10 @@
 # build.sh PROGRAMS OUTPUT: packs cached and cachecli from the folder PROGRAMS as a tarball and, where
 # Debian's tools are installed, as a .deb. The same commit and programs give the same bytes.
 set -euo pipefail
+if [[ $(uname) != Linux ]]; then
+    echo "The packages are for Linux, and are built there. On this system: cargo install --locked --path ." >&2
+    exit 1
+fi
 umask 022
 mkdir -p "$2"
 programs=$(realpath "$1") output=$(realpath "$2")

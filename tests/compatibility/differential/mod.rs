@@ -22,7 +22,7 @@ use stream::Stream;
 
 use raftcache::format::Format;
 
-use crate::support::processes::{Cluster, eventually};
+use crate::support::processes::{Cluster, eventually, has_many_loopback_addresses};
 use crate::support::resp_client::{Reply, RespClient, command};
 use crate::support::tools::skip;
 
@@ -77,7 +77,10 @@ impl Redis {
         // use the addresses that end in 1 to 254.
         static NEXT_PORT: AtomicU16 = AtomicU16::new(7001);
         let id = std::process::id();
-        let host = format!("127.{}.{}.255", 16 + id / 256 % 224, id % 256);
+        let host = match has_many_loopback_addresses() {
+            true => format!("127.{}.{}.255", 16 + id / 256 % 224, id % 256),
+            false => "127.0.0.1".to_owned(),
+        };
         let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
         let directory = tempfile::tempdir().unwrap();
         let process = Command::new(program)

@@ -6,7 +6,9 @@ use std::process::Command;
 use super::{assert_same, import, node, replicate, save, server, url, wait_for};
 use crate::differential::{REDIS_8, Redis, ask};
 use crate::export::{numbered, run};
+use crate::support::processes::has_many_loopback_addresses;
 use crate::support::resp_client::RespClient;
+use crate::support::tools::skip;
 
 #[test]
 fn a_replica_without_its_master_and_the_base_of_an_aof_need_the_users_word() {
@@ -56,6 +58,9 @@ fn a_user_that_may_only_replicate_is_copied_and_followed() {
 
 #[test]
 fn a_source_that_asks_for_a_client_certificate_gets_one() {
+    if !has_many_loopback_addresses() {
+        return skip("this test needs two loopback addresses");
+    }
     let (cluster, address, _) = node(&[]);
     let file = |name: &str| cluster.dir.path().join(name).display().to_string();
     // A node that isn't started leaves its port free.

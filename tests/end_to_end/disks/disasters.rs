@@ -176,7 +176,11 @@ fn a_copy_runs_beside_its_closed_original_with_or_without_its_users() {
 #[test]
 fn mistakes_destroy_neither_a_backup_nor_a_data_directory() {
     let mut cluster = Cluster::one(&SMALL);
-    shell(&cluster, "cachecli set k v && cachecli backup good && head -c -1 good >cut", 0);
+    shell(
+        &cluster,
+        "cachecli set k v && cachecli backup good && head -c $(($(wc -c <good) - 1)) good >cut",
+        0,
+    );
     assert!(shell(&cluster, "cachecli backup --check cut", 1).contains("cut is damaged"));
     assert!(shell(&cluster, "cached restore cut --data-dir new", 1).contains("cut is damaged"));
     assert_eq!(shell(&cluster, "ls new", 0), "lock\n");
@@ -187,7 +191,9 @@ fn mistakes_destroy_neither_a_backup_nor_a_data_directory() {
         1,
     );
     assert!(unfinished.contains("hasn't finished"), "{unfinished}");
-    assert!(shell(&cluster, "cachecli backup - >/dev/full", 4).contains("cannot write"));
+    if cfg!(target_os = "linux") {
+        assert!(shell(&cluster, "cachecli backup - >/dev/full", 4).contains("cannot write"));
+    }
     let recover = "cached recover --unsafe-new-cluster --data-dir";
     assert!(shell(&cluster, &format!("{recover} node1"), 1).contains("in use"));
     assert!(shell(&cluster, &format!("{recover} new"), 1).contains("holds no member's data"));

@@ -308,6 +308,7 @@ fn has_first_segment(node: &Node) -> bool {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "it preloads a library in the way of Linux")]
 fn a_node_prunes_its_history_by_age_only_while_its_clock_agrees_with_the_cluster() {
     if Command::new("faketime").arg("--version").output().is_err() {
         return skip("faketime is not installed");
@@ -412,7 +413,9 @@ fn the_history_keeps_to_its_size() {
     let cluster = Cluster::one(&[&KEEPING[..], &["--history-bytes=2mb"]].concat());
     compact(&cluster, &cluster.nodes[0]);
     // Deleting a file of the history must not cut short the operator's link to it.
-    shell(&cluster, "cp -al node1/history/journal-0000000000000001 link && truncate -s 3M link", 0);
+    shell(&cluster, "ln node1/history/journal-0000000000000001 link", 0);
+    let link = fs::File::options().write(true).open(cluster.dir.path().join("link"));
+    link.unwrap().set_len(3 << 20).unwrap();
     (0..8).for_each(|_| compact(&cluster, &cluster.nodes[0]));
     assert_eq!(cluster.dir.path().join("link").metadata().unwrap().len(), 3 << 20);
     cluster.nodes[0].wait_log("raise --history-bytes");
@@ -569,7 +572,12 @@ fn eviction_goes_on_while_a_backup_is_imported_and_after_the_tool_has_died() {
 
     let client = &mut RespClient::to(&cluster.nodes[0].address);
     assert_eq!(ask(client, "CONFIG SET maxmemory 2mb"), "+OK");
-    says(&cluster, "head -c -500000 f | cachecli import - --replace", 1, "keys were written");
+    says(
+        &cluster,
+        "head -c $(($(wc -c <f) - 500000)) f | cachecli import - --replace",
+        1,
+        "keys were written",
+    );
     cluster.nodes[0].wait_warning("an import is unfinished");
     many.write(&mut cluster.user(), 2);
     says(&cluster, "cachecli import f --replace", 0, "may have been evicted");

@@ -27,7 +27,7 @@ fn wait_for(node: &Node, path: &str, text: &str) {
 
 /// Lets a node advertise a port at which nothing listens.
 fn hide_address(node: &mut Node) {
-    node.flags.push(format!("--advertise={}", node.address.replace(":300", ":390")));
+    node.flags.push(format!("--advertise={}", node.address.replace(":3", ":23")));
 }
 
 #[test]
@@ -41,8 +41,7 @@ fn a_status_from_outside_the_network_shows_what_the_reached_node_knows() {
     let wait_for_roles = |cluster: &Cluster, expected: &str| {
         eventually(expected, || {
             let said = shell(cluster, "cachecli status || echo unhealthy", 0);
-            let rows =
-                said.lines().filter(|line| line.starts_with("node") && line.contains(":390"));
+            let rows = said.lines().filter(|line| line.starts_with("node") && line.contains(":23"));
             let mut roles = Vec::from_iter(rows.filter_map(|row| row.split_whitespace().nth(3)));
             roles.sort();
             let is_expected = roles.join(" ") == expected && !said.contains("unhealthy");
@@ -80,7 +79,7 @@ fn from_outside_a_restricted_user_sees_all_shards_or_the_permission_that_it_lack
     };
     let status = as_user("viewer", "status");
     let table = as_user("planner", "shards");
-    wait_until_said(&shards, &status, &[":390", "unknown", "what node1 knows", "exit 0"]);
+    wait_until_said(&shards, &status, &[":23", "unknown", "what node1 knows", "exit 0"]);
     shards.says(&as_user("lister", "status"), 4, "NOPERM");
     shards.says(&as_user("lister", "can-stop node1"), 4, "NOPERM");
     wait_until_said(&shards, &table, &["b active 8192 2 0 ", "--addr knows", "exit 0"]);

@@ -463,7 +463,8 @@ fn a_follower_tells_how_well_its_cluster_is() {
     let warning = format!("hear {}, so no further voter may fail", cluster.nodes[other].name);
     cluster.nodes[asked].wait_warning(&warning);
     let info = ask(&mut wire, "INFO replication");
-    let port = format!("port={},state=online", 3001 + leader);
+    let leader_port = cluster.nodes[leader].address.rsplit(':').next().expect("a port").to_owned();
+    let port = format!("port={leader_port},state=online");
     assert!(info.contains("connected_slaves:1") && info.contains(&port), "{info}");
     let (code, printed) = status();
     assert!(code == Some(0) && printed.contains(&warning), "{printed}");
@@ -471,7 +472,7 @@ fn a_follower_tells_how_well_its_cluster_is() {
     assert_eq!(found["silent_members"][0], cluster.nodes[other].name, "{found}");
     assert_eq!(found["tolerated_failures"], 0, "{found}");
     let role = ask(&mut wire, "ROLE");
-    assert!(role.contains(&format!("${} $", 3001 + leader)), "{role}");
+    assert!(role.contains(&format!("${leader_port} $")), "{role}");
     cluster.nodes[leader].kill9();
     eventually("PING fails", || match ask(&mut wire, "PING") {
         reply if reply.starts_with("-MASTERDOWN ") => Ok(()),
@@ -530,7 +531,9 @@ fn consoles_and_scripts_get_the_replies_that_they_expect() {
     let shown = info.split("used_memory_rss:").nth(1).and_then(|it| it.split('\\').next());
     let shown: u64 = shown.and_then(|it| it.parse().ok()).expect("a number");
     let peak = cluster.nodes[0].peak_resident_bytes();
-    assert!((peak / 2..peak * 2).contains(&shown), "{shown} bytes, {peak} at the peak");
+    // Only Linux shows this test the memory of another process.
+    let expected = if cfg!(target_os = "linux") { peak / 2..peak * 2 } else { 1 << 20..1 << 30 };
+    assert!(expected.contains(&shown), "{shown} bytes, {peak} at the peak");
     let limit = ["CONFIG", "SET", "client-output-buffer-limit", "normal 2mb 0 0 pubsub 1 1 1"];
     assert_eq!(wire.ask(&limit).text(), "+OK");
     assert_eq!(wire.ask(&["SET", "large", &"x".repeat(3 << 20)]).text(), "+OK");

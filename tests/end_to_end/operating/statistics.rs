@@ -101,9 +101,7 @@ fn every_protocol_counts_and_is_slow_under_the_names_of_redis() {
         [2.0, misses_before + 1.0]
     );
     assert_eq!(metric("errors_total{code=\"WRONGTYPE\"}"), 2.0);
-    if cfg!(target_os = "linux") {
-        assert!((1.0..metric("disk_size_bytes")).contains(&metric("disk_free_bytes")));
-    }
+    assert!((1.0..metric("disk_size_bytes")).contains(&metric("disk_free_bytes")));
 }
 
 #[test]

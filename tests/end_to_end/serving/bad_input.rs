@@ -2,13 +2,12 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::Shutdown;
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::support::processes::{Cluster, PATIENCE, User, eventually};
-use crate::wire::{Wire, bytes, found, get, set};
+use crate::wire::{Wire, bytes, get, set};
 
 const MIB: u64 = 1 << 20;
 
@@ -234,7 +233,8 @@ fn silent_and_vanishing_clients_do_no_harm() {
 /// process can't open another one.
 #[cfg(target_os = "linux")]
 fn lowest_unused_descriptor(pid: u32) -> u64 {
-    let is_free = |number: &u64| !PathBuf::from(format!("/proc/{pid}/fd/{number}")).is_symlink();
+    let is_free =
+        |number: &u64| !std::path::Path::new(&format!("/proc/{pid}/fd/{number}")).is_symlink();
     (0..).find(is_free).expect("a process has a limited number of descriptors")
 }
 
@@ -244,7 +244,12 @@ fn lowest_unused_descriptor(pid: u32) -> u64 {
 #[test]
 #[cfg(target_os = "linux")]
 fn a_node_without_free_descriptors_serves_its_clients() {
+    use std::time::Instant;
+
     use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+
+    use crate::wire::found;
+
     let cluster = Cluster::one(&["--segment-bytes", "1048576"]);
     let node = &cluster.nodes[0];
     let mut user = cluster.user();

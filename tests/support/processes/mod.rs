@@ -2,7 +2,7 @@
 //!
 //! Each cluster has its own loopback address, `127.x.y.z`, and each of its nodes has fixed ports
 //! there. So a restarted node has its old address, and clusters of different tests can't connect to
-//! each other. Linux accepts all addresses of `127.0.0.0/8`; other systems may need configuration.
+//! each other. macOS has only `127.0.0.1`, so there each running cluster has its own ports instead.
 //!
 //! Only [`CLUSTERS_AT_ONCE`] clusters run at a time. Each locks one of as many files in the system's
 //! temporary directory, which all test programs share.
@@ -15,8 +15,10 @@
 //! printed.
 
 use std::fs::{self, File};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -24,6 +26,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raftcache::client::{Client, Error};
 use raftcache::format::{Format, Secret};
+use raftcache::os;
 use raftcache::raft::{ClusterId, Member, NodeId};
 use raftcache::request::{Key, MemberInfo, RoleName, Status};
 use raftcache::storage::{self, Founding};
@@ -51,6 +54,16 @@ const CLUSTERS_AT_ONCE: usize = 4;
 
 /// Number of clusters that this process has started.
 static CLUSTERS: AtomicU32 = AtomicU32::new(0);
+
+/// The path of `cached` or `cachecli`. `TESTED_PROGRAMS` may name a folder with those of another
+/// system, which the nodes then run.
+pub fn tested(program: &str) -> PathBuf {
+    match std::env::var_os("TESTED_PROGRAMS") {
+        Some(folder) => Path::new(&folder).join(program),
+        None if program == "cached" => CACHED.into(),
+        None => env!("CARGO_BIN_EXE_cachecli").into(),
+    }
+}
 
 /// Calls `look` until it returns a result. If that takes too long, it panics with the last error.
 pub fn eventually<T>(what: &str, mut look: impl FnMut() -> Result<T, String>) -> T {
@@ -166,6 +179,7 @@ impl Node {
         let mut command = self.command();
         command.env("CACHED_EXIT_WITH_STDIN", "1").env("CACHED_IO_THREADS", self.io_threads());
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
+        os::make_stoppable(&mut command);
         let mut child = command.spawn().expect("the node can be started");
         let stdin = child.stdin.take();
         self.process = Some((child, stdin));
@@ -184,9 +198,10 @@ impl Node {
         self.wait_for_end()
     }
 
-    /// Sends SIGTERM without waiting.
+    /// Sends SIGTERM, or on Windows Ctrl-Break, without waiting.
     pub fn signal_to_end(&self) {
-        self.signal("-TERM");
+        let (child, _) = self.process.as_ref().expect("the node is running");
+        os::ask_to_stop(child).expect("the process is a child of this one");
     }
 
     /// Sends a signal, which is named as for `kill`, such as `-HUP`.
@@ -268,6 +283,7 @@ impl Node {
     }
 
     /// The resident memory of the process without that of its files, in bytes.
+    #[cfg(target_os = "linux")]
     pub fn own_resident_bytes(&self) -> u64 {
         self.size_in_status("RssAnon:")
     }
@@ -300,6 +316,8 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     pub dir: TempDir,
     host: String,
+    /// The number that is added to the usual ports.
+    port_offset: usize,
     flags: Vec<String>,
     _lock: File,
 }
@@ -307,12 +325,19 @@ pub struct Cluster {
 impl Cluster {
     /// Creates a cluster without nodes. Each node will get these flags.
     pub fn empty(flags: &[&str]) -> Self {
+        let (permit, lock) = wait_for_permit();
+        // These ports avoid those of `make cluster`, and keep the first digit that tests replace.
+        let (host, port_offset) = match has_many_loopback_addresses() {
+            true => (own_host(), 0),
+            false => ("127.0.0.1".to_owned(), 500 + 50 * permit),
+        };
         Self {
             nodes: Vec::new(),
             dir: tempfile::tempdir().expect("a directory"),
-            host: own_host(),
+            host,
+            port_offset,
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
-            _lock: wait_for_permit(),
+            _lock: lock,
         }
     }
 
@@ -352,14 +377,14 @@ impl Cluster {
         let number = self.nodes.len();
         let name = format!("node{}", number + 1);
         self.nodes.push(Node {
-            address: format!("{}:{}", self.host, 3001 + number),
-            peer_address: format!("{}:{}", self.host, 4001 + number),
+            address: format!("{}:{}", self.host, 3001 + self.port_offset + number),
+            peer_address: format!("{}:{}", self.host, 4001 + self.port_offset + number),
             data_dir: self.dir.path().join(&name),
             log: self.dir.path().join(format!("{name}.log")),
             name,
             flags: self.flags.clone(),
             join: Vec::new(),
-            program: CACHED.into(),
+            program: tested("cached"),
             disk: None,
             process: None,
         });
@@ -497,18 +522,31 @@ impl Drop for Cluster {
     }
 }
 
-/// Waits until one more cluster may run. It may do so for as long as the file is open.
-fn wait_for_permit() -> File {
+/// Waits until one more cluster may run. It may do so for as long as the file is open. No two running
+/// clusters get the same number.
+fn wait_for_permit() -> (usize, File) {
     let open = |number| {
         let path = std::env::temp_dir().join(format!("raftcache-tests-{number}.lock"));
-        File::options().create(true).append(true).open(path).expect("a lock file")
+        // Windows doesn't lock a file that is open only for appending.
+        (
+            number,
+            File::options().create(true).read(true).append(true).open(path).expect("a lock file"),
+        )
     };
     loop {
-        match (0..CLUSTERS_AT_ONCE).map(open).find(|file| file.try_lock().is_ok()) {
-            Some(file) => return file,
+        match (0..CLUSTERS_AT_ONCE).map(open).find(|(_, file)| file.try_lock().is_ok()) {
+            Some(permit) => return permit,
             None => thread::sleep(LOOK_AGAIN),
         }
     }
+}
+
+/// Whether the system accepts all addresses of `127.0.0.0/8`. `ONE_LOOPBACK=1` pretends that it doesn't.
+pub fn has_many_loopback_addresses() -> bool {
+    static HAS_MANY: LazyLock<bool> = LazyLock::new(|| {
+        std::env::var_os("ONE_LOOPBACK").is_none() && TcpListener::bind("127.16.0.1:0").is_ok()
+    });
+    *HAS_MANY
 }
 
 /// Returns a loopback address that no other cluster uses. It is made from the number of this

@@ -1,0 +1,228 @@
+//! Tests with real processes of all that depends on the operating system. They need no shell, so
+//! they also run on Windows.
+//!
+//! `make platforms` runs them on Linux, with `TESTED_PROGRAMS` set to programs for Windows under Wine.
+
+#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
+
+#[expect(dead_code, reason = "other suites use the rest")]
+#[path = "../support/mod.rs"]
+mod support;
+
+use std::fs;
+use std::process::Command;
+
+use raftcache::client::Client;
+use raftcache::request::Consistency::Linearizable;
+use support::processes::churn::noise;
+use support::processes::load::Load;
+use support::processes::{CACHED, Cluster, Node, eventually, tested};
+use support::resp_client::RespClient;
+
+/// With these flags, a few large writes make a node rename and delete segments and snapshots.
+const SMALL_FILES: [&str; 4] = ["--segment-bytes", "1mb", "--snapshot-log-bytes", "1mb"];
+
+/// Runs one of the two programs, checks its exit code, and returns all that it has printed.
+fn run(program: &str, args: &[&str], code: i32) -> String {
+    let output = Command::new(tested(program)).args(args).output().unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{program} {args:?}: {text}");
+    text
+}
+
+fn path_in(cluster: &Cluster, name: &str) -> String {
+    cluster.dir.path().join(name).display().to_string()
+}
+
+/// Writes until every running node has deleted the oldest segment that it has now.
+fn compact(cluster: &Cluster) {
+    let oldest = |node: &Node| {
+        let paths = fs::read_dir(&node.data_dir).unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.to_str().unwrap().contains("journal-0")).min().unwrap()
+    };
+    let segments = Vec::from_iter(cluster.nodes.iter().filter(|it| it.is_running()).map(oldest));
+    let mut user = cluster.user();
+    eventually("the oldest segments are deleted", || {
+        user.set("large", noise(300_000, 1)).map_err(|error| error.to_string())?;
+        segments.iter().find(|path| path.exists()).map_or(Ok(()), |it| Err(format!("{it:?}")))
+    });
+}
+
+#[test]
+fn the_demo_tells_its_story_with_any_number_of_nodes() {
+    for (nodes, reads) in [("1", 2), ("2", 2), ("3", 3)] {
+        let story = run("cached", &["demo", "--nodes", nodes], 0);
+        // The key is shown once more when it is written.
+        assert_eq!(story.matches("K_9 = V_9").count(), reads + 1, "{story}");
+        assert_eq!(story.contains("leads now"), nodes == "3", "{story}");
+        assert!(story.ends_with("Done.\n"), "{story}");
+    }
+    assert!(run("cached", &["demo", "--nodes", "0"], 2).contains("--nodes"));
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_to_kills_and_restarts() {
+    let mut cluster = Cluster::of(3, &SMALL_FILES);
+    let load = Load::start(&cluster, "key", 2);
+    for _ in 0..3 {
+        let leader = cluster.wait_leader();
+        cluster.nodes[leader].kill9();
+        // The killed node then has to install a snapshot.
+        compact(&cluster);
+        cluster.nodes[leader].start();
+        cluster.wait_caught_up();
+    }
+    load.wait_for(50);
+    let written = load.stop();
+    cluster.nodes.iter_mut().for_each(Node::kill9);
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.wait_leader();
+    written.verify(&mut cluster.user(), Linearizable);
+    cluster.assert_equal_state_hashes();
+}
+
+#[test]
+fn two_processes_share_neither_a_directory_nor_a_port() {
+    let cluster = Cluster::one(&[]);
+    let (node, any_port) = (&cluster.nodes[0], "127.0.0.1:0");
+    let second = |listen: &str, dir: &str| {
+        let args = ["--id", "node1", "--listen", listen, "--peer-listen", any_port];
+        run("cached", &[&args[..], &["--data-dir", &path_in(&cluster, dir)]].concat(), 1)
+    };
+    assert!(second(any_port, "node1").contains("in use by another process"));
+    assert!(second(&node.address, "other").contains("another process uses this port"));
+    cluster.wait_serving(0);
+}
+
+/// Sends what Ctrl-C in the node's terminal would.
+fn interrupt(node: &Node) {
+    if std::env::var_os("TESTED_PROGRAMS").is_none() {
+        return node.signal_to_end();
+    }
+    // Wine turns SIGINT into Ctrl-C. A console sends that to the node and to its parent, which are
+    // the two processes that name this data directory.
+    let dir = format!("\0{}\0", node.data_dir.display());
+    let processes = fs::read_dir("/proc").unwrap().flatten().filter(|process| {
+        fs::read_to_string(process.path().join("cmdline")).is_ok_and(|line| line.contains(&dir))
+    });
+    let ids = Vec::from_iter(processes.map(|process| process.file_name()));
+    assert_eq!(ids.len(), 2, "{ids:?}");
+    assert!(Command::new("kill").arg("-INT").args(ids).status().unwrap().success());
+}
+
+#[test]
+fn a_leader_that_is_asked_to_stop_hands_over() {
+    let mut cluster = Cluster::of(3, &[]);
+    let leader = cluster.wait_leader();
+    interrupt(&cluster.nodes[leader]);
+    assert!(cluster.nodes[leader].wait_for_end().success());
+    let log = cluster.nodes[leader].log();
+    assert!(log.split_once(": stopping").unwrap().1.contains("no longer leads"), "{log}");
+    assert_ne!(cluster.wait_leader(), leader);
+}
+
+/// A node that is rebuilt while it runs sets its open files aside, and then needs a new process.
+#[test]
+fn a_node_starts_over() {
+    let mut cluster = Cluster::of(3, &[]);
+    cluster.user().set("key", "value").unwrap();
+    cluster.nodes[2].kill9();
+    cluster.rebuild(2);
+    assert!(cluster.nodes[2].has_ended().is_none(), "the process that was started still runs");
+    cluster.assert_equal_state_hashes();
+}
+
+#[test]
+fn scripts_have_the_same_numbers_and_errors_everywhere() {
+    let cluster = Cluster::one(&[]);
+    let mut client = RespClient::to(&cluster.nodes[0].address);
+    for (expression, expected) in [
+        ("string.format('%d %x', 2^40, 2^40)", "1099511627776 10000000000"),
+        ("tonumber('10000000000', 16) .. ' ' .. 0x10000000000", "1099511627776 1099511627776"),
+        ("1e100 .. ' ' .. 1e-5 .. ' ' .. 1/0 .. ' ' .. 0.1", "1e+100 1e-05 inf 0.1"),
+        ("cjson.encode(cjson.decode('[1e20,1700000000000]'))", "[1e+20,1700000000000]"),
+        ("tostring({}):sub(1, 15)", "table: 0x000000"),
+        // An error unwinds the script's own stack with `longjmp`, here after a pause for a command.
+        ("select(2, pcall(function() redis.call('SET', 'k', 1) error('caught', 0) end))", "caught"),
+        ("select(2, pcall(redis.call, 'LPOP', 'k')):sub(1, 9)", "WRONGTYPE"),
+        // The deepest recursion of C functions has to fit on that stack.
+        ("(function() local function f() pcall(f) end f() return 'deep' end)()", "deep"),
+    ] {
+        let reply = client.ask(&["EVAL", &format!("return {expression}"), "0"]);
+        assert_eq!(reply.text(), format!("${expected}"), "{expression}");
+    }
+}
+
+/// On Windows, a socket that wasn't read until it was empty is never reported again.
+#[test]
+fn requests_of_all_sizes_are_served_with_and_without_tls() {
+    let mut cluster = Cluster::empty(&[]);
+    cluster.add();
+    let address = cluster.nodes[0].address.clone();
+    let host = address.split(':').next().unwrap();
+    run("cachecli", &["cert", &format!("node1={host}"), "--dir", &path_in(&cluster, "certs")], 0);
+    let [ca, certificate, key] =
+        ["ca.crt", "node1.crt", "node1.key"].map(|it| path_in(&cluster, &format!("certs/{it}")));
+    let flags = ["--tls-ca", &ca, "--tls-cert", &certificate, "--tls-key", &key];
+    cluster.nodes[0].flags = flags.map(str::to_owned).to_vec();
+    cluster.nodes[0].start();
+    cluster.wait_serving(0);
+    let mut user = cluster.user();
+    for bytes in [1, 4096, 16_384, 65_536, 5 << 20, 1] {
+        user.set("key", noise(bytes, 1)).unwrap();
+        assert!(user.get("key").unwrap().unwrap() == noise(bytes, 1), "{bytes} bytes");
+    }
+    for tls in [&[][..], &["--tls-ca", &ca]] {
+        let bench = ["--addr", &address, "bench", "--keys", "500", "--duration", "200ms"];
+        assert!(run("cachecli", &[tls, &bench].concat(), 0).contains("GET "));
+    }
+}
+
+#[test]
+fn a_backup_replaces_the_last_one_and_is_restored() {
+    let mut cluster = Cluster::one(&[]);
+    let (file, address) = (path_in(&cluster, "all.backup"), cluster.nodes[0].address.clone());
+    for value in ["old", "new"] {
+        run("cachecli", &["--addr", &address, "set", "key", value], 0);
+        run("cachecli", &["--addr", &address, "backup", &file], 0);
+    }
+    cluster.nodes[0].kill9();
+    run("cached", &["restore", &file, "--data-dir", &path_in(&cluster, "restored")], 0);
+    cluster.nodes[0].data_dir = cluster.dir.path().join("restored");
+    cluster.nodes[0].start();
+    cluster.wait_serving(0);
+    assert_eq!(cluster.user().get("key").unwrap().unwrap(), "new");
+}
+
+#[test]
+#[ignore = "it needs the programs of a second system; `make platforms` runs it"]
+fn two_systems_form_one_cluster_and_open_each_others_directories() {
+    let programs = [tested("cached"), CACHED.into()];
+    assert_ne!(programs[0], programs[1], "set TESTED_PROGRAMS");
+    let mut cluster = Cluster::one(&SMALL_FILES);
+    for number in 1..3 {
+        cluster.add_joining();
+        cluster.nodes[number].program = programs[number % 2].clone();
+        cluster.nodes[number].start();
+        cluster.wait_voter(number);
+    }
+    let load = Load::start(&cluster, "key", 2);
+    // Each node leads once, and then goes on under the other system.
+    for number in 0..3 {
+        let name = cluster.nodes[number].name.clone();
+        eventually("the node leads", || {
+            let transfer =
+                async |client: &mut _| Client::transfer(client, Some(name.clone())).await;
+            let result = cluster.user().ask(transfer);
+            if cluster.wait_leader() == number { Ok(()) } else { Err(format!("{result:?}")) }
+        });
+        compact(&cluster);
+        cluster.nodes[number].program = programs[(number + 1) % 2].clone();
+        cluster.nodes[number].restart();
+        cluster.wait_caught_up();
+        assert_eq!(cluster.nodes[number].count_set_aside(), 0, "the node has kept its data");
+    }
+    load.wait_for(50);
+    load.stop().verify(&mut cluster.user(), Linearizable);
+    cluster.assert_equal_state_hashes();
+}
