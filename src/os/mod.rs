@@ -46,7 +46,7 @@ use unix as family;
 use {windows as family, windows as system};
 
 // Files and their durability.
-pub(crate) use family::{file_id, is_unlinked, open_directory, read_exact_at, sync_file};
+pub(crate) use family::{file_id, is_unlinked, open_directory, read_exact_at, sync_file, unlock};
 pub use family::{is_standard_output, remove_file, rename, try_lock, write_all_at};
 pub use system::is_open_here_only;
 pub(crate) use system::{check_durability, open_direct, overwrite_in_place, reserve, zeros_from};

@@ -59,6 +59,11 @@ pub fn try_lock(file: &File, lock: Lock) -> Result<(), TryLockError> {
     }
 }
 
+/// Releases the lock of [`try_lock`].
+pub fn unlock(file: &File) -> io::Result<()> {
+    file.unlock()
+}
+
 /// Whether an open file has lost its last name, so that closing it frees its space.
 pub fn is_unlinked(file: &File) -> bool {
     file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)

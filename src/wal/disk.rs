@@ -25,7 +25,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::archive::{Archive, with_space};
 use super::record::SECTOR_BYTES;
-use crate::os::{self, Readers};
+use crate::os::{self, Lock, Readers};
 use crate::raft::Index;
 
 /// A directory. Clones stand for the same directory.
@@ -165,7 +165,7 @@ impl StdDisk {
         let root = root.as_ref().to_path_buf();
         create_durably(&root, os::sync_directory)?;
         let lock = create_private(&root, Self::LOCK, false)?;
-        match lock.try_lock() {
+        match os::try_lock(&lock, Lock::Exclusive) {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 let text = format!(
@@ -196,8 +196,8 @@ impl StdDisk {
     pub(crate) fn set_locked(&self, is_locked: bool) -> io::Result<()> {
         let mut was_locked = self.shared.is_locked.lock();
         match (*was_locked, is_locked) {
-            (false, true) => self.shared.lock.try_lock()?,
-            (true, false) => self.shared.lock.unlock()?,
+            (false, true) => os::try_lock(&self.shared.lock, Lock::Exclusive)?,
+            (true, false) => os::unlock(&self.shared.lock)?,
             _ => {}
         }
         *was_locked = is_locked;
@@ -484,12 +484,15 @@ mod tests {
         file.sync_data().unwrap();
         disk.rename("a.tmp", "a").unwrap();
         disk.sync_dir().unwrap();
+        drop(file);
         let file = disk.open("a").unwrap();
         assert_eq!(file.size().unwrap(), 8);
         let mut bytes = [1; 8];
         file.read_at(0, &mut bytes).unwrap();
         assert_eq!(&bytes, b"\0\0\0\0text");
         assert!(file.read_at(1, &mut bytes).is_err(), "the file ends before");
+        // Wine and older releases of Windows list a removed file for as long as it is open.
+        drop(file);
         disk.remove("a").unwrap();
         assert_eq!(disk.list().unwrap(), ["lock"]);
         assert_eq!(disk.in_parallel(|| 1, || "two"), (1, "two"));

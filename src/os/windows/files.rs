@@ -19,7 +19,7 @@ use windows_sys::Win32::Foundation::{
 use windows_sys::Win32::Storage::FileSystem::{
     FILE_FLAG_BACKUP_SEMANTICS, GetVolumeInformationByHandleW, LOCKFILE_EXCLUSIVE_LOCK,
     LOCKFILE_FAIL_IMMEDIATELY, LockFileEx, MOVEFILE_REPLACE_EXISTING, MOVEFILE_WRITE_THROUGH,
-    MoveFileExW,
+    MoveFileExW, UnlockFile,
 };
 use windows_sys::Win32::System::IO::OVERLAPPED;
 
@@ -161,19 +161,26 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
     despite_readers(|| fs::remove_file(path))
 }
 
+/// The upper half of the offset of the one byte that is locked. It lies far behind the end of any
+/// file, because other processes can't read locked bytes.
+const LOCKED_OFFSET_HIGH: u32 = 1 << 30;
+
 /// Locks a file until it is closed.
-///
-/// On Windows, other processes can't read locked bytes. So this locks one far behind the end.
 pub fn try_lock(file: &File, lock: Lock) -> Result<(), TryLockError> {
     let kind = if lock == Lock::Exclusive { LOCKFILE_EXCLUSIVE_LOCK } else { 0 };
     let mut place = OVERLAPPED::default();
-    place.Anonymous.Anonymous.OffsetHigh = 1 << 30;
+    place.Anonymous.Anonymous.OffsetHigh = LOCKED_OFFSET_HIGH;
     let flags = kind | LOCKFILE_FAIL_IMMEDIATELY;
     // SAFETY: the handle is open and synchronous, so the call doesn't keep the struct.
     match check(unsafe { LockFileEx(file.as_raw_handle(), flags, 0, 1, 0, &raw mut place) }) {
         Err(error) if has_code(&error, ERROR_LOCK_VIOLATION) => Err(TryLockError::WouldBlock),
         result => result.map_err(TryLockError::Error),
     }
+}
+
+pub fn unlock(file: &File) -> io::Result<()> {
+    // SAFETY: the handle is open, and the other arguments are numbers.
+    check(unsafe { UnlockFile(file.as_raw_handle(), 0, LOCKED_OFFSET_HIGH, 1, 0) })
 }
 
 /// Returns false, so that a removed file is closed at once. Before that, its name may still exist.

@@ -27,10 +27,6 @@ pub fn write(dir: &Path, name: &str, bytes: &[u8], owner: Option<User>) -> io::R
 
 #[cfg(test)]
 mod tests {
-    #![cfg(unix)]
-
-    use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-
     use super::*;
 
     #[test]
@@ -39,14 +35,17 @@ mod tests {
         let [note, other] = ["note", "other"].map(|name| dir.path().join(name));
         fs::write(&note, "an older content").unwrap();
         fs::write(&other, "other").unwrap();
-        symlink(&other, note.with_extension("tmp")).unwrap();
+        fs::hard_link(&other, note.with_extension("tmp")).unwrap();
         write(dir.path(), "note", b"new", None).unwrap();
         assert_eq!([note, other].map(|it| fs::read_to_string(it).unwrap()), ["new", "other"]);
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 2);
     }
 
     #[test]
+    #[cfg(unix)]
     fn only_the_group_of_the_directory_shares_a_file() {
+        use std::os::unix::fs::{MetadataExt, PermissionsExt};
+
         let dir = tempfile::tempdir().unwrap();
         let own = Some(dir.path().metadata().unwrap().uid());
         let cases = [(0o705, None, 0o600), (0o770, None, 0o660), (0o770, own, 0o600)];

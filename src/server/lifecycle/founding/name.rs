@@ -3,7 +3,9 @@
 //! The name is stored before the node asks any other, so it can't wait for the answers that show
 //! which listed address leads here. A node that doesn't find its address keeps the default name.
 
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+
+use socket2::{Domain, Socket, Type};
 
 use crate::server::config::{ServerConfig, check_name};
 use crate::server::disk::rebuilt;
@@ -20,17 +22,22 @@ pub fn choose(config: &ServerConfig, listeners: &[TcpListener]) -> Option<String
 
 fn own_address(list: &[String], advertised: &str, bound: &[SocketAddr]) -> Option<String> {
     let leads_here = |listed: SocketAddr| {
-        // Only an address of this machine can be bound. That sends nothing.
-        let is_local = || UdpSocket::bind((listed.ip(), 0)).is_ok();
         let is_wildcard =
             |own: &SocketAddr| own.port() == listed.port() && own.ip().is_unspecified();
-        bound.contains(&listed) || (bound.iter().any(is_wildcard) && is_local())
+        bound.contains(&listed) || (bound.iter().any(is_wildcard) && is_local(listed))
     };
     let resolves_here =
         |it: &&String| it.to_socket_addrs().is_ok_and(|mut all| all.any(leads_here));
     let list = if list.len() > 1 { list } else { &[] };
     let own = list.iter().find(|it| *it == advertised).or_else(|| list.iter().find(resolves_here));
     own.filter(|name| check_name(name).is_ok()).cloned()
+}
+
+/// Only an address of this machine can be bound. The socket neither listens nor sends. It uses TCP,
+/// because Wine binds a UDP socket to any address.
+fn is_local(address: SocketAddr) -> bool {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None);
+    socket.and_then(|socket| socket.bind(&SocketAddr::new(address.ip(), 0).into())).is_ok()
 }
 
 #[cfg(test)]
@@ -42,7 +49,7 @@ mod tests {
         for (list, advertised, bound, own) in [
             ("127.0.0.1:1,127.0.0.1:2", "x:1", "127.0.0.1:2", Some("127.0.0.1:2")),
             ("127.0.0.1:1,localhost:2", "x:1", "127.0.0.1:2", Some("localhost:2")),
-            ("198.51.100.1:1,127.0.0.1:1", "x:1", "0.0.0.0:1", Some("127.0.0.1:1")),
+            ("192.0.2.1:1,127.0.0.1:1", "x:1", "0.0.0.0:1", Some("127.0.0.1:1")),
             ("127.0.0.1:1,192.0.2.1:7", "192.0.2.1:7", "0.0.0.0:1", Some("192.0.2.1:7")),
             ("127.0.0.1:1,127.0.0.2:2", "x:1", "127.0.0.1:2", None),
             ("127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1", None),
