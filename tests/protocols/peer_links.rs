@@ -994,6 +994,24 @@ fn a_new_run_closes_all_connections_of_the_earlier_one() {
     });
 }
 
+/// A proxy may keep a connection open after the process behind it has died.
+#[test]
+fn a_new_run_closes_a_link_to_an_earlier_one_that_has_no_connection_of_its_own() {
+    run(async {
+        let a = Node::start(A, CLUSTER).await;
+        let (accepting, address) = start_unreading_node(B).await;
+        a.peers.dispatch(Some(vec![(B, address.to_string())]), Vec::new(), Vec::new());
+        a.send(B, Message::TimeoutNow);
+        let mut old = accepting.await.unwrap();
+        // The message shows that the link has finished connecting.
+        old.read_u8().await.unwrap();
+        let mut greeting = hello(B, CLUSTER, Some(A));
+        greeting.sender.run = Run(2);
+        let _new = dial(&a.address, &greeting, TIMEOUT).await.unwrap();
+        assert!(is_closed(&mut old).await);
+    });
+}
+
 #[test]
 fn no_connection_leads_to_or_from_a_run_that_is_refused() {
     run(async {

@@ -277,11 +277,16 @@ impl Peers {
 
     /// Closes all connections with a run of a node.
     pub fn close_run(&self, node: NodeId, run: Run) {
-        if self.announced.borrow().get(&node).is_some_and(|known| known.run == run) {
+        self.close_runs(node, |it| it == run);
+    }
+
+    fn close_runs(&self, node: NodeId, has_ended: impl Fn(Run) -> bool + Copy) {
+        if self.announced.borrow().get(&node).is_some_and(|known| has_ended(known.run)) {
             let incoming = self.incoming.borrow();
             incoming.iter().filter(|(key, _)| key.0 == node).for_each(|(_, it)| it.send());
         }
-        self.links.borrow().values().filter(|it| it.to == node).for_each(|it| it.leave_run(run));
+        let links = self.links.borrow();
+        links.values().filter(|it| it.to == node).for_each(|it| it.leave_run(has_ended));
     }
 
     /// Connects a link. Returns the connection, its address, and the run at its other end.
@@ -407,8 +412,7 @@ impl Peers {
         let close_requested = Rc::<CloseRequest>::default();
         let from = hello.sender.node;
         let (program, run) = (hello.sender.program.clone(), hello.sender.run);
-        let earlier = self.announced.borrow().get(&from).map(|known| known.run);
-        earlier.filter(|&it| it != run).into_iter().for_each(|it| self.close_run(from, it));
+        self.close_runs(from, |it| it != run);
         // The replica knows one program per node, so connections that have named another one end.
         let mut announced = self.announced.borrow_mut();
         let has_changed = announced.get(&from).is_some_and(|known| known.program != program);

@@ -212,10 +212,10 @@ impl Link {
         }
     }
 
-    /// Reconnects if the link is connected to this run of the node.
-    pub fn leave_run(&self, run: Run) {
+    /// Reconnects if the link is connected to a run of the node that has ended.
+    pub fn leave_run(&self, has_ended: impl Fn(Run) -> bool) {
         let mut state = self.state.borrow_mut();
-        if state.stream.is_some() && state.run == run {
+        if state.stream.is_some() && has_ended(state.run) {
             state.broken = Some("another process has taken its place".to_owned());
             self.wake.notify_one();
         }
