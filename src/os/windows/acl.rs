@@ -234,13 +234,13 @@ fn make_private(path: &Path, owner: User) -> io::Result<()> {
 
 /// Makes a directory private, and those of its entries that aren't exempt.
 pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
-    let owner = owner_of(dir)?;
-    make_private(dir, owner)?;
+    make_private(dir, owner_of(dir)?)?;
     // An entry that was moved here has kept the list of its old place.
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if !entry.file_name().to_str().is_some_and(is_exempt) && !entry.file_type()?.is_symlink() {
-            make_private(&entry.path(), owner)?;
+            // Whoever has created the directory gains no access to the files of another user.
+            make_private(&entry.path(), owner_of(&entry.path())?)?;
         }
     }
     Ok(())

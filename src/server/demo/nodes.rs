@@ -12,9 +12,11 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use crate::client::Client;
+use crate::os::{Lock, try_lock};
 use crate::request::{RoleName, Status};
 use crate::server::config::EXIT_WITH_STDIN;
 use crate::server::system::os;
+use crate::wal::StdDisk;
 
 /// The first of the ports is in this range. All systems assign only higher ports by themselves, so
 /// no outgoing connection takes the port of a node that is down.
@@ -28,6 +30,9 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// The time after which a node that doesn't report its status is skipped.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The longest wait for a killed node to release its data directory.
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The number of lines of each node's log that a failure shows.
 const SHOWN_LINES: usize = 30;
@@ -117,6 +122,18 @@ impl Nodes {
             // These calls fail only if the process has exited already.
             let _ = child.kill();
             let _ = child.wait();
+            self.wait_for_unlock(number);
+        }
+    }
+
+    /// On Windows, the node is a child of the killed process, and ends a moment after it.
+    fn wait_for_unlock(&self, number: usize) {
+        let path = self.dir.join(Self::name(number)).join(StdDisk::LOCK);
+        let is_locked =
+            || File::open(&path).is_ok_and(|it| try_lock(&it, Lock::Exclusive).is_err());
+        let start = Instant::now();
+        while is_locked() && start.elapsed() < UNLOCK_TIMEOUT {
+            std::thread::sleep(LOOK_AGAIN);
         }
     }
 

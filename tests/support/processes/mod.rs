@@ -187,9 +187,15 @@ impl Node {
 
     /// Kills the process at once with SIGKILL.
     pub fn kill9(&mut self) {
-        let (mut child, _) = self.process.take().expect("the node is running");
+        let (mut child, _stdin) = self.process.take().expect("the node is running");
         child.kill().expect("the process can be killed");
         child.wait().expect("the process has ended");
+        // On Windows, the node is a child of the killed process, and ends a moment after it.
+        if cfg!(windows) || std::env::var_os("TESTED_PROGRAMS").is_some() {
+            eventually("the node's port is free", || {
+                TcpListener::bind(&self.address).map(drop).map_err(|error| error.to_string())
+            });
+        }
     }
 
     /// Stops the process with SIGTERM, and waits until it has finished its work.
