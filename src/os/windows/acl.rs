@@ -239,7 +239,7 @@ pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if !entry.file_name().to_str().is_some_and(is_exempt) && !entry.file_type()?.is_symlink() {
-            // Whoever has created the directory gains no access to the files of another user.
+            // The owner of the directory gains no access to the files of another user.
             make_private(&entry.path(), owner_of(&entry.path())?)?;
         }
     }

@@ -70,6 +70,7 @@ mod tests {
         "--peer-advertise=127.0.0.1:1",
         "--bootstrap=never",
         "--join=127.0.0.1:1 --rebuild",
+        "--join=127.0.0.1:1 --read-replica",
         "--repair=never",
         "--read-mode=read-index",
         "--request-timeout-ms=1",
