@@ -9,7 +9,6 @@
 //! The rest of this text is the reference for programmers of clients, `src/docs/binary.md`.
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/binary.md"))]
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/binary-admin.md"))]
 
 mod cashe;
 mod decode;

@@ -1,9 +1,7 @@
 //! Calls: commands that travel as their words, as all those on collections do.
 //!
 //! The log holds the words as the client sent them, and every node runs the same function on them.
-//! [`Call::parse`] makes a call. The rest of this page is the reference for users.
-//!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/types.md"))]
+//! [`Call::parse`] makes a call. The reference for users is `src/docs/commands.md`.
 
 pub mod pubsub;
 
