@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# run.sh NAME…: runs the checks systemd, docker or kubernetes in Debian guests; src/docs/testing.md
+# run.sh NAME…: runs the checks systemd, docker or kubernetes in Debian guests; ../README.md
 # describes them. No guest needs hardware virtualization, and none has a route out.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."

@@ -1,5 +1,5 @@
 //! The soak test: a mixed application on real processes, with faults, for a given time.
-//! `src/docs/testing.md` describes its variables and its checks.
+//! `tools/soak/README.md` describes its variables and its checks.
 //!
 //! | module | job |
 //! |---|---|

@@ -14,7 +14,7 @@ use crate::timeline::{Period, Span, Timeline};
 /// The number of failures of each check whose text is kept. Further ones are only counted.
 const EXAMPLES: usize = 8;
 
-/// The promises that a run checks. `testing.md` explains each.
+/// The promises that a run checks. `README.md` explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
     Linearizable,
