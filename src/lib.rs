@@ -21,6 +21,9 @@
 //! except [`os`], is pure: time, randomness and the disk are passed in as values. That lets the tests run whole
 //! clusters, faults included, from one seed, and repeat each run exactly.
 //!
+//! In `src/docs`, `design.md` is an overview, `README.md` has the glossary, and `contributing.md`
+//! shows how to add a command.
+//!
 //! # Modules, from the bottom up
 //!
 //! | module | job | may import |
@@ -64,67 +67,6 @@
 //! | `server/config/extras.rs` | `ServerConfig` can't gain a field, so this carries the later flags into [`server::run`]. |
 //! | `old_paths.rs` | Public items that have moved keep their paths. |
 //!
-//! # How to add a command
-//!
-//! A new command on keys is a *call*: one row and one function, in the file of its type in `types/`.
-//! The row goes into `commands!` at the top of that file. This one would go into `types/set.rs`:
-//!
-//! ```text
-//! /// Removes a member from a set, and returns the number of members that are left.
-//! "SDROP key member"
-//! "sdrop" 3 [] [Write Set Fast] [DELETE_IF.at(1)], since: Format::V5 => Change(sdrop);
-//! ```
-//!
-//! ```text
-//! fn sdrop(words: &Words, data: &mut Data) -> Outcome {
-//!     let (key, member) = (&words[1], Name::member(&words[2]));
-//!     if data.get(key, Set)?.get(member).is_some() {
-//!         data.edit(key, Set).remove(member);
-//!     }
-//!     Ok(count(data.get(key, Set)?.len()))
-//! }
-//! ```
-//!
-//! | part of the row | meaning | see |
-//! |---|---|---|
-//! | summary, syntax | the texts for `help` in a console | `commands/syntax.rs` |
-//! | name, arity | the number of words includes the name; a negative one is a minimum | |
-//! | flags | such as `GROWS`, for a write that needs memory | `types/base/facts.rs` |
-//! | categories, keys | the ACL categories; where the keys are, and what it does to them. Take both, and the arity, from COMMAND INFO of Redis | `types/base/declaration.rs` |
-//! | `since` | the first format that has it: the one that is not yet released. Import `crate::format::Format` | [`format`](mod@format) |
-//! | function | `Query` if it only reads, else `Change`; further fields may follow it | `types/base/definition.rs` |
-//!
-//! The function parses with `types/base/words.rs`, reaches its keys through `types/base/data.rs`, and
-//! makes long replies with `types/base/reply.rs`. The top of its file draws the rows of the type.
-//!
-//! All protocols, MULTI, scripts, COMMAND, rights, shards and `cachecli` need no further code. If
-//! `commands/unknown.rs` lists the command as missing, remove it there. Tests then ask for its name in
-//! `src/docs/commands.md`, for a template in `tests/compatibility/differential/types`, and for a line in
-//! `tests/compatibility/commands.txt`, which `RECORD=1 cargo test --test compatibility commands::` writes.
-//!
-//! - **Check first, then edit.** There is no undo, so a pop makes its reply before it removes
-//!   anything. Edit only if a change is certain, because an edit fails a WATCH.
-//! - **Spend before you work,** and before the first edit. `Data::spend` counts rows. If they are
-//!   many, the function ends there, and runs again on a worker thread.
-//! - **State the cost.** The leader bounds a write's memory and work by its row. If the command adds
-//!   or visits more than its words, name `size`, `uses_reserve` or `visits` there, `returns` if it
-//!   replies with more, and `removes` if it trims. If the size of its keys doesn't bound its steps and
-//!   its reply, say so in `reach`. A test compares these bounds with what its templates really use.
-//! - **Declare a limit's error** in `types/base/limit_errors.rs`, if Redis lacks that limit. It then
-//!   cancels the whole transaction or script.
-//! - **Name the event.** Each edited key gets a keyspace notification with the name of the command.
-//!   If Redis sends another one, or not always, set `event` in the row or call `Data::notify`.
-//! - **Never panic.** That would stop all nodes at every start.
-//! - **Never compare its name in another file.** Code that treats it differently asks for a fact in
-//!   its row.
-//! - Old logs are applied again, and sessions keep replies. So once a format is released, the
-//!   effects, replies and spending of its commands change only with a new format. A new option needs
-//!   `options_since` in the row, and a [`Feature`](format::Feature) that `Data::format` is asked for
-//!   where the option is parsed.
-//!
-//! A command about a connection or the node has the same kind of row, in `commands/connection/` or
-//! `commands/node/`. Its function returns a `Plan`; see `commands/plan.rs`.
-//!
 //! # The way of a SET
 //!
 //! These files handle a SET on the leader, from the socket to the log. None hands it back to an
@@ -137,7 +79,9 @@
 //! | `protocol/resp.rs`, `protocol/resp/parse.rs` | The bytes become words. |
 //! | `commands/session.rs`, `commands/strings.rs` | The words find their row, and become a request. |
 //! | `server/event_loop/mod.rs` | A turn takes the queue. |
-//! | `router/requests/dispatch.rs` | The request gets its deadline and its route. |
+//! | `router/requests/bundles.rs` | In a pipeline, the request joins the small writes around it. |
+//! | `router/requests/arrival.rs` | It is charged to the window of its connection, and gets its deadline. |
+//! | `router/requests/dispatch.rs` | It gets its route. |
 //! | `group/requests/prepare.rs` | Its cost is estimated, and it is admitted. |
 //! | `group/requests/submit.rs` | It gets its log time, and takes its place in its stream. |
 //! | `group/core.rs` | It is proposed to Raft. |
@@ -182,41 +126,6 @@
 //! | Which nodes may connect? | `server/peers/auth/accept.rs`; `group/auth/key_ring.rs` says how the node key changes |
 //! | Who may do what? | `commands/rights.rs` judges a command, [`acl`] a request; `frontend/logins/gate.rs` handles logins |
 //! | What does a Redis command become? | its row says so, such as that of SET in `commands/strings.rs`; `commands/mod.rs` shows the steps |
-//!
-//! # Glossary
-//!
-//! Other terms are those of the Raft thesis and of Redis.
-//!
-//! | term | meaning |
-//! |---|---|
-//! | backlog | The entries that a node hasn't applied yet. The leader bounds its own by their estimated work. |
-//! | call | A command that travels as its words and runs as one function, as all do on collections. |
-//! | ceiling, reserve | The ceiling is the size beyond which no write takes the data set: the memory limit plus the reserve. |
-//! | cluster format | A number in the replicated state that says what nodes may store and send. `cachecli upgrade` raises it. A node *marks its identity* with it, which stops older programs. |
-//! | data directory, incarnation | The incarnation is a random number that a data directory gets when it is created. With it, a node that lost its disk can't pass for the old one. |
-//! | evidence | The last entry that each member has acknowledged. Every node keeps it, to notice a disk that has lost entries. |
-//! | inquiry | A follower's question to the leader: what became of the forwarded requests that have no reply? |
-//! | journal, mark | The journal is the write-ahead log. Its mark records up to where it was synced, so that recovery can tell damage from a write that a power cut interrupted. |
-//! | log time | The clock by which keys expire. The leader writes it into the log, so all nodes agree on it. Its *offset* is the wall clock minus log time. |
-//! | mutant | A rule that is broken on purpose, to prove that a test notices. `mutants::on(…)` in the code marks the place. In a normal build it is the constant `false`. |
-//! | node key, ring | The secret that members prove to each other. A node's ring holds it, and during a change also the next one. |
-//! | preview, dry run | The preview has the keys as they will be once the leader's whole log is applied. Scripts run on it. So does the dry run of a write, which shows how much memory that needs and whether it exceeds a limit. |
-//! | promise | After a node hears from a leader, it votes for no other node for a while. The leader's lease relies on these promises. |
-//! | relay | A follower that passes requests and replies on, for a node that has lost only its link to the leader. |
-//! | replica | A router with its group: one node without its sockets, disks and clocks. |
-//! | row | The declaration of a command, with all facts about it. In `collection`, a row is one element. |
-//! | run | One process of a node, known by a random number. A copy of a data directory has the same incarnation, but another run. |
-//! | seed | The file from which a node founds a new cluster, after `cached restore` or `cached recover`. In tests, a seed is the number from which all randomness follows. |
-//! | session | A client's numbered writes in the binary protocol. A write that is sent twice takes effect once. In `commands`, a session is the state of one connection. |
-//! | shard, map, tunnel | A shard is a cluster that owns some slots, as the map says. A tunnel is the connection on which a node is a client of another shard. |
-//! | receipt, testimony | A receipt lets a node learn the outcome of a write whose tunnel has broken. A testimony is what one shard's map says about another, and can prove that one out of date. |
-//! | slot | One of 16,384 parts of the key space, by a hash of the key, as in Redis Cluster. |
-//! | state hash | A checksum over all data. Nodes compare it to find out whether their states differ. |
-//! | stream | The requests of one connection, which take effect in order. The group knows no more about a client. The value type of this name is unrelated. |
-//! | ticket | Identifies a request: the number of its connection and its number there. |
-//! | ordering thread | The thread of the event loop. It owns the replica, and puts all requests in order. |
-//! | turn | One pass of the event loop: take all inputs, decide, then write and send. |
-//! | waiter, attempt | A client in a blocking command, and one execution of that command for it. |
 
 #![cfg_attr(not(feature = "server"), expect(dead_code, reason = "the server uses the rest"))]
 

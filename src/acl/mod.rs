@@ -7,6 +7,11 @@
 //! 2. The request then travels with a [`Claim`], and the group judges it by the state that answers:
 //!    a read where it is served, anything else on the leader.
 //!
+//! Users are replicated, because a file of passwords on each node could silently disagree with the
+//! other nodes. The leader checks a write when it proposes it, so entries needn't name their users.
+//! A new leader proposes only after it has applied the first entry of its term, because it might
+//! not know the last change of permissions before. So a change waits only for a majority.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `user` | one user: passwords, commands, patterns |

@@ -1,6 +1,9 @@
 //! A string in rows, so that a change of one byte doesn't copy and hash megabytes.
 //!
 //! Row `n` has the bytes from `n * CHUNK_BYTES` on. No row is missing, and only the last is shorter.
+//!
+//! A string becomes such rows when a part of it changes: above 4 KiB for a bit, and above 16 KiB
+//! for APPEND and SETRANGE. In return it takes about 14 % more memory, and GET has to copy it.
 
 use std::ops::Range;
 

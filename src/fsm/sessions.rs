@@ -27,6 +27,8 @@
 //! Sessions are ordered by the log index of their last use, and then by their id. All of
 //! this depends only on the log. It is part of snapshots, of the state hash and of the data set's
 //! memory.
+//!
+//! Sessions expire, so that clients which vanish cost bounded memory.
 
 mod books;
 mod moves;

@@ -7,8 +7,9 @@
 //!
 //! The group knows clients only as *streams*: sequences of requests that take effect in order. It
 //! doesn't know whether a stream comes from a client of this node or of another, and outcomes and
-//! messages go into one queue, from which the router takes them. The group calls back only to ask
-//! for a forwarded write whose entry it is about to apply.
+//! messages go into one queue, from which the router takes them. The group calls back only while it
+//! applies entries: to ask for the forwarded write of the next one, and after one that has recorded
+//! events.
 //!
 //! # Files and folders
 //!

@@ -13,6 +13,23 @@
 //! | `libraries.rs` | `cjson`, `cmsgpack`, `bit`, `struct`, and stock functions that have to tick |
 //! | `convert.rs` | Lua's values to words and replies, and back |
 //! | `guard.rs` | the limits on time and memory |
+//!
+//! # The sandbox
+//!
+//! Stock Lua has no read-only tables, so globals and libraries are empty proxies. A hook, the
+//! allocator and the compiler's reader check the limits. No hook interrupts a C function, so
+//! `libraries.rs` replaces those whose work isn't bounded by the script's memory.
+//!
+//! | Redis' advisory | here |
+//! |---|---|
+//! | CVE-2025-49844 (parser), CVE-2024-46981 (collector) | The collector is stopped while a script is compiled. It finishes its cycle before a state is closed. Scripts can't compile, set finalizers or tune it. |
+//! | CVE-2025-46817 (`unpack`, `ltable.c`) | Our own `unpack` counts without overflow. `luaH_getnum` still computes `key - 1`, which overflows only for the index −2³¹. It compares the result as an unsigned number with the size of the table's array, which is at most 2²⁶. The result is 2³¹ − 1 or more, so the array is never accessed. C leaves the overflow undefined, so a test checks this index with the compiler of the build. |
+//! | CVE-2025-46818 (shared metatables) | Only strings have one, and it is read-only. There is no `getfenv`, `setfenv` or `newproxy`. |
+//! | CVE-2025-46819 (long brackets) | A script source has at most 1 MiB. |
+//! | CVE-2024-31449, CVE-2022-24834, CVE-2020-14147, CVE-2015-8080 | `bit`, `cjson`, `cmsgpack` and `struct` are written in Rust. |
+//! | CVE-2021-32626 (Lua's stack) | Conversions reserve their slots and limit their depth. |
+//! | CVE-2021-32672, CVE-2015-4335 | There is no debugger and no bytecode. |
+//! | CVE-2014-5461 (varargs) | The Lua of `lua-src` has the fix. |
 
 mod calls;
 pub(crate) mod clock;

@@ -7,6 +7,14 @@
 //!
 //! The voters stand one after the other, so that they seldom split the votes. A node that doesn't
 //! win tries again after a random wait, which doubles until it is an ordinary election timeout.
+//!
+//! With the default timing, the voters campaign 12 ms apart, and the first wait lasts 25 to 50 ms.
+//! Without these short waits, one split vote would cost half a second. A wait begins when the
+//! node's own vote is durable, and is at least twice as long as that took, up to 16 election
+//! timeouts.
+//!
+//! A link that has lasted connects again at once. So the heartbeats of a living leader arrive
+//! before the promises end.
 
 use std::time::Duration;
 

@@ -5,6 +5,9 @@
 //! of `verified` and the durable index, and it is what the leader counts. The follower calculates
 //! it for each response and sends a new one whenever it grows. So no response has to wait in a
 //! queue until the disk is done.
+//!
+//! If a leader's log contradicts an entry that is committed here, this node stops and names both
+//! entries. One of the two has lost acknowledged data, and guessing could spread the loss.
 
 use super::core::Core;
 use super::entry::{Entry, EntryId, Index, NodeId, Payload};

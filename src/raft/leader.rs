@@ -7,6 +7,11 @@
 //! The leader's own disk counts like a follower's: only durable entries count for the commit index,
 //! which can be ahead of that disk. A new leader first commits a no-op. Until then it doesn't know
 //! what is committed, so it confirms no reads and changes no members.
+//!
+//! A follower usually learns of a commit with the next append or heartbeat. While it has blocked
+//! clients or subscribers, it *watches* commits, by asking for the read index with the id 0. The
+//! leader then sends it the commit index whenever its whole log is committed. Other followers get
+//! no additional message.
 
 use std::collections::BTreeMap;
 

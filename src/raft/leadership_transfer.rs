@@ -3,6 +3,16 @@
 //! This is a part of [`Leader`]. A leader hands over when it is asked to, and also by itself when
 //! it can't serve requests or its own disk would delay all writes. It steps down without a
 //! successor if the others have no room for the entries in its log.
+//!
+//! Writes wait until the successor has the whole log and is elected. The transfer is given up when
+//! the link breaks, or after two election timeouts.
+//!
+//! When only the leader's disk hangs, the followers commit without it. It hands over after 6
+//! seconds, or at once if more than 64 MiB are unsynced.
+//!
+//! The little that still fits on a full follower is kept until the other voters have committed
+//! nothing for an election timeout. Only then are writes refused, because a slow sync is no full
+//! disk. If a second disk really hangs, each of the remaining commits takes that long.
 
 use super::core::Core;
 use super::entry::NodeId;

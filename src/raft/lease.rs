@@ -25,6 +25,10 @@
 //! - *The process is paused.* The clock counts pauses, and it is read after the inputs have
 //!   arrived.
 //! - *The leader isn't a member any more.* Then it doesn't count itself.
+//!
+//! No node ever gives a promise of more than 300 ms, whatever the election timeout is, so none has
+//! to be stored. Nothing protects a lease from clocks that run at different rates or don't count
+//! pauses. That takes `--read-mode read-index`.
 
 use std::time::Duration;
 

@@ -11,6 +11,11 @@
 //!
 //! From cluster format 2 on, a configuration also says which member replaces which, and which nodes
 //! were removed. So every later leader knows that, too.
+//!
+//! A member is known by its incarnation, a random 128-bit number of its data directory. If a node
+//! that returns with an empty disk counted as the old member, it could vote for a leader that lacks
+//! the writes which it had acknowledged. Each cluster has a random number too, and nodes of
+//! different clusters refuse each other.
 
 mod encoding;
 

@@ -2,6 +2,14 @@
 //!
 //! This is a part of [`Leader`]. It changes one member at a time. A new member starts as a learner,
 //! and the leader promotes it to a voter once it has caught up, unless it is a read replica.
+//!
+//! | rule | reason |
+//! |---|---|
+//! | The next change waits until this one is committed. | Then every majority before a change shares a node with every majority after it. |
+//! | No change begins before an entry of the leader's own term is committed. | Two leaders could otherwise each change the members without knowing of the other's change. |
+//! | A new member counts for nothing until it has caught up. | It would otherwise hold up every write. |
+//! | A leader doesn't remove itself. | The removal needs a leader until it is committed. |
+//! | A node is sent its own removal only when that is committed. | It would otherwise go silent because of an entry that may be replaced. |
 
 use super::core::Core;
 use super::entry::{EntryId, NodeId, Payload};

@@ -12,6 +12,9 @@
 //! In `Probe` the leader sends one message at a time, until it knows where the logs agree. In
 //! `Replicate` it sends without waiting, up to a window of bytes. Without these limits, a slow
 //! follower would get the same entries over and over, which makes it slower still.
+//!
+//! The window is 4 MiB by default, in messages of 1 MiB or one larger entry. Heartbeats reveal lost
+//! messages. Up to 16 MiB of applied entries stay in the leader's memory for followers that lag.
 
 use std::collections::VecDeque;
 use std::time::Duration;

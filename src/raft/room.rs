@@ -2,6 +2,16 @@
 //!
 //! This is a part of [`Core`]. A leader without room refuses proposals, and a follower drops the
 //! commands of an append. Both still accept the entries that consensus itself needs.
+//!
+//! A node with more than 64 MiB of unsynced entries accepts no further commands, because each new
+//! leader or connection would add to its memory.
+//!
+//! A follower may also apply entries more slowly than they arrive. It first takes longer turns.
+//! With 80 MiB in memory it drops further commands, and asks for them again when an eighth of that
+//! is free.
+//!
+//! If the disks of a majority are full, the writes that they can't store fail, and reads wait only
+//! for the next election. Reads need a majority whose disks hold all committed entries.
 
 use super::core::Core;
 use super::entry::{Entry, Index, Payload};

@@ -4,6 +4,9 @@
 //! of these began a sync, all others would have to wait for that sync and then for their own. So
 //! the disk thread waits a little for them. Writers that don't come back at once gain nothing, and
 //! lose up to the length of that wait.
+//!
+//! It waits if a sync takes 0.8 ms or more and the last one had several entries, and for at most a
+//! quarter of a sync or 2 ms.
 
 use std::time::Duration;
 

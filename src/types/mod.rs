@@ -2,7 +2,8 @@
 //!
 //! A *call* is a command that travels as its words. The log holds them as the client sent them, and
 //! every node runs the same function on them. The file of each type begins with the rows that declare
-//! its commands, and goes on with their functions. `src/lib.rs` shows how to add one.
+//! its commands, and goes on with their functions. `src/docs/contributing.md` shows how to add
+//! one.
 //!
 //! | part | contents |
 //! |---|---|

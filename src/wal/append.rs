@@ -11,6 +11,13 @@
 //!
 //! Only one batch is in flight at a time: a batch is not written before the previous one is synced.
 //! Recovery relies on this. When it finds a batch, it concludes that all earlier ones were synced.
+//!
+//! On Linux, a batch of up to 512 KiB bypasses the page cache, and that one call is a write with
+//! `O_DSYNC`. This saves a copy and a system call, and a disk with forced unit access (FUA) needn't
+//! flush its cache.
+//!
+//! Segments double in size from 2 MiB to `--segment-bytes`. Up to 8 MiB of each are the reserve for
+//! a full disk. Batches aren't compressed, because that would delay each commit.
 
 use super::contents::{Contents, KeptSnapshots};
 use super::disk::{Disk, DiskFile};

@@ -3,6 +3,10 @@
 //! A call that would hold up the ordering thread becomes a [`Job`], which owns what its keys hold.
 //! A query takes clones, all at one moment, so it delays only its own connection. An entry counts
 //! as applied in part until its job is back.
+//!
+//! A call counts its work before it changes anything, and starts over as a job if that is much.
+//! This threshold changes no result, so nodes may differ in it. Random choices, as in SPOP, follow
+//! from the entry's stamp and the data.
 
 use super::execute::{COMMAND_COST_BYTES, Execution};
 use super::job::{Job, LongCall, Opened, steps_of};

@@ -2,6 +2,11 @@
 //!
 //! A piece is a list of [`Record`]s. The target only stores the pieces, and installs them within the
 //! entry that makes it the owner. So no command ever sees a part of a value.
+//!
+//! | what moves | rule | reason |
+//! |---|---|---|
+//! | expiry times | They travel as the time that is left, which counts from the arrival of their piece. | The clocks of two logs differ, and the decision may come much later. |
+//! | versions | They are kept, and the target raises its own above the source's. | The token of a deleted lock must not return. |
 
 use std::collections::VecDeque;
 

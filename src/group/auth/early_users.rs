@@ -2,6 +2,8 @@
 //!
 //! A node starts from its last snapshot, or from nothing. By that state alone, a cluster that was
 //! closed later would look open, and stay so for as long as the node finds no leader.
+//!
+//! So it goes by all changes of users in its log until it has applied them.
 
 use std::sync::Arc;
 

@@ -7,6 +7,13 @@
 //!
 //! The memory of a victim counts as free only when its eviction is applied, because a victim that
 //! is written meanwhile stays.
+//!
+//! | rule | reason |
+//! |---|---|
+//! | A write's likely growth is checked against the limit, and its true upper bound against the ceiling. | The bound is often far too high to refuse a write or to evict keys for it. |
+//! | What a write copies, or pads with zeros, counts only in its bound. | Its source may be gone by then, and the string may be long already. |
+//! | A write whose bound doesn't fit gets a dry run. | Its true growth is then known. |
+//! | Behind a write that waits for memory, all writes that add data wait too. | They would take the memory that is freed for it. |
 
 use super::victims;
 use crate::fsm::Growth;

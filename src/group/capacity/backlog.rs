@@ -6,6 +6,18 @@
 //!
 //! Long and short writes have an account of work each. Otherwise a burst of long commands would
 //! fill the backlog, and the short writes of all other clients would compete with them for room.
+//!
+//! Every node has to apply a committed entry, however long that takes. So the leader estimates the
+//! work of each write from its arguments and the sizes of its keys, and lets it wait in the
+//! router's queue while its account is full. An account holds about as much work as copying 32 MiB.
+//!
+//! | rule | reason |
+//! |---|---|
+//! | Uncommitted entries count. | A burst arrives within one turn. |
+//! | A connection whose request has passed moves to the end of the queue. | One pipeline would starve the other clients. |
+//! | Where the keys give a high bound, the command runs on clones for a few thousand steps. | LREM on a long list mostly ends at once. |
+//! | Removing elements counts as no work. | The writes that added them have counted. |
+//! | Ticks, evictions, and changes of members, users and settings pass. | They are needed to end an overload. |
 
 use std::collections::VecDeque;
 

@@ -10,6 +10,9 @@
 //!   data set doesn't count, because adding or shrinking a machine must never evict keys.
 //!
 //! Read replicas don't count for any of this. One whose machine is too small stops serving.
+//!
+//! The state also holds the flags that were last adopted, so that a restart doesn't undo a CONFIG
+//! SET.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

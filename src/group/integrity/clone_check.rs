@@ -11,6 +11,8 @@
 //!
 //! Without a leader, two nodes can each admit another run, and one identity could vote twice in a
 //! term. So a run doesn't vote while any node refuses it because another run answers.
+//!
+//! Without this check, the acknowledgements of two disks would count as those of one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -11,6 +11,14 @@
 //! 3. If another run has acknowledged an entry that the disk lacked when this run began, the disk is
 //!    *lost*. The node records that, and takes no part in Raft until it is rebuilt.
 //!
+//! | rule | reason |
+//! |---|---|
+//! | Acknowledged entries are compared, and not a count of starts. | A count would miss a copy that was taken while the node ran. |
+//! | A disk isn't stale if its term was higher than that of the missing entry. | A later leader may have replaced the entry. |
+//! | Only entries of the leader's own term are noted. | Only those count for a commit, and a follower that has stored one has stored that term too. |
+//! | A node records that its disk is stale. | The acknowledged indexes may be gone at its next start. |
+//! | A leader stops counting a node that reports less on its disk than it had acknowledged. | A machine that is restored with its memory continues as the same process instance. |
+//!
 //! All of this needs cluster format 2.
 
 use std::collections::{BTreeMap, BTreeSet};

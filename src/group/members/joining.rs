@@ -3,6 +3,9 @@
 //! Two machines may have got the same name by mistake. So a node takes the place of a member with
 //! its name only if that has been silent for long, or if an operator has asked for it. A node without
 //! `--id` takes the place of the member at its address in the same way.
+//!
+//! The leader first connects to the address that the node has given. Otherwise an address with a
+//! typing error would become a voter that can't be reached.
 
 use std::time::Duration;
 

@@ -16,6 +16,10 @@
 //! | its leader as above, and its own commit index | the time that a snapshot would take | It requests one; see `snapshots/skip.rs` |
 //!
 //! None of this changes a vote.
+//!
+//! The members report five times a second. A new leader hands over earlier than one that serves,
+//! because it serves nothing before it has applied its log. Later it has more to do than its
+//! followers, so under load each leader in turn might be a second behind.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

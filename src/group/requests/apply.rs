@@ -4,6 +4,9 @@
 //! long entry takes several turns, also when the journal is replayed after a start. Until it is
 //! finished, Raft doesn't count it as applied, no read is served and no snapshot begins. Elections,
 //! replication and the journal go on.
+//!
+//! Some work isn't split over turns: a command on one large string, an entry's conditions, and the
+//! reply to MGET or a transaction.
 
 use std::collections::VecDeque;
 use std::time::Duration;

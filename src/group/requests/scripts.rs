@@ -10,6 +10,12 @@
 //!
 //! A batch without scripts gets the end of the log in the same way for a [dry run](dry_run). A follower
 //! runs only [scripts that read](at_follower).
+//!
+//! A script pauses after 4 ms, so that the node serves heartbeats and reads. Its entry holds SPOP
+//! itself, and a seed. Each random choice that changes a set advances the seed, so the script and
+//! the entry choose alike, although the entry lacks the commands without effect. Long runs of
+//! deletes are packed into lists. A script whose source nears its eviction renews it in its own
+//! entry.
 
 mod at_follower;
 mod dry_run;

@@ -3,6 +3,9 @@
 //! A stream is the sequence of one connection's requests. They take effect in that order. A read
 //! waits for the write before it. A write doesn't wait for the reads before it: they are served
 //! just before it is applied, at the latest.
+//!
+//! Such a read is still linearizable: when the write's entry is committed, this node still led
+//! after the read had arrived.
 
 use hashbrown::HashMap;
 

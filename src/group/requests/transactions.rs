@@ -3,6 +3,11 @@
 //! Applying an entry can't be undone, so the leader decides this before the log. Most transactions
 //! are far below all limits by their [bounds](crate::fsm::costs::demand). The others get a dry run,
 //! whose reply is checked here. So is the reply to a transaction with scripts.
+//!
+//! Only a dry run refuses, because a bound may be far too high. One that doesn't finish refuses
+//! too, because the entry might be applied in part. A retry in a session, or the repeated step of
+//! an import, passes without a dry run. It would run on its own effects, and be called refused
+//! although it has succeeded.
 
 use crate::acl::Calls;
 use crate::commands::answer_limits;

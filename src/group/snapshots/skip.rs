@@ -7,6 +7,9 @@
 //! Only a node that is far behind its leader takes over that snapshot. If the leader shares the
 //! backlog, little is gained, and all followers would be loading at once. Before format 4 a node may
 //! not know that yet, so it asks anyway, and the offer tells it how far the leader is.
+//!
+//! The follower keeps its log. A former leader first applies the writes that its clients wait for,
+//! because the snapshot would hide their results.
 
 use std::time::Duration;
 

@@ -15,6 +15,9 @@
 //! - *Skipping:* a follower that applies entries too slowly requests a snapshot; see `skip`.
 //! - *Refusing:* after a snapshot didn't fit on the disk, the node ignores offers for a while, and
 //!   twice as long each time. Otherwise the leader would fill that disk again and again.
+//!
+//! A chunk has 1 MiB. The wait after a snapshot that didn't fit grows from 2 seconds to 5 minutes,
+//! and the part that has arrived is deleted.
 
 mod loading;
 

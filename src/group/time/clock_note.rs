@@ -1,4 +1,8 @@
 //! What a node writes down about its clocks, and the log time that it guesses from it after a start.
+//!
+//! Every 5 s a node writes log time down, beside its wall clock, the id of the machine's boot and
+//! the time since then. It uses its wall clock only after a reboot. Otherwise a restart of all
+//! processes would take over any error of the wall clocks.
 
 use super::log_clock::Now;
 use crate::encoding::{Malformed, Reader, wire_structs};

@@ -14,6 +14,10 @@
 //! the voters' *guesses*, so that one clock that is a year ahead doesn't expire all keys. A node
 //! guesses by its last note (`clock_note.rs`), or else by its wall clock.
 //!
+//! The highest estimate counts because the old leader may have been ahead. Log time never continues
+//! from before the last stamp in the log. If two guesses differ by more than 10 s, the leader waits
+//! up to 5 s for a third, and reads and writes wait with it.
+//!
 //! Where log time is far from the wall clocks, an offset translates between them: `offset.rs`.
 
 use std::collections::BTreeMap;

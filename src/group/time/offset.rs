@@ -5,6 +5,16 @@
 //! those. Each voter tells the leader what its own wall clock makes of it, and the leader proposes
 //! a new offset if a majority agrees that the old one is far off. Until it is applied, the leader
 //! refuses absolute deadlines.
+//!
+//! The offset turns an absolute expiry time into log time once, when its entry is applied.
+//! EXPIRETIME and TIME add it. Stored expiry times are never moved.
+//!
+//! | rule | reason |
+//! |---|---|
+//! | The offset changes when a majority's clocks agree within 10 s that it is wrong by more than 10 s. | One wrong clock changes nothing. Smaller errors are left to the slow correction of log time. |
+//! | While they agree on that, the leader refuses absolute expiry times. | SET with EXAT could say OK and store nothing. |
+//! | A clock isn't trusted while it shows a time before the binary was built. | Machines without a battery start in 1970. |
+//! | A clock that shows less than its node had written down before this start, or that the kernel doesn't call synchronised, is trusted once a majority's clocks have agreed for ten minutes. | It is probably about to be set. But some machines are never synchronised. |
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,6 +5,9 @@
 //! carries a stamp. An entry removes only a few expired keys, but one write can give thousands of
 //! keys a deadline. So while the applied entries leave expired keys behind, the leader proposes
 //! *rounds* of ticks, also between the writes of clients.
+//!
+//! A round comes every 10 ms and has up to 64 ticks, or more in proportion to the writes or if
+//! memory is short. Without them, expired keys would keep their memory.
 
 use std::time::Duration;
 

@@ -14,6 +14,9 @@
 //!
 //! The client of a held attempt may hang up too, and its element would be lost. So an attempt of
 //! another node is soon refused. That node repeats it while the client is there.
+//!
+//! An attempt is held for 100 ms at most, and a forwarded one is returned every 10 ms meanwhile. A
+//! leader that is busy returns it after 50 ms.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -11,6 +11,11 @@
 //!
 //! An attempt under way may take an element, so even a timeout waits for its outcome. It also waits
 //! until a busy leader has executed one attempt, because an error ends some workers.
+//!
+//! No attempt begins once the client has hung up. A pop waits for the earlier requests of its
+//! connection, so that it isn't in the log while these take long. No element is pushed back for a
+//! client that has gone: a write to a socket proves no delivery, and a paused node could double the
+//! token of a lock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

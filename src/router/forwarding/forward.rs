@@ -25,6 +25,11 @@
 //!
 //! All forwarded requests of a connection have the same path. If the path changes or breaks, new
 //! requests of that connection wait until the forwarded ones have ended.
+//!
+//! The receiver never forwards a request further. Otherwise it could circle between nodes, or take
+//! effect twice. A write goes out once per term, unless the leader refuses it. It isn't sent again
+//! after a later request of its connection has ended, because a link can lose one request and
+//! deliver the next. Its client is then told that it wasn't applied.
 
 use std::time::Duration;
 

@@ -14,6 +14,9 @@
 //!
 //! Each forwarded request tells which earlier ones have ended, so there are usually only as many
 //! receipts as requests under way. They need format 2, and they end with the leadership.
+//!
+//! The leader remembers up to 262,144 requests and 16 MiB of replies for each node. Beyond that the
+//! outcome stays unknown, because a wrong refusal would let a write take effect twice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

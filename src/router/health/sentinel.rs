@@ -9,6 +9,10 @@
 //! choice thus also reaches a node that has lost its link to the leader, and a new leader that has
 //! just restarted. The log isn't involved, so this works with full disks.
 //!
+//! Later leaders keep the master until it no longer responds to them, reports a problem of its own,
+//! or loses both its link and its leadership. Choices are ordered by their terms. Each node sends
+//! `+switch-master` to its own subscribers.
+//!
 //! Below format 5 there are no reports, and each node chooses for itself by the same rule.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,10 @@
 //! Subscriptions, and the delivery of messages.
 //!
+//! A large delivery takes several turns, and a replayed log delivers nothing. A failed removal of a
+//! subscription is repeated with its first sequence number, which spares a later subscription. The
+//! leader deletes the subscriptions of a process instance that is no member's present one, or is
+//! silent for the request timeout.
+//!
 //! | file | job |
 //! |---|---|
 //! | `subscribers` | takes the changes of subscriptions through the log |

@@ -6,7 +6,7 @@
 //!
 //! Clients send SUBSCRIBE, don't wait, and read on another connection whether they are too late for
 //! the message. So the node *collects* the messages that such a read may not have seen, and delivers
-//! them after the confirmation. `subscription_starts` says where that begins.
+//! them after the confirmation. `starts.rs` says where that begins.
 //!
 //! A removal never fails. If its event doesn't come in time, it takes effect here at once, and is
 //! repeated until the log has it. A connection that may have missed a message is closed.

@@ -16,6 +16,10 @@
 //! made. If they exceed their estimates by a whole window, the reads that still wait in the group are
 //! taken back and paused.
 //!
+//! That isn't possible for requests that were forwarded, or that a write in the log follows. A turn
+//! then makes at most 16 MiB of their replies, and leaves the other calls to a worker thread. If
+//! the client doesn't keep up with these, the limits on its buffers close its connection.
+//!
 //! Work isn't charged, because only the leader can estimate it. The leader lets a write wait while its
 //! backlog is full, and the [timeouts](super::timeouts) leave out the time behind own requests.
 

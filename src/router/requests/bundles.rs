@@ -6,6 +6,16 @@
 //! each is valid and allowed, and none can be refused for lack of memory. Its keys get the same
 //! version. Therefore it takes only commands of Redis, whose replies name none. Its entry has a
 //! mark, so that `cached rewind` can stop between its writes.
+//!
+//! | rule | reason |
+//! |---|---|
+//! | There are 128 MiB of room below the memory limit, or a policy that evicts any key and a limit of at least 8 MiB. | Near the limit, each write is admitted by itself. |
+//! | The cluster has no shards. | A slot that begins to move would refuse the commands on other slots. |
+//! | No command has an absolute expiry time, or returns or tests a version. | The leader may refuse that time, and all keys of an entry get one version. |
+//! | No command returns elements, or trims without a limit. | The commands of an entry share its limits on work and replies. |
+//!
+//! The leader checks the permissions again, and for the whole bundle. If a user loses one while its
+//! bundle is in flight, all commands of that bundle are refused.
 
 use std::collections::BTreeMap;
 use std::vec::Drain;

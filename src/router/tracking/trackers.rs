@@ -13,6 +13,8 @@
 //!
 //! As in Redis, names are tracked without their database, and the keys of a connection that has
 //! left stay until they change or are evicted.
+//!
+//! Each event names the request of its entry, so that NOLOOP can skip a client's own write.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::mem;

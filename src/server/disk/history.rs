@@ -6,6 +6,8 @@
 //!
 //! One wrong clock must not make the history look old. So files are deleted by age only while this
 //! node's clock agrees with the cluster's, and a snapshot is as young as either clock has dated it.
+//!
+//! A write that finds the disk full deletes history itself, and tries again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -13,6 +13,10 @@
 //!
 //! If the connection breaks, all queued frames are dropped. They would be outdated when they
 //! arrive, and consensus knows better what to send next.
+//!
+//! A node has up to three links to each peer, so that urgent messages don't wait behind large ones:
+//! for heartbeats, votes and acknowledgements; for entries and forwarded requests; and for
+//! snapshots.
 
 use std::cell::RefCell;
 use std::io;

@@ -2,6 +2,9 @@
 //!
 //! A tunnel uses the port, the TLS and the key exchange of all nodes. But shards share no node key, so
 //! each side signs the binding with the keys of its shard, and checks the other's against the map.
+//!
+//! These keys follow from the shard's node key, and the map has only their public halves. An old
+//! node key is retired only when all shards have the new one.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -9,6 +9,10 @@
 //! 3. Once the owner has the decision, the third *closes* it, and nodes send what they have held.
 //!
 //! Each revision names the one that it replaces, so a deposed coordinator changes nothing.
+//!
+//! A shard that misses the decision waits for it, because a timer could make two owners. There is
+//! no balancing by load, and there are no parallel moves: one move at a time, by the number of
+//! slots, is easy to abort.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //! The batch holds back other writes meanwhile, as a script does, and its entry gets the stamp of the
 //! dry run. So the entry is applied to the state that the dry run saw. Unlike that of a script, the
 //! entry has the batch as the client sent it, and the reply is made when it is applied.
+//!
+//! The dry run of a batch that tests versions, flushes, or reads keys that it doesn't name waits
+//! until the whole log is applied. The speculative state predicts only the values of named keys.
 
 use super::{Running, Scripts, time_limit};
 use crate::fsm::costs::forecast::{Basis, Cost};

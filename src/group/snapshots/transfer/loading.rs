@@ -1,4 +1,7 @@
 //! Replaces the state machine by a received snapshot, a few pieces in each turn.
+//!
+//! Meanwhile the node has the snapshot's users, answers PING with LOADING, votes, and stores up to
+//! 16 MiB of entries, but doesn't lead. Stale reads wait, and other requests go to the leader.
 
 use bytes::Bytes;
 
