@@ -4,6 +4,10 @@
 //! `group/members/upgrade.rs` raises the number, and `wal/identity.rs` keeps older programs away
 //! from newer files.
 //!
+//! Besides its features, a shard in format 4 stores `notify-all-shards`, and its nodes ask the
+//! other shards for their named connections. In format 5, shards tell each other their read
+//! replicas in their probes.
+//!
 #![cfg_attr(any(doc, doctest), doc = include_str!("docs/formats.md"))]
 #![cfg_attr(any(doc, doctest), doc = include_str!("docs/upgrading.md"))]
 
