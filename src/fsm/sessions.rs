@@ -28,7 +28,8 @@
 //! this depends only on the log. It is part of snapshots, of the state hash and of the data set's
 //! memory.
 //!
-//! Sessions expire, so that clients which vanish cost bounded memory.
+//! Sessions expire, so that clients which vanish cost bounded memory. A write in an expired session
+//! is refused, because it might have been executed before.
 
 mod books;
 mod moves;

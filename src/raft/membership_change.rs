@@ -6,6 +6,7 @@
 //! | rule | reason |
 //! |---|---|
 //! | The next change waits until this one is committed. | Then every majority before a change shares a node with every majority after it. |
+//! | A configuration is used as soon as it is in the log. | Only that makes the first rule sufficient. |
 //! | No change begins before an entry of the leader's own term is committed. | Two leaders could otherwise each change the members without knowing of the other's change. |
 //! | A new member counts for nothing until it has caught up. | It would otherwise hold up every write. |
 //! | A leader doesn't remove itself. | The removal needs a leader until it is committed. |

@@ -4,6 +4,8 @@
 //! while the machine is paused (`CLOCK_BOOTTIME`). The caller has to read it *after* the inputs
 //! that are handled with that time have arrived. Otherwise a process that was paused could serve a
 //! read although its lease has expired.
+//!
+//! Durations are never counted in ticks, which would come in a burst after a pause.
 
 use std::fmt;
 use std::ops::Add;

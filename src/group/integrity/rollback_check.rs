@@ -9,7 +9,8 @@
 //!    a majority together with it have answered. Otherwise it could help to elect a leader that
 //!    lacks the lost entries.
 //! 3. If another run has acknowledged an entry that the disk lacked when this run began, the disk is
-//!    *lost*. The node records that, and takes no part in Raft until it is rebuilt.
+//!    *stale*, or in the code *lost*. The node records that, and takes no part in Raft until it is
+//!    rebuilt.
 //!
 //! | rule | reason |
 //! |---|---|

@@ -1,8 +1,8 @@
 //! Chooses the node that SENTINEL names as the master, and announces a change.
 //!
 //! Any node serves any request, so the master need not be the leader. It is the leader at first, and
-//! stays the master for as long as it serves, even as a follower. Clients reconnect at a change, and
-//! many then send their unanswered writes again.
+//! stays the master for as long as it serves, even as a follower. Following the leader would save a
+//! hop, but clients reconnect at a change, and many then send their unanswered writes again.
 //!
 //! Clients take the answer of any sentinel for a fact of the cluster. So only the leader chooses.
 //! Each member reports the latest choice that it knows to all others, and takes over a later one. A
