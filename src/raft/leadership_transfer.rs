@@ -7,10 +7,11 @@
 //! Writes wait until the successor has the whole log and is elected. The transfer is given up when
 //! the link breaks, or after two election timeouts.
 //!
-//! When only the leader's disk hangs, the followers commit without it. It hands over after 6
-//! seconds, or at once if more than 64 MiB are unsynced.
+//! When only the leader's disk hangs, the followers commit without it. If another voter's disk
+//! works, the leader hands over after ten of the longest election timeouts, by default 6 seconds.
+//! It does so at once if more than 64 MiB are unsynced.
 //!
-//! The little that still fits on a full follower is kept until the other voters have committed
+//! The space that is left on a full follower is saved until the other voters have committed
 //! nothing for an election timeout. Only then are writes refused, because a slow sync is no full
 //! disk. If a second disk really hangs, each of the remaining commits takes that long.
 

@@ -27,8 +27,8 @@
 //! - *The leader isn't a member any more.* Then it doesn't count itself.
 //!
 //! No node ever gives a promise of more than 300 ms, whatever the election timeout is, so none has
-//! to be stored. Nothing protects a lease from clocks that run at different rates or don't count
-//! pauses. That takes `--read-mode read-index`.
+//! to be stored. Nothing protects a lease from clocks whose rates differ by more than 10 %, or that
+//! don't count pauses. Such machines need `--read-mode read-index`.
 
 use std::time::Duration;
 

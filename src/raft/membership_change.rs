@@ -9,7 +9,8 @@
 //! | A configuration is used as soon as it is in the log. | Only that makes the first rule sufficient. |
 //! | No change begins before an entry of the leader's own term is committed. | Two leaders could otherwise each change the members without knowing of the other's change. |
 //! | A new member counts for nothing until it has caught up. | It would otherwise hold up every write. |
-//! | A leader doesn't remove itself. | The removal needs a leader until it is committed. |
+//! | A change is refused unless a majority of the resulting voters has responded lately. | Nothing could be committed afterwards, and the change couldn't be undone. |
+//! | A leader doesn't remove itself. It hands over, and the next leader removes it. | The removal needs a leader until it is committed. |
 //! | A node is sent its own removal only when that is committed. | It would otherwise go silent because of an entry that may be replaced. |
 
 use super::core::Core;

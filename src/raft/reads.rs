@@ -7,6 +7,9 @@
 //!
 //! All reads that arrive in one turn share a [`ReadId`]. Ids increase, and a read index is valid
 //! for all earlier reads, too. So the memory that this takes doesn't grow with the number of reads.
+//!
+//! Each process numbers its reads from a random start, so that it ignores the answers that were
+//! meant for an earlier process of the same node.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -84,7 +84,7 @@
 //! # Not implemented on purpose
 //!
 //! Segments are not reused. A damaged record is not repaired from a peer; the whole node is rebuilt
-//! instead. Nothing is compressed.
+//! instead. Segments aren't compressed, unlike snapshot files.
 
 mod append;
 pub(crate) mod archive;

@@ -3,7 +3,8 @@
 //! The estimate goes by the state of this node, by the large writes in its log, and by what the
 //! client's earlier writes may add. It only paces a client, and never decides what an entry does.
 //!
-//! A read of a large collection is tried, and a pop counts elements of the average size.
+//! The reply to a read of a large collection is estimated by trying that read. For a pop, each
+//! element counts with the average size.
 
 use std::collections::VecDeque;
 

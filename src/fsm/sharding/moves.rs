@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | expiry times | They travel as the time that is left, which counts from the arrival of their piece. | The clocks of two logs differ, and the decision may come much later. |
 //! | versions | They are kept, and the target raises its own above the source's. | The token of a deleted lock must not return. |
+//! | sessions | The numbers of their executed writes travel, without the replies. | A repeated write must not run again. |
 
 use std::collections::VecDeque;
 

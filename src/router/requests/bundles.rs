@@ -7,6 +7,8 @@
 //! version. Therefore it takes only commands of Redis, whose replies name none. Its entry has a
 //! mark, so that `cached rewind` can stop between its writes.
 //!
+//! Writes form a bundle only if all of these rules hold:
+//!
 //! | rule | reason |
 //! |---|---|
 //! | There are 128 MiB of room below the memory limit, or a policy that evicts any key and a limit of at least 8 MiB. | Near the limit, each write is admitted by itself. |
