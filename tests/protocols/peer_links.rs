@@ -1007,6 +1007,8 @@ fn a_new_run_closes_a_link_to_an_earlier_one_that_has_no_connection_of_its_own()
         old.read_u8().await.unwrap();
         let mut greeting = hello(B, CLUSTER, Some(A));
         greeting.sender.run = Run(2);
+        // Another address would also close the link.
+        greeting.peer_address = address.to_string();
         let _new = dial(&a.address, &greeting, TIMEOUT).await.unwrap();
         assert!(is_closed(&mut old).await);
     });
