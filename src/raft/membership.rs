@@ -296,10 +296,10 @@ impl Membership {
         replacement: Replacement,
     ) -> Result<(), InvalidChange> {
         let old = replacement.old;
-        let old_name = &self.get(old).ok_or(InvalidChange::NotMember(old))?.name.clone();
+        let old_name = self.get(old).ok_or(InvalidChange::NotMember(old))?.name.clone();
         let others = self.replacements.iter().map(|(&node, it)| [node, it.old]);
         let busy: Vec<NodeId> = others.filter(|&pair| pair != [new, old]).flatten().collect();
-        for (node, name) in [(old, old_name), (new, &member.name)] {
+        for (node, name) in [(old, &old_name), (new, &member.name)] {
             if busy.contains(&node) {
                 return Err(InvalidChange::Replacing(name.clone()));
             }
@@ -310,7 +310,7 @@ impl Membership {
                 self.read_replicas.insert(new);
             }
         } else if self.is_read_replica(new) != self.is_read_replica(old) {
-            return Err(InvalidChange::OtherRole(old_name.clone()));
+            return Err(InvalidChange::OtherRole(old_name));
         }
         self.replacements.insert(new, replacement);
         Ok(())

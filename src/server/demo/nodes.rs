@@ -12,10 +12,9 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use crate::client::Client;
-use crate::os::{Lock, try_lock};
 use crate::request::{RoleName, Status};
 use crate::server::config::EXIT_WITH_STDIN;
-use crate::server::system::os;
+use crate::server::system::os::{self, Lock};
 use crate::wal::StdDisk;
 
 /// The first of the ports is in this range. All systems assign only higher ports by themselves, so
@@ -130,7 +129,7 @@ impl Nodes {
     fn wait_for_unlock(&self, number: usize) {
         let path = self.dir.join(Self::name(number)).join(StdDisk::LOCK);
         let is_locked =
-            || File::open(&path).is_ok_and(|it| try_lock(&it, Lock::Exclusive).is_err());
+            || File::open(&path).is_ok_and(|it| os::try_lock(&it, Lock::Exclusive).is_err());
         let start = Instant::now();
         while is_locked() && start.elapsed() < UNLOCK_TIMEOUT {
             std::thread::sleep(LOOK_AGAIN);

@@ -121,7 +121,9 @@ fn join(answers: &[Answer]) -> Option<Decision> {
     for (answer, node) in nodes(answers) {
         if let Stage::Joined { cluster, has_leader, .. } = node.stage {
             clusters.entry(cluster).or_insert(&answer.address);
-            led.extend(has_leader.then(|| answer.address.clone()));
+            if has_leader {
+                led.push(answer.address.clone());
+            }
         }
     }
     led.dedup();

@@ -112,7 +112,9 @@ impl Restored {
                 && !(self.is_copy && cluster == self.original)
             {
                 clusters.entry(cluster).or_default().insert(&node.name, &answer.address);
-                led.extend(has_leader.then_some(cluster));
+                if has_leader {
+                    led.insert(cluster);
+                }
             }
         }
         let is_foreign = |cluster: &u128| *cluster as u64 != self.backup;
