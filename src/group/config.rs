@@ -27,6 +27,8 @@ pub struct Config {
     pub sentinel_port: u16,
     /// Whether the node was started with `--read-replica`. Its role is in the membership.
     pub has_read_replica_flag: bool,
+    /// Whether the node asks to join as a read replica. A rebuilt node does that without the flag.
+    pub joins_as_read_replica: bool,
     /// The maximum number of slots in one move.
     pub slots_per_move: usize,
     /// The node's cluster; `None` until it has joined one.
@@ -104,6 +106,7 @@ impl Config {
             cluster_port: 0,
             sentinel_port: 0,
             has_read_replica_flag: false,
+            joins_as_read_replica: false,
             slots_per_move: 128,
             cluster: None,
             credentials: None,

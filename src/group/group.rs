@@ -3,7 +3,7 @@
 use super::auth::key_rotation;
 use super::auth::passwords::Passwords;
 use super::capacity::backlog::Backlog;
-use super::capacity::settings::{Memory, stop_if_too_small};
+use super::capacity::settings::Memory;
 use super::capacity::victims;
 use super::config::Config;
 use super::core::Core;
@@ -225,7 +225,8 @@ impl Group {
                 }
             }
             PeerMessage::Snapshot(message) => {
-                self.snapshots.on_message(core, now, from, message, self.agreement.is_wrong());
+                let replacement_since = self.agreement.replacement_since(core);
+                self.snapshots.on_message(core, now, from, message, replacement_since);
             }
             PeerMessage::State(message) => {
                 self.agreement.on_message(core, now, from, message);
@@ -338,7 +339,7 @@ impl Group {
             turn.has_more_work |= self.applier.apply(core, streams, agreement, now, listener);
         }
         core.note_memory();
-        stop_if_too_small(core);
+        snapshots.outgrown.advance(core, agreement);
         self.lag.advance(core, now.time);
         if let Some(timeout) = core.fsm.election_timeout() {
             core.raft.set_election_timeout(now.time, timeout.duration());

@@ -36,6 +36,8 @@ pub struct Follower {
     watch_due: Time,
     /// The last commit index that it got for that. It may have overtaken its entries.
     announced: Index,
+    /// The commit index in the leader's last heartbeat. This node's log may be shorter.
+    pub(super) leader_commit: Option<Index>,
 }
 
 impl Follower {
@@ -179,6 +181,7 @@ impl Follower {
             core.commit_to(heartbeat.commit.min(core.log.last().index));
         }
         core.commit_to(heartbeat.commit.min(self.verified));
+        self.leader_commit = Some(heartbeat.commit);
         let response = HeartbeatResponse {
             round: heartbeat.round,
             matched: self.matched(core),

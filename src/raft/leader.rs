@@ -269,17 +269,25 @@ impl Leader {
         let round =
             reached_by_majority(self.voter_values(core, own, |progress| progress.confirmed));
         for (request, index) in self.rounds.confirm(round.unwrap_or(0)) {
-            Self::confirm_read(core, request, index);
+            self.confirm_read(core, request, index);
         }
     }
 
     /// Tells the node that has requested a read index that `index` is the one to apply.
-    fn confirm_read(core: &mut Core, ReadRequest { node, id }: ReadRequest, index: Index) {
+    fn confirm_read(
+        &mut self,
+        core: &mut Core,
+        ReadRequest { node, id }: ReadRequest,
+        index: Index,
+    ) {
         if node == core.config.id {
             core.reads.confirm(id, index);
-        } else {
-            core.send(node, Message::ReadIndexResponse(ReadIndexResponse { id, index }));
+            return;
         }
+        if let Some(progress) = self.progress.get_mut(&node) {
+            progress.read_index = progress.read_index.max(index);
+        }
+        core.send(node, Message::ReadIndexResponse(ReadIndexResponse { id, index }));
     }
 
     /// Notes that a follower needs a read index, or watches commits.
@@ -348,7 +356,8 @@ impl Leader {
                 && commit == core.log.last().index
                 && std::mem::replace(&mut progress.announced, commit) < commit
             {
-                Self::confirm_read(core, ReadRequest { node, id: ReadId::WATCH }, commit);
+                let response = ReadIndexResponse { id: ReadId::WATCH, index: commit };
+                core.send(node, Message::ReadIndexResponse(response));
             }
         }
     }
@@ -381,7 +390,7 @@ impl Leader {
         let has_lease = if mutants::on(Mutant::LeaseFromNobody) { true } else { has_lease };
         if has_lease {
             for request in self.rounds.take_new() {
-                Self::confirm_read(core, request, core.commit());
+                self.confirm_read(core, request, core.commit());
             }
         } else if !self.rounds.is_waiting() {
             // There is one round at a time. Reads that arrive meanwhile share the next one.
@@ -407,7 +416,8 @@ impl Leader {
     pub fn wake_at(&self, core: &Core) -> Time {
         let quorum_check = self.quorum_checked_at + core.config.election_timeout_max;
         let transfer = self.transfer.map_or(Time::MAX, |transfer| transfer.deadline);
-        self.heartbeat_due.min(quorum_check).min(transfer)
+        let batches = self.progress.values().filter_map(|progress| progress.batch_until);
+        batches.fold(self.heartbeat_due.min(quorum_check).min(transfer), Time::min)
     }
 
     /// The state of each follower.

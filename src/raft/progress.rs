@@ -46,6 +46,10 @@ pub struct Progress {
     pub watched_at: Option<Time>,
     /// The last commit index that it was sent for that.
     pub announced: Index,
+    /// The highest read index that it was given. Its clients wait for the entries up to there.
+    pub(super) read_index: Index,
+    /// For a read replica, the time until which new entries are collected for its next append.
+    pub(super) batch_until: Option<Time>,
     /// Whether messages to it were lost since its last response.
     pub is_link_lost: bool,
     /// The time at which the leader began to send to it.
@@ -132,6 +136,8 @@ impl Progress {
             heard_at: None,
             watched_at: None,
             announced: Index(0),
+            read_index: Index(0),
+            batch_until: None,
             is_link_lost: false,
             created_at: now,
             matched_round: 0,
@@ -171,6 +177,12 @@ impl Progress {
             State::Replicate(window) => window.bytes < window_bytes,
             State::Snapshot { .. } => false,
         }
+    }
+
+    /// Ends the time of a batch if that is over, or if clients of the follower wait for entries.
+    pub(super) fn end_batch_if_due(&mut self, now: Time) {
+        let has_waiting_clients = self.watched_at.is_some() || self.read_index >= self.next;
+        self.batch_until.take_if(|until| now >= *until || has_waiting_clients);
     }
 
     /// Sends again from what the follower has acknowledged. If the leader is probing already, it

@@ -4,6 +4,8 @@
 //! it. From that, this module decides which entries to send, which ones the journal has to read
 //! first, and which followers need a snapshot.
 
+use std::time::Duration;
+
 use super::core::Core;
 use super::entry::{Entry, EntryId, Index, NodeId};
 use super::leader::Leader;
@@ -12,6 +14,9 @@ use super::progress::{Progress, State};
 use super::ready::{Fetch, Ready};
 use super::time::Time;
 use crate::mutants::{self, Mutant};
+
+/// How long the leader collects entries for a read replica that has been sent the whole log.
+const BATCH_TIME: Duration = Duration::from_millis(10);
 
 impl Leader {
     /// Handles the response to an append.
@@ -123,11 +128,16 @@ impl Leader {
 
     /// Sends each follower as much as its progress allows.
     ///
-    /// All followers get new entries at once. Sending to one of them less often gains no
-    /// throughput, and makes each commit depend on one particular follower.
+    /// All voters get new entries at once. Sending to one of them less often gains no throughput,
+    /// and makes each commit depend on one particular follower. No commit waits for a read replica,
+    /// so it gets them in batches, which saves both nodes a message and a wake-up for each.
     pub(super) fn replicate(&mut self, core: &mut Core, now: Time, ready: &mut Ready) {
         let has_room = self.majority_has_room(core, now);
         for (&node, progress) in &mut self.progress {
+            progress.end_batch_if_due(now);
+            if progress.batch_until.is_some() {
+                continue;
+            }
             if has_room && !progress.has_room {
                 // The majority has room without this follower. The little that fits on its disk is
                 // kept for a time when it is needed.
@@ -155,6 +165,11 @@ impl Leader {
                     break;
                 }
                 Self::append_to(core, node, progress, prev, entries, now);
+                // A read replica that is still catching up gets entries as fast as it stores them.
+                let has_whole_log = !is_probing && progress.next > core.log.last().index;
+                if has_whole_log && core.membership().is_read_replica(node) {
+                    progress.batch_until = Some(now + BATCH_TIME);
+                }
             }
         }
     }

@@ -18,13 +18,16 @@ impl Raft {
     }
 
     /// Whether this node leads and stays leader, has committed its whole log, and has sent all of
-    /// it to each follower.
+    /// it to each follower. A read replica may still wait for its batch, which has a timer.
     pub fn has_replicated_all(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let last = self.last().index;
         self.commit() == last
             && leader.transfer.is_none()
-            && leader.progress.values().all(|progress| progress.next > last)
+            && leader
+                .progress
+                .values()
+                .all(|progress| progress.next > last || progress.batch_until.is_some())
     }
 
     /// This node's id.
@@ -49,6 +52,12 @@ impl Raft {
             Role::Follower(follower) => follower.leader,
             _ => None,
         }
+    }
+
+    /// On a follower, the commit index in the last heartbeat of its leader.
+    pub(crate) fn leader_commit(&self) -> Option<Index> {
+        let Role::Follower(follower) = &self.role else { return None };
+        follower.leader_commit
     }
 
     /// Whether a leader was heard within the length of a promise, and the connection to it hasn't

@@ -78,6 +78,8 @@ pub struct SnapshotWorker<D: Disk> {
     check: Option<Check>,
     loading: Option<SnapshotReader<D::File>>,
     receiving: Option<(EntryId, u64, SnapshotReceiver<D>)>,
+    /// The memory in which the snapshot that is being received has to fit; `None` is no limit.
+    machine_bytes: Option<u64>,
     /// The snapshot that is being sent to each node. An open file can be read to its end, even if
     /// compaction deletes it.
     open: BTreeMap<NodeId, OpenSnapshot<D>>,
@@ -94,7 +96,18 @@ impl<D: Disk> SnapshotWorker<D> {
     /// Creates a worker.
     pub fn with_config(disk: D, cluster: ClusterId, config: SnapshotConfig) -> Self {
         let (writing, check, loading, receiving, open, backups) = Default::default();
-        Self { disk, cluster, config, writing, check, loading, receiving, open, backups }
+        Self {
+            disk,
+            cluster,
+            config,
+            writing,
+            check,
+            loading,
+            receiving,
+            machine_bytes: None,
+            open,
+            backups,
+        }
     }
 
     /// Does one job, and reports the result. After an error that is returned, the disk can't be
@@ -124,7 +137,8 @@ impl<D: Disk> SnapshotWorker<D> {
                 report(SnapshotReport::BackupRead { connection, offset, bytes });
             }
             SnapshotJob::CloseBackup(connection) => drop(self.backups.remove(&connection)),
-            SnapshotJob::Receive { last, size_bytes, resume } => {
+            SnapshotJob::Receive { last, size_bytes, resume, machine_bytes } => {
+                self.machine_bytes = machine_bytes;
                 report(self.receive(last, size_bytes, resume)?);
             }
             SnapshotJob::Drop(fsm) => drop(fsm),
@@ -302,7 +316,7 @@ impl<D: Disk> SnapshotWorker<D> {
         // This node may never have stored the entry that raised the cluster format, so it marks its
         // identity before the file gets its name.
         let mut is_intact = false;
-        let finished = receiver.finish(|reader| {
+        let check_and_mark = |reader: &mut SnapshotReader<D::File>| {
             let restore = Box::new(check(reader)?);
             is_intact = true;
             if mutants::on(Mutant::SnapshotBeforeFormatMark) {
@@ -310,8 +324,14 @@ impl<D: Disk> SnapshotWorker<D> {
             }
             Identity::mark(&self.disk, restore.stand_in().format())?;
             Ok(restore)
+        };
+        let mut refusal = None;
+        let finished = receiver.finish_if(check_and_mark, |restore| {
+            refusal = SnapshotReport::if_too_large(last, restore, self.machine_bytes);
+            refusal.is_none()
         });
         match finished {
+            Ok(_) if refusal.is_some() => Ok(refusal),
             Ok((meta, restore)) => {
                 log::info!("received the leader's snapshot at {last}: {size_bytes} bytes");
                 Ok(Some(SnapshotReport::Complete { meta, size_bytes, restore }))
@@ -366,7 +386,8 @@ mod tests {
         assert_eq!(reports(&mut sender, begin()).len(), 0);
         let written = reports(&mut sender, SnapshotJob::Finish(LAST.index));
         let [SnapshotReport::Written { last: LAST, size_bytes }] = written[..] else { panic!() };
-        let receive = SnapshotJob::Receive { last: LAST, size_bytes, resume: true };
+        let receive =
+            SnapshotJob::Receive { last: LAST, size_bytes, resume: true, machine_bytes: None };
         let mut said = reports(&mut receiver, receive);
         let mut chunks = 0;
         while let [SnapshotReport::Received { last: LAST, bytes: offset }] = said[..] {
@@ -406,7 +427,8 @@ mod tests {
         let mut receiver = worker(&to);
         let mut receive = || {
             let size_bytes = bytes.len() as u64;
-            let offer = SnapshotJob::Receive { last: LAST, size_bytes, resume: true };
+            let offer =
+                SnapshotJob::Receive { last: LAST, size_bytes, resume: true, machine_bytes: None };
             reports(&mut receiver, offer);
             let bytes = bytes.clone();
             reports(&mut receiver, SnapshotJob::StoreChunk { last: LAST, offset: 0, bytes })
@@ -447,7 +469,10 @@ mod tests {
         reports(&mut sender, SnapshotJob::Finish(LAST.index));
         let bytes = Bytes::from(from.content(&snapshot_file::name(LAST)).unwrap());
         let size_bytes = bytes.len() as u64;
-        reports(&mut receiver, SnapshotJob::Receive { last: LAST, size_bytes, resume: false });
+        reports(
+            &mut receiver,
+            SnapshotJob::Receive { last: LAST, size_bytes, resume: false, machine_bytes: None },
+        );
         let store = SnapshotJob::StoreChunk { last: LAST, offset: 0, bytes };
         let error = receiver.run_job(store, &mut |_| ()).unwrap_err().to_string();
         assert!(error.contains(Identity::NAME), "{error}");

@@ -460,18 +460,28 @@ impl<D: Disk> SnapshotReceiver<D> {
     /// Checks the complete file, lets `restore` build the state, and gives the file its name,
     /// durably. If this fails, the file is deleted, and can be sent again.
     pub fn finish<S>(
-        mut self,
+        self,
         restore: impl FnOnce(&mut SnapshotReader<D::File>) -> Result<S>,
     ) -> Result<(SnapshotMeta, S)> {
+        self.finish_if(restore, |_| true)
+    }
+
+    /// Does what [`Self::finish`] does, but deletes the file if its state isn't wanted.
+    pub(crate) fn finish_if<S>(
+        mut self,
+        restore: impl FnOnce(&mut SnapshotReader<D::File>) -> Result<S>,
+        is_wanted: impl FnOnce(&S) -> bool,
+    ) -> Result<(SnapshotMeta, S)> {
         let checked = self.check(restore);
-        let finished = checked.and_then(|checked| {
-            self.file.finish(&name(self.last))?;
-            Ok(checked)
-        });
-        if finished.is_err() {
+        if !checked.as_ref().is_ok_and(|(_, state)| is_wanted(state)) {
             self.file.abandon();
+            return checked;
         }
-        finished
+        if let Err(error) = self.file.finish(&name(self.last)) {
+            self.file.abandon();
+            return Err(error);
+        }
+        checked
     }
 
     fn check<S>(

@@ -240,6 +240,7 @@ impl Cluster {
             cluster_port: if has_ports { 5001 } else { 0 },
             sentinel_port: if has_ports { 26379 } else { 0 },
             has_read_replica_flag: self.with_replica_flag.contains(&id(number)),
+            joins_as_read_replica: self.with_replica_flag.contains(&id(number)),
             evidence: self.evidence.get(&id(number)).cloned().unwrap_or_default(),
             cluster: (!journal.entries.is_empty()).then_some(CLUSTER),
             snapshot_log_bytes: self.snapshot_log_bytes,

@@ -18,6 +18,7 @@ pub struct Files {
     files: BTreeMap<EntryId, File>,
     writing: Option<File>,
     receiving: Option<(EntryId, u64, Vec<u8>)>,
+    machine_bytes: Option<u64>,
     /// How many times a file from a leader was started at its first byte.
     pub begun: usize,
     /// How many own snapshots were started.
@@ -116,7 +117,8 @@ impl Files {
                 let pieces = blocks(&self.files[&last].bytes).split_off(2);
                 Some(SnapshotReport::Loaded { pieces, is_last: true })
             }
-            SnapshotJob::Receive { last, size_bytes, resume } => {
+            SnapshotJob::Receive { last, size_bytes, resume, machine_bytes } => {
+                self.machine_bytes = machine_bytes;
                 if !resume || self.receiving.as_ref().is_none_or(|(known, ..)| *known != last) {
                     self.begun += 1;
                     self.receiving = Some((last, size_bytes, Vec::new()));
@@ -151,6 +153,9 @@ impl Files {
         let mut first = Reader::new(blocks(&bytes)[0].clone());
         let meta = SnapshotMeta::decode(&mut first).expect("the file is complete");
         let restore = Restore::new(blocks(&bytes)[1].clone(), Limits::default()).expect("a head");
+        if let Some(refusal) = SnapshotReport::if_too_large(last, &restore, self.machine_bytes) {
+            return Some(refusal);
+        }
         self.files.insert(last, File { meta: meta.clone(), bytes });
         self.received += 1;
         Some(SnapshotReport::Complete { meta, size_bytes, restore: Box::new(restore) })

@@ -226,6 +226,105 @@ fn a_small_one_does_not_load_a_snapshot_that_is_too_large() {
     assert_eq!(cluster.nodes[&small].router.group().fsm().keys(), 0);
 }
 
+fn snapshots_written(cluster: &Cluster, node: NodeId) -> u64 {
+    cluster.nodes[&node].router.counts().snapshots_written
+}
+
+/// Writes 60 values of this size.
+fn fill(cluster: &mut Cluster, bytes: usize) {
+    for number in 0..60 {
+        let write = set(&format!("k{number}"), &"x".repeat(bytes));
+        assert!(is_stored(&cluster.call(id(1), 1, write)));
+    }
+}
+
+/// The leader's last snapshot, or its log, still has the large data set.
+#[test]
+fn a_small_one_joins_a_cluster_whose_data_set_has_shrunk() {
+    for snapshot_log_bytes in [40_000, 1 << 30] {
+        let mut cluster = Cluster::with(3, |it| {
+            (it.format, it.snapshot_log_bytes) = (Format::NEWEST, snapshot_log_bytes);
+        });
+        cluster.run_ms(1000);
+        fill(&mut cluster, 1000);
+        fill(&mut cluster, 1);
+        cluster.expects_faults = true;
+        cluster.machine_limit_bytes = 20_000;
+        cluster.with_replica_flag.insert(id(4));
+        cluster.start_newcomer(4);
+        cluster.send(id(1), 90, join(4));
+        cluster.run_ms(5000);
+        assert!(cluster.faults[&id(4)].contains("too small"), "it has met a past state");
+        assert_eq!(value(&cluster.call(id(4), 1, get("k59"))).unwrap(), "x");
+    }
+}
+
+#[test]
+fn a_new_one_checks_its_memory_before_it_has_the_entry_that_adds_it() {
+    let mut cluster = with_format(Format::NEWEST, 3);
+    for _ in 0..3 {
+        fill(&mut cluster, 100_000);
+    }
+    fill(&mut cluster, 1);
+    cluster.expects_faults = true;
+    cluster.machine_limit_bytes = 1 << 20;
+    cluster.with_replica_flag.insert(id(4));
+    cluster.start_newcomer(4);
+    cluster.send(id(1), 90, join(4));
+    cluster.run_until("the replica to stop", |cluster| cluster.faults.contains_key(&id(4)));
+    assert!(!cluster.raft(id(4)).membership().contains(id(4)));
+}
+
+#[test]
+fn a_small_one_requests_only_one_snapshot_and_serves_after_a_restart_with_less_data() {
+    let mut cluster = with_format(Format::NEWEST, 3);
+    let leader = cluster.leader().unwrap();
+    cluster.expects_faults = true;
+    cluster.machine_limit_bytes = 20_000;
+    let small = add_read_replica(&mut cluster, 4);
+    fill(&mut cluster, 1000);
+    cluster.restart(small);
+    cluster.run_ms(5000);
+    let written = snapshots_written(&cluster, leader);
+    assert!(written > 0);
+    for _ in 0..3 {
+        fill(&mut cluster, 1000);
+        cluster.run_ms(5000);
+    }
+    assert_eq!(snapshots_written(&cluster, leader), written);
+    assert_eq!(error(&cluster.call(small, 1, get("k1"))).0, ErrorKind::NotServing);
+
+    fill(&mut cluster, 1);
+    cluster.restart(small);
+    cluster.run_ms(5000);
+    assert_eq!(value(&cluster.call(small, 1, get("k59"))).unwrap(), "x");
+}
+
+#[test]
+fn it_gets_entries_in_batches_but_its_reads_do_not_wait_for_one() {
+    let (mut cluster, [leader, follower, _]) = with_two_replicas();
+    let last_index = |cluster: &Cluster, node| cluster.raft(node).last().index;
+    let (began_ms, mut appends) = (cluster.now_ms, 0);
+    for _ in 0..100 {
+        let before = last_index(&cluster, id(4));
+        assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
+        appends += u64::from(last_index(&cluster, id(4)) > before);
+    }
+    assert!(appends <= (cluster.now_ms - began_ms) / 10 + 1, "{appends} appends");
+    cluster.run_ms(15);
+    assert_eq!(last_index(&cluster, id(4)), last_index(&cluster, leader));
+
+    let [at_follower_ms, at_replica_ms] = [follower, id(4)].map(|node| {
+        let began_ms = cluster.now_ms;
+        for number in 0..100 {
+            assert!(is_stored(&cluster.call(leader, 1, set("k", &number.to_string()))));
+            assert_eq!(value(&cluster.call(node, 1, get("k"))).unwrap(), number.to_string());
+        }
+        cluster.now_ms - began_ms
+    });
+    assert!(at_replica_ms <= at_follower_ms + 200, "{at_replica_ms} ms against {at_follower_ms}");
+}
+
 #[test]
 fn it_joins_no_cluster_below_format_5() {
     let mut cluster = with_format(Format::V4, 3);

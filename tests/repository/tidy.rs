@@ -100,9 +100,10 @@ const FOLDERS: [(&str, &str); 8] = [
          requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay \
          requests/interests core requests/listener \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
-         capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
+         capacity/settings auth/passwords members/stopping requests/await_durable \
+         members/disk_probe members/removal \
          members/replacement members/lookup members/joining members/read_replicas members/rebuild members/upgrade \
-         members/tasks members/lag integrity/state_check snapshots/take snapshots/backups \
+         members/tasks members/lag integrity/state_check capacity/outgrown snapshots/take snapshots/backups \
          snapshots/skip snapshots/transfer \
          capacity/victims capacity/admission requests/deadlines requests/streams time/ticks \
          requests/apply requests/scripts requests/transactions requests/prepare group status requests/committed \

@@ -25,6 +25,12 @@ wire_structs! {
 }
 
 impl MemorySettings {
+    /// Whether a machine's limit would evict or refuse at once. A limit that is in force stays so,
+    /// although the data set exceeds it for a moment while keys are evicted.
+    pub(crate) fn is_too_small(self, machine_bytes: u64, held_bytes: u64) -> bool {
+        machine_bytes < self.machine_bytes && machine_bytes <= held_bytes
+    }
+
     /// The limit that is in force.
     pub fn limit(&self) -> MemoryLimit {
         let bytes = self.values.bytes.unwrap_or(u64::MAX).min(self.machine_bytes);

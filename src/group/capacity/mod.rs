@@ -10,11 +10,13 @@
 //! | `ceiling` | how far each kind of write may take the data set beyond its limit |
 //! | `victims`, [`eviction`], [`key_usage`] | when keys are evicted; which ones; how much each is used |
 //! | `settings` | the limit and the policy of the cluster |
+//! | `outgrown` | what a read replica does if its machine is too small |
 
 pub(super) mod admission;
 pub(super) mod backlog;
 pub(super) mod ceiling;
 pub mod eviction;
 pub mod key_usage;
+pub(super) mod outgrown;
 pub(super) mod settings;
 pub(super) mod victims;

@@ -9,7 +9,8 @@
 //! - The limit of the smallest machine has changed. A machine that is too small for the present
 //!   data set doesn't count, because adding or shrinking a machine must never evict keys.
 //!
-//! Read replicas don't count for any of this. One whose machine is too small stops serving.
+//! Read replicas don't count for any of this. One whose machine is too small stops serving; see
+//! `outgrown`.
 //!
 //! The state also holds the flags that were last adopted, so that a restart doesn't undo a CONFIG
 //! SET.
@@ -18,13 +19,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::format::Feature;
-use crate::fsm::{Action, Fsm, MemorySettings};
+use crate::fsm::{Action, MemorySettings};
 use crate::group::core::Core;
 use crate::group::messages::{MemoryReport, Peer, PeerMessage};
 use crate::group::requests::pending::{Step, refused};
 use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
-use crate::raft::{EntryId, Membership, NodeId, Term, Time};
+use crate::raft::{EntryId, NodeId, Term, Time};
 use crate::request::{MemoryChange, MemoryValues};
 
 /// The time between two reports of a follower, and between two checks of the leader.
@@ -183,39 +184,6 @@ fn counts_for_settings(core: &Core, node: NodeId) -> bool {
     !core.raft.membership().is_read_replica(node)
 }
 
-/// Stops a read replica whose data set has outgrown its machine. The cluster doesn't hold back for
-/// it, so it would otherwise apply entries until it runs out of memory.
-pub fn stop_if_too_small(core: &mut Core) {
-    if core.raft.membership().is_read_replica(core.raft.id()) {
-        stop_if_outgrown(core, core.fsm.memory_settings(), held_bytes(core));
-    }
-}
-
-/// Stops a read replica before it loads a snapshot that its machine can't hold. Returns whether it
-/// has. `members` and `head` are those of the snapshot.
-pub fn refuse_large_snapshot(core: &mut Core, members: &Membership, head: &Fsm) -> bool {
-    // A new node may be a member in neither its own log nor the snapshot.
-    let known =
-        [core.raft.membership(), members].into_iter().find(|it| it.contains(core.raft.id()));
-    let is_read_replica = known
-        .map_or(core.config.has_read_replica_flag, |known| known.is_read_replica(core.raft.id()));
-    is_read_replica && stop_if_outgrown(core, head.memory_settings(), head.memory_bytes())
-}
-
-fn stop_if_outgrown(core: &mut Core, settings: Option<MemorySettings>, held_bytes: u64) -> bool {
-    let machine_bytes = core.config.machine_limit_bytes;
-    let is_outgrown =
-        settings.is_some_and(|it| is_too_small(it, with_tolerance(machine_bytes), held_bytes));
-    if is_outgrown && core.fault.is_none() {
-        core.fail(format!(
-            "the machine of this read replica is too small: its limit is {machine_bytes} bytes, and \
-             the data set has reached {held_bytes}; restart it with more memory or a higher \
-             --max-memory-bytes, or with --rebuild once the data set has shrunk"
-        ));
-    }
-    is_outgrown
-}
-
 /// Says why a node can't become a member, if its machine is too small for the data set. A node that
 /// is rebuilt has given up its copy already, so it is let back in.
 pub fn check_newcomer(core: &Core, peer: &Peer) -> Option<String> {
@@ -224,7 +192,7 @@ pub fn check_newcomer(core: &Core, peer: &Peer) -> Option<String> {
 }
 
 /// Machines of one type differ a little, and a full cache must be able to use any of them.
-fn with_tolerance(machine_bytes: u64) -> u64 {
+pub(super) fn with_tolerance(machine_bytes: u64) -> u64 {
     machine_bytes.saturating_add(machine_bytes / 32)
 }
 
@@ -237,7 +205,7 @@ fn explain_much_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option
 /// Says what to do if the limit of a machine is too small for the data set.
 pub fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<String> {
     let held_bytes = held_bytes(core);
-    is_too_small(core.fsm.memory_settings()?, machine_bytes, held_bytes).then(|| {
+    core.fsm.memory_settings()?.is_too_small(machine_bytes, held_bytes).then(|| {
         format!(
             "the machine of {name} is too small: its limit is {machine_bytes} bytes, and the \
              cluster holds {held_bytes}; give it more memory, raise its --max-memory-bytes, or \
@@ -247,14 +215,8 @@ pub fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<
 }
 
 /// The size of the data set once the pending writes are applied.
-fn held_bytes(core: &Core) -> u64 {
+pub(super) fn held_bytes(core: &Core) -> u64 {
     core.fsm.memory_bytes().saturating_add(core.backlog.growth().likely_bytes)
-}
-
-/// Whether a machine's limit would evict or refuse at once. A limit that is in force stays so,
-/// although the data set exceeds it for a moment while keys are evicted.
-fn is_too_small(settings: MemorySettings, machine_bytes: u64, held_bytes: u64) -> bool {
-    machine_bytes < settings.machine_bytes && machine_bytes <= held_bytes
 }
 
 /// Updates the flags and the machine's limit by the reports of all members. A report is `None` if
@@ -267,7 +229,7 @@ fn by_reports(
     // A machine that is too small or unknown keeps the limit from rising, so that it doesn't run
     // out of memory.
     let limit_of = |report: &Option<MemoryReport>| match report.map(|it| it.machine_bytes) {
-        Some(bytes) if !is_too_small(old, bytes, held_bytes) => bytes,
+        Some(bytes) if !old.is_too_small(bytes, held_bytes) => bytes,
         _ => old.machine_bytes,
     };
     let machine_bytes = reports.iter().map(limit_of).min().unwrap_or(old.machine_bytes);

@@ -132,11 +132,20 @@ impl StateCheck {
 /// Why this node doesn't trust its state.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::group) enum Doubt {
-    /// The state is damaged, or a majority has another one.
-    /// This node last requested a snapshot at this time.
-    Wrong(Time),
+    /// The state is damaged, a majority has another one, or it doesn't fit on a read replica.
+    Wrong {
+        /// When this node last requested a snapshot.
+        asked: Time,
+        /// The snapshot must cover this index, besides the applied one.
+        since: Index,
+    },
     /// The states differ, and no majority agrees.
     Undecided,
+}
+
+impl Doubt {
+    /// A wrong state that any snapshot can replace which is no older.
+    const WRONG: Self = Self::Wrong { asked: Time::ZERO, since: Index(0) };
 }
 
 /// What a node knows about its own state, and as the leader about the states of the others.
@@ -169,7 +178,23 @@ impl Agreement {
 
     /// Whether this node's state has to be replaced by a snapshot.
     pub fn is_wrong(&self) -> bool {
-        matches!(self.doubt, Some(Doubt::Wrong(_)))
+        matches!(self.doubt, Some(Doubt::Wrong { .. }))
+    }
+
+    /// The lowest index of a snapshot that can replace this node's state, if that is necessary.
+    pub fn replacement_since(&self, core: &Core) -> Option<Index> {
+        let Some(Doubt::Wrong { since, .. }) = self.doubt else { return None };
+        Some(since.max(core.applied.index))
+    }
+
+    /// Lets a node that has stopped serving request a snapshot that covers this index.
+    pub fn replace_state(&mut self, since: Index) {
+        self.doubt = Some(Doubt::Wrong { asked: Time::ZERO, since });
+    }
+
+    /// Requests no more snapshots. The node doesn't serve until it is restarted.
+    pub fn give_up_replacement(&mut self) {
+        self.doubt = None;
     }
 
     fn sample_at(&self, index: Index) -> Option<u64> {
@@ -184,7 +209,7 @@ impl Agreement {
     /// When the check or the request for a snapshot has to continue.
     pub fn wake_at(&self) -> Option<Time> {
         let doubt = match self.doubt {
-            Some(Doubt::Wrong(asked)) => Some(asked + RESEND_INTERVAL),
+            Some(Doubt::Wrong { asked, .. }) => Some(asked + RESEND_INTERVAL),
             _ => None,
         };
         self.check.iter().map(StateCheck::wake_at).chain(doubt).min()
@@ -417,12 +442,14 @@ impl Agreement {
             return;
         }
         match majority {
-            Some(hash) if own == Some(hash) => self.resume_serving(core),
+            Some(hash) if own == Some(hash) => {
+                self.resume_serving(core, "its state agrees with a majority's")
+            }
             // The states differ; or this node stopped before that index, and can't compare.
             Some(_) => {
                 self.distrust_state(
                     core,
-                    Doubt::Wrong(Time::ZERO),
+                    Doubt::WRONG,
                     format!(
                         "this node's state differs from a majority's at index {index}: a snapshot \
                          will replace it; use another node until then"
@@ -449,7 +476,7 @@ impl Agreement {
         if core.fault.is_none() || self.doubt.is_some() {
             let why = "this node's keys differ from its state hash, so check its memory: the \
                        leader's snapshot will replace them; if it is the only node, restart it";
-            self.distrust_state(core, Doubt::Wrong(Time::ZERO), why.to_owned());
+            self.distrust_state(core, Doubt::WRONG, why.to_owned());
         }
     }
 
@@ -462,22 +489,22 @@ impl Agreement {
 
     /// Requests a snapshot from the leader that is no older than this node's state.
     pub fn request_snapshot(&mut self, core: &mut Core, now: Time) {
-        let Some(Doubt::Wrong(asked)) = &mut self.doubt else { return };
+        let Some(since) = self.replacement_since(core) else { return };
+        let Some(Doubt::Wrong { asked, .. }) = &mut self.doubt else { return };
         if now.since(*asked) < RESEND_INTERVAL {
             return;
         }
         *asked = now;
         if let Some(leader) = core.raft.leader().filter(|&leader| leader != core.raft.id()) {
-            let request = SnapshotMessage::RequestSnapshot { since: core.applied.index };
+            let request = SnapshotMessage::RequestSnapshot { since };
             core.send(leader, PeerMessage::Snapshot(request));
         }
     }
 
-    /// Serves clients again, because the state agrees with a majority's.
-    fn resume_serving(&mut self, core: &mut Core) {
+    /// Serves clients again, because the state agrees with a majority's or was replaced.
+    fn resume_serving(&mut self, core: &mut Core, reason: &str) {
         if self.doubt.take().is_some() {
-            let name = &core.config.name;
-            log::warn!("{name} serves clients again: its state agrees with a majority's");
+            log::warn!("{} serves clients again: {reason}", core.config.name);
             core.fault = None;
             core.raft.resume();
         }
@@ -487,7 +514,7 @@ impl Agreement {
     pub fn on_state_replaced(&mut self, core: &mut Core) {
         self.samples.clear();
         self.note_membership(core.raft.applied_membership());
-        self.resume_serving(core);
+        self.resume_serving(core, "it has installed the leader's snapshot");
     }
 }
 

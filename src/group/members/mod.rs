@@ -3,6 +3,7 @@
 //! Most are `tasks` that wait on the leader until their rule allows the next step. This folder
 //! proposes those steps to Raft, and touches no key.
 
+pub(super) mod disk_probe;
 pub(super) mod joining;
 pub(super) mod lag;
 pub(super) mod lookup;

@@ -9,15 +9,17 @@
 //! | It joins only a cluster of format 5. | An older leader would promote it. | `joining.rs` |
 //! | A node that is rebuilt gets the role of its predecessor. Any other replacement must ask for it. | A forgotten flag must not change the number of voters. | `joining.rs` |
 //! | It is promoted only if it serves, keeps up, and has room for the data. | As a voter, it enlarges the majority at once. | here |
-//! | Its machine and its flags don't count for the memory limit. It stops serving instead. | It must not cause evictions or refusals. | `capacity/settings.rs` |
+//! | Its machine and its flags don't count for the memory limit. It stops serving instead. | It must not cause evictions or refusals. | `capacity/settings.rs`, `capacity/outgrown.rs` |
+//! | It gets new entries in batches, unless its clients wait for them. | Each append costs the leader CPU time, and no commit waits for this one. | `raft/replication.rs` |
 //! | No pop waits for its blocked clients. | It may be slow or far away. | `router/blocking/fairness.rs` |
 //!
 //! A read replica answers requests for votes like any node, because it may have missed the entry that
 //! promoted it.
 
+use super::disk_probe::DiskProbe;
 use super::joining::{finish_when_committed, no_member};
 use super::lookup::member_called;
-use super::removal::{Removal, propose_change};
+use super::removal::propose_change;
 use crate::group::capacity::settings::Memory;
 use crate::group::core::Core;
 use crate::group::requests::pending::{Step, refused};
@@ -29,7 +31,7 @@ pub fn promote(
     now: Time,
     name: &str,
     memory: &Memory,
-    disks: &mut Removal,
+    disks: &mut DiskProbe,
 ) -> Step {
     let membership = core.raft.membership();
     let node = match member_called(membership, name, None) {
@@ -56,11 +58,10 @@ pub fn promote(
     if let Some(step) = memory.check_promotion(core, node) {
         return step;
     }
-    // A node whose disk hangs still responds, and keeps up with an idle log. As with a removal, an empty
-    // entry shows that the new majority can commit the change.
+    // The new voter has to store entries, and so has a majority of all voters, to commit the change.
     let voters = Vec::from_iter(core.raft.membership().voters().chain([node]));
     for (nodes, needed) in [(&[node][..], 1), (&voters, voters.len() / 2 + 1)] {
-        if let Some(step) = disks.await_disks(core, now, nodes, needed) {
+        if let Some(step) = disks.await_stored(core, now, nodes, needed) {
             return step;
         }
     }

@@ -61,7 +61,7 @@ impl Rebuild {
         let needs_all = self.reason == RebuildReason::Damaged && node.iter().all(needs_data);
         let needs_all = if mutants::on(Mutant::RepairBesideFault) { false } else { needs_all };
         let needed = if needs_all { others.len() } else { majority.min(others.len()) };
-        if let Some(step) = self.removal.await_disks(core, now, &others, needed) {
+        if let Some(step) = self.removal.disks.await_stored(core, now, &others, needed) {
             return step;
         }
         match node.filter(|_| matches!(self.reason, RebuildReason::Unwanted(_))) {

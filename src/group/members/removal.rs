@@ -1,16 +1,16 @@
 //! Removing a member, and telling a removed node about it.
 //!
 //! A removal counts as soon as it is in the log. If the remaining voters can't store it, nothing is
-//! committed any more, and it can't be undone either. A node whose disk hangs still answers
-//! heartbeats. So the leader first appends an empty entry, and removes a voter only when a majority
-//! of the remaining ones has that entry on disk.
+//! committed any more, and it can't be undone either. So the leader removes a voter only after a
+//! [`DiskProbe`] has shown that a majority of the remaining ones stores entries.
 
+use super::disk_probe::DiskProbe;
 use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
 use crate::group::requests::pending::{Step, refused};
 use crate::mutants::{self, Mutant};
-use crate::raft::{Change, ChangeError, EntryId, InvalidChange, NodeId, Time};
+use crate::raft::{Change, ChangeError, InvalidChange, NodeId, Time};
 
 /// The reason why a leader can't hand over.
 pub const NO_SUCCESSOR: &str =
@@ -19,8 +19,8 @@ pub const NO_SUCCESSOR: &str =
 /// The progress of a removal on the leader.
 #[derive(Debug, Clone, Default)]
 pub struct Removal {
-    /// The empty entry that the remaining voters have to store, and when it was appended.
-    awaited: Option<(EntryId, Time)>,
+    /// A rebuild uses the same empty entry for its own check.
+    pub disks: DiskProbe,
 }
 
 impl Removal {
@@ -45,7 +45,8 @@ impl Removal {
         }
         let is_voter = if mutants::on(Mutant::RemovalWithoutEmptyEntry) { false } else { is_voter };
         if is_voter
-            && let Some(step) = self.await_disks(core, now, &remaining, remaining.len() / 2 + 1)
+            && let Some(step) =
+                self.disks.await_stored(core, now, &remaining, remaining.len() / 2 + 1)
         {
             return step;
         }
@@ -57,35 +58,6 @@ impl Removal {
         } else {
             propose_change(core, now, &Change::Remove(node))
         }
-    }
-
-    /// Holds back a change until this many of the remaining voters have stored an empty entry.
-    pub fn await_disks(
-        &mut self,
-        core: &mut Core,
-        now: Time,
-        remaining: &[NodeId],
-        needed: usize,
-    ) -> Option<Step> {
-        if let Some((entry, since)) = self.awaited.filter(|it| it.0.term == core.raft.term()) {
-            let lacks = |voter: &&NodeId| core.raft.durable_at(**voter) < Some(entry.index);
-            let lacking = remaining.iter().filter(lacks);
-            if remaining.len() - lacking.clone().count() < needed {
-                let mut names: Vec<_> = lacking.map(|&voter| core.raft.name_of(voter)).collect();
-                names.sort();
-                return Some(Step::Blocked(format!(
-                    "too few voters would store entries after that change: first start these, or \
-                     check their disks: {}",
-                    names.join(", ")
-                )));
-            }
-            // After a long wait, the disks that were first may have failed, so they are asked again.
-            if now.since(since) <= core.config.request_timeout {
-                return None;
-            }
-        }
-        self.awaited = core.raft.propose_noop().map(|entry| (entry, now));
-        Some(Step::Wait)
     }
 }
 

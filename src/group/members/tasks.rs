@@ -9,6 +9,7 @@
 //! A node becomes a member only after it was found at the address that the request names: a
 //! probe asks for its identity first.
 
+use super::disk_probe::DiskProbe;
 use super::joining::{Joining, finish_when_committed, no_member};
 use super::lookup::{is_called, member_called};
 use super::read_replicas::promote;
@@ -42,7 +43,7 @@ enum Goal {
     /// The node at an address is a member. If it is to replace another, that is recorded.
     Member { joining: Joining, found: Option<Peer>, probe: Option<u64> },
     /// The member with this identity, name or address is a voter.
-    Voter { name: String, disks: Removal },
+    Voter { name: String, disks: DiskProbe },
     /// No member has this identity, name or address.
     Absent { name: String, nodes: Vec<NodeId>, removal: Removal },
     /// A node may set its data aside.
@@ -104,7 +105,7 @@ impl Tasks {
             Request::Replace { old, peer_address } => {
                 member(String::new(), peer_address, Some(old), removal)
             }
-            Request::Promote { name } => Goal::Voter { name, disks: removal },
+            Request::Promote { name } => Goal::Voter { name, disks: DiskProbe::default() },
             Request::Leave { name } => Goal::Absent { name, nodes: Vec::new(), removal },
             Request::Rebuild { name, reason } => Goal::Spared(Rebuild::new(name, reason)),
             Request::Transfer { to } => Goal::Transferred { to, has_started: false },

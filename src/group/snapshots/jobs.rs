@@ -86,6 +86,9 @@ pub enum SnapshotJob {
         /// Whether to continue with the part that is already here, because it is from the same
         /// node. Snapshots of the same state by two nodes have their items in different order.
         resume: bool,
+        /// On a read replica, the memory of its machine. A snapshot that needs more isn't kept,
+        /// because the next start would read it.
+        machine_bytes: Option<u64>,
     },
     /// Store a chunk of that file. Once the file is complete, check it and give it its final name.
     StoreChunk {
@@ -166,6 +169,28 @@ pub enum SnapshotReport {
     NotReceived(EntryId),
     /// Another node's snapshot doesn't fit on the disk. Its beginning was deleted again.
     NoSpace(SnapshotInfo),
+    /// Another node's snapshot doesn't fit in the memory of this machine, and was deleted again.
+    NoMemory {
+        /// The last entry of the snapshot.
+        last: EntryId,
+        /// The size of its data set.
+        memory_bytes: u64,
+    },
+}
+
+impl SnapshotReport {
+    /// The report for a received snapshot, if it exceeds the `machine_bytes` of its job.
+    pub fn if_too_large(
+        last: EntryId,
+        restore: &Restore,
+        machine_bytes: Option<u64>,
+    ) -> Option<Self> {
+        let machine_bytes = machine_bytes?;
+        let head = restore.stand_in();
+        let memory_bytes = head.memory_bytes();
+        let is_too_large = head.memory_settings()?.is_too_small(machine_bytes, memory_bytes);
+        is_too_large.then_some(Self::NoMemory { last, memory_bytes })
+    }
 }
 
 /// A snapshot file on this node's disk.

@@ -29,7 +29,7 @@ use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
 use super::skip::Skip;
 use super::take::OwnSnapshots;
 use crate::fsm::Restore;
-use crate::group::capacity::settings::refuse_large_snapshot;
+use crate::group::capacity::outgrown::{Outgrown, replica_machine_bytes};
 use crate::group::core::Core;
 use crate::group::integrity::state_check::Agreement;
 use crate::group::members::lag::Lag;
@@ -106,6 +106,7 @@ struct Refusal {
 pub struct Snapshots {
     pub own: OwnSnapshots,
     pub backups: Backups,
+    pub(in crate::group) outgrown: Outgrown,
     sending: BTreeMap<NodeId, Sending>,
     receiving: Option<Receiving>,
     refusal: Option<Refusal>,
@@ -265,19 +266,20 @@ impl Snapshots {
         core.send(receiving.from, PeerMessage::Snapshot(request));
     }
 
-    /// Handles a message about a snapshot. `is_wrong` says that this node's state must be replaced.
+    /// Handles a message about a snapshot. If this node's state must be replaced, `replacement_since`
+    /// is the lowest index that will do.
     pub fn on_message(
         &mut self,
         core: &mut Core,
         now: Now,
         from: NodeId,
         message: SnapshotMessage,
-        is_wrong: bool,
+        replacement_since: Option<Index>,
     ) {
         match message {
             SnapshotMessage::Offer { last, size_bytes } => {
                 // The state is to be replaced by one that has at least this index.
-                let since = if is_wrong { Some(core.applied.index) } else { self.skip.target };
+                let since = replacement_since.or(self.skip.target);
                 let is_needed = needs_offered(core, now.time, from, last, since);
                 if is_needed && !self.refuses_offers(now.time) {
                     self.receive(core, now.time, from, SnapshotInfo { last, size_bytes });
@@ -353,7 +355,8 @@ impl Snapshots {
         }
         receiving.asked_at = now;
         let resume = known.is_some();
-        core.out.snapshots.push(SnapshotJob::Receive { last, size_bytes, resume });
+        let machine_bytes = replica_machine_bytes(core);
+        core.out.snapshots.push(SnapshotJob::Receive { last, size_bytes, resume, machine_bytes });
     }
 
     /// Handles the result of a job.
@@ -418,9 +421,6 @@ impl Snapshots {
                 }
                 let receiving = self.receiving.take_if(|it| it.last == last);
                 let term = receiving.filter(|_| !core.raft.is_loading()).map(|it| it.term);
-                if refuse_large_snapshot(core, &meta.membership, &restore.stand_in()) {
-                    return;
-                }
                 let is_taken_over = term.is_some_and(|term| {
                     core.raft.snapshot_received(now.time, term, meta.clone())
                         || (self.skip.target.is_some() && core.raft.skip_to_snapshot(meta))
@@ -439,6 +439,10 @@ impl Snapshots {
                 self.receiving.take_if(|receiving| receiving.last == last);
             }
             SnapshotReport::NoSpace(what) => self.refuse_offers(core, now.time, what),
+            SnapshotReport::NoMemory { last, memory_bytes } => {
+                self.receiving.take_if(|receiving| receiving.last == last);
+                self.outgrown.on_large_snapshot(core, agreement, last.index, memory_bytes);
+            }
         }
     }
 
@@ -453,8 +457,8 @@ impl Snapshots {
     }
 }
 
-/// Tells Raft about an offered snapshot. Returns whether this node needs it: for its log, or because
-/// it has requested one that is not older than `since`.
+/// Tells Raft about an offered snapshot. Returns whether this node needs it. A node that has requested
+/// one that is not older than `since` takes no other. Otherwise it takes one that its log needs.
 fn needs_offered(
     core: &mut Core,
     now: Time,
@@ -465,10 +469,9 @@ fn needs_offered(
     if core.raft.leader() != Some(from) || !last.index.is_sane() {
         return false;
     }
-    let is_requested = since.is_some_and(|since| last.index >= since);
     let is_later = core.raft.snapshot_offered(now, last);
     if mutants::on(Mutant::OlderSnapshotInstalled) {
         return true;
     }
-    is_requested || is_later
+    since.map_or(is_later, |since| last.index >= since)
 }

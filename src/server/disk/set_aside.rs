@@ -20,6 +20,9 @@ const OLD: &str = "old-";
 /// [`rebuild`](crate::server::lifecycle::rebuild).
 pub const REBUILT: &str = "rebuilt";
 
+/// The name of the file that holds the role of a node during its rebuild.
+pub(crate) const ROLE: &str = "role";
+
 /// The name of the file that marks an unused cluster whose files are to be set aside. It holds the
 /// client address of the node that has [invited](crate::server::lifecycle::invitation) this one.
 pub const LEAVING: &str = "leaving";
@@ -33,7 +36,7 @@ pub(crate) const HELD: &str = "restored-held";
 /// Whether a file may exist in an unused directory. Such files stay there when a rebuild moves the
 /// others away.
 pub fn may_remain(name: &str) -> bool {
-    matches!(name, StdDisk::LOCK | SEED | HELD | REBUILT | LEAVING | INVITED)
+    matches!(name, StdDisk::LOCK | SEED | HELD | REBUILT | ROLE | LEAVING | INVITED)
         || name.starts_with(OLD)
         || permissions::belongs_to_volume(name)
 }
@@ -88,12 +91,13 @@ pub(crate) fn own_names(dir: &Path, operator_files: &[PathBuf]) -> io::Result<Ve
 pub fn put_aside(dir: &Path, operator_files: &[PathBuf]) -> io::Result<()> {
     // A directory on which a volume is mounted can't be renamed, and on Windows neither can one with
     // open files. A link shouldn't be, because it points to a disk with enough space. The operator's
-    // files have to keep their paths.
-    let old = match dir.is_symlink() || own_names(dir, operator_files)?.len() < names_in(dir)?.len()
-    {
-        true => move_aside(dir, operator_files),
-        false => rename_aside(dir).or_else(|_| move_aside(dir, operator_files)),
-    }?;
+    // files and the note of the role have to keep their paths.
+    let has_operator_files = own_names(dir, operator_files)?.len() < names_in(dir)?.len();
+    let old = if dir.is_symlink() || has_operator_files || dir.join(ROLE).exists() {
+        move_aside(dir, operator_files)?
+    } else {
+        rename_aside(dir).or_else(|_| move_aside(dir, operator_files))?
+    };
     announce(&old);
     Ok(())
 }

@@ -6,7 +6,6 @@ use super::EventLoop;
 use crate::group::Input;
 use crate::raft::Membership;
 use crate::request::Request;
-use crate::server::disk::rebuilt;
 use crate::server::disk::set_aside::{self, LEAVING};
 use crate::server::disk::small_file;
 use crate::server::error::StartError;
@@ -54,10 +53,9 @@ impl EventLoop {
     pub(super) fn start_over(&self) -> StartError {
         let dir = &self.settings.data_dir;
         let operator_files = &self.settings.extras.files;
-        let role = rebuilt::noted_role(dir);
         let moved = match holdings(self.router.borrow().group()) {
             _ if self.asks_for_rebuild => set_aside::put_aside(dir, operator_files)
-                .and_then(|()| rebuild::mark_with_role(&self.settings, role.as_deref())),
+                .and_then(|()| rebuild::mark(&self.settings)),
             // A write or an entry has arrived while the node was stopping.
             Holdings::Data => Ok(()),
             _ => match &*self.invitations.accepted.borrow() {

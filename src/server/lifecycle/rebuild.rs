@@ -57,7 +57,7 @@ pub fn open(settings: &mut Settings) -> Result<(Started, bool), StartError> {
              CACHED_REBUILD out, so that it works again after the next start",
             settings.name
         ),
-        true => std::fs::remove_file(dir.join(REBUILT)).map_err(unusable)?,
+        true => rebuilt::delete_notes(&dir).map_err(unusable)?,
         false => settings.rebuild |= is_marked,
     }
     let started = match start::open(settings) {
@@ -103,16 +103,11 @@ fn needs_rebuild(error: &StartError) -> bool {
 
 /// Marks the data directory as rebuilt, and creates it if it has just been renamed.
 pub fn mark(config: &ServerConfig) -> io::Result<()> {
-    mark_with_role(config, None)
-}
-
-/// Does what [`mark`] does, and keeps the role that the node has noted.
-pub(crate) fn mark_with_role(config: &ServerConfig, role: Option<&str>) -> io::Result<()> {
     let dir = &config.data_dir;
     os::create_private_dir(dir)?;
     // An empty mark fits on a full disk, and already keeps the node from founding a cluster.
     os::open_or_create(File::options().append(true), &dir.join(REBUILT), os::Readers::Owner)?;
-    rebuilt::write(dir, &config.name, role)
+    rebuilt::note_name(dir, &config.name)
 }
 
 fn repair(settings: &Settings, damage: &StartError) -> io::Result<()> {

@@ -19,6 +19,7 @@ use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
 use crate::raft::{ClusterId, Member};
 use crate::request::{ErrorKind, MemberInfo, RebuildReason, Reply, Request};
 use crate::server::disk::rebuilt;
+use crate::server::disk::set_aside::ROLE;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::enrol::{check_caller, log_in};
@@ -88,9 +89,12 @@ async fn ask_at(
     let mut answer = talk.receive().await?;
     if let Step::Role(is_read_replica) = answer {
         let dir = access.disk.as_ref().ok_or(io::ErrorKind::NotFound)?.root().to_owned();
+        // A voter that would join as one anyway needs no note, so its directory can be renamed.
+        let needs_note = is_read_replica || own.read_replica || dir.join(ROLE).exists();
         // A full disk must not prevent the rebuild. The flag then decides the role.
-        if let Err(error) =
-            spawn_blocking(move || rebuilt::note_role(&dir, is_read_replica)).await?
+        if needs_note
+            && let Err(error) =
+                spawn_blocking(move || rebuilt::note_role(&dir, is_read_replica)).await?
         {
             log::warn!("{}: cannot note the role for the rebuild: {error}", own.name);
         }

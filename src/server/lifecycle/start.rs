@@ -89,8 +89,7 @@ pub fn open(settings: &Settings) -> Result<Started, StartError> {
         client_address: settings.advertise.clone(),
         rebuild: settings.rebuild,
         member: false,
-        read_replica: rebuilt::was_read_replica(&settings.data_dir)
-            .unwrap_or(settings.extras.read_replica),
+        read_replica: joins_as_read_replica(settings),
         program: Program::current(),
         run: settings.run,
         machine_limit_bytes: Some(settings.machine_limit_bytes),
@@ -157,6 +156,11 @@ pub(super) fn first_replica(
     (wal, group)
 }
 
+/// Whether the node asks for the role of a read replica when it joins.
+fn joins_as_read_replica(settings: &Settings) -> bool {
+    rebuilt::was_read_replica(&settings.data_dir).unwrap_or(settings.extras.read_replica)
+}
+
 /// The settings of the group.
 pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> group::Config {
     let hashed = |it: &Credentials| (it.user.clone(), PasswordHash::of(&it.password.0));
@@ -170,6 +174,7 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         cluster_port: extras.listen_cluster.as_deref().map_or(0, address::port_of),
         sentinel_port: extras.listen_sentinel.as_deref().map_or(0, address::port_of),
         has_read_replica_flag: extras.read_replica,
+        joins_as_read_replica: joins_as_read_replica(settings),
         request_timeout: settings.request_timeout,
         snapshot_log_bytes: settings.snapshot_log_bytes,
         memory: settings.memory,
@@ -485,6 +490,29 @@ mod tests {
         let aside = StdDisk::open(temp.path().join("data.old-1")).unwrap();
         assert_eq!(Identity::load(&aside).unwrap().unwrap().node, old);
         assert!(!temp.path().join("data.old-2").exists());
+    }
+
+    #[test]
+    fn a_crash_right_after_the_data_was_set_aside_keeps_the_role() {
+        let temp = tempfile::tempdir().unwrap();
+        let (dir, flag) = (temp.path().join("data"), ["--join", "b:1", "--rebuild"]);
+        let start = |args: &[&str]| rebuild::open(&mut config(&dir, args)).unwrap().0.own;
+        start(&[]);
+        rebuilt::note_role(&dir, true).unwrap();
+        set_aside::put_aside(&dir, &[]).unwrap();
+        assert!(start(&flag).read_replica);
+    }
+
+    #[test]
+    fn the_noted_role_is_kept_until_the_rebuild_is_over() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("data");
+        let start = || rebuild::open(&mut config(&dir, &[])).unwrap().0.own;
+        start();
+        rebuilt::note_role(&dir, true).unwrap();
+        assert!(start().read_replica, "the leader may have removed this node already");
+        rebuild::mark(&config(&dir, &[])).unwrap();
+        assert!(!start().read_replica);
     }
 
     #[test]

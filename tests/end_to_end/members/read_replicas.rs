@@ -110,6 +110,33 @@ fn a_rebuild_and_a_repair_keep_the_role_without_the_flag() {
     assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "v");
 }
 
+/// Each start reads the newest snapshot file, so one that is too large could exhaust the memory.
+#[test]
+fn a_small_one_keeps_no_large_snapshot_and_serves_again_after_the_data_has_shrunk() {
+    let mut cluster = with_one_list(3);
+    let mut user = cluster.user();
+    let replica = &mut cluster.nodes[2];
+    replica.kill9();
+    let mut set_all = |value: &str| {
+        (0..60).for_each(|number| _ = user.set(&format!("k{number}"), value.to_owned()).unwrap());
+    };
+    set_all(&"x".repeat(100_000));
+    replica.flags.extend(["--max-memory-bytes", "2mb"].map(str::to_owned));
+    replica.start();
+    replica.wait_warning("this read replica is too small");
+    set_all(&"y".repeat(100_000));
+    replica.restart();
+    // The node reports the size of the snapshot that it has requested.
+    replica.wait_warning("the data set has reached 6");
+    let names = fs::read_dir(&replica.data_dir).unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(names.filter(|name| name.to_string_lossy().starts_with("snapshot-")).count(), 0);
+
+    set_all("small");
+    replica.restart();
+    wait_ready(replica);
+    assert_eq!(replica.user().get("k59").unwrap().unwrap(), "small");
+}
+
 #[test]
 fn it_needs_join_and_format_5() {
     let alone = cached().arg(FLAG).output().unwrap();
