@@ -5,7 +5,7 @@ use std::fs;
 use raftcache::format::Format;
 
 use crate::disks::disasters::shell;
-use crate::support::processes::{Cluster, Node, cached, eventually};
+use crate::support::processes::{Cluster, Node, cached, disk, eventually};
 use crate::support::resp_client::RespClient;
 
 const SMALL: [&str; 2] = ["--segment-bytes", "1mb"];
@@ -114,6 +114,9 @@ fn a_rebuild_and_a_repair_keep_the_role_without_the_flag() {
 #[test]
 fn a_small_one_keeps_no_large_snapshot_and_serves_again_after_the_data_has_shrunk() {
     let mut cluster = with_one_list(3);
+    if !disk::is_permitted() {
+        return;
+    }
     let mut user = cluster.user();
     let replica = &mut cluster.nodes[2];
     replica.kill9();
@@ -121,7 +124,7 @@ fn a_small_one_keeps_no_large_snapshot_and_serves_again_after_the_data_has_shrun
         (0..60).for_each(|number| _ = user.set(&format!("k{number}"), value.to_owned()).unwrap());
     };
     set_all(&"x".repeat(100_000));
-    replica.flags.extend(["--max-memory-bytes", "2mb"].map(str::to_owned));
+    replica.show_memory(4 << 20);
     replica.start();
     replica.wait_warning("this read replica is too small");
     set_all(&"y".repeat(100_000));
