@@ -119,12 +119,12 @@
 //! | How is a backup made and restored? | `group/snapshots/backups.rs`; `server/offline/restore.rs`, `storage/backup.rs` |
 //! | How does a slot move to another shard? | `shards/duties/coordinator.rs`, `fsm/sharding/maps.rs`, `fsm/sharding/moves.rs` |
 //! | How does an import survive a failover? | `types/hidden/import.rs`, `fsm/execution/import.rs` |
-//! | How do nodes with the same list found one cluster? | [`server::lifecycle::founding`] |
+//! | How do nodes with the same list found one cluster? | [`server::lifecycle::bootstrap`] |
 //! | How does a node join, move or leave? | `group/members/joining.rs`, `group/members/replacement.rs`, `group/members/removal.rs`, `raft/membership_change.rs`, `server/lifecycle/join.rs` |
 //! | How is an old copy of a disk noticed, or a clone? | `group/integrity/rollback_check.rs`, `group/integrity/clone_check.rs` |
 //! | How do two versions run together, and how is a cluster upgraded? | `group/members/upgrade.rs`; `wal/identity.rs` stops an older program |
 //! | Which nodes may connect? | `server/peers/auth/accept.rs`; `group/auth/key_ring.rs` says how the node key changes |
-//! | Who may do what? | `commands/rights.rs` judges a command, [`acl`] a request; `frontend/logins/gate.rs` handles logins |
+//! | Who may do what? | `commands/permissions.rs` judges a command, [`acl`] a request; `frontend/logins/gate.rs` handles logins |
 //! | What does a Redis command become? | its row says so, such as that of SET in `commands/strings.rs`; `commands/mod.rs` shows the steps |
 
 #![cfg_attr(not(feature = "server"), expect(dead_code, reason = "the server uses the rest"))]

@@ -2,6 +2,10 @@
 //!
 //! Our own code uses today's paths. A public item that moves gets a line here.
 
+pub mod disk {
+    pub use crate::server::disk::acknowledged_file as evidence_file;
+}
+
 pub mod event_loop {
     pub use crate::server::queues::{disk_reports, inbox, own_requests};
 }
@@ -44,6 +48,10 @@ pub mod group {
     pub use crate::group::time::log_clock as clock;
 }
 
+pub mod lifecycle {
+    pub use crate::server::lifecycle::bootstrap as founding;
+}
+
 pub mod resp {
     use std::time::Duration;
 
@@ -58,12 +66,12 @@ pub mod resp {
 pub mod server {
     pub use crate::server::config::credentials;
     pub use crate::server::disk::{
-        clock_file, discard, evidence_file, journal, key_file, permissions as modes,
-        set_aside as old_data,
+        acknowledged_file as evidence_file, clock_file, discard, journal, key_file,
+        permissions as modes, set_aside as old_data,
     };
     pub use crate::server::event_loop::turn_timer;
     pub use crate::server::lifecycle::{
-        founding, from_backup as seed, invitation, join, old_members, rebuild,
+        bootstrap as founding, from_backup as seed, invitation, join, old_members, rebuild,
         rebuild_approval as consent, start,
     };
     pub use crate::server::offline::{self as commands, key_reset, password_reset, restore};

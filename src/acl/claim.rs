@@ -256,7 +256,7 @@ impl User {
     fn check_batch(&self, calls: &Calls, batch: &Batch) -> Result<(), Denial> {
         for step in batch.commands.iter().flat_map(Command::steps) {
             if let Command::Call(call) = step {
-                self.check_channels(call.declaration(), call.words().from(1))?;
+                self.check_channels(call.declaration(), call.args().from(1))?;
             }
         }
         if self.is_unrestricted() {

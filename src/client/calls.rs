@@ -189,22 +189,21 @@ impl Client {
     ///
     /// A script or a blocking pop whose reply is lost is never sent again, and ends with
     /// [`Error::Unknown`]. A script that raises an error keeps its earlier writes.
-    pub async fn run_call(&mut self, db: u8, words: &[impl AsRef<[u8]>]) -> Result<Value, Error> {
-        self.run_call_with(db, words, Consistency::Linearizable).await
+    pub async fn run_call(&mut self, db: u8, args: &[impl AsRef<[u8]>]) -> Result<Value, Error> {
+        self.run_call_with(db, args, Consistency::Linearizable).await
     }
 
     /// Like [`Client::run_call`], with the given consistency.
     pub async fn run_call_with(
         &mut self,
         db: u8,
-        words: &[impl AsRef<[u8]>],
+        args: &[impl AsRef<[u8]>],
         consistency: Consistency,
     ) -> Result<Value, Error> {
-        let words: Vec<_> =
-            words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
+        let args: Vec<_> = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_ref())).collect();
         // A command of a later version may do anything, so it is sent only once.
-        let allowed = Effect::of(&words).unwrap_or(Effect::Other);
-        let call = Standalone { db, consistency, allowed, session: None, words };
+        let allowed = Effect::of(&args).unwrap_or(Effect::Other);
+        let call = Standalone { db, consistency, allowed, session: None, args };
         let mut call = PendingCall::new(Frame::Call(call));
         self.run_stamped(std::slice::from_mut(&mut call)).await;
         value_of(call.result?)

@@ -133,10 +133,10 @@ impl Connection {
     }
 
     /// Queues a command on a connection that speaks RESP.
-    pub(super) fn send_resp(&mut self, words: &[&[u8]]) {
-        self.output.extend(format!("*{}\r\n", words.len()).bytes());
-        for word in words {
-            self.output.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+    pub(super) fn send_resp(&mut self, args: &[&[u8]]) {
+        self.output.extend(format!("*{}\r\n", args.len()).bytes());
+        for arg in args {
+            self.output.extend([format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat());
         }
     }
 

@@ -64,7 +64,7 @@ impl PendingCall {
     /// The time for which a node may hold it back, because it is a blocking command.
     pub fn wait(&self) -> Duration {
         let Frame::Call(call) = &self.frame else { return Duration::ZERO };
-        wait_of(&call.words).unwrap_or_default()
+        wait_of(&call.args).unwrap_or_default()
     }
 
     pub fn is_stamped(&self) -> bool {

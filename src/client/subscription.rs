@@ -16,10 +16,10 @@ pub struct Subscription {
 
 impl Client {
     /// Sends `["SUBSCRIBE", "news"]`, or a PSUBSCRIBE or SSUBSCRIBE, to the first node that serves.
-    pub async fn subscribe(mut self, words: &[impl AsRef<[u8]>]) -> Result<Subscription, Error> {
+    pub async fn subscribe(mut self, args: &[impl AsRef<[u8]>]) -> Result<Subscription, Error> {
         let mut last = Error::Unreachable("no address".to_owned());
         for _ in 0..self.addresses.len() {
-            match self.subscribe_here(words).await {
+            match self.subscribe_here(args).await {
                 Ok(connection) => return Ok(Subscription { client: self, connection }),
                 Err(it @ (Error::Unreachable(_) | Error::Refused(ErrorKind::NoLeader, _))) => {
                     last = it
@@ -31,18 +31,18 @@ impl Client {
         Err(last)
     }
 
-    async fn subscribe_here(&self, words: &[impl AsRef<[u8]>]) -> Result<Connection, Error> {
+    async fn subscribe_here(&self, args: &[impl AsRef<[u8]>]) -> Result<Connection, Error> {
         let mut connection = self.open().await.map_err(Error::Unreachable)?;
         if let Some(Request::Login { user, password }) = &self.login {
             self.ask(&mut connection, &[b"AUTH", user.as_bytes(), &password.0]).await?;
         }
-        let words: Vec<_> = words.iter().map(AsRef::as_ref).collect();
-        self.ask(&mut connection, &words).await?;
+        let args: Vec<_> = args.iter().map(AsRef::as_ref).collect();
+        self.ask(&mut connection, &args).await?;
         Ok(connection)
     }
 
-    async fn ask(&self, connection: &mut Connection, words: &[&[u8]]) -> Result<Vec<Bytes>, Error> {
-        connection.send_resp(words);
+    async fn ask(&self, connection: &mut Connection, args: &[&[u8]]) -> Result<Vec<Bytes>, Error> {
+        connection.send_resp(args);
         self.listen(connection).await.unwrap_or_else(|| {
             let ms = self.timeout.as_millis();
             Err(Error::Unreachable(format!("{}: no reply in {ms} ms", self.address())))

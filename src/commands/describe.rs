@@ -118,7 +118,7 @@ fn write_info(spec: Option<&Spec>, out: &mut Writer<'_>) {
 
 /// The flags of Redis, in its order, each with whether it holds for a command.
 fn flags_of(spec: &Spec) -> [(&'static str, bool); 13] {
-    let stores_script = spec.call.and_then(|call| call.script()) == Some(Script::LoadText);
+    let stores_script = spec.call.and_then(|call| call.script()) == Some(Script::LoadSource);
     [
         ("write", spec.is_in(Category::Write)),
         ("readonly", spec.is_in(Category::Read) || spec.has(Flags::READ_ONLY)),

@@ -10,17 +10,17 @@ use crate::types::{Facts, Flags};
 
 /// Finds the command or the subcommand that these words call. For an unknown subcommand, that is
 /// its command.
-pub fn facts_of_words(words: &[Bytes]) -> Option<&'static Facts> {
-    match table::resolve(words.first()?, words.get(1).map(Bytes::as_ref)) {
+pub fn facts_of_args(args: &[Bytes]) -> Option<&'static Facts> {
+    match table::resolve(args.first()?, args.get(1).map(Bytes::as_ref)) {
         Ok(spec) | Err(Unknown::Subcommand(spec)) => Some(spec),
         Err(Unknown::Command) => None,
     }
 }
 
 /// The time for which these words may block, if they block at all.
-pub fn wait_of(words: &[Bytes]) -> Option<Duration> {
-    facts_of_words(words).filter(|command| command.is_in(Category::Blocking))?;
-    Call::parse(0, words).ok()?.timeout()
+pub fn wait_of(args: &[Bytes]) -> Option<Duration> {
+    facts_of_args(args).filter(|command| command.is_in(Category::Blocking))?;
+    Call::parse(0, args).ok()?.timeout()
 }
 
 /// The most that a command does. This decides whether a client may send it again.
@@ -37,14 +37,14 @@ pub enum Effect {
 
 impl Effect {
     /// The effect of the command that these words call, if it is known.
-    pub fn of(words: &[Bytes]) -> Option<Self> {
-        let command = facts_of_words(words)?;
+    pub fn of(args: &[Bytes]) -> Option<Self> {
+        let command = facts_of_args(args)?;
         let runs_writing_script = command.has(Flags::RUNS_SCRIPT) && !command.has(Flags::READ_ONLY);
         if command.is_in(Category::Admin) || runs_writing_script {
             return Some(Self::Other);
         }
         if command.is_in(Category::Write) {
-            let is_covered = !command.is_in(Category::Scripting) && wait_of(words).is_none();
+            let is_covered = !command.is_in(Category::Scripting) && wait_of(args).is_none();
             return Some(if is_covered { Self::Write } else { Self::Other });
         }
         Some(if command.has(Flags::PUBLISHES) { Self::Write } else { Self::Read })

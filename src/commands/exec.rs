@@ -11,7 +11,7 @@ use super::state::{Exec, Queued, State};
 use super::table;
 use crate::request::call::pubsub::Changes;
 use crate::request::{Answer, SettingsChange, Status};
-use crate::types::Words;
+use crate::types::Args;
 
 /// The largest encoded reply. Besides the answers, a transaction may have replies that were made
 /// when their commands were queued.
@@ -28,11 +28,11 @@ pub fn cluster_change(
 ) -> Option<SettingsChange> {
     let mut all = SettingsChange::default();
     for queued in &exec.queued {
-        if let Queued::AtExec(words, _) = queued
-            && let spec = spec_of(words)
+        if let Queued::AtExec(args, _) = queued
+            && let spec = spec_of(args)
             && let Some(it) = config::cluster_change(&Invocation {
                 spec,
-                words,
+                args,
                 packed: None,
                 state,
                 node,
@@ -45,8 +45,8 @@ pub fn cluster_change(
     (all != SettingsChange::default()).then_some(all)
 }
 
-fn spec_of(words: &Words) -> &'static Spec {
-    table::look_up(words).expect("only known commands are queued")
+fn spec_of(args: &Args) -> &'static Spec {
+    table::look_up(args).expect("only known commands are queued")
 }
 
 /// Writes the replies of all commands, or returns them in a step that changes subscriptions.
@@ -65,18 +65,18 @@ pub fn write_exec(
         let own_start = out.bytes.len();
         let name = match queued {
             Queued::Planned(name, _) => name,
-            Queued::AtExec(words, _) => spec_of(words).name,
+            Queued::AtExec(args, _) => spec_of(args).name,
         };
         node.count_command(name, CommandEvent::Called);
         match queued {
             // The reply is too large already and will be replaced by an error.
             _ if own_start - start > max_encoded_bytes(limits) => {}
             Queued::Planned(name, shape) => shape.write(name, &mut answers, out),
-            Queued::AtExec(words, count) => {
+            Queued::AtExec(args, count) => {
                 let status = status.expect("such a command has made EXEC request the status");
-                let spec = spec_of(words);
+                let spec = spec_of(args);
                 let counts: Vec<Answer> = answers.by_ref().take(*count).cloned().collect();
-                let mut call = Invocation { spec, words, packed: None, state, node, limits };
+                let mut call = Invocation { spec, args, packed: None, state, node, limits };
                 match call.plan() {
                     Err(error) => out.error(&error.0),
                     Ok(Plan::Reply(bytes)) => out.bytes.extend_from_slice(&bytes),

@@ -249,12 +249,12 @@ fn expire(call: &Invocation<'_>, unit_ms: i64, absolute: bool) -> PlanResult {
 
 fn copy(call: &mut Invocation<'_>) -> PlanResult {
     let (from, mut to) = (call.key(1), call.key(2));
-    let (mut replace, mut words) = (false, 3..call.len());
-    while let Some(i) = words.next() {
+    let (mut replace, mut args) = (false, 3..call.len());
+    while let Some(i) = args.next() {
         if call.is(i, "REPLACE") {
             replace = true;
         } else if call.is(i, "DB") {
-            to.db = call.db(words.next().ok_or(SYNTAX)?)?;
+            to.db = call.db(args.next().ok_or(SYNTAX)?)?;
         } else {
             return Err(SYNTAX);
         }

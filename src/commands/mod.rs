@@ -24,7 +24,7 @@
 //! | `peek` | reading only a part of a value, or its type and length |
 //! | `known_scripts` | the scripts of common libraries, which run without Lua; skip it on a first reading |
 //! | `strings`, `keys`, `transaction` | the commands on strings and on whole keys; `MULTI` |
-//! | `rights` | the one function that judges a user's rights to a command |
+//! | `permissions` | the one function that judges a user's rights to a command |
 //! | `connection`, `node` | the commands about connections, and about the node |
 //! | `describe`, `table` | `COMMAND`; the table, which finds commands by their words |
 //! | `answer_limits` | the limits of `LCS` and `KEYS`, which the leader checks for a transaction |
@@ -48,9 +48,9 @@ pub mod native;
 mod node;
 mod peek;
 mod pending_commands;
+pub mod permissions;
 pub mod plan;
 pub mod reply;
-pub mod rights;
 mod session;
 pub mod state;
 mod strings;
@@ -75,7 +75,7 @@ pub fn facts_of(command: &Declaration) -> Option<&'static Facts> {
 }
 
 /// Whether a word is a command of Redis, be it one that raftcache has or not.
-pub fn is_command(word: &[u8]) -> bool {
-    let name = str::from_utf8(word).unwrap_or_default().to_ascii_lowercase();
-    table::find(word).is_some() || unknown::is_only_in_redis(&name)
+pub fn is_command(arg: &[u8]) -> bool {
+    let name = str::from_utf8(arg).unwrap_or_default().to_ascii_lowercase();
+    table::find(arg).is_some() || unknown::is_only_in_redis(&name)
 }

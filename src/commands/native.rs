@@ -25,7 +25,7 @@ pub fn name_of(request: &Request) -> &'static str {
 
 /// Returns a request in the form of the slow log: its name, and its protocol in brackets.
 pub fn shown(name: &str, protocol: Protocol) -> Box<[u8]> {
-    PendingCommands::of_words(&[name, &format!("({})", protocol.name())])
+    PendingCommands::of_args(&[name, &format!("({})", protocol.name())])
 }
 
 /// Returns the first answer that is an error for the client.

@@ -3,17 +3,17 @@
 //! All commands are in one buffer, so adding one costs a copy and no allocation. Keeping slices of
 //! the words instead would keep whole input buffers in memory.
 
-use crate::types::{Facts, Words};
+use crate::types::{Args, Facts};
 
 /// The maximum number of words that SLOWLOG shows, and of bytes per word, as in Redis.
-const MAX_WORDS: usize = 32;
+const MAX_ARGS: usize = 32;
 const MAX_WORD_BYTES: usize = 128;
 
 /// An empty buffer keeps at most this much memory.
 const MAX_IDLE_BYTES: usize = 4 << 10;
 
 /// A queue of commands, the oldest first. Every command is added, but hardly any is ever shown. So
-/// the words are stored in a compact form, and [`shown_words`] formats them.
+/// the words are stored in a compact form, and [`shown_args`] formats them.
 ///
 /// ```text
 /// command | word …
@@ -31,45 +31,45 @@ pub type Length = u32;
 
 impl PendingCommands {
     /// Adds a command and returns its size. The words that may be passwords are left out.
-    pub fn push(&mut self, command: &Facts, words: &Words) -> Length {
+    pub fn push(&mut self, command: &Facts, args: &Args) -> Length {
         let before = self.bytes.len();
-        let public = command.shown_words.map_or(words.len(), |shown_words| shown_words(words));
-        let fitting = if words.len() > MAX_WORDS { MAX_WORDS - 1 } else { words.len() };
+        let public = command.shown_args.map_or(args.len(), |shown_args| shown_args(args));
+        let fitting = if args.len() > MAX_ARGS { MAX_ARGS - 1 } else { args.len() };
         for i in 0..public.min(fitting) {
-            self.push_word(&words[i]);
+            self.push_word(&args[i]);
         }
-        if public < words.len() {
+        if public < args.len() {
             self.push_word(b"(redacted)");
-        } else if fitting < words.len() {
-            let more = format!("... ({} more arguments)", words.len() - fitting);
+        } else if fitting < args.len() {
+            let more = format!("... ({} more arguments)", args.len() - fitting);
             self.push_word(more.as_bytes());
         }
         (self.bytes.len() - before) as Length
     }
 
-    /// Returns a single command in the form that [`shown_words`] reads.
-    pub fn shown(command: &Facts, words: &Words) -> Box<[u8]> {
+    /// Returns a single command in the form that [`shown_args`] reads.
+    pub fn shown(command: &Facts, args: &Args) -> Box<[u8]> {
         let mut single = Self::default();
-        single.push(command, words);
+        single.push(command, args);
         single.bytes.into()
     }
 
-    /// Returns these words in the form that [`shown_words`] reads.
-    pub fn of_words(words: &[&str]) -> Box<[u8]> {
+    /// Returns these words in the form that [`shown_args`] reads.
+    pub fn of_args(args: &[&str]) -> Box<[u8]> {
         let mut single = Self::default();
-        words.iter().for_each(|word| single.push_word(word.as_bytes()));
+        args.iter().for_each(|arg| single.push_word(arg.as_bytes()));
         single.bytes.into()
     }
 
     #[inline(always)]
-    fn push_word(&mut self, word: &[u8]) {
-        let (start, rest) = word.split_at(word.len().min(MAX_WORD_BYTES));
+    fn push_word(&mut self, arg: &[u8]) {
+        let (start, rest) = arg.split_at(arg.len().min(MAX_WORD_BYTES));
         let [a, b, c, d] = u32::try_from(rest.len()).unwrap_or(u32::MAX).to_le_bytes();
         self.bytes.extend_from_slice(&[a, b, c, d, start.len() as u8]);
         self.bytes.extend_from_slice(start);
     }
 
-    /// Returns the oldest command, of this size, in the form that [`shown_words`] reads.
+    /// Returns the oldest command, of this size, in the form that [`shown_args`] reads.
     pub fn first(&self, length: Length) -> &[u8] {
         &self.bytes[self.start..][..length as usize]
     }
@@ -94,17 +94,17 @@ impl PendingCommands {
 }
 
 /// Returns the words of a command as SLOWLOG shows them.
-pub fn shown_words(mut command: &[u8]) -> Vec<Vec<u8>> {
-    let mut words = Vec::new();
+pub fn shown_args(mut command: &[u8]) -> Vec<Vec<u8>> {
+    let mut args = Vec::new();
     while let [a, b, c, d, length, after @ ..] = command {
-        let (word, after) = after.split_at(usize::from(*length));
-        words.push(match u32::from_le_bytes([*a, *b, *c, *d]) {
-            0 => word.to_vec(),
-            more => [word, format!("... ({more} more bytes)").as_bytes()].concat(),
+        let (arg, after) = after.split_at(usize::from(*length));
+        args.push(match u32::from_le_bytes([*a, *b, *c, *d]) {
+            0 => arg.to_vec(),
+            more => [arg, format!("... ({more} more bytes)").as_bytes()].concat(),
         });
         command = after;
     }
-    words
+    args
 }
 
 #[cfg(test)]
@@ -113,8 +113,8 @@ mod tests {
     use crate::commands::table;
 
     fn push(commands: &mut PendingCommands, line: &str) -> Length {
-        let words = Words::of(line.trim_end().split(' ').map(str::as_bytes));
-        commands.push(table::look_up(&words).unwrap(), &words)
+        let args = Args::of(line.trim_end().split(' ').map(str::as_bytes));
+        commands.push(table::look_up(&args).unwrap(), &args)
     }
 
     #[test]
@@ -124,9 +124,9 @@ mod tests {
         let many = format!("DEL {}", "k ".repeat(40));
         let lengths = ["GET k", &long, "SET  v", &many].map(|line| push(&mut recent, line));
         let mut first = |i: usize| {
-            let words = shown_words(recent.first(lengths[i]));
+            let args = shown_args(recent.first(lengths[i]));
             recent.pop(lengths[i]);
-            words
+            args
         };
         assert_eq!(first(0), [&b"GET"[..], b"k"]);
         assert_eq!(first(1)[2], format!("{}... (72 more bytes)", "x".repeat(128)).as_bytes());

@@ -18,7 +18,7 @@ use crate::request::{
     Answer, Batch, Call, Category, Command, Consistency, DATABASES, FORMAT_1_PARTS, Key, Many,
     Request, Status, Value, Verb,
 };
-use crate::types::{Definition, Facts, Flags, Words};
+use crate::types::{Args, Definition, Facts, Flags};
 
 /// The function that plans a command.
 pub type Planner = fn(&mut Invocation<'_>) -> PlanResult;
@@ -155,7 +155,7 @@ pub type PlanResult = Result<Plan, CommandError>;
 /// A command with its words, and the connection that sent it. It derefs to the words.
 pub struct Invocation<'a> {
     pub spec: &'static Spec,
-    pub words: &'a Words,
+    pub args: &'a Args,
     /// The arguments as one command for database 0, if the parser has packed them.
     pub packed: Option<&'a Many>,
     pub state: &'a mut State,
@@ -165,10 +165,10 @@ pub struct Invocation<'a> {
 }
 
 impl Deref for Invocation<'_> {
-    type Target = Words;
+    type Target = Args;
 
-    fn deref(&self) -> &Words {
-        self.words
+    fn deref(&self) -> &Args {
+        self.args
     }
 }
 
@@ -187,9 +187,9 @@ impl Invocation<'_> {
     }
 
     /// Limits the number of words of a command that does a lot of work for each word.
-    pub fn check_word_limit(&self) -> Result<(), CommandError> {
-        const MAX_WORDS: usize = 128;
-        if self.len() <= MAX_WORDS { Ok(()) } else { Err(SYNTAX) }
+    pub fn check_arg_limit(&self) -> Result<(), CommandError> {
+        const MAX_ARGS: usize = 128;
+        if self.len() <= MAX_ARGS { Ok(()) } else { Err(SYNTAX) }
     }
 
     /// Returns word `i` as a key of the selected database.
@@ -212,11 +212,11 @@ impl Invocation<'_> {
         let queued = self.state.transaction.as_ref().map_or(0, |it| it.commands.len());
         let is_packed = count > 1 && queued + count > FORMAT_1_PARTS;
         let commands = if is_packed {
-            let (db, words) = (self.state.settings.db, self.from(1));
+            let (db, args) = (self.state.settings.db, self.from(1));
             let many = match self.packed {
                 Some(many) => many.in_db(db),
                 // The parser packs only long commands, and no inline ones.
-                None => Many::new(verb, db, words).map_err(|_| SYNTAX)?,
+                None => Many::new(verb, db, args).map_err(|_| SYNTAX)?,
             };
             vec![Command::Many(many)]
         } else {
@@ -251,8 +251,8 @@ impl Invocation<'_> {
         let is_kept = definition.blocking.is_some()
             || definition.script().is_some()
             || self.state.is_in_transaction();
-        let words = if is_kept { self.compact() } else { self.words.clone() };
-        Call::of(definition, self.state.settings.db, resp3, words).map(Command::Call)
+        let args = if is_kept { self.compact() } else { self.args.clone() };
+        Call::of(definition, self.state.settings.db, resp3, args).map(Command::Call)
     }
 
     /// Returns a plan whose reply is written by `write`.

@@ -18,13 +18,13 @@ use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_
 use super::reply::shape::ReplyShape;
 use super::reply::writer::{Dialect, Writer};
 use super::state::{Port, State, Transaction};
-use super::{continuation, exec, rights, table, transaction};
+use super::{continuation, exec, permissions, table, transaction};
 use crate::acl::{Calls, User};
 use crate::request::shards::Slots;
 use crate::request::syntax::CommandError;
 use crate::request::tracking::Note;
 use crate::request::{Answer, ErrorKind, Many, Reply, Request, Value};
-use crate::types::{Flags, Words};
+use crate::types::{Args, Flags};
 
 /// An idle session keeps the memory for at most this many pending replies.
 const MAX_IDLE_CAPACITY: usize = 64;
@@ -32,7 +32,7 @@ const MAX_IDLE_CAPACITY: usize = 64;
 /// A command as it arrives.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Input {
-    pub words: Words,
+    pub args: Args,
     /// The arguments of a command on very many keys as one command for database 0, if a parser has
     /// packed them while they arrived.
     pub packed: Option<Box<Many>>,
@@ -40,7 +40,7 @@ pub struct Input {
 
 impl Input {
     fn memory_bytes(&self) -> usize {
-        self.words.memory_bytes() + self.packed.as_ref().map_or(0, |many| many.list().len())
+        self.args.memory_bytes() + self.packed.as_ref().map_or(0, |many| many.list().len())
     }
 }
 
@@ -116,11 +116,11 @@ impl Session {
     /// Returns the request that ends the subscriptions to the shard channels of these slots, if there
     /// are any. The client is told as if it had asked for that, as in Redis Cluster.
     pub fn leave_slots(&mut self, slots: &Slots, node: &mut dyn NodeContext) -> Option<Request> {
-        let (spec, words) = subscriptions::leaving(&self.state, slots)?;
+        let (spec, args) = subscriptions::leaving(&self.state, slots)?;
         let (state, limits) = (&mut self.state, &self.limits);
-        let mut call = Invocation { spec, words: &words, packed: None, state, node, limits };
+        let mut call = Invocation { spec, args: &args, packed: None, state, node, limits };
         let Ok(Plan::Request(step)) = call.plan() else { return None };
-        let Action::Request(request) = self.send(spec, &words, step, None) else { return None };
+        let Action::Request(request) = self.send(spec, &args, step, None) else { return None };
         Some(request)
     }
 
@@ -136,8 +136,8 @@ impl Session {
     }
 
     fn try_command(&mut self, input: &Input, node: &mut dyn NodeContext) -> Option<Action> {
-        let words = &input.words;
-        let found = self.look_up(words);
+        let args = &input.args;
+        let found = self.look_up(args);
         if self.has_to_follow_subscriptions(found.as_ref().ok().copied()) {
             self.awaits_reply = true;
             return None;
@@ -151,25 +151,25 @@ impl Session {
             Ok(spec) => spec,
             Err(error) => {
                 // A command with the wrong number of words still counts under its name.
-                let name = table::resolve(&words[0], words.get(1)).map_or("", |spec| spec.name);
+                let name = table::resolve(&args[0], args.get(1)).map_or("", |spec| spec.name);
                 node.note_command(name);
-                return Some(self.refuse(name, words, error, node));
+                return Some(self.refuse(name, args, error, node));
             }
         };
         let is_monitored = node.note_command(spec.name);
         let (state, limits, packed) = (&mut self.state, &self.limits, input.packed.as_deref());
-        let mut call = Invocation { spec, words, packed, state, node, limits };
-        match rights::authorize(&mut call) {
+        let mut call = Invocation { spec, args, packed, state, node, limits };
+        match permissions::authorize(&mut call) {
             Poll::Pending => return None,
             Poll::Ready(Err(denial)) => {
-                return Some(self.refuse(spec.name, words, denial.into(), node));
+                return Some(self.refuse(spec.name, args, denial.into(), node));
             }
             Poll::Ready(Ok(())) => {}
         }
         if call.state.only_listens()
             && let Err(error) = subscriptions::check_allowed(spec)
         {
-            return Some(self.refuse(spec.name, words, error, node));
+            return Some(self.refuse(spec.name, args, error, node));
         }
         let is_queued = call.state.is_in_transaction() && !spec.has(Flags::IMMEDIATE);
         let plan = if is_queued { queue(&mut call) } else { plan(&mut call) };
@@ -194,20 +194,20 @@ impl Session {
             }
             Ok(Plan::Request(step)) => step,
         };
-        Some(self.send(spec, words, step, read))
+        Some(self.send(spec, args, step, read))
     }
 
     /// Returns the command that these words call, if it exists and takes this number of words.
-    fn look_up(&mut self, words: &Words) -> Result<&'static Spec, CommandError> {
-        let count = words.len();
+    fn look_up(&mut self, args: &Args) -> Result<&'static Spec, CommandError> {
+        let count = args.len();
         let spec = match self.last_spec {
-            Some(spec) if words.is(0, spec.name) && spec.fits(count) => spec,
+            Some(spec) if args.is(0, spec.name) && spec.fits(count) => spec,
             _ => {
-                let spec = table::look_up(words)?;
+                let spec = table::look_up(args)?;
                 if self.state.port == Port::Sentinel {
                     sentinel::check_offered(spec)?;
                 }
-                let is_one_word = spec.subcommands.is_empty() && spec.name.len() == words[0].len();
+                let is_one_word = spec.subcommands.is_empty() && spec.name.len() == args[0].len();
                 self.last_spec = is_one_word.then_some(spec);
                 spec
             }
@@ -234,11 +234,11 @@ impl Session {
     fn refuse(
         &mut self,
         name: &'static str,
-        words: &Words,
+        args: &Args,
         error: CommandError,
         node: &mut dyn NodeContext,
     ) -> Action {
-        let error = transaction::reject(&mut self.state, words, error);
+        let error = transaction::reject(&mut self.state, args, error);
         count_rejected(name, &error, node);
         self.fail(&error)
     }
@@ -255,13 +255,7 @@ impl Session {
 
     /// Remembers what to do with the reply to a command's request.
     #[inline]
-    fn send(
-        &mut self,
-        spec: &'static Spec,
-        words: &Words,
-        step: Step,
-        read: Option<u64>,
-    ) -> Action {
+    fn send(&mut self, spec: &'static Spec, args: &Args, step: Step, read: Option<u64>) -> Action {
         let (request, continuation) = step;
         let wants_reply =
             self.state.wants_reply() || matches!(continuation, Continuation::Confirm(_));
@@ -272,7 +266,7 @@ impl Session {
             Continuation::Status(_) => false,
             _ => true,
         };
-        let shown_length = self.pending_commands.push(spec, words);
+        let shown_length = self.pending_commands.push(spec, args);
         let dialect = self.state.dialect;
         let pending = PendingReply { spec, continuation, dialect, wants_reply, read, shown_length };
         self.pending.push_back(pending);
@@ -434,7 +428,7 @@ fn plan(call: &mut Invocation<'_>) -> PlanResult {
     }
     // For the slow log, a command that needs no request takes no time.
     if call.node.latency_settings().is_slow(Duration::ZERO) {
-        call.node.note_slow_command(&PendingCommands::shown(call.spec, call.words));
+        call.node.note_slow_command(&PendingCommands::shown(call.spec, call.args));
     }
     plan
 }

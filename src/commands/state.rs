@@ -6,14 +6,14 @@ use bytes::Bytes;
 use rand::{SeedableRng, rngs::SmallRng};
 
 use super::context::node_context::{ClientDescription, NodeContext};
-use super::known_scripts::texts::LoadedTexts;
+use super::known_scripts::sources::LoadedSources;
 use super::reply::shape::ReplyShape;
 use super::reply::writer::Dialect;
 use crate::acl::Calls;
 use crate::request::call::pubsub::Topic;
 use crate::request::tracking::Mode;
 use crate::request::{Answer, Command, Consistency, Declaration, Guard, Reply};
-use crate::types::Words;
+use crate::types::Args;
 pub use crate::types::hidden::scripts::REDIS_VERSION;
 
 /// Which replies the client wants, as CLIENT REPLY sets it.
@@ -57,7 +57,7 @@ pub enum Queued {
     /// The name of the command, and the shape of its reply.
     Planned(&'static str, ReplyShape),
     /// A command about the node, and the number of answers that it uses. It runs after the others.
-    AtExec(Box<Words>, usize),
+    AtExec(Box<Args>, usize),
 }
 
 /// The commands since MULTI.
@@ -154,7 +154,7 @@ pub struct State {
     /// The number of subscriptions of each kind.
     pub subscription_counts: [usize; 3],
     /// The scripts that the client has loaded, in addition to those that every connection knows.
-    pub scripts: LoadedTexts,
+    pub scripts: LoadedSources,
     /// Whether the connection closes after the current reply, because of QUIT or CLIENT KILL.
     pub is_closing: bool,
     /// Name and version of the client's library, from CLIENT SETINFO.
@@ -178,7 +178,7 @@ impl State {
             tracked_reads: 0,
             subscriptions: BTreeSet::new(),
             subscription_counts: [0; 3],
-            scripts: LoadedTexts::default(),
+            scripts: LoadedSources::default(),
             is_closing: false,
             library: Default::default(),
             calls: Calls::Implied,

@@ -178,12 +178,12 @@ impl Options {
     /// Parses the options from word `from` on. An option may be repeated, but two that contradict
     /// each other are a syntax error.
     fn of(call: &Invocation<'_>, from: usize, is_set: bool) -> Result<Self, CommandError> {
-        let (mut options, mut words) = (Self::default(), from..call.len());
+        let (mut options, mut args) = (Self::default(), from..call.len());
         let Self { expiry, time, condition, get } = &mut options;
-        while let Some(i) = words.next() {
+        while let Some(i) = args.next() {
             if let Some(unit) = TimeUnit::of(&call[i]) {
                 let fits = expiry.is_none() && time.is_none_or(|(earlier, _)| earlier == unit);
-                *time = Some((unit, words.next().filter(|_| fits).ok_or(SYNTAX)?));
+                *time = Some((unit, args.next().filter(|_| fits).ok_or(SYNTAX)?));
             } else if time.is_none() && call.is(i, if is_set { "KEEPTTL" } else { "PERSIST" }) {
                 *expiry = Some(if is_set { Expiry::Keep } else { Expiry::Never });
             } else if is_set && call.is(i, "NX") && matches!(condition, None | Some(IfAbsent)) {
@@ -192,7 +192,7 @@ impl Options {
                 *condition = Some(IfPresent);
             } else if is_set && call.is(i, "GET") {
                 *get = true;
-            } else if is_set && condition.is_none() && words.next().is_some() {
+            } else if is_set && condition.is_none() && args.next().is_some() {
                 *condition = Some(compare(call, i)?.ok_or(SYNTAX)?);
             } else {
                 return Err(SYNTAX);
@@ -324,8 +324,8 @@ fn increment(call: &Invocation<'_>, by: i64) -> PlanResult {
 }
 
 fn lcs(call: &mut Invocation<'_>) -> PlanResult {
-    let (mut lcs, mut words) = (Lcs::default(), 3..call.len());
-    while let Some(i) = words.next() {
+    let (mut lcs, mut args) = (Lcs::default(), 3..call.len());
+    while let Some(i) = args.next() {
         if call.is(i, "LEN") {
             lcs.length_only = true;
         } else if call.is(i, "IDX") {
@@ -333,7 +333,7 @@ fn lcs(call: &mut Invocation<'_>) -> PlanResult {
         } else if call.is(i, "WITHMATCHLEN") {
             lcs.with_lengths = true;
         } else if call.is(i, "MINMATCHLEN") {
-            lcs.min_match_length = call.integer(words.next().ok_or(SYNTAX)?)?.max(0);
+            lcs.min_match_length = call.integer(args.next().ok_or(SYNTAX)?)?.max(0);
         } else {
             return Err(SYNTAX);
         }
@@ -347,7 +347,7 @@ fn lcs(call: &mut Invocation<'_>) -> PlanResult {
 
 fn increment_float(call: &mut Invocation<'_>) -> PlanResult {
     let infinities = ["inf", "+inf", "-inf", "infinity", "+infinity", "-infinity"];
-    if !infinities.iter().any(|word| call.is(2, word)) {
+    if !infinities.iter().any(|arg| call.is(2, arg)) {
         return execute(
             Command::IncrementFloat { key: call.key(1), by: call.bytes(2) },
             ReplyShape::Bulk,

@@ -19,7 +19,7 @@ use crate::request::operation;
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
 use crate::request::{Category, Command, Declaration, Operation};
 use crate::types::base::limit_errors::TOO_MANY_COMMAND_NAMES;
-use crate::types::{self, Definition, Facts, Flags, Words, commands};
+use crate::types::{self, Args, Definition, Facts, Flags, commands};
 
 /// No name in the table is longer.
 const MAX_NAME_BYTES: usize = 32;
@@ -33,12 +33,12 @@ commands! {
     "acl|cat" -2 [LOCAL NO_SCRIPT] [] => |call| acl::categories(call, each());
     /// Says whether a user may run a command.
     "ACL DRYRUN username command [arg ...]"
-    "acl|dryrun" -4 [LOCAL AT_EXEC NO_SCRIPT] [Admin], shown_words: Some(|_| 2) =>
+    "acl|dryrun" -4 [LOCAL AT_EXEC NO_SCRIPT] [Admin], shown_args: Some(|_| 2) =>
         |call| acl::dry_run(call, named_at(call, 3));
     /// Creates or changes a user, on all nodes.
     "ACL SETUSER username [rule ...]"
     "acl|setuser" -3 [LOCAL NO_MULTI NO_SCRIPT] [Admin],
-        since: Format::V2, shown_words: Some(|_| 2) =>
+        since: Format::V2, shown_args: Some(|_| 2) =>
         |call| acl::set_user(call, |name| find(name.as_bytes()).is_some());
     /// Describes all commands.
     "COMMAND"
@@ -117,8 +117,8 @@ fn of_operation(definition: &operation::Definition) -> Spec {
     let mut facts = Facts::new(declaration, syntax, definition.id.0.name(), definition.format);
     facts.flags.set(Flags::GROWS, definition.code.grows());
     Spec::new(facts, |call| {
-        let words: Vec<_> = (0..call.len()).map(|i| call.bytes(i)).collect();
-        let operation = Operation::parse(call.state.settings.db, &words)?;
+        let args: Vec<_> = (0..call.len()).map(|i| call.bytes(i)).collect();
+        let operation = Operation::parse(call.state.settings.db, &args)?;
         execute(Command::Operation(operation), ReplyShape::Bulk)
     })
 }
@@ -183,20 +183,20 @@ pub fn resolve(first: &[u8], second: Option<&[u8]>) -> Result<&'static Spec, Unk
 }
 
 /// Returns the command that a client's words call, if it exists and takes this number of words.
-pub fn look_up(words: &Words) -> Result<&'static Spec, CommandError> {
-    match resolve(&words[0], words.get(1)) {
-        Ok(spec) if spec.fits(words.len()) => Ok(spec),
+pub fn look_up(args: &Args) -> Result<&'static Spec, CommandError> {
+    match resolve(&args[0], args.get(1)) {
+        Ok(spec) if spec.fits(args.len()) => Ok(spec),
         Ok(spec) => Err(wrong_arity(spec.name)),
-        Err(Unknown::Command) => Err(unknown_command(words)),
-        Err(Unknown::Subcommand(command)) => Err(unknown_subcommand(command.name, words)),
+        Err(Unknown::Command) => Err(unknown_command(args)),
+        Err(Unknown::Subcommand(command)) => Err(unknown_subcommand(command.name, args)),
     }
 }
 
 /// Returns the command that begins at word `first` of another, such as ACL DRYRUN.
-fn named_at(words: &Words, first: usize) -> Option<&'static Spec> {
+fn named_at(args: &Args, first: usize) -> Option<&'static Spec> {
     // As in Redis, these commands also take a subcommand as one word, like `client|id`.
-    let subcommand = || find(&words[first]).filter(|spec| spec.subcommands.is_empty());
-    resolve(&words[first], words.get(first + 1)).ok().or_else(subcommand)
+    let subcommand = || find(&args[first]).filter(|spec| spec.subcommands.is_empty());
+    resolve(&args[first], args.get(first + 1)).ok().or_else(subcommand)
 }
 
 fn help(call: &mut Invocation<'_>) -> PlanResult {
@@ -214,10 +214,10 @@ fn help(call: &mut Invocation<'_>) -> PlanResult {
 
 /// Returns the commands that the words name, `None` for an unknown one, or all if there is no name.
 fn named_or_all(call: &Invocation<'_>) -> Result<Vec<Option<&'static Spec>>, CommandError> {
-    const MAX_WORDS: usize = 1024;
+    const MAX_ARGS: usize = 1024;
     match call.len() {
         ..=2 => Ok(ALL.iter().map(Some).collect()),
-        3..=MAX_WORDS => Ok((2..call.len()).map(|i| find(&call[i])).collect()),
+        3..=MAX_ARGS => Ok((2..call.len()).map(|i| find(&call[i])).collect()),
         _ => Err(TOO_MANY_COMMAND_NAMES.into()),
     }
 }

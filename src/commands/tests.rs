@@ -8,13 +8,13 @@ use crate::protocol::Limits;
 use crate::protocol::node_context::NoNode;
 use crate::request::security::{Rule, Target};
 use crate::request::{Call, Category, SecurityChange};
-use crate::types::{self, Flags, Words};
+use crate::types::{self, Args, Flags};
 
 /// Returns the name of a command, with `1` for each argument that it needs.
 fn shortest_call(command: &Declaration) -> Vec<&'static str> {
-    let mut words = Vec::from_iter(command.name.split('|'));
-    words.resize(command.arity.unsigned_abs() as usize, "1");
-    words
+    let mut args = Vec::from_iter(command.name.split('|'));
+    args.resize(command.arity.unsigned_abs() as usize, "1");
+    args
 }
 
 #[test]
@@ -43,8 +43,8 @@ fn clients_can_call_no_internal_command() {
         let is_internal = call.name.starts_with('_');
         assert_eq!(call.has(Flags::INTERNAL), is_internal, "{}", call.name);
         assert_eq!(table::find(call.name.as_bytes()).is_none(), is_internal, "{}", call.name);
-        let words = shortest_call(call);
-        assert_eq!(Call::parse(0, &words).is_err(), is_internal, "{}", call.name);
+        let args = shortest_call(call);
+        assert_eq!(Call::parse(0, &args).is_err(), is_internal, "{}", call.name);
     }
 }
 
@@ -52,8 +52,8 @@ fn clients_can_call_no_internal_command() {
 fn a_planned_command_is_no_call() {
     let planned = |spec: &&Spec| spec.call.is_none() && spec.subcommands.is_empty();
     for spec in table::each().filter(planned) {
-        let words = shortest_call(spec);
-        assert!(Call::parse(0, &words).is_err(), "{}", spec.name);
+        let args = shortest_call(spec);
+        assert!(Call::parse(0, &args).is_err(), "{}", spec.name);
     }
 }
 
@@ -69,9 +69,9 @@ fn a_command_is_split_among_shards_exactly_if_all_its_words_are_keys_or_values()
 fn a_request_needs_the_format_in_the_row_of_its_command() {
     let mut count = 0;
     for spec in table::each() {
-        let words = Words::of(shortest_call(spec).into_iter().map(str::as_bytes));
+        let args = Args::of(shortest_call(spec).into_iter().map(str::as_bytes));
         let mut session = Session::new(Limits::default(), 1, 1);
-        let action = session.begin(Input { words, packed: None }, &mut NoNode::default());
+        let action = session.begin(Input { args, packed: None }, &mut NoNode::default());
         // Subscriptions to the channels of Sentinel stay in the router, and work in every format.
         if let Some(Action::Request(request)) = action
             && !spec.has(Flags::SUBSCRIBES)

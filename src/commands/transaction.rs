@@ -14,7 +14,7 @@ use crate::request::{
 };
 use crate::types::base::limit_errors;
 use crate::types::hidden::import;
-use crate::types::{Flags, Words, commands};
+use crate::types::{Args, Flags, commands};
 
 commands! {
     static COMMANDS: [Spec];
@@ -148,19 +148,19 @@ pub fn queue(call: &mut Invocation<'_>) -> PlanResult {
     if call.memory_bytes() > MAX_COPIED_BYTES {
         return queue_without_copy(call);
     }
-    let words = &call.compact();
-    queue_without_copy(&mut Invocation { words, state: call.state, node: call.node, ..*call })
+    let args = &call.compact();
+    queue_without_copy(&mut Invocation { args, state: call.state, node: call.node, ..*call })
 }
 
 fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
     let spec = call.spec;
     if spec.has(Flags::NO_MULTI) {
         let error = "ERR Command not allowed inside a transaction".into();
-        return Err(reject(call.state, call.words, error));
+        return Err(reject(call.state, call.args, error));
     }
     let known = |reply| (Vec::new(), Queued::Planned(spec.name, ReplyShape::Encoded(reply)));
     let (commands, queued) = if spec.has(Flags::AT_EXEC) {
-        (spec.check_limits)(call).map_err(|error| reject(call.state, call.words, error))?;
+        (spec.check_limits)(call).map_err(|error| reject(call.state, call.args, error))?;
         let commands = (spec.at_exec)(call);
         let queued = Queued::AtExec(Box::new(call.compact()), commands.len());
         (commands, queued)
@@ -171,36 +171,36 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
             Ok(Plan::Pending) => return Ok(Plan::Pending),
             Ok(_) => unreachable!("commands with such a plan are not queued"),
             Err(error) if cancels_transaction(&error) => {
-                return Err(reject(call.state, call.words, error));
+                return Err(reject(call.state, call.args, error));
             }
             // An import has to learn of every error, also if the reply to its EXEC is lost.
             Err(error) if is_import(call.state) => {
-                return Err(reject(call.state, call.words, error));
+                return Err(reject(call.state, call.args, error));
             }
             Err(error) => known(call.state.dialect.encode(|out| out.error(&error.0))),
         }
     };
     let (bytes, is_slow) = match &queued {
-        Queued::AtExec(words, _) => (words.memory_bytes(), true),
+        Queued::AtExec(args, _) => (args.memory_bytes(), true),
         Queued::Planned(_, ReplyShape::Encoded(bytes)) => (bytes.len(), false),
         Queued::Planned(_, shape) => (0, matches!(shape, ReplyShape::Lcs(_))),
     };
     let transaction = call.state.transaction.as_mut().expect("MULTI has begun a transaction");
     if spec.has(Flags::SUBSCRIBES) {
-        transaction.topics += call.words.len() - 1;
+        transaction.topics += call.args.len() - 1;
     }
     transaction.slow_commands += usize::from(is_slow);
     if transaction.slow_commands > MAX_SLOW_COMMANDS {
         let most = format!("at most {MAX_SLOW_COMMANDS} LCS and commands about the node");
         return Err(reject(
             call.state,
-            call.words,
+            call.args,
             format!("ERR a transaction can have {most}").into(),
         ));
     }
     let batch = Batch::all(commands);
     // A key or a value shares its memory with all words, also with an option that is overridden.
-    let shared_bytes = if batch.commands.is_empty() { 0 } else { call.words.size_bytes() };
+    let shared_bytes = if batch.commands.is_empty() { 0 } else { call.args.size_bytes() };
     transaction.request_bytes += batch.size_bytes().max(shared_bytes) + bytes + size_of::<Queued>();
     transaction.heap_bytes += shared_bytes + bytes + BLOCKS_PER_COMMAND * BLOCK_BYTES;
     transaction.heap_bytes += batch.commands.iter().map(heap_bytes_of).sum::<usize>();
@@ -213,7 +213,7 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
         let limit = format!("{request_bytes} bytes or {MAX_PARTS} commands");
         return Err(reject(
             call.state,
-            call.words,
+            call.args,
             format!("ERR a transaction exceeds the limit of {limit}").into(),
         ));
     }
@@ -252,8 +252,8 @@ fn is_import(state: &State) -> bool {
 }
 
 /// Makes EXEC fail, because a command was refused. If that is EXEC, the transaction ends here.
-pub fn reject(state: &mut State, words: &Words, error: CommandError) -> CommandError {
-    if words.is(0, "exec") {
+pub fn reject(state: &mut State, args: &Args, error: CommandError) -> CommandError {
+    if args.is(0, "exec") {
         state.discard();
         let reason = error.0.trim_start_matches("ERR ");
         return format!("EXECABORT Transaction discarded because of: {reason}").into();

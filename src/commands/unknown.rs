@@ -1,7 +1,7 @@
 //! The errors for the commands that this node doesn't have, with what to use in their place.
 
 use crate::request::syntax::CommandError;
-use crate::types::Words;
+use crate::types::Args;
 
 /// The commands and subcommands that only Redis has, without those of modules, and the advice for
 /// a client that sends one.
@@ -56,8 +56,8 @@ fn advice_for(name: &str) -> Option<&'static str> {
 }
 
 /// Returns the advice for a command that only Redis or one of its modules has.
-pub fn advice_for_command(word: &[u8]) -> Option<&'static str> {
-    let name = str::from_utf8(word).ok()?.to_ascii_lowercase();
+pub fn advice_for_command(arg: &[u8]) -> Option<&'static str> {
+    let name = str::from_utf8(arg).ok()?.to_ascii_lowercase();
     // Modules name their commands like JSON.SET.
     let is_of_module = name.split_once('.').is_some_and(|(module, command)| {
         [module, command].iter().all(|part| part.starts_with(char::is_alphabetic))
@@ -72,10 +72,10 @@ pub fn is_only_in_redis(name: &str) -> bool {
 }
 
 /// Returns the error of Redis for an unknown subcommand of this command.
-pub fn unknown_subcommand(command: &str, words: &Words) -> CommandError {
-    let word = words.shown(1);
-    let error = format!("ERR unknown subcommand '{word}'. Try {} HELP.", command.to_uppercase());
-    with_advice(error, advice_for(&format!("{command}|{}", word.to_ascii_lowercase())))
+pub fn unknown_subcommand(command: &str, args: &Args) -> CommandError {
+    let arg = args.shown(1);
+    let error = format!("ERR unknown subcommand '{arg}'. Try {} HELP.", command.to_uppercase());
+    with_advice(error, advice_for(&format!("{command}|{}", arg.to_ascii_lowercase())))
 }
 
 /// The words of Redis come first, because clients look for them.
@@ -87,19 +87,19 @@ fn with_advice(error: String, advice: Option<&str>) -> CommandError {
 }
 
 /// Returns the error of Redis for an unknown command, which shows the first arguments.
-pub fn unknown_command(words: &Words) -> CommandError {
+pub fn unknown_command(args: &Args) -> CommandError {
     const SHOWN_BYTES: usize = 128;
     let shown =
-        |word: &[u8], limit| String::from_utf8_lossy(&word[..word.len().min(limit)]).into_owned();
+        |arg: &[u8], limit| String::from_utf8_lossy(&arg[..arg.len().min(limit)]).into_owned();
     let mut arguments = String::new();
-    for i in 1..words.len() {
+    for i in 1..args.len() {
         if arguments.len() >= SHOWN_BYTES {
             break;
         }
         let room = SHOWN_BYTES - arguments.len();
-        arguments += &format!("'{}' ", shown(&words[i], room));
+        arguments += &format!("'{}' ", shown(&args[i], room));
     }
-    let name = shown(&words[0], SHOWN_BYTES);
+    let name = shown(&args[0], SHOWN_BYTES);
     let error = format!("ERR unknown command '{name}', with args beginning with: {arguments}");
-    with_advice(error, advice_for_command(&words[0][..words[0].len().min(SHOWN_BYTES)]))
+    with_advice(error, advice_for_command(&args[0][..args[0].len().min(SHOWN_BYTES)]))
 }

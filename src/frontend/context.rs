@@ -12,7 +12,7 @@ use parking_lot::MutexGuard;
 use super::client::Client;
 use super::host::Host;
 use super::limits::ClientLimits;
-use super::logins::gate::Judge;
+use super::logins::gate::Authorizer;
 use super::node_state::{Shared, now_ms, now_s};
 use super::reports::metrics::{Metrics, NodeState};
 use super::reports::statistics::{ErrorCounts, Statistics};
@@ -113,11 +113,11 @@ impl Context<'_> {
         self.common.budget = self.common.budget.saturating_sub(work);
     }
 
-    fn judge<T>(&mut self, decide: impl FnOnce(&mut Judge) -> T) -> T {
+    fn with_authorizer<T>(&mut self, decide: impl FnOnce(&mut Authorizer) -> T) -> T {
         let Common { clients, logins, inputs, .. } = &mut *self.common;
         let gate = &mut clients.get_mut(&self.id).expect("the connection is open").gate;
         let has_lease = &|| self.host.is_caught_up();
-        decide(&mut Judge { id: self.id, now: self.now, gate, logins, inputs, has_lease })
+        decide(&mut Authorizer { id: self.id, now: self.now, gate, logins, inputs, has_lease })
     }
 
     /// Counts a denial, and adds it to ACL LOG. `name` is the user of a login.
@@ -263,7 +263,7 @@ impl NodeContext for Context<'_> {
     }
 
     fn catch_up(&mut self) -> Poll<()> {
-        self.judge(|judge| judge.catch_up()).map(drop)
+        self.with_authorizer(|authorizer| authorizer.catch_up()).map(drop)
     }
 
     fn authorize(&mut self, judgement: Judgement, check: Check<'_>) -> Verdict {
@@ -271,7 +271,7 @@ impl NodeContext for Context<'_> {
         if clients[&self.id].gate.admits_at_once(logins, judgement) {
             return Poll::Ready(Ok(()));
         }
-        let verdict = self.judge(|judge| judge.authorize(judgement, check));
+        let verdict = self.with_authorizer(|authorizer| authorizer.authorize(judgement, check));
         self.note_verdict(verdict, None)
     }
 
@@ -290,7 +290,8 @@ impl NodeContext for Context<'_> {
     }
 
     fn log_in(&mut self, user: &[u8], password: &[u8], scope: LoginScope) -> Verdict {
-        let mut verdict = self.judge(|judge| judge.log_in(user, password, scope));
+        let mut verdict =
+            self.with_authorizer(|authorizer| authorizer.log_in(user, password, scope));
         // The password may be newer than the snapshot that the node is loading.
         if let Poll::Ready(Err(denial)) = &mut verdict
             && self.client().gate.is_caught_up == Some(false)
@@ -417,10 +418,10 @@ impl NodeContext for Context<'_> {
         self.client().is_monitor
     }
 
-    fn show_to_monitors(&mut self, db: u8, words: &mut dyn Iterator<Item = &[u8]>) {
+    fn show_to_monitors(&mut self, db: u8, args: &mut dyn Iterator<Item = &[u8]>) {
         let address = self.client().address;
         // Quoting a byte takes several times as long as sending it.
-        self.spend(1, 4 * self.shared.monitors.show(db, address, words));
+        self.spend(1, 4 * self.shared.monitors.show(db, address, args));
     }
 
     fn ignored_setting(&self, name: &str) -> Option<String> {

@@ -149,10 +149,10 @@ impl Shared {
     }
 
     /// Records the duration and the processor time of a turn of the event loop.
-    pub fn note_turn(&self, took: Duration, on_processor: Duration) {
+    pub fn note_turn(&self, took: Duration, on_cpu: Duration) {
         self.durations.longest_turn_ns.fetch_max(took.as_nanos() as u64, Relaxed);
         self.note_event("event-loop", took);
-        self.note_event("event-loop-cpu", on_processor);
+        self.note_event("event-loop-cpu", on_cpu);
     }
 
     /// Records the time from the proposal of an entry to its application.

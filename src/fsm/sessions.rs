@@ -31,7 +31,7 @@
 //! Sessions expire, so that clients which vanish cost bounded memory. A write in an expired session
 //! is refused, because it might have been executed before.
 
-mod books;
+mod dedup_tables;
 mod moves;
 pub mod reply;
 mod stored;
@@ -45,7 +45,7 @@ use super::data::hash;
 use super::entries::limits::SessionLimits;
 use crate::format::{Feature, Format};
 use crate::mutants::{self, Mutant};
-use crate::request::shards::receipts::{FIRST_BOOK, Receipt};
+use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, WriteId};
 use crate::request::{Reply, SessionStamp};
 
 pub(super) use moves::Summary;
@@ -257,7 +257,7 @@ impl Sessions {
     /// Whether a write may have been executed already.
     pub fn knows(&self, SessionStamp { session, sequence }: SessionStamp) -> bool {
         let knows = |it: &Session| sequence <= it.floor || it.executed.contains_key(&sequence);
-        if session >= FIRST_BOOK {
+        if session >= FIRST_DEDUP_TABLE {
             return false;
         }
         self.sessions.get(&session).is_some_and(|session| knows(session))
@@ -283,8 +283,8 @@ impl Sessions {
         self.update(stamp.session, |session| {
             session.last_used_index = index;
             session.last_used_ms = now_ms;
-            match Receipt::of(stamp) {
-                Some((receipt, _)) => session.decide_in_book(receipt.number),
+            match WriteId::of(stamp) {
+                Some((write_id, _)) => session.decide_in_dedup_table(write_id.number),
                 None => session.decide(stamp.sequence),
             }
         })
@@ -306,8 +306,8 @@ impl Sessions {
         let may_fit = reply.size_bytes() as u64 <= 16 * limits.replies_bytes;
         let bytes = may_fit.then(|| reply::encode(reply)).flatten().filter(fits);
         self.update(id, |session| {
-            if let Some((receipt, oldest)) = Receipt::of(stamp) {
-                return session.record_in_book(receipt, oldest, bytes);
+            if let Some((write_id, oldest)) = WriteId::of(stamp) {
+                return session.record_in_dedup_table(write_id, oldest, bytes);
             }
             session.extend_window(id, sequence, limits.window);
             session.insert(id, sequence, bytes);
@@ -389,7 +389,7 @@ impl Sessions {
 
     fn end(&mut self, id: u64) {
         self.remove(id);
-        if id < FIRST_BOOK {
+        if id < FIRST_DEDUP_TABLE {
             self.ended = self.ended.max(id);
         }
     }

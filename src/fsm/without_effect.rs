@@ -83,7 +83,7 @@ impl View<'_> {
     fn is_worth_trying(&self, call: &Call) -> bool {
         let definition = call.definition();
         let [(first, _), ..] = call.named_keys() else { return false };
-        if call.is_script() || definition.blocking.is_some() || call.has_absolute_deadline() {
+        if call.is_script() || definition.blocking.is_some() || call.has_absolute_expiry() {
             return false;
         }
         !writes_key(call) || (!creates_key(call) && self.find_live(first).is_none())
@@ -94,7 +94,7 @@ impl View<'_> {
         let is_absent = |key| self.find_live(key).is_none();
         match command {
             Command::Set { condition: Condition::Always, .. } => None,
-            _ if command.has_absolute_deadline() => None,
+            _ if command.has_absolute_expiry() => None,
             Command::Set { key, expiry, condition, .. } if self.fails(key, condition) => {
                 self.deadline_ms(key, *expiry).ok()?;
                 Some(Answer::NotStored { version: self.version(key) })

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::integrity::evidence::{Evidence, Run};
+use super::integrity::acknowledged::{Evidence, Run};
 use super::time::clock_note::ClockNote;
 use crate::format::Program;
 use crate::lua::stack::Interpreter;

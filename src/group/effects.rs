@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::auth::key_holders::KeyReport;
-use super::integrity::evidence::Run;
+use super::integrity::acknowledged::Run;
 use super::messages::{Peer, PeerMessage, Probe};
 use super::pushes::SharedPush;
 use super::requests::long_calls::Work;

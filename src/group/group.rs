@@ -8,7 +8,7 @@ use super::capacity::victims;
 use super::config::Config;
 use super::core::Core;
 use super::effects::{CanWait, Effects, Input, Output, RunEvent};
-use super::integrity::clone_check::Runs;
+use super::integrity::clone_check::ProcessInstances;
 use super::integrity::rollback_check::DiskCheck;
 use super::integrity::state_check::Agreement;
 use super::members::lag::Lag;
@@ -20,8 +20,8 @@ use super::messages::PeerMessage;
 use super::requests::apply::Applier;
 use super::requests::interests::Interests;
 use super::requests::listener::Listener;
+use super::requests::queues::ConnectionQueues;
 use super::requests::scripts::Scripts;
-use super::requests::streams::Streams;
 use super::snapshots::jobs::SnapshotInfo;
 use super::snapshots::transfer::Snapshots;
 use super::time::log_clock::Now;
@@ -41,14 +41,14 @@ const RECLAIM_KEYS_PER_TURN: usize = 256;
 /// This node's member of the Raft group, with the replicated state. See the [module](super).
 pub struct Group {
     pub(super) core: Core,
-    pub(super) streams: Streams,
+    pub(super) queues: ConnectionQueues,
     pub(super) scripts: Scripts,
     pub(super) tasks: Tasks,
     pub(super) replacements: Replacements,
     pub(super) snapshots: Snapshots,
     pub(super) passwords: Passwords,
     pub(super) disk_check: DiskCheck,
-    pub(super) runs: Runs,
+    pub(super) instances: ProcessInstances,
     pub(super) memory: Memory,
     pub(super) wall_clocks: WallClocks,
     pub(super) lag: Lag,
@@ -82,10 +82,10 @@ impl Group {
         core.note_memory();
         Self {
             agreement: Agreement::of(core.raft.applied_membership()),
-            runs: Runs::new(core.raft.seed()),
+            instances: ProcessInstances::new(core.raft.seed()),
             disk_check: DiskCheck::new(&mut core),
             core,
-            streams: Streams::default(),
+            queues: ConnectionQueues::default(),
             scripts: Scripts::default(),
             tasks: Tasks::default(),
             replacements: Replacements::default(),
@@ -113,7 +113,7 @@ impl Group {
                 unreachable!("the router submits requests")
             }
             Input::ConnectionClosed { connection } => {
-                self.streams.active.remove(&connection);
+                self.queues.active.remove(&connection);
                 self.tasks.drop_waits(connection);
                 self.snapshots.backups.end(core, connection);
             }
@@ -128,17 +128,17 @@ impl Group {
                 upgrade::note_program(core, node, Some(program));
             }
             // A run opens one connection for each class of messages.
-            Input::Run(node, RunEvent::Connected(run)) if self.runs.of(node) == Some(run) => {}
+            Input::Run(node, RunEvent::Connected(run)) if self.instances.of(node) == Some(run) => {}
             Input::Run(node, event) => {
                 if matches!(event, RunEvent::Connected(_)) {
                     self.lag.forget(node);
                     self.disk_check.on_connected(core, node);
                 }
-                self.runs.on_event(core, now.time, node, event);
+                self.instances.on_event(core, now.time, node, event);
             }
             Input::PeerDisconnected(node) => {
                 core.raft.connection_closed(now.time, node);
-                self.runs.forget(node);
+                self.instances.forget(node);
                 self.memory.forget(node);
                 self.lag.forget(node);
                 self.passwords.tags.remove(&node);
@@ -169,7 +169,7 @@ impl Group {
             Input::Worked(work) => match work.into_script_job() {
                 Ok(job) => self.scripts.on_worked(job),
                 Err(work) => {
-                    let done = self.streams.long_calls.on_done(&mut core.fsm, now.time, work);
+                    let done = self.queues.long_calls.on_done(&mut core.fsm, now.time, work);
                     done.into_iter().for_each(|(ticket, reply)| core.reply(ticket, reply));
                 }
             },
@@ -214,8 +214,8 @@ impl Group {
                 if !self.disk_check.accepts_from(from) => {}
             PeerMessage::Raft { envelope, clock } => {
                 let term = envelope.term;
-                self.disk_check.restrain_raft(core, &self.runs, now.time);
-                self.disk_check.on_raft_message(core, &self.runs, &envelope);
+                self.disk_check.restrain_raft(core, &self.instances, now.time);
+                self.disk_check.on_raft_message(core, &self.instances, &envelope);
                 if matches!(envelope.message, Message::HeartbeatResponse(_) | Message::PreVote(_)) {
                     removal::tell_if_removed(core, from);
                 }
@@ -239,13 +239,13 @@ impl Group {
             PeerMessage::Memory(report) => self.memory.on_report(core, from, report),
             PeerMessage::Report(report) => {
                 removal::tell_if_removed(core, from);
-                self.runs.on_report(core, from, &report);
-                self.disk_check.on_report(core, &self.runs, now.time, from, *report);
+                self.instances.on_report(core, from, &report);
+                self.disk_check.on_report(core, &self.instances, now.time, from, *report);
             }
             // A run whose disk is lost leaves its place to one whose disk may be intact.
             PeerMessage::RunQuestion(_) if self.disk_check.evidence().is_lost => {}
             PeerMessage::RunQuestion(number) => core.send(from, PeerMessage::RunAnswer(number)),
-            PeerMessage::RunAnswer(number) => self.runs.on_answer(now.time, from, number),
+            PeerMessage::RunAnswer(number) => self.instances.on_answer(now.time, from, number),
             PeerMessage::ReadKeys(it) => {
                 core.evictions.note_read_keys(&it, &mut core.fsm, now.time)
             }
@@ -307,8 +307,8 @@ impl Group {
         if let Some(stopping) = &mut self.stopping {
             stopping.advance(core, now.time);
         }
-        self.runs.advance(core, now.time);
-        self.disk_check.restrain_raft(core, &self.runs, now.time);
+        self.instances.advance(core, now.time);
+        self.disk_check.restrain_raft(core, &self.instances, now.time);
         key_rotation::begin_turn(core);
         let stops = self.stopping == Some(Stopping::NoSuccessor);
         self.tasks.advance(core, now.time, &self.memory, stops);
@@ -316,7 +316,7 @@ impl Group {
         self.passwords.advance(core, now);
         self.wall_clocks.advance(core, now);
         self.memory.advance(core, now);
-        ticks::tick(core, &self.streams.reads, now);
+        ticks::tick(core, &self.queues.reads, now);
         victims::evict(core, now);
         core.backlog.forecast.end_turn();
         self.scripts.on_decided();
@@ -325,10 +325,10 @@ impl Group {
 
     /// The second step: applies entries, serves reads, and continues snapshots and state checks.
     pub(crate) fn serve(&mut self, now: Now, turn: &mut Turn, listener: &mut dyn Listener) {
-        let Self { core, streams, snapshots, agreement, .. } = self;
+        let Self { core, queues, snapshots, agreement, .. } = self;
         if let Some(meta) = &turn.ready.restore {
             snapshots.restore(core, meta.last);
-            streams.on_restored(core);
+            queues.on_restored(core);
             core.has_gap = true;
             agreement.on_state_replaced(core);
             core.early_users.take_if(|early| early.are_outdated(&core.raft));
@@ -336,7 +336,7 @@ impl Group {
         core.fsm.listen(core.interests.any());
         // A leader that doesn't know log time yet applies nothing, so reads and writes wait.
         if core.clock.undecided_until.is_none() {
-            turn.has_more_work |= self.applier.apply(core, streams, agreement, now, listener);
+            turn.has_more_work |= self.applier.apply(core, queues, agreement, now, listener);
         }
         core.note_memory();
         snapshots.outgrown.advance(core, agreement);
@@ -347,8 +347,8 @@ impl Group {
         if core.fault.is_none() {
             let has_keys = !core.raft.is_loading();
             let has_keys = if mutants::on(Mutant::ReadsWhileLoading) { true } else { has_keys };
-            turn.has_more_work |= has_keys && streams.serve_ready(core, now);
-            snapshots.backups.advance(core, &mut snapshots.own, streams.confirmed);
+            turn.has_more_work |= has_keys && queues.serve_ready(core, now);
+            snapshots.backups.advance(core, &mut snapshots.own, queues.confirmed);
             snapshots.send_snapshots(core, now.time, &turn.ready.snapshot_to);
             snapshots.skip_backlog(core, now.time, &self.lag);
             turn.has_more_work |= snapshots.advance(core, now);
@@ -393,7 +393,7 @@ impl Group {
         let has_more_work = victims::is_due(core, now) || has_more_work;
         let has_more_work =
             (core.raft.has_new_reads() && core.raft.fault().is_none()) || has_more_work;
-        core.out.work.extend(self.streams.long_calls.end_turn(now.time));
+        core.out.work.extend(self.queues.long_calls.end_turn(now.time));
         if let Some(fault) = core.raft.fault() {
             core.fault.get_or_insert_with(|| fault.to_string());
         }
@@ -403,7 +403,7 @@ impl Group {
             let error = Reply::Error(ErrorKind::NotServing, fault.clone());
             core.raft.suspend();
             self.snapshots.give_up_transfers(core, self.agreement.is_wrong());
-            self.streams.end_all(core, &error);
+            self.queues.end_all(core, &error);
             core.outputs.push_back(Output::Unavailable(error));
         }
         if let Some(hashes) = core.evictions.take_read_keys(now.time)
@@ -412,7 +412,7 @@ impl Group {
         {
             core.send(leader, PeerMessage::ReadKeys(hashes));
         }
-        self.disk_check.send_reports(core, &self.runs, now.time, &ready.messages);
+        self.disk_check.send_reports(core, &self.instances, now.time, &ready.messages);
         ready.messages.into_iter().for_each(|envelope| ticks::send(core, now, envelope));
         let has_stopped = self.stopping.is_some_and(|stopping| stopping.is_done(core, now.time));
         Effects {
@@ -445,12 +445,12 @@ impl Group {
             Some(self.core.raft.wake_at()),
             ticks::next_tick_at(&self.core, now),
             self.core.writes.deadline(),
-            self.streams.reads.deadline(),
+            self.queues.reads.deadline(),
             self.tasks.deadlines().min(),
             self.snapshots.wake_at(),
             self.agreement.wake_at(),
             self.disk_check.wake_at(&self.core),
-            self.runs.wake_at(),
+            self.instances.wake_at(),
             self.lag.wake_at(),
         ];
         times.into_iter().flatten().min()
@@ -459,7 +459,7 @@ impl Group {
     /// Number of requests that wait in the group.
     pub(super) fn pending_requests(&self) -> usize {
         let others = self.tasks.deadlines().len() + self.snapshots.backups.deadlines().count();
-        self.core.writes.len() + self.streams.reads.len() + self.streams.long_calls.len() + others
+        self.core.writes.len() + self.queues.reads.len() + self.queues.long_calls.len() + others
     }
 
     /// Whether this node stops, and its clients may not know yet that it has handed leadership over.

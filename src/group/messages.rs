@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::integrity::evidence::{Report, Run};
+use super::integrity::acknowledged::{Report, Run};
 use super::snapshots::jobs::SnapshotMessage;
 use super::time::log_clock::{ClockReading, WallReading};
 use crate::acl::Claim;

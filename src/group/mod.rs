@@ -62,8 +62,8 @@ pub use effects::{CanWait, Effects, Input, RunEvent};
 pub(crate) use effects::{Outcome, Output};
 pub use group::Group;
 pub(crate) use group::Turn;
+pub use integrity::acknowledged::{Acknowledged, Evidence, Report, Run};
 pub use integrity::clone_check::RunVerdict;
-pub use integrity::evidence::{Acknowledged, Evidence, Report, Run};
 pub(crate) use members::joining::explain_read_replica_format;
 pub use messages::{
     Author, Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport, Peer, PeerMessage, Probe,

@@ -7,8 +7,8 @@ use super::capacity::settings::explain_too_small;
 use super::config::Config;
 use super::core::Counts;
 use super::group::Group;
+use super::integrity::acknowledged::{Evidence, Run};
 use super::integrity::clone_check::RunVerdict;
-use super::integrity::evidence::{Evidence, Run};
 use super::members::lookup::member_called;
 use super::members::read_replicas::flag_warning;
 use super::members::upgrade::explain_too_old;
@@ -103,7 +103,7 @@ impl Group {
 
     /// A run with subscriptions that is no member's present one, or is silent for the request
     /// timeout. Only a leader finds any.
-    pub(crate) fn ended_subscriber_run(&self, now: Time) -> Option<u64> {
+    pub(crate) fn ended_subscriber_instance(&self, now: Time) -> Option<u64> {
         let (core, raft) = (&self.core, &self.core.raft);
         if !core.leads || core.fsm.is_applying() {
             return None;
@@ -113,7 +113,7 @@ impl Group {
             let node = NodeId(node);
             let has_ended = node == raft.id()
                 || !raft.membership().contains(node)
-                || self.runs.of(node).is_some_and(|present| present.0 != run)
+                || self.instances.of(node).is_some_and(|present| present.0 != run)
                 || raft.silence_of(node, now) >= core.config.request_timeout;
             (has_ended && run != core.config.run.0).then_some(run)
         })
@@ -167,7 +167,7 @@ impl Group {
 
     /// Whether this node exchanges messages with this run of another node.
     pub fn run_verdict(&self, node: NodeId, run: Run) -> RunVerdict {
-        self.runs.verdict(&self.core, node, run)
+        self.instances.verdict(&self.core, node, run)
     }
 
     /// The work on node keys that is due. Only a leader has any.
@@ -348,7 +348,7 @@ impl Group {
         let (members, format) = (self.core.raft.membership().iter(), self.core.latest_format());
         warnings.extend(members.filter_map(|(node, _)| explain_too_old(&self.core, node, format)));
         warnings.extend(self.disk_check.warnings(&self.core, now.time));
-        warnings.extend(self.runs.warnings(&self.core));
+        warnings.extend(self.instances.warnings(&self.core));
         warnings.extend(self.replacements.warnings(&self.core));
         warnings.extend(self.memory.warnings(&self.core));
         warnings.extend(self.passwords.warning(&self.core));

@@ -21,14 +21,14 @@ use crate::commands::plan::{
 use crate::commands::reply::shape::write_error;
 use crate::commands::reply::writer::{Dialect, Writer, value_of};
 use crate::commands::state::State;
-use crate::commands::{rights, table};
+use crate::commands::{permissions, table};
 use crate::format::Format;
 use crate::mutants::{self, Mutant};
 use crate::request::syntax::{CommandError, OUT_OF_MEMORY};
 use crate::request::{Answer, Batch, Call, Category, Command, Consistency, Reply, Request, Value};
 use crate::types::base::limit_errors::{self, REPLY_TOO_LARGE};
 use crate::types::hidden::scripts::NO_SCRIPT;
-use crate::types::{Flags, Script, Words};
+use crate::types::{Args, Flags, Script};
 
 /// Runs a call that needs Lua, with the table of all commands.
 pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Stop> {
@@ -43,9 +43,9 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Sto
     // A client may have got the digest of a known script before the cluster stored texts.
     if matches!(&value, Value::Error(text) if text == NO_SCRIPT)
         && call.definition().script() == Some(Script::EvalSha)
-        && let Ok(spec) = look_up(call.words())
+        && let Ok(spec) = look_up(call.args())
     {
-        return caller.execute(spec, caller.plan(spec, known_by_digest, call.words()));
+        return caller.execute(spec, caller.plan(spec, known_by_digest, call.args()));
     }
     Ok(value)
 }
@@ -94,9 +94,9 @@ fn denied(denial: &Denial) -> Value {
     Value::Error(format!("ERR ACL failure in script: {denial}"))
 }
 
-fn look_up(words: &Words) -> Result<&'static Spec, &'static str> {
-    match table::resolve(&words[0], words.get(1)) {
-        Ok(spec) if spec.fits(words.len()) => Ok(spec),
+fn look_up(args: &Args) -> Result<&'static Spec, &'static str> {
+    match table::resolve(&args[0], args.get(1)) {
+        Ok(spec) if spec.fits(args.len()) => Ok(spec),
         Ok(_) => Err("ERR Wrong number of args calling Redis command from script"),
         Err(_) => Err("ERR Unknown Redis command called from script"),
     }
@@ -104,19 +104,19 @@ fn look_up(words: &Words) -> Result<&'static Spec, &'static str> {
 
 impl Caller {
     /// Checks the rights of the script's client to a command.
-    fn check_rights(&self, spec: &Spec, words: &Words) -> Result<(), Denial> {
+    fn check_rights(&self, spec: &Spec, args: &Args) -> Result<(), Denial> {
         let users = &self.run.setting.users;
         if users.is_initial() {
             return Ok(());
         }
-        rights::check(users.user_of(self.run.setting.login)?, spec, words, None)
+        permissions::check(users.user_of(self.run.setting.login)?, spec, args, None)
     }
 
-    fn plan(&self, spec: &'static Spec, planner: Planner, words: &Words) -> PlanResult {
+    fn plan(&self, spec: &'static Spec, planner: Planner, args: &Args) -> PlanResult {
         let state = &mut *self.state.borrow_mut();
         let node = &mut Leader { format: self.run.setting.format, rest: NoNode::default() };
         let limits = &Limits::default();
-        planner(&mut Invocation { spec, words, packed: None, state, node, limits })
+        planner(&mut Invocation { spec, args, packed: None, state, node, limits })
     }
 
     /// Runs a batch on the preview. The rights to it are checked as the group does for a client.
@@ -180,8 +180,8 @@ fn only_value(reply: Reply) -> Result<Value, Stop> {
 }
 
 impl Host for Caller {
-    fn call(&self, words: Words, mode: Mode) -> Result<Value, Stop> {
-        let spec = match look_up(&words) {
+    fn call(&self, args: Args, mode: Mode) -> Result<Value, Stop> {
+        let spec = match look_up(&args) {
             Ok(spec) => spec,
             Err(text) => return error(text),
         };
@@ -195,7 +195,7 @@ impl Host for Caller {
         if self.lacks_memory(spec, mode) {
             return error(OUT_OF_MEMORY);
         }
-        if let Err(denial) = self.check_rights(spec, &words) {
+        if let Err(denial) = self.check_rights(spec, &args) {
             return Ok(denied(&denial));
         }
         self.has_written.update(|has_written| has_written || writes);
@@ -204,27 +204,27 @@ impl Host for Caller {
             return Ok(reply(&self.shown));
         }
         let Some(definition) = spec.call else {
-            return self.execute(spec, self.plan(spec, spec.planner, &words));
+            return self.execute(spec, self.plan(spec, spec.planner, &args));
         };
         let db = self.state.borrow().settings.db;
-        match Call::of(definition, db, mode.resp3, words) {
+        match Call::of(definition, db, mode.resp3, args) {
             Ok(call) => self.run.execute(Batch::of(Command::Call(call))).and_then(only_value),
             Err(text) => error(text),
         }
     }
 
-    fn own(&self, words: Words) -> Result<Value, Stop> {
-        match Call::new(0, true, words) {
+    fn own(&self, args: Args) -> Result<Value, Stop> {
+        match Call::new(0, true, args) {
             Ok(call) => self.run.execute(Batch::of(Command::Call(call))).and_then(only_value),
             Err(text) => error(text),
         }
     }
 
-    fn may_run(&self, words: Words) -> Result<Value, Stop> {
-        let Ok(spec) = look_up(&words) else {
+    fn may_run(&self, args: Args) -> Result<Value, Stop> {
+        let Ok(spec) = look_up(&args) else {
             return error("ERR Invalid command passed to redis.acl_check_cmd()");
         };
-        Ok(Value::Integer(self.check_rights(spec, &words).is_ok().into()))
+        Ok(Value::Integer(self.check_rights(spec, &args).is_ok().into()))
     }
 
     fn format(&self) -> Format {

@@ -20,10 +20,10 @@ use crate::request::{Call, Value};
 use crate::types::base::limit_errors::{LIBRARIES_TOO_LARGE, SOURCE_TOO_LONG};
 use crate::types::hidden::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT_FOUND};
 use crate::types::hidden::scripts::{Digest, NO_SCRIPT, key_count, parse_digest};
-use crate::types::{Flags, Script, Words};
+use crate::types::{Args, Flags, Script};
 
 /// The maximum length of a text. It also keeps the lexer from overflowing (CVE-2025-46819).
-const MAX_TEXT_BYTES: usize = 1 << 20;
+const MAX_SOURCE_BYTES: usize = 1 << 20;
 
 /// The digests of recent sources are kept until the sources take this much memory.
 const MAX_DIGESTED_BYTES: usize = 1 << 20;
@@ -67,7 +67,7 @@ type Cache = HashMap<Vec<u8>, Compiled, FixedState>;
 struct Loaded {
     cache: Cache,
     /// The words for `_putlibraries`, and their total length.
-    words: Vec<Vec<u8>>,
+    args: Vec<Vec<u8>>,
     size_bytes: usize,
 }
 
@@ -82,9 +82,9 @@ fn refuse<T>(text: impl std::fmt::Display) -> Result<T> {
     Err(Error::runtime(text))
 }
 
-fn count_keys(words: &Words, not_a_number: &str) -> Result<usize> {
-    let named = words.integer(2).or_else(|_| refuse(not_a_number))?;
-    key_count(named, words.len()).or_else(|error| refuse(error.0))
+fn count_keys(args: &Args, not_a_number: &str) -> Result<usize> {
+    let named = args.integer(2).or_else(|_| refuse(not_a_number))?;
+    key_count(named, args.len()).or_else(|error| refuse(error.0))
 }
 
 impl Interpreter {
@@ -94,26 +94,26 @@ impl Interpreter {
     }
 
     pub fn run(&mut self, call: &Call) -> Result<Value> {
-        let words = call.words();
+        let args = call.args();
         match call.definition().script().expect("the call needs Lua") {
-            Script::Eval => self.eval(call, Some(&words[1])),
-            Script::EvalSha if words[1].len() != size_of::<Digest>() => refuse(NO_SCRIPT),
+            Script::Eval => self.eval(call, Some(&args[1])),
+            Script::EvalSha if args[1].len() != size_of::<Digest>() => refuse(NO_SCRIPT),
             Script::EvalSha => self.eval(call, None),
             Script::Fcall => self.fcall(call),
-            Script::LoadText => {
-                let digest = self.digest(&words[2])?;
-                self.compile_script(&digest, Some(&words[2]))?;
-                self.own(&[b"_putscript", &digest, &words[2], b"load"])?;
+            Script::LoadSource => {
+                let digest = self.digest(&args[2])?;
+                self.compile_script(&digest, Some(&args[2]))?;
+                self.own(&[b"_putscript", &digest, &args[2], b"load"])?;
                 Ok(Value::Bytes(Bytes::copy_from_slice(&digest)))
             }
-            Script::LoadLibrary => self.load(words),
-            Script::RestoreLibraries => self.restore(words),
+            Script::LoadLibrary => self.load(args),
+            Script::RestoreLibraries => self.restore(args),
         }
     }
 
     /// Runs an internal call on the hidden collections.
-    fn own(&self, words: &[&[u8]]) -> Result<Value> {
-        match self.sandbox.guard().ask(|host| host.own(Words::of(words.iter().copied())))? {
+    fn own(&self, args: &[&[u8]]) -> Result<Value> {
+        match self.sandbox.guard().ask(|host| host.own(Args::of(args.iter().copied())))? {
             Value::Error(text) => refuse(text),
             reply => Ok(reply),
         }
@@ -127,7 +127,7 @@ impl Interpreter {
     }
 
     fn digest(&self, text: &[u8]) -> Result<Digest> {
-        if text.len() > MAX_TEXT_BYTES {
+        if text.len() > MAX_SOURCE_BYTES {
             return refuse(SOURCE_TOO_LONG);
         }
         sha1(self.sandbox.guard(), text).as_bytes().try_into().or_else(refuse)
@@ -143,10 +143,10 @@ impl Interpreter {
     }
 
     fn eval(&mut self, call: &Call, text: Option<&[u8]>) -> Result<Value> {
-        let keys = count_keys(call.words(), &NOT_AN_INTEGER.0)?;
+        let keys = count_keys(call.args(), &NOT_AN_INTEGER.0)?;
         let digest = match text {
             Some(text) => self.recent_digest(text)?,
-            None => parse_digest(&call.words()[1]).map_or_else(|| refuse(NO_SCRIPT), Ok)?,
+            None => parse_digest(&call.args()[1]).map_or_else(|| refuse(NO_SCRIPT), Ok)?,
         };
         self.compile_script(&digest, text)?;
         if !self.keep_stored(&digest)? {
@@ -188,9 +188,9 @@ impl Interpreter {
     }
 
     fn fcall(&mut self, call: &Call) -> Result<Value> {
-        let name = call.words()[1].to_ascii_lowercase();
+        let name = call.args()[1].to_ascii_lowercase();
         let digest = self.own(&[b"_getlibrary", &name, b"digest"])?;
-        let keys = count_keys(call.words(), "ERR Bad number of keys provided")?;
+        let keys = count_keys(call.args(), "ERR Bad number of keys provided")?;
         let id = [digest.text().unwrap_or_default(), &name].concat();
         if !self.cache.contains_key(&id) {
             let (text, mut loaded) =
@@ -198,7 +198,7 @@ impl Interpreter {
             self.compile_library(text.text().unwrap_or_default(), &mut loaded)?;
             self.cache.extend(loaded.cache);
         }
-        self.invoke(call, &id, (Source::Library, &call.words()[1]), keys)
+        self.invoke(call, &id, (Source::Library, &call.args()[1]), keys)
     }
 
     fn invoke(&self, call: &Call, id: &[u8], name: (Source, &[u8]), keys: usize) -> Result<Value> {
@@ -216,7 +216,7 @@ impl Interpreter {
         let oom = if has(ALLOW_OOM) { Oom::Allow } else { Oom::Refuse };
         let may_write = !only_reads && !has(NO_WRITES);
         self.sandbox.guard().mode.set(Mode { resp3: false, may_write, oom });
-        self.sandbox.call(function, name, call.words(), keys)
+        self.sandbox.call(function, name, call.args(), keys)
     }
 
     /// Runs the text of a library, and returns its name.
@@ -227,9 +227,9 @@ impl Interpreter {
         if registered.is_empty() {
             return refuse("ERR No functions registered");
         }
-        let mut add = |words: [&[u8]; 4]| {
-            loaded.words.extend(words.map(<[u8]>::to_vec));
-            loaded.size_bytes += words.iter().map(|word| word.len()).sum::<usize>();
+        let mut add = |args: [&[u8]; 4]| {
+            loaded.args.extend(args.map(<[u8]>::to_vec));
+            loaded.size_bytes += args.iter().map(|arg| arg.len()).sum::<usize>();
         };
         add([b"library", library.as_bytes(), &digest, text]);
         for fields in registered.sequence_values() {
@@ -250,36 +250,36 @@ impl Interpreter {
     }
 
     fn store(&mut self, policy: &[u8], loaded: Loaded) -> Result<Value> {
-        let mut words = vec![b"_putlibraries", policy];
-        words.extend(loaded.words.iter().map(Vec::as_slice));
-        self.own(&words).inspect(|_| self.cache.extend(loaded.cache))
+        let mut args = vec![b"_putlibraries", policy];
+        args.extend(loaded.args.iter().map(Vec::as_slice));
+        self.own(&args).inspect(|_| self.cache.extend(loaded.cache))
     }
 
-    fn load(&mut self, words: &Words) -> Result<Value> {
+    fn load(&mut self, args: &Args) -> Result<Value> {
         self.check_memory()?;
-        let (last, mut loaded) = (words.len() - 1, Loaded::default());
-        if let Some(i) = (2..last).find(|&i| !words.is(i, "replace")) {
-            return refuse(format!("ERR Unknown option given: {}", words.shown(i)));
+        let (last, mut loaded) = (args.len() - 1, Loaded::default());
+        if let Some(i) = (2..last).find(|&i| !args.is(i, "replace")) {
+            return refuse(format!("ERR Unknown option given: {}", args.shown(i)));
         }
-        let name = self.compile_library(&words[last], &mut loaded)?;
+        let name = self.compile_library(&args[last], &mut loaded)?;
         self.store(if last > 2 { b"replace" } else { b"load" }, loaded)?;
         Ok(Value::Bytes(name.into()))
     }
 
-    fn restore(&mut self, words: &Words) -> Result<Value> {
+    fn restore(&mut self, args: &Args) -> Result<Value> {
         self.check_memory()?;
-        if words.len() > 4 {
-            return refuse(words.bad_options());
+        if args.len() > 4 {
+            return refuse(args.bad_options());
         }
-        if words.len() == 4 && !["flush", "append", "replace"].iter().any(|it| words.is(3, it)) {
+        if args.len() == 4 && !["flush", "append", "replace"].iter().any(|it| args.is(3, it)) {
             return refuse(
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
             );
         }
         let mut loaded = Loaded::default();
-        for text in functions::from_payload(&words[2]).or_else(refuse)? {
+        for text in functions::from_payload(&args[2]).or_else(refuse)? {
             self.compile_library(&text.or_else(refuse)?, &mut loaded)?;
         }
-        self.store(words.get(3).unwrap_or(b"append"), loaded)
+        self.store(args.get(3).unwrap_or(b"append"), loaded)
     }
 }

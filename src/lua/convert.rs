@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use super::guard::{Guard, MAX_MEMORY_BYTES, NO_MEMORY, unwind};
 use crate::request::value::{MAX_LEVELS, Token, Value};
 use crate::types::hidden::scripts::number_text;
-use crate::types::{Budget, Words};
+use crate::types::{Args, Budget};
 
 /// The slots of Lua's stack that the deepest value needs.
 const SLOTS: c_int = 4 * MAX_LEVELS as c_int;
@@ -60,7 +60,7 @@ pub unsafe fn push_field(state: *mut lua_State, name: &CStr, kind: c_int) -> boo
 }
 
 /// Pushes a list of words.
-pub unsafe fn push_words(state: *mut lua_State, words: &Words, positions: Range<usize>) {
+pub unsafe fn push_args(state: *mut lua_State, args: &Args, positions: Range<usize>) {
     // SAFETY: The caller follows the rules of this module. An error passes no value with a
     // destructor.
     unsafe {
@@ -69,34 +69,34 @@ pub unsafe fn push_words(state: *mut lua_State, words: &Words, positions: Range<
             if !Guard::of(state).step() {
                 unwind(state);
             }
-            push_string(state, &words[i]);
+            push_string(state, &args[i]);
             ffi::lua_rawseti(state, -2, index);
         }
     }
 }
 
 /// Returns the arguments of the running function as a command. This raises no error.
-pub unsafe fn to_words(state: *mut lua_State) -> Result<Words, &'static str> {
-    let mut words = SmallVec::<[Cow<[u8]>; 8]>::new();
-    // SAFETY: The arguments stay on the stack, and nothing here raises an error while `words`
+pub unsafe fn to_args(state: *mut lua_State) -> Result<Args, &'static str> {
+    let mut args = SmallVec::<[Cow<[u8]>; 8]>::new();
+    // SAFETY: The arguments stay on the stack, and nothing here raises an error while `args`
     // lives.
     unsafe {
         for i in 1..=ffi::lua_gettop(state) {
-            words.push(match ffi::lua_type(state, i) {
+            args.push(match ffi::lua_type(state, i) {
                 LUA_TSTRING => string_at(state, i).into(),
                 // Lua would print only 14 digits. Adding zero removes the sign of a zero.
                 LUA_TNUMBER => number_text(ffi::lua_tonumber(state, i) + 0.0).into_bytes().into(),
                 _ => return Err("ERR Lua redis lib command arguments must be strings or integers"),
             });
         }
-        if words.is_empty() {
+        if args.is_empty() {
             return Err("ERR Please specify at least one argument for this redis lib call");
-        } else if words.iter().map(|word| word.len()).sum::<usize>() > MAX_MEMORY_BYTES {
+        } else if args.iter().map(|arg| arg.len()).sum::<usize>() > MAX_MEMORY_BYTES {
             Guard::of(state).halt(NO_MEMORY);
             return Err(NO_MEMORY);
         }
     }
-    Ok(Words::of(words.iter().map(|word| &**word)))
+    Ok(Args::of(args.iter().map(|arg| &**arg)))
 }
 
 /// Pushes the reply of a command, which is packed if it has elements.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::format::Format;
 use crate::request::Value;
-use crate::types::Words;
+use crate::types::Args;
 
 /// The error with which a script ends without any effect. The script can't catch it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,13 +31,13 @@ pub enum Oom {
 /// The node. Each method may suspend the script's stack. Replies may be packed.
 pub trait Host {
     /// Runs a command with the rights of the script's caller.
-    fn call(&self, words: Words, mode: Mode) -> Result<Value, Stop>;
+    fn call(&self, args: Args, mode: Mode) -> Result<Value, Stop>;
 
     /// Runs an internal call, which needs no right.
-    fn own(&self, words: Words) -> Result<Value, Stop>;
+    fn own(&self, args: Args) -> Result<Value, Stop>;
 
     /// Returns 1 if the caller may run a command and 0 if not, or an error if there is no such one.
-    fn may_run(&self, words: Words) -> Result<Value, Stop>;
+    fn may_run(&self, args: Args) -> Result<Value, Stop>;
 
     /// The cluster format.
     fn format(&self) -> Format;

@@ -12,12 +12,12 @@ use log::Level;
 use mlua::ffi::{self, lua_State, lua_upvalueindex};
 use mlua::{BorrowedBytes, Result, Table};
 
-use super::convert::{push_reply, to_words};
+use super::convert::{push_reply, to_args};
 use super::guard::{Guard, Guarded, NO_MEMORY, set_interval};
 use super::host::{Host, Mode, Stop};
 use crate::encoding::digest;
 use crate::request::Value;
-use crate::types::Words;
+use crate::types::Args;
 
 /// The limits of `redis.log` for one run of a script.
 const MAX_LOGGED_LINES: usize = 100;
@@ -81,16 +81,16 @@ pub fn sha1(guard: &Guard, text: &[u8]) -> String {
 unsafe fn command(
     state: *mut lua_State,
     raises: bool,
-    run: fn(&dyn Host, Words, Mode) -> std::result::Result<Value, Stop>,
+    run: fn(&dyn Host, Args, Mode) -> std::result::Result<Value, Stop>,
 ) -> c_int {
     // SAFETY: Lua passes a thread of a guarded state. The guard owns the reply while an error can
     // be raised, and nothing replaces it during `push_reply`.
     unsafe {
         let guard = Guard::of(state);
         guard.tick();
-        let ask = |words| guard.ask(|host| run(host, words, guard.mode.get()));
-        guard.reply.set(match to_words(state) {
-            Ok(words) => ask(words).map_or(Value::Null, Value::packed),
+        let ask = |args| guard.ask(|host| run(host, args, guard.mode.get()));
+        guard.reply.set(match to_args(state) {
+            Ok(args) => ask(args).map_or(Value::Null, Value::packed),
             Err(error) => Value::Error(error.to_owned()),
         });
         ffi::lua_settop(state, 0);
@@ -102,12 +102,12 @@ unsafe fn command(
 
 unsafe extern "C-unwind" fn call<const RAISES: bool>(state: *mut lua_State) -> c_int {
     // SAFETY: Lua passes a thread of a guarded state, and the closure owns nothing.
-    unsafe { command(state, RAISES, |host, words, mode| host.call(words, mode)) }
+    unsafe { command(state, RAISES, |host, args, mode| host.call(args, mode)) }
 }
 
 unsafe extern "C-unwind" fn may_run(state: *mut lua_State) -> c_int {
     // SAFETY: Lua passes a thread of a guarded state, and the closure owns nothing.
-    unsafe { command(state, true, |host, words, _| host.may_run(words)) }
+    unsafe { command(state, true, |host, args, _| host.may_run(args)) }
 }
 
 /// Calls an upvalue with all arguments.

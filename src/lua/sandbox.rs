@@ -10,13 +10,13 @@ use mlua::{
     Either, Error, Function, Lua, LuaOptions, LuaString, RegistryKey, Result, StdLib, Table,
 };
 
-use super::convert::{one_line, pop_reply, push_field, push_words, string_at};
+use super::convert::{one_line, pop_reply, push_args, push_field, string_at};
 use super::guard::{Guard, Guarded, NO_MEMORY};
 use super::host::Host;
 use super::shebang::BAD_NAME;
 use super::{libraries, natives};
 use crate::request::value::{Token, Value};
-use crate::types::Words;
+use crate::types::Args;
 use crate::types::hidden::functions::FLAGS;
 use crate::types::hidden::scripts::REDIS_VERSION;
 
@@ -83,7 +83,7 @@ impl Sandbox {
         &self,
         function: &RegistryKey,
         (source, name): (Source, &[u8]),
-        words: &Words,
+        args: &Args,
         keys: usize,
     ) -> Result<Value> {
         libraries::reset(&self.state.lua);
@@ -95,8 +95,8 @@ impl Sandbox {
             ffi::lua_rawgeti_(state, LUA_REGISTRYINDEX, self.globals.id());
             ffi::lua_pushcfunction(state, natives::note_line);
             ffi::lua_rawgeti_(state, LUA_REGISTRYINDEX, function.id());
-            push_words(state, words, 3..3 + keys);
-            push_words(state, words, 3 + keys..words.len());
+            push_args(state, args, 3..3 + keys);
+            push_args(state, args, 3 + keys..args.len());
             if source == Source::Script {
                 set_globals();
             }

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use super::host::{Mode, Oom};
 use super::*;
-use crate::types::Words;
+use crate::types::Args;
 use crate::types::tests::{Keys, show};
 
 #[derive(Default)]
@@ -17,25 +17,25 @@ struct Node {
 }
 
 impl Host for Node {
-    fn call(&self, words: Words, mode: Mode) -> Result<Value, Stop> {
-        Ok(match Call::new(0, mode.resp3, words) {
+    fn call(&self, args: Args, mode: Mode) -> Result<Value, Stop> {
+        Ok(match Call::new(0, mode.resp3, args) {
             Ok(call) if call.is_write() && !mode.may_write => Value::Error("ERR read-only".into()),
             Ok(call) => self.keys.borrow_mut().call(&call),
             Err(error) => Value::Error(error.to_string()),
         })
     }
 
-    fn own(&self, words: Words) -> Result<Value, Stop> {
-        self.own_calls.borrow_mut().push(words.name());
-        self.call(words, Mode { resp3: false, may_write: true, oom: Oom::Allow })
+    fn own(&self, args: Args) -> Result<Value, Stop> {
+        self.own_calls.borrow_mut().push(args.name());
+        self.call(args, Mode { resp3: false, may_write: true, oom: Oom::Allow })
     }
 
     fn format(&self) -> crate::format::Format {
         crate::format::Format::NEWEST
     }
 
-    fn may_run(&self, words: Words) -> Result<Value, Stop> {
-        Ok(Value::Integer(words.is(0, "get").into()))
+    fn may_run(&self, args: Args) -> Result<Value, Stop> {
+        Ok(Value::Integer(args.is(0, "get").into()))
     }
 
     fn is_full(&self) -> bool {
@@ -60,8 +60,8 @@ struct Leader {
 }
 
 impl Leader {
-    fn reply(&mut self, words: &[impl AsRef<[u8]>]) -> Value {
-        let call = Call::parse(0, words).unwrap();
+    fn reply(&mut self, args: &[impl AsRef<[u8]>]) -> Value {
+        let call = Call::parse(0, args).unwrap();
         if !call.is_script() {
             return self.node.keys.borrow_mut().call(&call);
         }
@@ -72,8 +72,8 @@ impl Leader {
         reply.unwrap_or_else(|stop| Value::Error(format!("STOP {}", stop.0)))
     }
 
-    fn run(&mut self, words: &[&str]) -> String {
-        show(&self.reply(words))
+    fn run(&mut self, args: &[&str]) -> String {
+        show(&self.reply(args))
     }
 
     /// Runs lines of the form `script => reply` or `WORD | word => reply`. A `¶` is a line break,
@@ -84,7 +84,7 @@ impl Leader {
             let (command, wanted) = line.split_once(" => ").unwrap();
             let reply = match &command.split(" | ").collect::<Vec<_>>()[..] {
                 [script] => self.run(&["EVAL", script, "0"]),
-                words => self.run(words),
+                args => self.run(args),
             };
             let fits = |(start, end)| reply.starts_with(start) && reply.ends_with(end);
             assert!(reply == wanted || wanted.split_once('…').is_some_and(fits), "{line}: {reply}");
@@ -221,8 +221,8 @@ fn the_oldest_texts_of_eval_go_and_loaded_ones_have_a_limit() {
     leader.check(&format!("SCRIPT | EXISTS | {a} | {b} | {c} => [1 0 1]"));
     let text = vec![b' '; 1 << 20];
     let put = |i: u8, command: &str| {
-        let words = [&b"_putscript"[..], &[i; 40], &text, command.as_bytes()];
-        show(&leader.node.own(Words::of(words.into_iter())).unwrap()) == "OK"
+        let args = [&b"_putscript"[..], &[i; 40], &text, command.as_bytes()];
+        show(&leader.node.own(Args::of(args.into_iter())).unwrap()) == "OK"
     };
     assert_eq!((0..30).filter(|&i| put(i, "load")).count(), 28);
     assert!((30..45).all(|i| put(i, "eval")));

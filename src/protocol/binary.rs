@@ -111,7 +111,7 @@ const MAX_CHANGE_BYTES: usize = 16 << 10;
 const MAX_LEFT_OUT: usize = 30;
 
 /// The maximum number of words in the calls of a request. They are all decoded in one turn.
-const MAX_WORDS: usize = 250_000;
+const MAX_ARGS: usize = 250_000;
 
 /// The database number with which CLEAR clears all databases.
 const ALL_DATABASES: u8 = 0xff;

@@ -14,7 +14,7 @@ use super::{Decoded, Limits};
 use crate::acl::Calls;
 pub use crate::commands::advice_for_command;
 pub use crate::commands::effect::Effect;
-use crate::commands::effect::facts_of_words;
+use crate::commands::effect::facts_of_args;
 pub(crate) use crate::commands::effect::wait_of;
 use crate::commands::reply::writer::{Dialect, value_of};
 use crate::commands::{self, Action, Input, Session};
@@ -22,11 +22,11 @@ use crate::request::{
     Answer, Category, Consistency, DATABASES, Declaration, ErrorKind, Reply, Request, SessionStamp,
     Value,
 };
-use crate::types::{Flags, Words};
+use crate::types::{Args, Flags};
 
 /// Finds the command or the subcommand that these words call.
-pub fn declaration_of(words: &[Bytes]) -> Option<&'static Declaration> {
-    facts_of_words(words).map(|facts| &facts.declaration)
+pub fn declaration_of(args: &[Bytes]) -> Option<&'static Declaration> {
+    facts_of_args(args).map(|facts| &facts.declaration)
 }
 
 /// Whether a command changes its connection, so that only clients of RESP can use it.
@@ -47,7 +47,7 @@ pub(crate) struct Standalone {
     /// The greatest effect that the client is prepared for.
     pub allowed: Effect,
     pub session: Option<SessionStamp>,
-    pub words: Vec<Bytes>,
+    pub args: Vec<Bytes>,
 }
 
 impl Standalone {
@@ -56,8 +56,8 @@ impl Standalone {
     pub fn exceeds_effect(&self) -> bool {
         let is_sent_once = self.allowed == Effect::Write && self.session.is_none();
         let is_on_keys = |it: &Declaration| is_scripting(it) || it.is_in(Category::Blocking);
-        Effect::of(&self.words) > Some(self.allowed)
-            && !(is_sent_once && declaration_of(&self.words).is_some_and(is_on_keys))
+        Effect::of(&self.args) > Some(self.allowed)
+            && !(is_sent_once && declaration_of(&self.args).is_some_and(is_on_keys))
     }
 }
 
@@ -96,22 +96,21 @@ impl Caller {
 
     /// Accepts a command for [`Self::plan`], or returns the reason why it is invalid.
     pub fn begin(&mut self, call: &Standalone) -> Result<(), String> {
-        let command = facts_of_words(&call.words);
+        let command = facts_of_args(&call.args);
         if let Some(command) = command.filter(|it| it.has(Flags::NEEDS_RESP)) {
             let name = command.name;
             return Err(format!("'{name}' changes its connection: use a Redis client for it"));
-        } else if call.words.is_empty() {
+        } else if call.args.is_empty() {
             return Err("the command has no name".to_owned());
         } else if call.db >= DATABASES {
             return Err("no such database".to_owned());
         }
-        check_limits(&call.words, &self.limits).map_err(|error| error.to_string())?;
+        check_limits(&call.args, &self.limits).map_err(|error| error.to_string())?;
         self.stamp = call.session.filter(|_| !command.is_some_and(|it| is_scripting(it)));
         let session = self.session();
         session.state.settings.db = call.db;
         session.state.settings.consistency = call.consistency;
-        session
-            .hold(Input { words: Words::of(call.words.iter().map(Bytes::as_ref)), packed: None });
+        session.hold(Input { args: Args::of(call.args.iter().map(Bytes::as_ref)), packed: None });
         Ok(())
     }
 

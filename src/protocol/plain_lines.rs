@@ -5,7 +5,7 @@
 //! one side sends, before the first is executed. PING has the same reply in both, so as the first
 //! line it needs no search.
 
-use super::resp::split_words;
+use super::resp::split_args;
 use super::text::MAX_LINE_BYTES;
 use super::{Protocol, is_request_line};
 use crate::encoding::parse_i64;
@@ -99,7 +99,7 @@ impl LineScanner {
 /// doesn't count, because it also ends ordinary values, such as `HTTP GET`.
 pub(crate) fn is_word_with_options(value: &[u8]) -> bool {
     // To Redis, a text in quotes is one word. With unbalanced quotes, it refuses the line.
-    let Ok(words) = split_words(value) else { return false };
+    let Ok(words) = split_args(value) else { return false };
     if words.len() < 2 || (words.len() == 2 && words.is(1, "GET")) {
         return false;
     }

@@ -22,8 +22,8 @@ pub use crate::old_paths::resp::*;
 use crate::request::shards::Slots;
 use crate::request::{Declaration, Expected, Reply, Request};
 pub use crate::types::hidden::scripts::REDIS_VERSION;
-use parse::{Parser, second_words};
-pub(super) use parse::{check_limits, split_words};
+use parse::{Parser, second_args};
+pub(super) use parse::{check_limits, split_args};
 
 /// Finds the declaration of a command, or of a subcommand such as `client|id`.
 pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {
@@ -68,7 +68,7 @@ impl Codec for RespCodec {
             return Ok(None);
         };
         // An empty line and `*0` have no words.
-        if command.words.len() == 0 {
+        if command.args.len() == 0 {
             return Ok(Some(Decoded::NoReply));
         }
         Ok(self.session.begin(command, node).map(Decoded::from))
@@ -83,7 +83,7 @@ impl Codec for RespCodec {
     }
 
     fn peek_keys<'a>(&self, input: &'a [u8]) -> Expected<'a> {
-        Expected::new(second_words(input).map(|name| (self.session.state.settings.db, name)))
+        Expected::new(second_args(input).map(|name| (self.session.state.settings.db, name)))
     }
 
     fn encode_with(

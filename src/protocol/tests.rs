@@ -128,15 +128,15 @@ fn a_request_line_ends_within_8_kib() {
 
 /// Random combinations of words and line ends that matter here.
 fn any_opening() -> impl Strategy<Value = Vec<u8>> {
-    let words = vec![
+    let args = vec![
         "GET", "POST", "CONNECT", "PRI", "get", "Host:", "SET", " ", "/", "*", "http", "HTTP/1.1",
         "HTTP/2.0", "\r\n", "\n", "\r", "\t", "\u{1}", "\u{16}", "k",
     ];
-    let word = prop_oneof![
-        9 => select(words).prop_map(|word| word.as_bytes().to_vec()),
+    let arg = prop_oneof![
+        9 => select(args).prop_map(|arg| arg.as_bytes().to_vec()),
         1 => vec(any::<u8>(), 0..4),
     ];
-    vec(word, 0..12).prop_map(|words| words.concat())
+    vec(arg, 0..12).prop_map(|args| args.concat())
 }
 
 proptest! {

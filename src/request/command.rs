@@ -285,7 +285,7 @@ impl Command {
 
     /// Whether the command names a deadline by the wall clock. The time 0 doesn't count, because it
     /// has passed by every clock, and also stands for a negative TTL.
-    pub(crate) fn has_absolute_deadline(&self) -> bool {
+    pub(crate) fn has_absolute_expiry(&self) -> bool {
         let expiry = |step: &Self| match step {
             Self::Set { expiry, .. }
             | Self::Expire { expiry, .. }
@@ -293,7 +293,7 @@ impl Command {
             Self::Operation(operation) => operation.expiry(),
             _ => None,
         };
-        matches!(self, Self::Call(call) if call.has_absolute_deadline())
+        matches!(self, Self::Call(call) if call.has_absolute_expiry())
             || self.steps().iter().any(|step| matches!(expiry(step), Some(Expiry::AtMs(1..))))
     }
 

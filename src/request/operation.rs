@@ -51,15 +51,15 @@ pub struct Operation {
 
 impl Operation {
     /// Parses the words of a command, such as `INCREX hits EX 60`, for keys in database `db`.
-    pub fn parse(db: u8, words: &[Bytes]) -> Result<Self, CommandError> {
-        let definition = words.first().and_then(|name| find(name)).ok_or("ERR unknown command")?;
+    pub fn parse(db: u8, args: &[Bytes]) -> Result<Self, CommandError> {
+        let definition = args.first().and_then(|name| find(name)).ok_or("ERR unknown command")?;
         let declaration = &definition.declaration;
-        if !declaration.fits(words.len()) {
+        if !declaration.fits(args.len()) {
             return Err(wrong_arity(declaration.name));
         }
-        let arguments = definition.code.parse(words)?;
-        let keys = declaration.keys_of(words.len(), |i| &words[i]);
-        let keys = keys.map(|(i, _)| Key { db, name: words[i].clone() }).collect();
+        let arguments = definition.code.parse(args)?;
+        let keys = declaration.keys_of(args.len(), |i| &args[i]);
+        let keys = keys.map(|(i, _)| Key { db, name: args[i].clone() }).collect();
         Self::new(definition, keys, arguments).map_err(|error| format!("ERR {}", error.0).into())
     }
 

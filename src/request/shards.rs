@@ -1,10 +1,10 @@
 //! What shards and `cachecli shards` ask of a node. It is no promised API.
 
+#[cfg(feature = "server")]
+pub(crate) mod dedup;
 mod facts;
 pub(crate) mod moved;
 mod place;
-#[cfg(feature = "server")]
-pub(crate) mod receipts;
 pub mod relink;
 
 use bytes::Bytes;

@@ -71,7 +71,7 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
     settings.clients.connections =
         system::listen::limit_connections(settings.clients.connections, descriptors);
     if !settings.is_named {
-        settings.name = lifecycle::founding::name::choose(&settings, &clients.usual)
+        settings.name = lifecycle::bootstrap::name::choose(&settings, &clients.usual)
             .unwrap_or_else(|| settings.name.clone());
     }
     lifecycle::change_cluster::follow_invitation(&mut settings)?;

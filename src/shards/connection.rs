@@ -48,7 +48,7 @@ const REQUEST_WINDOW_BYTES: usize = 4 << 20;
 
 /// The requests that may be under way together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Lane {
+enum Queue {
     /// Those with a slot that were routed since this revision last changed an owner.
     Slots { moved_at: u64 },
     /// Those without a slot that go to this shard.
@@ -70,7 +70,7 @@ enum Scope {
 #[derive(Debug)]
 enum Progress {
     /// The shard hasn't replied yet.
-    UnderWay(PendingRequest),
+    InFlight(PendingRequest),
     /// The shard has refused it with this error, and it may be sent again.
     Refused(PendingRequest, Reply),
     /// The client has the reply.
@@ -92,7 +92,7 @@ struct Sent {
 impl Sent {
     /// The client's ticket, while the shard hasn't replied.
     fn ticket(&self) -> Option<Ticket> {
-        if let Progress::UnderWay(pending) = &self.progress { Some(pending.ticket) } else { None }
+        if let Progress::InFlight(pending) = &self.progress { Some(pending.ticket) } else { None }
     }
 }
 
@@ -119,9 +119,9 @@ pub struct Connection {
     waiting: VecDeque<PendingRequest>,
     /// The requests from the oldest that hasn't ended on, and the number of those under way.
     sent: VecDeque<Sent>,
-    under_way: usize,
+    in_flight: usize,
     /// The lane of `sent`; `None` after a refusal.
-    lane: Option<Lane>,
+    queue: Option<Queue>,
     task: Option<(PendingRequest, Task<Outcome<Finish>>)>,
     block: Option<Block>,
     /// The size of the replies since requests have been waiting, or since the client last took all.
@@ -175,9 +175,9 @@ impl Connection {
     }
 
     fn note_sent(&mut self, number: u64, shard: ShardId, target: Target, pending: PendingRequest) {
-        let progress = Progress::UnderWay(pending);
+        let progress = Progress::InFlight(pending);
         self.sent.push_back(Sent { number, shard, target, progress, is_paused: false });
-        self.under_way += 1;
+        self.in_flight += 1;
     }
 
     pub fn unblock(&mut self, how: Unblock) {
@@ -197,11 +197,11 @@ impl Connection {
             ledger.remove(net, &pending);
         }
         for sent in self.sent.drain(..) {
-            if let Progress::UnderWay(pending) | Progress::Refused(pending, _) = sent.progress {
+            if let Progress::InFlight(pending) | Progress::Refused(pending, _) = sent.progress {
                 ledger.remove(net, &pending);
             }
         }
-        self.under_way = 0;
+        self.in_flight = 0;
         self.block = None;
         self.is_closed = true;
     }
@@ -234,7 +234,7 @@ impl Connection {
         // The time that the client has taken doesn't count.
         let deadline = net.now + net.timeout;
         for sent in &mut self.sent {
-            if let Progress::UnderWay(pending) | Progress::Refused(pending, _) = &mut sent.progress
+            if let Progress::InFlight(pending) | Progress::Refused(pending, _) = &mut sent.progress
             {
                 pending.deadline = deadline;
             }
@@ -288,7 +288,7 @@ impl Connection {
         unlisted: Option<&str>,
     ) {
         // The client can't take the reply to a refused request before the later ones have ended.
-        if self.lane.is_none() {
+        if self.queue.is_none() {
             self.resume_shards(&mut shared.borrow_mut(), |_| true);
         }
         loop {
@@ -370,16 +370,16 @@ impl Connection {
         unlisted: Option<&str>,
     ) -> Step {
         let net = &mut shared.borrow_mut();
-        let stream = pending.ticket.connection;
+        let connection_id = pending.ticket.connection;
         if pending.not_before > net.now {
-            net.wake_at_time(stream, pending.not_before);
+            net.wake_at_time(connection_id, pending.not_before);
             return Step::Waits(pending);
         }
         // No blocking command begins for a client that has hung up.
         if self.block_of(pending.ticket).is_some_and(|block| block.ending == Some(Unblock::Close)) {
             return Step::Fails(pending, unreachable());
         }
-        let follows_unrouted = net.unrouted.contains(&stream);
+        let follows_unrouted = net.unrouted.contains(&connection_id);
         match self.client.way(net, &pending) {
             // The router keeps the order of those that stay here.
             Way::To(shard, _) if follows_unrouted && shard != net.own.id => Step::Waits(pending),
@@ -395,7 +395,7 @@ impl Connection {
                 }
                 let task = begin(TaskContext {
                     shared: Rc::clone(shared),
-                    stream,
+                    connection_id,
                     principal: Principal::Client,
                     claim: pending.claim.clone(),
                     deadline: Some(net.now + net.timeout),
@@ -404,7 +404,7 @@ impl Connection {
                 Step::Started
             }
             Way::After(until) => {
-                net.watch(stream, until);
+                net.watch(connection_id, until);
                 Step::Waits(pending)
             }
             Way::Held => Step::Delayed(pending, elsewhere()),
@@ -444,20 +444,20 @@ impl Connection {
             self.cut_off(Scope::Shard(shard), &pending, &unreachable());
             return Step::Fails(pending, unreachable());
         }
-        let lane = match target {
-            Target::Slot(_) => Lane::Slots { moved_at: net.standing().map.moved_at },
-            Target::Shard(shard) => Lane::Shard(shard),
+        let queue = match target {
+            Target::Slot(_) => Queue::Slots { moved_at: net.standing().map.moved_at },
+            Target::Shard(shard) => Queue::Shard(shard),
         };
         // A refused request would never be repeated while a blocking command waits for it.
         let block = self.block_of(pending.ticket);
-        if !self.sent.is_empty() && (self.lane != Some(lane) || block.is_some()) {
+        if !self.sent.is_empty() && (self.queue != Some(queue) || block.is_some()) {
             return Step::Waits(pending);
         }
         let shortened = block.and_then(|block| block.with_time_left(&pending, net.now));
         let request = shortened.unwrap_or_else(|| pending.request.clone());
         let ticket = net.send(pending.ticket.connection, shard, request, pending.claim.clone());
         self.note_sent(ticket.number, shard, target, pending);
-        self.lane = Some(lane);
+        self.queue = Some(queue);
         Step::Started
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::book::Books;
+use super::dedup_tables::DedupTables;
 use super::errors::{interrupted, refused, unknown};
 use super::pulse::{Beat, Pulse};
 use crate::acl::{Calls, Claim};
@@ -15,7 +15,7 @@ use crate::group::requests::pending::is_retryable;
 use crate::group::{Ticket, Tunnel, TunnelEnd};
 use crate::raft::Time;
 use crate::request::call::pubsub::changes_of;
-use crate::request::shards::receipts::Receipt;
+use crate::request::shards::dedup::WriteId;
 use crate::request::shards::{Order, Shard};
 use crate::request::{Consistency, ErrorKind, Reply, Request};
 
@@ -39,7 +39,7 @@ enum Loss {
     /// It has had no effect.
     Harmless,
     /// The shard can tell whether it was executed.
-    Traceable(Receipt),
+    Traceable(WriteId),
     /// Nothing is known.
     Unknown,
 }
@@ -63,7 +63,7 @@ pub struct Link {
     phase: Phase,
     pulse: Pulse,
     /// The highest format that the host's program reads.
-    pub host_reads: Format,
+    pub receiver_reads: Format,
     has_tls: bool,
     /// The number of tunnels so far, which selects the next node.
     attempts: usize,
@@ -73,7 +73,7 @@ pub struct Link {
     requests: BTreeMap<Ticket, Loss>,
     /// The streams that the host knows, each with whether it has subscribed there.
     streams: BTreeMap<u64, bool>,
-    pub books: Books,
+    pub dedup_tables: DedupTables,
 }
 
 impl Link {
@@ -94,13 +94,13 @@ impl Link {
     /// Whether a request can be sent now. A batch must not overtake lost writes, which may have to be
     /// sent again.
     pub fn takes(&self, request: &Request) -> bool {
-        let is_held = self.books.has_lost_writes() && matches!(request, Request::Run { .. });
+        let is_held = self.dedup_tables.has_lost_writes() && matches!(request, Request::Run { .. });
         self.phase == Phase::Ready && !is_held
     }
 
     /// Whether a stream has ever subscribed through the present tunnel.
-    pub fn has_subscriber(&self, stream: u64) -> bool {
-        self.streams.get(&stream) == Some(&true)
+    pub fn has_subscriber(&self, connection_id: u64) -> bool {
+        self.streams.get(&connection_id) == Some(&true)
     }
 
     /// Whether a request is under way in the present tunnel.
@@ -131,7 +131,7 @@ impl Link {
         self.phase = Phase::Dialling;
         self.pulse = pulse;
         // A host of version 0.3 doesn't name its program.
-        self.host_reads = Format::V3;
+        self.receiver_reads = Format::V3;
         self.emit(Tunnel::Open(shard.id, shard.nodes[place].peer_address.clone()), out);
     }
 
@@ -150,7 +150,7 @@ impl Link {
         out: &mut Traffic,
     ) {
         // The host would close the tunnel, with the requests of all other clients.
-        if request.format() > self.host_reads {
+        if request.format() > self.receiver_reads {
             let needed = request.format();
             let reason = format!("this needs {needed} in all shards: run `cachecli upgrade`");
             return out.replies.push((ticket, refused(reason)));
@@ -158,13 +158,13 @@ impl Link {
         let subscribes = changes_of(&request).is_some();
         *self.streams.entry(ticket.connection).or_default() |= subscribes;
         let mut loss = if is_harmless(&request) { Loss::Harmless } else { Loss::Unknown };
-        let wants_receipt = !subscribes && takes_receipt(&request, &claim);
+        let wants_write_id = !subscribes && takes_write_id(&request, &claim);
         if let Request::Run { consistency, session, .. } = &mut request {
             // The client's earlier writes may have gone through another host.
             *consistency = Consistency::Linearizable;
-            if wants_receipt && let Some((receipt, stamp)) = self.books.issue(now) {
+            if wants_write_id && let Some((write_id, stamp)) = self.dedup_tables.issue(now) {
                 *session = Some(stamp);
-                loss = Loss::Traceable(receipt);
+                loss = Loss::Traceable(write_id);
             }
         }
         self.requests.insert(ticket, loss);
@@ -172,17 +172,17 @@ impl Link {
     }
 
     /// Ends a stream, and forgets its requests.
-    pub fn end(&mut self, stream: u64, out: &mut Traffic) {
-        if self.streams.remove(&stream).is_none() {
+    pub fn end(&mut self, connection_id: u64, out: &mut Traffic) {
+        if self.streams.remove(&connection_id).is_none() {
             return;
         }
-        let ticket = |number| Ticket { connection: stream, number };
+        let ticket = |number| Ticket { connection: connection_id, number };
         for (_, loss) in self.requests.extract_if(ticket(0)..=ticket(u64::MAX), |_, _| true) {
-            if let Loss::Traceable(receipt) = loss {
-                self.books.forget(receipt);
+            if let Loss::Traceable(write_id) = loss {
+                self.dedup_tables.forget(write_id);
             }
         }
-        self.emit(Tunnel::End(stream), out);
+        self.emit(Tunnel::End(connection_id), out);
     }
 
     /// Notes that an event has come from the host.
@@ -221,11 +221,11 @@ impl Link {
     /// Passes on a reply, unless its stream has ended.
     pub fn on_reply(&mut self, ticket: Ticket, mut reply: Reply, out: &mut Traffic) {
         let Some(loss) = self.requests.remove(&ticket) else { return };
-        if let Loss::Traceable(receipt) = loss {
-            self.books.forget(receipt);
+        if let Loss::Traceable(write_id) = loss {
+            self.dedup_tables.forget(write_id);
             // The client knows nothing of the book.
             if matches!(reply, Reply::Error(ErrorKind::SessionExpired, _)) {
-                self.books.abandon(receipt.book);
+                self.dedup_tables.abandon(write_id.table);
                 reply = interrupted();
             }
         }
@@ -239,13 +239,13 @@ impl Link {
         for (ticket, loss) in std::mem::take(&mut self.requests) {
             match loss {
                 Loss::Harmless => out.replies.push((ticket, interrupted())),
-                Loss::Traceable(receipt) => self.books.lose(ticket, receipt, deadline),
+                Loss::Traceable(write_id) => self.dedup_tables.lose(ticket, write_id, deadline),
                 Loss::Unknown => out.replies.push((ticket, unknown())),
             }
         }
-        for (stream, has_subscribed) in std::mem::take(&mut self.streams) {
+        for (connection_id, has_subscribed) in std::mem::take(&mut self.streams) {
             if has_subscribed {
-                out.closed.push(stream);
+                out.closed.push(connection_id);
             }
         }
     }
@@ -253,9 +253,9 @@ impl Link {
     /// Does what is due. Returns whether a stream that waits for this link may be able to go on.
     pub fn advance(&mut self, now: Time, timeout: Duration, out: &mut Traffic) -> bool {
         let mut has_changed = self.dial_at.take_if(|at| *at <= now).is_some();
-        if self.books.has_lost_writes() {
-            out.replies.extend(self.books.expire(now));
-            has_changed |= !self.books.has_lost_writes();
+        if self.dedup_tables.has_lost_writes() {
+            out.replies.extend(self.dedup_tables.expire(now));
+            has_changed |= !self.dedup_tables.has_lost_writes();
         }
         if self.phase == Phase::Closed {
             return has_changed;
@@ -276,7 +276,7 @@ impl Link {
     /// The time at which [`Self::advance`] has more to do.
     pub fn wake_at(&self) -> Option<Time> {
         let own = if self.is_open() { Some(self.pulse.due_at) } else { self.dial_at };
-        own.into_iter().chain(self.books.wake_at()).min()
+        own.into_iter().chain(self.dedup_tables.wake_at()).min()
     }
 }
 
@@ -290,7 +290,7 @@ fn is_harmless(request: &Request) -> bool {
 
 /// Whether a request is a write of a client that a session can cover, and that has none of its own.
 /// A script's entry has no stamp, and a blocking pop makes several attempts.
-fn takes_receipt(request: &Request, claim: &Claim) -> bool {
+fn takes_write_id(request: &Request, claim: &Claim) -> bool {
     let Request::Run { batch, session: None, .. } = request else { return false };
     batch.is_write()
         && !batch.has_script()

@@ -13,8 +13,13 @@ use crate::request::{Batch, Command};
 ///
 /// Without this, a later message of the client could overtake one that is still on its way. If either
 /// that shard or the first is down, that message is stuck, and must not stop the client.
-pub fn shard_to_await(net: &Net, stream: u64, batch: &Batch, to: ShardId) -> Option<ShardId> {
-    let &earlier = net.published.get(&stream)?;
+pub fn shard_to_await(
+    net: &Net,
+    connection_id: u64,
+    batch: &Batch,
+    to: ShardId,
+) -> Option<ShardId> {
+    let &earlier = net.published.get(&connection_id)?;
     if mutants::on(Mutant::OutboxOvertaken) {
         return None;
     }
@@ -26,7 +31,7 @@ pub fn shard_to_await(net: &Net, stream: u64, batch: &Batch, to: ShardId) -> Opt
     }
     // A shard is dropped from the map only with an empty outbox.
     net.standing().map.get(earlier)?;
-    net.own.texts.may_publish(batch).then_some(earlier)
+    net.own.script_sources.may_publish(batch).then_some(earlier)
 }
 
 /// Whether a read has to wait for an earlier SUBSCRIBE to the channel with the name of its key.

@@ -5,7 +5,7 @@
 //! cluster without other shards.
 //!
 //! ```text
-//!  clients --> connections --+--> net --> this node's router <-- host <-- tunnels of other shards
+//!  clients --> connections --+--> net --> this node's router <-- receiver <-- other shards' tunnels
 //!                  tasks ----+       \--> tunnels to other shards
 //! ```
 //!
@@ -39,12 +39,12 @@
 //! | file | content |
 //! |---|---|
 //! | `errors` | the replies with which this layer refuses a request, and what those of a shard mean |
-//! | `pulse`, `book`, `link` | the guest's end of a tunnel: signs of life, receipts, requests |
+//! | `pulse`, `dedup_tables`, `link` | the guest's end of a tunnel: signs of life, receipts, requests |
 //! | `health` | what the probes have found |
-//! | `texts` | whether a script may send a message |
+//! | `script_sources` | whether a script may send a message |
 //! | `net` | sending a request to any shard, and waking the streams that wait |
 //! | `messages` | the order of messages and subscriptions across shards |
-//! | `host` | the host's end of tunnels |
+//! | `receiver` | the host's end of tunnels |
 //! | `task` | what a task can wait for |
 //! | `compound` | the requests of clients that take several steps or shards |
 //! | `client_lists` | the named connections of other shards |
@@ -59,23 +59,23 @@
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/shards.md"))]
 
-mod book;
 mod client_lists;
 mod compound;
 mod connection;
+mod dedup_tables;
 mod duties;
 mod errors;
 mod health;
-mod host;
 mod ledger;
 mod link;
 mod messages;
 mod net;
 mod orders;
 mod pulse;
+mod receiver;
 mod route;
+mod script_sources;
 mod task;
-mod texts;
 mod turns;
 mod warnings;
 

@@ -14,7 +14,7 @@ use super::errors::unknown;
 use super::health::Probes;
 use super::link::{Link, Traffic};
 use super::pulse::Pulse;
-use super::texts::Texts;
+use super::script_sources::ScriptSources;
 use crate::acl::{Calls, Claim};
 use crate::format::Feature;
 use crate::group::requests::pending::is_one_entry;
@@ -55,7 +55,7 @@ pub struct OwnShard {
     pub has_users: bool,
     /// The value of `notify-all-shards`.
     pub notifies_all_shards: bool,
-    pub texts: Texts,
+    pub script_sources: ScriptSources,
     /// Whether the node has caught up.
     pub is_ready: bool,
     /// Whether the node reaches a leader.
@@ -76,7 +76,7 @@ pub struct Net {
     links: BTreeMap<ShardId, Link>,
     pub probes: BTreeMap<ShardId, Probes>,
     /// The testimonies on this shard that are not examined yet, by their witnesses.
-    pub testimonies: BTreeMap<ShardId, Testimony>,
+    pub shard_views: BTreeMap<ShardId, Testimony>,
     /// The revision of a map that is proved to be out of date, in a format that can't store that.
     pub outdated_revision: Option<u64>,
     pub client_lists: ClientLists,
@@ -141,7 +141,7 @@ impl Net {
     }
 
     /// Whether any shard has said that it was put back.
-    pub fn is_any_in_doubt(&self) -> bool {
+    pub fn is_any_fenced(&self) -> bool {
         let mut surveys = self.probes.values().filter_map(|probes| probes.survey.as_ref());
         surveys.any(|survey| survey.is_in_doubt)
     }
@@ -176,14 +176,14 @@ impl Net {
     }
 
     /// Wakes a stream at this time.
-    pub fn wake_at_time(&mut self, stream: u64, at: Time) {
-        self.timers.insert((at, stream));
+    pub fn wake_at_time(&mut self, connection_id: u64, at: Time) {
+        self.timers.insert((at, connection_id));
     }
 
     /// Wakes a stream after the next change, or at this time.
-    pub fn watch(&mut self, stream: u64, until: Time) {
-        self.watchers.insert(stream);
-        self.wake_at_time(stream, until);
+    pub fn watch(&mut self, connection_id: u64, until: Time) {
+        self.watchers.insert(connection_id);
+        self.wake_at_time(connection_id, until);
     }
 
     pub fn link(&self, shard: ShardId) -> Option<&Link> {
@@ -200,7 +200,7 @@ impl Net {
         if !survey.format.has(Feature::TunnelRetries) {
             return None;
         }
-        self.links.get(&shard)?.books.due_renewal(self.now)
+        self.links.get(&shard)?.dedup_tables.due_renewal(self.now)
     }
 
     /// Whether a request can be sent to a shard now. If there is no tunnel, this opens one.
@@ -221,16 +221,22 @@ impl Net {
     }
 
     /// Sends a request after [`Self::can_send`]. Its reply will have the returned ticket.
-    pub fn send(&mut self, stream: u64, to: ShardId, request: Request, claim: Claim) -> Ticket {
-        let ticket = Ticket { connection: stream, number: self.next_number() };
+    pub fn send(
+        &mut self,
+        connection_id: u64,
+        to: ShardId,
+        request: Request,
+        claim: Claim,
+    ) -> Ticket {
+        let ticket = Ticket { connection: connection_id, number: self.next_number() };
         if is_one_entry(&request) && claim.calls != Calls::Exempt {
-            self.written.insert(stream, to);
+            self.written.insert(connection_id, to);
         }
         if let Request::Run { batch, .. } = &request
             && self.own.is_sharded
-            && self.own.texts.may_publish(batch)
+            && self.own.script_sources.may_publish(batch)
         {
-            self.published.insert(stream, to);
+            self.published.insert(connection_id, to);
         }
         match self.links.get_mut(&to) {
             Some(link) => link.send(self.now, ticket, request, claim, &mut self.traffic),
@@ -240,10 +246,10 @@ impl Net {
     }
 
     /// Ends the blocking command of a stream.
-    pub fn unblock(&mut self, stream: u64, shard: ShardId, how: Unblock) {
+    pub fn unblock(&mut self, connection_id: u64, shard: ShardId, how: Unblock) {
         match self.links.get(&shard) {
-            Some(link) => link.emit(Tunnel::Unblock(stream, how), &mut self.traffic),
-            None => self.local.push(Input::Unblock(stream, how)),
+            Some(link) => link.emit(Tunnel::Unblock(connection_id, how), &mut self.traffic),
+            None => self.local.push(Input::Unblock(connection_id, how)),
         }
     }
 
@@ -258,24 +264,24 @@ impl Net {
     }
 
     /// Ends a stream in all shards.
-    pub fn end(&mut self, stream: u64) {
+    pub fn end(&mut self, connection_id: u64) {
         for link in self.links.values_mut() {
-            link.end(stream, &mut self.traffic);
+            link.end(connection_id, &mut self.traffic);
         }
-        let ticket = |number| Ticket { connection: stream, number };
+        let ticket = |number| Ticket { connection: connection_id, number };
         self.mail.extract_if(ticket(0)..=ticket(u64::MAX), |_, _| true).for_each(drop);
-        self.watchers.remove(&stream);
-        self.written.remove(&stream);
-        self.published.remove(&stream);
-        self.local.push(Input::ConnectionClosed { connection: stream });
+        self.watchers.remove(&connection_id);
+        self.written.remove(&connection_id);
+        self.published.remove(&connection_id);
+        self.local.push(Input::ConnectionClosed { connection: connection_id });
     }
 
     /// Closes a client as a router has asked, which then answers its task no more.
-    pub fn disconnect(&mut self, stream: u64) {
-        for &ticket in self.mail.keys().filter(|ticket| ticket.connection == stream) {
+    pub fn disconnect(&mut self, connection_id: u64) {
+        for &ticket in self.mail.keys().filter(|ticket| ticket.connection == connection_id) {
             self.traffic.replies.push((ticket, unknown()));
         }
-        self.traffic.closed.push(stream);
+        self.traffic.closed.push(connection_id);
     }
 
     /// Handles an event of a tunnel that this node has opened.
@@ -285,9 +291,9 @@ impl Net {
         link.note_life(self.now, &event);
         match event {
             Tunnel::Connected { has_tls } => link.on_connected(has_tls),
-            Tunnel::Reads(format) => link.host_reads = format,
+            Tunnel::Reads(format) => link.receiver_reads = format,
             Tunnel::Dismissed(testimony) if testimony.witness == shard => {
-                self.testimonies.insert(shard, testimony);
+                self.shard_views.insert(shard, testimony);
             }
             Tunnel::Alive => {
                 let has_become_ready = link.on_alive();
@@ -299,7 +305,7 @@ impl Net {
             Tunnel::Reply(ticket, reply) => link.on_reply(ticket, reply, &mut self.traffic),
             Tunnel::Push(push) => self.pushes.push(push),
             Tunnel::Paused(ticket) => self.paused.push(Paused { shard, ticket }),
-            Tunnel::End(stream) => self.disconnect(stream),
+            Tunnel::End(connection_id) => self.disconnect(connection_id),
             Tunnel::Closed => {
                 link.on_closed(self.now + self.timeout, &mut self.traffic);
                 self.notify();
@@ -319,10 +325,10 @@ impl Net {
         }
         let map = &self.own.standing.map;
         self.links.retain(|&shard, link| {
-            link.is_open() || link.books.has_lost_writes() || map.get(shard).is_some()
+            link.is_open() || link.dedup_tables.has_lost_writes() || map.get(shard).is_some()
         });
         let due = self.timers.extract_if(..=(self.now, u64::MAX), |_| true);
-        self.woken.extend(due.map(|(_, stream)| stream));
+        self.woken.extend(due.map(|(_, connection_id)| connection_id));
     }
 
     /// The time at which [`Self::advance`] has more to do.

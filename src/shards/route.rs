@@ -17,7 +17,7 @@ use crate::request::call::pubsub::{Changes, changes_of};
 use crate::request::shards::moved::{Moved, cluster_address};
 use crate::request::shards::{CROSSSLOT, Place, SLOTS, ShardId};
 use crate::request::{Batch, Call, Command, Consistency, Reply, Request, SecurityChange};
-use crate::types::hidden::scripts::NewText;
+use crate::types::hidden::scripts::NewSource;
 use crate::types::{Pinned, Route};
 
 /// A session, and the shards that know of it.
@@ -205,10 +205,10 @@ impl Client {
         detour.or_else(|| self.way_of_common(net, request, batch, target)).unwrap_or(way)
     }
 
-    fn way_of_subscriptions(&self, net: &Net, stream: u64, changes: Changes) -> Way {
+    fn way_of_subscriptions(&self, net: &Net, connection_id: u64, changes: Changes) -> Way {
         let adds = changes.values().any(|&is_on| is_on);
-        let hears_all = net.own.notifies_all_shards && !self.knows_slots;
-        let parts = subscriptions::divide(net, stream, changes, hears_all);
+        let receives_from_all = net.own.notifies_all_shards && !self.knows_slots;
+        let parts = subscriptions::divide(net, connection_id, changes, receives_from_all);
         // Otherwise some shards would confirm, and the client could only be closed.
         if adds && parts.keys().any(|&shard| net.is_down(shard)) {
             return Way::Refused(unreachable());
@@ -357,7 +357,7 @@ fn calls_of(batch: &Batch) -> impl Iterator<Item = &Call> {
 
 /// Whether the other shards have to repeat what a call does to the stored scripts.
 fn changes_scripts(net: &Net, call: &Call) -> bool {
-    match NewText::of(call) {
+    match NewSource::of(call) {
         Some(text) => text.is_loaded || !net.scripts.contains(&text.digest()),
         None => call.definition().route == Route::FlushScripts,
     }

@@ -77,7 +77,7 @@ pub enum Principal {
 #[derive(Clone)]
 pub struct TaskContext {
     pub shared: Rc<RefCell<Net>>,
-    pub stream: u64,
+    pub connection_id: u64,
     pub principal: Principal,
     /// The rights with which it sends requests.
     pub claim: Claim,
@@ -152,7 +152,7 @@ impl TaskContext {
             if found.is_some() || net.now >= end {
                 return Poll::Ready(found);
             }
-            net.watch(self.stream, end);
+            net.watch(self.connection_id, end);
             Poll::Pending
         })
         .await
@@ -161,7 +161,7 @@ impl TaskContext {
     /// Waits for some time, and at least until the next turn.
     pub async fn sleep(&self, duration: Duration) {
         let end = self.now() + duration.max(Duration::from_micros(1));
-        self.net().wake_at_time(self.stream, end);
+        self.net().wake_at_time(self.connection_id, end);
         poll_fn(|_| if self.now() < end { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 
@@ -175,16 +175,18 @@ impl TaskContext {
     pub async fn look<T: 'static>(&self, see: impl FnOnce(&Group) -> T + 'static) -> T {
         let result = Rc::new(Cell::new(None));
         let shared = Rc::clone(&result);
-        self.net().looks.push((self.stream, Box::new(move |group| shared.set(Some(see(group))))));
+        self.net()
+            .looks
+            .push((self.connection_id, Box::new(move |group| shared.set(Some(see(group))))));
         poll_fn(|_| result.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
     /// Waits until this node has applied all that its shard has committed so far.
     pub async fn catch_up(&self) -> Outcome<()> {
-        let (stream, end) = (self.stream, self.deadline());
+        let (connection_id, end) = (self.connection_id, self.deadline());
         self.as_node().send(self.own(), run_all(Vec::new())).await?;
         // A follower that lags or is cut off has let its leader serve that read.
-        while !self.look(move |group| group.has_applied_all_of(stream)).await {
+        while !self.look(move |group| group.has_applied_all_of(connection_id)).await {
             self.retry(end, unreachable()).await?;
         }
         Ok(())
@@ -233,7 +235,7 @@ impl TaskContext {
     }
 
     async fn send_once(&self, to: ShardId, request: Request) -> Reply {
-        let ticket = self.net().send(self.stream, to, request, self.claim.clone());
+        let ticket = self.net().send(self.connection_id, to, request, self.claim.clone());
         self.net().mail.insert(ticket, None);
         let take = || self.net().mail.get_mut(&ticket).and_then(Option::take);
         let reply = poll_fn(|_| take().map_or(Poll::Pending, Poll::Ready)).await;

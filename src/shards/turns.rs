@@ -8,11 +8,11 @@ use std::sync::Arc;
 use super::connection::Connection;
 use super::duties::Duties;
 use super::errors::unreachable;
-use super::host::Host;
 use super::ledger::Ledger;
 use super::net::{Net, Paused};
 use super::orders::facts;
-use super::texts::Texts;
+use super::receiver::ReceivingNode;
+use super::script_sources::ScriptSources;
 use super::warnings;
 use crate::acl::Claim;
 use crate::format::Format;
@@ -47,7 +47,7 @@ pub struct Shards {
     /// Whether the node is asked to stop.
     is_stopping: bool,
     net: Rc<RefCell<Net>>,
-    host: Host,
+    receiver: ReceivingNode,
     duties: Duties,
     connections: BTreeMap<u64, Connection>,
     ledger: Ledger,
@@ -153,10 +153,10 @@ impl Shards {
         net.own.has_users = !group.users().is_initial();
         net.own.notifies_all_shards = fsm.notifies_all_shards();
         if net.own.is_sharded && !fsm.is_applying() {
-            net.own.texts = Texts::of(fsm);
+            net.own.script_sources = ScriptSources::of(fsm);
         }
         net.own.has_leader = group.raft().leader().is_some() && group.serves();
-        self.host.reads = group.config().program.reads;
+        self.receiver.reads = group.config().program.reads;
         let Some(new) = fsm.standing().filter(|new| !Arc::ptr_eq(new, &net.own.standing)) else {
             return;
         };
@@ -271,7 +271,9 @@ impl Shards {
             Input::ConnectionClosed { connection } => self.close(group, connection),
             Input::Tunnel(tunnel, event) => match TunnelEnd::of(tunnel) {
                 TunnelEnd::Guest => self.net.borrow_mut().on_tunnel(tunnel, *event),
-                TunnelEnd::Host => self.host.on_tunnel(&mut self.net.borrow_mut(), tunnel, *event),
+                TunnelEnd::Host => {
+                    self.receiver.on_tunnel(&mut self.net.borrow_mut(), tunnel, *event)
+                }
             },
             _ => {
                 self.is_stopping |= matches!(input, Input::Stop);
@@ -318,7 +320,7 @@ impl Shards {
     fn run(&mut self, group: &Group) {
         self.observe(group);
         self.net.borrow_mut().advance();
-        self.host.advance(&mut self.net.borrow_mut());
+        self.receiver.advance(&mut self.net.borrow_mut());
         loop {
             let local = std::mem::take(&mut self.net.borrow_mut().local);
             for input in local {
@@ -332,8 +334,8 @@ impl Shards {
             if woken.is_empty() {
                 return;
             }
-            for stream in woken {
-                self.wake(group, stream);
+            for connection_id in woken {
+                self.wake(group, connection_id);
             }
         }
     }
@@ -360,9 +362,9 @@ impl Shards {
             return;
         }
         let net = &mut self.net.borrow_mut();
-        for (stream, look) in std::mem::take(&mut net.looks) {
+        for (connection_id, look) in std::mem::take(&mut net.looks) {
             look(group);
-            net.woken.insert(stream);
+            net.woken.insert(connection_id);
         }
     }
 
@@ -371,7 +373,7 @@ impl Shards {
         let net = &mut *self.net.borrow_mut();
         for mut push in std::mem::take(&mut net.pushes) {
             if push.to.iter().any(|&connection| Source::of(connection) == Source::Shard) {
-                self.host.push(net, &push);
+                self.receiver.push(net, &push);
                 push.to = push
                     .to
                     .iter()
@@ -394,7 +396,7 @@ impl Shards {
     fn deliver_pauses(&mut self) {
         let net = &mut *self.net.borrow_mut();
         for paused @ Paused { ticket, .. } in std::mem::take(&mut net.paused) {
-            if self.host.pause(net, ticket) {
+            if self.receiver.pause(net, ticket) {
                 continue;
             }
             let connection = self.connections.get_mut(&ticket.connection);
@@ -413,7 +415,7 @@ impl Shards {
     fn deliver_replies(&mut self) {
         let net = &mut *self.net.borrow_mut();
         for (ticket, reply) in std::mem::take(&mut net.traffic.replies) {
-            let Some(reply) = self.host.reply(net, ticket, reply) else { continue };
+            let Some(reply) = self.receiver.reply(net, ticket, reply) else { continue };
             if let Some(connection) = self.connections.get_mut(&ticket.connection)
                 && connection.number_of(ticket.number).is_some()
             {
@@ -429,15 +431,15 @@ impl Shards {
         }
     }
 
-    fn wake(&mut self, group: &Group, stream: u64) {
-        let Some(connection) = self.connections.get_mut(&stream) else {
-            return self.duties.wake(&self.net, stream);
+    fn wake(&mut self, group: &Group, connection_id: u64) {
+        let Some(connection) = self.connections.get_mut(&connection_id) else {
+            return self.duties.wake(&self.net, connection_id);
         };
         let unlisted = warnings::unlisted(group).filter(|_| self.net.borrow().own.is_ready);
         connection.advance(&mut self.ledger, &self.net, unlisted);
         if connection.is_closed && connection.is_idle() {
-            self.connections.remove(&stream);
-            self.net.borrow_mut().end(stream);
+            self.connections.remove(&connection_id);
+            self.net.borrow_mut().end(connection_id);
         }
     }
 
@@ -450,7 +452,7 @@ impl Shards {
     pub fn end_turn(&mut self, group: &Group, availability: Availability, effects: &mut Effects) {
         let is_ready = availability.error().is_none() && !group.raft().is_loading();
         self.net.borrow_mut().own.is_ready = is_ready;
-        self.host.serves = is_ready && !self.is_stopping;
+        self.receiver.serves = is_ready && !self.is_stopping;
         self.take_effects(effects);
         self.run(group);
         self.duties.assign(&self.net, group, is_ready);
@@ -462,10 +464,10 @@ impl Shards {
         effects.closed.append(&mut net.traffic.closed);
         effects.client_lists.append(&mut net.client_lists.fetched);
         effects.tunnels = std::mem::take(&mut net.traffic.events);
-        effects.drained &= self.host.is_empty() && self.ledger.bytes == 0;
+        effects.drained &= self.receiver.is_empty() && self.ledger.bytes == 0;
         let has_work = !self.inputs.is_empty() || !net.woken.is_empty() || !net.local.is_empty();
         let times =
-            [effects.wake_at, net.wake_at(), self.host.wake_at(), has_work.then_some(net.now)];
+            [effects.wake_at, net.wake_at(), self.receiver.wake_at(), has_work.then_some(net.now)];
         effects.wake_at = times.into_iter().flatten().min();
     }
 
@@ -477,7 +479,7 @@ impl Shards {
         net.traffic.replies.append(&mut effects.replies);
         for connection in effects.closed.drain(..) {
             if Source::of(connection) == Source::Shard {
-                self.host.close(net, connection);
+                self.receiver.close(net, connection);
             } else {
                 net.disconnect(connection);
             }

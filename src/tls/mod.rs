@@ -7,12 +7,12 @@
 //! | `session` | encrypts and decrypts the bytes of one connection |
 //! | `trust` | holds the authorities that a client trusts |
 //! | `credentials` | turns the files of a node into settings for rustls |
-//! | `authority` | issues certificates, for `cachecli cert` |
+//! | `ca` | issues certificates, for `cachecli cert` |
 //! | this one | has the flags, and reads the files again when they change |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/tls.md"))]
 
-mod authority;
+mod ca;
 mod credentials;
 mod pem;
 mod session;
@@ -30,7 +30,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{ClientConfig, ServerConfig};
 
-pub use authority::{Authority, Issued};
+pub use ca::{Authority, Issued};
 use credentials::{Credentials, Files};
 pub use session::Session;
 pub use trust::Trust;

@@ -12,6 +12,7 @@ mod search;
 
 use std::ops::Range;
 
+use super::base::args::{Args, positions};
 use super::base::data::{Data, Outcome};
 use super::base::declaration::Access;
 use super::base::definition::Code::{Change, Query};
@@ -21,7 +22,6 @@ use super::base::key::GROWN_VALUE_BYTES;
 use super::base::reply::count;
 use super::base::syntax::SYNTAX;
 use super::base::value::Value;
-use super::base::words::{Words, positions};
 use crate::encoding::parse_i64;
 use bits::Bits;
 
@@ -36,9 +36,9 @@ commands! {
     "BITFIELD key [<GET encoding offset | SET encoding offset value | INCRBY encoding offset \
      increment | OVERFLOW <WRAP | SAT | FAIL>> ...]"
     "bitfield" -2 [GROWS] [Write Bitmap] [MODIFY.at(1).without(&["SET", "INCRBY"], Access::READ)] =>
-        Change(bitfield), size: |words| size(length_for_fields(words)),
+        Change(bitfield), size: |args| size(length_for_fields(args)),
         event: Some("setbit"),
-        reach: |words| reach(length_for_fields(words));
+        reach: |args| reach(length_for_fields(args));
     /// Reads integers of any width from a string.
     "BITFIELD_RO key [GET encoding offset ...]"
     "bitfield_ro" -2 [] [Read Bitmap Fast] [READ.at(1)] => Query(bitfield_ro);
@@ -55,8 +55,8 @@ commands! {
     /// Writes the bit at an offset, and returns the old one.
     "SETBIT key offset value"
     "setbit" 4 [GROWS] [Write Bitmap] [MODIFY.at(1)] =>
-        Change(setbit), size: |words| size(length_for_bit(words)),
-        reach: |words| reach(length_for_bit(words));
+        Change(setbit), size: |args| size(length_for_bit(args)),
+        reach: |args| reach(length_for_bit(args));
 }
 
 /// The memory for a string that grows to `len` bytes. A call that will fail needs none.
@@ -69,42 +69,42 @@ fn reach(len: Outcome<usize>) -> Reach {
 }
 
 /// The length that SETBIT needs its string to have.
-fn length_for_bit(words: &Words) -> Outcome<usize> {
-    parse_offset(&words[2], 1).map(|at| at / 8 + 1)
+fn length_for_bit(args: &Args) -> Outcome<usize> {
+    parse_offset(&args[2], 1).map(|at| at / 8 + 1)
 }
 
 /// The length that BITFIELD needs its string to have.
-fn length_for_fields(words: &Words) -> Outcome<usize> {
-    parse_steps(words).map(|steps| needed_len(&steps))
+fn length_for_fields(args: &Args) -> Outcome<usize> {
+    parse_steps(args).map(|steps| needed_len(&steps))
 }
 
 /// Parses an offset that counts in units of this many bits.
-fn parse_offset(word: &[u8], unit: usize) -> Outcome<usize> {
-    let offset = parse_i64(word).and_then(|it| u32::try_from(it.checked_mul(unit as i64)?).ok());
+fn parse_offset(arg: &[u8], unit: usize) -> Outcome<usize> {
+    let offset = parse_i64(arg).and_then(|it| u32::try_from(it.checked_mul(unit as i64)?).ok());
     Ok(offset.ok_or("ERR bit offset is not an integer or out of range")? as usize)
 }
 
-fn getbit(words: &Words, data: &Data) -> Outcome {
-    let at = parse_offset(&words[2], 1)?;
-    Ok(count(Bits::open(data, &words[1])?.get(at..at + 1) == 1))
+fn getbit(args: &Args, data: &Data) -> Outcome {
+    let at = parse_offset(&args[2], 1)?;
+    Ok(count(Bits::open(data, &args[1])?.get(at..at + 1) == 1))
 }
 
-fn setbit(words: &Words, data: &mut Data) -> Outcome {
-    let (at, new) = (parse_offset(&words[2], 1)?, words.at_least(3, 0).filter(|&bit| bit <= 1));
+fn setbit(args: &Args, data: &mut Data) -> Outcome {
+    let (at, new) = (parse_offset(&args[2], 1)?, args.at_least(3, 0).filter(|&bit| bit <= 1));
     let new = new.ok_or("ERR bit is not an integer or out of range")?;
-    let mut bits = Bits::open(data, &words[1])?;
+    let mut bits = Bits::open(data, &args[1])?;
     bits.grow(data, at / 8 + 1)?;
     let old = bits.get(at..at + 1);
     bits.flip(at..at + 1, old ^ new as u64);
-    bits.save(data, &words[1]).map(|()| count(old == 1))
+    bits.save(data, &args[1]).map(|()| count(old == 1))
 }
 
 /// Parses the optional word BYTE or BIT as a number of bits.
-fn parse_unit(words: &Words, i: usize) -> Outcome<usize> {
-    if i >= words.len() || words.is(i, "byte") {
+fn parse_unit(args: &Args, i: usize) -> Outcome<usize> {
+    if i >= args.len() || args.is(i, "byte") {
         Ok(8)
     } else {
-        words.is(i, "bit").then_some(1).ok_or(SYNTAX)
+        args.is(i, "bit").then_some(1).ok_or(SYNTAX)
     }
 }
 
@@ -115,27 +115,27 @@ fn bit_range(bits: &Bits, start: i64, stop: i64, unit: usize) -> Range<usize> {
     units.start * unit..units.end * unit
 }
 
-fn bitcount(words: &Words, data: &Data) -> Outcome {
-    let (start, stop) = match words.len() {
+fn bitcount(args: &Args, data: &Data) -> Outcome {
+    let (start, stop) = match args.len() {
         2 => (0, -1),
-        4 | 5 => (words.integer(2)?, words.integer(3)?),
+        4 | 5 => (args.integer(2)?, args.integer(3)?),
         _ => return Err(SYNTAX),
     };
-    let (unit, bits) = (parse_unit(words, 4)?, Bits::open(data, &words[1])?);
+    let (unit, bits) = (parse_unit(args, 4)?, Bits::open(data, &args[1])?);
     let range = if stop < start && start < 0 { 0..0 } else { bit_range(&bits, start, stop, unit) };
     data.spend_bytes(range.len() / 8)?;
     Ok(count(bits.pieces(range).map(|piece| piece.count_ones()).sum::<usize>()))
 }
 
-fn bitpos(words: &Words, data: &Data) -> Outcome {
-    let bit = match words.integer(2)? {
-        0 | 1 if words.len() > 6 => return Err(SYNTAX),
+fn bitpos(args: &Args, data: &Data) -> Outcome {
+    let bit = match args.integer(2)? {
+        0 | 1 if args.len() > 6 => return Err(SYNTAX),
         bit @ (0 | 1) => bit == 1,
         _ => return Err("ERR The bit argument must be 1 or 0.".into()),
     };
-    let optional = |i| words.get(i).map(|_| words.integer(i)).transpose();
-    let (start, unit, stop) = (optional(3)?, parse_unit(words, 5)?, optional(4)?);
-    let bits = Bits::open(data, &words[1])?;
+    let optional = |i| args.get(i).map(|_| args.integer(i)).transpose();
+    let (start, unit, stop) = (optional(3)?, parse_unit(args, 5)?, optional(4)?);
+    let bits = Bits::open(data, &args[1])?;
     let range = bit_range(&bits, start.unwrap_or(0), stop.unwrap_or(-1), unit);
     for piece in bits.pieces(range.clone()) {
         data.spend_bytes(piece.bytes.len())?;
@@ -143,7 +143,7 @@ fn bitpos(words: &Words, data: &Data) -> Outcome {
             return Ok(count(offset));
         }
     }
-    let zeros_follow = data.object(&words[1])?.is_none() || (stop.is_none() && !range.is_empty());
+    let zeros_follow = data.object(&args[1])?.is_none() || (stop.is_none() && !range.is_empty());
     Ok(if zeros_follow && !bit { count(range.end) } else { Value::Integer(-1) })
 }
 
@@ -191,17 +191,17 @@ impl Step {
     }
 }
 
-fn parse_steps(words: &Words) -> Outcome<Vec<Step>> {
+fn parse_steps(args: &Args) -> Outcome<Vec<Step>> {
     const INVALID_TYPE: &str = "ERR Invalid bitfield type. Use something like i16 u8. \
         Note that u64 is not supported but i64 is.";
-    let (mut steps, mut overflow, mut rest) = (Vec::new(), Overflow::Wrap, 2..words.len());
+    let (mut steps, mut overflow, mut rest) = (Vec::new(), Overflow::Wrap, 2..args.len());
     while let Some(i) = rest.next() {
-        let action = match &words.keyword(i)[..] {
+        let action = match &args.keyword(i)[..] {
             b"get" if rest.nth(1).is_some() => Ok(Action::Get),
-            b"set" if rest.nth(2).is_some() => words.integer(i + 3).map(Action::Set),
-            b"incrby" if rest.nth(2).is_some() => words.integer(i + 3).map(Action::Add),
+            b"set" if rest.nth(2).is_some() => args.integer(i + 3).map(Action::Set),
+            b"incrby" if rest.nth(2).is_some() => args.integer(i + 3).map(Action::Add),
             b"overflow" if rest.next().is_some() => {
-                overflow = match &words.keyword(i + 1)[..] {
+                overflow = match &args.keyword(i + 1)[..] {
                     b"wrap" => Overflow::Wrap,
                     b"sat" => Overflow::Saturate,
                     b"fail" => Overflow::Fail,
@@ -211,12 +211,12 @@ fn parse_steps(words: &Words) -> Outcome<Vec<Step>> {
             }
             _ => return Err(SYNTAX),
         };
-        let (sign, width) = words[i + 1].split_first().ok_or(INVALID_TYPE)?;
+        let (sign, width) = args[i + 1].split_first().ok_or(INVALID_TYPE)?;
         let width = match (sign, parse_i64(width)) {
             (b'i', Some(width @ 1..=64)) | (b'u', Some(width @ 1..=63)) => width as usize,
             _ => return Err(INVALID_TYPE.into()),
         };
-        let at = match &words[i + 2] {
+        let at = match &args[i + 2] {
             [b'#', index @ ..] => parse_offset(index, width)?,
             offset => parse_offset(offset, 1)?,
         };
@@ -236,19 +236,19 @@ fn needed_len(steps: &[Step]) -> usize {
     writes.map(|step| step.bits.end.div_ceil(8)).max().unwrap_or(0)
 }
 
-fn bitfield(words: &Words, data: &mut Data) -> Outcome {
-    let (steps, mut bits) = (parse_steps(words)?, Bits::open(data, &words[1])?);
+fn bitfield(args: &Args, data: &mut Data) -> Outcome {
+    let (steps, mut bits) = (parse_steps(args)?, Bits::open(data, &args[1])?);
     bits.grow(data, needed_len(&steps))?;
     let reply = data.list(steps.iter().map(|step| step.run(&mut bits)))?;
-    bits.save(data, &words[1]).map(|()| reply)
+    bits.save(data, &args[1]).map(|()| reply)
 }
 
-fn bitfield_ro(words: &Words, data: &Data) -> Outcome {
-    let steps = parse_steps(words)?;
+fn bitfield_ro(args: &Args, data: &Data) -> Outcome {
+    let steps = parse_steps(args)?;
     if needed_len(&steps) > 0 {
         return Err("ERR BITFIELD_RO only supports the GET subcommand".into());
     }
-    let mut bits = Bits::open(data, &words[1])?;
+    let mut bits = Bits::open(data, &args[1])?;
     data.list(steps.iter().map(|step| step.run(&mut bits)))
 }
 
@@ -262,10 +262,10 @@ mod tests {
         let mut keys = Keys::default();
         keys.check("SETBIT b 32767 1 => 0");
         assert!(matches!(keys.find(b"b").unwrap().content, Content::String(_)));
-        keys.objects.values_mut().for_each(|object| object.deadline_ms = Some(9));
+        keys.objects.values_mut().for_each(|object| object.expiry_ms = Some(9));
         keys.check("BITFIELD b INCRBY u4 32766 1 => [5]");
         let object = keys.find(b"b").unwrap();
-        assert!(matches!(object, Object { content: Content::Rows(..), deadline_ms: Some(9) }));
+        assert!(matches!(object, Object { content: Content::Rows(..), expiry_ms: Some(9) }));
         keys.check(
             "BITCOUNT b 32767 32768 BIT => 1
              SETBIT b 134217727 1 => 0

@@ -4,13 +4,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use super::base::args::Args;
 use super::base::data::{Data, Outcome};
 use super::base::definition::Code::Change;
 use super::base::definition::{Blocking, Definition};
 use super::base::facts::commands;
 use super::base::syntax::SYNTAX;
 use super::base::value::Value;
-use super::base::words::Words;
 use super::sorted_set::parse_score;
 use super::{Call, find};
 use crate::collection::Kind::{self, List, SortedSet};
@@ -23,66 +23,66 @@ commands! {
     /// Waits for an element, and moves it from an end of one list to an end of another.
     "BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout"
     "blmove" 6 [GROWS] [Write List Blocking] [TAKE.at(1), EXTEND.at(2)] =>
-        Change(|words, data| run_plain(words, data, 1..5)), blocking: ON_SOURCE, uses_reserve: true;
+        Change(|args, data| run_plain(args, data, 1..5)), blocking: ON_SOURCE, uses_reserve: true;
     /// Waits until one of several lists has elements, and removes and returns some.
     "BLMPOP timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]"
     "blmpop" -5 [] [Write List Blocking] [TAKE.counted(2, 1)] =>
-        Change(|words, data| run_plain(words, data, 2..words.len())), blocking: ON_LISTS,
-        returns: Some(Words::popped_by_option);
+        Change(|args, data| run_plain(args, data, 2..args.len())), blocking: ON_LISTS,
+        returns: Some(Args::popped_by_option);
     /// Waits until one of several lists has elements, and removes and returns its first.
     "BLPOP key [key ...] timeout"
     "blpop" -3 [] [Write List Blocking] [TAKE.all_but_last(1)] =>
-        Change(|words, data| pop(words, data, List)), blocking: ON_LISTS;
+        Change(|args, data| pop(args, data, List)), blocking: ON_LISTS;
     /// Waits until one of several lists has elements, and removes and returns its last.
     "BRPOP key [key ...] timeout"
     "brpop" -3 [] [Write List Blocking] [TAKE.all_but_last(1)] =>
-        Change(|words, data| pop(words, data, List)), blocking: ON_LISTS;
+        Change(|args, data| pop(args, data, List)), blocking: ON_LISTS;
     /// Waits for an element, and moves it from the back of one list to the front of another.
     "BRPOPLPUSH source destination timeout"
     "brpoplpush" 4 [GROWS] [Write List Blocking] [TAKE.at(1), EXTEND.at(2)] =>
-        Change(|words, data| run_plain(words, data, 1..3)), blocking: ON_SOURCE, uses_reserve: true;
+        Change(|args, data| run_plain(args, data, 1..3)), blocking: ON_SOURCE, uses_reserve: true;
     group "sorted-set"
     /// Waits until one of several sorted sets has members, and removes and returns some.
     "BZMPOP timeout numkeys key [key ...] <MIN | MAX> [COUNT count]"
     "bzmpop" -5 [] [Write SortedSet Blocking] [TAKE.counted(2, 1)] =>
-        Change(|words, data| run_plain(words, data, 2..words.len())), blocking: ON_SORTED_SETS,
-        returns: Some(Words::popped_by_option);
+        Change(|args, data| run_plain(args, data, 2..args.len())), blocking: ON_SORTED_SETS,
+        returns: Some(Args::popped_by_option);
     /// Waits until one of several sorted sets has members, and removes and returns its highest.
     "BZPOPMAX key [key ...] timeout"
     "bzpopmax" -3 [] [Write SortedSet Fast Blocking] [TAKE.all_but_last(1)] =>
-        Change(|words, data| pop(words, data, SortedSet)), blocking: ON_SORTED_SETS;
+        Change(|args, data| pop(args, data, SortedSet)), blocking: ON_SORTED_SETS;
     /// Waits until one of several sorted sets has members, and removes and returns its lowest.
     "BZPOPMIN key [key ...] timeout"
     "bzpopmin" -3 [] [Write SortedSet Fast Blocking] [TAKE.all_but_last(1)] =>
-        Change(|words, data| pop(words, data, SortedSet)), blocking: ON_SORTED_SETS;
+        Change(|args, data| pop(args, data, SortedSet)), blocking: ON_SORTED_SETS;
 }
 
 const ON_LISTS: Option<Blocking> = in_seconds(|_, keys| lengths(b"llen", keys));
 const ON_SOURCE: Option<Blocking> = in_seconds(|_, keys| lengths(b"llen", &keys[..1]));
 const ON_SORTED_SETS: Option<Blocking> = in_seconds(|_, keys| lengths(b"zcard", keys));
 
-const fn in_seconds(queries: fn(&Words, &[&[u8]]) -> Vec<Words>) -> Option<Blocking> {
+const fn in_seconds(queries: fn(&Args, &[&[u8]]) -> Vec<Args>) -> Option<Blocking> {
     Some(Blocking {
-        timeout_ms: |words| timeout_ms(words, 0).ok(),
-        timeout_word: |words, ms| Some((timeout_at(words), format!("{ms}e-3"))),
+        timeout_ms: |args| timeout_ms(args, 0).ok(),
+        timeout_arg: |args, ms| Some((timeout_at(args), format!("{ms}e-3"))),
         queries,
     })
 }
 
-fn timeout_at(words: &Words) -> usize {
-    if words.keyword(0).ends_with(b"mpop") { 1 } else { words.len() - 1 }
+fn timeout_at(args: &Args) -> usize {
+    if args.keyword(0).ends_with(b"mpop") { 1 } else { args.len() - 1 }
 }
 
-fn lengths(command: &[u8], keys: &[&[u8]]) -> Vec<Words> {
-    keys.iter().map(|&key| Words::of([command, key].into_iter())).collect()
+fn lengths(command: &[u8], keys: &[&[u8]]) -> Vec<Args> {
+    keys.iter().map(|&key| Args::of([command, key].into_iter())).collect()
 }
 
 /// Parses the timeout, which is in seconds.
-fn timeout_ms(words: &Words, unix_ms: u64) -> Outcome<u64> {
-    let word = &words[timeout_at(words)];
+fn timeout_ms(args: &Args, unix_ms: u64) -> Outcome<u64> {
+    let arg = &args[timeout_at(args)];
     // Unlike a score, a timeout may be rounded to zero or to infinity.
-    let rounded = || str::from_utf8(word).ok()?.parse().ok().filter(|it: &f64| !it.is_nan());
-    let seconds = parse_score(word).or_else(rounded);
+    let rounded = || str::from_utf8(arg).ok()?.parse().ok().filter(|it: &f64| !it.is_nan());
+    let seconds = parse_score(arg).or_else(rounded);
     let seconds = seconds.ok_or("ERR timeout is not a float or out of range")?;
     check_timeout((seconds * 1000.0).ceil() as i64, unix_ms)
 }
@@ -93,28 +93,28 @@ pub(super) fn check_timeout(ms: i64, unix_ms: u64) -> Outcome<u64> {
 }
 
 /// Runs the command whose name lacks the B, on the words at these positions.
-fn run_plain(words: &Words, data: &mut Data, arguments: Range<usize>) -> Outcome {
-    timeout_ms(words, data.unix_ms())?;
-    let plain = Words::of([&words[0][1..]].into_iter().chain(arguments.map(|i| &words[i])));
+fn run_plain(args: &Args, data: &mut Data, arguments: Range<usize>) -> Outcome {
+    timeout_ms(args, data.unix_ms())?;
+    let plain = Args::of([&args[0][1..]].into_iter().chain(arguments.map(|i| &args[i])));
     let Some(Change(change)) = find(&plain).map(|it| it.code) else { return Err(SYNTAX) };
     change(&plain, data)
 }
 
 /// Pops from the first key that exists. The reply begins with that key.
-fn pop(words: &Words, data: &mut Data, kind: Kind) -> Outcome {
-    timeout_ms(words, data.unix_ms())?;
-    for i in 1..words.len() - 1 {
-        let rows = data.get(&words[i], kind)?;
+fn pop(args: &Args, data: &mut Data, kind: Kind) -> Outcome {
+    timeout_ms(args, data.unix_ms())?;
+    for i in 1..args.len() - 1 {
+        let rows = data.get(&args[i], kind)?;
         if rows.is_empty() {
             continue;
         }
         let kept = mutants::on(Mutant::WaiterOnlyPeeks).then(|| rows.clone());
-        let mut reply = vec![Value::Bytes(words.bytes(i))];
-        match run_plain(words, data, i..i + 1)?.unpacked() {
+        let mut reply = vec![Value::Bytes(args.bytes(i))];
+        match run_plain(args, data, i..i + 1)?.unpacked() {
             Ok(Value::List(member_and_score)) => reply.extend(member_and_score),
             element => reply.extend(element),
         }
-        kept.into_iter().for_each(|rows| data.store(&words[i], kind, rows));
+        kept.into_iter().for_each(|rows| data.store(&args[i], kind, rows));
         return Ok(Value::List(reply));
     }
     Ok(data.no_list())
@@ -134,43 +134,43 @@ pub enum Unblock {
 impl Call {
     /// The time for which the call may block, if it blocks at all.
     pub(crate) fn timeout(&self) -> Option<Duration> {
-        let ms = (self.definition().blocking?.timeout_ms)(self.words())?;
+        let ms = (self.definition().blocking?.timeout_ms)(self.args())?;
         Some(if ms == 0 { Duration::MAX } else { Duration::from_millis(ms) })
     }
 
     /// The same call with another timeout, which is at least a millisecond.
     pub(crate) fn with_timeout(&self, timeout: Duration) -> Option<Self> {
         let ms = u64::try_from(timeout.as_micros().div_ceil(1000)).ok()?.max(1);
-        let (position, word) = (self.definition().blocking?.timeout_word)(self.words(), ms)?;
-        let mut words: Vec<&[u8]> = self.words().from(0).collect();
-        words[position] = word.as_bytes();
-        Self::new(self.db(), self.resp3(), Words::of(words.into_iter())).ok()
+        let (position, arg) = (self.definition().blocking?.timeout_arg)(self.args(), ms)?;
+        let mut args: Vec<&[u8]> = self.args().from(0).collect();
+        args[position] = arg.as_bytes();
+        Self::new(self.db(), self.resp3(), Args::of(args.into_iter())).ok()
     }
 
     /// The queries that count how many such calls each key can serve.
     pub(crate) fn queries(&self) -> Vec<Self> {
         let keys: Vec<_> = self.keys().iter().map(|(key, _)| &key.name[..]).collect();
-        let all = self.definition().blocking.map(|it| (it.queries)(self.words(), &keys));
-        all.into_iter().flatten().flat_map(|words| Self::new(self.db(), true, words)).collect()
+        let all = self.definition().blocking.map(|it| (it.queries)(self.args(), &keys));
+        all.into_iter().flatten().flat_map(|args| Self::new(self.db(), true, args)).collect()
     }
 
     /// The query that finds the ids for an XREAD, if the call needs any.
     pub(crate) fn last_ids(&self, pinned: Pinned) -> Option<Self> {
-        self.words().from(1).find(|word| !self.is_write() && pinned.replaces(word))?;
+        self.args().from(1).find(|arg| !self.is_write() && pinned.replaces(arg))?;
         let keys = self.keys().iter().map(|(key, _)| &key.name[..]);
-        Self::new(self.db(), true, Words::of([&b"_xlast"[..]].into_iter().chain(keys))).ok()
+        Self::new(self.db(), true, Args::of([&b"_xlast"[..]].into_iter().chain(keys))).ok()
     }
 
     /// Puts the ids from the reply to [`Self::last_ids`] into the call.
     pub(crate) fn with_last_ids(&self, ids: Value, pinned: Pinned) -> Option<Self> {
         let Ok(Value::List(ids)) = ids.unpacked() else { return None };
-        let mut words: Vec<_> = self.words().from(0).collect();
-        for (word, id) in words.iter_mut().rev().zip(ids.iter().rev()) {
-            if pinned.replaces(word) {
-                *word = id.text()?;
+        let mut args: Vec<_> = self.args().from(0).collect();
+        for (arg, id) in args.iter_mut().rev().zip(ids.iter().rev()) {
+            if pinned.replaces(arg) {
+                *arg = id.text()?;
             }
         }
-        Self::new(self.db(), self.resp3(), Words::of(words.into_iter())).ok()
+        Self::new(self.db(), self.resp3(), Args::of(args.into_iter())).ok()
     }
 }
 

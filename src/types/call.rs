@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use super::base::args::Args;
 use super::base::data::{Budget, Context, Data, Object, OtherKeys, Slot};
 use super::base::declaration::{Access, Category, Declaration};
 use super::base::definition::{Code, Definition};
@@ -14,7 +15,6 @@ use super::base::limit_errors::TOO_MANY_KEYS;
 use super::base::notices;
 use super::base::syntax::{CommandError, wrong_arity};
 use super::base::value::Value;
-use super::base::words::Words;
 use super::find;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::format::Format;
@@ -32,15 +32,15 @@ struct Parts {
     db: u8,
     /// Whether the reply has the shape of RESP3, in which some commands nest their pairs.
     resp3: bool,
-    words: Words,
+    args: Args,
     /// The keys follow from the declaration, never from the sender.
     keys: SmallVec<[(Key, Access); 1]>,
 }
 
 impl Call {
     /// Makes a call on the keys of database `db`. Its arguments are checked when it runs.
-    pub fn parse(db: u8, words: &[impl AsRef<[u8]>]) -> Result<Self, CommandError> {
-        let call = Self::new(db, true, Words::of(words.iter().map(AsRef::as_ref)))?;
+    pub fn parse(db: u8, args: &[impl AsRef<[u8]>]) -> Result<Self, CommandError> {
+        let call = Self::new(db, true, Args::of(args.iter().map(AsRef::as_ref)))?;
         if call.definition().has(Flags::INTERNAL) {
             Err("ERR unknown command".into())
         } else {
@@ -49,13 +49,13 @@ impl Call {
     }
 
     /// Makes a call that a node needs for itself.
-    pub(crate) fn internal<'a>(words: impl IntoIterator<Item = &'a [u8], IntoIter: Clone>) -> Self {
-        Self::new(0, true, Words::of(words.into_iter())).expect("the command is declared")
+    pub(crate) fn internal<'a>(args: impl IntoIterator<Item = &'a [u8], IntoIter: Clone>) -> Self {
+        Self::new(0, true, Args::of(args.into_iter())).expect("the command is declared")
     }
 
     /// Makes a call of these words.
-    pub(crate) fn new(db: u8, resp3: bool, words: Words) -> Result<Self, CommandError> {
-        Self::of(find(&words).ok_or("ERR unknown command")?, db, resp3, words)
+    pub(crate) fn new(db: u8, resp3: bool, args: Args) -> Result<Self, CommandError> {
+        Self::of(find(&args).ok_or("ERR unknown command")?, db, resp3, args)
     }
 
     /// Makes a call of words whose command is known already.
@@ -63,22 +63,22 @@ impl Call {
         definition: &'static Definition,
         db: u8,
         resp3: bool,
-        words: Words,
+        args: Args,
     ) -> Result<Self, CommandError> {
         let declaration = &definition.declaration;
-        if !declaration.fits(words.len()) {
+        if !declaration.fits(args.len()) {
             return Err(wrong_arity(declaration.name));
         } else if db >= DATABASES {
             return Err("ERR DB index is out of range".into());
         }
         let mut keys = SmallVec::new();
         let mut add_key = |(i, access)| {
-            keys.push((Key { db, name: words.bytes(i) }, access));
+            keys.push((Key { db, name: args.bytes(i) }, access));
             keys.len() <= MAX_KEYS
         };
-        let fits = match declaration.only_key(words.len()) {
+        let fits = match declaration.only_key(args.len()) {
             Some(key) => add_key(key),
-            None => declaration.keys_of(words.len(), |i| &words[i]).all(add_key),
+            None => declaration.keys_of(args.len(), |i| &args[i]).all(add_key),
         };
         if !fits {
             return Err(TOO_MANY_KEYS.into());
@@ -88,7 +88,7 @@ impl Call {
             let access = if reads { Access::READ } else { Access::MODIFY };
             keys.push((Key { db: HIDDEN, name: name.into() }, access));
         }
-        Ok(Self(Arc::new(Parts { definition, db, resp3, words, keys })))
+        Ok(Self(Arc::new(Parts { definition, db, resp3, args, keys })))
     }
 
     /// The facts about the command.
@@ -133,21 +133,21 @@ impl Call {
 
     /// The first cluster format that has the command and the options in its words.
     pub(crate) fn format(&self) -> Format {
-        self.0.definition.since.max((self.0.definition.options_since)(self.words()))
+        self.0.definition.since.max((self.0.definition.options_since)(self.args()))
     }
 
     /// The queries that tell when a blocked call is worth repeating although no key has changed.
     pub(crate) fn due_queries(&self) -> Vec<Self> {
-        let queries = (self.0.definition.due_queries)(self.words());
-        queries.into_iter().flat_map(|words| Self::new(self.db(), true, words)).collect()
+        let queries = (self.0.definition.due_queries)(self.args());
+        queries.into_iter().flat_map(|args| Self::new(self.db(), true, args)).collect()
     }
 
     /// The memory that the call takes besides the bytes of its words.
     pub(crate) fn overhead_bytes(&self) -> usize {
-        let Parts { words, keys, .. } = &*self.0;
+        let Parts { args, keys, .. } = &*self.0;
         let key_bytes =
             if keys.spilled() { keys.capacity() * size_of::<(Key, Access)>() } else { 0 };
-        size_of::<Parts>() + words.memory_bytes() - words.size_bytes() + key_bytes
+        size_of::<Parts>() + args.memory_bytes() - args.size_bytes() + key_bytes
     }
 
     /// Whether the reply has the shape of RESP3.
@@ -164,19 +164,19 @@ impl Call {
         self.0.definition
     }
 
-    pub(crate) fn words(&self) -> &Words {
-        &self.0.words
+    pub(crate) fn args(&self) -> &Args {
+        &self.0.args
     }
 
     /// Whether the call also reads keys that its words don't name, as SORT does with a pattern.
     pub(crate) fn reads_other_keys(&self) -> bool {
-        (self.0.definition.reads_other_keys)(self.words())
+        (self.0.definition.reads_other_keys)(self.args())
     }
 
     /// The most rows that the call visits besides its words; `usize::MAX` if only the size of its
     /// keys limits that.
     pub(crate) fn visited_rows(&self) -> usize {
-        let rows = (self.0.definition.visits)(self.words());
+        let rows = (self.0.definition.visits)(self.args());
         let is_fast_query =
             || !self.is_write() && self.declaration().categories.contains(&Category::Fast);
         if rows > 0 && is_fast_query() { 0 } else { rows }
@@ -194,7 +194,7 @@ impl Call {
         let definition = self.definition();
         let mut accesses = self.keys().iter().map(|&(_, access)| access);
         if let Some(returns) = definition.returns {
-            return returns(self.words());
+            return returns(self.args());
         }
         if definition.has(Flags::STORES) {
             let has_target = accesses.any(|access| access == Access::REPLACE);
@@ -206,12 +206,12 @@ impl Call {
         }
         // A fast command that adds data, such as HINCRBY, reveals only a number.
         let is_number = is_fast && definition.has(Flags::GROWS);
-        if !is_number && accesses.any(Access::reads) { self.words().len() } else { 0 }
+        if !is_number && accesses.any(Access::reads) { self.args().len() } else { 0 }
     }
 
     /// Whether the call names a deadline by the wall clock.
-    pub(crate) fn has_absolute_deadline(&self) -> bool {
-        (self.0.definition.has_absolute_deadline)(self.words())
+    pub(crate) fn has_absolute_expiry(&self) -> bool {
+        (self.0.definition.has_absolute_expiry)(self.args())
     }
 
     /// Returns a slot for each key, with what `open` finds there.
@@ -234,13 +234,13 @@ impl Call {
         budget: &mut Budget,
         events: &mut Events,
     ) -> Option<Value> {
-        let words = self.words();
+        let args = self.args();
         let others = self.reads_other_keys().then_some(others);
         let mut data = Data::new(slots, others, context, *budget, self.0.resp3, events);
-        let spent = data.spend(words.len()).and_then(|()| data.spend_bytes(words.size_bytes()));
+        let spent = data.spend(args.len()).and_then(|()| data.spend_bytes(args.size_bytes()));
         let result = spent.and_then(|()| match self.0.definition.code {
-            Code::Query(query) => query(words, &data),
-            Code::Change(change) => change(words, &mut data),
+            Code::Query(query) => query(args, &data),
+            Code::Change(change) => change(args, &mut data),
             Code::Lua(_) => Err("ERR only the leader runs scripts".into()),
         });
         if result.is_ok() {
@@ -251,15 +251,15 @@ impl Call {
     }
 }
 
-/// The encoding is `database u8 | RESP3 u8 | length u32 | words …`.
+/// The encoding is `database u8 | RESP3 u8 | length u32 | args …`.
 impl Wire for Call {
     fn encode(&self, buffer: &mut Vec<u8>) {
         (self.0.db, self.0.resp3).encode(buffer);
-        self.0.words.encode(buffer);
+        self.0.args.encode(buffer);
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let (db, resp3, words) = Wire::decode(reader)?;
-        Self::new(db, resp3, words).map_err(|_| Malformed("unknown command"))
+        let (db, resp3, args) = Wire::decode(reader)?;
+        Self::new(db, resp3, args).map_err(|_| Malformed("unknown command"))
     }
 }

@@ -6,13 +6,13 @@
 
 mod earth;
 
+use super::base::args::Args;
 use super::base::data::{Data, Outcome};
 use super::base::definition::Code::{Change, Query};
 use super::base::definition::Definition;
 use super::base::facts::commands;
 use super::base::syntax::SYNTAX;
 use super::base::value::Value;
-use super::base::words::Words;
 use super::sorted_set::{self, Add, NOT_A_FLOAT, Order, Score, parse_score, rank, score_of};
 use crate::collection::Kind::SortedSet;
 use crate::collection::Rows;
@@ -28,61 +28,61 @@ commands! {
     /// Measures how far two members are apart.
     "GEODIST key member1 member2 [M | KM | FT | MI]"
     "geodist" -4 [] [Read Geo] [READ.at(1)] => Query(geodist),
-        returns: Some(Words::len);
+        returns: Some(Args::len);
     /// Returns the positions of members as geohashes.
     "GEOHASH key [member ...]"
     "geohash" -2 [] [Read Geo] [READ.at(1)] => Query(geohash),
-        returns: Some(Words::len);
+        returns: Some(Args::len);
     /// Returns the positions of members in degrees.
     "GEOPOS key [member ...]"
     "geopos" -2 [] [Read Geo] [READ.at(1)] => Query(geopos),
-        returns: Some(Words::len);
+        returns: Some(Args::len);
     /// Returns or stores the members near a position.
     "GEORADIUS key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
      [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]"
     "georadius" -6 [GROWS STORES] [Write Geo]
         [READ.at(1), REPLACE.after("STORE", 6), REPLACE.after("STOREDIST", 6)] =>
-        Change(|words, data| store(words, data, Form::Position)), event: Some("georadiusstore");
+        Change(|args, data| store(args, data, Form::Position)), event: Some("georadiusstore");
     /// Returns the members near a position.
     "GEORADIUS_RO key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] \
      [WITHHASH] [COUNT count [ANY]] [ASC | DESC]"
     "georadius_ro" -6 [] [Read Geo] [READ.at(1)] =>
-        Query(|words, data| Search::parse(words, data, Form::Position, false)?.reply(data));
+        Query(|args, data| Search::parse(args, data, Form::Position, false)?.reply(data));
     /// Returns or stores the members near a member.
     "GEORADIUSBYMEMBER key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
      [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]"
     "georadiusbymember" -5 [GROWS STORES] [Write Geo]
         [READ.at(1), REPLACE.after("STORE", 5), REPLACE.after("STOREDIST", 5)] =>
-        Change(|words, data| store(words, data, Form::Member)), event: Some("georadiusstore");
+        Change(|args, data| store(args, data, Form::Member)), event: Some("georadiusstore");
     /// Returns the members near a member.
     "GEORADIUSBYMEMBER_RO key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
      [COUNT count [ANY]] [ASC | DESC]"
     "georadiusbymember_ro" -5 [] [Read Geo] [READ.at(1)] =>
-        Query(|words, data| Search::parse(words, data, Form::Member, false)?.reply(data));
+        Query(|args, data| Search::parse(args, data, Form::Member, false)?.reply(data));
     /// Returns the members in a circle or a box.
     "GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM \
      | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] \
      [WITHCOORD] [WITHDIST] [WITHHASH]"
     "geosearch" -7 [] [Read Geo] [READ.at(1)] =>
-        Query(|words, data| Search::parse(words, data, Form::Options, false)?.reply(data));
+        Query(|args, data| Search::parse(args, data, Form::Options, false)?.reply(data));
     /// Stores the members in a circle or a box.
     "GEOSEARCHSTORE destination source <FROMMEMBER member | FROMLONLAT longitude latitude> \
      <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] \
      [COUNT count [ANY]] [STOREDIST]"
     "geosearchstore" -8 [GROWS STORES] [Write Geo] [REPLACE.at(1), READ.at(2)] =>
-        Change(|words, data| store(words, data, Form::Options));
+        Change(|args, data| store(args, data, Form::Options));
 }
 
-fn parse_point(words: &Words, i: usize) -> Outcome<Point> {
-    let degrees = parse_score(&words[i]).zip(parse_score(&words[i + 1]));
+fn parse_point(args: &Args, i: usize) -> Outcome<Point> {
+    let degrees = parse_score(&args[i]).zip(parse_score(&args[i + 1]));
     let (longitude, latitude) = degrees.ok_or(NOT_A_FLOAT)?;
     let invalid = || format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
     Ok(Some(Point { longitude, latitude }).filter(|it| it.is_on_map()).ok_or_else(invalid)?)
 }
 
 /// Returns the meters in a unit.
-fn parse_unit(words: &Words, i: usize) -> Outcome<f64> {
-    match &words.keyword(i)[..] {
+fn parse_unit(args: &Args, i: usize) -> Outcome<f64> {
+    match &args.keyword(i)[..] {
         b"m" => Ok(1.0),
         b"km" => Ok(1000.0),
         b"ft" => Ok(0.3048),
@@ -92,22 +92,22 @@ fn parse_unit(words: &Words, i: usize) -> Outcome<f64> {
 }
 
 /// Returns a circle and its unit.
-fn parse_circle(words: &Words, i: usize) -> Outcome<(Shape, f64)> {
-    let radius = parse_score(&words[i]).ok_or("ERR need numeric radius")?;
+fn parse_circle(args: &Args, i: usize) -> Outcome<(Shape, f64)> {
+    let radius = parse_score(&args[i]).ok_or("ERR need numeric radius")?;
     if radius < 0.0 {
         return Err("ERR radius cannot be negative".into());
     }
-    parse_unit(words, i + 1).map(|unit| (Shape::Circle(radius * unit), unit))
+    parse_unit(args, i + 1).map(|unit| (Shape::Circle(radius * unit), unit))
 }
 
 /// Returns a box and its unit.
-fn parse_box(words: &Words, i: usize) -> Outcome<(Shape, f64)> {
-    let width = parse_score(&words[i]).ok_or("ERR need numeric width")?;
-    let height = parse_score(&words[i + 1]).ok_or("ERR need numeric height")?;
+fn parse_box(args: &Args, i: usize) -> Outcome<(Shape, f64)> {
+    let width = parse_score(&args[i]).ok_or("ERR need numeric width")?;
+    let height = parse_score(&args[i + 1]).ok_or("ERR need numeric height")?;
     if width < 0.0 || height < 0.0 {
         return Err("ERR height or width cannot be negative".into());
     }
-    let unit = parse_unit(words, i + 2)?;
+    let unit = parse_unit(args, i + 2)?;
     Ok((Shape::Box { east: width * unit / 2.0, north: height * unit / 2.0 }, unit))
 }
 
@@ -129,36 +129,36 @@ fn rounded(distance: f64) -> Value {
     Value::Bytes(format!("{distance:.4}").into())
 }
 
-fn geoadd(words: &Words, data: &mut Data) -> Outcome {
-    let (add, first) = Add::parse(words, true);
-    let left = words.len() - first;
+fn geoadd(args: &Args, data: &mut Data) -> Outcome {
+    let (add, first) = Add::parse(args, true);
+    let left = args.len() - first;
     if left == 0 || !left.is_multiple_of(3) || (add.only_new && add.only_existing) {
         return Err(SYNTAX);
     }
-    let entry = |i| Ok((&words[i + 2], parse_point(words, i)?.score()));
-    let entries: Outcome<Vec<_>> = (first..words.len()).step_by(3).map(entry).collect();
-    add.apply(data, &words[1], &entries?)
+    let entry = |i| Ok((&args[i + 2], parse_point(args, i)?.score()));
+    let entries: Outcome<Vec<_>> = (first..args.len()).step_by(3).map(entry).collect();
+    add.apply(data, &args[1], &entries?)
 }
 
-fn geodist(words: &Words, data: &Data) -> Outcome {
-    let unit = match words.len() {
+fn geodist(args: &Args, data: &Data) -> Outcome {
+    let unit = match args.len() {
         4 => 1.0,
-        5 => parse_unit(words, 4)?,
+        5 => parse_unit(args, 4)?,
         _ => return Err(SYNTAX),
     };
-    let set = data.get(&words[1], SortedSet)?;
-    let ends = position(set, &words[2]).zip(position(set, &words[3]));
+    let set = data.get(&args[1], SortedSet)?;
+    let ends = position(set, &args[2]).zip(position(set, &args[3]));
     Ok(ends.map_or(Value::Null, |(from, to)| rounded(from.meters_to(to) / unit)))
 }
 
-fn geohash(words: &Words, data: &Data) -> Outcome {
-    let set = data.get(&words[1], SortedSet)?;
-    data.list(words.from(2).map(|it| Some(Value::Bytes(position(set, it)?.geohash().into()))))
+fn geohash(args: &Args, data: &Data) -> Outcome {
+    let set = data.get(&args[1], SortedSet)?;
+    data.list(args.from(2).map(|it| Some(Value::Bytes(position(set, it)?.geohash().into()))))
 }
 
-fn geopos(words: &Words, data: &Data) -> Outcome {
-    let set = data.get(&words[1], SortedSet)?;
-    data.list(words.from(2).map(|it| position(set, it).map_or(data.no_list(), coordinates)))
+fn geopos(args: &Args, data: &Data) -> Outcome {
+    let set = data.get(&args[1], SortedSet)?;
+    data.list(args.from(2).map(|it| position(set, it).map_or(data.no_list(), coordinates)))
 }
 
 /// What follows the key of a search.
@@ -194,21 +194,21 @@ struct Found<'a> {
 }
 
 impl<'a> Search<'a> {
-    fn parse(words: &'a Words, data: &Data, form: Form, may_store: bool) -> Outcome<Self> {
+    fn parse(args: &'a Args, data: &Data, form: Form, may_store: bool) -> Outcome<Self> {
         let is_geosearch = form == Form::Options;
-        let target = (is_geosearch && may_store).then(|| &words[1]);
+        let target = (is_geosearch && may_store).then(|| &args[1]);
         let key = 1 + usize::from(target.is_some());
-        let set = data.get(&words[key], SortedSet)?;
+        let set = data.get(&args[key], SortedSet)?;
         let (center, area, first) = match form {
-            Form::Position => (Some(parse_point(words, 2)?), Some(parse_circle(words, 4)?), 6),
+            Form::Position => (Some(parse_point(args, 2)?), Some(parse_circle(args, 4)?), 6),
             Form::Member if set.is_empty() => (None, None, 5),
-            Form::Member => (Some(center_at(set, &words[2])?), Some(parse_circle(words, 3)?), 5),
+            Form::Member => (Some(center_at(set, &args[2])?), Some(parse_circle(args, 3)?), 5),
             Form::Options => (None, None, key + 1),
         };
-        let mut search = Self { source: &words[key], target, center, area, ..Self::default() };
-        let (mut from, mut by, mut options) = (None, None, first..words.len());
+        let mut search = Self { source: &args[key], target, center, area, ..Self::default() };
+        let (mut from, mut by, mut options) = (None, None, first..args.len());
         while let Some(i) = options.next() {
-            let option = words.keyword(i);
+            let option = args.keyword(i);
             // An option for the center or the shape can be repeated, but excludes its alternative.
             let sets = |chosen: &mut Option<_>| {
                 is_geosearch && *chosen.get_or_insert(option.clone()) == option
@@ -221,37 +221,37 @@ impl<'a> Search<'a> {
                 b"asc" => search.order = Some(Order::Ascending),
                 b"desc" => search.order = Some(Order::Descending),
                 b"count" if options.next().is_some() => {
-                    words.integer(i + 1)?;
-                    search.limit = Some(words.at_least(i + 1, 1).ok_or("ERR COUNT must be > 0")?);
+                    args.integer(i + 1)?;
+                    search.limit = Some(args.at_least(i + 1, 1).ok_or("ERR COUNT must be > 0")?);
                 }
                 b"storedist" if may_store && is_geosearch => search.stores_distance = true,
                 b"store" | b"storedist"
                     if may_store && !is_geosearch && options.next().is_some() =>
                 {
-                    search.target = Some(&words[i + 1]);
-                    search.stores_distance = words.is(i, "storedist");
+                    search.target = Some(&args[i + 1]);
+                    search.stores_distance = args.is(i, "storedist");
                 }
                 b"frommember" if sets(&mut from) && options.next().is_some() => {
-                    search.center = Some(center_at(set, &words[i + 1])?);
+                    search.center = Some(center_at(set, &args[i + 1])?);
                 }
                 b"fromlonlat" if sets(&mut from) && options.nth(1).is_some() => {
-                    search.center = Some(parse_point(words, i + 1)?);
+                    search.center = Some(parse_point(args, i + 1)?);
                 }
                 b"byradius" if sets(&mut by) && options.nth(1).is_some() => {
-                    search.area = Some(parse_circle(words, i + 1)?);
+                    search.area = Some(parse_circle(args, i + 1)?);
                 }
                 b"bybox" if sets(&mut by) && options.nth(2).is_some() => {
-                    search.area = Some(parse_box(words, i + 1)?);
+                    search.area = Some(parse_box(args, i + 1)?);
                 }
                 _ => return Err(SYNTAX),
             }
         }
-        search.checked(words, is_geosearch)
+        search.checked(args, is_geosearch)
     }
 
     /// Refuses options that are missing or don't go together.
-    fn checked(self, words: &Words, is_geosearch: bool) -> Outcome<Self> {
-        let needs = |it| format!("ERR exactly one of {it} can be specified for {}", words.shown(0));
+    fn checked(self, args: &Args, is_geosearch: bool) -> Outcome<Self> {
+        let needs = |it| format!("ERR exactly one of {it} can be specified for {}", args.shown(0));
         if self.target.is_some() && self.has_details() {
             let it = if is_geosearch { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
             Err(format!("ERR {it} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
@@ -311,8 +311,8 @@ impl<'a> Search<'a> {
 }
 
 /// Runs a search, and stores the result if the call names a key for it.
-fn store(words: &Words, data: &mut Data, form: Form) -> Outcome {
-    let search = Search::parse(words, data, form, true)?;
+fn store(args: &Args, data: &mut Data, form: Form) -> Outcome {
+    let search = Search::parse(args, data, form, true)?;
     let Some(target) = search.target else { return search.reply(data) };
     let score = |it: &Found| if search.stores_distance { it.distance } else { it.score };
     let set = sorted_set::collect(data, search.run(data)?.iter().map(|it| (it.member, score(it))))?;

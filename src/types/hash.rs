@@ -20,17 +20,17 @@ pub(super) use expiry::MAX_UNIX_MS;
 #[cfg(feature = "server")]
 pub(crate) use field::put_shifted;
 
+use super::base::args::Args;
 use super::base::data::{Data, Outcome};
 use super::base::decimal::Decimal;
 use super::base::definition::Code::{Change, Query};
 use super::base::definition::{Definition, UNBOUNDED};
 use super::base::facts::commands;
-use super::base::members::reach_of_draw;
+use super::base::members::reach_of_random_choice;
 use super::base::members::{Page, random_count, random_positions};
 use super::base::reply::{count, ok};
 use super::base::syntax::wrong_arity;
 use super::base::value::Value;
-use super::base::words::Words;
 use crate::collection::Kind::Hash;
 use crate::collection::Name;
 use crate::encoding::parse_i64;
@@ -47,28 +47,28 @@ commands! {
     /// Says whether a hash has a field.
     "HEXISTS key field"
     "hexists" 3 [] [Read Hash Fast] [INSPECT.at(1)] =>
-        Query(|words, data| Ok(count(named_value(words, data)?.is_some())));
+        Query(|args, data| Ok(count(named_value(args, data)?.is_some())));
     /// Gives fields a TTL in seconds.
     "HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
     "hexpire" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
-        Change(|words, data| hexpire(words, data, EX)), uses_reserve: true;
+        Change(|args, data| hexpire(args, data, EX)), uses_reserve: true;
     /// Gives fields a deadline in seconds since 1970.
     "HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
     "hexpireat" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
-        Change(|words, data| hexpire(words, data, EXAT)),
-        has_absolute_deadline: |words| words.at_least(2, 1).is_some(), uses_reserve: true;
+        Change(|args, data| hexpire(args, data, EXAT)),
+        has_absolute_expiry: |args| args.at_least(2, 1).is_some(), uses_reserve: true;
     /// Returns the deadlines of fields in seconds since 1970.
     "HEXPIRETIME key FIELDS numfields field [field ...]"
     "hexpiretime" -5 [] [Read Hash Fast] [READ.at(1)] =>
-        Query(|words, data| httl(words, data, EXAT));
+        Query(|args, data| httl(args, data, EXAT));
     /// Returns the value of a field.
     "HGET key field"
     "hget" 3 [] [Read Hash Fast] [READ.at(1)] =>
-        Query(|words, data| data.bulk(named_value(words, data)?));
+        Query(|args, data| data.bulk(named_value(args, data)?));
     /// Returns all fields of a hash with their values.
     "HGETALL key"
     "hgetall" 2 [] [Read Hash] [READ.at(1)] =>
-        Query(|words, data| data.map(all_fields(words, data)?.map(Field::pair)));
+        Query(|args, data| data.map(all_fields(args, data)?.map(Field::pair)));
     /// Removes fields and returns their values.
     "HGETDEL key FIELDS numfields field [field ...]"
     "hgetdel" -5 [] [Write Hash Fast] [TAKE.at(1)] => Change(expiry::hgetdel);
@@ -76,7 +76,7 @@ commands! {
     "HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds \
      | PXAT unix-time-milliseconds | PERSIST] FIELDS numfields field [field ...]"
     "hgetex" -5 [] [Write Hash Fast] [MODIFY.at(1)] =>
-        Change(expiry::hgetex), has_absolute_deadline: has_absolute_option, uses_reserve: true;
+        Change(expiry::hgetex), has_absolute_expiry: has_absolute_option, uses_reserve: true;
     /// Adds an integer to the value of a field.
     "HINCRBY key field increment"
     "hincrby" 4 [GROWS] [Write Hash Fast] [MODIFY.at(1)] => Change(hincrby);
@@ -86,41 +86,41 @@ commands! {
     /// Returns the names of all fields.
     "HKEYS key"
     "hkeys" 2 [] [Read Hash] [READ.at(1)] =>
-        Query(|words, data| data.list(all_fields(words, data)?.map(|field| field.name)));
+        Query(|args, data| data.list(all_fields(args, data)?.map(|field| field.name)));
     /// Counts the fields of a hash.
     "HLEN key"
     "hlen" 2 [] [Read Hash Fast] [INSPECT.at(1)] =>
-        Query(|words, data| Ok(count(live_len(data.get(&words[1], Hash)?, data.now_ms))));
+        Query(|args, data| Ok(count(live_len(data.get(&args[1], Hash)?, data.now_ms))));
     /// Returns the values of several fields.
     "HMGET key field [field ...]"
     "hmget" -3 [] [Read Hash Fast] [READ.at(1)] => Query(hmget);
     /// Writes fields like HSET, but replies OK.
     "HMSET key field value [field value ...]"
     "hmset" -4 [GROWS] [Write Hash Fast] [UPDATE.at(1)] =>
-        Change(|words, data| hset(words, data).map(|_| ok())), event: Some("hset");
+        Change(|args, data| hset(args, data).map(|_| ok())), event: Some("hset");
     /// Removes the TTL of fields.
     "HPERSIST key FIELDS numfields field [field ...]"
     "hpersist" -5 [] [Write Hash Fast] [UPDATE.at(1)] => Change(expiry::hpersist);
     /// Gives fields a TTL in milliseconds.
     "HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
     "hpexpire" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
-        Change(|words, data| hexpire(words, data, PX)), uses_reserve: true;
+        Change(|args, data| hexpire(args, data, PX)), uses_reserve: true;
     /// Gives fields a deadline in milliseconds since 1970.
     "HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
     "hpexpireat" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
-        Change(|words, data| hexpire(words, data, PXAT)),
-        has_absolute_deadline: |words| words.at_least(2, 1).is_some(), uses_reserve: true;
+        Change(|args, data| hexpire(args, data, PXAT)),
+        has_absolute_expiry: |args| args.at_least(2, 1).is_some(), uses_reserve: true;
     /// Returns the deadlines of fields in milliseconds since 1970.
     "HPEXPIRETIME key FIELDS numfields field [field ...]"
     "hpexpiretime" -5 [] [Read Hash Fast] [READ.at(1)] =>
-        Query(|words, data| httl(words, data, PXAT));
+        Query(|args, data| httl(args, data, PXAT));
     /// Returns the milliseconds until fields expire.
     "HPTTL key FIELDS numfields field [field ...]"
-    "hpttl" -5 [] [Read Hash Fast] [READ.at(1)] => Query(|words, data| httl(words, data, PX));
+    "hpttl" -5 [] [Read Hash Fast] [READ.at(1)] => Query(|args, data| httl(args, data, PX));
     /// Returns random fields.
     "HRANDFIELD key [count [WITHVALUES]]"
     "hrandfield" -2 [] [Read Hash] [READ.at(1)] => Query(hrandfield), repeats: true,
-        reach: reach_of_draw;
+        reach: reach_of_random_choice;
     /// Returns the fields of a hash in several steps.
     "HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]"
     "hscan" -3 [] [Read Hash] [READ.at(1)] => Query(hscan),
@@ -132,77 +132,77 @@ commands! {
     "HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds \
      | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]"
     "hsetex" -6 [GROWS] [Write Hash Fast] [UPDATE.at(1)] =>
-        Change(expiry::hsetex), has_absolute_deadline: has_absolute_option;
+        Change(expiry::hsetex), has_absolute_expiry: has_absolute_option;
     /// Writes a field if it is absent.
     "HSETNX key field value"
     "hsetnx" 4 [GROWS] [Write Hash Fast] [EXTEND.at(1)] => Change(hsetnx), event: Some("hset");
     /// Counts the bytes in the value of a field.
     "HSTRLEN key field"
     "hstrlen" 3 [] [Read Hash Fast] [INSPECT.at(1)] =>
-        Query(|words, data| Ok(count(named_value(words, data)?.map_or(0, <[u8]>::len))));
+        Query(|args, data| Ok(count(named_value(args, data)?.map_or(0, <[u8]>::len))));
     /// Returns the seconds until fields expire.
     "HTTL key FIELDS numfields field [field ...]"
-    "httl" -5 [] [Read Hash Fast] [READ.at(1)] => Query(|words, data| httl(words, data, EX));
+    "httl" -5 [] [Read Hash Fast] [READ.at(1)] => Query(|args, data| httl(args, data, EX));
     /// Returns the values of all fields.
     "HVALS key"
     "hvals" 2 [] [Read Hash] [READ.at(1)] =>
-        Query(|words, data| data.list(all_fields(words, data)?.map(|field| field.value)));
+        Query(|args, data| data.list(all_fields(args, data)?.map(|field| field.value)));
 }
 
 /// The value of the field that word 2 names.
-fn named_value<'a>(words: &Words, data: &'a Data) -> Outcome<Option<&'a [u8]>> {
-    Ok(value(data.get(&words[1], Hash)?, &words[2], data.now_ms))
+fn named_value<'a>(args: &Args, data: &'a Data) -> Outcome<Option<&'a [u8]>> {
+    Ok(value(data.get(&args[1], Hash)?, &args[2], data.now_ms))
 }
 
-fn all_fields<'a>(words: &Words, data: &'a Data) -> Outcome<impl Iterator<Item = Field<'a>>> {
-    let hash = data.get(&words[1], Hash)?;
+fn all_fields<'a>(args: &Args, data: &'a Data) -> Outcome<impl Iterator<Item = Field<'a>>> {
+    let hash = data.get(&args[1], Hash)?;
     data.spend(hash.due(data.now_ms).len())?;
     Ok(fields(hash, data.now_ms))
 }
 
-fn hmget(words: &Words, data: &Data) -> Outcome {
-    let hash = data.get(&words[1], Hash)?;
-    data.list(words.from(2).map(|name| value(hash, name, data.now_ms)))
+fn hmget(args: &Args, data: &Data) -> Outcome {
+    let hash = data.get(&args[1], Hash)?;
+    data.list(args.from(2).map(|name| value(hash, name, data.now_ms)))
 }
 
-fn hset(words: &Words, data: &mut Data) -> Outcome {
-    if words.len() % 2 == 1 {
-        return Err(wrong_arity(&words.name()));
+fn hset(args: &Args, data: &mut Data) -> Outcome {
+    if args.len() % 2 == 1 {
+        return Err(wrong_arity(&args.name()));
     }
     // Dropping one old value never takes long, so the usual call saves a look-up.
-    spend_values(data, &words[1], words.from(4).step_by(2))?;
-    let (now_ms, hash) = (data.now_ms, edit_to_add(data, &words[1])?);
-    let fields = words.pairs(2).map(|(name, value)| Field { name, value, deadline_ms: None });
+    spend_values(data, &args[1], args.from(4).step_by(2))?;
+    let (now_ms, hash) = (data.now_ms, edit_to_add(data, &args[1])?);
+    let fields = args.pairs(2).map(|(name, value)| Field { name, value, expiry_ms: None });
     Ok(count(fields.filter(|&field| put(hash, field, now_ms)).count()))
 }
 
-fn hsetnx(words: &Words, data: &mut Data) -> Outcome {
-    if named_value(words, data)?.is_some() { Ok(count(false)) } else { hset(words, data) }
+fn hsetnx(args: &Args, data: &mut Data) -> Outcome {
+    if named_value(args, data)?.is_some() { Ok(count(false)) } else { hset(args, data) }
 }
 
-fn hdel(words: &Words, data: &mut Data) -> Outcome {
-    if spend_values(data, &words[1], words.from(2))? == 0 {
+fn hdel(args: &Args, data: &mut Data) -> Outcome {
+    if spend_values(data, &args[1], args.from(2))? == 0 {
         return Ok(count(false));
     }
-    let (now_ms, hash) = (data.now_ms, data.edit(&words[1], Hash));
-    Ok(count(words.from(2).filter(|name| remove(hash, name, now_ms)).count()))
+    let (now_ms, hash) = (data.now_ms, data.edit(&args[1], Hash));
+    Ok(count(args.from(2).filter(|name| remove(hash, name, now_ms)).count()))
 }
 
-fn hincrby(words: &Words, data: &mut Data) -> Outcome {
-    let by = words.integer(3)?;
-    let sum = change_number(words, data, |old| {
+fn hincrby(args: &Args, data: &mut Data) -> Outcome {
+    let by = args.integer(3)?;
+    let sum = change_number(args, data, |old| {
         let old = parse_i64(old).ok_or("ERR hash value is not an integer")?;
         old.checked_add(by).ok_or("ERR increment or decrement would overflow")
     })?;
     Ok(Value::Integer(sum))
 }
 
-fn hincrbyfloat(words: &Words, data: &mut Data) -> Outcome {
-    if let b"inf" | b"+inf" | b"-inf" = &words.keyword(3)[..] {
+fn hincrbyfloat(args: &Args, data: &mut Data) -> Outcome {
+    if let b"inf" | b"+inf" | b"-inf" = &args.keyword(3)[..] {
         return Err("ERR value is NaN or Infinity".into());
     }
-    let by = Decimal::parse(&words[3]).ok_or("ERR value is not a valid float")?;
-    let sum = change_number(words, data, |old| {
+    let by = Decimal::parse(&args[3]).ok_or("ERR value is not a valid float")?;
+    let sum = change_number(args, data, |old| {
         let old = Decimal::parse(old).ok_or("ERR hash value is not a float")?;
         old.checked_add(by).ok_or("ERR increment would produce NaN or Infinity")
     })?;
@@ -211,23 +211,23 @@ fn hincrbyfloat(words: &Words, data: &mut Data) -> Outcome {
 
 /// Replaces the number in a field, which keeps its deadline. An absent field counts as 0.
 fn change_number<T: ToString>(
-    words: &Words,
+    args: &Args,
     data: &mut Data,
     change: impl FnOnce(&[u8]) -> Result<T, &'static str>,
 ) -> Outcome<T> {
-    let (key, name, now_ms) = (&words[1], &words[2], data.now_ms);
+    let (key, name, now_ms) = (&args[1], &args[2], data.now_ms);
     let old = find(data.get(key, Hash)?, name, now_ms);
     let new = change(old.map_or(b"0", |old| old.value))?;
-    let (text, deadline_ms) = (new.to_string(), old.and_then(|old| old.deadline_ms));
-    put(edit_to_add(data, key)?, Field { name, value: text.as_bytes(), deadline_ms }, now_ms);
+    let (text, expiry_ms) = (new.to_string(), old.and_then(|old| old.expiry_ms));
+    put(edit_to_add(data, key)?, Field { name, value: text.as_bytes(), expiry_ms }, now_ms);
     Ok(new)
 }
 
-fn hrandfield(words: &Words, data: &Data) -> Outcome {
-    let has_count = words.len() > 2;
+fn hrandfield(args: &Args, data: &Data) -> Outcome {
+    let has_count = args.len() > 2;
     let (wanted, has_values) =
-        if has_count { random_count(words, "withvalues")? } else { (1, false) };
-    let hash = data.get(&words[1], Hash)?;
+        if has_count { random_count(args, "withvalues")? } else { (1, false) };
+    let hash = data.get(&args[1], Hash)?;
     // The draw is among the live fields. A hole is the number of live fields before a due one.
     let mut holes = Vec::new();
     for due in hash.range(hash.due(data.now_ms)) {
@@ -246,8 +246,8 @@ fn hrandfield(words: &Words, data: &Data) -> Outcome {
     }
 }
 
-fn hscan(words: &Words, data: &Data) -> Outcome {
-    let mut page = Page::scan_live(words, data, Hash, |row| Field::of(row).is_live(data.now_ms))?;
+fn hscan(args: &Args, data: &Data) -> Outcome {
+    let mut page = Page::scan_live(args, data, Hash, |row| Field::of(row).is_live(data.now_ms))?;
     if page.is_whole {
         page.rows.sort_by_key(|row| serial(row.value));
     }

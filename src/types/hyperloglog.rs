@@ -12,6 +12,7 @@
 
 use std::borrow::Cow;
 
+use super::base::args::Args;
 use super::base::data::{Content, Data, Outcome};
 use super::base::declaration::Access;
 use super::base::definition::Code::{Change, Query};
@@ -20,7 +21,6 @@ use super::base::facts::commands;
 use super::base::reply::{count, ok};
 use super::base::syntax::WRONG_TYPE;
 use super::base::value::Value;
-use super::base::words::Words;
 use crate::collection::{Kind, joined_len};
 
 commands! {
@@ -253,25 +253,25 @@ fn encode_runs(registers: &[(u16, u8)]) -> Option<Vec<u8>> {
     (HEADER_BYTES + runs.len() <= SPARSE_BYTES).then_some(runs)
 }
 
-fn pfadd(words: &Words, data: &mut Data) -> Outcome {
-    let mut sketch = Sketch::open(data, &words[1])?;
-    let mut is_changed = data.object(&words[1])?.is_none();
-    for hash in words.from(2).map(murmur) {
+fn pfadd(args: &Args, data: &mut Data) -> Outcome {
+    let mut sketch = Sketch::open(data, &args[1])?;
+    let mut is_changed = data.object(&args[1])?.is_none();
+    for hash in args.from(2).map(murmur) {
         let first_one = (hash >> INDEX_BITS | 1 << REST_BITS).trailing_zeros() + 1;
         is_changed |= sketch.raise((hash % REGISTERS as u64) as u16, first_one as u8);
     }
     if is_changed {
         data.spend_bytes(DENSE_BYTES)?;
-        data.update(&words[1], sketch.encode());
+        data.update(&args[1], sketch.encode());
     }
     Ok(count(is_changed))
 }
 
 /// A dense sketch with the highest registers of all keys of a call, and whether one of the keys
 /// has a dense sketch itself.
-fn union(words: &Words, data: &Data) -> Outcome<(Sketch<'static>, bool)> {
+fn union(args: &Args, data: &Data) -> Outcome<(Sketch<'static>, bool)> {
     let (mut all, mut is_dense) = (Sketch::empty_dense(), false);
-    for (position, key) in words.from(1).enumerate() {
+    for (position, key) in args.from(1).enumerate() {
         let sketch = Sketch::open(data, key)?;
         is_dense |= matches!(sketch, Sketch::Dense(_));
         match sketch {
@@ -283,25 +283,25 @@ fn union(words: &Words, data: &Data) -> Outcome<(Sketch<'static>, bool)> {
     Ok((all, is_dense))
 }
 
-fn pfmerge(words: &Words, data: &mut Data) -> Outcome {
-    data.spend(words.len() * SKETCH_ROWS)?;
-    let (mut sketch, is_dense) = union(words, data)?;
+fn pfmerge(args: &Args, data: &mut Data) -> Outcome {
+    data.spend(args.len() * SKETCH_ROWS)?;
+    let (mut sketch, is_dense) = union(args, data)?;
     if !is_dense {
         let mut registers = Vec::new();
         sketch.for_each_used(|index, value| registers.push((index, value)));
         sketch = Sketch::Sparse(registers);
     }
-    data.update(&words[1], sketch.encode());
+    data.update(&args[1], sketch.encode());
     Ok(ok())
 }
 
 /// This is Otmar Ertl's improved estimator, which Redis uses too. It needs only operations that all
 /// platforms round alike. The count isn't cached, because that would make the call a write.
-fn pfcount(words: &Words, data: &Data) -> Outcome {
-    data.spend(words.len() * SKETCH_ROWS)?;
-    let histogram = match words.len() {
-        2 => Sketch::open(data, &words[1])?.histogram(),
-        _ => union(words, data)?.0.histogram(),
+fn pfcount(args: &Args, data: &Data) -> Outcome {
+    data.spend(args.len() * SKETCH_ROWS)?;
+    let histogram = match args.len() {
+        2 => Sketch::open(data, &args[1])?.histogram(),
+        _ => union(args, data)?.0.histogram(),
     };
     let (histogram, m) = (histogram.map(f64::from), REGISTERS as f64);
     let full = m * tau(1.0 - histogram[REST_BITS + 1] / m);

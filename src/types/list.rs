@@ -9,6 +9,7 @@
 
 use std::ops::Range;
 
+use super::base::args::{Args, positions};
 use super::base::data::{Data, Outcome};
 use super::base::definition::Code::{Change, Query};
 use super::base::definition::{ALL_ROWS, Definition};
@@ -17,7 +18,6 @@ use super::base::members::signed_count;
 use super::base::reply::{count, ok};
 use super::base::syntax::{SYNTAX, wrong_arity};
 use super::base::value::Value;
-use super::base::words::{Words, positions};
 use crate::collection::Kind::List;
 use crate::collection::{Name, Row, Rows};
 use End::{Left, Right};
@@ -36,35 +36,35 @@ commands! {
     /// Counts the elements of a list.
     "LLEN key"
     "llen" 2 [] [Read List Fast] [INSPECT.at(1)] =>
-        Query(|words, data| Ok(count(data.get(&words[1], List)?.len())));
+        Query(|args, data| Ok(count(data.get(&args[1], List)?.len())));
     /// Moves an element from an end of one list to an end of another.
     "LMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT>"
     "lmove" 5 [GROWS] [Write List] [TAKE.at(1), EXTEND.at(2)] =>
-        Change(|words, data| lmove(words, data, End::parse(words, 3)?, End::parse(words, 4)?)),
+        Change(|args, data| lmove(args, data, End::parse(args, 3)?, End::parse(args, 4)?)),
         uses_reserve: true;
     /// Removes and returns elements of the first list that has any.
     "LMPOP numkeys key [key ...] <LEFT | RIGHT> [COUNT count]"
     "lmpop" -4 [] [Write List] [TAKE.counted(1, 1)] => Change(lmpop),
-        returns: Some(Words::popped_by_option);
+        returns: Some(Args::popped_by_option);
     /// Removes and returns the first elements.
     "LPOP key [count]"
-    "lpop" -2 [] [Write List Fast] [TAKE.at(1)] => Change(|words, data| pop(words, data, Left)),
-        returns: Some(Words::popped);
+    "lpop" -2 [] [Write List Fast] [TAKE.at(1)] => Change(|args, data| pop(args, data, Left)),
+        returns: Some(Args::popped);
     /// Finds the indexes of an element.
     "LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]"
     "lpos" -3 [] [Read List] [READ.at(1)] => Query(lpos);
     /// Adds elements at the front of a list.
     "LPUSH key element [element ...]"
     "lpush" -3 [GROWS] [Write List Fast] [EXTEND.at(1)] =>
-        Change(|words, data| push(words, data, Left));
+        Change(|args, data| push(args, data, Left));
     /// Adds elements at the front of a list that exists.
     "LPUSHX key element [element ...]"
     "lpushx" -3 [GROWS] [Write List Fast] [EXTEND.at(1)] =>
-        Change(|words, data| pushx(words, data, Left)), event: Some("lpush");
+        Change(|args, data| pushx(args, data, Left)), event: Some("lpush");
     /// Returns the elements between two indexes.
     "LRANGE key start stop"
     "lrange" 4 [] [Read List] [READ.at(1)] => Query(lrange),
-        returns: Some(Words::spanned);
+        returns: Some(Args::spanned);
     /// Removes the elements that equal a value.
     "LREM key count element"
     "lrem" 4 [] [Write List] [DELETE_IF.at(1)] => Change(lrem), visits: ALL_ROWS;
@@ -77,20 +77,20 @@ commands! {
         removes: ALL_ROWS;
     /// Removes and returns the last elements.
     "RPOP key [count]"
-    "rpop" -2 [] [Write List Fast] [TAKE.at(1)] => Change(|words, data| pop(words, data, Right)),
-        returns: Some(Words::popped);
+    "rpop" -2 [] [Write List Fast] [TAKE.at(1)] => Change(|args, data| pop(args, data, Right)),
+        returns: Some(Args::popped);
     /// Moves the last element of a list to the front of another.
     "RPOPLPUSH source destination"
     "rpoplpush" 3 [GROWS] [Write List] [TAKE.at(1), EXTEND.at(2)] =>
-        Change(|words, data| lmove(words, data, Right, Left)), uses_reserve: true;
+        Change(|args, data| lmove(args, data, Right, Left)), uses_reserve: true;
     /// Adds elements at the back of a list.
     "RPUSH key element [element ...]"
     "rpush" -3 [GROWS] [Write List Fast] [EXTEND.at(1)] =>
-        Change(|words, data| push(words, data, Right));
+        Change(|args, data| push(args, data, Right));
     /// Adds elements at the back of a list that exists.
     "RPUSHX key element [element ...]"
     "rpushx" -3 [GROWS] [Write List Fast] [EXTEND.at(1)] =>
-        Change(|words, data| pushx(words, data, Right)), event: Some("rpush");
+        Change(|args, data| pushx(args, data, Right)), event: Some("rpush");
 }
 
 /// The first position in a new list. Eight million pushes at either end fit into four bytes.
@@ -115,8 +115,8 @@ enum End {
 }
 
 impl End {
-    fn parse(words: &Words, i: usize) -> Outcome<Self> {
-        match &words.keyword(i)[..] {
+    fn parse(args: &Args, i: usize) -> Outcome<Self> {
+        match &args.keyword(i)[..] {
             b"left" => Ok(Left),
             b"right" => Ok(Right),
             _ => Err(SYNTAX),
@@ -152,22 +152,22 @@ pub(super) fn push_back(list: &mut Rows, element: &[u8]) {
     Right.push(list, element);
 }
 
-fn push(words: &Words, data: &mut Data, end: End) -> Outcome {
-    data.get(&words[1], List)?;
-    let list = data.edit(&words[1], List);
-    words.from(2).for_each(|element| end.push(list, element));
+fn push(args: &Args, data: &mut Data, end: End) -> Outcome {
+    data.get(&args[1], List)?;
+    let list = data.edit(&args[1], List);
+    args.from(2).for_each(|element| end.push(list, element));
     Ok(count(list.len()))
 }
 
-fn pushx(words: &Words, data: &mut Data, end: End) -> Outcome {
-    if data.get(&words[1], List)?.is_empty() { Ok(count(false)) } else { push(words, data, end) }
+fn pushx(args: &Args, data: &mut Data, end: End) -> Outcome {
+    if data.get(&args[1], List)?.is_empty() { Ok(count(false)) } else { push(args, data, end) }
 }
 
-fn pop(words: &Words, data: &mut Data, end: End) -> Outcome {
-    match words.len() {
-        2 => pop_one(data, &words[1], end),
-        3 => Ok(pop_many(data, &words[1], end, words.count(2)?)?.unwrap_or(data.no_list())),
-        _ => Err(wrong_arity(&words.name())),
+fn pop(args: &Args, data: &mut Data, end: End) -> Outcome {
+    match args.len() {
+        2 => pop_one(data, &args[1], end),
+        3 => Ok(pop_many(data, &args[1], end, args.count(2)?)?.unwrap_or(data.no_list())),
+        _ => Err(wrong_arity(&args.name())),
     }
 }
 
@@ -194,24 +194,24 @@ fn pop_many(data: &mut Data, key: &[u8], end: End, wanted: usize) -> Outcome<Opt
     Ok(Some(reply))
 }
 
-fn lmpop(words: &Words, data: &mut Data) -> Outcome {
-    let (keys, end, wanted) = words.multi_pop([("left", Left), ("right", Right)])?;
+fn lmpop(args: &Args, data: &mut Data) -> Outcome {
+    let (keys, end, wanted) = args.multi_pop([("left", Left), ("right", Right)])?;
     for i in keys {
-        if let Some(elements) = pop_many(data, &words[i], end, wanted)? {
-            return Ok(Value::List(vec![Value::Bytes(words.bytes(i)), elements]));
+        if let Some(elements) = pop_many(data, &args[i], end, wanted)? {
+            return Ok(Value::List(vec![Value::Bytes(args.bytes(i)), elements]));
         }
     }
     Ok(data.no_list())
 }
 
-fn lmove(words: &Words, data: &mut Data, from: End, to: End) -> Outcome {
-    if !data.get(&words[1], List)?.is_empty() {
-        data.get(&words[2], List)?;
-        data.notify(&words[2], if to == Left { "lpush" } else { "rpush" });
+fn lmove(args: &Args, data: &mut Data, from: End, to: End) -> Outcome {
+    if !data.get(&args[1], List)?.is_empty() {
+        data.get(&args[2], List)?;
+        data.notify(&args[2], if to == Left { "lpush" } else { "rpush" });
     }
-    let reply = pop_one(data, &words[1], from)?;
+    let reply = pop_one(data, &args[1], from)?;
     if let Value::Bytes(element) = &reply {
-        to.push(data.edit(&words[2], List), element);
+        to.push(data.edit(&args[2], List), element);
     }
     Ok(reply)
 }
@@ -221,41 +221,41 @@ fn at(list: &Rows, index: i64) -> Option<Row<'_>> {
     list.range(positions(index, index, list.len())).next()
 }
 
-fn lindex(words: &Words, data: &Data) -> Outcome {
-    let list = data.get(&words[1], List)?;
-    let row = if list.is_empty() { None } else { at(list, words.integer(2)?) };
+fn lindex(args: &Args, data: &Data) -> Outcome {
+    let list = data.get(&args[1], List)?;
+    let row = if list.is_empty() { None } else { at(list, args.integer(2)?) };
     data.bulk(row.map(|row| row.value))
 }
 
-fn lset(words: &Words, data: &mut Data) -> Outcome {
-    let list = data.get(&words[1], List)?;
+fn lset(args: &Args, data: &mut Data) -> Outcome {
+    let list = data.get(&args[1], List)?;
     if list.is_empty() {
         return Err("ERR no such key".into());
     }
-    let old = at(list, words.integer(2)?).ok_or("ERR index out of range")?;
+    let old = at(list, args.integer(2)?).ok_or("ERR index out of range")?;
     data.spend_bytes(old.value.len())?;
     let name = name(position(old));
-    data.edit(&words[1], List).put(name, &words[3]);
+    data.edit(&args[1], List).put(name, &args[3]);
     Ok(ok())
 }
 
-fn lrange(words: &Words, data: &Data) -> Outcome {
-    let (start, stop, list) = (words.integer(2)?, words.integer(3)?, data.get(&words[1], List)?);
+fn lrange(args: &Args, data: &Data) -> Outcome {
+    let (start, stop, list) = (args.integer(2)?, args.integer(3)?, data.get(&args[1], List)?);
     data.list(list.range(positions(start, stop, list.len())).map(|row| row.value))
 }
 
-fn ltrim(words: &Words, data: &mut Data) -> Outcome {
-    let (start, stop, list) = (words.integer(2)?, words.integer(3)?, data.get(&words[1], List)?);
+fn ltrim(args: &Args, data: &mut Data) -> Outcome {
+    let (start, stop, list) = (args.integer(2)?, args.integer(3)?, data.get(&args[1], List)?);
     let (kept, len) = (positions(start, stop, list.len()), list.len());
     for removed in [0..kept.start, kept.end..len] {
         list.forward(removed).try_for_each(|row| data.spend_row(row.value.len()))?;
     }
     if kept.len() < len {
-        let list = data.edit(&words[1], List);
+        let list = data.edit(&args[1], List);
         Left.remove(list, kept.start);
         Right.remove(list, len - kept.end);
     }
-    data.notify(&words[1], "ltrim");
+    data.notify(&args[1], "ltrim");
     Ok(ok())
 }
 
@@ -285,53 +285,53 @@ fn search(
 }
 
 /// Parses a number of matches. A negative one counts them from the right.
-fn parse_matches(words: &Words, i: usize) -> Outcome<(End, usize)> {
-    let number = signed_count(words, i)?;
+fn parse_matches(args: &Args, i: usize) -> Outcome<(End, usize)> {
+    let number = signed_count(args, i)?;
     Ok((if number < 0 { Right } else { Left }, number.unsigned_abs() as usize))
 }
 
-fn lpos(words: &Words, data: &Data) -> Outcome {
+fn lpos(args: &Args, data: &Data) -> Outcome {
     const ZERO_RANK: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from \
         the second ... or use negative to start from the end of the list";
     let (mut end, mut rank, mut wanted, mut reach) = (Left, 1, None, 0);
-    for i in (4..=words.len()).step_by(2) {
-        match &words.keyword(i - 1)[..] {
-            _ if i == words.len() => return Err(SYNTAX),
-            b"rank" if words.is(i, "0") => return Err(ZERO_RANK.into()),
-            b"rank" => (end, rank) = parse_matches(words, i)?,
-            b"count" => wanted = Some(words.at_least(i, 0).ok_or("ERR COUNT can't be negative")?),
-            b"maxlen" => reach = words.at_least(i, 0).ok_or("ERR MAXLEN can't be negative")?,
+    for i in (4..=args.len()).step_by(2) {
+        match &args.keyword(i - 1)[..] {
+            _ if i == args.len() => return Err(SYNTAX),
+            b"rank" if args.is(i, "0") => return Err(ZERO_RANK.into()),
+            b"rank" => (end, rank) = parse_matches(args, i)?,
+            b"count" => wanted = Some(args.at_least(i, 0).ok_or("ERR COUNT can't be negative")?),
+            b"maxlen" => reach = args.at_least(i, 0).ok_or("ERR MAXLEN can't be negative")?,
             _ => return Err(SYNTAX),
         }
     }
-    let (list, skipped) = (data.get(&words[1], List)?, rank.saturating_sub(1));
+    let (list, skipped) = (data.get(&args[1], List)?, rank.saturating_sub(1));
     let limit = if wanted == Some(0) { 0 } else { skipped.saturating_add(wanted.unwrap_or(1)) };
-    let found = search(data, list, &words[2], (end, reach), limit)?;
+    let found = search(data, list, &args[2], (end, reach), limit)?;
     let mut found = found.into_iter().skip(skipped).map(count);
     if wanted.is_some() { data.list(found) } else { Ok(found.next().unwrap_or(Value::Null)) }
 }
 
-fn lrem(words: &Words, data: &mut Data) -> Outcome {
-    let ((end, wanted), list) = (parse_matches(words, 2)?, data.get(&words[1], List)?);
-    let found = search(data, list, &words[3], (end, 0), wanted)?;
+fn lrem(args: &Args, data: &mut Data) -> Outcome {
+    let ((end, wanted), list) = (parse_matches(args, 2)?, data.get(&args[1], List)?);
+    let found = search(data, list, &args[3], (end, 0), wanted)?;
     let found: Vec<_> =
         found.into_iter().filter_map(|index| list.at(index)).map(position).collect();
-    found.iter().for_each(|&position| _ = data.edit(&words[1], List).remove(name(position)));
+    found.iter().for_each(|&position| _ = data.edit(&args[1], List).remove(name(position)));
     Ok(count(found.len()))
 }
 
-fn linsert(words: &Words, data: &mut Data) -> Outcome {
-    let side = ["before", "after"].iter().position(|side| words.is(2, side)).ok_or(SYNTAX)?;
-    let list = data.get(&words[1], List)?;
-    let Some(pivot) = search(data, list, &words[3], (Left, 0), 1)?.pop() else {
+fn linsert(args: &Args, data: &mut Data) -> Outcome {
+    let side = ["before", "after"].iter().position(|side| args.is(2, side)).ok_or(SYNTAX)?;
+    let list = data.get(&args[1], List)?;
+    let Some(pivot) = search(data, list, &args[3], (Left, 0), 1)?.pop() else {
         return Ok(Value::Integer(if list.is_empty() { 0 } else { -1 }));
     };
     let (moved, mut position, step) = find_room(list, pivot + side);
     data.spend(moved.len())?;
     let copy = |row: Row| data.spend_row(row.value.len()).map(|()| row.value.to_vec());
     let mut elements = list.range(moved.clone()).map(copy).collect::<Outcome<Vec<_>>>()?;
-    elements.insert(pivot + side - moved.start, words[4].to_vec());
-    let list = data.edit(&words[1], List);
+    elements.insert(pivot + side - moved.start, args[4].to_vec());
+    let list = data.edit(&args[1], List);
     list.cut(moved);
     for element in elements {
         position = position.wrapping_add(step);

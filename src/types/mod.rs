@@ -41,13 +41,13 @@ use std::sync::LazyLock;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
+pub use base::args::{Args, Span, Spans};
 pub use base::data::Content;
 #[cfg(feature = "server")]
 pub use base::data::{Budget, Context, Object, Slot};
 pub use base::definition::{Definition, Reach, Script};
 pub(crate) use base::facts::commands;
 pub use base::facts::{Facts, Flags, Route};
-pub use base::words::{Span, Spans, Words};
 #[cfg(feature = "server")]
 pub(crate) use blocking::Pinned;
 pub use blocking::Unblock;
@@ -89,10 +89,10 @@ pub fn all() -> impl Iterator<Item = &'static Definition> {
 }
 
 /// Finds the command or the subcommand that these words call.
-fn find(words: &Words) -> Option<&'static Definition> {
+fn find(args: &Args) -> Option<&'static Definition> {
     static BY_NAME: LazyLock<HashMap<&[u8], &Definition, FixedState>> =
         LazyLock::new(|| all().map(|it| (it.declaration.name.as_bytes(), it)).collect());
-    let name = words.keyword(0);
+    let name = args.keyword(0);
     let command = BY_NAME.get(&name[..]).filter(|_| !name.contains(&b'|'));
-    command.or_else(|| BY_NAME.get(&[&name[..], &words.keyword(1)].join(&b'|')[..])).copied()
+    command.or_else(|| BY_NAME.get(&[&name[..], &args.keyword(1)].join(&b'|')[..])).copied()
 }

@@ -23,6 +23,7 @@ use std::borrow::Cow;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
+use super::base::args::Args;
 use super::base::data::{Data, Object, Outcome};
 use super::base::definition::Code::{Change, Query};
 use super::base::definition::{Definition, Reach};
@@ -31,7 +32,6 @@ use super::base::limit_errors::PAYLOAD_TOO_LARGE;
 use super::base::reply::ok;
 use super::base::syntax::{CommandError, SYNTAX};
 use super::base::value::Value;
-use super::base::words::Words;
 use read::{Decoder, Part, Sink};
 
 commands! {
@@ -44,9 +44,9 @@ commands! {
     /// Sets a key to the value in a payload of DUMP.
     "RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
     "restore" -4 [GROWS] [Keyspace Write Dangerous] [REPLACE.at(1)] => Change(restore),
-        size: |words| most_restored(&words[3]) as u64, has_absolute_deadline: has_absolute_deadline,
+        size: |args| most_restored(&args[3]) as u64, has_absolute_expiry: has_absolute_expiry,
         creates_anew: true,
-        reach: |words| reach(&words[3]);
+        reach: |args| reach(&args[3]);
 }
 
 /// The codes for the types of values, with their encodings.
@@ -90,7 +90,7 @@ const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
 /// The latest deadline that Redis accepts for a field, as a Unix time.
-const MAX_DEADLINE_MS: u64 = (1 << 48) - 1;
+const MAX_EXPIRY_MS: u64 = (1 << 48) - 1;
 
 /// The limits of a restored value: of each string, of its memory, and of its memory for each byte
 /// of the payload. Like the result of [`estimate`], they are a part of the log's format.
@@ -134,28 +134,28 @@ fn open_intact<S>(payload: &[u8], sink: S) -> Outcome<Decoder<&[u8], S>> {
     Ok(decoder.ok_or("ERR DUMP payload version or checksum are wrong")?)
 }
 
-fn dump(words: &Words, data: &Data) -> Outcome {
-    let Some(object) = data.object(&words[1])? else { return Ok(Value::Null) };
+fn dump(args: &Args, data: &Data) -> Outcome {
+    let Some(object) = data.object(&args[1])? else { return Ok(Value::Null) };
     let body = write::value(export::Dialect::Redis, data, &object.content)?;
     let version = if body.starts_with(&[code::HASH_TTL_2]) { REDIS_7_4 } else { REDIS_7_0 };
     Ok(Value::Bytes(seal(body, version).into()))
 }
 
-fn has_absolute_deadline(words: &Words) -> bool {
-    matches!(words[3], [code::HASH_TTL_1..=code::HASH_TTL_LISTPACK_2, ..])
-        || (4..words.len()).any(|i| words.is(i, "absttl"))
+fn has_absolute_expiry(args: &Args) -> bool {
+    matches!(args[3], [code::HASH_TTL_1..=code::HASH_TTL_LISTPACK_2, ..])
+        || (4..args.len()).any(|i| args.is(i, "absttl"))
 }
 
-fn restore(words: &Words, data: &mut Data) -> Outcome {
+fn restore(args: &Args, data: &mut Data) -> Outcome {
     let (mut may_replace, mut is_absolute, mut idle, mut frequency) = (false, false, None, None);
-    let mut positions = 4..words.len();
+    let mut positions = 4..args.len();
     while let Some(i) = positions.next() {
-        match &words.keyword(i)[..] {
+        match &args.keyword(i)[..] {
             b"replace" => may_replace = true,
             b"absttl" => is_absolute = true,
             _ if positions.next().is_none() => return Err(SYNTAX),
-            b"idletime" if frequency.is_none() => idle = Some(words.integer(i + 1)?),
-            b"freq" if idle.is_none() => frequency = Some(words.integer(i + 1)?),
+            b"idletime" if frequency.is_none() => idle = Some(args.integer(i + 1)?),
+            b"freq" if idle.is_none() => frequency = Some(args.integer(i + 1)?),
             _ => return Err(SYNTAX),
         }
         if let Some(..0) = idle {
@@ -164,21 +164,21 @@ fn restore(words: &Words, data: &mut Data) -> Outcome {
             return Err("ERR Invalid FREQ value, must be >= 0 and <= 255".into());
         }
     }
-    let exists = data.object(&words[1])?.is_some();
+    let exists = data.object(&args[1])?.is_some();
     if exists && !may_replace {
         return Err("BUSYKEY Target key name already exists.".into());
     }
-    let deadline_ms = match words.integer(2)? {
+    let expiry_ms = match args.integer(2)? {
         ..0 => return Err("ERR Invalid TTL value, must be >= 0".into()),
         0 => None,
         ms if is_absolute => Some(data.to_log_ms(ms as u64)),
         ms => Some(data.clock_ms.saturating_add(ms as u64).min(i64::MAX as u64)),
     };
-    check(data, &words[3])?;
-    let content = build::value(data, &words[3])?;
-    let content = content.filter(|_| deadline_ms.is_none_or(|it| it > data.now_ms));
+    check(data, &args[3])?;
+    let content = build::value(data, &args[3])?;
+    let content = content.filter(|_| expiry_ms.is_none_or(|it| it > data.now_ms));
     if exists || content.is_some() {
-        *data.object_mut(&words[1]) = content.map(|content| Object { content, deadline_ms });
+        *data.object_mut(&args[1]) = content.map(|content| Object { content, expiry_ms });
     }
     Ok(ok())
 }

@@ -4,15 +4,15 @@
 //! MEMBERS | digest, member →
 //! ```
 
+use super::base::args::Args;
 use super::base::data::{Data, Outcome};
 use super::base::definition::Code::{Change, Query};
 use super::base::definition::{Definition, Reach, UNBOUNDED};
 use super::base::facts::commands;
-use super::base::members::reach_of_draw;
+use super::base::members::reach_of_random_choice;
 use super::base::members::{Page, random_rows, signed_count};
 use super::base::reply::count;
 use super::base::syntax::SYNTAX;
-use super::base::words::Words;
 use crate::collection::Kind::Set;
 use crate::collection::{Name, Row, Rows};
 use crate::encoding::parse_i64;
@@ -28,36 +28,36 @@ commands! {
     /// Counts the members of a set.
     "SCARD key"
     "scard" 2 [] [Read Set Fast] [INSPECT.at(1)] =>
-        Query(|words, data| Ok(count(data.get(&words[1], Set)?.len())));
+        Query(|args, data| Ok(count(data.get(&args[1], Set)?.len())));
     /// Returns the members of the first set that no other has.
     "SDIFF key [key ...]"
     "sdiff" -2 [] [Read Set] [READ.rest(1, 1)] =>
-        Query(|words, data| combine(words, data, difference)),
+        Query(|args, data| combine(args, data, difference)),
         reach: |_| Reach::EachRowPerKey;
     /// Stores the members of the first set that no other has.
     "SDIFFSTORE destination key [key ...]"
     "sdiffstore" -3 [GROWS STORES] [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
-        Change(|words, data| store(words, data, difference)),
+        Change(|args, data| store(args, data, difference)),
         reach: |_| Reach::EachRowPerKey;
     /// Returns the members that all sets have.
     "SINTER key [key ...]"
     "sinter" -2 [] [Read Set] [READ.rest(1, 1)] =>
-        Query(|words, data| combine(words, data, intersection));
+        Query(|args, data| combine(args, data, intersection));
     /// Counts the members that all sets have.
     "SINTERCARD numkeys key [key ...] [LIMIT limit]"
     "sintercard" -3 [] [Read Set] [READ.counted(1, 1)] => Query(sintercard);
     /// Stores the members that all sets have.
     "SINTERSTORE destination key [key ...]"
     "sinterstore" -3 [GROWS STORES] [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
-        Change(|words, data| store(words, data, intersection));
+        Change(|args, data| store(args, data, intersection));
     /// Says whether a set has a member.
     "SISMEMBER key member"
     "sismember" 3 [] [Read Set Fast] [INSPECT.at(1)] =>
-        Query(|words, data| Ok(count(has(data.get(&words[1], Set)?, &words[2]))));
+        Query(|args, data| Ok(count(has(data.get(&args[1], Set)?, &args[2]))));
     /// Returns all members of a set.
     "SMEMBERS key"
     "smembers" 2 [] [Read Set] [READ.at(1)] =>
-        Query(|words, data| data.set(members(data.get(&words[1], Set)?)));
+        Query(|args, data| data.set(members(data.get(&args[1], Set)?)));
     /// Says which of several members a set has.
     "SMISMEMBER key member [member ...]"
     "smismember" -3 [] [Read Set Fast] [READ.at(1)] => Query(smismember);
@@ -67,12 +67,12 @@ commands! {
         uses_reserve: true;
     /// Removes and returns random members.
     "SPOP key [count]"
-    "spop" -2 [] [Write Set Fast] [TAKE.at(1)] => Change(spop), draws: true,
-        returns: Some(Words::popped);
+    "spop" -2 [] [Write Set Fast] [TAKE.at(1)] => Change(spop), uses_random: true,
+        returns: Some(Args::popped);
     /// Returns random members.
     "SRANDMEMBER key [count]"
     "srandmember" -2 [] [Read Set] [READ.at(1)] => Query(srandmember), repeats: true,
-        returns: Some(Words::popped), reach: reach_of_draw;
+        returns: Some(Args::popped), reach: reach_of_random_choice;
     /// Removes members from a set.
     "SREM key member [member ...]"
     "srem" -3 [] [Write Set Fast] [DELETE_IF.at(1)] => Change(srem);
@@ -82,11 +82,11 @@ commands! {
         reach: UNBOUNDED;
     /// Returns the members of all sets.
     "SUNION key [key ...]"
-    "sunion" -2 [] [Read Set] [READ.rest(1, 1)] => Query(|words, data| combine(words, data, union));
+    "sunion" -2 [] [Read Set] [READ.rest(1, 1)] => Query(|args, data| combine(args, data, union));
     /// Stores the members of all sets.
     "SUNIONSTORE destination key [key ...]"
     "sunionstore" -3 [GROWS STORES] [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
-        Change(|words, data| store(words, data, union));
+        Change(|args, data| store(args, data, union));
 }
 
 /// Whether Redis would keep the set as sorted integers.
@@ -110,31 +110,31 @@ fn has(set: &Rows, member: &[u8]) -> bool {
     set.get(Name::member(member)).is_some()
 }
 
-fn sadd(words: &Words, data: &mut Data) -> Outcome {
-    let set = data.get(&words[1], Set)?;
-    if words.from(2).all(|member| has(set, member)) {
+fn sadd(args: &Args, data: &mut Data) -> Outcome {
+    let set = data.get(&args[1], Set)?;
+    if args.from(2).all(|member| has(set, member)) {
         return Ok(count(false));
     }
-    let set = data.edit(&words[1], Set);
-    Ok(count(words.from(2).filter(|member| insert(set, member)).count()))
+    let set = data.edit(&args[1], Set);
+    Ok(count(args.from(2).filter(|member| insert(set, member)).count()))
 }
 
-fn srem(words: &Words, data: &mut Data) -> Outcome {
-    let set = data.get(&words[1], Set)?;
-    if !words.from(2).any(|member| has(set, member)) {
+fn srem(args: &Args, data: &mut Data) -> Outcome {
+    let set = data.get(&args[1], Set)?;
+    if !args.from(2).any(|member| has(set, member)) {
         return Ok(count(false));
     }
-    let set = data.edit(&words[1], Set);
-    Ok(count(words.from(2).filter(|member| set.remove(Name::member(member))).count()))
+    let set = data.edit(&args[1], Set);
+    Ok(count(args.from(2).filter(|member| set.remove(Name::member(member))).count()))
 }
 
-fn smismember(words: &Words, data: &Data) -> Outcome {
-    let set = data.get(&words[1], Set)?;
-    data.list(words.from(2).map(|member| count(has(set, member))))
+fn smismember(args: &Args, data: &Data) -> Outcome {
+    let set = data.get(&args[1], Set)?;
+    data.list(args.from(2).map(|member| count(has(set, member))))
 }
 
-fn smove(words: &Words, data: &mut Data) -> Outcome {
-    let (from, to, member) = (&words[1], &words[2], &words[3]);
+fn smove(args: &Args, data: &mut Data) -> Outcome {
+    let (from, to, member) = (&args[1], &args[2], &args[3]);
     let source = data.get(from, Set)?;
     if source.is_empty() {
         return Ok(count(false));
@@ -151,34 +151,34 @@ fn smove(words: &Words, data: &mut Data) -> Outcome {
     Ok(count(is_member))
 }
 
-fn spop(words: &Words, data: &mut Data) -> Outcome {
-    let wanted = match words.len() {
+fn spop(args: &Args, data: &mut Data) -> Outcome {
+    let wanted = match args.len() {
         2 => 1,
-        3 => words.count(2)? as i64,
+        3 => args.count(2)? as i64,
         _ => return Err(SYNTAX),
     };
-    let drawn = random_rows(data, data.get(&words[1], Set)?, wanted)?;
+    let drawn = random_rows(data, data.get(&args[1], Set)?, wanted)?;
     let drawn: Vec<_> = drawn.map(|row| row.name.bytes).collect();
     let mut all = drawn.iter().copied();
-    let reply = if words.len() == 2 { data.bulk(all.next()) } else { data.set(all) }?;
+    let reply = if args.len() == 2 { data.bulk(all.next()) } else { data.set(all) }?;
     for member in drawn.into_iter().map(<[u8]>::to_vec).collect::<Vec<_>>() {
-        data.edit(&words[1], Set).remove(Name::member(&member));
+        data.edit(&args[1], Set).remove(Name::member(&member));
     }
     Ok(reply)
 }
 
-fn srandmember(words: &Words, data: &Data) -> Outcome {
-    let wanted = match words.len() {
+fn srandmember(args: &Args, data: &Data) -> Outcome {
+    let wanted = match args.len() {
         2 => 1,
-        3 => signed_count(words, 2)?,
+        3 => signed_count(args, 2)?,
         _ => return Err(SYNTAX),
     };
-    let mut drawn = random_rows(data, data.get(&words[1], Set)?, wanted)?.map(|row| row.name.bytes);
-    if words.len() == 2 { data.bulk(drawn.next()) } else { data.list(drawn) }
+    let mut drawn = random_rows(data, data.get(&args[1], Set)?, wanted)?.map(|row| row.name.bytes);
+    if args.len() == 2 { data.bulk(drawn.next()) } else { data.list(drawn) }
 }
 
-fn sscan(words: &Words, data: &Data) -> Outcome {
-    let mut page = Page::scan(words, data, Set)?;
+fn sscan(args: &Args, data: &Data) -> Outcome {
+    let mut page = Page::scan(args, data, Set)?;
     if page.is_whole {
         page.rows.sort_by_cached_key(|row| parse_i64(row.name.bytes));
     }
@@ -192,14 +192,14 @@ fn sets<'a, 'k>(data: &'a Data, keys: impl Iterator<Item = &'k [u8]>) -> Outcome
     keys.map(|key| data.get(key, Set)).collect()
 }
 
-fn combine(words: &Words, data: &Data, operator: Operator) -> Outcome {
-    data.set(members(&operator(data, sets(data, words.from(1))?)?))
+fn combine(args: &Args, data: &Data, operator: Operator) -> Outcome {
+    data.set(members(&operator(data, sets(data, args.from(1))?)?))
 }
 
-fn store(words: &Words, data: &mut Data, operator: Operator) -> Outcome {
-    let result = operator(data, sets(data, words.from(2))?)?;
+fn store(args: &Args, data: &mut Data, operator: Operator) -> Outcome {
+    let result = operator(data, sets(data, args.from(2))?)?;
     let reply = count(result.len());
-    data.store(&words[1], Set, result);
+    data.store(&args[1], Set, result);
     Ok(reply)
 }
 
@@ -245,19 +245,19 @@ fn is_selected(data: &Data, member: Name, others: &[&Rows], is_shared: bool) -> 
     Ok(passed == others.len())
 }
 
-fn sintercard(words: &Words, data: &Data) -> Outcome {
-    let keys = words.at_least(1, 1).ok_or("ERR numkeys should be greater than 0")?;
-    if keys > words.len() - 2 {
+fn sintercard(args: &Args, data: &Data) -> Outcome {
+    let keys = args.at_least(1, 1).ok_or("ERR numkeys should be greater than 0")?;
+    if keys > args.len() - 2 {
         return Err("ERR Number of keys can't be greater than number of args".into());
     }
     let mut limit = 0;
-    for i in (2 + keys..words.len()).step_by(2) {
-        if !words.is(i, "limit") || i + 1 == words.len() {
+    for i in (2 + keys..args.len()).step_by(2) {
+        if !args.is(i, "limit") || i + 1 == args.len() {
             return Err(SYNTAX);
         }
-        limit = words.at_least(i + 1, 0).ok_or("ERR LIMIT can't be negative")?;
+        limit = args.at_least(i + 1, 0).ok_or("ERR LIMIT can't be negative")?;
     }
-    let mut sets = sets(data, words.from(2).take(keys))?;
+    let mut sets = sets(data, args.from(2).take(keys))?;
     sets.sort_by_key(|set| set.len());
     let mut shared = 0;
     for Row { name, .. } in sets[0].iter() {

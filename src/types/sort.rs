@@ -4,13 +4,13 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use super::base::args::Args;
 use super::base::data::{Budget, Content, Data, Outcome};
 use super::base::definition::Code::{Change, Query};
 use super::base::definition::{Definition, Reach};
 use super::base::facts::commands;
 use super::base::reply::count;
 use super::base::syntax::{SYNTAX, WRONG_TYPE};
-use super::base::words::Words;
 use super::sorted_set::{self, Order, parse_score};
 use super::{hash, list, set};
 use crate::collection::{Kind, Rows, joined, joined_len};
@@ -30,7 +30,7 @@ commands! {
     /// Returns the elements of a list, a set or a sorted set in order.
     "SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]"
     "sort_ro" -2 [] [Read Set SortedSet List Dangerous] [READ.at(1)] =>
-        Query(|words, data| Sort::parse(words, false)?.reply(data)), reads_other_keys: reads_other_keys,
+        Query(|args, data| Sort::parse(args, false)?.reply(data)), reads_other_keys: reads_other_keys,
         reach: reach;
 }
 
@@ -52,9 +52,9 @@ enum Pattern<'a> {
 type Text<'a> = Option<Cow<'a, [u8]>>;
 
 impl<'a> Pattern<'a> {
-    fn parse(word: &'a [u8]) -> Self {
-        let Some(star) = memchr::memchr(b'*', word) else { return Self::Nothing };
-        let (prefix, rest) = (&word[..star], &word[star + 1..]);
+    fn parse(arg: &'a [u8]) -> Self {
+        let Some(star) = memchr::memchr(b'*', arg) else { return Self::Nothing };
+        let (prefix, rest) = (&arg[..star], &arg[star + 1..]);
         let arrow = memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len());
         let suffix = &rest[..arrow.unwrap_or(rest.len())];
         Self::Key { prefix, suffix, field: arrow.map(|at| &rest[at + 2..]) }
@@ -94,19 +94,19 @@ struct Sort<'a> {
 }
 
 impl<'a> Sort<'a> {
-    fn parse(words: &'a Words, may_store: bool) -> Outcome<Self> {
-        let mut sort = Self { source: &words[1], limit: usize::MAX, ..Self::default() };
-        let mut options = 2..words.len();
+    fn parse(args: &'a Args, may_store: bool) -> Outcome<Self> {
+        let mut sort = Self { source: &args[1], limit: usize::MAX, ..Self::default() };
+        let mut options = 2..args.len();
         while let Some(i) = options.next() {
-            let argument = &words[i + 1];
-            match &words.keyword(i)[..] {
+            let argument = &args[i + 1];
+            match &args.keyword(i)[..] {
                 b"asc" => sort.is_descending = false,
                 b"desc" => sort.is_descending = true,
                 b"alpha" => sort.compares_texts = true,
                 _ if options.next().is_none() => return Err(SYNTAX),
                 b"limit" if options.next().is_some() => {
-                    sort.offset = words.integer(i + 1)?.try_into().unwrap_or(0);
-                    sort.limit = words.integer(i + 2)?.try_into().unwrap_or(usize::MAX);
+                    sort.offset = args.integer(i + 1)?.try_into().unwrap_or(0);
+                    sort.limit = args.integer(i + 2)?.try_into().unwrap_or(usize::MAX);
                 }
                 b"store" if may_store => sort.target = Some(argument),
                 b"by" if sort.by == Pattern::Nothing => {}
@@ -190,33 +190,33 @@ impl<'a> Sort<'a> {
     }
 }
 
-fn reads_other_keys(words: &Words) -> bool {
+fn reads_other_keys(args: &Args) -> bool {
     let is_key = |pattern: &Pattern| matches!(pattern, Pattern::Key { .. });
-    Sort::parse(words, true).is_ok_and(|sort| is_key(&sort.by) || sort.gets.iter().any(is_key))
+    Sort::parse(args, true).is_ok_and(|sort| is_key(&sort.by) || sort.gets.iter().any(is_key))
 }
 
 /// The size of the source bounds neither the values of other keys nor the repetitions of `GET #`.
-fn reach(words: &Words) -> Reach {
-    let has_gets = Sort::parse(words, true).is_ok_and(|sort| sort.gets != [Pattern::Element]);
-    if has_gets || reads_other_keys(words) { Reach::Unbounded } else { Reach::EachRow }
+fn reach(args: &Args) -> Reach {
+    let has_gets = Sort::parse(args, true).is_ok_and(|sort| sort.gets != [Pattern::Element]);
+    if has_gets || reads_other_keys(args) { Reach::Unbounded } else { Reach::EachRow }
 }
 
-fn most_returned(words: &Words) -> usize {
-    Sort::parse(words, true).ok().filter(|sort| sort.target.is_none()).map_or(0, |sort| sort.limit)
+fn most_returned(args: &Args) -> usize {
+    Sort::parse(args, true).ok().filter(|sort| sort.target.is_none()).map_or(0, |sort| sort.limit)
 }
 
 /// The most that a result takes which GET has made of other things than the elements. Only the
 /// budget limits it: the texts may be as large as a reply, and each row takes 14 bytes besides.
-fn most_stored_by_get(words: &Words) -> u64 {
+fn most_stored_by_get(args: &Args) -> u64 {
     let has_gets = |sort: Sort| sort.target.is_some() && sort.gets != [Pattern::Element];
-    if !Sort::parse(words, true).is_ok_and(has_gets) {
+    if !Sort::parse(args, true).is_ok_and(has_gets) {
         return 0;
     }
     (Budget::ENTRY.reply_bytes * 9 / 8 + Budget::ENTRY.rows * 14) as u64
 }
 
-fn sort(words: &Words, data: &mut Data) -> Outcome {
-    let sort = Sort::parse(words, true)?;
+fn sort(args: &Args, data: &mut Data) -> Outcome {
+    let sort = Sort::parse(args, true)?;
     let Some(target) = sort.target else { return sort.reply(data) };
     let (mut result, mut bytes) = (Rows::default(), 0);
     for text in sort.texts(data)? {

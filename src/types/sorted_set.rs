@@ -17,16 +17,16 @@ use smallvec::SmallVec;
 
 pub(super) use score::{NOT_A_FLOAT, Score, parse_score};
 
+use super::base::args::Args;
 use super::base::data::{Data, Outcome};
 use super::base::definition::Code::{Change, Query};
 use super::base::definition::{ALL_ROWS, Definition, Reach, UNBOUNDED};
 use super::base::facts::commands;
-use super::base::members::reach_of_draw;
+use super::base::members::reach_of_random_choice;
 use super::base::members::{Page, random_count, random_rows};
 use super::base::reply::count;
 use super::base::syntax::{SYNTAX, wrong_arity};
 use super::base::value::Value;
-use super::base::words::Words;
 use crate::collection::Kind::SortedSet;
 use crate::collection::{Name, Row, Rows};
 use Order::{Ascending, Descending};
@@ -40,35 +40,35 @@ commands! {
     /// Adds members to a sorted set, or changes their scores.
     "ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]"
     "zadd" -4 [GROWS] [Write SortedSet Fast] [UPDATE.at(1)] =>
-        Change(|words, data| zadd(words, data, false));
+        Change(|args, data| zadd(args, data, false));
     /// Counts the members of a sorted set.
     "ZCARD key"
     "zcard" 2 [] [Read SortedSet Fast] [INSPECT.at(1)] =>
-        Query(|words, data| Ok(count(len(data.get(&words[1], SortedSet)?))));
+        Query(|args, data| Ok(count(len(data.get(&args[1], SortedSet)?))));
     /// Counts the members between two scores.
     "ZCOUNT key min max"
     "zcount" 4 [] [Read SortedSet Fast] [READ.at(1)] =>
-        Query(|words, data| range::zcount(words, data, By::Score));
+        Query(|args, data| range::zcount(args, data, By::Score));
     /// Returns the members of the first sorted set that no other has.
     "ZDIFF numkeys key [key ...] [WITHSCORES]"
     "zdiff" -3 [] [Read SortedSet] [READ.counted(1, 1)] =>
-        Query(|words, data| combine::list(words, data, Difference)),
+        Query(|args, data| combine::list(args, data, Difference)),
         reach: |_| Reach::EachRowPerKey;
     /// Stores the members of the first sorted set that no other has.
     "ZDIFFSTORE destination numkeys key [key ...]"
     "zdiffstore" -4 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
-        Change(|words, data| combine::store(words, data, Difference)),
+        Change(|args, data| combine::store(args, data, Difference)),
         reach: |_| Reach::EachRowPerKey;
     /// Adds a number to the score of a member.
     "ZINCRBY key increment member"
     "zincrby" 4 [GROWS] [Write SortedSet Fast] [MODIFY.at(1)] =>
-        Change(|words, data| zadd(words, data, true));
+        Change(|args, data| zadd(args, data, true));
     /// Returns the members that all sorted sets have.
     "ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] \
      [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]"
     "zinter" -3 [] [Read SortedSet] [READ.counted(1, 1)] =>
-        Query(|words, data| combine::list(words, data, Intersection)),
-        options_since: |words| combine::format(words, 1);
+        Query(|args, data| combine::list(args, data, Intersection)),
+        options_since: |args| combine::format(args, 1);
     /// Counts the members that all sorted sets have.
     "ZINTERCARD numkeys key [key ...] [LIMIT limit]"
     "zintercard" -3 [] [Read SortedSet] [READ.counted(1, 1)] => Query(combine::zintercard);
@@ -76,45 +76,45 @@ commands! {
     "ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
      | MIN | MAX | COUNT>]"
     "zinterstore" -4 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
-        Change(|words, data| combine::store(words, data, Intersection)),
-        options_since: |words| combine::format(words, 2);
+        Change(|args, data| combine::store(args, data, Intersection)),
+        options_since: |args| combine::format(args, 2);
     /// Counts the members between two strings.
     "ZLEXCOUNT key min max"
     "zlexcount" 4 [] [Read SortedSet Fast] [READ.at(1)] =>
-        Query(|words, data| range::zcount(words, data, By::Member));
+        Query(|args, data| range::zcount(args, data, By::Member));
     /// Removes and returns members at one end of the first sorted set that exists.
     "ZMPOP numkeys key [key ...] <MIN | MAX> [COUNT count]"
     "zmpop" -4 [] [Write SortedSet] [TAKE.counted(1, 1)] => Change(zmpop),
-        returns: Some(Words::popped_by_option);
+        returns: Some(Args::popped_by_option);
     /// Returns the scores of several members.
     "ZMSCORE key member [member ...]"
     "zmscore" -3 [] [Read SortedSet Fast] [READ.at(1)] => Query(zmscore);
     /// Removes and returns the members with the highest scores.
     "ZPOPMAX key [count]"
     "zpopmax" -2 [] [Write SortedSet Fast] [TAKE.at(1)] =>
-        Change(|words, data| zpop(words, data, Descending)), returns: Some(Words::popped);
+        Change(|args, data| zpop(args, data, Descending)), returns: Some(Args::popped);
     /// Removes and returns the members with the lowest scores.
     "ZPOPMIN key [count]"
     "zpopmin" -2 [] [Write SortedSet Fast] [TAKE.at(1)] =>
-        Change(|words, data| zpop(words, data, Ascending)), returns: Some(Words::popped);
+        Change(|args, data| zpop(args, data, Ascending)), returns: Some(Args::popped);
     /// Returns random members.
     "ZRANDMEMBER key [count [WITHSCORES]]"
     "zrandmember" -2 [] [Read SortedSet] [READ.at(1)] => Query(zrandmember), repeats: true,
-        returns: Some(Words::popped), reach: reach_of_draw;
+        returns: Some(Args::popped), reach: reach_of_random_choice;
     /// Returns the members between two ranks, scores or strings.
     "ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]"
     "zrange" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, None)),
+        Query(|args, data| range::zrange(args, data, None)),
         returns: Some(range::most_in_range);
     /// Returns the members between two strings.
     "ZRANGEBYLEX key min max [LIMIT offset count]"
     "zrangebylex" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, Some((By::Member, Ascending)))),
+        Query(|args, data| range::zrange(args, data, Some((By::Member, Ascending)))),
         returns: Some(range::most_by_limit);
     /// Returns the members between two scores.
     "ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]"
     "zrangebyscore" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, Some((By::Score, Ascending)))),
+        Query(|args, data| range::zrange(args, data, Some((By::Score, Ascending)))),
         returns: Some(range::most_by_limit);
     /// Stores the members between two ranks, scores or strings.
     "ZRANGESTORE destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]"
@@ -123,44 +123,44 @@ commands! {
     /// Counts the members before a member.
     "ZRANK key member [WITHSCORE]"
     "zrank" -3 [] [Read SortedSet Fast] [READ.at(1)] =>
-        Query(|words, data| zrank(words, data, Ascending));
+        Query(|args, data| zrank(args, data, Ascending));
     /// Removes members from a sorted set.
     "ZREM key member [member ...]"
     "zrem" -3 [] [Write SortedSet Fast] [DELETE_IF.at(1)] => Change(zrem);
     /// Removes the members between two strings.
     "ZREMRANGEBYLEX key min max"
     "zremrangebylex" 4 [] [Write SortedSet] [DELETE_IF.at(1)] =>
-        Change(|words, data| range::zremrange(words, data, By::Member)),
+        Change(|args, data| range::zremrange(args, data, By::Member)),
         removes: ALL_ROWS;
     /// Removes the members between two ranks.
     "ZREMRANGEBYRANK key start stop"
     "zremrangebyrank" 4 [] [Write SortedSet] [DELETE_IF.at(1)] =>
-        Change(|words, data| range::zremrange(words, data, By::Rank)),
+        Change(|args, data| range::zremrange(args, data, By::Rank)),
         removes: ALL_ROWS;
     /// Removes the members between two scores.
     "ZREMRANGEBYSCORE key min max"
     "zremrangebyscore" 4 [] [Write SortedSet] [DELETE_IF.at(1)] =>
-        Change(|words, data| range::zremrange(words, data, By::Score)),
+        Change(|args, data| range::zremrange(args, data, By::Score)),
         removes: ALL_ROWS;
     /// Returns the members between two ranks, the highest first.
     "ZREVRANGE key start stop [WITHSCORES]"
     "zrevrange" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, Some((By::Rank, Descending)))),
+        Query(|args, data| range::zrange(args, data, Some((By::Rank, Descending)))),
         returns: Some(range::most_in_range);
     /// Returns the members between two strings, the highest first.
     "ZREVRANGEBYLEX key max min [LIMIT offset count]"
     "zrevrangebylex" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, Some((By::Member, Descending)))),
+        Query(|args, data| range::zrange(args, data, Some((By::Member, Descending)))),
         returns: Some(range::most_by_limit);
     /// Returns the members between two scores, the highest first.
     "ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]"
     "zrevrangebyscore" -4 [] [Read SortedSet] [READ.at(1)] =>
-        Query(|words, data| range::zrange(words, data, Some((By::Score, Descending)))),
+        Query(|args, data| range::zrange(args, data, Some((By::Score, Descending)))),
         returns: Some(range::most_by_limit);
     /// Counts the members after a member.
     "ZREVRANK key member [WITHSCORE]"
     "zrevrank" -3 [] [Read SortedSet Fast] [READ.at(1)] =>
-        Query(|words, data| zrank(words, data, Descending));
+        Query(|args, data| zrank(args, data, Descending));
     /// Returns the members of a sorted set and their scores in several steps.
     "ZSCAN key cursor [MATCH pattern] [COUNT count]"
     "zscan" -3 [] [Read SortedSet] [READ.at(1)] => Query(zscan),
@@ -168,19 +168,19 @@ commands! {
     /// Returns the score of a member.
     "ZSCORE key member"
     "zscore" 3 [] [Read SortedSet Fast] [READ.at(1)] =>
-        Query(|words, data| Ok(double(score_of(data.get(&words[1], SortedSet)?, &words[2]))));
+        Query(|args, data| Ok(double(score_of(data.get(&args[1], SortedSet)?, &args[2]))));
     /// Returns the members of all sorted sets.
     "ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] \
      [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]"
     "zunion" -3 [] [Read SortedSet] [READ.counted(1, 1)] =>
-        Query(|words, data| combine::list(words, data, Union)),
-        options_since: |words| combine::format(words, 1);
+        Query(|args, data| combine::list(args, data, Union)),
+        options_since: |args| combine::format(args, 1);
     /// Stores the members of all sorted sets.
     "ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
      | MIN | MAX | COUNT>]"
     "zunionstore" -4 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
-        Change(|words, data| combine::store(words, data, Union)),
-        options_since: |words| combine::format(words, 2);
+        Change(|args, data| combine::store(args, data, Union)),
+        options_since: |args| combine::format(args, 2);
 }
 
 const SCORES: u8 = 1;
@@ -331,10 +331,10 @@ pub(super) struct Add {
 
 impl Add {
     /// Returns the options and the position of the word after them.
-    pub fn parse(words: &Words, is_geo: bool) -> (Self, usize) {
+    pub fn parse(args: &Args, is_geo: bool) -> (Self, usize) {
         let (mut add, mut i) = (Self::default(), 2);
         loop {
-            match &words.keyword(i)[..] {
+            match &args.keyword(i)[..] {
                 b"nx" => add.only_new = true,
                 b"xx" => add.only_existing = true,
                 b"ch" => add.counts_changes = true,
@@ -373,10 +373,10 @@ impl Add {
     }
 }
 
-fn zadd(words: &Words, data: &mut Data, increments: bool) -> Outcome {
-    let (mut add, first) = Add::parse(words, false);
+fn zadd(args: &Args, data: &mut Data, increments: bool) -> Outcome {
+    let (mut add, first) = Add::parse(args, false);
     add.increments |= increments;
-    let left = words.len() - first;
+    let left = args.len() - first;
     if left == 0 || !left.is_multiple_of(2) {
         return Err(SYNTAX);
     } else if add.only_new && add.only_existing {
@@ -386,16 +386,16 @@ fn zadd(words: &Words, data: &mut Data, increments: bool) -> Outcome {
     } else if add.increments && left > 2 {
         return Err("ERR INCR option supports a single increment-element pair".into());
     }
-    let entries = words.pairs(first).map(|(score, member)| Some((member, parse_score(score)?)));
+    let entries = args.pairs(first).map(|(score, member)| Some((member, parse_score(score)?)));
     let entries: Option<SmallVec<[Entry; 4]>> = entries.collect();
-    add.apply(data, &words[1], &entries.ok_or(NOT_A_FLOAT)?)
+    add.apply(data, &args[1], &entries.ok_or(NOT_A_FLOAT)?)
 }
 
-fn zrem(words: &Words, data: &mut Data) -> Outcome {
+fn zrem(args: &Args, data: &mut Data) -> Outcome {
     let mut removed = 0;
-    for member in words.from(2) {
-        let Some(score) = score_of(data.get(&words[1], SortedSet)?, member) else { continue };
-        let set = data.edit(&words[1], SortedSet);
+    for member in args.from(2) {
+        let Some(score) = score_of(data.get(&args[1], SortedSet)?, member) else { continue };
+        let set = data.edit(&args[1], SortedSet);
         set.remove(Name::member(member));
         set.remove(ordered((member, score)));
         removed += 1;
@@ -403,23 +403,23 @@ fn zrem(words: &Words, data: &mut Data) -> Outcome {
     Ok(Value::Integer(removed))
 }
 
-fn zmscore(words: &Words, data: &Data) -> Outcome {
-    let set = data.get(&words[1], SortedSet)?;
-    data.list(words.from(2).map(|member| score_of(set, member).map(Score)))
+fn zmscore(args: &Args, data: &Data) -> Outcome {
+    let set = data.get(&args[1], SortedSet)?;
+    data.list(args.from(2).map(|member| score_of(set, member).map(Score)))
 }
 
-fn zrank(words: &Words, data: &Data, order: Order) -> Outcome {
-    let with_score = match words.len() {
+fn zrank(args: &Args, data: &Data, order: Order) -> Outcome {
+    let with_score = match args.len() {
         3 => false,
-        4 if words.is(3, "withscore") => true,
+        4 if args.is(3, "withscore") => true,
         4 => return Err(SYNTAX),
-        _ => return Err(wrong_arity(&words.name())),
+        _ => return Err(wrong_arity(&args.name())),
     };
-    let set = data.get(&words[1], SortedSet)?;
-    let Some(score) = score_of(set, &words[2]) else {
+    let set = data.get(&args[1], SortedSet)?;
+    let Some(score) = score_of(set, &args[2]) else {
         return Ok(if with_score { data.no_list() } else { Value::Null });
     };
-    let before = rank(set, (&words[2], score));
+    let before = rank(set, (&args[2], score));
     let rank = count(if order == Ascending { before } else { len(set).saturating_sub(before + 1) });
     Ok(if with_score { Value::List(vec![rank, Score(score).into()]) } else { rank })
 }
@@ -441,17 +441,17 @@ fn pop(
     Ok(reply)
 }
 
-fn zpop(words: &Words, data: &mut Data, order: Order) -> Outcome {
-    match words.len() {
-        2 => pop(data, &words[1], (order, 1), |data, popped| data.flat(popped)),
-        3 => pop(data, &words[1], (order, words.count(2)?), |data, popped| data.pairs(popped)),
+fn zpop(args: &Args, data: &mut Data, order: Order) -> Outcome {
+    match args.len() {
+        2 => pop(data, &args[1], (order, 1), |data, popped| data.flat(popped)),
+        3 => pop(data, &args[1], (order, args.count(2)?), |data, popped| data.pairs(popped)),
         _ => Err(SYNTAX),
     }
 }
 
-fn zmpop(words: &Words, data: &mut Data) -> Outcome {
-    let (keys, order, wanted) = words.multi_pop([("min", Ascending), ("max", Descending)])?;
-    for key in keys.map(|i| &words[i]) {
+fn zmpop(args: &Args, data: &mut Data) -> Outcome {
+    let (keys, order, wanted) = args.multi_pop([("min", Ascending), ("max", Descending)])?;
+    for key in keys.map(|i| &args[i]) {
         if !data.get(key, SortedSet)?.is_empty() {
             return pop(data, key, (order, wanted), |data, it| data.flat([(key, data.list(it))]));
         }
@@ -459,16 +459,16 @@ fn zmpop(words: &Words, data: &mut Data) -> Outcome {
     Ok(data.no_list())
 }
 
-fn zrandmember(words: &Words, data: &Data) -> Outcome {
-    let is_single = words.len() == 2;
+fn zrandmember(args: &Args, data: &Data) -> Outcome {
+    let is_single = args.len() == 2;
     let (wanted, with_scores) =
-        if is_single { (1, false) } else { random_count(words, "withscores")? };
-    let mut drawn = random_rows(data, data.get(&words[1], SortedSet)?, wanted)?.map(entry);
+        if is_single { (1, false) } else { random_count(args, "withscores")? };
+    let mut drawn = random_rows(data, data.get(&args[1], SortedSet)?, wanted)?.map(entry);
     if is_single { data.bulk(drawn.next().map(|it| it.0)) } else { reply(data, drawn, with_scores) }
 }
 
-fn zscan(words: &Words, data: &Data) -> Outcome {
-    let mut page = Page::scan(words, data, SortedSet)?;
+fn zscan(args: &Args, data: &Data) -> Outcome {
+    let mut page = Page::scan(args, data, SortedSet)?;
     if page.is_whole {
         page.rows.sort_by_key(|&row| ordered(entry(row)));
     }

@@ -27,6 +27,7 @@ pub(super) use groups::Progress;
 pub(super) use id::Id;
 pub(super) use layout::{Consumer, Counters, Entry, Group, Pending};
 
+use super::base::args::Args;
 use super::base::data::{Data, Outcome};
 use super::base::definition::Code::{Change, Query};
 use super::base::definition::{Definition, Reach, UNBOUNDED};
@@ -34,7 +35,6 @@ use super::base::facts::commands;
 use super::base::reply::{count, ok};
 use super::base::syntax::{SYNTAX, wrong_arity};
 use super::base::value::Value;
-use super::base::words::Words;
 use crate::collection::Kind::Stream;
 use crate::collection::Rows;
 use crate::format::{Feature, Format};
@@ -50,7 +50,7 @@ commands! {
     /// Marks pending entries of a group as done, and removes them from the stream.
     "XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"
     "xackdel" -6 [] [Write Stream Fast] [UPDATE_AND_DELETE.at(1)], since: Format::V4 =>
-        Change(removal::xackdel), visits: |words| removal::most_visited(words, 3), event: None;
+        Change(removal::xackdel), visits: |args| removal::most_visited(args, 3), event: None;
     /// Adds an entry at the end of a stream.
     "XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] \
      [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]"
@@ -66,7 +66,7 @@ commands! {
     "XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] \
      [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]"
     "xclaim" -6 [] [Write Stream Fast] [UPDATE.at(1)] => Change(claims::xclaim),
-        uses_reserve: true, visits: Words::len, event: None, returns: Some(Words::len),
+        uses_reserve: true, visits: Args::len, event: None, returns: Some(Args::len),
         options_since: claims::format_of_claim;
     /// Removes entries by their ids.
     "XDEL key id [id ...]"
@@ -74,7 +74,7 @@ commands! {
     /// Removes entries by their ids, with a policy for those that a group still needs.
     "XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"
     "xdelex" -5 [] [Write Stream Fast] [DELETE_IF.at(1)], since: Format::V4 =>
-        Change(removal::xdelex), visits: |words| removal::most_visited(words, 2), event: None;
+        Change(removal::xdelex), visits: |args| removal::most_visited(args, 2), event: None;
     /// Adds a consumer group to a stream.
     "XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read]"
     "xgroup|create" -5 [GROWS] [Write Stream] [EXTEND.at(2)] => Change(groups::create),
@@ -112,14 +112,14 @@ commands! {
     /// Counts the entries of a stream.
     "XLEN key"
     "xlen" 2 [] [Read Stream Fast] [INSPECT.at(1)] =>
-        Query(|words, data| Ok(count(Entry::all(data.get(&words[1], Stream)?).len())));
+        Query(|args, data| Ok(count(Entry::all(data.get(&args[1], Stream)?).len())));
     /// Describes the entries that a group has read but not acknowledged.
     "XPENDING key group [[IDLE min-idle-time] start end count [consumer]]"
     "xpending" -3 [] [Read Stream] [READ.at(1)] => Query(info::xpending),
         reach: UNBOUNDED;
     /// Returns the entries between two ids.
     "XRANGE key start end [COUNT count]"
-    "xrange" -4 [] [Read Stream] [READ.at(1)] => Query(|words, data| xrange(words, data, 2, 3)),
+    "xrange" -4 [] [Read Stream] [READ.at(1)] => Query(|args, data| xrange(args, data, 2, 3)),
         returns: Some(most_in_range);
     /// Returns the entries after an id, for each of several streams.
     "XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"
@@ -144,7 +144,7 @@ commands! {
     "_xready" -3 [INTERNAL] [Read Stream] [READ.at(1)] => Query(delivery::ready);
     /// Returns the entries between two ids, the newest first.
     "XREVRANGE key end start [COUNT count]"
-    "xrevrange" -4 [] [Read Stream] [READ.at(1)] => Query(|words, data| xrange(words, data, 3, 2)),
+    "xrevrange" -4 [] [Read Stream] [READ.at(1)] => Query(|args, data| xrange(args, data, 3, 2)),
         returns: Some(most_in_range);
     /// Sets the last id and the counters of a stream.
     "XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]"
@@ -168,8 +168,8 @@ fn existing<'a>(data: &'a Data, key: &[u8]) -> Outcome<&'a Rows> {
 }
 
 /// Word `i` as a number, with this error if it is negative.
-fn unsigned(words: &Words, i: usize, error: &'static str) -> Outcome<usize> {
-    Ok(usize::try_from(words.integer(i)?).or(Err(error))?)
+fn unsigned(args: &Args, i: usize, error: &'static str) -> Outcome<usize> {
+    Ok(usize::try_from(args.integer(i)?).or(Err(error))?)
 }
 
 /// The entries that a trim keeps.
@@ -192,34 +192,34 @@ struct Options {
 }
 
 impl Options {
-    fn parse(words: &Words, format: Format) -> Outcome<Self> {
+    fn parse(args: &Args, format: Format) -> Outcome<Self> {
         let (mut options, mut i) = (Self::default(), 2);
         loop {
             let takes_policy =
                 format.has(Feature::StreamDeletePolicies) && options.policy.is_none();
-            match (&words.keyword(i)[..], i + 1 < words.len()) {
+            match (&args.keyword(i)[..], i + 1 < args.len()) {
                 (b"maxlen" | b"minid", true) if options.keep.is_some() => {
                     return Err("ERR syntax error, MAXLEN and MINID options at the same time are \
                                 not compatible"
                         .into());
                 }
                 (option @ (b"maxlen" | b"minid"), true) => {
-                    options.is_rough = &words[i + 1] == b"~";
-                    let has_sign = matches!(&words[i + 1], b"~" | b"=") && i + 2 < words.len();
+                    options.is_rough = &args[i + 1] == b"~";
+                    let has_sign = matches!(&args[i + 1], b"~" | b"=") && i + 2 < args.len();
                     i += 1 + usize::from(has_sign);
                     options.keep = Some(if option == b"minid" {
-                        Keep::From(Id::parse(&words[i])?)
+                        Keep::From(Id::parse(&args[i])?)
                     } else {
-                        Keep::Newest(unsigned(words, i, "ERR The MAXLEN argument must be >= 0.")?)
+                        Keep::Newest(unsigned(args, i, "ERR The MAXLEN argument must be >= 0.")?)
                     });
                 }
                 (b"limit", true) => {
                     i += 1;
                     options.limit =
-                        Some(unsigned(words, i, "ERR The LIMIT argument must be >= 0.")?);
+                        Some(unsigned(args, i, "ERR The LIMIT argument must be >= 0.")?);
                 }
-                (b"nomkstream", _) if words.is(0, "xadd") => options.needs_stream = true,
-                (word, _) if takes_policy && let Some(policy) = Policy::named(word) => {
+                (b"nomkstream", _) if args.is(0, "xadd") => options.needs_stream = true,
+                (arg, _) if takes_policy && let Some(policy) = Policy::named(arg) => {
                     options.policy = Some(policy);
                 }
                 _ => return Ok(Self { end: i, ..options }),
@@ -228,25 +228,25 @@ impl Options {
         }
     }
 
-    fn policy_of(words: &Words) -> Option<Policy> {
-        Self::parse(words, Format::NEWEST).ok()?.policy
+    fn policy_of(args: &Args) -> Option<Policy> {
+        Self::parse(args, Format::NEWEST).ok()?.policy
     }
 
-    fn format(words: &Words) -> Format {
-        if Self::policy_of(words).is_some() {
+    fn format(args: &Args) -> Format {
+        if Self::policy_of(args).is_some() {
             Feature::StreamDeletePolicies.first_format()
         } else {
             Format::V3
         }
     }
 
-    fn most_visited(words: &Words) -> usize {
-        Self::policy_of(words).map_or(0, |policy| policy.most_visited(words))
+    fn most_visited(args: &Args) -> usize {
+        Self::policy_of(args).map_or(0, |policy| policy.most_visited(args))
     }
 
     /// The most entries that the trim removes. Any LIMIT counts as none.
-    fn most_removed(words: &Words) -> usize {
-        match Self::parse(words, Format::NEWEST) {
+    fn most_removed(args: &Args) -> usize {
+        match Self::parse(args, Format::NEWEST) {
             Ok(Self { keep: None, .. }) | Err(_) => 0,
             Ok(Self { is_rough: true, limit: None, .. }) => USUAL_TRIM_ENTRIES,
             Ok(_) => usize::MAX,
@@ -254,15 +254,15 @@ impl Options {
     }
 
     /// With ACKED, a trim asks all groups again for each batch of entries.
-    fn reach(words: &Words) -> Reach {
-        let repeats = Self::policy_of(words) == Some(Policy::OnlyAcknowledged);
+    fn reach(args: &Args) -> Reach {
+        let repeats = Self::policy_of(args) == Some(Policy::OnlyAcknowledged);
         if repeats { Reach::Unbounded } else { Reach::EachRow }
     }
 
-    fn check(&self, words: &Words) -> Outcome<()> {
+    fn check(&self, args: &Args) -> Outcome<()> {
         let reason = match (self.keep, self.limit) {
             (None, Some(1..)) => "LIMIT cannot be used without specifying a trimming strategy",
-            (None, _) if words.is(0, "xtrim") => "XTRIM must be called with a trimming strategy",
+            (None, _) if args.is(0, "xtrim") => "XTRIM must be called with a trimming strategy",
             (_, Some(_)) if !self.is_rough => "LIMIT cannot be used without the special ~ option",
             _ => return Ok(()),
         };
@@ -305,12 +305,12 @@ impl Options {
     }
 }
 
-fn xadd(words: &Words, data: &mut Data) -> Outcome {
-    let options = Options::parse(words, data.format)?;
-    let wanted = words.get(options.end).filter(|word| word != b"*");
+fn xadd(args: &Args, data: &mut Data) -> Outcome {
+    let options = Options::parse(args, data.format)?;
+    let wanted = args.get(options.end).filter(|arg| arg != b"*");
     let wanted = wanted.map(Id::parse_new).transpose()?;
-    options.check(words)?;
-    let fields = words.from(options.end + 1);
+    options.check(args)?;
+    let fields = args.from(options.end + 1);
     if fields.len() == 0 || fields.len() % 2 == 1 {
         return Err(wrong_arity("xadd"));
     }
@@ -318,7 +318,7 @@ fn xadd(words: &Words, data: &mut Data) -> Outcome {
     if highest == Id::ZERO {
         return Err("ERR The ID specified in XADD must be greater than 0-0".into());
     }
-    let stream = data.get(&words[1], Stream)?;
+    let stream = data.get(&args[1], Stream)?;
     if stream.is_empty() && options.needs_stream {
         return Ok(Value::Null);
     }
@@ -331,60 +331,60 @@ fn xadd(words: &Words, data: &mut Data) -> Outcome {
         return Err(error.into());
     }
     let trim = options.trim(data, stream, Some(id))?;
-    let stream = data.edit(&words[1], Stream);
+    let stream = data.edit(&args[1], Stream);
     Counters { last: id, added: counters.added.saturating_add(1), ..counters }.save(stream);
     Entry::insert(stream, id, fields);
     trim.apply(stream);
     if trim.len() > 0 {
-        data.notify(&words[1], "xadd");
-        data.notify(&words[1], "xtrim");
+        data.notify(&args[1], "xadd");
+        data.notify(&args[1], "xtrim");
     }
     Ok(id.reply())
 }
 
-fn xtrim(words: &Words, data: &mut Data) -> Outcome {
-    let options = Options::parse(words, data.format)?;
-    if options.end < words.len() {
+fn xtrim(args: &Args, data: &mut Data) -> Outcome {
+    let options = Options::parse(args, data.format)?;
+    if options.end < args.len() {
         return Err(SYNTAX);
     }
-    options.check(words)?;
-    let trim = options.trim(data, data.get(&words[1], Stream)?, None)?;
+    options.check(args)?;
+    let trim = options.trim(data, data.get(&args[1], Stream)?, None)?;
     if trim.len() > 0 {
-        trim.apply(data.edit(&words[1], Stream));
+        trim.apply(data.edit(&args[1], Stream));
     }
     Ok(count(trim.len()))
 }
 
-fn xdel(words: &Words, data: &mut Data) -> Outcome {
-    let (stream, mut ids) = (data.get(&words[1], Stream)?, Vec::new());
-    for word in words.from(2).filter(|_| !stream.is_empty()) {
-        if let Some(entry) = Entry::find(stream, Id::parse(word)?) {
+fn xdel(args: &Args, data: &mut Data) -> Outcome {
+    let (stream, mut ids) = (data.get(&args[1], Stream)?, Vec::new());
+    for arg in args.from(2).filter(|_| !stream.is_empty()) {
+        if let Some(entry) = Entry::find(stream, Id::parse(arg)?) {
             data.spend_bytes(entry.body.len())?;
             ids.push(entry.id);
         }
     }
     let Some(&highest) = ids.iter().max() else { return Ok(count(false)) };
     let counters = Counters::of(stream);
-    let stream = data.edit(&words[1], Stream);
+    let stream = data.edit(&args[1], Stream);
     Counters { deleted: counters.deleted.max(highest), ..counters }.save(stream);
     Ok(count(ids.into_iter().filter(|&id| Entry::remove(stream, id)).count()))
 }
 
-fn most_in_range(words: &Words) -> usize {
-    words.highest_after("count", 4, 1).unwrap_or(usize::MAX)
+fn most_in_range(args: &Args) -> usize {
+    args.highest_after("count", 4, 1).unwrap_or(usize::MAX)
 }
 
 /// The words `low` and `high` are the ends of the range.
-fn xrange(words: &Words, data: &Data, low: usize, high: usize) -> Outcome {
-    let ids = Id::parse_start(&words[low])?..=Id::parse_end(&words[high])?;
+fn xrange(args: &Args, data: &Data, low: usize, high: usize) -> Outcome {
+    let ids = Id::parse_start(&args[low])?..=Id::parse_end(&args[high])?;
     let mut limit = usize::MAX;
-    for i in (4..words.len()).step_by(2) {
-        if !words.is(i, "count") || i + 1 == words.len() {
+    for i in (4..args.len()).step_by(2) {
+        if !args.is(i, "count") || i + 1 == args.len() {
             return Err(SYNTAX);
         }
-        limit = words.integer(i + 1)?.max(0) as usize;
+        limit = args.integer(i + 1)?.max(0) as usize;
     }
-    let stream = data.get(&words[1], Stream)?;
+    let stream = data.get(&args[1], Stream)?;
     match Entry::range(stream, ids) {
         _ if limit == 0 && !stream.is_empty() => Ok(data.no_list()),
         entries if low < high => data.list(entries.take(limit).map(|it| it.reply(data))),
@@ -392,25 +392,25 @@ fn xrange(words: &Words, data: &Data, low: usize, high: usize) -> Outcome {
     }
 }
 
-fn xsetid(words: &Words, data: &mut Data) -> Outcome {
+fn xsetid(args: &Args, data: &mut Data) -> Outcome {
     let below = |what, than| {
         Err(format!("ERR The {what} specified in XSETID is smaller than {than}").into())
     };
-    let (last, mut added, mut deleted) = (Id::parse(&words[2])?, None, Id::ZERO);
-    for i in (3..words.len()).step_by(2) {
-        match &words.keyword(i)[..] {
-            _ if i + 1 == words.len() => return Err(SYNTAX),
+    let (last, mut added, mut deleted) = (Id::parse(&args[2])?, None, Id::ZERO);
+    for i in (3..args.len()).step_by(2) {
+        match &args.keyword(i)[..] {
+            _ if i + 1 == args.len() => return Err(SYNTAX),
             b"entriesadded" => {
-                added = Some(unsigned(words, i + 1, "ERR entries_added must be positive")?)
+                added = Some(unsigned(args, i + 1, "ERR entries_added must be positive")?)
             }
-            b"maxdeletedid" => deleted = Id::parse(&words[i + 1])?,
+            b"maxdeletedid" => deleted = Id::parse(&args[i + 1])?,
             _ => return Err(SYNTAX),
         }
         if last < deleted {
             return below("ID", "the provided max_deleted_entry_id");
         }
     }
-    let stream = existing(data, &words[1])?;
+    let stream = existing(data, &args[1])?;
     let old = Counters::of(stream);
     if last < old.deleted {
         return below("ID", "current max_deleted_entry_id");
@@ -421,6 +421,6 @@ fn xsetid(words: &Words, data: &mut Data) -> Outcome {
     }
     let added = added.map_or(old.added, |added| added as i64);
     let deleted = if deleted == Id::ZERO { old.deleted } else { deleted };
-    Counters { last, deleted, added, ..old }.save(data.edit(&words[1], Stream));
+    Counters { last, deleted, added, ..old }.save(data.edit(&args[1], Stream));
     Ok(ok())
 }

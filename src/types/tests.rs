@@ -30,8 +30,7 @@ impl Default for Keys {
 impl Keys {
     pub fn find(&self, name: &[u8]) -> Option<Object> {
         let now_ms = self.context.now_ms;
-        let object =
-            self.objects.get(name).filter(|it| it.deadline_ms.is_none_or(|it| it > now_ms));
+        let object = self.objects.get(name).filter(|it| it.expiry_ms.is_none_or(|it| it > now_ms));
         let is_gone = |rows: &Rows| rows.due(now_ms).len() == rows.section(DEADLINES).start;
         object.filter(|it| !matches!(&it.content, Content::Rows(_, rows) if is_gone(rows))).cloned()
     }
@@ -50,7 +49,7 @@ impl Keys {
                 &mut Events::default(),
             )
         };
-        let short_rows = call.words().len() + (self.context.seed >> 32) as usize % 5;
+        let short_rows = call.args().len() + (self.context.seed >> 32) as usize % 5;
         let reply = run(short_rows).or_else(|| run(usize::MAX)).unwrap();
         for Slot { key, object, .. } in slots.into_iter().filter(|slot| slot.is_changed) {
             assert!(call.keys().iter().any(|(it, access)| *it == key && access.writes()));
@@ -62,9 +61,8 @@ impl Keys {
 
     /// Runs words that are separated by spaces, and shows the reply.
     pub fn run(&mut self, line: &str) -> String {
-        let words: Vec<_> = line.split_whitespace().collect();
-        Call::parse(0, &words)
-            .map_or_else(|error| error.to_string(), |call| show(&self.call(&call)))
+        let args: Vec<_> = line.split_whitespace().collect();
+        Call::parse(0, &args).map_or_else(|error| error.to_string(), |call| show(&self.call(&call)))
     }
 
     /// Runs lines of the form `command => reply`.
@@ -121,18 +119,18 @@ fn a_call_needs_format_4_exactly_if_it_works_only_there() {
     let (mut keys, rng) = (Keys::default(), &mut SmallRng::seed_from_u64(1));
     let mut newer = std::collections::BTreeSet::new();
     for _ in 0..40_000 {
-        let words = templates::ALL.choose(rng).unwrap().draw(rng, 0.2);
-        let Ok(call) = Call::parse(0, &words) else { continue };
+        let args = templates::ALL.choose(rng).unwrap().draw(rng, 0.2);
+        let Ok(call) = Call::parse(0, &args) else { continue };
         let mut old_keys = keys.clone();
         old_keys.context.format = Format::V3;
         let (old, new) = (old_keys.call(&call), keys.call(&call));
         if call.definition().since > Format::V3 {
             assert_eq!(call.format(), call.definition().since);
         } else if call.format() > Format::V3 {
-            assert!(matches!(old, Value::Error(_)), "{words:?}: {old:?}");
+            assert!(matches!(old, Value::Error(_)), "{args:?}: {old:?}");
             newer.insert(call.declaration().name);
         } else if !matches!((&old, &new), (Value::Error(_), Value::Error(_))) {
-            assert_eq!(format!("{old:?}"), format!("{new:?}"), "{words:?}");
+            assert_eq!(format!("{old:?}"), format!("{new:?}"), "{args:?}");
         }
     }
     let expected = "bitop xadd xreadgroup xtrim zinter zinterstore zunion zunionstore";

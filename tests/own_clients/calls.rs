@@ -11,7 +11,7 @@ use raftcache::request::*;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use crate::logins::{add_closed_node, cli};
+use crate::logins::{add_node_with_auth, cli};
 use crate::support::processes::{Cluster, User};
 use crate::support::resp_client::{self, RespClient};
 use crate::templates;
@@ -225,7 +225,7 @@ fn a_blocking_pop_waits_longer_than_the_timeout_of_a_client_with_a_session() {
 #[test]
 fn cachecli_prints_messages_until_its_node_dies() {
     let mut cluster = Cluster::empty(&[]);
-    let (address, ca) = add_closed_node(&mut cluster, true);
+    let (address, ca) = add_node_with_auth(&mut cluster, true);
     let start = |line: &str| {
         let mut command = Process::new(env!("CARGO_BIN_EXE_cachecli"));
         command.env_clear().env("CACHECLI_PASSWORD", "secret").args(line.split(' '));
@@ -278,7 +278,7 @@ fn requests_for_strings_get_an_error_at_a_collection() {
 #[test]
 fn cachecli_and_http_run_any_command_within_the_rights_of_their_user() {
     let mut cluster = Cluster::empty(&[]);
-    let (address, _) = add_closed_node(&mut cluster, true);
+    let (address, _) = add_node_with_auth(&mut cluster, true);
     std::fs::write(cluster.dir.path().join("lines"), "SCARD app:s\necho 'a b'\n").unwrap();
     let (admin, reader) = ("secret", "reader-secret --user reader");
     for (login, line, code, expected) in [

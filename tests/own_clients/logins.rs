@@ -44,7 +44,7 @@ fn add_user(admin: &mut User, name: &str, rights: &str) {
 
 /// Starts a cluster of one node with the password `secret`, the users `app` and `reader`, and a
 /// certificate that names its host or not. Returns its address and the file of the authority.
-pub fn add_closed_node(cluster: &mut Cluster, names_host: bool) -> (String, String) {
+pub fn add_node_with_auth(cluster: &mut Cluster, names_host: bool) -> (String, String) {
     let number = cluster.add();
     let (dir, address) = (cluster.dir.path().to_owned(), cluster.nodes[number].address.clone());
     let path = |name: &str| dir.join(name).display().to_string();
@@ -68,7 +68,7 @@ pub fn add_closed_node(cluster: &mut Cluster, names_host: bool) -> (String, Stri
 #[test]
 fn the_rust_client_works_with_few_rights() {
     let mut cluster = Cluster::empty(&[]);
-    let (address, ca) = add_closed_node(&mut cluster, true);
+    let (address, ca) = add_node_with_auth(&mut cluster, true);
     let mut app = log_in(&address, "app", "app-secret");
     app.set("app:a", "1").unwrap();
     app.client = app.client.with_tls(Trust::authority(ca).unwrap());
@@ -90,7 +90,7 @@ fn the_rust_client_works_with_few_rights() {
 #[test]
 fn cachecli_logs_in_and_changes_a_password() {
     let mut cluster = Cluster::empty(&[]);
-    add_closed_node(&mut cluster, true);
+    add_node_with_auth(&mut cluster, true);
     fs::write(cluster.dir.path().join("new"), "second\r\n").unwrap();
     for protocol in ["binary", "resp --db 1 --tls-ca ca.crt"] {
         let bench = format!("bench --keys 9 --clients 2 --duration 50ms --protocol {protocol}");
@@ -167,7 +167,7 @@ fn passwd_needs_force_while_a_member_is_down() {
 #[test]
 fn an_empty_node_has_no_say_in_whether_tls_is_required() {
     let mut cluster = Cluster::empty(&[]);
-    add_closed_node(&mut cluster, true);
+    add_node_with_auth(&mut cluster, true);
     let admin = "--tls-ca ca.crt --password-file password";
     cli(&cluster, &format!("{admin} tls require"), 0, "required");
     cli(&cluster, &format!("{admin} status"), 0, "TLS between nodes: required");

@@ -87,8 +87,8 @@ impl Client {
             return skip(&format!("the client in tools/clients/{}: {why}", self.folder));
         }
         let mut cluster = Cluster::one(&[]);
-        let (closed, ca) = logins::add_closed_node(&mut cluster, true);
-        let (misnamed, _) = logins::add_closed_node(&mut cluster, false);
+        let (closed, ca) = logins::add_node_with_auth(&mut cluster, true);
+        let (misnamed, _) = logins::add_node_with_auth(&mut cluster, false);
         let mut command = self.command(self.test);
         command.env("CLOSED_NODE", closed).env("CLOSED_NODE_CA", ca).env("MISNAMED_NODE", misnamed);
         command.env("LOSING_PROXY", losing_proxy(&cluster.nodes[0].address));

@@ -9,7 +9,7 @@ use raftcache::raft::{
     Role, SnapshotMeta, Term, Time,
 };
 
-use super::harness::{founding_snapshot, n};
+use super::harness::{initial_snapshot, n};
 
 /// The bytes of entries at which a node accepts no more, and the most that one append adds to that.
 const LIMIT_BYTES: usize = 8000;
@@ -26,7 +26,7 @@ fn start(id: NodeId, entries: Vec<Entry>) -> Raft {
         ..Config::new(id, id.0 as u64)
     };
     let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
-    let snapshot = Some(founding_snapshot(&VOTERS, &[]));
+    let snapshot = Some(initial_snapshot(&VOTERS, &[]));
     Raft::new(config, Recovered { hard_state, snapshot, entries }, Time::ZERO)
 }
 
@@ -161,7 +161,7 @@ fn a_new_leader_commits_behind_more_uncommitted_entries_than_the_limit() {
 #[test]
 fn a_follower_skips_only_forwards_and_only_to_an_entry_that_its_journal_has() {
     let snapshot =
-        |index| SnapshotMeta { last: EntryId::new(1, index), ..founding_snapshot(&VOTERS, &[]) };
+        |index| SnapshotMeta { last: EntryId::new(1, index), ..initial_snapshot(&VOTERS, &[]) };
     let mut raft = start(n(3), Vec::new());
     let append = Append { prev: EntryId::ZERO, entries: commands(10), commit: Index(8) };
     let message = Message::Append(append);

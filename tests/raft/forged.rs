@@ -7,7 +7,7 @@ use raftcache::raft::{
     Recovered, Role, SnapshotMeta, Term, Time,
 };
 
-use super::harness::{founding_snapshot, n};
+use super::harness::{initial_snapshot, n};
 
 /// A follower in term 2. Its disk has `count` entries of term 1.
 fn follower(count: u64) -> Raft {
@@ -18,7 +18,7 @@ fn follower_with(config: Config, count: u64) -> Raft {
     let ids: Vec<NodeId> = (1..=3).map(n).collect();
     let entries = (1..=count).map(|index| entry(1, index)).collect();
     let hard_state = HardState { term: Term(2), vote: None, commit: Index(0) };
-    let recovered = Recovered { hard_state, snapshot: Some(founding_snapshot(&ids, &[])), entries };
+    let recovered = Recovered { hard_state, snapshot: Some(initial_snapshot(&ids, &[])), entries };
     Raft::new(config, recovered, Time::ZERO)
 }
 
@@ -189,7 +189,7 @@ fn a_snapshot_of_known_entries_deletes_nothing() {
     let mut raft = follower(3);
     raft.receive(Time::ZERO, append(EntryId::new(1, 3), Vec::new(), 0));
     let ids: Vec<NodeId> = (1..=3).map(n).collect();
-    let meta = SnapshotMeta { last: EntryId::new(1, 2), ..founding_snapshot(&ids, &[]) };
+    let meta = SnapshotMeta { last: EntryId::new(1, 2), ..initial_snapshot(&ids, &[]) };
     assert!(!raft.snapshot_received(Time::ZERO, Term(2), meta));
     let ready = raft.ready(Time::ZERO);
     assert!(ready.restore.is_none());

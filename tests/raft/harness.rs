@@ -121,7 +121,7 @@ pub fn member(id: NodeId, voter: bool) -> Member {
 }
 
 /// The empty snapshot from which a cluster of these voters and learners starts.
-pub fn founding_snapshot(voters: &[NodeId], learners: &[NodeId]) -> SnapshotMeta {
+pub fn initial_snapshot(voters: &[NodeId], learners: &[NodeId]) -> SnapshotMeta {
     let mut membership = Membership::default();
     for &id in voters {
         membership.insert(id, member(id, true));

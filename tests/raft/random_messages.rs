@@ -14,7 +14,7 @@ use raftcache::raft::{
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use super::harness::{founding_snapshot, n};
+use super::harness::{initial_snapshot, n};
 
 struct Generator(Xoshiro256PlusPlus);
 
@@ -54,7 +54,7 @@ impl Generator {
                 };
                 let payload = match self.below(4) {
                     0 => Payload::Membership(
-                        founding_snapshot(&[n(1), n(2), n(3)], &[n(4)]).membership,
+                        initial_snapshot(&[n(1), n(2), n(3)], &[n(4)]).membership,
                     ),
                     _ => Payload::Noop,
                 };
@@ -124,7 +124,7 @@ fn start_node(random: &mut Generator, leads: bool) -> Raft {
     let entries = (1..=count).map(entry).collect();
     let hard_state =
         HardState { term: Term(1), vote: None, commit: Index(random.below(count + 1)) };
-    let recovered = Recovered { hard_state, snapshot: Some(founding_snapshot(&ids, &[])), entries };
+    let recovered = Recovered { hard_state, snapshot: Some(initial_snapshot(&ids, &[])), entries };
     let mut raft = Raft::new(Config::new(n(1), 7), recovered, Time::ZERO);
     let now = Time::from_millis(1000);
     if leads {

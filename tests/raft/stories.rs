@@ -29,7 +29,7 @@ use raftcache::raft::{Change, Entry, EntryId, HardState, Index, NodeId, Payload,
 
 use super::arguments::{Args, settings};
 use super::disk::Disk;
-use super::harness::{Packet, founding_snapshot, member, n};
+use super::harness::{Packet, initial_snapshot, member, n};
 use super::script::{Outcome, Script};
 use super::trace::{self, Summary};
 
@@ -39,10 +39,10 @@ impl Script {
         let learners = u128::from(args.number("learners")?.unwrap_or(0));
         let voters: Vec<NodeId> = (1..=count - learners).map(n).collect();
         let new_learners: Vec<NodeId> = (count - learners + 1..=count).map(n).collect();
-        let founding_snapshot = founding_snapshot(&voters, &new_learners);
+        let initial_snapshot = initial_snapshot(&voters, &new_learners);
         for id in (1..=count).map(n) {
             let config = settings(id, args)?;
-            self.cluster.add(config, Disk::new(founding_snapshot.clone()));
+            self.cluster.add(config, Disk::new(initial_snapshot.clone()));
         }
         if args.key("off").is_none() {
             (1..=count).for_each(|id| self.cluster.start(n(id)));
@@ -58,7 +58,7 @@ impl Script {
             None => settings(id, args)?,
         };
         let mut disk =
-            known.map_or_else(|| Disk::new(founding_snapshot(&[], &[])), |n| n.disk.clone());
+            known.map_or_else(|| Disk::new(initial_snapshot(&[], &[])), |n| n.disk.clone());
         for (position, term) in args.positional[1..].iter().enumerate() {
             let id = EntryId::new(term.parse()?, position as u64 + 1);
             let payload = Payload::Command(Bytes::from(format!("{id}")));

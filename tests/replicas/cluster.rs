@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::files::Files;
-use crate::old_program::{is_too_new, release};
+use crate::old_version::{is_too_new, release};
 use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
 use raftcache::group::{
@@ -102,7 +102,7 @@ pub struct Cluster {
     /// The evidence that each node had when it was last killed.
     pub evidence: BTreeMap<NodeId, Evidence>,
     /// The run of the next node that starts, instead of a new one.
-    pub next_run: Option<Run>,
+    pub next_instance: Option<Run>,
     /// The runs whose connections were closed: by which node, and of which.
     pub closed_runs: Vec<(NodeId, NodeId, Run)>,
     /// The format in which the cluster is founded.
@@ -199,7 +199,7 @@ impl Cluster {
             boot: 1,
             clock_notes: BTreeMap::new(),
             evidence: BTreeMap::new(),
-            next_run: None,
+            next_instance: None,
             closed_runs: Vec::new(),
             format: Format::V1,
             old: BTreeSet::new(),
@@ -233,7 +233,7 @@ impl Cluster {
             ..defaults
         };
         let raft = Raft::new(config, journal.clone(), self.now().time);
-        let run = self.next_run.take().unwrap_or(Run(seed));
+        let run = self.next_instance.take().unwrap_or(Run(seed));
         let has_ports = self.with_ports.contains(&id(number));
         let config = Config {
             run,

@@ -143,7 +143,7 @@ fn the_entry_of_an_earlier_run_answers_no_request() {
     let [leader, follower, _] = cluster.roles();
     let restart = |cluster: &mut Cluster, run| {
         // Both processes start in the same millisecond, so they draw the same ids.
-        cluster.next_run = Some(raftcache::group::Run(run));
+        cluster.next_instance = Some(raftcache::group::Run(run));
         cluster.restart(follower);
     };
     let begun_ms = cluster.now_ms;

@@ -28,8 +28,8 @@ mod lease_reads;
 mod long_entries;
 mod members;
 mod memory;
-#[path = "../sim/old_program.rs"]
-mod old_program;
+#[path = "../sim/old_version.rs"]
+mod old_version;
 mod order;
 mod pipelines;
 mod pubsub;

@@ -22,7 +22,7 @@ use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Time};
 use raftcache::request::shards::{Map, SLOTS};
 use raftcache::request::{Answer, Call, Command, Key, Reply, Request, Ttl, Upgrade};
 use raftcache::router::Router;
-use raftcache::server::disk::{clock_file, evidence_file};
+use raftcache::server::disk::{acknowledged_file, clock_file};
 use raftcache::server::peer_auth::key_file::KeyFile;
 use raftcache::storage::backup::{self, Founder, SEED};
 use raftcache::storage::{self, JournalJob, JournalWorker};
@@ -397,7 +397,7 @@ fn the_small_files_of_version_0_2_are_read() {
         let keys = KeyFile::load(&dir).unwrap().unwrap();
         assert!(keys.ring.is_demanded && keys.addresses.len() == 2, "{keys:?}");
         assert!(clock_file::load(&dir).is_some());
-        assert_ne!(evidence_file::load(&dir).1, Default::default());
+        assert_ne!(acknowledged_file::load(&dir).1, Default::default());
     }
 }
 

@@ -202,7 +202,7 @@ fn a_run_that_has_forgotten_its_own_acknowledgements_is_told() {
     let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
     let copy = cluster.nodes[&node].journal.clone();
     write(&mut cluster, "new");
-    cluster.next_run = Some(cluster.nodes[&node].run);
+    cluster.next_instance = Some(cluster.nodes[&node].run);
     cluster.kill(node);
     put_back(&mut cluster, node, copy);
     cluster.run_until("the verdict", |cluster| cluster.faults.contains_key(&node));

@@ -89,12 +89,12 @@ const FOLDERS: [(&str, &str); 8] = [
     ),
     (
         "shards",
-        "errors pulse book link health texts client_lists net messages host task compound route ledger connection orders duties \
-         warnings turns",
+        "errors pulse dedup_tables link health script_sources client_lists net messages receiver task compound route \
+         ledger connection orders duties warnings turns",
     ),
     (
         "group",
-        "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
+        "auth/key_ring auth/key_holders integrity/acknowledged time/log_clock time/clock_note config \
          requests/ticket requests/pending requests/cutoff requests/applying requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
          capacity/backlog capacity/ceiling \
          requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay \
@@ -105,7 +105,7 @@ const FOLDERS: [(&str, &str); 8] = [
          members/replacement members/lookup members/joining members/read_replicas members/rebuild members/upgrade \
          members/tasks members/lag integrity/state_check capacity/outgrown snapshots/take snapshots/backups \
          snapshots/skip snapshots/transfer \
-         capacity/victims capacity/admission requests/deadlines requests/streams time/ticks \
+         capacity/victims capacity/admission requests/deadlines requests/queues time/ticks \
          requests/apply requests/scripts requests/transactions requests/prepare group status requests/committed \
          requests/lease_reads requests/without_entry requests/pacing requests/submit requests/offer",
     ),
@@ -136,8 +136,8 @@ const FOLDERS: [(&str, &str); 8] = [
         "context/limits context/protocol context/slow_log context/statistics context/time \
          context/client_info context/denial_log context/node_context \
          reply/writer reply/lcs reply/shape pending_commands unknown syntax \
-         known_scripts/lua known_scripts/reply known_scripts/known known_scripts/texts state plan known_scripts/eval \
-         peek strings keys transaction connection/subscriptions rights \
+         known_scripts/lua known_scripts/reply known_scripts/known known_scripts/sources state plan known_scripts/eval \
+         peek strings keys transaction connection/subscriptions permissions \
          connection/clients connection/tracking connection/settings \
          node/sentinel node/cluster node/role node/server node/info node/redis_settings node/config node/slow \
          node/acl describe table answer_limits effect exec continuation session native",

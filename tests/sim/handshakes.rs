@@ -13,7 +13,7 @@ use super::world::{Event, World};
 const KEEPALIVE_US: u64 = 8 * SECOND;
 
 /// The run that a process names. Version 0.1 names none.
-pub fn run_of(epoch: u64, reads: Format) -> Run {
+pub fn instance_of(epoch: u64, reads: Format) -> Run {
     Run(if reads == Format::V1 { 0 } else { epoch })
 }
 
@@ -25,7 +25,7 @@ impl Process {
         if self.connected.get(&node).is_none_or(is_new) {
             self.connected.insert(node, (epoch, reads));
             self.inbox.push(Input::PeerConnected(node, Program { reads, ..Program::current() }));
-            self.inbox.push(Input::Run(node, RunEvent::Connected(run_of(epoch, reads))));
+            self.inbox.push(Input::Run(node, RunEvent::Connected(instance_of(epoch, reads))));
         }
     }
 
@@ -38,9 +38,9 @@ impl Process {
     }
 
     /// Whether a frame of a process that has ended can still arrive.
-    pub fn hears_ended(&self, node: NodeId, epoch: u64, reads: Format) -> bool {
+    pub fn can_receive_from_exited(&self, node: NodeId, epoch: u64, reads: Format) -> bool {
         let is_replaced = self.connected.get(&node).is_some_and(|it| it.0 > epoch || it.0 == 0);
-        let verdict = self.router.group().run_verdict(node, run_of(epoch, reads));
+        let verdict = self.router.group().run_verdict(node, instance_of(epoch, reads));
         reads == Format::V1 || (!is_replaced && verdict == RunVerdict::Admitted)
     }
 }

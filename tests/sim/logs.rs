@@ -9,7 +9,7 @@ use raftcache::raft::{DiskWrite, Entry, EntryId, NodeId, Payload, Raft, Recovere
 use raftcache::request::shards;
 use raftcache::request::{Command, Expiry};
 
-use super::checkers::deadline::{self, Change};
+use super::checkers::expiry::{self, Change};
 use super::clients::{mortal, number};
 
 /// An entry, as it was written first.
@@ -32,11 +32,11 @@ pub struct Logs {
     /// The votes of each node, by term.
     votes: BTreeMap<(NodeId, u64), NodeId>,
     /// The history of the key with TTLs, up to the last committed entry.
-    pub mortal: deadline::Key,
+    pub mortal: expiry::Key,
     /// Whether the logs begin with a state from elsewhere, so that this history is unknown.
     pub has_gap: bool,
     /// Whether a node has found that a testimony puts its shard in doubt.
-    pub has_doubt: bool,
+    pub is_fenced: bool,
 }
 
 fn proposal(entry: &Entry) -> Option<Proposal> {
@@ -132,7 +132,7 @@ impl Logs {
             assert!(!is_new || goes_on, "log time decreases at {:?} of {node}", entry.id);
             let counted = proposal.as_ref().filter(|it| latest_ms > 0 || starts_log_time(it));
             latest_ms = latest_ms.max(counted.map_or(0, |it| it.stamp_ms));
-            self.has_doubt |= proposal.as_ref().is_some_and(is_doubt);
+            self.is_fenced |= proposal.as_ref().is_some_and(is_doubt);
             let change = proposal.as_ref().and_then(change);
             let new = Known { hash: hash(entry), log_time_ms: latest_ms, change };
             let known = *self.known.entry(entry.id).or_insert(new);

@@ -14,7 +14,7 @@
 //!  faults     single faults                   operator    adds, removes and moves nodes
 //!  scenarios  faults in several steps         mutants     shows that broken rules are noticed
 //!  damage     damaged files                   trace       the events, as text and as a hash
-//!  versions   old and new programs, upgrades  old_program what old versions can't decode
+//!  versions   old and new programs, upgrades  old_version what old versions can't decode
 //!  mistakes   what operators get wrong        wrong_disks copied, cloned and missing disks
 //!  handshakes which processes are connected   subscribers publishers and their messages
 //!  queues     jobs, and workers that wait for them
@@ -50,7 +50,7 @@ mod mistakes;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod node;
-mod old_program;
+mod old_version;
 mod operator;
 mod order;
 mod pipelines;

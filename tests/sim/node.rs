@@ -18,7 +18,7 @@ use raftcache::wal::{self, Identity, Wal, WalError};
 use super::clock::Clock;
 use super::costs::Costs;
 use super::faulty_disk::FaultyDisk;
-use super::handshakes::run_of;
+use super::handshakes::instance_of;
 use super::plan::Plan;
 
 /// Whether the state of a node was replaced by a wrong one.
@@ -156,7 +156,7 @@ pub struct Process {
     /// The last entry that its journal had at the start.
     pub replays_until: raftcache::raft::Index,
     /// The time at which it stores its evidence next.
-    pub evidence_due: u64,
+    pub acknowledged_due_us: u64,
     /// The inputs that need no turn, as the last turn has named them.
     pub can_wait: CanWait,
     pub identity: Identity,
@@ -259,7 +259,7 @@ pub fn boot(
     };
     let raft_config = raft_config(plan, &machine.program, identity.node, seed);
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
-    let run = run_of(machine.epoch, machine.program.reads);
+    let run = instance_of(machine.epoch, machine.program.reads);
     let evidence = machine.evidence.clone().filter(|it| it.0 == identity.node);
     let mut config = group::Config {
         run,
@@ -294,7 +294,7 @@ pub fn boot(
     let mut process = Process {
         epoch: machine.epoch,
         run,
-        evidence_due: now_us,
+        acknowledged_due_us: now_us,
         replays_until: router.group().raft().last().index,
         can_wait: CanWait::default(),
         identity,

@@ -114,7 +114,7 @@ impl World {
         self.pipelines.check();
         self.check();
         self.in_each_shard(|world| {
-            assert!(!world.invariants.logs.has_doubt, "a node that lags has raised a false alarm");
+            assert!(!world.invariants.logs.is_fenced, "a node that lags has raised a false alarm");
         });
         if self.plan.start.is_upgraded {
             self.in_each_shard(Self::finish_upgrade);

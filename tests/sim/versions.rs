@@ -14,7 +14,7 @@ use rand::RngExt;
 
 use super::TIMEOUT_US;
 use super::faulty_disk::Crash;
-use super::old_program::release;
+use super::old_version::release;
 use super::operator::OPERATOR;
 use super::plan::{MS, SECOND};
 use super::world::{Event, World};
@@ -28,7 +28,7 @@ pub struct Rollout {
 
 impl World {
     /// The release that founds a cluster of two versions.
-    pub fn old_program(&self) -> Program {
+    pub fn old_version(&self) -> Program {
         release(self.plan.first_format())
     }
 
@@ -41,13 +41,13 @@ impl World {
         let next = self.within((MS, if self.plan.has_shards() { SECOND } else { 3 * SECOND }));
         self.after(next, Event::RollOut);
         let machine = self.rng.random_range(0..self.machines.len());
-        let old = self.machines.iter().position(|it| it.program == self.old_program());
+        let old = self.machines.iter().position(|it| it.program == self.old_version());
         if self.rng.random_bool(0.5) {
             self.ask_for_upgrade();
         }
         if self.rng.random_bool(0.2) {
             self.trace.count("downgrades");
-            self.install(machine, self.old_program());
+            self.install(machine, self.old_version());
         } else if let Some(old) = old {
             self.install(old, Program::current());
         }
@@ -103,7 +103,7 @@ impl World {
     }
 
     /// Installs the new program on a machine whose disk refuses the old one.
-    pub fn replace_refused_program(&mut self, machine: usize) {
+    pub fn replace_refused_version(&mut self, machine: usize) {
         let machine = &mut self.machines[machine];
         let is_marked = |identity: Identity| identity.format > machine.program.reads;
         if machine.program != Program::current()

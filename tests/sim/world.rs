@@ -26,7 +26,7 @@ use super::clock::{self, Clock};
 use super::faulty_disk::Crash;
 use super::invariants::Invariants;
 use super::node::{CrashPoint, Machine, Process, StateFault, boot};
-use super::old_program::is_too_new;
+use super::old_version::is_too_new;
 use super::operator::Operator;
 use super::order::{self, Order};
 use super::pipelines::Pipelines;
@@ -353,7 +353,7 @@ impl World {
                 world.add_machine();
                 world.machines[number].founder = number == 0;
                 if world.plan.start.is_upgraded {
-                    world.machines[number].program = world.old_program();
+                    world.machines[number].program = world.old_version();
                 }
             }
             for _ in 0..world.plan.read_replicas {
@@ -533,7 +533,7 @@ impl World {
         if self.machines[number].process.is_some() || self.machines[number].retired {
             return;
         }
-        self.replace_refused_program(number);
+        self.replace_refused_version(number);
         self.machines[number].epoch = self.next_number();
         let machine = &mut self.machines[number];
         let before = machine.disk.operations();
@@ -718,8 +718,8 @@ impl World {
             let commit = process.raft().commit();
             assert_eq!(commit, before.1, "inputs that can wait have committed an entry");
         }
-        if now >= process.evidence_due.max(machine.disk_stalled_until) {
-            process.evidence_due = now + EVIDENCE_US;
+        if now >= process.acknowledged_due_us.max(machine.disk_stalled_until) {
+            process.acknowledged_due_us = now + EVIDENCE_US;
             machine.evidence = Some((process.node(), process.router.group().evidence().clone()));
         }
         let points = crash_points_in(&effects, before, process);
@@ -1063,7 +1063,7 @@ impl World {
             return self.lose(from, epoch, addressee);
         }
         let process = self.machines[to].process.as_mut().expect("the receiver still runs");
-        if !is_live && !process.hears_ended(sender, epoch, reads) {
+        if !is_live && !process.can_receive_from_exited(sender, epoch, reads) {
             return;
         }
         let endpoints = Endpoints::new(cluster, sender, addressee);

@@ -34,7 +34,7 @@ commands! {
     "CLIENT KILL <ip:port | <ID client-id | TYPE <NORMAL | PUBSUB> | USER username | ADDR ip:port \
      | LADDR ip:port | SKIPME <YES | NO> | MAXAGE maxage> ...>"
     "client|kill" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => client_kill,
-        check_limits: |call| call.check_word_limit();
+        check_limits: |call| call.check_arg_limit();
     /// Delays the commands of the node's clients.
     "CLIENT PAUSE timeout [WRITE | ALL]"
     "client|pause" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => |call| {
@@ -143,7 +143,7 @@ fn has_type(call: &Invocation<'_>, i: usize) -> Result<fn(bool) -> bool, Command
 
 /// CLIENT KILL disconnects the clients that match all of its options.
 fn client_kill(call: &mut Invocation<'_>) -> PlanResult {
-    call.check_word_limit()?;
+    call.check_arg_limit()?;
     let mut clients = call.node.clients();
     if call.len() == 3 {
         clients.retain(|client| client.address.as_bytes() == &call[2]);

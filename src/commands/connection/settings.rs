@@ -12,7 +12,7 @@ use crate::request::Consistency;
 use crate::request::security::DEFAULT_USER;
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
 use crate::types::base::limit_errors::NAME_TOO_LONG;
-use crate::types::{Words, commands};
+use crate::types::{Args, commands};
 
 commands! {
     static COMMANDS: [Spec];
@@ -20,7 +20,7 @@ commands! {
     group "connection"
     /// Logs in.
     "AUTH [username] password"
-    "auth" -2 [LOCAL NO_SCRIPT NO_LOGIN NEEDS_RESP] [Fast Connection], shown_words: Some(|_| 1) =>
+    "auth" -2 [LOCAL NO_SCRIPT NO_LOGIN NEEDS_RESP] [Fast Connection], shown_args: Some(|_| 1) =>
         auth;
     /// Returns the connection's name.
     "CLIENT GETNAME"
@@ -84,7 +84,7 @@ commands! {
     /// Chooses the version of the protocol, and logs in.
     "HELLO [protover [AUTH username password] [SETNAME clientname]]"
     "hello" -1 [LOCAL NO_MULTI NO_SCRIPT NO_LOGIN NEEDS_RESP] [Fast Connection],
-        shown_words: Some(words_before_login) => hello;
+        shown_args: Some(words_before_login) => hello;
     /// Returns PONG if the node can serve clients.
     "PING [message]"
     "ping" -1 [LOCAL FOR_SUBSCRIBERS] [Fast Connection] => |call| {
@@ -149,10 +149,10 @@ fn auth(call: &mut Invocation<'_>) -> PlanResult {
                 .into());
         }
         2 => DEFAULT_USER.as_bytes(),
-        3 => &call.words[1],
+        3 => &call.args[1],
         _ => return Err(SYNTAX),
     };
-    let password = &call.words[call.len() - 1];
+    let password = &call.args[call.len() - 1];
     let verdict = call.node.log_in(user, password, LoginScope::Connection)?;
     if verdict.is_pending() { Ok(Plan::Pending) } else { call.ok() }
 }
@@ -171,11 +171,11 @@ fn check_name(name: &[u8], what: &str) -> Result<(), CommandError> {
 }
 
 /// The number of words of HELLO before any that may be a password.
-fn words_before_login(words: &Words) -> usize {
-    if words.get(1).and_then(parse_i64).is_none() {
+fn words_before_login(args: &Args) -> usize {
+    if args.get(1).and_then(parse_i64).is_none() {
         return 1;
     }
-    2 + usize::from(words.is(2, "AUTH"))
+    2 + usize::from(args.is(2, "AUTH"))
 }
 
 fn hello(call: &mut Invocation<'_>) -> PlanResult {
@@ -192,7 +192,7 @@ fn hello(call: &mut Invocation<'_>) -> PlanResult {
     while i < call.len() {
         let more = call.len() - i - 1;
         if call.is(i, "AUTH") && more >= 2 {
-            credentials = Some((&call.words[i + 1], &call.words[i + 2]));
+            credentials = Some((&call.args[i + 1], &call.args[i + 2]));
             i += 3;
         } else if call.is(i, "SETNAME") && more >= 1 {
             check_name(&call[i + 1], "Client names")?;

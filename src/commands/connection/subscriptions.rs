@@ -16,7 +16,7 @@ use crate::request::call::pubsub::{Changes, Topic, TopicKind, is_replicated};
 use crate::request::declaration::Access;
 use crate::request::shards::{Slots, slot_of};
 use crate::request::syntax::CommandError;
-use crate::types::{Flags, Words, commands};
+use crate::types::{Args, Flags, commands};
 
 commands! {
     static COMMANDS: [Spec];
@@ -79,12 +79,12 @@ fn change(call: &mut Invocation<'_>, kind: TopicKind, is_on: bool) -> PlanResult
         check_limits(call, kind)?;
     }
     let State { subscriptions, subscription_counts: counts, dialect, .. } = &mut *call.state;
-    let names: Vec<Bytes> = match call.words.len() {
+    let names: Vec<Bytes> = match call.args.len() {
         1 => {
             let of_kind = subscriptions.iter().filter(|(other, _)| *other == kind);
             of_kind.map(|(_, name)| name.clone()).collect()
         }
-        count => (1..count).map(|i| Bytes::copy_from_slice(&call.words[i])).collect(),
+        count => (1..count).map(|i| Bytes::copy_from_slice(&call.args[i])).collect(),
     };
     let mut changes = Changes::new();
     let reply = dialect.encode(|out| {
@@ -123,12 +123,12 @@ pub fn end_all(state: &mut State, reply: Bytes) -> Plan {
 }
 
 /// Returns the SUNSUBSCRIBE for the shard channels of these slots, if the connection has any.
-pub fn leaving(state: &State, slots: &Slots) -> Option<(&'static Spec, Words)> {
+pub fn leaving(state: &State, slots: &Slots) -> Option<(&'static Spec, Args)> {
     let spec = COMMANDS.iter().find(|spec| spec.name == "sunsubscribe")?;
     let is_lost = |(kind, name): &&Topic| *kind == TopicKind::Shard && slots.has(slot_of(name));
     let names = state.subscriptions.iter().filter(is_lost).map(|(_, name)| &name[..]);
-    let words = Words::of([spec.name.as_bytes()].into_iter().chain(names));
-    (words.len() > 1).then_some((spec, words))
+    let args = Args::of([spec.name.as_bytes()].into_iter().chain(names));
+    (args.len() > 1).then_some((spec, args))
 }
 
 /// Writes the error of a SUBSCRIBE, and takes its topics back.
@@ -146,7 +146,7 @@ pub fn fail(changes: &Changes, reply: &Reply, state: &mut State, out: &mut Write
 /// of it. The node has current users by then, so it needn't catch up first, during which it would miss
 /// messages.
 pub fn is_confirmed_by_log(call: &mut Invocation<'_>) -> bool {
-    let is_local = |i| !is_replicated(&(TopicKind::Channel, call.words.bytes(i)));
+    let is_local = |i| !is_replicated(&(TopicKind::Channel, call.args.bytes(i)));
     !call.state.is_in_transaction() && !(1..call.len()).any(is_local)
 }
 

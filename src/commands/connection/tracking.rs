@@ -60,15 +60,15 @@ fn tracking(call: &mut Invocation<'_>) -> PlanResult {
         return Err("ERR with shards, tracking needs a cluster client and --listen-cluster".into());
     }
     let (mut new, mut broadcasts, mut prefixes) = (Tracking::default(), false, Vec::new());
-    let mut words = 3..call.len();
-    while let Some(i) = words.next() {
+    let mut args = 3..call.len();
+    while let Some(i) = args.next() {
         match &call[i].to_ascii_lowercase()[..] {
             b"bcast" => broadcasts = true,
             b"optin" => new.opts_in = true,
             b"optout" => new.opts_out = true,
             b"noloop" => new.mode.skips_own = true,
-            b"prefix" => prefixes.push(&call.words[words.next().ok_or(SYNTAX)?]),
-            b"redirect" if words.next().is_some() => {
+            b"prefix" => prefixes.push(&call.args[args.next().ok_or(SYNTAX)?]),
+            b"redirect" if args.next().is_some() => {
                 let id = call.integer(i + 1)?.cast_unsigned();
                 if new.mode.redirect.replace(id).is_some() {
                     return Err("ERR A client can only redirect to a single other client".into());
@@ -132,12 +132,12 @@ fn check_prefixes(new: &[&[u8]], old: &Mode) -> Result<(), CommandError> {
 }
 
 fn caching(call: &mut Invocation<'_>) -> PlanResult {
-    let word = call.text(2).to_ascii_uppercase();
+    let arg = call.text(2).to_ascii_uppercase();
     let tracking = call.state.tracking.as_mut().ok_or(
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
          OPTOUT mode enabled",
     )?;
-    let (is_valid, mode) = match &word[..] {
+    let (is_valid, mode) = match &arg[..] {
         "YES" => (tracking.opts_in, "OPTIN"),
         "NO" => (tracking.opts_out, "OPTOUT"),
         _ => return Err(SYNTAX),
@@ -147,7 +147,7 @@ fn caching(call: &mut Invocation<'_>) -> PlanResult {
     if is_valid {
         call.ok()
     } else {
-        Err(format!("ERR CLIENT CACHING {word} {rule} {mode} mode.").into())
+        Err(format!("ERR CLIENT CACHING {arg} {rule} {mode} mode.").into())
     }
 }
 
@@ -189,13 +189,13 @@ pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
     let mut options = (1..call.len()).take_while(|&i| !call.is(i, "streams"));
     let blocks = spec.is_in(Category::Blocking) && options.any(|i| call.is(i, "block"));
     let reads = (spec.is_in(Category::Read) || spec.is_in(Category::Scripting)) && !blocks;
-    let Invocation { words, state, node, .. } = call;
+    let Invocation { args, state, node, .. } = call;
     let it = state.tracking.as_mut()?;
     let has_failed = state.transaction.as_ref().is_some_and(|transaction| transaction.failed);
     if reads && it.opts_in == it.has_opted && !has_failed {
-        let keys = spec.keys_of(words.len(), |i| &words[i]);
+        let keys = spec.keys_of(args.len(), |i| &args[i]);
         let keys = keys.take(MAX_READ_KEYS + 1 - it.keys.len());
-        it.keys.extend(keys.map(|(i, _)| Bytes::copy_from_slice(&words[i])));
+        it.keys.extend(keys.map(|(i, _)| Bytes::copy_from_slice(&args[i])));
     }
     if state.transaction.is_some() {
         return None;

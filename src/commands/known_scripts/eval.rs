@@ -1,6 +1,6 @@
 //! The commands about scripts in a cluster below format 3, which has no Lua and no functions.
 
-use super::texts::LoadedTexts;
+use super::sources::LoadedSources;
 use crate::commands::plan::{Invocation, Plan, PlanResult};
 use crate::commands::reply::shape;
 use crate::format::Feature;
@@ -13,7 +13,7 @@ pub fn without_lua(call: &mut Invocation<'_>) -> Option<PlanResult> {
         call.len() == 2 || call.len() == 3 && (call.is(2, "SYNC") || call.is(2, "ASYNC"))
     };
     if call.spec.name == "script|flush" && is_sync(call) {
-        call.state.scripts = LoadedTexts::default();
+        call.state.scripts = LoadedSources::default();
     }
     // Only this connection knows a text that it has loaded before the upgrade.
     let by_digest = call.spec.name.starts_with("evalsha");
@@ -28,14 +28,14 @@ pub fn without_lua(call: &mut Invocation<'_>) -> Option<PlanResult> {
             Err(error)
         }
         "eval" | "eval_ro" => {
-            let digest = call.state.scripts.load(&call.words[1])?.digest.clone();
+            let digest = call.state.scripts.load(&call.args[1])?.digest.clone();
             eval(call, digest.as_bytes())
         }
         "script|load" => {
-            let text = call.state.scripts.load(&call.words[2])?;
+            let text = call.state.scripts.load(&call.args[2])?;
             call.reply(|out| out.bulk(&text.digest))
         }
-        "script|exists" => call.check_word_limit().and_then(|()| {
+        "script|exists" => call.check_arg_limit().and_then(|()| {
             call.reply(|out| {
                 out.array(call.len() - 2);
                 for i in 2..call.len() {

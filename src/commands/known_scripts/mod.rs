@@ -11,6 +11,6 @@ pub mod eval;
 mod known;
 mod lua;
 mod reply;
+pub mod sources;
 #[cfg(test)]
 mod tests;
-pub mod texts;

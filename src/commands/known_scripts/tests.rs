@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::known::SCRIPTS;
-use super::texts::*;
+use super::sources::*;
 use crate::protocol::resp::RespCodec;
 use crate::protocol::{Codec, Decoded, Limits};
 use crate::request::{
@@ -20,25 +20,25 @@ impl Client {
     }
 
     /// Decodes a command.
-    fn send(&mut self, words: &[&str]) -> Decoded {
-        let mut bytes = BytesMut::from(format!("*{}\r\n", words.len()).as_bytes());
-        for word in words {
-            bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+    fn send(&mut self, args: &[&str]) -> Decoded {
+        let mut bytes = BytesMut::from(format!("*{}\r\n", args.len()).as_bytes());
+        for arg in args {
+            bytes.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
         }
         self.0.decode(&mut bytes).unwrap().expect("the command is complete")
     }
 
     /// Returns the reply to a command that needs no request.
-    fn reply_of(&mut self, words: &[&str]) -> String {
-        match self.send(words) {
+    fn reply_of(&mut self, args: &[&str]) -> String {
+        match self.send(args) {
             Decoded::EncodedReply(bytes) => String::from_utf8(bytes.to_vec()).unwrap(),
             other => panic!("{other:?}"),
         }
     }
 
     /// Returns the commands of the state machine for a command.
-    fn commands_of(&mut self, words: &[&str]) -> Vec<Command> {
-        match self.send(words) {
+    fn commands_of(&mut self, args: &[&str]) -> Vec<Command> {
+        match self.send(args) {
             Decoded::Request(Request::Run { batch, consistency, .. }) => {
                 assert_eq!(consistency, Consistency::Linearizable);
                 assert_eq!(batch, Batch::all(batch.commands.clone()));
@@ -111,10 +111,10 @@ const FAILED: Answer = Answer::Nested(None);
 const STORED: Answer = Answer::Stored { version: 7 };
 
 /// Checks the commands that replace a script, and its reply for several lists of answers.
-fn check(name: &str, words: &[&str], commands: &[Command], replies: &[(&[Answer], &str)]) {
+fn check(name: &str, args: &[&str], commands: &[Command], replies: &[(&[Answer], &str)]) {
     let mut client = Client::new();
     for (answers, reply) in replies {
-        let executed = client.commands_of(&[&["EVALSHA", digest_of(name)], words].concat());
+        let executed = client.commands_of(&[&["EVALSHA", digest_of(name)], args].concat());
         assert_eq!(executed, commands, "{name}");
         assert_eq!(client.encode(answers.to_vec()), *reply, "{name} {answers:?}");
     }
@@ -215,8 +215,8 @@ fn extend_scripts_change_only_the_owners_key() {
     let later = |ms| when(vec![owned("k")], vec![expiring("k", Expiry::LaterMs(ms))]);
     let replies: [(&[Answer], _); 2] = [(&[passed_with(1)], ":1\r\n"), (&[FAILED], ":0\r\n")];
     for ms in [500, -500] {
-        let words = ["1", "k", "token", &ms.to_string(), "0"];
-        check("redis_py_extend", &words, &[later(ms)], &replies);
+        let args = ["1", "k", "token", &ms.to_string(), "0"];
+        check("redis_py_extend", &args, &[later(ms)], &replies);
     }
     check(
         "pottery_acquired",
@@ -234,20 +234,20 @@ fn extend_scripts_change_only_the_owners_key() {
 fn redlock_sets_all_keys_or_none() {
     let sets = || vec![set_for("a", "token", 500), set_for("b", "token", 500)];
     let absent = ["a", "b"].map(|name| test(name, Condition::IfAbsent)).to_vec();
-    let words = ["2", "a", "b", "token", "500"];
+    let args = ["2", "a", "b", "token", "500"];
     let replies: [(&[Answer], _); 2] =
         [(&[passed(vec![STORED, STORED])], ":2\r\n"), (&[FAILED], ":0\r\n")];
     for name in ["redlock_4_acquire", "redlock_5_acquire"] {
-        check(name, &words, &[when(absent.clone(), sets())], &replies);
+        check(name, &args, &[when(absent.clone(), sets())], &replies);
     }
     for name in ["redlock_4_extend", "redlock_5_extend"] {
-        check(name, &words, &[when(vec![owned("a"), owned("b")], sets())], &replies);
+        check(name, &args, &[when(vec![owned("a"), owned("b")], sets())], &replies);
     }
     for name in ["redlock_4_release", "redlock_5_release"] {
         let release = |name| when(vec![owned(name)], vec![delete(name)]);
         let replies: [(&[Answer], _); 2] =
             [(&[passed_with(1), FAILED], ":1\r\n"), (&[FAILED, FAILED], ":0\r\n")];
-        check(name, &words[..4], &[release("a"), release("b")], &replies);
+        check(name, &args[..4], &[release("a"), release("b")], &replies);
     }
 }
 
@@ -299,8 +299,8 @@ fn cache_scripts_add_compare_and_count() {
     let replies: [(&[Answer], _); 2] =
         [(&[passed(vec![STORED])], "+OK\r\n"), (&[FAILED], ":0\r\n")];
     check("aiocache_cas", &["1", "k", "new", "token"], &[swap(Expiry::Never)], &replies);
-    let words = ["1", "k", "new", "token", "EX", "5"];
-    check("aiocache_cas", &words, &[swap(Expiry::AfterMs(5000))], &replies);
+    let args = ["1", "k", "new", "token", "EX", "5"];
+    check("aiocache_cas", &args, &[swap(Expiry::AfterMs(5000))], &replies);
     let by_two = || vec![Command::Increment { key: key("k"), by: 2 }];
     let present = test("k", Condition::IfPresent);
     check(
@@ -358,7 +358,7 @@ fn a_limiter_stops_at_the_first_failed_command() {
         let text = "-ERR value is not an integer or out of range script: ";
         format!("{text}{digest}, on @user_script:{line}.\r\n")
     };
-    let check = |name, words: &[&str], then: Vec<Command>, counted: usize, line| {
+    let check = |name, args: &[&str], then: Vec<Command>, counted: usize, line| {
         let mut answers = vec![Answer::Integer(1); then.len()];
         answers[counted] = Answer::Integer(3);
         *answers.last_mut().unwrap() = Answer::Ttl(Ttl::Ms(400));
@@ -367,7 +367,7 @@ fn a_limiter_stops_at_the_first_failed_command() {
         let (counted, error) = (passed(answers), error(name, line));
         let replies: [(&[Answer], &str); 2] =
             [(&[counted], "*2\r\n:3\r\n:400\r\n"), (&[passed(failed)], &error)];
-        check(name, &[&["1", "k"], words].concat(), &[chain], &replies);
+        check(name, &[&["1", "k"], args].concat(), &[chain], &replies);
     };
     let only = |expiry| Command::ExpireOnly { key: key("k"), expiry, only: Only::IfNone };
     let begin = |ms| set("k", "0", Expiry::AfterMs(ms), Condition::IfAbsent);
@@ -414,10 +414,10 @@ fn scripts_that_only_read_are_reads() {
 #[test]
 fn unknown_scripts_need_format_3() {
     let mut client = Client::new();
-    let long = format!("{}{}", INCREMENT, " ".repeat(MAX_TEXT_BYTES));
+    let long = format!("{}{}", INCREMENT, " ".repeat(MAX_SOURCE_BYTES));
     for text in ["return 1", &long] {
-        for words in [["EVAL", text, "0"], ["SCRIPT", "LOAD", text]] {
-            assert_eq!(Client::new().commands_of(&words)[0].format(), crate::format::Format::V3);
+        for args in [["EVAL", text, "0"], ["SCRIPT", "LOAD", text]] {
+            assert_eq!(Client::new().commands_of(&args)[0].format(), crate::format::Format::V3);
         }
     }
     for digest in ["e0e1f9fabfc9d4800c877a703b823ac0578ff8db", "abc", ""] {
@@ -436,13 +436,13 @@ fn unknown_scripts_need_format_3() {
 fn invalid_windows_are_refused_before_anything_is_counted() {
     let mut client = Client::new();
     for ms in ["0", "-1", "1.5", "abc", "9007199254740992", "9223372036854775808"] {
-        for (name, words) in [
+        for (name, args) in [
             ("rate_limit_redis_6_increment", &["1", "k", ms][..]),
             ("rate_limit_redis_5_increment", &["1", "k", "0", ms]),
             ("rate_limit_redis_3_increment", &["1", "k", "1", ms]),
             ("rate_limiter_flexible_increment", &["1", "k", "1", ms]),
         ] {
-            let reply = client.reply_of(&[&["EVALSHA", digest_of(name)], words].concat());
+            let reply = client.reply_of(&[&["EVALSHA", digest_of(name)], args].concat());
             assert!(reply.starts_with("-ERR "), "{name} {ms}: {reply}");
         }
     }
@@ -475,17 +475,17 @@ fn a_connection_remembers_the_scripts_that_it_sent() {
     assert!(!has(&mut client, 0));
     assert_eq!(client.reply_of(&["SCRIPT", "LOAD", &reworded(0)]), bulk(&digest(0)));
     assert!(has(&mut client, 0));
-    let words = call(&digest(0).to_uppercase());
-    assert_eq!(client.commands_of(&words.each_ref().map(String::as_str)).len(), 1);
+    let args = call(&digest(0).to_uppercase());
+    assert_eq!(client.commands_of(&args.each_ref().map(String::as_str)).len(), 1);
     assert!(!has(&mut Client::new(), 0), "other connections don't know it");
     client.commands_of(&["EVAL", &reworded(1), "1", "k", "2"]);
     assert!(has(&mut client, 1), "EVAL loads it as well");
-    for i in 2..MAX_LOADED_TEXTS + 1 {
+    for i in 2..MAX_LOADED_SOURCES + 1 {
         client.reply_of(&["SCRIPT", "LOAD", &reworded(i)]);
         client.reply_of(&["SCRIPT", "LOAD", &reworded(i)]);
     }
     assert!(!has(&mut client, 0), "the oldest is forgotten");
-    assert!((1..MAX_LOADED_TEXTS + 1).all(|i| has(&mut client, i)), "all others are known");
+    assert!((1..MAX_LOADED_SOURCES + 1).all(|i| has(&mut client, i)), "all others are known");
     assert_eq!(client.reply_of(&["SCRIPT", "FLUSH", "ASYNC"]), "+OK\r\n");
     assert!(!has(&mut client, 1));
     assert_eq!(client.reply_of(&["SCRIPT", "EXISTS", own]), "*1\r\n:1\r\n");
@@ -495,13 +495,13 @@ fn a_connection_remembers_the_scripts_that_it_sent() {
 fn scripts_are_executed_in_a_transaction() {
     let mut client = Client::new();
     assert_eq!(client.reply_of(&["MULTI"]), "+OK\r\n");
-    for words in [
+    for args in [
         &["EVAL", INCREMENT, "1", "k", "2"][..],
         &["EVALSHA", "abc", "0"],
         &["EVAL", INCREMENT, "7", "k", "2"],
         &["GET", "k"],
     ] {
-        assert_eq!(client.reply_of(words), "+QUEUED\r\n");
+        assert_eq!(client.reply_of(args), "+QUEUED\r\n");
     }
     let commands = client.commands_of(&["EXEC"]);
     let increment = Command::Increment { key: key("k"), by: 2 };
@@ -523,7 +523,7 @@ fn command_getkeys_finds_the_keys_of_scripts() {
     let reply = client.reply_of(&["COMMAND", "GETKEYS", "EVAL", "x", "2", "a"]);
     assert_eq!(reply, "*0\r\n");
     let reply = client.reply_of(&["COMMAND", "INFO", "eval"]);
-    for word in ["+noscript", "+movablekeys", ":0\r\n:0\r\n:0", "@scripting"] {
-        assert!(reply.contains(word), "{reply}");
+    for arg in ["+noscript", "+movablekeys", ":0\r\n:0\r\n:0", "@scripting"] {
+        assert!(reply.contains(arg), "{reply}");
     }
 }

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use crate::acl::{Denial, NATIVE_COMMANDS, User, Users};
 use crate::commands::connection::clients::client_line;
 use crate::commands::context::denial_log::LoggedDenial;
+use crate::commands::permissions;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::Writer;
-use crate::commands::rights;
 use crate::commands::unknown::is_only_in_redis;
 use crate::format::Format;
 use crate::request::Declaration;
 use crate::request::security::{Rule, Target};
 use crate::request::syntax::{CommandError, wrong_arity};
 use crate::request::{Category, Request, SecurityChange, Value};
-use crate::types::Words;
+use crate::types::Args;
 use crate::types::commands;
 
 commands! {
@@ -25,7 +25,7 @@ commands! {
     /// Deletes users on all nodes, and closes their connections.
     "ACL DELUSER username [username ...]"
     "acl|deluser" -3 [LOCAL NO_MULTI NO_SCRIPT] [Admin],
-        since: Format::V2, shown_words: Some(|_| 2) => |call| {
+        since: Format::V2, shown_args: Some(|_| 2) => |call| {
         let names = (2..call.len()).map(|i| call.text(i).into_owned()).collect();
         change(SecurityChange::DeleteUsers(names), ReplyShape::Integer)
     };
@@ -73,7 +73,7 @@ pub fn dry_run(call: &Invocation<'_>, spec: Option<&Spec>) -> PlanResult {
     let is_named = |it: &&&Declaration| call[3].eq_ignore_ascii_case(it.name.as_bytes());
     let verdict = match (spec, NATIVE_COMMANDS.iter().find(is_named)) {
         (Some(spec), _) if !spec.fits(call.len() - 3) => return Err(wrong_arity(spec.name)),
-        (Some(spec), _) => rights::check(user, spec, &Words::of(call.from(3)), None),
+        (Some(spec), _) => permissions::check(user, spec, &Args::of(call.from(3)), None),
         (None, Some(native)) => user.check_command(native),
         (None, None) => return Err(missing("Command", 3).into()),
     };

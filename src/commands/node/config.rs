@@ -47,7 +47,7 @@ commands! {
     /// Changes settings of the node, and those of the cluster.
     "CONFIG SET parameter value [parameter value ...]"
     "config|set" -4 [LOCAL AT_EXEC NO_SCRIPT] [Admin],
-        route: Route::OwnShard, shown_words: Some(|_| 2) => config_set, at_exec: commands_of,
+        route: Route::OwnShard, shown_args: Some(|_| 2) => config_set, at_exec: commands_of,
         check_limits: check_limits;
 }
 
@@ -107,8 +107,8 @@ fn settings(
 
 /// Limits the number and the length of the names, patterns and values of settings.
 fn check_limits(call: &Invocation<'_>) -> Result<(), CommandError> {
-    call.check_word_limit()?;
-    if call.from(2).any(|word| word.len() > MAX_SETTING_BYTES) { Err(SYNTAX) } else { Ok(()) }
+    call.check_arg_limit()?;
+    if call.from(2).any(|arg| arg.len() > MAX_SETTING_BYTES) { Err(SYNTAX) } else { Ok(()) }
 }
 
 fn config_get(call: &mut Invocation<'_>) -> PlanResult {
@@ -166,7 +166,7 @@ fn commands_of(call: &Invocation<'_>) -> Vec<Command> {
 fn check_changes(
     call: &Invocation<'_>,
 ) -> Result<(Changeable, impl FnOnce(&mut dyn NodeContext) + use<>), CommandError> {
-    call.check_word_limit()?;
+    call.check_arg_limit()?;
     if call.len() % 2 == 1 {
         return Err(SYNTAX);
     }
@@ -184,16 +184,16 @@ fn check_changes(
     };
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.len()).step_by(2) {
-        let (word, value) = (call.text(i), call.text(i + 1));
-        let failed = |why: &str| set_failed(&word.to_lowercase(), why);
+        let (arg, value) = (call.text(i), call.text(i + 1));
+        let failed = |why: &str| set_failed(&arg.to_lowercase(), why);
         if (2..i).step_by(2).any(|j| call[j].eq_ignore_ascii_case(&call[i])) {
             return Err(failed("duplicate parameter"));
         }
         let Some((name, old)) = settings.iter().find(|(name, _)| call.is(i, name)) else {
             let what = "Unknown option or number of arguments for CONFIG SET";
-            let advice = settings::advice_for(&word.to_lowercase());
+            let advice = settings::advice_for(&arg.to_lowercase());
             let advice = advice.map(|advice| format!(" ({advice})")).unwrap_or_default();
-            return Err(format!("ERR {what} - '{word}'{advice}").into());
+            return Err(format!("ERR {what} - '{arg}'{advice}").into());
         };
         if *name == SETTING && call.node.node_settings().format.has(Feature::KeyspaceNotifications)
         {
@@ -211,7 +211,7 @@ fn check_changes(
             && !call.is(i + 1, old)
         {
             let advice = settings::advice_for(name).unwrap_or("it is fixed");
-            return Err(set_failed(&word, &format!("can't set immutable config: {advice}")));
+            return Err(set_failed(&arg, &format!("can't set immutable config: {advice}")));
         }
     }
     Ok((changed, move |node: &mut dyn NodeContext| {
@@ -327,9 +327,9 @@ fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, St
 /// Takes the hard limit of normal clients from a list of classes, each with its hard limit, its soft
 /// limit and its seconds. There are no other clients, and no soft limits.
 fn set_output_limit(list: &str, clients: &mut ClientSettings) -> Result<(), &'static str> {
-    const MAX_WORDS: usize = 16;
-    let words: Vec<&str> = list.splitn(MAX_WORDS + 1, ' ').collect();
-    let (classes, []) = words.as_chunks() else {
+    const MAX_ARGS: usize = 16;
+    let args: Vec<&str> = list.splitn(MAX_ARGS + 1, ' ').collect();
+    let (classes, []) = args.as_chunks() else {
         return Err("Wrong number of arguments in buffer limit configuration.");
     };
     for [class, hard, soft, seconds] in classes {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::commands::context::node_context::MAX_MONITORS;
 use crate::commands::context::slow_log::{LatencyEvent, SlowRequest};
-use crate::commands::pending_commands::shown_words;
+use crate::commands::pending_commands::shown_args;
 use crate::commands::plan::{Invocation, Plan, PlanResult, Spec};
 use crate::encoding::parse_i64;
 use crate::request::Category;
@@ -62,7 +62,7 @@ commands! {
         events.retain(|event, _| !is_named(event));
         let forgotten = before - events.len();
         call.reply(|out| out.integer(forgotten as i64))
-    }, check_limits: |call| call.check_word_limit();
+    }, check_limits: |call| call.check_arg_limit();
     /// Shows the commands that the clients of this node send from now on.
     "MONITOR"
     "monitor" 1 [LOCAL NO_MULTI NO_SCRIPT NEEDS_RESP]
@@ -91,13 +91,13 @@ commands! {
 /// administrators, some of which have passwords.
 #[cold]
 pub fn show_to_monitors(call: &mut Invocation<'_>) {
-    let Invocation { spec, words, .. } = *call;
+    let Invocation { spec, args, .. } = *call;
     if spec.is_in(Category::Admin) {
         return;
     }
-    let shown = spec.shown_words.map_or(words.len(), |shown_words| shown_words(words));
-    let word = |i| if i < shown { &words[i] } else { &b"(redacted)"[..] };
-    call.node.show_to_monitors(call.state.settings.db, &mut (0..words.len()).map(word));
+    let shown = spec.shown_args.map_or(args.len(), |shown_args| shown_args(args));
+    let arg = |i| if i < shown { &args[i] } else { &b"(redacted)"[..] };
+    call.node.show_to_monitors(call.state.settings.db, &mut (0..args.len()).map(arg));
 }
 
 /// The number of requests that SLOWLOG GET returns by default.
@@ -120,15 +120,15 @@ fn slowlog_get(call: &mut Invocation<'_>) -> PlanResult {
         for SlowRequest { id, at_s, took, protocol, asked, address, name } in
             requests.iter().take(shown)
         {
-            let words = match shown_words(asked) {
-                words if words.is_empty() => vec![protocol.name().into()],
-                words => words,
+            let args = match shown_args(asked) {
+                args if args.is_empty() => vec![protocol.name().into()],
+                args => args,
             };
             out.array(6);
             out.integer(id.cast_signed());
             out.integer(at_s.cast_signed());
             out.integer(i64::try_from(took.as_micros()).unwrap_or(i64::MAX));
-            out.list(&words);
+            out.list(&args);
             out.bulk(address.to_string().as_bytes());
             out.bulk(name.as_bytes());
         }
@@ -165,7 +165,7 @@ fn latency_history(call: &mut Invocation<'_>) -> PlanResult {
 }
 
 fn latency_histogram(call: &mut Invocation<'_>) -> PlanResult {
-    call.check_word_limit()?;
+    call.check_arg_limit()?;
     let mut commands = call.node.command_statistics();
     // The name of a command also stands for its subcommands.
     let is_named = |name: &str| {

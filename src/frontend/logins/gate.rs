@@ -137,7 +137,7 @@ fn needs_current_users(users: &Users, judgement: Judgement) -> bool {
 }
 
 /// A gate, with all that it needs for one decision.
-pub struct Judge<'a> {
+pub struct Authorizer<'a> {
     /// The number of the connection.
     pub id: u64,
     pub now: Instant,
@@ -148,7 +148,7 @@ pub struct Judge<'a> {
     pub has_lease: &'a dyn Fn() -> bool,
 }
 
-impl Judge<'_> {
+impl Authorizer<'_> {
     /// Waits until the node has caught up. Returns whether that has succeeded.
     pub fn catch_up(&mut self) -> Poll<bool> {
         if self.gate.is_caught_up.is_none() && !(self.has_lease)() {

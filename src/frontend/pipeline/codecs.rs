@@ -73,7 +73,11 @@ pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> 
 }
 
 /// Checks the rights to a request. Returns its reply if it is denied, or is for the front end.
-pub fn judge(request: &Request, calls: &Calls, cx: &mut Context) -> Poll<Option<Reply>> {
+pub fn authorize_request(
+    request: &Request,
+    calls: &Calls,
+    cx: &mut Context,
+) -> Poll<Option<Reply>> {
     let check = &|user: &User| user.check_request(calls, request);
     let verdict = match request {
         // A command of Redis was judged when it was planned.

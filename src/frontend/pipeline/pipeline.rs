@@ -8,7 +8,7 @@ use std::task::Poll;
 
 use bytes::{Buf, BytesMut};
 
-use super::codecs::{check_text_set, judge};
+use super::codecs::{authorize_request, check_text_set};
 use super::delays::Delayed;
 use super::failures::Failure;
 use super::pauses;
@@ -176,7 +176,7 @@ impl Pipeline {
         if *protocol != Protocol::Resp
             && let Decoded::Request(request) = &mut decoded
         {
-            match judge(request, &codec.calls(), cx) {
+            match authorize_request(request, &codec.calls(), cx) {
                 Poll::Ready(None) if *protocol == Protocol::Text => {
                     if let Some(refusal) = check_text_set(request, cx) {
                         decoded = Decoded::Reply(refusal);
@@ -461,7 +461,7 @@ impl Pipeline {
 fn is_one_quick_read(request: &Request) -> bool {
     match reads_of(request).map(|batch| &batch.commands[..]) {
         Some([Command::Get(_)]) => true,
-        Some([Command::Call(call)]) => call.words().len() <= 3 && call.visited_rows() == 0,
+        Some([Command::Call(call)]) => call.args().len() <= 3 && call.visited_rows() == 0,
         _ => false,
     }
 }

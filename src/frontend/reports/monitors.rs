@@ -75,14 +75,14 @@ impl Monitors {
     }
 
     /// Adds the line of a command for all monitors, and returns the number of added bytes.
-    pub fn show(&self, db: u8, from: SocketAddr, words: &mut dyn Iterator<Item = &[u8]>) -> usize {
+    pub fn show(&self, db: u8, from: SocketAddr, args: &mut dyn Iterator<Item = &[u8]>) -> usize {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let (seconds, micros) = (now.as_secs(), now.subsec_micros());
         let mut line = format!("+{seconds}.{micros:06} [{db} {from}]").into_bytes();
-        for word in words {
+        for arg in args {
             let room = SHOWN_BYTES.saturating_sub(line.len());
-            quote(&word[..word.len().min(room)], &mut line);
-            if word.len() >= room {
+            quote(&arg[..arg.len().min(room)], &mut line);
+            if arg.len() >= room {
                 quote(b"(truncated)", &mut line);
                 break;
             }
@@ -150,23 +150,23 @@ impl Monitors {
 pub fn show_batch(batch: &Batch, node: &mut dyn NodeContext) {
     for command in batch.commands.iter().flat_map(Command::steps) {
         if let Command::Call(call) = command {
-            node.show_to_monitors(call.db(), &mut call.words().from(0));
+            node.show_to_monitors(call.db(), &mut call.args().from(0));
             continue;
         }
-        let (mut db, mut words) = (command.database(), vec![command.name().as_bytes()]);
+        let (mut db, mut args) = (command.database(), vec![command.name().as_bytes()]);
         command.each_key(&mut |key| {
             db.get_or_insert(key.db);
-            words.push(&key.name);
+            args.push(&key.name);
         });
-        command.each_value(&mut |value| words.push(value));
-        node.show_to_monitors(db.unwrap_or(0), &mut words.into_iter());
+        command.each_value(&mut |value| args.push(value));
+        node.show_to_monitors(db.unwrap_or(0), &mut args.into_iter());
     }
 }
 
 /// Appends a space, and a word with the quotes and escapes of Redis.
-fn quote(word: &[u8], line: &mut Vec<u8>) {
+fn quote(arg: &[u8], line: &mut Vec<u8>) {
     line.extend(b" \"");
-    for &byte in word {
+    for &byte in arg {
         match byte {
             b'\'' => line.push(byte),
             7 => line.extend(b"\\a"),

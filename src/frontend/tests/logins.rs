@@ -12,8 +12,8 @@ use crate::request::{Availability, Reply, SecurityChange};
 
 /// The users after these changes of `default`.
 fn users(format: Format, changes: &[&str]) -> Users {
-    changes.iter().fold(Users::default(), |users, words| {
-        let rules = words.split(' ').filter_map(|word| Rule::parse(word.as_bytes()).unwrap());
+    changes.iter().fold(Users::default(), |users, args| {
+        let rules = args.split(' ').filter_map(|arg| Rule::parse(arg.as_bytes()).unwrap());
         let change = SecurityChange::SetUser { name: "default".into(), rules: rules.collect() };
         users.changed_in(format, 1, &change).unwrap()
     })

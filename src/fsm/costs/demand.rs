@@ -19,9 +19,9 @@ use crate::fsm::entries::limits::{GROWN_VALUE_BYTES, Limits};
 use crate::fsm::execution::edit::WHOLE_STRING_BYTES;
 use crate::request::answer::ANSWER_BYTES;
 use crate::request::{Access, Call, Category, Command, Condition, Expiry, Key, Verb};
+use crate::types::base::args::most_positions;
 use crate::types::base::data::ROW_BYTES;
 use crate::types::base::members::SMALL;
-use crate::types::base::words::most_positions;
 use crate::types::hidden::{import, outbox, subscriptions};
 use crate::types::{Budget, Content, Flags, Reach};
 
@@ -252,12 +252,12 @@ impl<'a> Demand<'a> {
     }
 
     fn add_call(&mut self, keys: Keys, call: &'a Call) {
-        let (definition, words) = (call.definition(), call.words());
-        let word_bytes = words.size_bytes() as u64;
-        self.add_work(words.len() as u64 * STEP + word_bytes);
+        let (definition, args) = (call.definition(), call.args());
+        let word_bytes = args.size_bytes() as u64;
+        self.add_work(args.len() as u64 * STEP + word_bytes);
         self.add_reply(SHORT_REPLY_BYTES + word_bytes.min(QUOTED_BYTES));
-        self.add_reply(words.len() as u64 * NUMBER_BYTES);
-        let reach = (definition.reach)(words);
+        self.add_reply(args.len() as u64 * NUMBER_BYTES);
+        let reach = (definition.reach)(args);
         if reach == Reach::Unbounded {
             self.is_unbounded = true;
         } else if call.publishes() {
@@ -273,11 +273,11 @@ impl<'a> Demand<'a> {
     /// Adds what a call does with the keys that it names.
     fn add_keys(&mut self, keys: Keys, call: &'a Call, reach: Reach) {
         // These facts may each go through all arguments, so they aren't asked for each key.
-        let (definition, words) = (call.definition(), call.words());
-        let named_bytes = (definition.size)(words);
+        let (definition, args) = (call.definition(), call.args());
+        let named_bytes = (definition.size)(args);
         let returned_rows = call.returned_rows() as u64;
         let visited_rows = returned_rows.max(call.most_rows_with_steps() as u64);
-        let removed_rows = (definition.removes)(words) as u64;
+        let removed_rows = (definition.removes)(args) as u64;
 
         let key_count = call.keys().len() as u64;
         let passes_over_rows = if reach == Reach::EachRowPerKey { key_count } else { 1 };
@@ -285,7 +285,7 @@ impl<'a> Demand<'a> {
         for (place, (key, access)) in call.keys().iter().enumerate() {
             if *access == Access::REPLACE {
                 // RESTORE spends for the strings of its payload, and a step for each row.
-                let payload_steps = 2 * words.size_bytes().min(512) as u64;
+                let payload_steps = 2 * args.size_bytes().min(512) as u64;
                 self.add_work(named_bytes * STEP / 8 + payload_steps * STEP);
                 self.forget(key);
                 continue;
@@ -294,7 +294,7 @@ impl<'a> Demand<'a> {
             // Each argument may name an element of the first key, and the same one again.
             let named_rows = match place {
                 _ if *access == Access::EXTEND => 0,
-                0 => words.len() as u64,
+                0 => args.len() as u64,
                 _ => 1,
             };
             if returned_rows > 0 && *access != Access::EXTEND {
@@ -367,7 +367,7 @@ impl<'a> Demand<'a> {
         let [(subscriptions, _), (outbox, _)] = call.keys() else {
             unreachable!("a message has these two keys")
         };
-        let words = call.words();
+        let args = call.args();
         let mut patterns = keys.size(subscriptions).most.rows;
         if let Some(item) = keys.store.find(subscriptions).filter(|item| !item.is_lent())
             && let Content::Rows(_, rows) = item.object().content
@@ -375,9 +375,9 @@ impl<'a> Demand<'a> {
             patterns -= subscriptions::rows_besides_patterns(&rows) as u64;
         }
         // A pattern has at most 1 KiB, and each of its bytes may meet each byte of the channel.
-        self.add_work((patterns * STEP).saturating_mul(1 + words[1].len() as u64));
+        self.add_work((patterns * STEP).saturating_mul(1 + args[1].len() as u64));
         if keys.store.find(outbox).is_some() {
-            let waiting_bytes = keys.size(outbox).most.bytes + words.size_bytes() as u64;
+            let waiting_bytes = keys.size(outbox).most.bytes + args.size_bytes() as u64;
             self.is_unbounded |= waiting_bytes > outbox::OUTBOX_BYTES as u64;
         }
     }

@@ -27,10 +27,10 @@ use crate::types::{Budget, Flags};
 const NEGLIGIBLE_BYTES: u64 = 32 << 10;
 
 /// The most that a word becomes in rows, besides two copies of its bytes.
-const WORD_BYTES: u64 = 32;
+const ARG_BYTES: u64 = 32;
 
 /// The most rows that a word becomes, as a member of a sorted set does.
-const WORD_ROWS: u64 = 2;
+const ARG_ROWS: u64 = 2;
 
 /// The most that the delivery of a stream's entry to a consumer adds.
 const DELIVERY_BYTES: u64 = 96;
@@ -63,7 +63,7 @@ pub enum Reserve {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Basis {
     /// The words tell the size, so the likely growth is about right.
-    Words,
+    Args,
     /// The write stores a result. Only its bound is known, which may be far too high.
     Sources,
     /// Nothing better can be had: the write has run on the preview, or that took too long.
@@ -86,7 +86,7 @@ impl Cost {
     /// The cost of a write that always passes.
     pub const NOTHING: Self = Self {
         growth: Growth::exactly(0),
-        basis: Basis::Words,
+        basis: Basis::Args,
         reserve: Reserve::Whole,
         work_bytes: 0,
         may_exceed_limit: false,
@@ -305,10 +305,10 @@ impl Forecast {
         measuring: Measuring,
         sum: &mut Sum,
     ) {
-        let (definition, words) = (call.definition(), call.words());
-        let named_bytes = (definition.size)(words);
+        let (definition, args) = (call.definition(), call.args());
+        let named_bytes = (definition.size)(args);
         let visit_bytes = self.visit_bytes(fsm, call, named_bytes, measuring);
-        sum.cost.work_bytes += (words.len() * ROW_COST_BYTES) as u64 + visit_bytes;
+        sum.cost.work_bytes += (args.len() * ROW_COST_BYTES) as u64 + visit_bytes;
         if !definition.hidden.is_empty() {
             self.note_hidden(fsm, call);
         }
@@ -381,7 +381,7 @@ impl Forecast {
             let source = self.size(fsm, key).most;
             result = Bound {
                 bytes: (result.bytes + source.bytes * RESULT_FACTOR).min(MAX_BYTES),
-                rows: (result.rows + source.rows * WORD_ROWS).min(MAX_BYTES),
+                rows: (result.rows + source.rows * ARG_ROWS).min(MAX_BYTES),
                 ..result.or(source)
             };
         }
@@ -451,19 +451,19 @@ impl Forecast {
 
 /// The most that the words of a call add to a key.
 fn change_by_words(call: &Call) -> Change {
-    let words = call.words();
-    let (count, size_bytes) = (words.len() as u64, words.size_bytes() as u64);
-    let bytes = size_bytes * 9 / 4 + count * WORD_BYTES;
+    let args = call.args();
+    let (count, size_bytes) = (args.len() as u64, args.size_bytes() as u64);
+    let bytes = size_bytes * 9 / 4 + count * ARG_BYTES;
     // A row holds a field and its value, or all fields of a stream's entry. Only the words of a long
     // call are worth measuring.
     let mut longest_row_bytes = size_bytes;
     if size_bytes > SMALL_BYTES && !call.declaration().is_in(Category::Stream) {
-        let longest_word_bytes = words.from(1).map(<[u8]>::len).max().unwrap_or(0) as u64;
+        let longest_word_bytes = args.from(1).map(<[u8]>::len).max().unwrap_or(0) as u64;
         longest_row_bytes = size_bytes.min(2 * longest_word_bytes);
     }
     Change {
-        added: Addition { bytes, rows: count * WORD_ROWS, ..Addition::default() },
-        longest_row_bytes: longest_row_bytes + WORD_BYTES,
+        added: Addition { bytes, rows: count * ARG_ROWS, ..Addition::default() },
+        longest_row_bytes: longest_row_bytes + ARG_BYTES,
         replacement: None,
     }
 }

@@ -11,7 +11,7 @@ use crate::request::{Batch, Call, Command, Verb};
 use crate::types::Flags;
 
 /// The memory that a word is expected to take in a row, besides its bytes and its length.
-const WORD_BYTES: u64 = 16;
+const ARG_BYTES: u64 = 16;
 
 /// By how much an action may increase the size of the data set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -109,7 +109,7 @@ pub(super) fn growth_of(command: &Command) -> u64 {
 
 /// The memory that a call adds by its words alone.
 fn growth_by_words(call: &Call) -> u64 {
-    let words = call.words();
-    let bytes = words.size_bytes() as u64 * 9 / 8 + words.len() as u64 * WORD_BYTES;
+    let args = call.args();
+    let bytes = args.size_bytes() as u64 * 9 / 8 + args.len() as u64 * ARG_BYTES;
     if call.definition().has(Flags::GROWS) { OVERHEAD_BYTES + bytes } else { 0 }
 }

@@ -17,8 +17,8 @@ use crate::fsm::execution::view::View;
 use crate::fsm::state::Fsm;
 use crate::request::command::offsets_between;
 use crate::request::{Access, Batch, Call, Command, Key, Many, Verb};
+use crate::types::Args;
 use crate::types::Content;
-use crate::types::Words;
 
 /// The size that stands for a reply that would take too long to measure. Sums of it can't overflow.
 const HUGE_BYTES: usize = 64 << 20;
@@ -196,7 +196,7 @@ impl Sizes<'_> {
         let Some(view) = self.0 else { return bytes };
         let Some(rows) = rows else { return bytes.min(SMALL_BYTES) };
         // Each word may name the same element again, and a draw may repeat one any number of times.
-        let is_small = bytes.saturating_mul(call.words().len()) <= SMALL_BYTES;
+        let is_small = bytes.saturating_mul(call.args().len()) <= SMALL_BYTES;
         if is_small && !call.definition().repeats && !call.reads_other_keys() {
             return bytes;
         }
@@ -233,6 +233,6 @@ fn size_of_elements(item: Item, call: &Call) -> usize {
         return bytes;
     }
     let Content::Rows(_, rows) = item.object().content else { return 0 };
-    let returned = call.definition().returns.unwrap_or(Words::len)(call.words());
+    let returned = call.definition().returns.unwrap_or(Args::len)(call.args());
     (bytes / rows.len().max(1)).saturating_mul(returned).min(bytes)
 }

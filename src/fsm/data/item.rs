@@ -219,7 +219,7 @@ impl<'a> Item<'a> {
             }
             form => Content::Rows(form.kind(), Rows::from_flat(form.body(self.value()))),
         };
-        Object { content, deadline_ms: Some(self.deadline_ms()).filter(|&ms| ms != NEVER) }
+        Object { content, expiry_ms: Some(self.deadline_ms()).filter(|&ms| ms != NEVER) }
     }
 
     /// The earliest deadline of a member, or [`NEVER`].

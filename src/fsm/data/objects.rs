@@ -60,7 +60,7 @@ impl Store {
         object: Object,
         version: u64,
     ) {
-        let deadline_ms = object.deadline_ms.unwrap_or(NEVER);
+        let deadline_ms = object.expiry_ms.unwrap_or(NEVER);
         let item = NewItem { name: &key.name, deadline_ms, version, ..NewItem::default() };
         match object.content {
             Content::String(value) => {

@@ -136,8 +136,8 @@ impl Proposal {
             // Set, delete, expire or increment.
             [4..=7, db, ref key @ ..] => Some((db, split_word(key)?.0)),
             // The flag for RESP3 and the length of all words come before the name of the command.
-            [CALL, db, _, _, _, _, _, ref words @ ..] => {
-                let (_, arguments) = split_word(words)?;
+            [CALL, db, _, _, _, _, _, ref args @ ..] => {
+                let (_, arguments) = split_word(args)?;
                 Some((db, split_word(arguments)?.0))
             }
             _ => None,

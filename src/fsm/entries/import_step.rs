@@ -12,7 +12,7 @@ pub(crate) const READ_ONLY: &str = "READONLY an import is unfinished, not applie
 /// Returns the old and the new position, if a command is IMPORT STEP.
 pub(crate) fn step_of(command: &Command) -> Option<[&[u8]; 2]> {
     let Command::Call(call) = command else { return None };
-    is_step(call.declaration()).then(|| [&call.words()[2], &call.words()[3]])
+    is_step(call.declaration()).then(|| [&call.args()[2], &call.args()[3]])
 }
 
 /// Whether an import in this mode keeps a batch out of the log. Messages and subscriptions pass, and

@@ -156,7 +156,7 @@ impl Limits {
         }
         if let Command::Call(call) = command {
             call.named_keys().iter().try_for_each(|(key, _)| self.check_key(key).map(|_| ()))?;
-            return call.words().from(0).map(|word| self.check_value(word)).sum();
+            return call.args().from(0).map(|arg| self.check_value(arg)).sum();
         }
         if command.nests_many() {
             return Err("a condition can't contain a command on many keys".to_owned());

@@ -114,9 +114,7 @@ impl Sizes<'_> {
                 let is_in = |category| call.declaration().is_in(category);
                 let bytes = match () {
                     () if is_in(Category::HyperLogLog) => HYPERLOGLOG_BYTES,
-                    () if is_in(Category::Bitmap) => {
-                        (call.definition().size)(call.words()) as usize
-                    }
+                    () if is_in(Category::Bitmap) => (call.definition().size)(call.args()) as usize,
                     () if is_in(Category::Keyspace) => GROWN_VALUE_BYTES,
                     () => return 0,
                 };

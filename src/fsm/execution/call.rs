@@ -152,13 +152,14 @@ impl Execution<'_> {
             }
         };
         // Only a call with an effect moves the seed on, because a script's entry lacks the others.
-        let has_drawn = call.definition().draws && opened.slots.iter().any(|slot| slot.is_changed);
+        let has_drawn =
+            call.definition().uses_random && opened.slots.iter().any(|slot| slot.is_changed);
         if has_drawn && self.progress.seed != 0 {
             self.progress.seed = hash::words([self.progress.seed, 0, 0, 0]).max(1);
         }
         for Slot { key, object, is_changed } in opened.slots {
             let index = self.index;
-            match object.filter(|it| it.deadline_ms.is_none_or(|ms| ms > self.now_ms)) {
+            match object.filter(|it| it.expiry_ms.is_none_or(|ms| ms > self.now_ms)) {
                 Some(object) if is_changed => {
                     self.write(key.db, |store| store.put_object_at(&key, place, object, index));
                 }
@@ -178,7 +179,7 @@ impl Execution<'_> {
         let (mut contents, now_ms) = (0, self.now_ms);
         let mut opened = if call.is_write() {
             let slots = call.slots(|key| {
-                if call.definition().draws {
+                if call.definition().uses_random {
                     let item = self.store.find(key).filter(|item| item.is_live(now_ms));
                     contents ^= item.map_or(0, Item::content_hash);
                 }

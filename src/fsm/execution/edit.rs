@@ -75,7 +75,7 @@ impl Execution<'_> {
     fn write_chunks(&mut self, key: &Key, offset: usize, part: &[u8], event: &'static str) {
         let is_new = self.notified_kind(key).is_none();
         let old = self.store.lend(key, self.now_ms);
-        let deadline_ms = old.as_ref().and_then(|object| object.deadline_ms);
+        let expiry_ms = old.as_ref().and_then(|object| object.expiry_ms);
         let mut chunks = Rows::empty_tree();
         match old.map(|object| object.content) {
             Some(Content::Rows(_, rows)) => chunks = rows,
@@ -83,7 +83,7 @@ impl Execution<'_> {
             None => {}
         }
         overwrite(&mut chunks, offset, part);
-        let object = Object { content: Content::Rows(Kind::String, chunks), deadline_ms };
+        let object = Object { content: Content::Rows(Kind::String, chunks), expiry_ms };
         let version = self.index;
         self.write(key.db, |store| store.put_object(key, object, version));
         if is_new {
@@ -105,7 +105,7 @@ impl Execution<'_> {
     }
 
     /// Whether a key exists and its current deadline allows the new one.
-    pub(super) fn allows_deadline(&self, key: &Key, deadline_ms: u64, only: Only) -> bool {
+    pub(super) fn allows_expiry(&self, key: &Key, deadline_ms: u64, only: Only) -> bool {
         let Some(old_ms) = self.view().find_live(key).map(Item::deadline_ms) else { return false };
         match only {
             Only::IfNone => old_ms == NEVER,

@@ -422,7 +422,7 @@ impl<'a> Execution<'a> {
 
     fn expire_only(&mut self, key: &Key, expiry: Expiry, only: Only) -> Result<Answer, Failure> {
         let deadline_ms = self.view().deadline_ms(key, expiry)?;
-        if self.allows_deadline(key, deadline_ms, only) {
+        if self.allows_expiry(key, deadline_ms, only) {
             self.expire(key, expiry)
         } else {
             Ok(Answer::Integer(0))

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use super::{Session, Sessions, books};
+use super::{Session, Sessions, dedup_tables};
 use crate::encoding::{Malformed, Reader, wire_structs};
 use crate::format::Format;
 use crate::fsm::entries::limits::SessionLimits;
-use crate::request::shards::receipts::FIRST_BOOK;
+use crate::request::shards::dedup::FIRST_DEDUP_TABLE;
 
 /// A session without its replies.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ wire_structs! { Summary { id, owner, floor, executed } }
 impl Sessions {
     /// Returns all sessions but the books of receipts, in the order of their ids.
     pub(crate) fn summaries(&self) -> impl Iterator<Item = Summary> {
-        self.sessions.range(..FIRST_BOOK).map(|(&id, it)| {
+        self.sessions.range(..FIRST_DEDUP_TABLE).map(|(&id, it)| {
             let executed = it.executed.keys().copied().collect();
             Summary { id, owner: it.owner, floor: it.floor, executed }
         })
@@ -31,7 +31,7 @@ impl Sessions {
 
     /// Whether another user than `default` has a session.
     pub(crate) fn has_owners(&self) -> bool {
-        self.shares.keys().any(|&user| user != 0 && user != books::OWNER)
+        self.shares.keys().any(|&user| user != 0 && user != dedup_tables::OWNER)
     }
 
     /// Adds a session of the first shard, unless it is here already.

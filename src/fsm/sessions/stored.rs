@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
-use super::{Session, Sessions, books, reply};
+use super::{Session, Sessions, dedup_tables, reply};
 use crate::encoding::{Malformed, Reader, Wire, put_bytes};
-use crate::request::shards::receipts::FIRST_BOOK;
+use crate::request::shards::dedup::FIRST_DEDUP_TABLE;
 
 impl Sessions {
     /// Appends `count u32 | (session u64, user u64) …`, without the sessions of `default`.
     pub fn encode_owners(&self, buffer: &mut Vec<u8>) {
-        let owners = self.sessions.range(..FIRST_BOOK).map(|(&id, session)| (id, session.owner));
+        let owners =
+            self.sessions.range(..FIRST_DEDUP_TABLE).map(|(&id, session)| (id, session.owner));
         owners.filter(|&(_, owner)| owner != 0).collect::<Vec<_>>().encode(buffer);
     }
 
@@ -65,8 +66,8 @@ impl Sessions {
 
 fn decode_session(id: u64, reader: &mut Reader) -> Result<Session, Malformed> {
     let mut session = Session::new(0, 0);
-    if id >= FIRST_BOOK {
-        session.owner = books::OWNER;
+    if id >= FIRST_DEDUP_TABLE {
+        session.owner = dedup_tables::OWNER;
     }
     session.floor = reader.u64()?;
     session.highest = reader.u64()?;

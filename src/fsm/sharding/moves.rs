@@ -53,7 +53,7 @@ struct Head {
     /// The source's log time. What is left of a TTL then counts from the arrival of the piece,
     /// because the clocks of two logs differ. So a lock never ends early.
     now_ms: u64,
-    deadline_ms: Option<u64>,
+    expiry_ms: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -69,7 +69,7 @@ enum Record {
     Arrival(u64),
 }
 
-wire_structs! { Head { name, version, now_ms, deadline_ms } }
+wire_structs! { Head { name, version, now_ms, expiry_ms } }
 
 wire_enum! { Record, "unknown record of a move";
     0 (Record::String(head, value)) head, value;
@@ -127,8 +127,8 @@ impl Departure {
         while self.keys.is_empty() {
             let take = |item: Item| {
                 let (name, version) = (item.name().to_vec().into(), item.version());
-                let (Object { content, deadline_ms }, now_ms) = (item.object(), fsm.log_time_ms);
-                self.keys.push_back((Head { name, version, now_ms, deadline_ms }, content));
+                let (Object { content, expiry_ms }, now_ms) = (item.object(), fsm.log_time_ms);
+                self.keys.push_back((Head { name, version, now_ms, expiry_ms }, content));
             };
             if !fsm.visit(slots, &mut self.cursor, take) {
                 return self.tail.get_or_insert_with(|| tail_of(fsm)).pop_front();
@@ -314,7 +314,7 @@ impl Fsm {
                 return self.sessions.evict_all(&self.limits.sessions, self.format);
             }
         };
-        let deadline_ms = head.deadline_ms.map(|ms| shift(&head, ms));
-        self.store.put_object(&key(&head), Object { content, deadline_ms }, head.version);
+        let expiry_ms = head.expiry_ms.map(|ms| shift(&head, ms));
+        self.store.put_object(&key(&head), Object { content, expiry_ms }, head.version);
     }
 }

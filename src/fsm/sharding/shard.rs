@@ -98,7 +98,7 @@ impl Fsm {
             (&Change::Pause(is_on), Some(own)) => self.pause(&own, is_on),
             (&Change::Hold(holder, is_on), Some(own)) => self.hold(&own, holder, is_on),
             (Change::Receipts(opened, sealed), Some(_)) => {
-                return Some(self.change_books(*opened, sealed));
+                return Some(self.change_dedup_tables(*opened, sealed));
             }
         };
         // A session can arrive before its user, and a snapshot has owners only beside changed users.
@@ -166,9 +166,15 @@ impl Fsm {
         Ok(())
     }
 
-    fn change_books(&mut self, opened: u64, sealed: &[u64]) -> Reply {
-        let contents = Vec::from_iter(sealed.iter().filter_map(|&id| self.sessions.seal_book(id)));
-        self.sessions.open_book(opened, self.applied + 1, self.log_time_ms, &self.limits.sessions);
+    fn change_dedup_tables(&mut self, opened: u64, sealed: &[u64]) -> Reply {
+        let contents =
+            Vec::from_iter(sealed.iter().filter_map(|&id| self.sessions.seal_dedup_table(id)));
+        self.sessions.open_dedup_table(
+            opened,
+            self.applied + 1,
+            self.log_time_ms,
+            &self.limits.sessions,
+        );
         answer(&contents)
     }
 

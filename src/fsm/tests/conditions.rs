@@ -1,6 +1,6 @@
 //! Commands that are executed only under a condition.
 
-use super::edit::{add, failed, get_with_deadline, run_without_effect};
+use super::edit::{add, failed, get_with_expiry, run_without_effect};
 use super::*;
 use crate::encoding::digest;
 use crate::request::{Failure, Only, Test, Ttl};
@@ -25,13 +25,13 @@ fn a_deadline_is_changed_only_under_its_condition() {
                 let mut node = Node::new();
                 old.map(|old| node.run(1, set("a", "1", old)));
                 node.tick(20);
-                let before = get_with_deadline(&node, &key("a"));
+                let before = get_with_expiry(&node, &key("a"));
                 let index = node.fsm.applied() + 1;
                 let answer = node.run(20, Command::ExpireOnly { key: key("a"), expiry, only });
                 assert_eq!(answer, Answer::Integer(expected), "{old:?} {only:?}");
                 let changed = Some(("1".into(), index, Ttl::Ms(60)));
                 let after = if expected == 1 { changed } else { before };
-                assert_eq!(get_with_deadline(&node, &key("a")), after, "{old:?} {only:?}");
+                assert_eq!(get_with_expiry(&node, &key("a")), after, "{old:?} {only:?}");
                 copy(&mut node.fsm);
             }
         }

@@ -86,12 +86,8 @@ impl std::fmt::Display for Shown<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.commands.iter().try_for_each(|command| match command {
             Command::Call(call) => {
-                let words = call.words();
-                writeln!(
-                    f,
-                    "{:?}",
-                    Vec::from_iter((0..words.len().min(12)).map(|i| words.shown(i)))
-                )
+                let args = call.args();
+                writeln!(f, "{:?}", Vec::from_iter((0..args.len().min(12)).map(|i| args.shown(i))))
             }
             _ => writeln!(f, "{:.200}", format!("{command:?}")),
         })

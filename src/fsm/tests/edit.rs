@@ -34,7 +34,7 @@ fn in_db(db: u8, name: &str) -> Key {
 }
 
 /// A key's value, version and deadline.
-pub fn get_with_deadline(node: &Node, key: &Key) -> Option<(Bytes, u64, Ttl)> {
+pub fn get_with_expiry(node: &Node, key: &Key) -> Option<(Bytes, u64, Ttl)> {
     let deadline = match node.ask(0, Command::Deadline(key.clone())) {
         Answer::Ttl(deadline) => deadline,
         answer => panic!("{answer:?}"),
@@ -89,7 +89,7 @@ fn a_small_edit_of_a_large_string_takes_little_work_from_format_4_on() {
         }
         expected.replace_range(1023..1025, "de");
         expected.push_str("bc\0\0f");
-        let stored = get_with_deadline(&node, &key("k")).unwrap();
+        let stored = get_with_expiry(&node, &key("k")).unwrap();
         assert!(stored == (expected.into(), node.fsm.applied(), Ttl::Ms(50)), "{format}");
     }
 }
@@ -123,7 +123,7 @@ fn an_edit_keeps_the_deadline_and_sets_a_new_version() {
         let mut node = Node::new();
         node.run(1, set("a", "1", Expiry::AtMs(50)));
         node.run(2, edit());
-        let (_, version, deadline) = get_with_deadline(&node, &key("a")).unwrap();
+        let (_, version, deadline) = get_with_expiry(&node, &key("a")).unwrap();
         assert_eq!((version, deadline), (2, Ttl::Ms(50)), "{i}");
         node.tick(50);
         assert_eq!((node.fsm.keys(), node.fsm.next_deadline_ms()), (0, None), "{i}");
@@ -141,7 +141,7 @@ fn an_edit_of_an_expired_key_makes_a_new_key() {
     for (edit, expected) in edits {
         let (name, mut node) = with_expiring_key(0);
         node.run(50, edit(&name));
-        let (value, _, deadline) = get_with_deadline(&node, &key(&name)).unwrap();
+        let (value, _, deadline) = get_with_expiry(&node, &key(&name)).unwrap();
         assert_eq!((value, deadline), (expected.into(), Ttl::Never));
     }
 }
@@ -192,8 +192,8 @@ fn writing_no_bytes_changes_nothing() {
         assert_eq!(run_without_effect(&mut node, set_range("a", offset, "")), Answer::Integer(3));
         assert_eq!(run_without_effect(&mut node, set_range("b", offset, "")), Answer::Integer(0));
     }
-    assert_eq!(get_with_deadline(&node, &key("a")), Some(("123".into(), 1, Ttl::Never)));
-    assert_eq!(get_with_deadline(&node, &key("b")), None);
+    assert_eq!(get_with_expiry(&node, &key("a")), Some(("123".into(), 1, Ttl::Never)));
+    assert_eq!(get_with_expiry(&node, &key("b")), None);
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn decimal_numbers_are_added() {
     assert_eq!(node.run(1, add("a", "-1e3")), item("-999.7", 3));
     assert_eq!(node.run(1, add("a", "999.7")), item("0", 4));
     assert_eq!(node.run(1, increment("a", 4)), Answer::Integer(4), "the value is an integer again");
-    assert_eq!(get_with_deadline(&node, &key("a")), Some(("4".into(), 5, Ttl::Never)));
+    assert_eq!(get_with_expiry(&node, &key("a")), Some(("4".into(), 5, Ttl::Never)));
 }
 
 #[test]
@@ -243,9 +243,9 @@ fn a_key_is_renamed_or_copied_with_its_deadline() {
                 let mut node = Node::new();
                 node.run(1, set("a", "1", Expiry::AtMs(50)));
                 assert_eq!(node.run(2, command(&from, &to, replace)), Answer::Integer(1));
-                assert_eq!(get_with_deadline(&node, &to), Some(("1".into(), 2, Ttl::Ms(50))));
+                assert_eq!(get_with_expiry(&node, &to), Some(("1".into(), 2, Ttl::Ms(50))));
                 let original = stays.then(|| ("1".into(), 1, Ttl::Ms(50)));
-                assert_eq!(get_with_deadline(&node, &from), original);
+                assert_eq!(get_with_expiry(&node, &from), original);
                 copy(&mut node.fsm);
                 node.tick(50);
                 assert_eq!((node.fsm.keys(), node.fsm.next_deadline_ms()), (0, None));
@@ -263,7 +263,7 @@ fn an_existing_key_is_replaced_only_if_allowed() {
         let refused = run_without_effect(&mut node, command(&key("a"), &key("b"), false));
         assert_eq!(refused, Answer::Integer(0));
         assert_eq!(node.run(1, command(&key("a"), &key("b"), true)), Answer::Integer(1));
-        assert_eq!(get_with_deadline(&node, &key("b")), Some(("1".into(), 4, Ttl::Never)));
+        assert_eq!(get_with_expiry(&node, &key("b")), Some(("1".into(), 4, Ttl::Never)));
         assert_eq!(node.value("a").is_some(), stays);
         assert_eq!(node.fsm.next_deadline_ms(), None, "the deadline of the replaced key is gone");
     }
@@ -277,7 +277,7 @@ fn renaming_or_copying_a_key_to_itself_changes_nothing() {
         let a = key("a");
         assert_eq!(run_without_effect(&mut node, command(&a, &a, true)), Answer::Integer(1));
         assert_eq!(run_without_effect(&mut node, command(&a, &a, false)), Answer::Integer(0));
-        assert_eq!(get_with_deadline(&node, &a), Some(("1".into(), 1, Ttl::Ms(50))));
+        assert_eq!(get_with_expiry(&node, &a), Some(("1".into(), 1, Ttl::Ms(50))));
     }
 }
 
@@ -321,7 +321,7 @@ fn an_expired_key_can_be_replaced() {
         let index = node.fsm.applied() + 1;
         let answer = node.run(50, command(&key("a"), &key(&name), false));
         assert_eq!(answer, Answer::Integer(1));
-        assert_eq!(get_with_deadline(&node, &key(&name)), Some(("1".into(), index, Ttl::Never)));
+        assert_eq!(get_with_expiry(&node, &key(&name)), Some(("1".into(), index, Ttl::Never)));
         (0..4).for_each(|_| node.tick(60));
         assert!(node.value(&name).is_some());
         copy(&mut node.fsm);

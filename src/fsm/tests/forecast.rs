@@ -35,10 +35,10 @@ pub fn large_command(rng: &mut SmallRng) -> Option<Command> {
         13 => Command::Append { key: key(to), value: "x".into() },
         14 => Command::SetRange { key: key(to), offset: a * 20_000, value: "x".into() },
         _ => {
-            let mut words = templates::ALL.choose(rng)?.draw(rng, 0.0);
-            let at = rng.random_range(2..words.len().max(3));
-            *words.get_mut(at)? = long;
-            Command::Call(Call::parse(0, &words).ok()?)
+            let mut args = templates::ALL.choose(rng)?.draw(rng, 0.0);
+            let at = rng.random_range(2..args.len().max(3));
+            *args.get_mut(at)? = long;
+            Command::Call(Call::parse(0, &args).ok()?)
         }
     })
 }
@@ -110,8 +110,8 @@ fn a_transaction_may_use_the_reserve_only_if_each_command_that_adds_may() {
         let cost = cost_of(&node(), lines.iter().map(|it| call(it)).collect(), Measuring::NEVER);
         (cost.reserve, cost.basis)
     };
-    assert_eq!(cost(&["LMOVE a b LEFT LEFT", "LREM b 0 x"]), (Reserve::Whole, Basis::Words));
-    assert_eq!(cost(&["LMOVE a b LEFT LEFT", "SADD s x"]), (Reserve::None, Basis::Words));
+    assert_eq!(cost(&["LMOVE a b LEFT LEFT", "LREM b 0 x"]), (Reserve::Whole, Basis::Args));
+    assert_eq!(cost(&["LMOVE a b LEFT LEFT", "SADD s x"]), (Reserve::None, Basis::Args));
     assert_eq!(cost(&["SETBIT a 8000000 1"]), (Reserve::None, Basis::Sources));
 }
 

@@ -10,8 +10,8 @@ use crate::fsm::execution::answer_size::answers_fit;
 use crate::fsm::execution::view::View;
 use crate::request::{Many, Verb};
 
-fn many(verb: Verb, words: &[String]) -> Many {
-    Many::new(verb, 0, words.iter().map(String::as_bytes)).unwrap()
+fn many(verb: Verb, args: &[String]) -> Many {
+    Many::new(verb, 0, args.iter().map(String::as_bytes)).unwrap()
 }
 
 fn node_of_format_2() -> Node {
@@ -26,13 +26,13 @@ fn a_command_on_many_keys_does_what_the_single_commands_do() {
     let (mut rng, mut pauses) = (SmallRng::seed_from_u64(1), 0);
     for round in 0..400 {
         let verb = [Verb::Set, Verb::Get, Verb::Delete, Verb::Exists][round % 4];
-        let word = |_| "k".repeat(rng.random_range(0..40));
-        let words: Vec<_> = (0..2 * (round % 23)).map(word).collect();
+        let arg = |_| "k".repeat(rng.random_range(0..40));
+        let args: Vec<_> = (0..2 * (round % 23)).map(arg).collect();
         let commands = match verb {
-            Verb::Set => words.chunks(2).map(|it| set(&it[0], &it[1], Expiry::Never)).collect(),
-            Verb::Get => words.iter().map(|it| Command::Get(key(it))).collect(),
-            Verb::Exists => words.iter().map(|it| Command::Exists(key(it))).collect(),
-            Verb::Delete => words.iter().map(|it| Command::Delete(key(it))).collect(),
+            Verb::Set => args.chunks(2).map(|it| set(&it[0], &it[1], Expiry::Never)).collect(),
+            Verb::Get => args.iter().map(|it| Command::Get(key(it))).collect(),
+            Verb::Exists => args.iter().map(|it| Command::Exists(key(it))).collect(),
+            Verb::Delete => args.iter().map(|it| Command::Delete(key(it))).collect(),
         };
         let reply = single.apply(single.applied() + 1, &proposal(Batch::all(commands)));
         let Reply::Answers(answers) = reply else { panic!("{reply:?}") };
@@ -42,7 +42,7 @@ fn a_command_on_many_keys_does_what_the_single_commands_do() {
             Verb::Get => Answer::Nested(Some(answers)),
             Verb::Exists | Verb::Delete => Answer::Integer(found as i64),
         };
-        let entry = proposal(Batch::of(Command::Many(many(verb, &words)))).encode();
+        let entry = proposal(Batch::of(Command::Many(many(verb, &args)))).encode();
         let entry = Proposal::decode(entry).unwrap();
         let (reply, count) = apply_in_parts(&mut packed, &entry, rng.random_range(0..3000));
         assert_eq!((one(reply), summary(&packed)), (expected, summary(&single)), "round {round}");
@@ -54,7 +54,7 @@ fn a_command_on_many_keys_does_what_the_single_commands_do() {
 #[test]
 fn a_command_on_many_keys_is_limited_and_not_nested() {
     let check = |commands| Node::new().fsm.check(&Batch::all(commands));
-    let of = |verb, words: &[String]| Command::Many(many(verb, words));
+    let of = |verb, args: &[String]| Command::Many(many(verb, args));
     let million = vec![String::new(); 1_000_001];
     assert_eq!(check(vec![of(Verb::Delete, &million[1..])]), Ok(()));
     let text = |length: usize| "x".repeat(length);
@@ -87,10 +87,10 @@ fn lists_in_a_transaction_do_what_they_do_one_after_the_other() {
     };
     for round in 0..200 {
         let mut command = |_| {
-            let words: Vec<_> = (0..8).map(|_| rng.random_range(0..12).to_string()).collect();
+            let args: Vec<_> = (0..8).map(|_| rng.random_range(0..12).to_string()).collect();
             match [Verb::Set, Verb::Get, Verb::Delete, Verb::Exists].get(rng.random_range(0..6)) {
-                Some(&verb) => Command::Many(many(verb, &words)),
-                None => Command::When { tests: Vec::new(), then: vec![increment(&words[0], 1); 3] },
+                Some(&verb) => Command::Many(many(verb, &args)),
+                None => Command::When { tests: Vec::new(), then: vec![increment(&args[0], 1); 3] },
             }
         };
         let commands: Vec<_> = (0..5).map(&mut command).collect();

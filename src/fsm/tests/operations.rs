@@ -7,8 +7,8 @@ use crate::request::operation::{self, Definition, Functions, ValueType};
 use crate::request::{Operation, Ttl, Value};
 
 fn parse(line: &'static str) -> Command {
-    let words: Vec<_> = line.split(' ').map(Bytes::from).collect();
-    Command::Operation(Operation::parse(0, &words).unwrap())
+    let args: Vec<_> = line.split(' ').map(Bytes::from).collect();
+    Command::Operation(Operation::parse(0, &args).unwrap())
 }
 
 fn counted(new: i64, added: i64) -> Answer {

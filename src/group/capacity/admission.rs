@@ -53,7 +53,7 @@ pub enum Verdict {
 }
 
 /// Judges the next write.
-pub fn judge(core: &Core, now: Now, cost: Cost) -> Verdict {
+pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
     let is_busy = cost.work_bytes > 0
         && (core.backlog.is_full_for(cost.work_bytes)
             || core.backlog.is_overdue(&core.config, core.raft.commit(), now.time));
@@ -61,14 +61,14 @@ pub fn judge(core: &Core, now: Now, cost: Cost) -> Verdict {
     if is_busy {
         return Verdict::WaitForWork;
     }
-    match judge_memory(core, cost) {
+    match check_memory(core, cost) {
         Verdict::Admit if cost.may_exceed_limit => Verdict::Try,
         verdict => verdict,
     }
 }
 
 /// Judges the memory that the next write needs.
-pub fn judge_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> Verdict {
+pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> Verdict {
     let Growth { likely_bytes, max_bytes } = growth;
     if max_bytes == 0 {
         return Verdict::Admit;

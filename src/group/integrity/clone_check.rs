@@ -20,7 +20,7 @@ use std::time::Duration;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use super::evidence::{Report, Run};
+use super::acknowledged::{Report, Run};
 use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::effects::RunEvent;
@@ -59,7 +59,7 @@ struct Question {
 
 /// The runs of the other nodes.
 #[derive(Debug)]
-pub struct Runs {
+pub struct ProcessInstances {
     /// The run from which each node's messages come.
     connected: BTreeMap<NodeId, Run>,
     /// The questions to those runs. An answered one stays until its deadline.
@@ -73,7 +73,7 @@ pub struct Runs {
     rng: Xoshiro256PlusPlus,
 }
 
-impl Runs {
+impl ProcessInstances {
     pub fn new(seed: u64) -> Self {
         Self {
             connected: BTreeMap::new(),

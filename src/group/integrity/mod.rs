@@ -3,7 +3,7 @@
 //! This folder compares what the nodes report. It may take this node out of service, but changes
 //! neither keys nor members.
 
+pub(super) mod acknowledged;
 pub(super) mod clone_check;
-pub(super) mod evidence;
 pub(super) mod rollback_check;
 pub mod state_check;

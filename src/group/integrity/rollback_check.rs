@@ -25,8 +25,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::clone_check::Runs;
-use super::evidence::{Acknowledged, Evidence, Report, Run};
+use super::acknowledged::{Acknowledged, Evidence, Report, Run};
+use super::clone_check::ProcessInstances;
 use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
@@ -133,13 +133,19 @@ impl DiskCheck {
     }
 
     /// Notes the acknowledgement in a message to this leader, if it has one.
-    pub fn on_raft_message(&mut self, core: &Core, runs: &Runs, envelope: &Envelope) {
+    pub fn on_raft_message(
+        &mut self,
+        core: &Core,
+        instances: &ProcessInstances,
+        envelope: &Envelope,
+    ) {
         let matched = match envelope.message {
             Message::AppendResponse(AppendResponse::Accepted { matched, .. }) => matched,
             Message::HeartbeatResponse(response) => response.matched,
             _ => return,
         };
-        if let Some(run) = runs.of(envelope.from).filter(|_| envelope.term == core.raft.term()) {
+        if let Some(run) = instances.of(envelope.from).filter(|_| envelope.term == core.raft.term())
+        {
             self.note_as_leader(core, envelope.from, run, matched);
         }
     }
@@ -157,7 +163,7 @@ impl DiskCheck {
     pub fn on_report(
         &mut self,
         core: &mut Core,
-        runs: &Runs,
+        instances: &ProcessInstances,
         now: Time,
         from: NodeId,
         report: Report,
@@ -196,7 +202,7 @@ impl DiskCheck {
         self.log_lost_majority(core);
         // A run that still waits replies unasked: the leader may not be in its configuration.
         if report.wants_reply || (self.witnesses.is_some() && !knows_this_run) {
-            let reply = self.report(core, runs, now, Some(from));
+            let reply = self.report(core, instances, now, Some(from));
             send_report(core, now, from, reply);
         }
     }
@@ -219,17 +225,23 @@ impl DiskCheck {
     }
 
     /// Takes a node with a lost disk out of Raft, and lets one that waits for evidence abstain.
-    pub fn restrain_raft(&mut self, core: &mut Core, runs: &Runs, now: Time) {
+    pub fn restrain_raft(&mut self, core: &mut Core, instances: &ProcessInstances, now: Time) {
         if self.evidence.is_lost {
             core.raft.note_lost_entries(now);
         }
         // If a leader has replaced the entry that raised the format, no node has any evidence.
         self.witnesses.take_if(|_| !core.latest_format().has(Feature::RollbackCheck));
-        core.raft.set_abstaining(now, self.witnesses.is_some() || runs.is_refused());
+        core.raft.set_abstaining(now, self.witnesses.is_some() || instances.is_refused());
     }
 
     /// Sends the reports that are due. They go before the `messages` of Raft in this turn.
-    pub fn send_reports(&mut self, core: &mut Core, runs: &Runs, now: Time, messages: &[Envelope]) {
+    pub fn send_reports(
+        &mut self,
+        core: &mut Core,
+        instances: &ProcessInstances,
+        now: Time,
+        messages: &[Envelope],
+    ) {
         let is_due = if core.leads {
             self.note_as_leader(core, core.raft.id(), core.config.run, core.raft.durable_index());
             messages.iter().any(|envelope| matches!(envelope.message, Message::Heartbeat(_)))
@@ -241,7 +253,7 @@ impl DiskCheck {
         if !is_due {
             return;
         }
-        let report = self.report(core, runs, now, None);
+        let report = self.report(core, instances, now, None);
         let is_recent = self.reported_at.is_some_and(|(_, last)| now < last + REPEAT_INTERVAL);
         if core.leads && is_recent && report == self.reported {
             return;
@@ -255,14 +267,20 @@ impl DiskCheck {
     }
 
     /// The report for a node that has asked for it, or for all members.
-    fn report(&self, core: &Core, runs: &Runs, now: Time, asked_by: Option<NodeId>) -> Report {
+    fn report(
+        &self,
+        core: &Core,
+        instances: &ProcessInstances,
+        now: Time,
+        asked_by: Option<NodeId>,
+    ) -> Report {
         let members = core.raft.membership();
         let stranger = asked_by.filter(|&node| !members.contains(node));
         let nodes = members.iter().map(|(node, _)| node).chain(stranger);
         let mut evidence = self.evidence.clone();
         evidence.acknowledged.retain(|&node, acknowledged| {
             // A machine that was restored with its memory continues a run that it has forgotten.
-            if core.raft.has_rolled_back(node) && runs.of(node) == Some(acknowledged.run) {
+            if core.raft.has_rolled_back(node) && instances.of(node) == Some(acknowledged.run) {
                 acknowledged.run = Run::default();
             }
             !core.raft.has_removed(node)
@@ -276,7 +294,7 @@ impl DiskCheck {
             wants_reply: asked_by.is_none() && !core.leads,
             evidence,
             voters: members.voters().collect(),
-            runs: nodes.filter_map(|node| Some((node, runs.of(node)?))).collect(),
+            runs: nodes.filter_map(|node| Some((node, instances.of(node)?))).collect(),
             silent: Vec::new(),
         }
     }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::applying::Applying;
 use super::listener::{BetweenEntries, Listener};
-use super::streams::Streams;
+use super::queues::ConnectionQueues;
 use super::ticket::Ticket;
 use crate::fsm::{Action, Origin, Proposal};
 use crate::group::core::Core;
@@ -48,7 +48,7 @@ impl Applier {
     pub fn apply(
         &mut self,
         core: &mut Core,
-        streams: &mut Streams,
+        queues: &mut ConnectionQueues,
         agreement: &mut Agreement,
         now: Now,
         listener: &mut dyn Listener,
@@ -72,7 +72,7 @@ impl Applier {
             // The events of a resumed entry are the only ones that aren't taken yet.
             let first_event = if resumes { 0 } else { core.fsm.events().len() };
             // Each entry gets the whole limit, so that a short one is never split.
-            let Some(reply) = self.apply_next(core, streams, now, max_bytes, listener) else {
+            let Some(reply) = self.apply_next(core, queues, now, max_bytes, listener) else {
                 break;
             };
             let entry = core.raft.first_committed().expect("the entry was just applied");
@@ -89,9 +89,9 @@ impl Applier {
             core.counts.expired_members += core.fsm.last_expired_members() as u64;
             core.evictions.on_applied(id, &reply);
             agreement.sample_state(core, id.index);
-            streams.on_applied(core, reply);
+            queues.on_applied(core, reply);
             if core.fsm.events().len() > first_event {
-                let long_calls = &mut streams.long_calls;
+                let long_calls = &mut queues.long_calls;
                 listener.after_entry(&mut BetweenEntries { core, long_calls, first_event });
             }
             if resumes {
@@ -105,7 +105,7 @@ impl Applier {
             core.clock.follow(now, core.fsm.log_time_ms());
         }
         core.out.slowest_commit = self.take_slowest_commit(core, now.time);
-        core.out.work.extend(streams.long_calls.next_for_entry(&mut core.fsm));
+        core.out.work.extend(queues.long_calls.next_for_entry(&mut core.fsm));
         core.replay_time.end_turn(now.time, core.fsm.awaits_job());
         core.raft.has_committed() && core.fault.is_none() && !core.fsm.awaits_job()
     }
@@ -114,7 +114,7 @@ impl Applier {
     fn apply_next(
         &mut self,
         core: &mut Core,
-        streams: &mut Streams,
+        queues: &mut ConnectionQueues,
         now: Now,
         max_bytes: usize,
         listener: &mut dyn Listener,
@@ -133,7 +133,7 @@ impl Applier {
             }
         };
         let proposal =
-            self.unfinished.take().or_else(|| begin(core, streams, now, id, command, listener))?;
+            self.unfinished.take().or_else(|| begin(core, queues, now, id, command, listener))?;
         let first = core.fsm.finished_commands().unwrap_or_default();
         // A long list of keys enlarges the log by itself, which is no reason to catch up. Its keys
         // are rarely in the processor's caches, so even the usual limit would make a long turn.
@@ -194,7 +194,7 @@ impl Applier {
 /// this node stops serving.
 fn begin(
     core: &mut Core,
-    streams: &mut Streams,
+    queues: &mut ConnectionQueues,
     now: Now,
     id: EntryId,
     command: Bytes,
@@ -208,9 +208,9 @@ fn begin(
     if mutants::on(Mutant::ExpiryByLocalClock) {
         proposal.stamp_ms = now.wall_ms;
     }
-    streams.serve_reads_before(core, now, id, proposal.stamp_ms);
+    queues.serve_reads_before(core, now, id, proposal.stamp_ms);
     if let Some(reclaimed) = own.and_then(|origin| listener.reclaim(origin.number, id)) {
-        streams.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
+        queues.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
     }
     let local = || {
         let Ticket { connection, number } = core.writes.get(id)?.ticket;

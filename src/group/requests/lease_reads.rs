@@ -58,8 +58,8 @@ impl Group {
         claim: &Claim,
     ) -> Option<Reply> {
         let LeaseView { now, at_ms, is_due } = view;
-        let stream = self.streams.active.get(&connection);
-        let is_next = stream.is_none_or(|stream| stream.is_idle(self.core.applied));
+        let queue = self.queues.active.get(&connection);
+        let is_next = queue.is_none_or(|queue| queue.is_idle(self.core.applied));
         // An expired key is deleted by the log. Until then, reads of that key have to wait.
         let waits = !is_next || (is_due && self.core.fsm.has_deadline_by(batch, at_ms));
         let is_valid = self.core.fsm.check(batch).is_ok()
@@ -67,10 +67,10 @@ impl Group {
             && claim.check_batch(self.core.users(), batch).is_ok();
         let waits = if mutants::on(Mutant::ReadsWaitForNothing) { false } else { waits };
         let rows = self.core.config.short_rows();
-        if waits || !is_valid || self.streams.long_calls.is_turn_full(rows) {
+        if waits || !is_valid || self.queues.long_calls.is_turn_full(rows) {
             return None;
         }
-        let reply = self.streams.long_calls.query(&self.core.fsm, batch, at_ms, rows).ok()?;
+        let reply = self.queues.long_calls.query(&self.core.fsm, batch, at_ms, rows).ok()?;
         self.core.evictions.note_use(&batch.commands, &mut self.core.fsm, now.time);
         Some(reply)
     }

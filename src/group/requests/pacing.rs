@@ -13,8 +13,8 @@ use crate::request::{Batch, Command};
 impl Group {
     /// Whether this node has applied all that a stream has written or seen.
     pub(crate) fn has_applied_all_of(&self, connection: u64) -> bool {
-        let stream = self.streams.active.get(&connection);
-        stream.is_none_or(|stream| stream.last_write <= self.core.applied)
+        let queue = self.queues.active.get(&connection);
+        queue.is_none_or(|queue| queue.last_write <= self.core.applied)
     }
 
     /// Estimates the size of the reply to a batch. [`Means`] explains the last two arguments.
@@ -29,7 +29,7 @@ impl Group {
         if rows.is_some() && !is_loading && batch.commands.iter().any(may_return_data) {
             self.find_large_writes();
         }
-        let large_writes = &self.streams.large_writes;
+        let large_writes = &self.queues.large_writes;
         self.core.fsm.forecast_reply(batch, Means { written_bytes, rows, large_writes, is_loading })
     }
 
@@ -38,7 +38,7 @@ impl Group {
         if mutants::on(Mutant::LargeWritesUnforeseen) {
             return;
         }
-        let (raft, large_writes) = (&self.core.raft, &mut self.streams.large_writes);
+        let (raft, large_writes) = (&self.core.raft, &mut self.queues.large_writes);
         let applied = self.core.applied.index.0;
         let seen = large_writes.skip_applied(applied);
         if seen >= raft.last().index.0 {
@@ -59,14 +59,14 @@ impl Group {
         connection: u64,
         numbers: impl Iterator<Item = u64>,
     ) -> Vec<PendingRequest> {
-        let waiting = self.streams.reads.numbers_of(connection);
+        let waiting = self.queues.reads.numbers_of(connection);
         let Some(first) = numbers.take_while(|number| waiting.contains(number)).last() else {
             return Vec::new();
         };
         let taken = Ticket { connection, number: first }..=Ticket { connection, number: u64::MAX };
-        let mut reads = self.streams.reads.take(|read| taken.contains(&read.ticket));
+        let mut reads = self.queues.reads.take(|read| taken.contains(&read.ticket));
         reads.sort_by_key(|read| read.ticket);
-        reads.iter().for_each(|read| self.streams.forget_read(&self.core, read.ticket));
+        reads.iter().for_each(|read| self.queues.forget_read(&self.core, read.ticket));
         reads.into_iter().map(Read::into_request).collect()
     }
 }

@@ -14,7 +14,9 @@ use crate::fsm::costs::growth::argument_bytes;
 use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out, is_read_only_step};
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::sessions::SESSION_BYTES;
-use crate::group::capacity::admission::{OUT_OF_MEMORY, Verdict, check_disks, judge, judge_memory};
+use crate::group::capacity::admission::{
+    OUT_OF_MEMORY, Verdict, check_disks, check_memory, check_write,
+};
 use crate::group::core::Core;
 use crate::group::members::upgrade::explain_format;
 use crate::group::time::log_clock::Now;
@@ -86,7 +88,7 @@ pub fn prepare(
     }
     // The last cost spares a new estimate or dry run in each turn of the wait.
     if let Some(&cost) = pending.cost.as_deref()
-        && let Some(reason) = reason_to_wait(core, judge(core, now, cost), cost)
+        && let Some(reason) = reason_to_wait(core, check_write(core, now, cost), cost)
     {
         return Err(reason);
     }
@@ -95,7 +97,7 @@ pub fn prepare(
         Some(batch) => cost_before_scripts(batch),
         None => estimate(core, pending),
     };
-    let mut verdict = judge(core, now, cost);
+    let mut verdict = check_write(core, now, cost);
     if verdict == Verdict::Admit && script_batch.is_none() {
         return Ok(Prepared::Admitted(Admission::Estimated(cost)));
     }
@@ -112,11 +114,11 @@ pub fn prepare(
             if !scripts.may_begin() {
                 return Err(Wait::Script);
             }
-            scripts.begin_trial(core, pending.ticket, batch, cost);
+            scripts.begin_dry_run(core, pending.ticket, batch, cost);
             return continue_on_preview(core, scripts, now, pending, script_reply);
         }
         cost.basis = Basis::Final;
-        verdict = judge_memory(core, cost);
+        verdict = check_memory(core, cost);
     }
     // In a full cache, a script may still read and remove. Its own commands are refused one by one.
     let is_full = verdict == Verdict::Refuse;
@@ -194,7 +196,7 @@ fn continue_dry_run(
     let Request::Run { batch, session, .. } = &pending.request else {
         unreachable!("only a batch gets a dry run")
     };
-    let tried = scripts.continue_trial(core, now, batch, *session).ok_or(Wait::Script)?;
+    let tried = scripts.continue_dry_run(core, now, batch, *session).ok_or(Wait::Script)?;
     // Later estimates need to know which keys the batch enlarges.
     core.backlog.forecast.cost(&core.fsm, batch, Measuring::NEVER);
     let calls = &pending.claim.calls;
@@ -205,7 +207,7 @@ fn continue_dry_run(
             {
                 return Ok(Finished::Refused(refusal));
             }
-            match judge_memory(core, cost) {
+            match check_memory(core, cost) {
                 Verdict::Admit => {
                     Finished::Prepared(Prepared::Admitted(Admission::Tried { cost, stamp_ms }))
                 }
@@ -216,7 +218,7 @@ fn continue_dry_run(
         Tried::GivenUp(cost) if cost.may_exceed_limit => {
             Finished::Refused(transactions::too_long_to_check())
         }
-        Tried::GivenUp(cost) => match judge_memory(core, cost) {
+        Tried::GivenUp(cost) => match check_memory(core, cost) {
             Verdict::Refuse => {
                 Finished::Refused(Reply::Error(ErrorKind::OutOfMemory, TOO_LONG_TO_TRY.to_owned()))
             }
@@ -283,7 +285,7 @@ fn judge_after_scripts(core: &Core, cost: Cost) -> Verdict {
     if core.backlog.is_long(cost.work_bytes) && core.backlog.is_full_for(cost.work_bytes) {
         return Verdict::WaitForWork;
     }
-    judge_memory(core, cost)
+    check_memory(core, cost)
 }
 
 /// Carries out the last verdict on a write that doesn't have the end of the log.

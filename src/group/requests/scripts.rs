@@ -28,7 +28,7 @@ use std::time::Duration;
 use foldhash::quality::FixedState;
 
 use at_follower::Attempts;
-use dry_run::Trial;
+use dry_run::DryRunState;
 pub use dry_run::Tried;
 use limits::{OUT_OF_MEMORY, check_changes, check_commands};
 
@@ -71,7 +71,7 @@ struct Running {
     /// `None` unless the batch is on the stack.
     need: Option<Need>,
     /// `None` if the batch has scripts.
-    trial: Option<Trial>,
+    dry_run: Option<DryRunState>,
 }
 
 impl Running {
@@ -85,7 +85,7 @@ impl Running {
             stamp_ms: 0,
             seed: 0,
             need: None,
-            trial: None,
+            dry_run: None,
         }
     }
 }
@@ -437,8 +437,9 @@ fn proposal_of(
     let estimate = core.backlog.forecast.cost(&core.fsm, &batch, Measuring::NEVER);
     let reserve =
         if changes.drains() { Reserve::Whole } else { estimate.reserve.max(Reserve::Half) };
-    let draws = |command: &Command| matches!(command, Command::Call(it) if it.definition().draws);
-    let seed = if batch.commands.iter().any(draws) { seed } else { 0 };
+    let uses_random =
+        |command: &Command| matches!(command, Command::Call(it) if it.definition().uses_random);
+    let seed = if batch.commands.iter().any(uses_random) { seed } else { 0 };
     let action = Action::Scripted { batch, reply: reply.into(), seed };
     Ok((Proposal { stamp_ms, action }, changes.cost(reserve)))
 }

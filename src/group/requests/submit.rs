@@ -5,8 +5,8 @@ use super::pending::{
     PendingRequest, TOO_MANY_PENDING, Wait, is_one_entry, is_retryable, reads_of,
 };
 use super::prepare::{Admission, Prepared, prepare};
+use super::queues::ConnectionQueues;
 use super::reads::Read;
-use super::streams::Streams;
 use super::ticket::{Source, Ticket};
 use super::writes::{Original, PendingWrite};
 use crate::acl::{Calls, Claim, Users};
@@ -25,7 +25,7 @@ use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Term, Time};
 use crate::request::shards::Order;
-use crate::request::shards::receipts::Receipt;
+use crate::request::shards::dedup::WriteId;
 use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request, max_answer_bytes,
 };
@@ -74,7 +74,7 @@ impl Group {
             return Err((ErrorKind::NoLeader, reason.to_owned()));
         }
         let is_full = count + self.pending_requests() >= self.core.config.max_pending_requests
-            || bytes + self.streams.reads.bytes() >= self.core.config.max_pending_bytes;
+            || bytes + self.queues.reads.bytes() >= self.core.config.max_pending_bytes;
         if is_full || self.tasks.is_too_many(request) {
             let reason = TOO_MANY_PENDING;
             return Err((ErrorKind::Busy, reason.to_owned()));
@@ -113,7 +113,7 @@ impl Group {
     }
 
     fn pending_write_of(&self, connection: u64) -> Option<EntryId> {
-        let entry = self.streams.active.get(&connection)?.last_write;
+        let entry = self.queues.active.get(&connection)?.last_write;
         let write = self.core.writes.get(entry)?;
         (write.ticket.connection == connection).then_some(entry)
     }
@@ -139,16 +139,16 @@ impl Group {
     /// the newest reads on this node. No write may be pending, because a former leader can still
     /// have one here that was sent after the reads.
     pub(super) fn can_take_back_reads(&self, ticket: Ticket) -> bool {
-        let (writes, reads) = (&self.core.writes, &self.streams.reads);
-        let count = self.streams.pending_reads(ticket) as usize;
+        let (writes, reads) = (&self.core.writes, &self.queues.reads);
+        let count = self.queues.pending_reads(ticket) as usize;
         count == 0 || (writes.is_empty() && reads.are_last(ticket.connection, count))
     }
 
     /// Removes the pending reads before a request that has to be forwarded.
     pub(crate) fn take_back_reads(&mut self, ticket: Ticket) -> Vec<PendingRequest> {
-        let stream = self.streams.active.get_mut(&ticket.connection);
-        let count = stream.map_or(0, |stream| std::mem::take(&mut stream.pending_reads));
-        self.streams.reads.take_last(count as usize).into_iter().map(Read::into_forward).collect()
+        let queue = self.queues.active.get_mut(&ticket.connection);
+        let count = queue.map_or(0, |queue| std::mem::take(&mut queue.pending_reads));
+        self.queues.reads.take_last(count as usize).into_iter().map(Read::into_forward).collect()
     }
 
     /// Removes the waiting reads of this node's open connections, in order.
@@ -157,12 +157,12 @@ impl Group {
         if !self.core.writes.is_empty() {
             return Vec::new();
         }
-        let Streams { reads, active, .. } = &mut self.streams;
+        let ConnectionQueues { reads, active, .. } = &mut self.queues;
         let is_open =
             |connection| Source::of(connection).is_own_client() && active.contains_key(&connection);
         let mut reads = reads.take(|read| is_open(read.ticket.connection));
         reads.sort_by_key(|read| read.ticket);
-        reads.iter().for_each(|read| self.streams.forget_read(&self.core, read.ticket));
+        reads.iter().for_each(|read| self.queues.forget_read(&self.core, read.ticket));
         reads.into_iter().map(Read::into_forward).collect()
     }
 
@@ -176,8 +176,8 @@ impl Group {
     pub(crate) fn note_seen(&mut self, ticket: Ticket, entry: EntryId) {
         if entry > self.core.applied {
             self.lag.on_leader_reply(&self.core, entry.index);
-            let stream = self.streams.open(ticket);
-            stream.last_write = stream.last_write.max(entry);
+            let queue = self.queues.open(ticket);
+            queue.last_write = queue.last_write.max(entry);
         }
     }
 
@@ -244,7 +244,7 @@ impl Group {
     /// Starts an empty linearizable read, which is never forwarded. It ends with an [`Output`].
     pub(crate) fn catch_up(&mut self, ticket: Ticket, deadline: Time) {
         let (batch, level) = (Batch::default(), Consistency::Linearizable);
-        self.streams.start_read(&mut self.core, ticket, batch, Claim::OF_NODE, level, deadline);
+        self.queues.start_read(&mut self.core, ticket, batch, Claim::OF_NODE, level, deadline);
     }
 
     /// Starts to execute a request that was just admitted. It ends with an [`Output`]. The entry of
@@ -304,7 +304,7 @@ impl Group {
         }
         match pending.request {
             Request::Run { batch, consistency, .. } if is_read => {
-                self.streams.start_read(
+                self.queues.start_read(
                     &mut self.core,
                     ticket,
                     batch,
@@ -316,7 +316,7 @@ impl Group {
             Request::Run { session: Some(stamp), .. }
                 if !self.core.users().is_initial()
                     // A book of receipts serves all users of a node. No client knows its random id.
-                    && Receipt::of(stamp).is_none()
+                    && WriteId::of(stamp).is_none()
                     && self.core.fsm.owner_of_session(stamp.session) != Some(user) =>
             {
                 let reason = "the session is unknown, has expired, or is another user's";
@@ -334,7 +334,7 @@ impl Group {
                     self.core.reply(ticket, error);
                     return None;
                 }
-                match self.wall_clocks.check_deadlines(&self.core, now, &batch, session) {
+                match self.wall_clocks.check_absolute_expiry(&self.core, now, &batch, session) {
                     Ok(()) => return Some(Action::Run { batch, session }),
                     Err(reason) => self.core.refuse(ticket, ErrorKind::Refused, &reason),
                 }
@@ -386,7 +386,7 @@ impl Group {
         if let Request::Run { batch, .. } = pending.request {
             write.scripts = Some(Box::new(batch));
         }
-        let entry = match self.wall_clocks.check_deadlines(&self.core, now, batch, None) {
+        let entry = match self.wall_clocks.check_absolute_expiry(&self.core, now, batch, None) {
             Ok(()) => self.append_write(now, write, proposal),
             Err(reason) => {
                 self.core.refuse(write.ticket, ErrorKind::Refused, &reason);
@@ -399,7 +399,7 @@ impl Group {
     /// Appends a write to the log. The client gets its reply when the entry is applied, or now if
     /// no entry is returned.
     fn append_write(&mut self, now: Now, write: Write, proposal: Proposal) -> Option<EntryId> {
-        let Self { core, streams, .. } = self;
+        let Self { core, queues, .. } = self;
         let Write { ticket, deadline, origin, cost, claim, scripts, is_bundle } = write;
         let Proposal { action, .. } = &proposal;
         let replies_early = mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(action);
@@ -411,8 +411,8 @@ impl Group {
             }
         };
         core.backlog.add(entry.index, now.time, cost);
-        streams.open(ticket).last_write = entry;
-        streams.last_appended = entry;
+        queues.open(ticket).last_write = entry;
+        queues.last_appended = entry;
         if replies_early {
             let answer = Answer::Stored { version: entry.index.0 };
             core.reply(ticket, Reply::Answers(vec![answer]));
@@ -427,7 +427,7 @@ impl Group {
 
     /// Ends the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Time) {
-        self.streams.expire(&mut self.core, now);
+        self.queues.expire(&mut self.core, now);
         self.tasks.expire(&mut self.core, now);
         self.snapshots.backups.expire(&mut self.core, now);
     }

@@ -67,7 +67,7 @@ impl Group {
         }
         Some(Box::new(Shortcut {
             read_id: self.core.raft.next_read(),
-            last_appended: self.streams.last_appended,
+            last_appended: self.queues.last_appended,
             last_forward,
             until: now + LONGEST_WAIT,
             kept: None,
@@ -148,15 +148,15 @@ impl Group {
 
     /// Makes a follower learn of commits before the next heartbeat, with one question at a time.
     fn poll_commit_index(&mut self) {
-        if !self.core.leads && self.streams.confirmed >= self.streams.last_poll {
-            self.streams.last_poll = Some(self.core.raft.read());
+        if !self.core.leads && self.queues.confirmed >= self.queues.last_poll {
+            self.queues.last_poll = Some(self.core.raft.read());
         }
     }
 
     /// Says what may become of the reply to a batch, if its scripts turn out to change nothing.
     pub(super) fn script_reply(&self, now: Now, pending: &PendingRequest) -> ScriptReply {
         match &pending.shortcut {
-            Some(shortcut) if self.is_next_in_stream(pending) => {
+            Some(shortcut) if self.is_next_in_queue(pending) => {
                 // The preview has all entries of the log, so they needn't be applied.
                 if self.is_confirmed(shortcut.read_id) || self.core.raft.has_read_lease(now.time) {
                     ScriptReply::IsDue
@@ -200,19 +200,19 @@ impl Group {
             true => self.scripts.may_run_at_follower(core, now.time, batch),
             false => core.fsm.seems_without_effect(batch),
         };
-        self.is_next_in_stream(pending)
+        self.is_next_in_queue(pending)
             && !core.raft.is_loading()
             && seems_without_effect()
             && core.fault.is_none()
             && (core.leads || core.raft.has_room())
     }
 
-    fn is_next_in_stream(&self, pending: &PendingRequest) -> bool {
+    fn is_next_in_queue(&self, pending: &PendingRequest) -> bool {
         if mutants::on(Mutant::IdleWriteOvertakes) {
             return true;
         }
-        let stream = self.streams.active.get(&pending.ticket.connection);
-        stream.is_none_or(|stream| stream.is_idle(self.core.applied))
+        let queue = self.queues.active.get(&pending.ticket.connection);
+        queue.is_none_or(|queue| queue.is_idle(self.core.applied))
     }
 
     /// Whether this node has applied the read index of the reads with this id.
@@ -220,7 +220,7 @@ impl Group {
         if mutants::on(Mutant::IdleWriteAsksNobody) {
             return true;
         }
-        self.streams.confirmed >= Some(read_id)
+        self.queues.confirmed >= Some(read_id)
     }
 
     fn ask_for_read_index(&mut self, read_id: ReadId) {
@@ -237,7 +237,7 @@ impl Group {
         pending: &PendingRequest,
         batch: &Batch,
     ) -> Option<Reply> {
-        let Self { core, streams, scripts, .. } = self;
+        let Self { core, queues, scripts, .. } = self;
         let growth_bytes = if batch.has_script() { 0 } else { growth_bytes(batch) };
         let has_memory = growth_bytes == 0
             || victims::can_evict(core)
@@ -252,7 +252,7 @@ impl Group {
             return scripts.run_at_follower(core, now, pending, batch, until_ms);
         }
         let short_rows = core.config.short_rows();
-        let reply = streams.long_calls.try_write(&core.fsm, batch, until_ms, short_rows)?;
+        let reply = queues.long_calls.try_write(&core.fsm, batch, until_ms, short_rows)?;
         core.note_read(now, batch);
         Some(reply)
     }

@@ -115,7 +115,7 @@ impl WallClocks {
 
     /// Refuses a write with an absolute deadline while a majority's clocks agree that the offset is
     /// far off. Doubted clocks count here: they may be right, and a refusal loses no data.
-    pub fn check_deadlines(
+    pub fn check_absolute_expiry(
         &self,
         core: &Core,
         now: Now,
@@ -125,7 +125,7 @@ impl WallClocks {
         if mutants::on(Mutant::DeadlineByWrongTime) {
             return Ok(());
         }
-        if !batch.commands.iter().any(Command::has_absolute_deadline)
+        if !batch.commands.iter().any(Command::has_absolute_expiry)
             || !core.fsm.format().has(Feature::ClockOffset)
             || session.is_some_and(|stamp| core.fsm.is_retry(stamp))
         {

@@ -6,7 +6,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{
-    ALL_DATABASES, FrameResult, MAX_CHANGE_BYTES, MAX_LEFT_OUT, MAX_WORDS, ReplyFormat,
+    ALL_DATABASES, FrameResult, MAX_ARGS, MAX_CHANGE_BYTES, MAX_LEFT_OUT, ReplyFormat,
     has_consistency, op,
 };
 use crate::encoding::{Malformed, Reader, Wire};
@@ -32,7 +32,7 @@ pub(super) fn decode(opcode: u8, input: &mut BytesMut, limits: &Limits) -> Frame
         return Err(ProtocolError::UnknownOpcode(opcode));
     }
     let Some(body) = take_frame(input, 1, limits)? else { return Ok(None) };
-    let mut fields = Fields { reader: Reader::new(body), limits, word_count: 0 };
+    let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0 };
     let decoded = match opcode {
         op::PING => (Request::Ping, ReplyFormat::One),
         _ => fields.run(opcode, None)?,
@@ -62,7 +62,7 @@ pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameRes
         return Err(ProtocolError::UnknownOpcode(opcode));
     }
     let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
-    let mut fields = Fields { reader: Reader::new(body), limits, word_count: 0 };
+    let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0 };
     let one = |request| (request, ReplyFormat::One);
     let decoded = match opcode {
         op::SESSION => one(Request::OpenSession),
@@ -115,7 +115,7 @@ pub(super) fn decode_call(
 ) -> Result<Option<Standalone>, ProtocolError> {
     let is_stamped = input[1] == op::STAMPED;
     let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
-    let mut fields = Fields { reader: Reader::new(body), limits, word_count: 0 };
+    let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0 };
     let mut session = None;
     if is_stamped {
         session = Some(fields.stamp()?);
@@ -128,9 +128,9 @@ pub(super) fn decode_call(
         (2, false) => Effect::Other,
         _ => return Err(Malformed("invalid effect").into()),
     };
-    let (db, words) = (fields.reader.u8()?, fields.words()?);
+    let (db, args) = (fields.reader.u8()?, fields.args()?);
     fields.reader.finish()?;
-    Ok(Some(Standalone { db, consistency, allowed, session, words }))
+    Ok(Some(Standalone { db, consistency, allowed, session, args }))
 }
 
 /// Takes a frame off the front of `input`. `head` is the size of its opcode, which the length
@@ -172,7 +172,7 @@ struct Fields<'a> {
     reader: Reader,
     limits: &'a Limits,
     /// The number of words that were read.
-    word_count: usize,
+    arg_count: usize,
 }
 
 impl Fields<'_> {
@@ -208,10 +208,10 @@ impl Fields<'_> {
         (0..count).map(|_| read(self)).collect()
     }
 
-    fn words(&mut self) -> Result<Vec<Bytes>, ProtocolError> {
+    fn args(&mut self) -> Result<Vec<Bytes>, ProtocolError> {
         let count = self.reader.count(4)?;
-        self.word_count += count;
-        Limits::check("count", self.word_count, MAX_WORDS)?;
+        self.arg_count += count;
+        Limits::check("count", self.arg_count, MAX_ARGS)?;
         (0..count).map(|_| self.value()).collect()
     }
 
@@ -272,7 +272,7 @@ impl Fields<'_> {
                 Command::Operation(Operation::from_parts(id, keys, self.value()?)?)
             }
             op::EXTENDED if self.reader.u8() == Ok(op::CALL) => {
-                let call = Call::parse(self.reader.u8()?, &self.words()?);
+                let call = Call::parse(self.reader.u8()?, &self.args()?);
                 Command::Call(call.map_err(|_| operation::INVALID)?)
             }
             op::CLEAR => {

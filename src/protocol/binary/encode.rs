@@ -6,7 +6,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::{
-    ALL_DATABASES, MAX_CHANGE_BYTES, MAX_LEFT_OUT, MAX_WORDS, has_consistency, op,
+    ALL_DATABASES, MAX_ARGS, MAX_CHANGE_BYTES, MAX_LEFT_OUT, has_consistency, op,
     reply::{Awaited, Form},
 };
 use crate::encoding::{Wire, put_bytes};
@@ -23,7 +23,7 @@ pub fn encode_request(
     output: &mut BytesMut,
 ) -> Result<Awaited, ProtocolError> {
     let start = output.len();
-    let encoded = Writer { output, limits, word_count: 0 }.request(request);
+    let encoded = Writer { output, limits, arg_count: 0 }.request(request);
     if encoded.is_err() {
         output.truncate(start);
     }
@@ -38,7 +38,7 @@ pub(crate) fn encode_call(
 ) -> Result<Awaited, ProtocolError> {
     let start = output.len();
     let opcode = [op::EXTENDED, if call.session.is_some() { op::STAMPED } else { op::CALL }];
-    let encoded = Writer { output, limits, word_count: 0 }.frame(&opcode, |frame| {
+    let encoded = Writer { output, limits, arg_count: 0 }.frame(&opcode, |frame| {
         if let Some(stamp) = call.session {
             frame.output.put_u64_le(stamp.session);
             frame.output.put_u64_le(stamp.sequence);
@@ -46,7 +46,7 @@ pub(crate) fn encode_call(
         }
         let is_stale = call.consistency == Consistency::Stale;
         frame.output.put_slice(&[is_stale.into(), call.allowed as u8, call.db]);
-        frame.words(call.words.iter().map(|word| &word[..]))
+        frame.args(call.args.iter().map(|arg| &arg[..]))
     });
     encoded.inspect_err(|_| output.truncate(start)).map(|()| Awaited::One(Form::Value))
 }
@@ -91,7 +91,7 @@ struct Writer<'a> {
     output: &'a mut BytesMut,
     limits: &'a Limits,
     /// The number of words that were written.
-    word_count: usize,
+    arg_count: usize,
 }
 
 impl Writer<'_> {
@@ -244,7 +244,7 @@ impl Writer<'_> {
             Command::Clear { db } => self.output.put_u8(db.unwrap_or(ALL_DATABASES)),
             Command::Call(call) => {
                 self.output.put_slice(&[op::CALL, call.db()]);
-                self.words(call.words().from(0))?;
+                self.args(call.args().from(0))?;
             }
             Command::Operation(operation) => {
                 let (value_type, number) = operation.definition().encoded_id();
@@ -288,14 +288,14 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn words<'a>(
+    fn args<'a>(
         &mut self,
-        mut words: impl ExactSizeIterator<Item = &'a [u8]>,
+        mut args: impl ExactSizeIterator<Item = &'a [u8]>,
     ) -> Result<(), ProtocolError> {
-        self.word_count += words.len();
-        Limits::check("count", self.word_count, MAX_WORDS)?;
-        self.output.put_u32_le(words.len() as u32);
-        words.try_for_each(|word| self.value(word))
+        self.arg_count += args.len();
+        Limits::check("count", self.arg_count, MAX_ARGS)?;
+        self.output.put_u32_le(args.len() as u32);
+        args.try_for_each(|arg| self.value(arg))
     }
 
     fn expiry(&mut self, expiry: Expiry) -> Result<(), ProtocolError> {

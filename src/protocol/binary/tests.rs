@@ -332,8 +332,8 @@ const INCREX: &str = "0f 45000000 00 0000 01000000 00010000006b 34000000 00
 
 #[test]
 fn an_operation_is_sent_alone_in_a_batch_and_stamped() {
-    let words = ["INCREX", "k", "LBOUND", "0", "UBOUND", "9"].map(Bytes::from);
-    let increx = Command::Operation(operation::Operation::parse(0, &words).unwrap());
+    let args = ["INCREX", "k", "LBOUND", "0", "UBOUND", "9"].map(Bytes::from);
+    let increx = Command::Operation(operation::Operation::parse(0, &args).unwrap());
     assert_eq!(hex(&encode("operation", &Request::run(increx.clone())).0), hex(&unhex(INCREX)));
     let stamp = Some(SessionStamp { session: 1, sequence: 2 });
     for (count, session) in [(1, None), (2, None), (1, stamp), (2, stamp)] {
@@ -598,8 +598,8 @@ fn any_condition() -> impl Strategy<Value = Condition> {
 fn any_operation() -> impl Strategy<Value = Command> {
     (any_key(), select(&["BYINT", "BYFLOAT", "UBOUND"]), any::<i64>()).prop_map(
         |(key, option, n)| {
-            let words = ["INCREX".into(), key.name, option.into(), n.to_string().into()];
-            Command::Operation(operation::Operation::parse(key.db, &words).unwrap())
+            let args = ["INCREX".into(), key.name, option.into(), n.to_string().into()];
+            Command::Operation(operation::Operation::parse(key.db, &args).unwrap())
         },
     )
 }

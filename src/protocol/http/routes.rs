@@ -182,7 +182,7 @@ impl Route {
                 Ok((Request::Join { name, peer_address }, ReplyFormat::Done))
             }
             Self::Call(mut call) => {
-                call.words.extend(Some(body).filter(|body| !body.is_empty()));
+                call.args.extend(Some(body).filter(|body| !body.is_empty()));
                 return Ok(Action::Call(call));
             }
             Self::Leave => {
@@ -272,8 +272,8 @@ fn call(segments: &[&str], mut parameters: Parameters) -> Result<Route, Response
     let db = parameters.take("db").map_or(Ok(0), |db| db.parse());
     let db = db.map_err(|_| bad_request("db must be a number from 0 to 15"))?;
     parameters.check_all_used()?;
-    let words = segments.iter().map(|word| percent_decoded(word)).collect::<Result<_, _>>()?;
-    Ok(Route::Call(Standalone { db, consistency, allowed: Effect::Other, session: None, words }))
+    let args = segments.iter().map(|arg| percent_decoded(arg)).collect::<Result<_, _>>()?;
+    Ok(Route::Call(Standalone { db, consistency, allowed: Effect::Other, session: None, args }))
 }
 
 fn get(style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Response> {

@@ -16,7 +16,7 @@ use crate::commands::{Input, table};
 use crate::encoding::parse_i64;
 use crate::protocol::{Limits, ProtocolError, is_cross_protocol};
 use crate::request::{FORMAT_1_PARTS, Packer};
-use crate::types::{Span, Spans, Words};
+use crate::types::{Args, Span, Spans};
 
 /// The longest line, as in Redis.
 const MAX_LINE_BYTES: usize = 64 << 10;
@@ -29,14 +29,14 @@ const MAX_ARGUMENTS: usize = 1 << 21;
 const PACK_FROM_BYTES: usize = 128 << 10;
 
 /// Applies the parser's limits to the words of a command that has come by another protocol.
-pub fn check_limits(words: &[Bytes], limits: &Limits) -> Result<(), ProtocolError> {
-    if words.len() > MAX_ARGUMENTS {
+pub fn check_limits(args: &[Bytes], limits: &Limits) -> Result<(), ProtocolError> {
+    if args.len() > MAX_ARGUMENTS {
         return Err(BAD_COUNT);
     }
     let mut end = 0;
-    for word in words {
-        end += size_of::<u32>() + word.len();
-        check_word(word.len(), end, limits)?;
+    for arg in args {
+        end += size_of::<u32>() + arg.len();
+        check_word(arg.len(), end, limits)?;
     }
     Ok(())
 }
@@ -113,7 +113,7 @@ impl Parser {
         let bytes = input.split_to(self.position).freeze();
         let Self { spans, packer, .. } = std::mem::take(self);
         let packed = packer.and_then(|packer| packer.finish().ok().map(Box::new));
-        Ok(Some(Input { words: Words::within(bytes, spans), packed }))
+        Ok(Some(Input { args: Args::within(bytes, spans), packed }))
     }
 
     /// Packs the arguments that have arrived since the last call, if the command has a verb. The
@@ -206,13 +206,13 @@ impl Parser {
         if is_cross_protocol(line) {
             return Err(ProtocolError::Resp("a browser sent this line"));
         }
-        Ok(Some(Input { words: split_words(line)?, packed: None }))
+        Ok(Some(Input { args: split_args(line)?, packed: None }))
     }
 }
 
 /// Returns the second word of each command at the start of `input`, which is usually its key. It
 /// stops at the first command that isn't a complete array of two or more bulk strings.
-pub(super) fn second_words(input: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn second_args(input: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = input;
     std::iter::from_fn(move || {
         let (count, start) = short_number(rest, 0).filter(|_| rest.starts_with(b"*"))?;
@@ -258,13 +258,13 @@ const TOO_LONG_LENGTH: ProtocolError = ProtocolError::Resp("too big bulk count s
 const UNBALANCED: ProtocolError = ProtocolError::Resp("unbalanced quotes in request");
 
 /// Splits a line into words like a shell. Between double quotes, the escapes of C are allowed.
-pub(in crate::protocol) fn split_words(line: &[u8]) -> Result<Words, ProtocolError> {
+pub(in crate::protocol) fn split_args(line: &[u8]) -> Result<Args, ProtocolError> {
     let (mut bytes, mut spans, mut at) = (Vec::with_capacity(line.len()), Spans::new(), 0);
     loop {
         at += line[at..].iter().take_while(|byte| is_space(**byte)).count();
         if at == line.len() {
             // The boxed slice gives back the memory that was reserved for white space.
-            return Ok(Words::within(bytes.into_boxed_slice().into(), spans));
+            return Ok(Args::within(bytes.into_boxed_slice().into(), spans));
         }
         let start = bytes.len();
         at += take_word(&line[at..], &mut bytes)?;
@@ -278,19 +278,19 @@ fn is_space(byte: u8) -> bool {
 }
 
 /// Appends one word and returns its length in the line.
-fn take_word(line: &[u8], word: &mut Vec<u8>) -> Result<usize, ProtocolError> {
+fn take_word(line: &[u8], arg: &mut Vec<u8>) -> Result<usize, ProtocolError> {
     let is_plain = |byte: &&u8| !is_space(**byte) && !matches!(byte, b'"' | b'\'');
     let mut at = line.iter().take_while(is_plain).count();
-    word.extend_from_slice(&line[..at]);
+    arg.extend_from_slice(&line[..at]);
     if let Some(&quote @ (b'"' | b'\'')) = line.get(at) {
-        at += 1 + take_quoted(quote, &line[at + 1..], word)?;
+        at += 1 + take_quoted(quote, &line[at + 1..], arg)?;
     }
     // A closing quote has to end the word.
     if line.get(at).is_none_or(|&byte| is_space(byte)) { Ok(at) } else { Err(UNBALANCED) }
 }
 
 /// Appends the text up to the closing quote. Returns its length, including the quote.
-fn take_quoted(quote: u8, text: &[u8], word: &mut Vec<u8>) -> Result<usize, ProtocolError> {
+fn take_quoted(quote: u8, text: &[u8], arg: &mut Vec<u8>) -> Result<usize, ProtocolError> {
     let mut at = 0;
     loop {
         let (byte, length) = match &text[at..] {
@@ -305,7 +305,7 @@ fn take_quoted(quote: u8, text: &[u8], word: &mut Vec<u8>) -> Result<usize, Prot
             [b'\\', b'\'', ..] if quote == b'\'' => (b'\'', 2),
             [byte, ..] => (*byte, 1),
         };
-        word.push(byte);
+        arg.push(byte);
         at += length;
     }
 }

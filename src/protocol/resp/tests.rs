@@ -20,10 +20,10 @@ fn codec() -> RespCodec {
     RespCodec::new(Limits::default(), 7, 1)
 }
 
-fn command_bytes(words: &[&str]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len());
-    for word in words {
-        bytes += &format!("${}\r\n{word}\r\n", word.len());
+fn command_bytes(args: &[&str]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len());
+    for arg in args {
+        bytes += &format!("${}\r\n{arg}\r\n", arg.len());
     }
     bytes.into_bytes()
 }
@@ -34,18 +34,18 @@ fn decode_all(codec: &mut RespCodec, bytes: &[u8]) -> Vec<Decoded> {
     std::iter::from_fn(|| codec.decode(&mut input).unwrap()).collect()
 }
 
-fn request_of(codec: &mut RespCodec, words: &[&str]) -> Request {
-    match &decode_all(codec, &command_bytes(words))[..] {
+fn request_of(codec: &mut RespCodec, args: &[&str]) -> Request {
+    match &decode_all(codec, &command_bytes(args))[..] {
         [Decoded::Request(request)] => request.clone(),
-        other => panic!("{words:?} was decoded as {other:?}"),
+        other => panic!("{args:?} was decoded as {other:?}"),
     }
 }
 
 /// Returns the reply to a command that needs no request.
-fn reply_of(codec: &mut RespCodec, words: &[&str]) -> String {
-    match &decode_all(codec, &command_bytes(words))[..] {
+fn reply_of(codec: &mut RespCodec, args: &[&str]) -> String {
+    match &decode_all(codec, &command_bytes(args))[..] {
         [Decoded::EncodedReply(bytes)] => String::from_utf8(bytes.to_vec()).unwrap(),
-        other => panic!("{words:?} was decoded as {other:?}"),
+        other => panic!("{args:?} was decoded as {other:?}"),
     }
 }
 
@@ -267,8 +267,8 @@ fn exchanges() -> Vec<Exchange> {
 
 #[test]
 fn command_info_names_its_limit() {
-    let words = [&["COMMAND", "INFO"][..], &["get"; 1023]].concat();
-    assert_eq!(reply_of(&mut codec(), &words), "-ERR too many names, the limit is 1022\r\n");
+    let args = [&["COMMAND", "INFO"][..], &["get"; 1023]].concat();
+    assert_eq!(reply_of(&mut codec(), &args), "-ERR too many names, the limit is 1022\r\n");
 }
 
 /// The codec tries the previous command first, which must not change the result.
@@ -287,22 +287,22 @@ fn a_command_is_found_whatever_the_previous_one_was() {
 
 #[test]
 fn an_unknown_command_gets_the_error_of_redis() {
-    for (words, rest) in [(&["NONSENSE", "k"][..], "'k' "), (&["NONSENSE"], "")] {
-        let text = format!("-ERR unknown command '{}', with args beginning with: ", words[0]);
-        assert_eq!(reply_of(&mut codec(), words), format!("{text}{rest}\r\n"));
+    for (args, rest) in [(&["NONSENSE", "k"][..], "'k' "), (&["NONSENSE"], "")] {
+        let text = format!("-ERR unknown command '{}', with args beginning with: ", args[0]);
+        assert_eq!(reply_of(&mut codec(), args), format!("{text}{rest}\r\n"));
     }
 }
 
 #[test]
 fn commands_are_executed_and_answered_as_in_redis() {
-    for (words, commands, given, expected) in exchanges() {
+    for (args, commands, given, expected) in exchanges() {
         let mut codec = codec();
-        let Request::Run { batch, consistency, session } = request_of(&mut codec, words) else {
-            panic!("{words:?} is not a batch")
+        let Request::Run { batch, consistency, session } = request_of(&mut codec, args) else {
+            panic!("{args:?} is not a batch")
         };
-        assert_eq!(batch, Batch::all(commands), "{words:?}");
+        assert_eq!(batch, Batch::all(commands), "{args:?}");
         assert_eq!((consistency, session), (Consistency::Linearizable, None));
-        assert_eq!(encode(&mut codec, &answers(given)), expected, "{words:?}");
+        assert_eq!(encode(&mut codec, &answers(given)), expected, "{args:?}");
     }
 }
 
@@ -321,19 +321,19 @@ fn a_reply_in_tokens_is_the_value_of_the_reply_in_resp3() {
         &["NONSENSE", "\r\n"],
         &["ACL", "SETUSER", "app"],
     ];
-    let local = local.iter().map(|&words| (words, vec![Answer::Done]));
-    for (words, given) in exchanges().into_iter().map(|it| (it.0, it.2)).chain(local) {
+    let local = local.iter().map(|&args| (args, vec![Answer::Done]));
+    for (args, given) in exchanges().into_iter().map(|it| (it.0, it.2)).chain(local) {
         let [resp3, tokens] = [Dialect::Resp3, Dialect::Tokens].map(|dialect| {
             let (mut codec, mut output) = (codec(), BytesMut::new());
             codec.session.state.dialect = dialect;
-            match decode_all(&mut codec, &command_bytes(words)).remove(0) {
+            match decode_all(&mut codec, &command_bytes(args)).remove(0) {
                 Decoded::EncodedReply(bytes) | Decoded::DelayedReply(_, bytes) => return bytes,
                 _ => assert_eq!(codec.encode(&answers(given.clone()), &mut output), None),
             }
             output.freeze()
         });
         let value = value_of(tokens).unpacked().unwrap();
-        assert_eq!(Dialect::Resp3.encode(|out| out.value(&value)), resp3, "{words:?}");
+        assert_eq!(Dialect::Resp3.encode(|out| out.value(&value)), resp3, "{args:?}");
     }
 }
 
@@ -342,8 +342,8 @@ fn a_transaction_is_a_single_batch() {
     let mut codec = codec();
     assert_eq!(reply_of(&mut codec, &["MULTI"]), "+OK\r\n");
     let (mut all, mut all_answers, mut replies) = (Vec::new(), Vec::new(), String::new());
-    for (words, commands, answers, reply) in exchanges() {
-        assert_eq!(reply_of(&mut codec, words), "+QUEUED\r\n", "{words:?}");
+    for (args, commands, answers, reply) in exchanges() {
+        assert_eq!(reply_of(&mut codec, args), "+QUEUED\r\n", "{args:?}");
         all.extend(commands);
         all_answers.extend(answers);
         replies += reply;
@@ -362,8 +362,8 @@ fn a_transaction_is_a_single_batch() {
 fn a_watched_key_guards_the_transaction() {
     let mut codec = codec();
     let mut input = BytesMut::new();
-    for words in [&["GET", "x"][..], &["WATCH", "a", "b"], &["MULTI"], &["GET", "a"], &["EXEC"]] {
-        input.extend_from_slice(&command_bytes(words));
+    for args in [&["GET", "x"][..], &["WATCH", "a", "b"], &["MULTI"], &["GET", "a"], &["EXEC"]] {
+        input.extend_from_slice(&command_bytes(args));
     }
     assert!(matches!(codec.decode(&mut input), Ok(Some(Decoded::Request(_)))), "GET");
     assert!(!codec.awaits_reply());
@@ -429,8 +429,8 @@ fn watched_keys_are_limited_and_counted() {
     assert_eq!(codec.session.state.watched, [Guard { key: key("a"), version: 5 }]);
     assert!(codec.buffered_bytes() > 0);
     let names: Vec<String> = (0..1001).map(|i| format!("k{i}")).collect();
-    let words: Vec<&str> = std::iter::once("WATCH").chain(names.iter().map(|n| &n[..])).collect();
-    assert!(reply_of(&mut codec, &words).starts_with("-ERR more than 1000 keys"));
+    let args: Vec<&str> = std::iter::once("WATCH").chain(names.iter().map(|n| &n[..])).collect();
+    assert!(reply_of(&mut codec, &args).starts_with("-ERR more than 1000 keys"));
     assert_eq!(reply_of(&mut codec, &["UNWATCH"]), "+OK\r\n");
     assert_eq!(codec.buffered_bytes(), 0);
 }
@@ -583,9 +583,9 @@ fn large_values_can_be_watched() {
 #[test]
 fn commands_with_much_work_per_word_accept_few_words() {
     let mut codec = codec();
-    for words in [["CLIENT", "KILL"], ["CONFIG", "GET"], ["CONFIG", "SET"], ["SCRIPT", "EXISTS"]] {
-        let words = [&words[..], &["LADDR"; 128]].concat();
-        assert_eq!(reply_of(&mut codec, &words), "-ERR syntax error\r\n");
+    for args in [["CLIENT", "KILL"], ["CONFIG", "GET"], ["CONFIG", "SET"], ["SCRIPT", "EXISTS"]] {
+        let args = [&args[..], &["LADDR"; 128]].concat();
+        assert_eq!(reply_of(&mut codec, &args), "-ERR syntax error\r\n");
     }
     assert_eq!(reply_of(&mut codec, &["CONFIG", "GET", &"[".repeat(300)]), "-ERR syntax error\r\n");
     let again = [&["WATCH"][..], &["a"; 1001]].concat();
@@ -618,12 +618,12 @@ fn a_limit_that_is_met_while_queueing_cancels_the_transaction() {
         &["SUBSCRIBE", &long],
         &["CONFIG", "GET", &long],
     ];
-    for words in too_much {
+    for args in too_much {
         let mut codec = codec();
         reply_of(&mut codec, &["MULTI"]);
-        assert!(reply_of(&mut codec, words).starts_with("-ERR"), "{}", words[0]);
+        assert!(reply_of(&mut codec, args).starts_with("-ERR"), "{}", args[0]);
         assert_eq!(reply_of(&mut codec, &["DEL", "source"]), "+QUEUED\r\n");
-        assert!(reply_of(&mut codec, &["EXEC"]).starts_with("-EXECABORT"), "{}", words[0]);
+        assert!(reply_of(&mut codec, &["EXEC"]).starts_with("-EXECABORT"), "{}", args[0]);
     }
     let (mut subscriber, channels) = (codec(), [&["SUBSCRIBE"][..], &["news"; 20_000]].concat());
     reply_of(&mut subscriber, &["MULTI"]);
@@ -631,10 +631,10 @@ fn a_limit_that_is_met_while_queueing_cancels_the_transaction() {
     assert_eq!(refused, Some(5), "the queued subscriptions count too");
 
     // Redis gives these errors too, and only in the reply to EXEC.
-    for words in [["SETRANGE", "key", "600000000", "part"], ["SETRANGE", "key", "-1", "part"]] {
+    for args in [["SETRANGE", "key", "600000000", "part"], ["SETRANGE", "key", "-1", "part"]] {
         let mut codec = codec();
         reply_of(&mut codec, &["MULTI"]);
-        assert_eq!(reply_of(&mut codec, &words), "+QUEUED\r\n");
+        assert_eq!(reply_of(&mut codec, &args), "+QUEUED\r\n");
         request_of(&mut codec, &["EXEC"]);
     }
 }
@@ -656,8 +656,8 @@ fn a_transaction_counts_the_words_that_its_keys_keep_in_memory() {
     let limits = Limits { request_bytes: 10_000, ..Limits::default() };
     let mut codec = RespCodec::new(limits, 1, 1);
     decode_all(&mut codec, &command_bytes(&["MULTI"]));
-    let words = ["SET", "k", "v", "EX", &"0".repeat(1000), "EX", "10"];
-    let refused = (0..20).find(|_| reply_of(&mut codec, &words) != "+QUEUED\r\n");
+    let args = ["SET", "k", "v", "EX", &"0".repeat(1000), "EX", "10"];
+    let refused = (0..20).find(|_| reply_of(&mut codec, &args) != "+QUEUED\r\n");
     assert!(refused.is_some_and(|count| count < 10), "{refused:?}");
 }
 
@@ -703,15 +703,15 @@ fn endless_lines_are_refused() {
 
 #[test]
 fn a_line_is_split_as_in_a_shell() {
-    let words = |line: &str| {
-        let words = parse::split_words(line.as_bytes()).unwrap();
-        words.from(0).map(|word| word.escape_ascii().to_string()).collect::<Vec<_>>()
+    let args = |line: &str| {
+        let args = parse::split_args(line.as_bytes()).unwrap();
+        args.from(0).map(|arg| arg.escape_ascii().to_string()).collect::<Vec<_>>()
     };
-    assert_eq!(words("  set  k  v "), ["set", "k", "v"]);
-    assert_eq!(words(r#"set "a b" 'c d'"#), ["set", "a b", "c d"]);
-    assert_eq!(words(r#"set "\x41\n\"" 'it\'s'"#), ["set", "A\\n\\\"", "it\\'s"]);
-    assert_eq!(words(r#"set "" '\n'"#), ["set", "", "\\\\n"]);
-    assert!(words("").is_empty());
+    assert_eq!(args("  set  k  v "), ["set", "k", "v"]);
+    assert_eq!(args(r#"set "a b" 'c d'"#), ["set", "a b", "c d"]);
+    assert_eq!(args(r#"set "\x41\n\"" 'it\'s'"#), ["set", "A\\n\\\"", "it\\'s"]);
+    assert_eq!(args(r#"set "" '\n'"#), ["set", "", "\\\\n"]);
+    assert!(args("").is_empty());
 }
 
 #[test]
@@ -735,7 +735,7 @@ fn a_queued_or_blocked_command_does_not_keep_its_input_buffer() {
     for commands in [transaction, &[&["BLPOP", "jobs", "0"]]] {
         let mut codec = codec();
         let mut input = BytesMut::with_capacity(1 << 20);
-        commands.iter().for_each(|words| input.extend_from_slice(&command_bytes(words)));
+        commands.iter().for_each(|args| input.extend_from_slice(&command_bytes(args)));
         let kept = Vec::from_iter(std::iter::from_fn(|| codec.decode(&mut input).unwrap()));
         assert_eq!(kept.len(), commands.len());
         assert!(input.try_reclaim(1 << 20), "{commands:?} share the buffer");
@@ -745,7 +745,7 @@ fn a_queued_or_blocked_command_does_not_keep_its_input_buffer() {
 #[test]
 fn the_keys_of_pending_reads_are_found() {
     let keys = |input: &str| -> Vec<String> {
-        let keys = parse::second_words(input.as_bytes());
+        let keys = parse::second_args(input.as_bytes());
         keys.map(|key| String::from_utf8_lossy(key).into_owned()).collect()
     };
     let get = |key: &str| format!("*2\r\n$3\r\nget\r\n${}\r\n{key}\r\n", key.len());
@@ -782,8 +782,8 @@ fn an_idle_connection_releases_the_memory_of_its_pipeline() {
 
 #[test]
 fn too_many_words_are_refused_before_they_become_commands() {
-    let words = [&["WATCH"][..], &["k"; 30_000]].concat();
-    assert_eq!(reply_of(&mut codec(), &words), "-ERR 30001 words exceed the limit of 20016\r\n");
+    let args = [&["WATCH"][..], &["k"; 30_000]].concat();
+    assert_eq!(reply_of(&mut codec(), &args), "-ERR 30001 words exceed the limit of 20016\r\n");
 }
 
 #[test]
@@ -795,8 +795,8 @@ fn many_keys_are_packed_as_they_arrive() {
     {
         let (mut codec, mut input) = (codec(), BytesMut::new());
         reply_of(&mut codec, &["SELECT", "3"]);
-        let words: Vec<_> = [name].into_iter().chain(names.iter().map(String::as_str)).collect();
-        let bytes = command_bytes(&words);
+        let args: Vec<_> = [name].into_iter().chain(names.iter().map(String::as_str)).collect();
+        let bytes = command_bytes(&args);
         for piece in bytes[..bytes.len() - 1].chunks(9973) {
             input.extend_from_slice(piece);
             assert!(codec.decode(&mut input).unwrap().is_none());

@@ -37,7 +37,7 @@ impl Command {
             }
             Self::Call(call) => {
                 let key_bytes: usize = call.keys().iter().map(|(key, _)| key.name.len()).sum();
-                FIXED_BYTES * self.parts() + key_bytes + call.words().size_bytes()
+                FIXED_BYTES * self.parts() + key_bytes + call.args().size_bytes()
             }
             _ => self.size_of_parts(),
         }

@@ -81,7 +81,7 @@ pub struct Functions<A> {
 /// [`Functions`] on encoded arguments, so that one list can hold commands with different ones.
 pub trait Code: Sync {
     /// Parses the words of a call, and encodes its arguments.
-    fn parse(&self, words: &[Bytes]) -> Result<Bytes, CommandError>;
+    fn parse(&self, args: &[Bytes]) -> Result<Bytes, CommandError>;
 
     /// Whether the command can need more memory.
     fn grows(&self) -> bool;
@@ -94,9 +94,9 @@ pub trait Code: Sync {
 }
 
 impl<A: Wire> Code for Functions<A> {
-    fn parse(&self, words: &[Bytes]) -> Result<Bytes, CommandError> {
+    fn parse(&self, args: &[Bytes]) -> Result<Bytes, CommandError> {
         let mut buffer = Vec::new();
-        (self.parse)(words)?.encode(&mut buffer);
+        (self.parse)(args)?.encode(&mut buffer);
         Ok(buffer.into())
     }
 

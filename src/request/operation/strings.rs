@@ -60,12 +60,12 @@ struct Increx {
 
 impl Increx {
     /// Checks the options in the same order as Redis, so that the same error comes first.
-    fn parse(words: &[Bytes]) -> Result<Self, CommandError> {
+    fn parse(args: &[Bytes]) -> Result<Self, CommandError> {
         let (mut by, mut lower, mut upper, mut time) = (None, None, None, None);
         let (mut saturates, mut persists, mut keeps_deadline) = (false, false, false);
-        let mut words = words[2..].iter();
-        while let Some(option) = words.next() {
-            let mut next = || words.next().ok_or(SYNTAX);
+        let mut args = args[2..].iter();
+        while let Some(option) = args.next() {
+            let mut next = || args.next().ok_or(SYNTAX);
             match &option.to_ascii_uppercase()[..] {
                 b"BYINT" if by.is_none() => by = Some(NumberKind::Integer.increment(next()?)?),
                 b"BYFLOAT" if by.is_none() => by = Some(NumberKind::Decimal.increment(next()?)?),
@@ -80,8 +80,8 @@ impl Increx {
         }
         let (kind, by) = by.unwrap_or((NumberKind::Integer, 1));
         let (least, most) = kind.range().into_inner();
-        let lower = lower.map_or(Ok(least), |word| kind.bound("LBOUND", word))?.max(least);
-        let upper = upper.map_or(Ok(most), |word| kind.bound("UBOUND", word))?.min(most);
+        let lower = lower.map_or(Ok(least), |arg| kind.bound("LBOUND", arg))?.max(least);
+        let upper = upper.map_or(Ok(most), |arg| kind.bound("UBOUND", arg))?.min(most);
         if lower > upper {
             return Err("ERR LBOUND can't be greater than UBOUND".into());
         }
@@ -165,16 +165,16 @@ impl NumberKind {
     }
 
     fn is_infinity(self, text: &[u8]) -> bool {
-        let ([b'+' | b'-', word @ ..] | word) = text;
+        let ([b'+' | b'-', arg @ ..] | arg) = text;
         self == Self::Decimal
-            && (word.eq_ignore_ascii_case(b"inf") || word.eq_ignore_ascii_case(b"infinity"))
+            && (arg.eq_ignore_ascii_case(b"inf") || arg.eq_ignore_ascii_case(b"infinity"))
     }
 
-    fn increment(self, word: &[u8]) -> Result<(Self, i128), CommandError> {
-        if self.is_infinity(word) {
+    fn increment(self, arg: &[u8]) -> Result<(Self, i128), CommandError> {
+        if self.is_infinity(arg) {
             return Err("ERR BYFLOAT increment cannot be Infinity".into());
         }
-        Ok((self, self.parse("Increment", word)?))
+        Ok((self, self.parse("Increment", arg)?))
     }
 
     fn stored(self, value: &[u8]) -> Result<i128, CommandError> {
@@ -185,10 +185,10 @@ impl NumberKind {
     }
 
     /// Parses a bound. A decimal one may be beyond the range, as `inf` and `1e300` are.
-    fn bound(self, option: &str, word: &[u8]) -> Result<i128, CommandError> {
-        self.parse(option, word).or_else(|error| {
-            let may_be_float = self == Self::Decimal && word.len() <= decimal::TEXT_BYTES;
-            match may_be_float.then(|| String::from_utf8_lossy(word).parse::<f64>()) {
+    fn bound(self, option: &str, arg: &[u8]) -> Result<i128, CommandError> {
+        self.parse(option, arg).or_else(|error| {
+            let may_be_float = self == Self::Decimal && arg.len() <= decimal::TEXT_BYTES;
+            match may_be_float.then(|| String::from_utf8_lossy(arg).parse::<f64>()) {
                 Some(Ok(1e20..)) => Ok(i128::MAX),
                 Some(Ok(..=-1e20)) => Ok(i128::MIN),
                 _ => Err(error),

@@ -39,8 +39,8 @@ fn definitions_are_consistent() {
         assert!((Format::V2..=Format::NEWEST).contains(format), "{definition:?}");
         let is_lower_case = !declaration.name.contains(char::is_uppercase);
         assert!(is_lower_case, "RESP finds {definition:?} only if it is declared in lower case");
-        let words = 1..declaration.arity.unsigned_abs() as usize;
-        let has_keys = declaration.keys.iter().all(|spec| words.contains(&spec.first));
+        let args = 1..declaration.arity.unsigned_abs() as usize;
+        let has_keys = declaration.keys.iter().all(|spec| args.contains(&spec.first));
         assert!(has_keys, "a key of {definition:?} is outside its arity; the name is word 0");
         let writes = declaration.keys.iter().any(|spec| spec.access.writes());
         assert_eq!(declaration.is_in(Category::Write), writes, "{definition:?}");

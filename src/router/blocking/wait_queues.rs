@@ -60,13 +60,13 @@ pub fn key_of(query: &Call) -> &Key {
 }
 
 fn name_of(query: &Call) -> Vec<Bytes> {
-    (0..query.words().len()).map(|i| query.words().bytes(i)).collect()
+    (0..query.args().len()).map(|i| query.args().bytes(i)).collect()
 }
 
 /// The memory of a waiter that is in the queues of these queries.
 pub fn size_bytes(call: &Call, queries: &[Call]) -> usize {
-    let sizes = queries.iter().map(|query| KEY_BYTES + query.words().size_bytes());
-    call.words().size_bytes() + sizes.sum::<usize>()
+    let sizes = queries.iter().map(|query| KEY_BYTES + query.args().size_bytes());
+    call.args().size_bytes() + sizes.sum::<usize>()
 }
 
 impl WaitQueues {

@@ -90,7 +90,7 @@ impl Router {
             return;
         }
         let leads = self.group.serves_as_leader(forward.term);
-        if leads && !self.clients.receipts.admit(from, &forward) {
+        if leads && !self.clients.stored_replies.admit(from, &forward) {
             return;
         }
         let Forward { id, timeout, connection, request, author, .. } = forward;

@@ -38,7 +38,7 @@ pub const COMMIT_NOTICE: Reply = Reply::Pong;
 pub const NOTICE_SPAN: Duration = Duration::from_millis(1300);
 
 /// The most receipts for one run of a node. Beyond that, the oldest ones are dropped.
-const MAX_RECEIPTS: usize = 1 << 18;
+const MAX_STORED_REPLIES: usize = 1 << 18;
 
 /// The memory for the replies to one run. Beyond it, the oldest replies are dropped.
 const MAX_REPLY_BYTES: usize = 16 << 20;
@@ -53,9 +53,9 @@ const MAX_RUNS: usize = 1024;
 
 /// The receipts for one run of a node.
 #[derive(Debug, Default)]
-struct RunReceipts {
+struct InstanceReplies {
     /// The ids of the requests that have arrived, and their replies as far as they are kept.
-    receipts: IdMap<Option<LeaderReply>>,
+    stored_replies: IdMap<Option<LeaderReply>>,
     reply_bytes: usize,
     /// A lower bound for the ids of the kept replies.
     first_kept_id: u64,
@@ -65,13 +65,14 @@ struct RunReceipts {
     closed_id: u64,
 }
 
-impl RunReceipts {
+impl InstanceReplies {
     /// Drops the receipts up to this id, and more if there are too many.
     fn drop_through(&mut self, id: u64) {
-        let is_full = self.receipts.len() > MAX_RECEIPTS;
-        let id = self.receipts.first_id().filter(|_| is_full).map_or(id, |first| id.max(first));
-        while let Some(first) = self.receipts.first_id().filter(|&first| first <= id) {
-            let kept = self.receipts.take_if(first, |_| true).flatten();
+        let is_full = self.stored_replies.len() > MAX_STORED_REPLIES;
+        let id =
+            self.stored_replies.first_id().filter(|_| is_full).map_or(id, |first| id.max(first));
+        while let Some(first) = self.stored_replies.first_id().filter(|&first| first <= id) {
+            let kept = self.stored_replies.take_if(first, |_| true).flatten();
             self.dropped_id = self.dropped_id.max(first);
             self.reply_bytes -= kept.map_or(0, |answer| answer.reply.size_bytes());
         }
@@ -81,13 +82,13 @@ impl RunReceipts {
     fn keep(&mut self, id: u64, answer: &LeaderReply) {
         let bytes @ ..=MAX_REPLY_BYTES = answer.reply.size_bytes() else { return };
         while self.reply_bytes + bytes > MAX_REPLY_BYTES {
-            let mut later = self.receipts.iter_mut_from(self.first_kept_id);
+            let mut later = self.stored_replies.iter_mut_from(self.first_kept_id);
             let oldest = later.find_map(|(id, kept)| Some((id, kept.take()?)));
             let (oldest_id, oldest) = oldest.expect("the bytes belong to replies");
             self.reply_bytes -= oldest.reply.size_bytes();
             self.first_kept_id = oldest_id;
         }
-        if let Some(kept @ None) = self.receipts.get_mut(id) {
+        if let Some(kept @ None) = self.stored_replies.get_mut(id) {
             *kept = Some(answer.clone());
             self.reply_bytes += bytes;
             self.first_kept_id = self.first_kept_id.min(id);
@@ -97,18 +98,18 @@ impl RunReceipts {
 
 /// The receipts since this node became the leader.
 #[derive(Debug, Default)]
-pub struct Receipts {
-    runs: BTreeMap<(NodeId, Run), RunReceipts>,
+pub struct StoredReplies {
+    runs: BTreeMap<(NodeId, Run), InstanceReplies>,
 }
 
-impl Receipts {
+impl StoredReplies {
     /// The receipts for a run; `None` if there are too many runs. A new run frees the memory of the
     /// node's other runs.
-    fn of_run(&mut self, node: NodeId, run: Run) -> Option<&mut RunReceipts> {
+    fn of_run(&mut self, node: NodeId, run: Run) -> Option<&mut InstanceReplies> {
         if !self.runs.contains_key(&(node, run)) && self.runs.len() < MAX_RUNS {
             let others = self.runs.range_mut((node, Run(0))..=(node, Run(u64::MAX)));
             others.for_each(|(_, other)| other.drop_through(u64::MAX));
-            self.runs.insert((node, run), RunReceipts::default());
+            self.runs.insert((node, run), InstanceReplies::default());
         }
         self.runs.get_mut(&(node, run))
     }
@@ -123,7 +124,7 @@ impl Receipts {
         if is_closed {
             return false;
         }
-        run.receipts.add(forward.id, None);
+        run.stored_replies.add(forward.id, None);
         run.drop_through(author.ended_id);
         true
     }
@@ -147,7 +148,7 @@ impl Receipts {
         run.closed_id = inquiry.ids.iter().copied().fold(run.closed_id, u64::max);
         let mut room = if inquiry.was_cut_off { usize::MAX } else { MAX_REPEATED_BYTES };
         let mut answer = |id| {
-            let Some(kept) = run.receipts.get(id) else {
+            let Some(kept) = run.stored_replies.get(id) else {
                 return (id > run.dropped_id).then(|| refusal.clone());
             };
             room = room.checked_sub(size_of_val(kept) + kept.as_ref()?.reply.size_bytes())?;
@@ -167,15 +168,15 @@ mod tests {
 
     const NODE: NodeId = NodeId(1);
 
-    fn admit(receipts: &mut Receipts, run: u64, id: u64, ended_id: u64) -> bool {
+    fn admit(stored_replies: &mut StoredReplies, run: u64, id: u64, ended_id: u64) -> bool {
         let author = Some(Author { claim: Default::default(), run: Run(run), ended_id });
         let (term, timeout, request) = (Term(1), Duration::ZERO, Request::OpenSession);
-        receipts.admit(NODE, &Forward { id, term, timeout, connection: 1, request, author })
+        stored_replies.admit(NODE, &Forward { id, term, timeout, connection: 1, request, author })
     }
 
-    fn reply(receipts: &mut Receipts, id: u64, reply: Reply) {
+    fn reply(stored_replies: &mut StoredReplies, id: u64, reply: Reply) {
         let sender = Sender { node: NODE, run: Some(Run(1)), id, relay: None };
-        receipts.note_reply(sender, &LeaderReply { reply, applied: EntryId::ZERO });
+        stored_replies.note_reply(sender, &LeaderReply { reply, applied: EntryId::ZERO });
     }
 
     fn reply_of(bytes: usize) -> Reply {
@@ -186,67 +187,70 @@ mod tests {
         LeaderReply { reply: no_leader(), applied: EntryId::ZERO }
     }
 
-    fn inquire(receipts: &mut Receipts, run: u64, ids: &[u64]) -> Vec<(u64, Reply)> {
+    fn inquire(stored_replies: &mut StoredReplies, run: u64, ids: &[u64]) -> Vec<(u64, Reply)> {
         let inquiry =
             Inquiry { term: Term(1), run: Run(run), was_cut_off: true, ids: ids.to_vec() };
-        let answers = receipts.answer(NODE, &inquiry, &refusal());
+        let answers = stored_replies.answer(NODE, &inquiry, &refusal());
         answers.into_iter().map(|(id, answer)| (id, answer.reply)).collect()
     }
 
     #[test]
     fn a_reply_is_repeated_and_a_lost_request_is_refused_for_good() {
-        let mut receipts = Receipts::default();
-        assert!(admit(&mut receipts, 1, 1, 0) && admit(&mut receipts, 1, 2, 0));
-        reply(&mut receipts, 1, Reply::Done);
-        assert_eq!(inquire(&mut receipts, 1, &[1, 2, 3]), [(1, Reply::Done), (3, no_leader())]);
-        assert!(!admit(&mut receipts, 1, 3, 0));
-        assert!(admit(&mut receipts, 1, 4, 0) && admit(&mut receipts, 2, 3, 0));
+        let mut stored_replies = StoredReplies::default();
+        assert!(admit(&mut stored_replies, 1, 1, 0) && admit(&mut stored_replies, 1, 2, 0));
+        reply(&mut stored_replies, 1, Reply::Done);
+        assert_eq!(
+            inquire(&mut stored_replies, 1, &[1, 2, 3]),
+            [(1, Reply::Done), (3, no_leader())]
+        );
+        assert!(!admit(&mut stored_replies, 1, 3, 0));
+        assert!(admit(&mut stored_replies, 1, 4, 0) && admit(&mut stored_replies, 2, 3, 0));
     }
 
     #[test]
     fn a_request_whose_receipt_was_dropped_is_never_refused() {
-        let last = MAX_RECEIPTS as u64 + 1;
+        let last = MAX_STORED_REPLIES as u64 + 1;
         // The request has ended, another run has begun, or there are too many receipts.
         for (run, ids, ended_id) in [(1, 2..=2, 1), (2, 1..=1, 0), (1, 2..=last, 0)] {
-            let mut receipts = Receipts::default();
-            admit(&mut receipts, 1, 1, 0);
-            reply(&mut receipts, 1, Reply::Done);
-            ids.for_each(|id| assert!(admit(&mut receipts, run, id, ended_id)));
-            assert_eq!(inquire(&mut receipts, 1, &[1, last + 1]), [(last + 1, no_leader())]);
+            let mut stored_replies = StoredReplies::default();
+            admit(&mut stored_replies, 1, 1, 0);
+            reply(&mut stored_replies, 1, Reply::Done);
+            ids.for_each(|id| assert!(admit(&mut stored_replies, run, id, ended_id)));
+            assert_eq!(inquire(&mut stored_replies, 1, &[1, last + 1]), [(last + 1, no_leader())]);
         }
     }
 
     #[test]
     fn the_oldest_replies_make_room_but_their_requests_are_not_refused() {
-        let mut receipts = Receipts::default();
-        (1..=5).for_each(|id| assert!(admit(&mut receipts, 1, id, 0)));
+        let mut stored_replies = StoredReplies::default();
+        (1..=5).for_each(|id| assert!(admit(&mut stored_replies, 1, id, 0)));
         for (id, fifths, kept) in
             [(2, 2, &[2][..]), (3, 2, &[2, 3]), (1, 2, &[1, 3]), (4, 6, &[1, 3]), (5, 4, &[5])]
         {
-            reply(&mut receipts, id, reply_of(MAX_REPLY_BYTES / 5 * fifths));
-            let answers = inquire(&mut receipts, 1, &[1, 2, 3, 4, 5]);
+            reply(&mut stored_replies, id, reply_of(MAX_REPLY_BYTES / 5 * fifths));
+            let answers = inquire(&mut stored_replies, 1, &[1, 2, 3, 4, 5]);
             assert_eq!(answers.iter().map(|(id, _)| *id).collect::<Vec<_>>(), kept);
         }
     }
 
     #[test]
     fn little_is_repeated_on_a_link_that_may_only_be_slow() {
-        let mut receipts = Receipts::default();
+        let mut stored_replies = StoredReplies::default();
         for (id, bytes) in [(1, MAX_REPEATED_BYTES / 2), (2, MAX_REPEATED_BYTES / 2), (3, 1)] {
-            admit(&mut receipts, 1, id, 0);
-            reply(&mut receipts, id, reply_of(bytes));
+            admit(&mut stored_replies, 1, id, 0);
+            reply(&mut stored_replies, id, reply_of(bytes));
         }
         let inquiry =
             Inquiry { term: Term(1), run: Run(1), was_cut_off: false, ids: vec![1, 2, 3] };
-        let answers = receipts.answer(NODE, &inquiry, &refusal());
+        let answers = stored_replies.answer(NODE, &inquiry, &refusal());
         assert_eq!(answers.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [1, 3]);
     }
 
     #[test]
     fn a_run_beyond_the_limit_is_served_without_receipts() {
-        let (mut receipts, limit) = (Receipts::default(), MAX_RUNS as u64);
-        assert!((0..=limit).all(|run| admit(&mut receipts, run, 1, 0)));
-        assert_eq!(inquire(&mut receipts, limit, &[1]), []);
-        assert_eq!(receipts.runs.len(), MAX_RUNS);
+        let (mut stored_replies, limit) = (StoredReplies::default(), MAX_RUNS as u64);
+        assert!((0..=limit).all(|run| admit(&mut stored_replies, run, 1, 0)));
+        assert_eq!(inquire(&mut stored_replies, limit, &[1]), []);
+        assert_eq!(stored_replies.runs.len(), MAX_RUNS);
     }
 }

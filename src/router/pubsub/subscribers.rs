@@ -306,7 +306,7 @@ impl Subscribers {
             return None;
         }
         self.runs_due_at = now + INTERVAL;
-        let request = request_to_end(group.ended_subscriber_run(now)?);
+        let request = request_to_end(group.ended_subscriber_instance(now)?);
         self.run_ending = self.sequence + 1;
         Some((self.next_ticket(Removal::default()), request))
     }

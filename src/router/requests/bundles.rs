@@ -166,7 +166,7 @@ fn small_write_in<'a>(group: &Group, request: &'a Request, claim: &Claim) -> Opt
     let is_small = batch.guards.is_empty()
         && is_quick_write(command)
         && command.size_bytes() <= MAX_COMMAND_BYTES
-        && !command.has_absolute_deadline();
+        && !command.has_absolute_expiry();
     let is_valid = is_small
         && command.format() <= group.fsm().format()
         && group.fsm().check(batch).is_ok()
@@ -210,7 +210,7 @@ fn is_quick_call(call: &Call) -> bool {
         && definition.blocking.is_none()
         && !definition.uses_reserve
         && call.visited_rows() == 0
-        && (definition.removes)(call.words()) < usize::MAX
+        && (definition.removes)(call.args()) < usize::MAX
 }
 
 /// The streams that a bundle writes. A blocked XREAD has to get just what the first write adds, and

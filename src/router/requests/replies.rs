@@ -21,7 +21,7 @@ use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 use crate::router::blocking::fairness::Seniority;
 use crate::router::blocking::waiters::Waiters;
 use crate::router::forwarding::ids::{ReceivedForwards, Sender};
-use crate::router::forwarding::inquiries::{COMMIT_NOTICE, NOTICE_SPAN, Receipts};
+use crate::router::forwarding::inquiries::{COMMIT_NOTICE, NOTICE_SPAN, StoredReplies};
 use crate::router::forwarding::peers::Peers;
 use crate::router::forwarding::relay;
 use crate::router::tracking::trackers::Trackers;
@@ -38,7 +38,7 @@ pub struct Clients {
     pub watches: Watches,
     pub unsettled: Unsettled,
     pub received: ReceivedForwards,
-    pub receipts: Receipts,
+    pub stored_replies: StoredReplies,
     pub peers: Peers,
     pub replies: Vec<(Ticket, Reply)>,
     pub pushes: Vec<SharedPush>,
@@ -81,7 +81,7 @@ impl Clients {
                     self.unsettled.note_unknown(ticket, &batch, Whereabouts::Appended(entry));
                 }
                 Output::SteppedDown => {
-                    self.receipts = Receipts::default();
+                    self.stored_replies = StoredReplies::default();
                     self.seniority.clear();
                     self.refuse_waiting(group, is_from_peer, &no_leader());
                 }
@@ -131,7 +131,7 @@ impl Clients {
         }
         self.received.redirect(from, relay, inquiry);
         let refusal = LeaderReply { reply: no_leader(), applied: group.applied() };
-        for (id, answer) in self.receipts.answer(from, inquiry, &refusal) {
+        for (id, answer) in self.stored_replies.answer(from, inquiry, &refusal) {
             let reply = PeerMessage::ForwardReply { id, answer };
             self.messages.push(relay::address(from, relay, reply));
         }
@@ -217,7 +217,7 @@ impl Clients {
         }
         let Some(sender) = self.received.remove(ticket) else { return };
         let answer = LeaderReply { reply, applied };
-        self.receipts.note_reply(sender, &answer);
+        self.stored_replies.note_reply(sender, &answer);
         let Sender { node, id, relay, .. } = sender;
         self.messages.push(relay::address(node, relay, PeerMessage::ForwardReply { id, answer }));
     }

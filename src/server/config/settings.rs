@@ -78,7 +78,7 @@ impl Extras {
     }
 
     /// Refuses to bootstrap a cluster that would lack authentication because a secret is missing.
-    pub fn check_may_found(&self) -> io::Result<()> {
+    pub fn check_may_bootstrap(&self) -> io::Result<()> {
         let Some(reason) = self.missing_password else { return Ok(()) };
         Err(io::Error::other(format!(
             "{reason}, so a new cluster would be open to all clients: give the password in \

@@ -3,9 +3,9 @@
 //! This folder may block on files, and touches no socket. Its threads report to the event loop
 //! through a queue. The contents of the journal and of snapshots are left to [`crate::storage`].
 
+pub mod acknowledged_file;
 pub mod clock_file;
 pub mod discard;
-pub mod evidence_file;
 pub(super) mod folder;
 pub(super) mod history;
 pub mod journal;
@@ -15,3 +15,6 @@ pub(super) mod rebuilt;
 pub mod set_aside;
 pub(super) mod small_file;
 mod workers;
+
+#[doc(hidden)]
+pub use crate::old_paths::disk::*;

@@ -9,14 +9,14 @@ use crate::request::Request;
 use crate::server::disk::set_aside::{self, LEAVING};
 use crate::server::disk::small_file;
 use crate::server::error::StartError;
-use crate::server::lifecycle::founding::decision::Holdings;
-use crate::server::lifecycle::founding::holdings;
+use crate::server::lifecycle::bootstrap::decision::Holdings;
+use crate::server::lifecycle::bootstrap::holdings;
 use crate::server::lifecycle::rebuild;
 use crate::server::system::{logging, os};
 
 impl EventLoop {
     /// Takes the requests to found a cluster, which only a node without one serves.
-    pub(super) fn take_founding_requests(&mut self) {
+    pub(super) fn take_bootstrap_requests(&mut self) {
         let users = self.peers.access.users();
         self.inputs.retain_mut(|input| {
             // The requests of clients without the right stay, so that the replica refuses them.
@@ -34,7 +34,7 @@ impl EventLoop {
     /// Stops a removed node, or lets it start over if it has asked for a rebuild.
     pub(super) fn stop_if_removed(&mut self, removed: bool) {
         if removed && self.asks_for_rebuild {
-            self.founding.starts_over.set(true);
+            self.bootstrap.starts_over.set(true);
         } else if removed && !std::mem::replace(&mut self.removed, true) {
             log::warn!(
                 "{}: this node was removed from its cluster and stops; its data directory can be \

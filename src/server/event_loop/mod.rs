@@ -57,13 +57,13 @@ use tokio::time::Instant;
 
 use super::config::PeerLimits;
 use super::config::Settings;
+use super::disk::acknowledged_file::EvidenceFile;
 use super::disk::clock_file;
-use super::disk::evidence_file::EvidenceFile;
 use super::disk::journal::Journal;
 use super::error::StartError;
 use super::front_ends::FrontEnds;
 use super::front_ends::ports::ClientPorts;
-use super::lifecycle::founding::{self, Founder};
+use super::lifecycle::bootstrap::{self, Founder};
 use super::lifecycle::join::{Joiner, MembershipStatus};
 use super::lifecycle::peer_hooks::PeerHooks;
 use super::lifecycle::start::Started;
@@ -102,13 +102,13 @@ const CATCH_UP_AFTER: Duration = Duration::from_millis(10);
 pub(super) struct EventLoop {
     settings: Settings,
     founder: Rc<Founder>,
-    founding: Rc<founding::Shared>,
+    bootstrap: Rc<bootstrap::Shared>,
     invitations: Rc<invitation::Shared>,
     router: Rc<RefCell<Router>>,
     inbox: Rc<Inbox>,
     peers: Rc<Peers>,
     journal: Rc<Journal>,
-    evidence_file: Arc<EvidenceFile>,
+    acknowledged_file: Arc<EvidenceFile>,
     reports: Reports,
     front_ends: FrontEnds,
     bell: Bell,
@@ -157,8 +157,8 @@ impl EventLoop {
         let router = Rc::new(RefCell::new(Router::new(started.group)));
         let (inbox, shared_router) = (Rc::new(Inbox::default()), Rc::clone(&router));
         spawn_local(clock_file::run(started.disk.clone(), Rc::clone(&router), Rc::clone(&inbox)));
-        let evidence_file = EvidenceFile::new(&settings.data_dir, started.disk.clone());
-        spawn_local(Arc::clone(&evidence_file).run(Rc::clone(&router)));
+        let acknowledged_file = EvidenceFile::new(&settings.data_dir, started.disk.clone());
+        spawn_local(Arc::clone(&acknowledged_file).run(Rc::clone(&router)));
         let remembered = started.keys.addresses.clone();
         let access = Rc::new(Access::new(settings, started.disk, started.keys, Rc::clone(&inbox)));
         let mut peers = Peers::new(
@@ -178,9 +178,9 @@ impl EventLoop {
             Box::new(move |node, run| judge.borrow().group().run_verdict(node, run));
         let judge = Rc::clone(&router);
         let is_unused = move || start::is_unused(judge.borrow().group());
-        let founding = Rc::new(founding::Shared::default());
+        let bootstrap = Rc::new(bootstrap::Shared::default());
         let invitations = Rc::new(invitation::Shared::new(
-            Rc::clone(&founding),
+            Rc::clone(&bootstrap),
             settings.founds_alone(),
             is_unused,
         ));
@@ -202,7 +202,7 @@ impl EventLoop {
             spawn_local(rebuild::ask_while_running(
                 named,
                 known,
-                Rc::clone(&founding),
+                Rc::clone(&bootstrap),
                 Rc::clone(&peers),
             ));
         }
@@ -226,7 +226,7 @@ impl EventLoop {
         let founder = Founder::start(
             settings,
             joiner,
-            founding.clone(),
+            bootstrap.clone(),
             peers.clone(),
             journal.clone(),
             router.clone(),
@@ -244,13 +244,13 @@ impl EventLoop {
         Ok(Self {
             settings: settings.clone(),
             founder,
-            founding,
+            bootstrap,
             invitations,
             router,
             inbox,
             peers,
             journal,
-            evidence_file,
+            acknowledged_file,
             reports,
             front_ends,
             bell,
@@ -303,8 +303,8 @@ impl EventLoop {
         }
         self.close_links(&tasks)?;
         self.journal.close();
-        self.evidence_file.save(self.router.borrow().group().evidence().clone());
-        if self.founding.starts_over.get() && signal.borrow().is_none() {
+        self.acknowledged_file.save(self.router.borrow().group().evidence().clone());
+        if self.bootstrap.starts_over.get() && signal.borrow().is_none() {
             return Err(self.start_over());
         }
         Ok(())
@@ -356,8 +356,8 @@ impl EventLoop {
     }
 
     fn end_turn(&mut self) {
-        let (elapsed, on_processor) = self.turn_timer.end();
-        self.shared.note_turn(elapsed, on_processor);
+        let (elapsed, on_cpu) = self.turn_timer.end();
+        self.shared.note_turn(elapsed, on_cpu);
     }
 
     /// Accepts no more clients, and ends the event loop once all requests are answered.
@@ -365,7 +365,7 @@ impl EventLoop {
         // Connections of other nodes stay open, because one of them has to take over leadership.
         self.is_close_due = true;
         self.inbox.submit(Input::Stop);
-        self.founding.is_stopping.set(true);
+        self.bootstrap.is_stopping.set(true);
         self.stop_by = Some(Instant::now() + STOP_TIMEOUT);
     }
 
@@ -373,12 +373,12 @@ impl EventLoop {
     fn turn(&mut self) -> Result<Effects, StartError> {
         let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
         // This comes first, because the front ends serve some reads as soon as they take them.
-        let hold = self.founding.calls.update_hold(self.router.borrow().group(), &self.inbox);
+        let hold = self.bootstrap.calls.update_hold(self.router.borrow().group(), &self.inbox);
         self.router.borrow_mut().set_hold(hold);
         self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
         if self.founder.is_waiting() {
-            self.take_founding_requests();
-        } else if self.founding.starts_over.get() && self.stop_by.is_none() {
+            self.take_bootstrap_requests();
+        } else if self.bootstrap.starts_over.get() && self.stop_by.is_none() {
             self.stop();
         }
         let mut router = self.router.borrow_mut();
@@ -445,7 +445,7 @@ impl EventLoop {
         if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {
             self.outputs.push(Output::Users(Arc::clone(users)));
         }
-        self.founding.end_turn(router.group(), &mut effects.replies);
+        self.bootstrap.end_turn(router.group(), &mut effects.replies);
         self.own_requests.take_replies(&mut effects.replies);
         self.outputs.extend(effects.closed.drain(..).map(Output::Kill));
         self.outputs.extend(effects.pushes.drain(..).map(Output::Push));

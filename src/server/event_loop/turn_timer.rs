@@ -58,13 +58,13 @@ impl TurnTimer {
     pub fn end(&mut self) -> (Duration, Duration) {
         let now = Instant::now();
         let (elapsed, before) = (now - self.begun, self.reading.1);
-        let mut on_processor = elapsed;
+        let mut on_cpu = elapsed;
         if elapsed >= READING_LASTS {
             self.renew_reading(now);
-            on_processor = elapsed.min(self.reading.1.saturating_sub(before));
+            on_cpu = elapsed.min(self.reading.1.saturating_sub(before));
         }
         self.log(now, elapsed);
-        (elapsed, on_processor)
+        (elapsed, on_cpu)
     }
 
     fn renew_reading(&mut self, now: Instant) {
@@ -119,8 +119,8 @@ mod tests {
         turn_timer.begin();
         work(ms(5));
         std::thread::sleep(ms(100));
-        let (elapsed, on_processor) = turn_timer.end();
-        assert!(elapsed >= ms(105) && (ms(5)..ms(100)).contains(&on_processor), "{on_processor:?}");
+        let (elapsed, on_cpu) = turn_timer.end();
+        assert!(elapsed >= ms(105) && (ms(5)..ms(100)).contains(&on_cpu), "{on_cpu:?}");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use ring::digest::{SHA256, digest};
 
-use super::founding::decision::Restored;
+use super::bootstrap::decision::Restored;
 use super::start::{first_member, group_config, new_identity};
 use crate::encoding::Wire;
 use crate::group::{KeyChange, KeyRing};
@@ -40,7 +40,7 @@ impl Seed {
     pub fn read_checked(settings: &Settings) -> io::Result<Self> {
         let seed = Self::read(&settings.data_dir)?;
         if !seed.has_users {
-            settings.extras.check_may_found()?;
+            settings.extras.check_may_bootstrap()?;
         }
         Ok(seed)
     }
@@ -91,7 +91,7 @@ fn check_seed(
 }
 
 /// Waits while a member of the seed's old cluster answers. Only other programs call this; a node
-/// leaves the wait to [`founding`](super::founding).
+/// leaves the wait to [`bootstrap`](super::bootstrap).
 #[doc(hidden)]
 pub fn await_old_members(config: &ServerConfig) -> Result<(), StartError> {
     let answers = || -> Result<bool, Box<dyn std::error::Error>> {

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::founding;
+use super::bootstrap;
 use crate::address;
 use crate::format::Feature;
 use crate::group::Peer;
@@ -68,22 +68,28 @@ pub struct Shared {
     /// The number of nodes that this one is inviting.
     inviting: Cell<usize>,
     /// Says whether the node stops, and takes the order to start over.
-    pub(super) founding: Rc<founding::Shared>,
+    pub(super) bootstrap: Rc<bootstrap::Shared>,
 }
 
 impl Shared {
     /// Creates the state of a node that has made and accepted no invitation.
     pub(crate) fn new(
-        founding: Rc<founding::Shared>,
+        bootstrap: Rc<bootstrap::Shared>,
         may_move: bool,
         is_unused: impl Fn() -> Option<bool> + 'static,
     ) -> Self {
         let is_unused = Box::new(is_unused);
-        Self { may_move, is_unused, accepted: RefCell::default(), inviting: Cell::new(0), founding }
+        Self {
+            may_move,
+            is_unused,
+            accepted: RefCell::default(),
+            inviting: Cell::new(0),
+            bootstrap,
+        }
     }
 
     fn is_stopping(&self) -> bool {
-        self.founding.starts_over.get() || self.founding.is_stopping.get()
+        self.bootstrap.starts_over.get() || self.bootstrap.is_stopping.get()
     }
 }
 
@@ -252,7 +258,7 @@ fn consider(
                 peers.own().name
             );
             shared.accepted.replace(Some(address));
-            shared.founding.starts_over.set(true);
+            shared.bootstrap.starts_over.set(true);
             peers.inbox.request_turn();
             return Ok(());
         }

@@ -6,7 +6,7 @@
 //! | part | what it does |
 //! |---|---|
 //! | [`start`] | opens the data directory and builds the replica |
-//! | [`founding`] | bootstraps one cluster with the nodes of `--join` |
+//! | [`bootstrap`] | bootstraps one cluster with the nodes of `--join` |
 //! | [`join`] | asks a cluster to add this node |
 //! | [`invitation`], `change_cluster` | move a node from its own unused cluster into another one |
 //! | [`rebuild`], [`rebuild_approval`] | replace this node's data by a copy, once a leader agrees |
@@ -15,8 +15,8 @@
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/deploy.md"))]
 
+pub mod bootstrap;
 pub(super) mod change_cluster;
-pub mod founding;
 pub mod from_backup;
 pub mod invitation;
 pub mod join;
@@ -25,3 +25,6 @@ pub(super) mod peer_hooks;
 pub mod rebuild;
 pub mod rebuild_approval;
 pub mod start;
+
+#[doc(hidden)]
+pub use crate::old_paths::lifecycle::*;

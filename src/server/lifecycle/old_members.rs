@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 
-use super::founding::decision::Answer;
+use super::bootstrap::decision::Answer;
 use crate::client::Client;
 use crate::format::Program;
 use crate::group::Peer;

@@ -4,7 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use super::founding::{self, questions};
+use super::bootstrap::{self, questions};
 use super::{invitation, rebuild_approval};
 use crate::group::Peer;
 use crate::protocol::peer::{Hello, Intent};
@@ -14,32 +14,32 @@ use crate::server::peers::hooks::{Caller, Lifecycle, LocalFuture};
 
 /// The [`Lifecycle`] of a running node.
 pub(crate) struct PeerHooks {
-    founding: Rc<founding::Shared>,
+    bootstrap: Rc<bootstrap::Shared>,
     invitations: Rc<invitation::Shared>,
 }
 
 impl PeerHooks {
     /// Uses this state of the invitations, and the state of bootstrapping that it refers to.
     pub fn new(invitations: Rc<invitation::Shared>) -> Self {
-        Self { founding: Rc::clone(&invitations.founding), invitations }
+        Self { bootstrap: Rc::clone(&invitations.bootstrap), invitations }
     }
 }
 
 impl Lifecycle for PeerHooks {
     fn is_restored(&self) -> bool {
-        self.founding.is_restored()
+        self.bootstrap.is_restored()
     }
 
     fn is_stopping(&self) -> bool {
-        self.founding.is_stopping.get()
+        self.bootstrap.is_stopping.get()
     }
 
     fn on_cluster_joined(&self) {
-        self.founding.end_waiting();
+        self.bootstrap.end_waiting();
     }
 
     fn on_hello(&self, hello: &Hello, intent: Intent, source: IpAddr, peers: &Peers) {
-        self.founding.calls.note(hello, intent, source, peers.access.cluster());
+        self.bootstrap.calls.note(hello, intent, source, peers.access.cluster());
     }
 
     fn on_link_answered(&self, hello: &Hello, source: IpAddr, peers: &Peers) {
@@ -52,11 +52,11 @@ impl Lifecycle for PeerHooks {
         Caller { hello, source, intent, is_proved }: Caller<'a>,
         peers: &'a Peers,
     ) -> LocalFuture<'a, io::Result<()>> {
-        let Self { founding, invitations } = self;
+        let Self { bootstrap, invitations } = self;
         Box::pin(async move {
             match intent {
-                Intent::Ask => questions::answer(talk, hello, is_proved, founding, peers).await,
-                Intent::Found => questions::consider(talk, hello, founding, peers).await,
+                Intent::Ask => questions::answer(talk, hello, is_proved, bootstrap, peers).await,
+                Intent::Found => questions::consider(talk, hello, bootstrap, peers).await,
                 // A node with the same key is in the same cluster, so there is nothing to move.
                 Intent::Invite if is_proved => Ok(()),
                 Intent::Invite => invitation::answer(talk, hello, source, invitations, peers).await,

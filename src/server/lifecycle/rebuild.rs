@@ -15,13 +15,13 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
 use super::start::{self, Started};
-use super::{founding, rebuild_approval};
+use super::{bootstrap, rebuild_approval};
 use crate::format::Program;
 use crate::group::Peer;
 use crate::raft::NodeId;
 use crate::request::RebuildReason;
 use crate::server::config::{ServerConfig, Settings};
-use crate::server::disk::evidence_file;
+use crate::server::disk::acknowledged_file;
 use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::rebuilt;
 use crate::server::disk::set_aside::{self, REBUILT};
@@ -47,7 +47,7 @@ pub fn open(settings: &mut Settings) -> Result<(Started, bool), StartError> {
     let dir = settings.data_dir.clone();
     let unusable = |error| StartError::DataDir(dir.clone(), error);
     // An old copy may have the mark, and needs a rebuild all the same.
-    let is_marked = dir.join(REBUILT).exists() && !evidence_file::load(&dir).1.is_lost;
+    let is_marked = dir.join(REBUILT).exists() && !acknowledged_file::load(&dir).1.is_lost;
     let identity = start::stored_identity(&dir);
     // Without an identity, the node can't start to have its mark deleted.
     let is_asked = settings.rebuild && !(is_marked && identity.is_some());
@@ -159,13 +159,13 @@ fn await_consent(settings: &Settings, disk: &StdDisk, reason: RebuildReason) -> 
 pub async fn ask_while_running(
     named: Vec<String>,
     remembered: Vec<String>,
-    founding: Rc<founding::Shared>,
+    bootstrap: Rc<bootstrap::Shared>,
     peers: Rc<Peers>,
 ) {
     let own = peers.own();
     let reason = RebuildReason::Unwanted(own.node.0);
     if keep_asking(&named, &remembered, &own, reason, &peers.access).await.is_ok() {
-        founding.starts_over.set(true);
+        bootstrap.starts_over.set(true);
         peers.inbox.request_turn();
     }
 }

@@ -18,7 +18,7 @@ use crate::server::disk::history::Keeper;
 use crate::server::disk::journal::{Unjoined, wal_config};
 use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::{self, keys_set_aside, names_in, own_names, unexpected_file};
-use crate::server::disk::{clock_file, evidence_file, permissions, rebuilt};
+use crate::server::disk::{acknowledged_file, clock_file, permissions, rebuilt};
 use crate::server::error::StartError;
 use crate::server::system::os;
 use crate::storage;
@@ -75,7 +75,7 @@ pub fn open(settings: &Settings) -> Result<Started, StartError> {
     let identity =
         if has_seed { restored_identity(settings) } else { load_identity(settings, &disk)? };
     if identity.founder && !identity.has_journal {
-        settings.extras.check_may_found()?;
+        settings.extras.check_may_bootstrap()?;
     }
     let keys = match has_seed {
         true => KeyFile::default(),
@@ -184,7 +184,7 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         has_certificate: settings.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
         clock_note: cluster.and_then(|_| clock_file::load(&settings.data_dir)),
         run: settings.run,
-        evidence: evidence_file::load_own(&settings.data_dir).1,
+        evidence: acknowledged_file::load_own(&settings.data_dir).1,
         boot: os::boot_id(),
         built_ms: env!("RAFTCACHE_BUILT_MS").parse().expect("the build script has set a number"),
         interpreter: Some(crate::group::Interpreter::new(Some(crate::server::system::uptime))),
@@ -357,7 +357,7 @@ fn check_may_be_used(settings: &Settings) -> Result<(), StartError> {
         }
         Some(name) => Err(StartError::Occupied(settings.data_dir.clone(), name.clone())),
         None if settings.founds_alone() && !settings.bootstrap => {
-            settings.extras.check_may_found()?;
+            settings.extras.check_may_bootstrap()?;
             Err(StartError::Empty(settings.data_dir.clone()))
         }
         None => Ok(()),

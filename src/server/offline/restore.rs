@@ -19,7 +19,7 @@ use crate::mutants::{self, Mutant};
 use crate::os;
 use crate::raft::{EntryId, Membership, Payload, Term};
 use crate::server::config::Flags;
-use crate::server::disk::evidence_file;
+use crate::server::disk::acknowledged_file;
 use crate::server::disk::set_aside::{own_names, unexpected_file};
 use crate::server::lifecycle::{from_backup, old_members};
 use crate::storage::backup::{self, SEED, UNFINISHED_SEED};
@@ -201,7 +201,7 @@ fn inspect(dir: &Path) -> Result<Remains<'_>, String> {
     });
     let members =
         in_log.or(recovered.snapshot.map(|meta| meta.membership)).ok_or_else(no_member)?;
-    let (term, evidence) = (recovered.hard_state.term, evidence_file::load(dir).1);
+    let (term, evidence) = (recovered.hard_state.term, acknowledged_file::load(dir).1);
     Ok(Remains { dir, disk, name, journal, term, last: wal.last(), evidence, members })
 }
 

@@ -6,7 +6,7 @@ use crate::shards::errors::{Outcome, unknown};
 use crate::shards::task::{Target, TaskContext, run_call, side_by_side};
 use crate::types::Script;
 use crate::types::hidden::notifications::{set_all_shards, set_classes, sets_all_shards};
-use crate::types::hidden::scripts::NewText;
+use crate::types::hidden::scripts::NewSource;
 
 /// A node remembers this many scripts as stored in all shards.
 const MAX_SCRIPTS: usize = 256;
@@ -43,10 +43,10 @@ fn reload_of(request: &Request, common: &Change) -> Option<Call> {
     let Request::Run { batch, .. } = request else { return None };
     let [Command::Call(call)] = &batch.commands[..] else { return None };
     let Change::Common(.., loaded) = common else { return None };
-    if call.definition().script() != Some(Script::LoadLibrary) || call.words().len() != 3 {
+    if call.definition().script() != Some(Script::LoadLibrary) || call.args().len() != 3 {
         return None;
     }
-    let text = &call.words()[2];
+    let text = &call.args()[2];
     memchr::memmem::find(loaded, text)?;
     Some(Call::internal([&b"function"[..], b"load", b"replace", text]))
 }
@@ -77,7 +77,7 @@ pub async fn spread_scripts(
     }
     let cx = cx.as_node().within(cx.timeout() / 5);
     for call in calls {
-        match NewText::of(&call) {
+        match NewSource::of(&call) {
             Some(text) => spread_text(&cx, source, text).await,
             None => {
                 cx.net().scripts.clear();
@@ -88,7 +88,7 @@ pub async fn spread_scripts(
     Ok(reply)
 }
 
-async fn spread_text(cx: &TaskContext, source: ShardId, text: NewText<'_>) {
+async fn spread_text(cx: &TaskContext, source: ShardId, text: NewSource<'_>) {
     let digest = text.digest();
     // A text that doesn't compile isn't stored.
     let query = Call::internal([b"_hasscript", digest.as_bytes()]);

@@ -42,6 +42,6 @@ pub async fn await_messages(cx: &TaskContext, shard: ShardId) -> Outcome<()> {
             Err(error) => return Err(error),
         }
     }
-    cx.net().published.remove(&cx.stream);
+    cx.net().published.remove(&cx.connection_id);
     Ok(())
 }

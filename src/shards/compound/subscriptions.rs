@@ -17,8 +17,9 @@ use crate::shards::task::{TaskContext, side_by_side};
 /// The changes that each shard has to make.
 pub type Parts = BTreeMap<ShardId, Changes>;
 
-/// Divides the changes of a stream. `hears_all` says that it gets the notifications of all shards.
-pub fn divide(net: &Net, stream: u64, changes: Changes, hears_all: bool) -> Parts {
+/// Divides the changes of a stream. `receives_from_all` says that it gets the notifications of
+/// all shards.
+pub fn divide(net: &Net, connection_id: u64, changes: Changes, receives_from_all: bool) -> Parts {
     let mut parts = Parts::new();
     for (topic, is_on) in changes {
         parts.entry(home_of(net, &topic)).or_default().insert(topic.clone(), is_on);
@@ -28,9 +29,9 @@ pub fn divide(net: &Net, stream: u64, changes: Changes, hears_all: bool) -> Part
         for shard in &net.standing().map.shards {
             // The setting may have changed since the client subscribed.
             let may_have_it = shard.id == net.own.id
-                || net.link(shard.id).is_some_and(|link| Link::has_subscriber(link, stream));
+                || net.link(shard.id).is_some_and(|link| Link::has_subscriber(link, connection_id));
             let is_affected =
-                if is_on { hears_all && shard.stage != Stage::Gone } else { may_have_it };
+                if is_on { receives_from_all && shard.stage != Stage::Gone } else { may_have_it };
             if is_affected {
                 parts.entry(shard.id).or_default().insert(topic.clone(), is_on);
             }
@@ -67,7 +68,7 @@ pub async fn change(cx: &TaskContext, parts: Parts, catches_up: bool) -> Outcome
         |reply: &Outcome| may_have_run(reply) && !matches!(reply, Ok(Reply::Answers(_)));
     if replies.iter().any(has_changed) {
         // The client would get some of the messages, after an error that says that it gets none.
-        cx.net().traffic.closed.push(cx.stream);
+        cx.net().traffic.closed.push(cx.connection_id);
         return Err(unknown());
     }
     replies.swap_remove(0)

@@ -38,7 +38,7 @@ pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) 
         let is_at_rest = |net: &mut Net| net.standing().map.moving.is_none().then_some(());
         cx.until(end, is_at_rest).await.ok_or_else(|| failure_of(elsewhere(), has_written))?;
         // Such a shard still stores keys that it doesn't own.
-        if cx.net().is_any_in_doubt() {
+        if cx.net().is_any_fenced() {
             return Err(failure_of(withheld(), has_written));
         }
         let standing = cx.standing();

@@ -22,20 +22,20 @@ impl Connection {
         let Some(place) = self.place_of(number) else { return };
         let sent = &mut self.sent[place];
         let shard = sent.shard;
-        let Progress::UnderWay(pending) = std::mem::replace(&mut sent.progress, Progress::Ended)
+        let Progress::InFlight(pending) = std::mem::replace(&mut sent.progress, Progress::Ended)
         else {
             unreachable!("the caller has found the request under way")
         };
-        self.under_way -= 1;
+        self.in_flight -= 1;
         // This node's own router has already waited for a leader.
         if is_elsewhere(&reply) || (is_unserved(&reply) && shard != net.own.id) {
             sent.progress = Progress::Refused(pending, reply);
-            self.lane = None;
+            self.queue = None;
         } else {
             self.end(ledger, net, shard, &pending, reply);
         }
         while self.sent.pop_front_if(|sent| matches!(sent.progress, Progress::Ended)).is_some() {}
-        if self.under_way == 0 {
+        if self.in_flight == 0 {
             self.repeat_refused(ledger, net);
         }
     }
@@ -49,14 +49,14 @@ impl Connection {
         pending: &PendingRequest,
         reply: Reply,
     ) {
-        let stream = pending.ticket.connection;
+        let connection_id = pending.ticket.connection;
         let was_blocked = self.block.take_if(|block| block.ticket == pending.ticket).is_some();
         // Workers reconnect by themselves, whereas an error ends some of them.
         if was_blocked
             && shard != net.own.id
             && matches!(reply, Reply::Error(ErrorKind::Unknown, _))
         {
-            net.traffic.closed.push(stream);
+            net.traffic.closed.push(connection_id);
         }
         if matches!(&reply, Reply::Answers(answers) if answers.iter().any(lacks_script)) {
             net.scripts.clear();

@@ -41,7 +41,7 @@ fn waiting_requests_go_on_only_when_the_client_has_taken_a_large_reply() {
 fn a_paused_shard_is_resumed_by_the_client_or_by_a_refusal_before_it() {
     for is_refused in [false, true] {
         let (mut connection, mut ledger, net) = with_requests(2);
-        connection.lane = Some(Lane::Slots { moved_at: 0 });
+        connection.queue = Some(Queue::Slots { moved_at: 0 });
         assert!(connection.on_paused(&mut ledger, 1));
         connection.advance(&mut ledger, &net, None);
         assert!(ledger.paused == [ticket(1)] && net.borrow().local.is_empty());

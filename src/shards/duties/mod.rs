@@ -32,7 +32,7 @@ enum Duty {
     Coordinate,
     Watch(ShardId),
     Probe(ShardId),
-    KeepBooks(ShardId),
+    KeepDedupTables(ShardId),
     Examine(ShardId),
     FetchClients(ShardId),
     Relay,
@@ -60,8 +60,8 @@ impl Duties {
     }
 
     /// Lets the task of a stream go on.
-    pub fn wake(&mut self, net: &Rc<RefCell<Net>>, stream: u64) {
-        let Some((duty, task)) = self.tasks.get_mut(&stream) else { return };
+    pub fn wake(&mut self, net: &Rc<RefCell<Net>>, connection_id: u64) {
+        let Some((duty, task)) = self.tasks.get_mut(&connection_id) else { return };
         let duty = *duty;
         if poll(task).is_ready() {
             self.end(net, duty);
@@ -78,23 +78,23 @@ impl Duties {
         if self.streams.contains_key(&duty) {
             return;
         }
-        let stream = net.borrow_mut().next_number();
+        let connection_id = net.borrow_mut().next_number();
         let cx = TaskContext {
             shared: Rc::clone(net),
-            stream,
+            connection_id,
             principal: Principal::Node,
             claim: Claim::OF_NODE,
             deadline: None,
         };
-        self.tasks.insert(stream, (duty, Box::pin(async move { work(&cx).await })));
-        self.streams.insert(duty, stream);
-        net.borrow_mut().woken.insert(stream);
+        self.tasks.insert(connection_id, (duty, Box::pin(async move { work(&cx).await })));
+        self.streams.insert(duty, connection_id);
+        net.borrow_mut().woken.insert(connection_id);
     }
 
     fn end(&mut self, net: &Rc<RefCell<Net>>, duty: Duty) {
-        if let Some(stream) = self.streams.remove(&duty) {
-            self.tasks.remove(&stream);
-            net.borrow_mut().end(stream);
+        if let Some(connection_id) = self.streams.remove(&duty) {
+            self.tasks.remove(&connection_id);
+            net.borrow_mut().end(connection_id);
         }
     }
 
@@ -156,7 +156,7 @@ impl Duties {
             may_probe && standing.map.get(shard).is_some_and(|listed| listed.stage != Stage::Gone)
         };
         self.end_all(net, |duty| match duty {
-            Duty::Probe(shard) | Duty::KeepBooks(shard) => !is_probed(shard),
+            Duty::Probe(shard) | Duty::KeepDedupTables(shard) => !is_probed(shard),
             _ => false,
         });
         net.borrow_mut().probes.retain(|&shard, _| is_probed(shard));
@@ -166,15 +166,16 @@ impl Duties {
         {
             self.start(net, Duty::Probe(shard), async move |cx| probes::probe(cx, shard).await);
             if shard != standing.id {
-                let keep = async move |cx: &TaskContext| upkeep::keep_books(cx, shard, seed).await;
-                self.start(net, Duty::KeepBooks(shard), keep);
+                let keep =
+                    async move |cx: &TaskContext| upkeep::keep_dedup_tables(cx, shard, seed).await;
+                self.start(net, Duty::KeepDedupTables(shard), keep);
             }
         }
     }
 
     fn examine_testimonies(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
-        let testimonies = std::mem::take(&mut net.borrow_mut().testimonies);
-        for (witness, testimony) in testimonies {
+        let shard_views = std::mem::take(&mut net.borrow_mut().shard_views);
+        for (witness, testimony) in shard_views {
             // A restored copy has the standing of its original, about which it may hear anything.
             if net.borrow().is_listed() && probes::is_proof(group, &testimony) {
                 let examine = async |cx: &TaskContext| probes::examine(cx, testimony).await;

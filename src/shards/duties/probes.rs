@@ -34,7 +34,7 @@ fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, 
     let was_down = probes.is_down();
     match result {
         Ok((survey, read_replicas)) => {
-            net.testimonies.insert(shard, survey.testimony.clone());
+            net.shard_views.insert(shard, survey.testimony.clone());
             if shard != net.own.id && !survey.listing_nodes.is_empty() {
                 net.client_lists.offered_by.insert(shard);
             }
@@ -52,12 +52,12 @@ async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Vec<Node>)> {
     let order = Order::Survey(cx.own());
     cx.reach(shard, &order.clone().into(), cx.deadline()).await?;
     let known = cx.net().probes.get(&shard).and_then(|it| Some(it.survey.as_ref()?.format));
-    let host_reads = cx.net().link(shard).map(|link| link.host_reads);
+    let receiver_reads = cx.net().link(shard).map(|link| link.receiver_reads);
     // A shard that was restored from an old backup may have an older format than at its last answer.
-    if [known, host_reads].iter().all(|it| it.is_some_and(|it| it.has(Feature::ReadReplicas))) {
+    if [known, receiver_reads].iter().all(|it| it.is_some_and(|it| it.has(Feature::ReadReplicas))) {
         return cx.order(shard, Order::SurveyWithReplicas(cx.own())).await;
     }
-    if host_reads.is_none_or(|format| format.has(Feature::ShardProbes)) {
+    if receiver_reads.is_none_or(|format| format.has(Feature::ShardProbes)) {
         return Ok((cx.order(shard, order).await?, Vec::new()));
     }
     // A node of version 0.3 has only the report, which is larger and needs a read index.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::encoding::{Wire, digest};
 use crate::request::Call;
-use crate::request::shards::receipts::{FIRST_BOOK, SealedBook};
+use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, SealedTable};
 use crate::request::shards::{Change, ShardId};
 use crate::shards::errors::Outcome;
 use crate::shards::task::{TaskContext, answers_of, run_call};
@@ -17,14 +17,14 @@ const RELAYED_AT_ONCE: usize = 1000;
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Keeps a book of receipts open in another shard, and seals the books of lost writes.
-pub async fn keep_books(cx: &TaskContext, shard: ShardId, seed: u64) {
+pub async fn keep_dedup_tables(cx: &TaskContext, shard: ShardId, seed: u64) {
     loop {
         let end = cx.now() + cx.timeout();
         let Some(asked) = cx.until(end, |net| net.due_renewal(shard)).await else { continue };
         // Each attempt has a new id. A late one could otherwise open a book again that has ended.
-        let opened = FIRST_BOOK | digest(&(seed, cx.net().next_number()).encoded());
+        let opened = FIRST_DEDUP_TABLE | digest(&(seed, cx.net().next_number()).encoded());
         let renewal = Change::Receipts(opened, asked.clone());
-        let Ok(sealed) = cx.order::<Vec<SealedBook>>(shard, renewal).await else {
+        let Ok(sealed) = cx.order::<Vec<SealedTable>>(shard, renewal).await else {
             // Lost writes have little time.
             cx.sleep(if asked.is_empty() { PAUSE } else { PAUSE / 10 }).await;
             continue;
@@ -32,7 +32,7 @@ pub async fn keep_books(cx: &TaskContext, shard: ShardId, seed: u64) {
         let net = &mut *cx.net();
         let now = net.now;
         if let Some(link) = net.link_mut(shard) {
-            let replies = link.books.renew(now, opened, &asked, &sealed);
+            let replies = link.dedup_tables.renew(now, opened, &asked, &sealed);
             net.traffic.replies.extend(replies);
         }
         net.notify();

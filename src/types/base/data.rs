@@ -49,7 +49,7 @@ impl Content {
 pub struct Object {
     pub content: Content,
     /// The log time at which the key expires.
-    pub deadline_ms: Option<u64>,
+    pub expiry_ms: Option<u64>,
 }
 
 /// A key of a call.
@@ -321,7 +321,7 @@ impl<'a> Data<'a> {
         debug_assert!(self.get(key, kind).is_ok(), "the function hasn't checked the type");
         let object = self.object_mut(key);
         object.take_if(|it| !matches!(it.content, Content::Rows(found, _) if found == kind));
-        let new = || Object { content: Content::Rows(kind, Rows::default()), deadline_ms: None };
+        let new = || Object { content: Content::Rows(kind, Rows::default()), expiry_ms: None };
         match &mut object.get_or_insert_with(new).content {
             Content::Rows(_, rows) => rows,
             Content::String(_) => unreachable!("a string was taken out above"),
@@ -331,13 +331,12 @@ impl<'a> Data<'a> {
     /// Replaces the value of a key, which keeps its deadline.
     pub fn update(&mut self, key: &[u8], content: Content) {
         let object = self.object_mut(key);
-        *object =
-            Some(Object { content, deadline_ms: object.take().and_then(|it| it.deadline_ms) });
+        *object = Some(Object { content, expiry_ms: object.take().and_then(|it| it.expiry_ms) });
     }
 
     /// Replaces a key of any type by the result of a command, without a deadline.
     pub fn store(&mut self, key: &[u8], kind: Kind, rows: Rows) {
         *self.object_mut(key) =
-            Some(Object { content: Content::Rows(kind, rows), deadline_ms: None });
+            Some(Object { content: Content::Rows(kind, rows), expiry_ms: None });
     }
 }

@@ -30,9 +30,9 @@ impl Eq for Declaration {}
 
 impl Declaration {
     /// Whether a call can have this many words.
-    pub fn fits(&self, words: usize) -> bool {
+    pub fn fits(&self, args: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;
-        if self.arity < 0 { words >= arity } else { words == arity }
+        if self.arity < 0 { args >= arity } else { args == arity }
     }
 
     /// Whether the command belongs to an ACL category.
@@ -49,7 +49,7 @@ impl Declaration {
     pub fn keys_of<'a>(
         &self,
         count: usize,
-        word: impl Fn(usize) -> &'a [u8],
+        arg: impl Fn(usize) -> &'a [u8],
     ) -> impl Iterator<Item = (usize, Access)> {
         self.keys.iter().flat_map(move |spec| {
             let (positions, step) = match spec.extent {
@@ -57,22 +57,22 @@ impl Declaration {
                 Extent::Rest { step } => (spec.first..count, step),
                 Extent::AllButLast => (spec.first..count - 1, 1),
                 Extent::Counted { step } => {
-                    let words = leading_number(word(spec.first)).saturating_mul(step);
-                    let end = words.saturating_add(spec.first + 1);
+                    let args = leading_number(arg(spec.first)).saturating_mul(step);
+                    let end = args.saturating_add(spec.first + 1);
                     (spec.first + 1..if end <= count { end } else { 0 }, step)
                 }
                 Extent::After(option) => {
-                    let key = find_options(option, spec.first..count, &word).last();
+                    let key = find_options(option, spec.first..count, &arg).last();
                     (key.map_or(0..0, |key| key..key + 1), 1)
                 }
                 Extent::Streams => {
-                    let first = find_options("STREAMS", 1..count, &word).next();
+                    let first = find_options("STREAMS", 1..count, &arg).next();
                     (first.map_or(0..0, |first| first..first.midpoint(count)), 1)
                 }
             };
             let is_given = |option: &&str| {
                 let mut optional = self.arity.unsigned_abs() as usize..count;
-                optional.any(|i| word(i).eq_ignore_ascii_case(option.as_bytes()))
+                optional.any(|i| arg(i).eq_ignore_ascii_case(option.as_bytes()))
             };
             let access = match spec.without_options {
                 Some((options, access)) if !options.iter().any(is_given) => access,
@@ -96,14 +96,14 @@ impl Declaration {
 fn find_options<'a>(
     option: &str,
     mut positions: std::ops::Range<usize>,
-    word: impl Fn(usize) -> &'a [u8],
+    arg: impl Fn(usize) -> &'a [u8],
 ) -> impl Iterator<Item = usize> {
     const ARGUMENTS: [(&str, usize); 5] =
         [("BY", 1), ("GET", 1), ("GROUP", 2), ("STORE", 1), ("STOREDIST", 1)];
     std::iter::from_fn(move || {
         loop {
             let i = positions.next().filter(|i| i + 1 < positions.end)?;
-            let is = |name: &str| word(i).eq_ignore_ascii_case(name.as_bytes());
+            let is = |name: &str| arg(i).eq_ignore_ascii_case(name.as_bytes());
             positions.start += ARGUMENTS.iter().find(|it| is(it.0)).map_or(0, |it| it.1);
             if is(option) {
                 return Some(i + 1);
@@ -113,8 +113,8 @@ fn find_options<'a>(
 }
 
 /// Parses the number at the start of a word as C's `atoi` does. Without a number it returns 0.
-fn leading_number(word: &[u8]) -> usize {
-    let text = word.trim_ascii_start();
+fn leading_number(arg: &[u8]) -> usize {
+    let text = arg.trim_ascii_start();
     let text = text.strip_prefix(b"+").unwrap_or(text);
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     std::str::from_utf8(&text[..digits]).ok().and_then(|digits| digits.parse().ok()).unwrap_or(0)

@@ -2,16 +2,16 @@
 
 use std::ops::Deref;
 
+use super::args::Args;
 use super::data::{Data, Outcome};
 use super::facts::{Facts, Flags};
-use super::words::Words;
 use crate::format::Format;
 
 /// Says that a call may visit all rows of its keys.
-pub const ALL_ROWS: fn(&Words) -> usize = |_| usize::MAX;
+pub const ALL_ROWS: fn(&Args) -> usize = |_| usize::MAX;
 
 /// Says that only a dry run can show whether a call stays within the limits.
-pub const UNBOUNDED: fn(&Words) -> Reach = |_| Reach::Unbounded;
+pub const UNBOUNDED: fn(&Args) -> Reach = |_| Reach::Unbounded;
 
 /// How the sizes of a call's keys bound its steps and its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,9 +29,9 @@ pub enum Reach {
 #[derive(Debug, Clone, Copy)]
 pub enum Code {
     /// It only reads, so any node serves it like GET.
-    Query(fn(&Words, &Data) -> Outcome),
+    Query(fn(&Args, &Data) -> Outcome),
     /// It goes through the log.
-    Change(fn(&Words, &mut Data) -> Outcome),
+    Change(fn(&Args, &mut Data) -> Outcome),
     /// The leader runs it in `lua`, and only its effects enter the log.
     Lua(Script),
 }
@@ -46,7 +46,7 @@ pub enum Script {
     /// Runs the function whose name is word 1.
     Fcall,
     /// Compiles the text in word 2, and stores it.
-    LoadText,
+    LoadSource,
     /// Runs the text of a library to learn its functions, and stores them.
     LoadLibrary,
     /// Does that for each library in a payload of FUNCTION DUMP.
@@ -57,12 +57,12 @@ pub enum Script {
 #[derive(Debug, Clone, Copy)]
 pub struct Blocking {
     /// The timeout of a call, where 0 means for ever; `None` if it doesn't block.
-    pub timeout_ms: fn(&Words) -> Option<u64>,
+    pub timeout_ms: fn(&Args) -> Option<u64>,
     /// Returns the position of the timeout, and the word that stands for this many milliseconds.
-    pub timeout_word: fn(&Words, u64) -> Option<(usize, String)>,
+    pub timeout_arg: fn(&Args, u64) -> Option<(usize, String)>,
     /// For the words and the keys of a call: a query on each key that it waits for. The reply is
     /// the number of such calls that would no longer reply nil.
-    pub queries: fn(&Words, &[&[u8]]) -> Vec<Words>,
+    pub queries: fn(&Args, &[&[u8]]) -> Vec<Args>,
 }
 
 /// All that is known about a call.
@@ -73,34 +73,34 @@ pub struct Definition {
     /// The first format that has the options in these words, if some are newer than the command.
     /// A cluster in an earlier format refuses the call. Its log may hold such words all the same,
     /// so the function has to treat them as unknown there; see [`Data::format`].
-    pub options_since: fn(&Words) -> Format,
+    pub options_since: fn(&Args) -> Format,
     pub blocking: Option<Blocking>,
     /// For a blocked call that time alone can serve: a query on each key. The reply is the number
     /// of milliseconds after which an attempt is worth repeating, or nil if the key has to change.
-    pub due_queries: fn(&Words) -> Vec<Words>,
+    pub due_queries: fn(&Args) -> Vec<Args>,
     /// The keys of the hidden database on which it works. It then has no other keys.
     pub hidden: &'static [&'static str],
     /// The most that a key can hold afterwards, in bytes, if the words name that size.
-    pub size: fn(&Words) -> u64,
+    pub size: fn(&Args) -> u64,
     /// Whether a write adds a little while it helps to empty a full cache. It may then use the
     /// reserve above the memory limit.
     pub uses_reserve: bool,
     /// The most rows that a call visits besides its words, or [`ALL_ROWS`]. Rows that it removes
     /// don't count, because each of them was added by a write that has paid for it.
-    pub visits: fn(&Words) -> usize,
+    pub visits: fn(&Args) -> usize,
     /// Whether a call uses [`Data::other`].
-    pub reads_other_keys: fn(&Words) -> bool,
+    pub reads_other_keys: fn(&Args) -> bool,
     /// Whether a write uses [`Data::random`], whose seed then depends on the data of its keys.
-    pub draws: bool,
+    pub uses_random: bool,
     /// Whether a call names a deadline by the wall clock.
-    pub has_absolute_deadline: fn(&Words) -> bool,
+    pub has_absolute_expiry: fn(&Args) -> bool,
     /// The most elements that a call returns from one key. Without this function, a write or a fast
     /// read returns one for each word, and any other read may return all.
-    pub returns: Option<fn(&Words) -> usize>,
+    pub returns: Option<fn(&Args) -> usize>,
     /// The most rows that a write removes besides those that it names or returns, as a trim does, or
     /// [`ALL_ROWS`].
-    pub removes: fn(&Words) -> usize,
-    pub reach: fn(&Words) -> Reach,
+    pub removes: fn(&Args) -> usize,
+    pub reach: fn(&Args) -> Reach,
     /// Whether the reply of a read may repeat an element any number of times.
     pub repeats: bool,
     /// The keyspace notification for each changed key, unless the function uses [`Data::notify`].
@@ -126,8 +126,8 @@ impl Definition {
             uses_reserve: false,
             visits: if visits_all { ALL_ROWS } else { |_| 0 },
             reads_other_keys: |_| false,
-            draws: false,
-            has_absolute_deadline: |_| false,
+            uses_random: false,
+            has_absolute_expiry: |_| false,
             returns: None,
             removes: |_| 0,
             reach: |_| Reach::EachRow,

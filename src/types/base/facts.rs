@@ -5,8 +5,8 @@
 
 use std::ops::Deref;
 
+use super::args::Args;
 use super::declaration::{Declaration, KeySpec};
-use super::words::Words;
 use crate::format::Format;
 
 /// Declares the commands of a file. The rows are of the type `Definition` for calls, and `Spec` for
@@ -132,7 +132,7 @@ pub struct Facts {
     /// The positions of its shard channels, by which clients of Redis Cluster choose a shard.
     pub shard_channels: Option<KeySpec>,
     /// The number of words that SLOWLOG and MONITOR may show, if the others can be passwords.
-    pub shown_words: Option<fn(&Words) -> usize>,
+    pub shown_args: Option<fn(&Args) -> usize>,
 }
 
 impl Facts {
@@ -152,7 +152,7 @@ impl Facts {
             since,
             route,
             shard_channels: None,
-            shown_words: None,
+            shown_args: None,
         }
     }
 

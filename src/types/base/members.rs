@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use super::args::Args;
 use super::data::{Data, Outcome};
 use super::definition::Reach;
 use super::glob::Pattern;
 use super::limit_errors::SCAN_PATTERN_TOO_LONG;
 use super::syntax::{SYNTAX, parse_cursor};
 use super::value::Value;
-use super::words::Words;
 use crate::collection::{Kind, MEMBERS, Name, Row, Rows};
 
 /// Up to this many members, Redis keeps a collection in a compact form. Programs rely on what
@@ -35,30 +35,30 @@ pub struct Page<'a> {
 
 impl<'a> Page<'a> {
     /// Scans from the cursor, which is a digest. So a page never ends between equal digests.
-    pub fn scan(words: &Words, data: &'a Data, kind: Kind) -> Outcome<Self> {
-        Self::scan_live(words, data, kind, |_| true)
+    pub fn scan(args: &Args, data: &'a Data, kind: Kind) -> Outcome<Self> {
+        Self::scan_live(args, data, kind, |_| true)
     }
 
     /// Scans as if the members whose deadline has passed were removed.
     pub fn scan_live(
-        words: &Words,
+        args: &Args,
         data: &'a Data,
         kind: Kind,
         is_live: impl Fn(Row) -> bool,
     ) -> Outcome<Self> {
         // SCAN still takes an empty or negative cursor, as older versions of Redis did.
-        if words[2].is_empty() || words.integer(2).is_ok_and(i64::is_negative) {
+        if args[2].is_empty() || args.integer(2).is_ok_and(i64::is_negative) {
             return Err("ERR invalid cursor".into());
         }
-        let cursor = parse_cursor(&words[2])?;
-        let (rows, mut page) = (data.get(&words[1], kind)?, Self::default());
-        let (mut count, mut pattern, mut options) = (10, None, 3..words.len());
+        let cursor = parse_cursor(&args[2])?;
+        let (rows, mut page) = (data.get(&args[1], kind)?, Self::default());
+        let (mut count, mut pattern, mut options) = (10, None, 3..args.len());
         while let Some(i) = options.next().filter(|_| !rows.is_empty()) {
-            match &words.keyword(i)[..] {
+            match &args.keyword(i)[..] {
                 b"count" if options.next().is_some() => {
-                    count = words.integer(i + 1).and(words.at_least(i + 1, 1).ok_or(SYNTAX))?;
+                    count = args.integer(i + 1).and(args.at_least(i + 1, 1).ok_or(SYNTAX))?;
                 }
-                b"match" if options.next().is_some() => pattern = Some(&words[i + 1]),
+                b"match" if options.next().is_some() => pattern = Some(&args[i + 1]),
                 b"novalues" if kind == Kind::Hash => page.omits_values = true,
                 b"novalues" => return Err("ERR NOVALUES option can only be used in HSCAN".into()),
                 _ => return Err(SYNTAX),
@@ -96,21 +96,21 @@ impl<'a> Page<'a> {
 }
 
 /// Parses a count whose sign is an option, and which can be negated.
-pub fn signed_count(words: &Words, i: usize) -> Outcome<i64> {
+pub fn signed_count(args: &Args, i: usize) -> Outcome<i64> {
     let error = || format!("ERR value is out of range, value must between -{0} and {0}", i64::MAX);
-    Ok(Some(words.integer(i)?).filter(|&count| count != i64::MIN).ok_or_else(error)?)
+    Ok(Some(args.integer(i)?).filter(|&count| count != i64::MIN).ok_or_else(error)?)
 }
 
 /// The reach of a random choice. With a negative count, it may repeat a member any number of times.
-pub fn reach_of_draw(words: &Words) -> Reach {
-    if words[2].starts_with(b"-") { Reach::Unbounded } else { Reach::EachRow }
+pub fn reach_of_random_choice(args: &Args) -> Reach {
+    if args[2].starts_with(b"-") { Reach::Unbounded } else { Reach::EachRow }
 }
 
 /// Parses `count [option]` from word 2 on, for HRANDFIELD and ZRANDMEMBER. Also returns whether
 /// the option is given.
-pub fn random_count(words: &Words, option: &str) -> Outcome<(i64, bool)> {
-    let (count, has_option) = (signed_count(words, 2)?, words.len() > 3);
-    if words.len() > 4 || (has_option && !words.is(3, option)) {
+pub fn random_count(args: &Args, option: &str) -> Outcome<(i64, bool)> {
+    let (count, has_option) = (signed_count(args, 2)?, args.len() > 3);
+    if args.len() > 4 || (has_option && !args.is(3, option)) {
         Err(SYNTAX)
     } else if has_option && count.abs() > i64::MAX / 2 {
         Err("ERR value is out of range".into())

@@ -4,13 +4,14 @@
 //! |---|---|
 //! | `key`, `value`, `answer` | keys and their deadlines; the reply of a call; the answer to any command |
 //! | `declaration`, `facts`, `definition` | the row of a command, from its name to its function |
-//! | `words`, `syntax`, `decimal`, `glob` | the words of a command, and parsers for them |
+//! | `args`, `syntax`, `decimal`, `glob` | the words of a command, and parsers for them |
 //! | `limit_errors` | the errors for limits that Redis doesn't have, which cancel a transaction |
 //! | `data` | the keys of a call as its function sees them, and its budget |
 //! | `reply`, `members` | replies with many elements; what hashes, sets and sorted sets share |
 //! | `event`, `notification`, `notices` | what a call tells waiters and subscribers |
 
 pub mod answer;
+pub mod args;
 pub mod data;
 pub mod decimal;
 pub mod declaration;
@@ -26,4 +27,3 @@ pub mod notification;
 pub mod reply;
 pub mod syntax;
 pub mod value;
-pub mod words;

@@ -77,9 +77,9 @@ pub struct TimeUnit {
 
 impl TimeUnit {
     /// Returns the unit of the option EX, PX, EXAT or PXAT, and `None` for any other word.
-    pub fn of(word: &[u8]) -> Option<Self> {
+    pub fn of(arg: &[u8]) -> Option<Self> {
         let unit = |unit_ms, absolute| Some(Self { unit_ms, absolute });
-        match &word.to_ascii_uppercase()[..] {
+        match &arg.to_ascii_uppercase()[..] {
             b"EX" => unit(1000, false),
             b"PX" => unit(1, false),
             b"EXAT" => unit(1000, true),

@@ -3,10 +3,10 @@
 use super::bits::Bits;
 use crate::collection::CHUNK_BYTES;
 use crate::format::{Feature, Format};
+use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Object, Outcome};
 use crate::types::base::reply::count;
 use crate::types::base::syntax::SYNTAX;
-use crate::types::base::words::Words;
 
 /// The rule for the bits that are 1 in the result.
 #[derive(Clone, Copy)]
@@ -26,8 +26,8 @@ enum Operator {
 }
 
 impl Operator {
-    fn of(words: &Words) -> Option<Self> {
-        match &words.keyword(1)[..] {
+    fn of(args: &Args) -> Option<Self> {
+        match &args.keyword(1)[..] {
             b"and" => Some(Self::And),
             b"or" => Some(Self::Or),
             b"xor" => Some(Self::Xor),
@@ -49,13 +49,13 @@ impl Operator {
         }
     }
 
-    fn check_sources(self, words: &Words) -> Outcome<()> {
-        let rule = match (self, words.from(3).len()) {
+    fn check_sources(self, args: &Args) -> Outcome<()> {
+        let rule = match (self, args.from(3).len()) {
             (Self::Not, 2..) => "a single source key",
             (Self::Diff | Self::Diff1 | Self::AndOr, ..2) => "at least two source keys",
             _ => return Ok(()),
         };
-        let name = words.shown(1).to_ascii_uppercase();
+        let name = args.shown(1).to_ascii_uppercase();
         Err(format!("ERR BITOP {name} must be called with {rule}.").into())
     }
 
@@ -106,15 +106,15 @@ fn against_others<'a>(
 }
 
 /// The format that the operator needs.
-pub fn format(words: &Words) -> Format {
-    Operator::of(words).map_or(Format::V3, Operator::since)
+pub fn format(args: &Args) -> Format {
+    Operator::of(args).map_or(Format::V3, Operator::since)
 }
 
-pub fn bitop(words: &Words, data: &mut Data) -> Outcome {
+pub fn bitop(args: &Args, data: &mut Data) -> Outcome {
     let is_known = |operator: &Operator| operator.since() <= data.format;
-    let operator = Operator::of(words).filter(is_known).ok_or(SYNTAX)?;
-    operator.check_sources(words)?;
-    let sources = words.from(3).map(|key| Bits::open(data, key)).collect::<Outcome<Vec<_>>>()?;
+    let operator = Operator::of(args).filter(is_known).ok_or(SYNTAX)?;
+    operator.check_sources(args)?;
+    let sources = args.from(3).map(|key| Bits::open(data, key)).collect::<Outcome<Vec<_>>>()?;
     let len = sources.iter().map(|source| source.len).max().unwrap_or(0);
     data.spend_bytes(len.saturating_mul(sources.len() + 1))?;
     let mut result = vec![0; len];
@@ -123,9 +123,9 @@ pub fn bitop(words: &Words, data: &mut Data) -> Outcome {
     for part in result.chunks_mut(CHUNK_BYTES) {
         operator.apply(part, readers.iter_mut().map(|chunks| chunks.next().unwrap_or_default()));
     }
-    if len > 0 || data.object(&words[2])?.is_some() {
-        let object = Object { content: Content::String(result.into()), deadline_ms: None };
-        *data.object_mut(&words[2]) = (len > 0).then_some(object);
+    if len > 0 || data.object(&args[2])?.is_some() {
+        let object = Object { content: Content::String(result.into()), expiry_ms: None };
+        *data.object_mut(&args[2]) = (len > 0).then_some(object);
     }
     Ok(count(len))
 }

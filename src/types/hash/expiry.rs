@@ -6,12 +6,12 @@ use std::ops::Range;
 use super::field::{Field, edit_to_add, find, put, remove, spend_values, value};
 use crate::collection::Kind::Hash;
 use crate::types::base::answer::Failure;
+use crate::types::base::args::Args;
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::key::Expiry;
 use crate::types::base::reply::count;
 use crate::types::base::syntax::{TimeUnit, failed, wrong_arity};
 use crate::types::base::value::Value;
-use crate::types::base::words::Words;
 
 pub const EX: TimeUnit = TimeUnit { unit_ms: 1000, absolute: false };
 pub const PX: TimeUnit = TimeUnit { unit_ms: 1, absolute: false };
@@ -28,24 +28,24 @@ const REFUSED: i64 = 0;
 const CHANGED: i64 = 1;
 const DELETED: i64 = 2;
 
-pub fn httl(words: &Words, data: &Data, unit: TimeUnit) -> Outcome {
-    let hash = data.get(&words[1], Hash)?;
+pub fn httl(args: &Args, data: &Data, unit: TimeUnit) -> Outcome {
+    let hash = data.get(&args[1], Hash)?;
     let time = |name| {
         let Some(field) = find(hash, name, data.now_ms) else { return NO_FIELD };
-        let Some(deadline_ms) = field.deadline_ms else { return NO_TTL };
-        let left_ms = deadline_ms.saturating_sub(data.clock_ms);
-        let ms = if unit.absolute { data.to_unix_ms(deadline_ms) } else { left_ms };
+        let Some(expiry_ms) = field.expiry_ms else { return NO_TTL };
+        let left_ms = expiry_ms.saturating_sub(data.clock_ms);
+        let ms = if unit.absolute { data.to_unix_ms(expiry_ms) } else { left_ms };
         ms.div_ceil(unit.unit_ms as u64) as i64
     };
-    data.list(only_fields(words)?.map(|i| Value::Integer(time(&words[i]))))
+    data.list(only_fields(args)?.map(|i| Value::Integer(time(&args[i]))))
 }
 
-pub fn hexpire(words: &Words, data: &mut Data, unit: TimeUnit) -> Outcome {
-    data.get(&words[1], Hash)?;
-    let new_ms = deadline(data, parse_time(words, 2, unit, data.unix_ms())?);
-    let Options { fields, condition, .. } = Options::parse(words, data.unix_ms())?;
-    let condition = condition.map(|i| words.keyword(i));
-    set_deadlines(words, data, fields, new_ms, |old_ms| {
+pub fn hexpire(args: &Args, data: &mut Data, unit: TimeUnit) -> Outcome {
+    data.get(&args[1], Hash)?;
+    let new_ms = deadline(data, parse_time(args, 2, unit, data.unix_ms())?);
+    let Options { fields, condition, .. } = Options::parse(args, data.unix_ms())?;
+    let condition = condition.map(|i| args.keyword(i));
+    set_deadlines(args, data, fields, new_ms, |old_ms| {
         let is_met = match condition.as_deref() {
             Some(b"nx") => old_ms.is_none(),
             Some(b"xx") => old_ms.is_some(),
@@ -57,30 +57,30 @@ pub fn hexpire(words: &Words, data: &mut Data, unit: TimeUnit) -> Outcome {
     })
 }
 
-pub fn hpersist(words: &Words, data: &mut Data) -> Outcome {
-    data.get(&words[1], Hash)?;
-    set_deadlines(words, data, only_fields(words)?, None, |old| old.is_none().then_some(NO_TTL))
+pub fn hpersist(args: &Args, data: &mut Data) -> Outcome {
+    data.get(&args[1], Hash)?;
+    set_deadlines(args, data, only_fields(args)?, None, |old| old.is_none().then_some(NO_TTL))
 }
 
-pub fn hgetdel(words: &Words, data: &mut Data) -> Outcome {
-    data.get(&words[1], Hash)?;
-    get_and_expire(words, data, only_fields(words)?, Expiry::AfterMs(0))
+pub fn hgetdel(args: &Args, data: &mut Data) -> Outcome {
+    data.get(&args[1], Hash)?;
+    get_and_expire(args, data, only_fields(args)?, Expiry::AfterMs(0))
 }
 
-pub fn hgetex(words: &Words, data: &mut Data) -> Outcome {
-    data.get(&words[1], Hash)?;
-    let Options { fields, expiry, .. } = Options::parse(words, data.unix_ms())?;
-    get_and_expire(words, data, fields, expiry.unwrap_or(Expiry::Keep))
+pub fn hgetex(args: &Args, data: &mut Data) -> Outcome {
+    data.get(&args[1], Hash)?;
+    let Options { fields, expiry, .. } = Options::parse(args, data.unix_ms())?;
+    get_and_expire(args, data, fields, expiry.unwrap_or(Expiry::Keep))
 }
 
-fn get_and_expire(words: &Words, data: &mut Data, fields: Range<usize>, expiry: Expiry) -> Outcome {
-    let (hash, new_ms) = (data.get(&words[1], Hash)?, deadline(data, expiry));
+fn get_and_expire(args: &Args, data: &mut Data, fields: Range<usize>, expiry: Expiry) -> Outcome {
+    let (hash, new_ms) = (data.get(&args[1], Hash)?, deadline(data, expiry));
     // A field that the call deletes is absent when it is named again.
     let (stays, mut deleted) = (new_ms.is_none_or(|ms| ms > data.now_ms), BTreeSet::new());
     let get = |name| value(hash, name, data.now_ms).filter(|_| stays || deleted.insert(name));
-    let reply = data.list(fields.clone().map(|i| &words[i]).map(get))?;
+    let reply = data.list(fields.clone().map(|i| &args[i]).map(get))?;
     if expiry != Expiry::Keep {
-        set_deadlines(words, data, fields, new_ms, |old_ms| (old_ms == new_ms).then_some(REFUSED))?;
+        set_deadlines(args, data, fields, new_ms, |old_ms| (old_ms == new_ms).then_some(REFUSED))?;
     }
     Ok(reply)
 }
@@ -88,59 +88,59 @@ fn get_and_expire(words: &Words, data: &mut Data, fields: Range<usize>, expiry: 
 /// Gives the fields in these words a deadline, or deletes them if it has passed. `refusal` gets the
 /// old deadline, and returns a reply if the field is to keep it.
 fn set_deadlines(
-    words: &Words,
+    args: &Args,
     data: &mut Data,
     fields: Range<usize>,
-    deadline_ms: Option<u64>,
+    expiry_ms: Option<u64>,
     refusal: impl Fn(Option<u64>) -> Option<i64>,
 ) -> Outcome {
-    let (key, names, now_ms) = (&words[1], fields.map(|i| &words[i]), data.now_ms);
+    let (key, names, now_ms) = (&args[1], fields.map(|i| &args[i]), data.now_ms);
     spend_values(data, key, names.clone())?;
     data.check_reply(names.len() * (1 + size_of::<i64>()))?;
     let mut set = |name| {
         let old = find(data.get(key, Hash).ok()?, name, now_ms)?;
-        if let Some(reply) = refusal(old.deadline_ms) {
+        if let Some(reply) = refusal(old.expiry_ms) {
             Some(reply)
-        } else if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+        } else if expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms) {
             data.notify(key, "hdel");
             remove(data.edit(key, Hash), name, now_ms).then_some(DELETED)
         } else {
             let value = &old.value.to_vec();
-            put(data.edit(key, Hash), Field { name, value, deadline_ms }, now_ms);
-            data.notify(key, if deadline_ms.is_some() { "hexpire" } else { "hpersist" });
+            put(data.edit(key, Hash), Field { name, value, expiry_ms }, now_ms);
+            data.notify(key, if expiry_ms.is_some() { "hexpire" } else { "hpersist" });
             Some(CHANGED)
         }
     };
     Ok(Value::List(names.map(|name| Value::Integer(set(name).unwrap_or(NO_FIELD))).collect()))
 }
 
-pub fn hsetex(words: &Words, data: &mut Data) -> Outcome {
-    let Options { fields, condition, expiry } = Options::parse(words, data.unix_ms())?;
-    let pairs = words.pairs(fields.start).take(fields.len() / 2);
-    let live = spend_values(data, &words[1], pairs.clone().map(|(name, _)| name))?;
+pub fn hsetex(args: &Args, data: &mut Data) -> Outcome {
+    let Options { fields, condition, expiry } = Options::parse(args, data.unix_ms())?;
+    let pairs = args.pairs(fields.start).take(fields.len() / 2);
+    let live = spend_values(data, &args[1], pairs.clone().map(|(name, _)| name))?;
     let (now_ms, new_ms) = (data.now_ms, expiry.and_then(|expiry| deadline(data, expiry)));
-    if condition.is_some_and(|i| live != if words.is(i, "fxx") { pairs.len() } else { 0 }) {
+    if condition.is_some_and(|i| live != if args.is(i, "fxx") { pairs.len() } else { 0 }) {
         return Ok(count(false));
     } else if new_ms.is_none_or(|new_ms| new_ms > now_ms) {
-        let (keeps, hash) = (expiry == Some(Expiry::Keep), edit_to_add(data, &words[1])?);
+        let (keeps, hash) = (expiry == Some(Expiry::Keep), edit_to_add(data, &args[1])?);
         for (name, value) in pairs {
-            let old_ms = || find(hash, name, now_ms)?.deadline_ms;
-            let deadline_ms = if keeps { old_ms() } else { new_ms };
-            put(hash, Field { name, value, deadline_ms }, now_ms);
+            let old_ms = || find(hash, name, now_ms)?.expiry_ms;
+            let expiry_ms = if keeps { old_ms() } else { new_ms };
+            put(hash, Field { name, value, expiry_ms }, now_ms);
         }
     } else if live > 0 {
-        pairs.for_each(|(name, _)| _ = remove(data.edit(&words[1], Hash), name, now_ms));
+        pairs.for_each(|(name, _)| _ = remove(data.edit(&args[1], Hash), name, now_ms));
     }
-    data.notify(&words[1], "hset");
+    data.notify(&args[1], "hset");
     if let Some(new_ms) = new_ms {
-        data.notify(&words[1], if new_ms > now_ms { "hexpire" } else { "hdel" });
+        data.notify(&args[1], if new_ms > now_ms { "hexpire" } else { "hdel" });
     }
     Ok(count(true))
 }
 
 /// Whether a call has EXAT or PXAT. The time 0 doesn't count, because it has passed by every clock.
-pub fn has_absolute_option(words: &Words) -> bool {
-    matches!(Options::parse(words, 0), Ok(Options { expiry: Some(Expiry::AtMs(1..)), .. }))
+pub fn has_absolute_option(args: &Args) -> bool {
+    matches!(Options::parse(args, 0), Ok(Options { expiry: Some(Expiry::AtMs(1..)), .. }))
 }
 
 /// The log time that an expiry names.
@@ -153,25 +153,25 @@ fn deadline(data: &Data, expiry: Expiry) -> Option<u64> {
     }
 }
 
-fn parse_time(words: &Words, i: usize, unit: TimeUnit, unix_ms: u64) -> Outcome<Expiry> {
-    let ms = words.integer(i)?.saturating_mul(unit.unit_ms);
+fn parse_time(args: &Args, i: usize, unit: TimeUnit, unix_ms: u64) -> Outcome<Expiry> {
+    let ms = args.integer(i)?.saturating_mul(unit.unit_ms);
     match u64::try_from(ms).or(Err("ERR invalid expire time, must be >= 0"))? {
         ms if unit.absolute && ms <= MAX_UNIX_MS => Ok(Expiry::AtMs(ms)),
         ms if ms <= MAX_UNIX_MS.saturating_sub(unix_ms) => Ok(Expiry::AfterMs(ms)),
-        _ => Err(failed(&words.name(), Failure::InvalidExpiry)),
+        _ => Err(failed(&args.name(), Failure::InvalidExpiry)),
     }
 }
 
 /// The positions of the fields of a command without options.
-fn only_fields(words: &Words) -> Outcome<Range<usize>> {
-    if !words.is(2, "fields") {
+fn only_fields(args: &Args) -> Outcome<Range<usize>> {
+    if !args.is(2, "fields") {
         return Err("ERR Mandatory argument FIELDS is missing or not at the right position".into());
     }
-    let fields = words.at_least(3, 1).ok_or("ERR Number of fields must be a positive integer")?;
-    if fields != words.len() - 4 {
+    let fields = args.at_least(3, 1).ok_or("ERR Number of fields must be a positive integer")?;
+    if fields != args.len() - 4 {
         return Err("ERR The `numfields` parameter must match the number of arguments".into());
     }
-    Ok(4..words.len())
+    Ok(4..args.len())
 }
 
 /// The arguments of HGETEX, HSETEX, and HEXPIRE with its relatives. They may come in any order.
@@ -185,42 +185,42 @@ struct Options {
 }
 
 impl Options {
-    fn parse(words: &Words, unix_ms: u64) -> Outcome<Self> {
-        let (is_get, is_set) = (words.is(0, "hgetex"), words.is(0, "hsetex"));
+    fn parse(args: &Args, unix_ms: u64) -> Outcome<Self> {
+        let (is_get, is_set) = (args.is(0, "hgetex"), args.is(0, "hsetex"));
         let is_expire = !is_get && !is_set;
         let (flag, untimed) =
             if is_set { ("KEEPTTL", Expiry::Keep) } else { ("PERSIST", Expiry::Never) };
         let only_one =
             |of: &str| Err(format!("ERR Only one of {of} arguments can be specified").into());
-        let (mut options, mut rest) = (Self::default(), 2 + usize::from(is_expire)..words.len());
+        let (mut options, mut rest) = (Self::default(), 2 + usize::from(is_expire)..args.len());
         let mut has_conflict = false;
         while let Some(i) = rest.next() {
-            match &words.keyword(i)[..] {
+            match &args.keyword(i)[..] {
                 b"fields" if options.fields.is_empty() => {
-                    let fields = parse_count(words, i + 1, is_expire)?;
+                    let fields = parse_count(args, i + 1, is_expire)?;
                     rest.nth(if is_set { 2 * fields } else { fields })
                         .ok_or("ERR wrong number of arguments")?;
                     options.fields = i + 2..rest.start;
                 }
                 b"fields" => return Err("ERR FIELDS keyword specified multiple times".into()),
-                word @ (b"nx" | b"xx" | b"gt" | b"lt") if is_expire => {
+                arg @ (b"nx" | b"xx" | b"gt" | b"lt") if is_expire => {
                     let old = options.condition.replace(i);
-                    has_conflict |= old.is_some_and(|old| *words.keyword(old) != *word);
+                    has_conflict |= old.is_some_and(|old| *args.keyword(old) != *arg);
                 }
                 b"fnx" | b"fxx" if is_set && options.condition.is_none() => {
                     options.condition = Some(i)
                 }
                 b"fnx" | b"fxx" if is_set => return only_one("FXX or FNX"),
-                word => match TimeUnit::of(word) {
-                    unit if is_expire || (unit.is_none() && !words.is(i, flag)) => {
-                        return Err(format!("ERR unknown argument: {}", words.shown(i)).into());
+                arg => match TimeUnit::of(arg) {
+                    unit if is_expire || (unit.is_none() && !args.is(i, flag)) => {
+                        return Err(format!("ERR unknown argument: {}", args.shown(i)).into());
                     }
                     _ if options.expiry.is_some() => {
                         return only_one(&format!("EX, PX, EXAT, PXAT or {flag}"));
                     }
                     Some(unit) => {
                         let time = rest.next().ok_or("ERR missing expire time")?;
-                        options.expiry = Some(parse_time(words, time, unit, unix_ms)?);
+                        options.expiry = Some(parse_time(args, time, unit, unix_ms)?);
                     }
                     None => options.expiry = Some(untimed),
                 },
@@ -237,14 +237,14 @@ impl Options {
 }
 
 /// Parses the number after FIELDS. HEXPIRE and its relatives have errors of their own.
-fn parse_count(words: &Words, i: usize, is_expire: bool) -> Outcome<usize> {
-    match words.at_least(i, 1).filter(|&fields| i32::try_from(fields).is_ok()) {
-        _ if is_expire && i + 1 >= words.len() => {
+fn parse_count(args: &Args, i: usize, is_expire: bool) -> Outcome<usize> {
+    match args.at_least(i, 1).filter(|&fields| i32::try_from(fields).is_ok()) {
+        _ if is_expire && i + 1 >= args.len() => {
             Err("ERR FIELDS requires at least numfields and one field argument".into())
         }
         Some(fields) => Ok(fields),
         None if is_expire => Err("ERR Parameter `numFields` should be greater than 0".into()),
-        None if i == words.len() => Err(wrong_arity(&words.name())),
+        None if i == args.len() => Err(wrong_arity(&args.name())),
         None => Err("ERR invalid number of fields".into()),
     }
 }

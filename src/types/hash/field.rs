@@ -14,17 +14,17 @@ pub struct Field<'a> {
     pub name: &'a [u8],
     pub value: &'a [u8],
     /// The log time at which the field expires.
-    pub deadline_ms: Option<u64>,
+    pub expiry_ms: Option<u64>,
 }
 
 impl<'a> Field<'a> {
     pub(super) fn of(Row { name, mut value }: Row<'a>) -> Self {
-        let deadline_ms = (take_varint(&mut value) & 1 == 1).then(|| take_varint(&mut value));
-        Self { name: name.bytes, value, deadline_ms }
+        let expiry_ms = (take_varint(&mut value) & 1 == 1).then(|| take_varint(&mut value));
+        Self { name: name.bytes, value, expiry_ms }
     }
 
     pub(super) fn is_live(self, now_ms: u64) -> bool {
-        self.deadline_ms.is_none_or(|deadline_ms| deadline_ms > now_ms)
+        self.expiry_ms.is_none_or(|expiry_ms| expiry_ms > now_ms)
     }
 
     pub(super) fn pair(self) -> (&'a [u8], &'a [u8]) {
@@ -37,8 +37,8 @@ impl<'a> Field<'a> {
         let mut encoded = SmallVec::with_capacity(TWO_VARINTS + self.value.len());
         encoded.extend_from_slice(&[0; TWO_VARINTS]);
         let mut free = &mut encoded[..];
-        put_varint(&mut free, serial << 1 | u64::from(self.deadline_ms.is_some()));
-        self.deadline_ms.inspect(|&deadline_ms| put_varint(&mut free, deadline_ms));
+        put_varint(&mut free, serial << 1 | u64::from(self.expiry_ms.is_some()));
+        self.expiry_ms.inspect(|&expiry_ms| put_varint(&mut free, expiry_ms));
         let used = TWO_VARINTS - free.len();
         encoded.truncate(used);
         encoded.extend_from_slice(self.value);
@@ -100,11 +100,11 @@ pub fn insert(hash: &mut Rows, field: Field) -> bool {
 pub fn put(hash: &mut Rows, field: Field, now_ms: u64) -> bool {
     let name = Name::member(field.name);
     let old = hash.get(name).map(|value| (Field::of(Row { name, value }), serial(value)));
-    let old_ms = old.and_then(|(old, _)| old.deadline_ms);
+    let old_ms = old.and_then(|(old, _)| old.expiry_ms);
     let serial = old.and_then(|(old, serial)| old.is_live(now_ms).then_some(serial));
-    if old_ms != field.deadline_ms {
+    if old_ms != field.expiry_ms {
         old_ms.map(|old_ms| hash.remove(Name::new(DEADLINES, old_ms, field.name)));
-        field.deadline_ms.map(|new_ms| hash.put(Name::new(DEADLINES, new_ms, field.name), &[]));
+        field.expiry_ms.map(|new_ms| hash.put(Name::new(DEADLINES, new_ms, field.name), &[]));
     }
     hash.put(name, &field.encode(serial.unwrap_or_else(|| next_serial(hash))));
     serial.is_none()
@@ -114,16 +114,16 @@ pub fn put(hash: &mut Rows, field: Field, now_ms: u64) -> bool {
 pub fn put_shifted(hash: &mut Rows, row: Row, shift: impl Fn(u64) -> u64) {
     if row.name.section == MEMBERS {
         let field = Field::of(row);
-        let deadline_ms = field.deadline_ms.map(shift);
-        deadline_ms.map(|ms| hash.put(Name::new(DEADLINES, ms, field.name), &[]));
-        hash.put(row.name, &Field { deadline_ms, ..field }.encode(serial(row.value)));
+        let expiry_ms = field.expiry_ms.map(shift);
+        expiry_ms.map(|ms| hash.put(Name::new(DEADLINES, ms, field.name), &[]));
+        hash.put(row.name, &Field { expiry_ms, ..field }.encode(serial(row.value)));
     }
 }
 
 /// Removes a field if it is live, and returns whether it was.
 pub fn remove(hash: &mut Rows, name: &[u8], now_ms: u64) -> bool {
-    let Some(Field { deadline_ms, .. }) = find(hash, name, now_ms) else { return false };
-    deadline_ms.map(|deadline_ms| hash.remove(Name::new(DEADLINES, deadline_ms, name)));
+    let Some(Field { expiry_ms, .. }) = find(hash, name, now_ms) else { return false };
+    expiry_ms.map(|expiry_ms| hash.remove(Name::new(DEADLINES, expiry_ms, name)));
     hash.remove(Name::member(name))
 }
 

@@ -44,6 +44,6 @@ fn no_reply_depends_on_whether_due_fields_are_removed() {
 #[test]
 fn only_an_option_is_an_absolute_deadline() {
     let call = |line: &str| Call::parse(0, &line.split(' ').collect::<Vec<_>>()).unwrap();
-    assert!(call("HSETEX h FIELDS 1 a b EXAT 5").has_absolute_deadline());
-    assert!(!call("HSETEX h FIELDS 1 EXAT 5").has_absolute_deadline());
+    assert!(call("HSETEX h FIELDS 1 a b EXAT 5").has_absolute_expiry());
+    assert!(!call("HSETEX h FIELDS 1 EXAT 5").has_absolute_expiry());
 }

@@ -2,12 +2,12 @@
 
 use crate::format::Format;
 use crate::types::Call;
+use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Outcome};
 use crate::types::base::definition::Code::Change;
 use crate::types::base::definition::Definition;
 use crate::types::base::facts::commands;
 use crate::types::base::reply::ok;
-use crate::types::base::words::Words;
 
 commands! {
     static COMMANDS: [Definition];
@@ -21,8 +21,8 @@ commands! {
 /// The name of the hidden key.
 pub const KEY: &str = "last-backup";
 
-fn store(words: &Words, data: &mut Data) -> Outcome {
-    data.update(KEY.as_bytes(), Content::String(words.bytes(1)));
+fn store(args: &Args, data: &mut Data) -> Outcome {
+    data.update(KEY.as_bytes(), Content::String(args.bytes(1)));
     Ok(ok())
 }
 

@@ -12,6 +12,7 @@
 use super::scripts::{self, Digest, kill};
 use crate::collection::{Iter, Kind, Name, Row, Rows};
 use crate::types::Call;
+use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Outcome};
 use crate::types::base::definition::Code::{Change, Lua, Query};
 use crate::types::base::definition::{Definition, Script};
@@ -21,7 +22,6 @@ use crate::types::base::limit_errors::LIBRARIES_TOO_LARGE;
 use crate::types::base::reply::{count, ok};
 use crate::types::base::syntax::SYNTAX;
 use crate::types::base::value::Value;
-use crate::types::base::words::Words;
 #[cfg(feature = "server")]
 pub use crate::types::rdb::libraries::from_payload;
 use crate::types::rdb::libraries::to_payload;
@@ -107,20 +107,20 @@ fn remove(data: &Data, copy: &mut Rows, library: &[u8]) -> Outcome<bool> {
     Ok(copy.remove(Name::new(LIBRARIES, 0, library)))
 }
 
-fn delete(words: &Words, data: &mut Data) -> Outcome {
+fn delete(args: &Args, data: &mut Data) -> Outcome {
     let mut rows = data.get(KEY, Kind::Set)?.clone();
-    if !remove(data, &mut rows, &words[2])? {
+    if !remove(data, &mut rows, &args[2])? {
         return Err("ERR Library not found".into());
     }
     data.store(KEY, Kind::Set, rows);
     Ok(ok())
 }
 
-fn flush(words: &Words, data: &mut Data) -> Outcome {
-    if words.len() > 3 {
-        return Err(words.bad_options());
+fn flush(args: &Args, data: &mut Data) -> Outcome {
+    if args.len() > 3 {
+        return Err(args.bad_options());
     }
-    scripts::flush(words, data, KEY, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
+    scripts::flush(args, data, KEY, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
 }
 
 /// Whether a call is what FUNCTION LOAD or FUNCTION RESTORE becomes in the log.
@@ -130,26 +130,26 @@ pub fn is_load(call: &Call) -> bool {
 
 /// Word 1 is LOAD, APPEND, REPLACE or FLUSH. Each `LIBRARY name digest text` that follows has a
 /// `FUNCTION name flags description` for each of its functions.
-fn put(words: &Words, data: &mut Data) -> Outcome {
+fn put(args: &Args, data: &mut Data) -> Outcome {
     let mut rows =
-        if words.is(1, "flush") { Rows::default() } else { data.get(KEY, Kind::Set)?.clone() };
-    let starts = (2..words.len()).step_by(4);
-    for i in starts.clone().filter(|&i| words.is(1, "replace") && words.is(i, "library")) {
-        remove(data, &mut rows, &words[i + 1])?;
+        if args.is(1, "flush") { Rows::default() } else { data.get(KEY, Kind::Set)?.clone() };
+    let starts = (2..args.len()).step_by(4);
+    for i in starts.clone().filter(|&i| args.is(1, "replace") && args.is(i, "library")) {
+        remove(data, &mut rows, &args[i + 1])?;
     }
     let mut owner = None;
     for i in starts {
-        let (name, shown) = (&words[i + 1], words.shown(i + 1));
-        if words.is(i, "library") {
-            owner = Some((name, &words[i + 2]));
-            if !rows.put(Name::new(LIBRARIES, 0, name), &words[i + 3]) {
-                let quote = if words.is(1, "load") { "'" } else { "" };
+        let (name, shown) = (&args[i + 1], args.shown(i + 1));
+        if args.is(i, "library") {
+            owner = Some((name, &args[i + 2]));
+            if !rows.put(Name::new(LIBRARIES, 0, name), &args[i + 3]) {
+                let quote = if args.is(1, "load") { "'" } else { "" };
                 return Err(format!("ERR Library {quote}{shown}{quote} already exists").into());
             }
         } else {
             let (library, digest) = owner.ok_or(SYNTAX)?;
             data.spend_bytes(2 * library.len())?;
-            let details = [&words[i + 2], &words[i + 3]].concat();
+            let details = [&args[i + 2], &args[i + 3]].concat();
             rows.put(Name::new(FUNCTIONS, 0, &[library, name].join(&b' ')), &details);
             let lower = name.to_ascii_lowercase();
             if !rows.put(Name::new(OWNERS, 0, &lower), &[digest, library].concat()) {
@@ -164,22 +164,22 @@ fn put(words: &Words, data: &mut Data) -> Outcome {
     Ok(ok())
 }
 
-fn get(words: &Words, data: &Data) -> Outcome {
+fn get(args: &Args, data: &Data) -> Outcome {
     let rows = data.get(KEY, Kind::Set)?;
-    let owner = rows.get(Name::new(OWNERS, 0, &words[1]));
+    let owner = rows.get(Name::new(OWNERS, 0, &args[1]));
     let (digest, library): (&Digest, _) =
         owner.and_then(<[u8]>::split_first_chunk).ok_or(NOT_FOUND)?;
     let text = || rows.get(Name::new(LIBRARIES, 0, library));
-    data.bulk(if words.is(2, "text") { text() } else { Some(digest) })
+    data.bulk(if args.is(2, "text") { text() } else { Some(digest) })
 }
 
 /// Finds the text of the library that has a function.
-pub fn library_text_in<'a>(rows: &'a Rows, function: &[u8]) -> Option<&'a [u8]> {
+pub fn library_source_in<'a>(rows: &'a Rows, function: &[u8]) -> Option<&'a [u8]> {
     let owner = rows.get(Name::new(OWNERS, 0, &function.to_ascii_lowercase()))?;
     rows.get(Name::new(LIBRARIES, 0, owner.get(size_of::<Digest>()..)?))
 }
 
-fn dump(_: &Words, data: &Data) -> Outcome {
+fn dump(_: &Args, data: &Data) -> Outcome {
     let rows = data.get(KEY, Kind::Set)?;
     data.spend_all(rows)?;
     Ok(Value::Bytes(to_payload(data, texts(rows))?.into()))
@@ -190,7 +190,7 @@ fn texts(rows: &Rows) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Returns the texts of the libraries that a key of the hidden database holds, if any.
-pub fn texts_in<'a>(name: &[u8], content: &'a Content) -> Vec<&'a [u8]> {
+pub fn sources_in<'a>(name: &[u8], content: &'a Content) -> Vec<&'a [u8]> {
     match content {
         Content::Rows(_, rows) if name == KEY => texts(rows).collect(),
         _ => Vec::new(),
@@ -201,18 +201,18 @@ fn map(fields: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
     Value::Map(fields.into_iter().map(|(name, it)| (Value::Bytes(name.into()), it)).collect())
 }
 
-fn list(words: &Words, data: &Data) -> Outcome {
-    let (mut with_code, mut pattern, mut positions) = (false, None, 2..words.len());
+fn list(args: &Args, data: &Data) -> Outcome {
+    let (mut with_code, mut pattern, mut positions) = (false, None, 2..args.len());
     while let Some(i) = positions.next() {
-        match &words.keyword(i)[..] {
+        match &args.keyword(i)[..] {
             b"withcode" if !with_code => with_code = true,
             b"libraryname" if pattern.is_none() => {
                 pattern = Some(positions.next().ok_or("ERR library name argument was not given")?);
             }
-            _ => return Err(format!("ERR Unknown argument {}", words.shown(i)).into()),
+            _ => return Err(format!("ERR Unknown argument {}", args.shown(i)).into()),
         }
     }
-    let text = pattern.map_or_else(|| b"*".to_vec(), |i| words[i].to_ascii_lowercase());
+    let text = pattern.map_or_else(|| b"*".to_vec(), |i| args[i].to_ascii_lowercase());
     let (rows, mut pattern) = (data.get(KEY, Kind::Set)?, Pattern::new(&text));
     let mut found = Vec::new();
     for Row { name: Name { bytes: library, .. }, value } in rows.in_section(LIBRARIES) {
@@ -241,7 +241,7 @@ fn describe(data: &Data, library: &[u8], function: Row) -> Outcome {
     ]))
 }
 
-fn stats(_: &Words, data: &Data) -> Outcome {
+fn stats(_: &Args, data: &Data) -> Outcome {
     let rows = data.get(KEY, Kind::Set)?;
     let counts = [("libraries_count", LIBRARIES), ("functions_count", FUNCTIONS)];
     let counts = map(counts.map(|(name, section)| (name, count(rows.section(section).len()))));

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Outcome};
 use crate::types::base::declaration::Declaration;
 use crate::types::base::definition::Code::{Change, Query};
@@ -13,7 +14,6 @@ use crate::types::base::definition::Definition;
 use crate::types::base::facts::{Route, commands};
 use crate::types::base::reply::ok;
 use crate::types::base::value::Value;
-use crate::types::base::words::Words;
 
 commands! {
     static COMMANDS: [Definition];
@@ -110,14 +110,14 @@ impl Mode {
     }
 }
 
-fn state(_: &Words, data: &Data) -> Outcome {
+fn state(_: &Args, data: &Data) -> Outcome {
     let State { position, failures } = State::of(data)?;
     let position = Value::Bytes(Bytes::copy_from_slice(position));
     Ok(Value::List(vec![position, Value::Integer(failures as i64)]))
 }
 
-fn step(words: &Words, data: &mut Data) -> Outcome {
-    let new = State { position: &words[3], ..State::of(data)? };
+fn step(args: &Args, data: &mut Data) -> Outcome {
+    let new = State { position: &args[3], ..State::of(data)? };
     if new.position.is_empty() {
         *data.object_mut(KEY.as_bytes()) = None;
     } else {

@@ -2,13 +2,13 @@
 
 use crate::format::Format;
 use crate::types::Call;
+use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Outcome};
 use crate::types::base::definition::Code::Change;
 use crate::types::base::definition::Definition;
 use crate::types::base::facts::commands;
 use crate::types::base::notification::{ALL_SHARDS, Classes, SETTING};
 use crate::types::base::reply::ok;
-use crate::types::base::words::Words;
 
 commands! {
     static COMMANDS: [Definition];
@@ -17,15 +17,15 @@ commands! {
     /// Chooses the keyspace notifications of the cluster.
     "_NOTIFY classes"
     "_notify" 2 [INTERNAL] [] =>
-        Change(|words, data| store(words, data, SETTING)), hidden: &[SETTING];
+        Change(|args, data| store(args, data, SETTING)), hidden: &[SETTING];
     /// Chooses whether a subscriber gets the keyspace notifications of all shards.
     "_NOTIFYALL <YES | NO>"
     "_notifyall" 2 [INTERNAL] [], since: Format::V4 =>
-        Change(|words, data| store(words, data, ALL_SHARDS)), hidden: &[ALL_SHARDS];
+        Change(|args, data| store(args, data, ALL_SHARDS)), hidden: &[ALL_SHARDS];
 }
 
-fn store(words: &Words, data: &mut Data, setting: &str) -> Outcome {
-    data.update(setting.as_bytes(), Content::String(words.bytes(1)));
+fn store(args: &Args, data: &mut Data, setting: &str) -> Outcome {
+    data.update(setting.as_bytes(), Content::String(args.bytes(1)));
     Ok(ok())
 }
 

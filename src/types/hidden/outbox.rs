@@ -18,6 +18,7 @@ use crate::collection::{Kind, Name, Rows};
 use crate::encoding::Wire;
 use crate::slots::Standing;
 use crate::types::Call;
+use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Outcome};
 use crate::types::base::definition::Code::{Change, Query};
 use crate::types::base::definition::Definition;
@@ -27,7 +28,6 @@ use crate::types::base::limit_errors::OUTBOX_FULL;
 use crate::types::base::reply::{count, ok};
 use crate::types::base::syntax::SYNTAX;
 use crate::types::base::value::Value;
-use crate::types::base::words::Words;
 
 commands! {
     static COMMANDS: [Definition];
@@ -77,14 +77,13 @@ pub fn waiting_in(rows: &Rows) -> Range<u64> {
 }
 
 /// Keeps the message of a PUBLISH, if this shard has an outbox.
-pub(super) fn post(words: &Words, data: &mut Data, is_shard: bool) -> Option<Outcome> {
+pub(super) fn post(args: &Args, data: &mut Data, is_shard: bool) -> Option<Outcome> {
     let rows = data.get(OUTBOX.as_bytes(), Kind::Set).ok()?;
     let number = rows.at(rows.len().checked_sub(1)?)?.name.number;
-    if rows.totals().memory_bytes as usize + words.size_bytes() > OUTBOX_BYTES {
+    if rows.totals().memory_bytes as usize + args.size_bytes() > OUTBOX_BYTES {
         return Some(Err(OUTBOX_FULL.into()));
     }
-    let (rows, message) =
-        (data.edit(OUTBOX.as_bytes(), Kind::Set), (words.bytes(1), words.bytes(2)));
+    let (rows, message) = (data.edit(OUTBOX.as_bytes(), Kind::Set), (args.bytes(1), args.bytes(2)));
     rows.remove(Name::new(NEXT, number, &[]));
     rows.put(Name::new(NEXT, number + 1, &[]), &[]);
     rows.put(Name::new(MESSAGES, number, &[]), &(is_shard, message).encoded());
@@ -95,19 +94,19 @@ fn decoded<T: Wire>(bytes: Bytes) -> Outcome<T> {
     T::decode_all(bytes).or(Err(SYNTAX))
 }
 
-fn slots(_: &Words, data: &Data) -> Outcome {
+fn slots(_: &Args, data: &Data) -> Outcome {
     let content = data.object(Standing::KEY.as_bytes())?.map(|it| &it.content);
     let Some(Content::String(bytes)) = content else { return Err(SYNTAX) };
     let standing = Standing::from_stored(bytes.clone()).or(Err(SYNTAX))?;
     Ok(Value::Bytes((standing.served(), standing.slots).encoded().into()))
 }
 
-fn relay(words: &Words, data: &mut Data) -> Outcome {
-    let (shard, first): (_, u64) = (Name::member(&words[1]), decoded(words.bytes(2))?);
+fn relay(args: &Args, data: &mut Data) -> Outcome {
+    let (shard, first): (_, u64) = (Name::member(&args[1]), decoded(args.bytes(2))?);
     let stored = data.get(RELAYED.as_bytes(), Kind::Set)?.get(shard);
     let mut last = stored.and_then(<[u8]>::first_chunk).map_or(0, |&it| u64::from_le_bytes(it));
-    for (i, number) in (3..words.len()).zip(first..u64::MAX) {
-        if let (true, Ok((is_shard, channel, payload))) = (number > last, decoded(words.bytes(i))) {
+    for (i, number) in (3..args.len()).zip(first..u64::MAX) {
+        if let (true, Ok((is_shard, channel, payload))) = (number > last, decoded(args.bytes(i))) {
             data.emit(|| Event::Message { channel, payload, is_shard });
             last = number;
         }
@@ -116,8 +115,8 @@ fn relay(words: &Words, data: &mut Data) -> Outcome {
     Ok(ok())
 }
 
-fn trim(words: &Words, data: &mut Data) -> Outcome {
-    let end = Name::new(MESSAGES, decoded(words.bytes(1))?, &[]);
+fn trim(args: &Args, data: &mut Data) -> Outcome {
+    let end = Name::new(MESSAGES, decoded(args.bytes(1))?, &[]);
     let count = data.get(OUTBOX.as_bytes(), Kind::Set)?.rank(end);
     data.spend(count)?;
     data.edit(OUTBOX.as_bytes(), Kind::Set).cut(0..count);

@@ -8,6 +8,7 @@
 use crate::collection::{Kind, Name, Row, Rows, put_varint, take_varint};
 use crate::format::Format;
 use crate::types::Call;
+use crate::types::base::args::Args;
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::definition::Code::{Change, Lua, Query};
 use crate::types::base::definition::{Definition, Script};
@@ -15,7 +16,6 @@ use crate::types::base::facts::{Route, commands};
 use crate::types::base::limit_errors::SCRIPTS_TOO_LARGE;
 use crate::types::base::reply::{count, ok};
 use crate::types::base::value::Value;
-use crate::types::base::words::Words;
 use crate::types::sorted_set::Score;
 
 commands! {
@@ -42,22 +42,22 @@ commands! {
         Query(exists), hidden: HIDDEN;
     /// Removes all stored scripts.
     "SCRIPT FLUSH [ASYNC | SYNC]"
-    "script|flush" -2 [NO_SCRIPT] [Scripting], route: Route::FlushScripts => Change(|words, data| {
-        flush(words, data, KEY, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    "script|flush" -2 [NO_SCRIPT] [Scripting], route: Route::FlushScripts => Change(|args, data| {
+        flush(args, data, KEY, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")
     }), hidden: HIDDEN;
     /// Does nothing, because a script ends by itself at its time limit.
     "SCRIPT KILL"
     "script|kill" 2 [NO_SCRIPT] [Scripting] => Query(kill);
     /// Stores a script, and returns its digest.
     "SCRIPT LOAD script"
-    "script|load" 3 [NO_SCRIPT] [Scripting], route: Route::AnyShard => Lua(Script::LoadText);
+    "script|load" 3 [NO_SCRIPT] [Scripting], route: Route::AnyShard => Lua(Script::LoadSource);
     /// Returns the text of a stored script.
     "SCRIPT SHOW sha1"
     "script|show" 3 [NO_SCRIPT] [Scripting], route: Route::AnyShard =>
-        Query(|words, data| show(data, &words[2])), hidden: HIDDEN;
+        Query(|args, data| show(data, &args[2])), hidden: HIDDEN;
     /// Says whether a digest belongs to a stored script.
     "_HASSCRIPT sha1"
-    "_hasscript" 2 [INTERNAL] [] => Query(|words, data| has(data, &words[1])), hidden: HIDDEN;
+    "_hasscript" 2 [INTERNAL] [] => Query(|args, data| has(data, &args[1])), hidden: HIDDEN;
     /// Returns nil for an unknown digest, and otherwise a number that changes with each new text.
     "_FINDSCRIPT sha1"
     "_findscript" 2 [INTERNAL] [], since: Format::V4 => Query(find), hidden: HIDDEN;
@@ -66,7 +66,7 @@ commands! {
     "_renewscript" 2 [INTERNAL] [], since: Format::V4 => Change(renew), hidden: HIDDEN;
     /// Returns the text for a digest.
     "_GETSCRIPT sha1"
-    "_getscript" 2 [INTERNAL] [] => Query(|words, data| show(data, &words[1])), hidden: HIDDEN;
+    "_getscript" 2 [INTERNAL] [] => Query(|args, data| show(data, &args[1])), hidden: HIDDEN;
     /// Stores a digest and a text, for EVAL or for LOAD.
     "_PUTSCRIPT sha1 script <EVAL | LOAD>"
     "_putscript" 4 [INTERNAL] [] => Change(put), hidden: HIDDEN;
@@ -89,9 +89,9 @@ pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 pub const REDIS_VERSION: &str = "7.4.0";
 
 /// Checks the number of keys that an EVAL or an FCALL with this many words names.
-pub fn key_count(named: i64, words: usize) -> Outcome<usize> {
+pub fn key_count(named: i64, args: usize) -> Outcome<usize> {
     match usize::try_from(named) {
-        Ok(count) if count <= words - 3 => Ok(count),
+        Ok(count) if count <= args - 3 => Ok(count),
         Ok(_) => Err("ERR Number of keys can't be greater than number of args".into()),
         Err(_) => Err("ERR Number of keys can't be negative".into()),
     }
@@ -100,8 +100,8 @@ pub fn key_count(named: i64, words: usize) -> Outcome<usize> {
 /// The SHA-1 of a text, in hexadecimal and lower case.
 pub type Digest = [u8; 40];
 
-pub fn parse_digest(word: &[u8]) -> Option<Digest> {
-    Digest::try_from(word).ok().map(|digest| digest.map(|digit| digit.to_ascii_lowercase()))
+pub fn parse_digest(arg: &[u8]) -> Option<Digest> {
+    Digest::try_from(arg).ok().map(|digest| digest.map(|digit| digit.to_ascii_lowercase()))
 }
 
 /// Prints a number of a script with all its digits.
@@ -110,18 +110,18 @@ pub fn number_text(number: f64) -> String {
 }
 
 /// The text of a script that a call stores.
-pub struct NewText<'a> {
+pub struct NewSource<'a> {
     pub text: &'a [u8],
     /// Whether SCRIPT LOAD has brought it, so that it is never evicted.
     pub is_loaded: bool,
 }
 
-impl<'a> NewText<'a> {
+impl<'a> NewSource<'a> {
     /// Returns the text in a call of EVAL or of SCRIPT LOAD.
     pub fn of(call: &'a Call) -> Option<Self> {
         match call.definition().script()? {
-            Script::Eval => Some(Self { text: &call.words()[1], is_loaded: false }),
-            Script::LoadText => Some(Self { text: &call.words()[2], is_loaded: true }),
+            Script::Eval => Some(Self { text: &call.args()[1], is_loaded: false }),
+            Script::LoadSource => Some(Self { text: &call.args()[2], is_loaded: true }),
             _ => None,
         }
     }
@@ -142,16 +142,16 @@ impl<'a> NewText<'a> {
 pub fn copies(rows: &Rows) -> impl Iterator<Item = Call> {
     rows.in_section(TEXTS).map(|Row { name, value }| {
         let is_evictable = rows.in_section(EVICTABLE).any(|it| it.name.bytes == name.bytes);
-        NewText { text: value, is_loaded: !is_evictable }.copy(name.bytes)
+        NewSource { text: value, is_loaded: !is_evictable }.copy(name.bytes)
     })
 }
 
 fn text<'a>(data: &'a Data, digest: &[u8]) -> Outcome<Option<&'a [u8]>> {
-    Ok(text_in(data.get(KEY, Kind::Set)?, digest))
+    Ok(source_in(data.get(KEY, Kind::Set)?, digest))
 }
 
 /// Finds the text with a digest among the stored scripts.
-pub fn text_in<'a>(rows: &'a Rows, digest: &[u8]) -> Option<&'a [u8]> {
+pub fn source_in<'a>(rows: &'a Rows, digest: &[u8]) -> Option<&'a [u8]> {
     rows.get(Name::new(TEXTS, 0, &parse_digest(digest)?))
 }
 
@@ -159,8 +159,8 @@ fn has(data: &Data, digest: &[u8]) -> Outcome {
     Ok(count(text(data, digest)?.is_some()))
 }
 
-fn find(words: &Words, data: &Data) -> Outcome {
-    if text(data, &words[1])?.is_none() {
+fn find(args: &Args, data: &Data) -> Outcome {
+    if text(data, &args[1])?.is_none() {
         return Ok(Value::Null);
     }
     Ok(Value::Integer(next_serial(data.get(KEY, Kind::Set)?).cast_signed()))
@@ -176,11 +176,11 @@ fn evictable_size(mut mark: Row) -> u64 {
 }
 
 /// A text is near its eviction once the newer ones take half of either limit.
-fn renew(words: &Words, data: &mut Data) -> Outcome {
+fn renew(args: &Args, data: &mut Data) -> Outcome {
     let old = data.get(KEY, Kind::Set)?;
     let newest_first = old.in_section(EVICTABLE).rev();
     data.spend(newest_first.len())?;
-    let Some(age) = newest_first.clone().position(|mark| mark.name.bytes == &words[1]) else {
+    let Some(age) = newest_first.clone().position(|mark| mark.name.bytes == &args[1]) else {
         return Ok(ok());
     };
     let newer_bytes: u64 = newest_first.clone().take(age).map(evictable_size).sum();
@@ -195,20 +195,20 @@ fn renew(words: &Words, data: &mut Data) -> Outcome {
     Ok(ok())
 }
 
-fn exists(words: &Words, data: &Data) -> Outcome {
-    data.list(words.from(2).map(|digest| has(data, digest)))
+fn exists(args: &Args, data: &Data) -> Outcome {
+    data.list(args.from(2).map(|digest| has(data, digest)))
 }
 
 fn show(data: &Data, digest: &[u8]) -> Outcome {
     data.bulk(Some(text(data, digest)?.ok_or(NO_SCRIPT)?))
 }
 
-pub(super) fn kill(_: &Words, _: &Data) -> Outcome {
+pub(super) fn kill(_: &Args, _: &Data) -> Outcome {
     Err("NOTBUSY No scripts in execution right now.".into())
 }
 
-pub(super) fn flush(words: &Words, data: &mut Data, key: &[u8], usage: &'static str) -> Outcome {
-    if !matches!((words.len(), &words.keyword(2)[..]), (2, _) | (3, b"sync" | b"async")) {
+pub(super) fn flush(args: &Args, data: &mut Data, key: &[u8], usage: &'static str) -> Outcome {
+    if !matches!((args.len(), &args.keyword(2)[..]), (2, _) | (3, b"sync" | b"async")) {
         return Err(usage.into());
     } else if data.object(key)?.is_some() {
         *data.object_mut(key) = None;
@@ -216,9 +216,9 @@ pub(super) fn flush(words: &Words, data: &mut Data, key: &[u8], usage: &'static 
     Ok(ok())
 }
 
-fn put(words: &Words, data: &mut Data) -> Outcome {
-    let (digest, is_loaded) = (&words[1], words.is(3, "load"));
-    let new = Row { name: Name::new(TEXTS, 0, digest), value: &words[2] };
+fn put(args: &Args, data: &mut Data) -> Outcome {
+    let (digest, is_loaded) = (&args[1], args.is(3, "load"));
+    let new = Row { name: Name::new(TEXTS, 0, digest), value: &args[2] };
     let old = data.get(KEY, Kind::Set)?;
     let mut evictable = old.in_section(EVICTABLE);
     data.spend(evictable.len())?;

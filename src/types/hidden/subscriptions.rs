@@ -18,6 +18,7 @@ use super::outbox::{OUTBOX, post};
 use crate::collection::{Kind, Name, Rows};
 use crate::encoding::{Malformed, Reader, Wire, wire_structs};
 use crate::types::Call;
+use crate::types::base::args::Args;
 use crate::types::base::data::{Content, Data, Object, Outcome};
 use crate::types::base::declaration::Access;
 use crate::types::base::definition::Code::{Change, Query};
@@ -30,7 +31,6 @@ use crate::types::base::key::{HIDDEN, Key};
 use crate::types::base::limit_errors::{CHANNEL_PATTERN_TOO_LONG, CHANNEL_TOO_LONG};
 use crate::types::base::reply::{count, ok};
 use crate::types::base::syntax::SYNTAX;
-use crate::types::base::words::Words;
 
 commands! {
     static COMMANDS: [Definition];
@@ -39,13 +39,13 @@ commands! {
     /// Sends a message to the subscribers of a channel, on all nodes.
     "PUBLISH channel message"
     "publish" 3 [PUBLISHES] [PubSub Fast] =>
-        Change(|words, data| publish(words, data, TopicKind::Channel)), hidden: &[KEYS[0], OUTBOX],
+        Change(|args, data| publish(args, data, TopicKind::Channel)), hidden: &[KEYS[0], OUTBOX],
         visits: ALL_ROWS,
         reach: reach_of_message;
     /// Lists the channels that have subscribers.
     "PUBSUB CHANNELS [pattern]"
     "pubsub|channels" -2 [] [PubSub], route: Route::First =>
-        Query(|words, data| channels(words, data, TopicKind::Channel)), hidden: KEYS;
+        Query(|args, data| channels(args, data, TopicKind::Channel)), hidden: KEYS;
     /// Counts the patterns that have subscribers.
     "PUBSUB NUMPAT"
     "pubsub|numpat" 2 [] [PubSub], route: Route::First =>
@@ -53,19 +53,19 @@ commands! {
     /// Counts the subscribers of channels.
     "PUBSUB NUMSUB [channel ...]"
     "pubsub|numsub" -2 [] [PubSub], route: Route::First =>
-        Query(|words, data| numsub(words, data, TopicKind::Channel)), hidden: KEYS;
+        Query(|args, data| numsub(args, data, TopicKind::Channel)), hidden: KEYS;
     /// Lists the shard channels that have subscribers.
     "PUBSUB SHARDCHANNELS [pattern]"
     "pubsub|shardchannels" -2 [] [PubSub], route: Route::First =>
-        Query(|words, data| channels(words, data, TopicKind::Shard)), hidden: KEYS;
+        Query(|args, data| channels(args, data, TopicKind::Shard)), hidden: KEYS;
     /// Counts the subscribers of shard channels.
     "PUBSUB SHARDNUMSUB [shardchannel ...]"
     "pubsub|shardnumsub" -2 [] [PubSub], route: Route::First =>
-        Query(|words, data| numsub(words, data, TopicKind::Shard)), hidden: KEYS;
+        Query(|args, data| numsub(args, data, TopicKind::Shard)), hidden: KEYS;
     /// Sends a message to the subscribers of a shard channel, on all nodes.
     "SPUBLISH shardchannel message"
     "spublish" 3 [PUBLISHES] [PubSub Fast], shard_channels: Some(Access::CHANNEL.at(1)) =>
-        Change(|words, data| publish(words, data, TopicKind::Shard)), hidden: &[KEYS[0], OUTBOX],
+        Change(|args, data| publish(args, data, TopicKind::Shard)), hidden: &[KEYS[0], OUTBOX],
         visits: ALL_ROWS,
         reach: reach_of_message;
     /// Adds and removes subscriptions of a connection.
@@ -169,11 +169,11 @@ pub fn is_change(call: &Call) -> bool {
 /// Reads the changes of such a call. They don't keep its words in memory.
 pub fn changes_in(call: &Call) -> Changes {
     let copy = |(kind, name, is_on)| ((kind, Bytes::copy_from_slice(name)), is_on);
-    topics(call.words()).map(copy).collect()
+    topics(call.args()).map(copy).collect()
 }
 
-fn topics(words: &Words) -> impl Iterator<Item = (TopicKind, &[u8], bool)> {
-    words.pairs(2).filter_map(|(mark, name)| {
+fn topics(args: &Args) -> impl Iterator<Item = (TopicKind, &[u8], bool)> {
+    args.pairs(2).filter_map(|(mark, name)| {
         let &[kind, is_on] = mark else { return None };
         Some((*TopicKind::ALL.get(usize::from(kind))?, name, is_on != 0))
     })
@@ -217,13 +217,13 @@ fn add_subscribers(rows: &mut Rows, topic: Name, added: isize) {
     };
 }
 
-fn change(words: &Words, data: &mut Data) -> Outcome {
+fn change(args: &Args, data: &mut Data) -> Outcome {
     let Owner { node, run, connection, sequence } =
-        Owner::decode(&mut Reader::new(words.bytes(1))).map_err(|_| SYNTAX)?;
-    data.spend(2 * words.len())?;
+        Owner::decode(&mut Reader::new(args.bytes(1))).map_err(|_| SYNTAX)?;
+    data.spend(2 * args.len())?;
     let rows = data.get(KEY, Kind::Set)?;
     let mut patterns = rows.section(PATTERNS).len();
-    for (kind, name, _) in topics(words).filter(|&(_, _, is_on)| is_on) {
+    for (kind, name, _) in topics(args).filter(|&(_, _, is_on)| is_on) {
         patterns += usize::from(kind == TopicKind::Pattern && rows.get(kind.row(name)).is_none());
         if patterns > MAX_PATTERNS {
             return Err(format!("ERR a cluster has at most {MAX_PATTERNS} patterns").into());
@@ -234,7 +234,7 @@ fn change(words: &Words, data: &mut Data) -> Outcome {
     }
     let rows = data.edit(KEY, Kind::Set);
     let value = [&sequence.to_le_bytes()[..], &node.to_le_bytes()].concat();
-    for (kind, name, is_on) in topics(words) {
+    for (kind, name, is_on) in topics(args) {
         let bytes = [&connection.to_le_bytes()[..], &[kind as u8], name].concat();
         let row = Name::new(SUBSCRIPTIONS, run, &bytes);
         if is_on && rows.put(row, &value) {
@@ -248,8 +248,8 @@ fn change(words: &Words, data: &mut Data) -> Outcome {
     Ok(ok())
 }
 
-fn end_run(words: &Words, data: &mut Data) -> Outcome {
-    let (run, rows) = (number(&words[1]), data.get(KEY, Kind::Set)?);
+fn end_run(args: &Args, data: &mut Data) -> Outcome {
+    let (run, rows) = (number(&args[1]), data.get(KEY, Kind::Set)?);
     let ranks = ranks_of(rows, run);
     if !ranks.is_empty() {
         data.spend_all(rows)?;
@@ -268,17 +268,17 @@ pub(crate) fn rows_besides_patterns(rows: &Rows) -> usize {
     rows.len() - rows.section(PATTERNS).len()
 }
 
-fn reach_of_message(words: &Words) -> Reach {
-    if TopicKind::Channel.check(&words[1]).is_ok() { Reach::EachRow } else { Reach::Unbounded }
+fn reach_of_message(args: &Args) -> Reach {
+    if TopicKind::Channel.check(&args[1]).is_ok() { Reach::EachRow } else { Reach::Unbounded }
 }
 
-fn publish(words: &Words, data: &mut Data, kind: TopicKind) -> Outcome {
-    let (channel, is_shard) = (&words[1], kind == TopicKind::Shard);
+fn publish(args: &Args, data: &mut Data, kind: TopicKind) -> Outcome {
+    let (channel, is_shard) = (&args[1], kind == TopicKind::Shard);
     kind.check(channel)?;
     // Some clients would connect, and log in, to any address in such a message.
     if channel == SWITCH_CHANNEL.as_bytes() {
         return Err(format!("ERR only nodes publish to {SWITCH_CHANNEL}").into());
-    } else if let Some(outcome) = post(words, data, is_shard) {
+    } else if let Some(outcome) = post(args, data, is_shard) {
         return outcome;
     }
     let rows = data.get(KEY, Kind::Set)?;
@@ -289,15 +289,15 @@ fn publish(words: &Words, data: &mut Data, kind: TopicKind) -> Outcome {
             receivers = receivers.saturating_add(number(row.value) as usize);
         }
     }
-    data.emit(|| Event::Message { channel: words.bytes(1), payload: words.bytes(2), is_shard });
+    data.emit(|| Event::Message { channel: args.bytes(1), payload: args.bytes(2), is_shard });
     Ok(count(receivers))
 }
 
-fn channels(words: &Words, data: &Data, kind: TopicKind) -> Outcome {
-    if words.len() > 3 {
-        return Err(words.bad_options());
+fn channels(args: &Args, data: &Data, kind: TopicKind) -> Outcome {
+    if args.len() > 3 {
+        return Err(args.bad_options());
     }
-    let (rows, text) = (data.get(KEY, Kind::Set)?, words.get(2).unwrap_or(b"*"));
+    let (rows, text) = (data.get(KEY, Kind::Set)?, args.get(2).unwrap_or(b"*"));
     TopicKind::Pattern.check(text)?;
     let names = rows.in_section(kind as u8).map(|row| row.name.bytes);
     names.clone().try_for_each(|name| data.spend_row(name.len() * text.len()))?;
@@ -305,7 +305,7 @@ fn channels(words: &Words, data: &Data, kind: TopicKind) -> Outcome {
     data.list(names.filter(|name| pattern.matches(name)))
 }
 
-fn numsub(words: &Words, data: &Data, kind: TopicKind) -> Outcome {
+fn numsub(args: &Args, data: &Data, kind: TopicKind) -> Outcome {
     let rows = data.get(KEY, Kind::Set)?;
-    data.flat(words.from(2).map(|name| (name, count(subscribers(rows, kind.row(name))))))
+    data.flat(args.from(2).map(|name| (name, count(subscribers(rows, kind.row(name))))))
 }

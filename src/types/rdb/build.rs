@@ -24,9 +24,9 @@ pub fn cost(part: Part) -> (usize, usize) {
     let (rows, bytes) = match part {
         Part::String(bytes) | Part::Element(bytes) | Part::Member(bytes) => (1, bytes.len()),
         Part::Scored(member, _) => (2, 2 * member.len() + 8),
-        Part::Field { name, value, deadline_ms: None } => (1, name.len() + value.len()),
+        Part::Field { name, value, expiry_ms: None } => (1, name.len() + value.len()),
         Part::Field { name, value, .. } => (2, 2 * name.len() + value.len() + 8),
-        Part::Entry(_, words) => (1, words.iter().map(|word| word.len() + 1).sum()),
+        Part::Entry(_, elements) => (1, elements.iter().map(|element| element.len() + 1).sum()),
         Part::Group { name, .. } | Part::Consumer { name, .. } => (3, 2 * name.len()),
         Part::Counters(_) | Part::Pending(_) | Part::Owned(_) | Part::Released(_) => (3, 0),
     };
@@ -70,12 +70,12 @@ impl Sink for Builder<'_> {
             Part::Scored(member, score) => {
                 ensure(sorted_set::insert(self.rows_of(Kind::SortedSet), member, score))?;
             }
-            Part::Field { name, value, deadline_ms } => {
-                let deadline_ms = deadline_ms.map(|ms| self.data.to_log_ms(ms));
-                let field = hash::Field { name, value, deadline_ms };
+            Part::Field { name, value, expiry_ms } => {
+                let expiry_ms = expiry_ms.map(|ms| self.data.to_log_ms(ms));
+                let field = hash::Field { name, value, expiry_ms };
                 ensure(hash::insert(self.rows_of(Kind::Hash), field))?;
             }
-            Part::Entry(id, words) => Entry::insert(stream, id, words.iter()),
+            Part::Entry(id, elements) => Entry::insert(stream, id, elements.iter()),
             Part::Counters(counters) => counters.save(stream),
             Part::Group { name, last, read } => {
                 ensure(Group::find(stream, name).is_none())?;

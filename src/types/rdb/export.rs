@@ -9,7 +9,7 @@
 //!
 //! Redis and Valkey accept keys in any order, so a database can be selected many times.
 
-use super::file::{DATABASE, DEADLINE_MS, END};
+use super::file::{DATABASE, END, EXPIRY_MS};
 use super::{CHECKSUM, code, libraries, write};
 use crate::collection::Kind;
 use crate::types::base::data::{Budget, Content, Context, Data, Object};
@@ -91,7 +91,7 @@ impl Writer {
         let mut events = Events::default();
         let data = &Data::new(&mut [], None, self.context, Budget::UNLIMITED, false, &mut events);
         if db == HIDDEN {
-            for text in functions::texts_in(name, &object.content) {
+            for text in functions::sources_in(name, &object.content) {
                 self.pending.extend(libraries::encode(data, text).expect(UNLIMITED));
                 self.counts.libraries += 1;
             }
@@ -109,9 +109,9 @@ impl Writer {
         if self.db.replace(db) != Some(db) {
             self.pending.extend([DATABASE, db]);
         }
-        if let Some(deadline_ms) = object.deadline_ms {
-            self.pending.push(DEADLINE_MS);
-            self.pending.extend(data.to_unix_ms(deadline_ms).to_le_bytes());
+        if let Some(expiry_ms) = object.expiry_ms {
+            self.pending.push(EXPIRY_MS);
+            self.pending.extend(data.to_unix_ms(expiry_ms).to_le_bytes());
         }
         self.pending.extend(write::coded_string(data, value[0], name).expect(UNLIMITED));
         self.pending.extend(&value[1..]);
@@ -140,6 +140,6 @@ impl Writer {
 /// Whether a key has expired, or all its fields have.
 fn has_expired(object: &Object, now_ms: u64) -> bool {
     let has_no_field = |rows| hash::fields(rows, now_ms).next().is_none();
-    object.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms)
+    object.expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms)
         || matches!(&object.content, Content::Rows(Kind::Hash, rows) if has_no_field(rows))
 }

@@ -47,8 +47,8 @@ const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
 const FACT: u8 = 250;
 const TABLE_SIZES: u8 = 251;
-pub(super) const DEADLINE_MS: u8 = 252;
-const DEADLINE_S: u8 = 253;
+pub(super) const EXPIRY_MS: u8 = 252;
+const EXPIRY_S: u8 = 253;
 pub(super) const DATABASE: u8 = 254;
 pub(super) const END: u8 = 255;
 
@@ -197,11 +197,11 @@ struct Measure {
 
 impl Sink for Measure {
     fn take(&mut self, part: Part) -> Outcome<()> {
-        let deadline_ms = match part {
-            Part::Field { deadline_ms, .. } => deadline_ms,
+        let expiry_ms = match part {
+            Part::Field { expiry_ms, .. } => expiry_ms,
             _ => None,
         };
-        self.end_ms = self.end_ms.max(deadline_ms.unwrap_or(u64::MAX));
+        self.end_ms = self.end_ms.max(expiry_ms.unwrap_or(u64::MAX));
         self.memory_bytes += build::cost(part).1;
         ensure(self.memory_bytes <= WHOLE_MEMORY_BYTES)
     }
@@ -253,10 +253,10 @@ impl Converter<'_> {
             match input.array::<1>()?[0] {
                 END => break,
                 DATABASE => db = input.number()?,
-                DEADLINE_S => {
+                EXPIRY_S => {
                     deadline_ms = Some(u64::from(u32::from_le_bytes(input.array()?)) * 1000)
                 }
-                DEADLINE_MS => deadline_ms = Some(input.time()?.max(0) as u64),
+                EXPIRY_MS => deadline_ms = Some(input.time()?.max(0) as u64),
                 FREQUENCY => _ = input.array::<1>()?,
                 IDLE_TIME => skip_numbers(&mut input, 1)?,
                 TABLE_SIZES => skip_numbers(&mut input, 2)?,

@@ -10,7 +10,7 @@ use super::code::*;
 use super::packed::Packing::{self, Intset, Listpack, Ziplist, Zipmap};
 use super::packed::{Block, decompress, text};
 use super::{
-    DAMAGED, DELETED, MAX_DEADLINE_MS, MAX_STRING_BYTES, Outcome, SAME_FIELDS, TOO_LARGE, ensure,
+    DAMAGED, DELETED, MAX_EXPIRY_MS, MAX_STRING_BYTES, Outcome, SAME_FIELDS, TOO_LARGE, ensure,
 };
 use crate::types::stream::{Counters, Id, Pending};
 
@@ -37,7 +37,7 @@ pub enum Part<'a> {
     Field {
         name: &'a [u8],
         value: &'a [u8],
-        deadline_ms: Option<u64>,
+        expiry_ms: Option<u64>,
     },
     /// The next entry of a stream, with each field followed by its value.
     Entry(Id, &'a [&'a [u8]]),
@@ -145,11 +145,11 @@ impl<R: Read, S: Sink> Decoder<R, S> {
     fn field(&mut self, code: u8, earliest_ms: u64) -> Outcome<()> {
         let later_ms = if code == HASH || self.is_valkey { 0 } else { self.number()? };
         let (name, value) = (self.string()?, self.string()?);
-        let deadline_ms = match if code != HASH && self.is_valkey { self.time()? } else { -1 } {
+        let expiry_ms = match if code != HASH && self.is_valkey { self.time()? } else { -1 } {
             -1 => later_ms.checked_sub(1).map(|ms| ms.saturating_add(earliest_ms)),
-            ms => Some(u64::try_from(ms).or(Err(DAMAGED))?.min(MAX_DEADLINE_MS)),
+            ms => Some(u64::try_from(ms).or(Err(DAMAGED))?.min(MAX_EXPIRY_MS)),
         };
-        self.sink.take(field(&name, &value, deadline_ms)?)
+        self.sink.take(field(&name, &value, expiry_ms)?)
     }
 
     /// Reads a block with the elements of the type `code`.
@@ -175,8 +175,8 @@ impl<R: Read, S: Sink> Decoder<R, S> {
                 ZSET => sink.take(scored(first, parse_score(&block.element()?))?),
                 HASH => sink.take(field(first, &block.element()?, None)?),
                 _ => {
-                    let (value, deadline_ms) = (block.element()?, block.number()?);
-                    sink.take(field(first, &value, (deadline_ms > 0).then_some(deadline_ms))?)
+                    let (value, expiry_ms) = (block.element()?, block.number()?);
+                    sink.take(field(first, &value, (expiry_ms > 0).then_some(expiry_ms))?)
                 }
             }?;
         }
@@ -233,9 +233,10 @@ impl<R: Read, S: Sink> Decoder<R, S> {
             if flags & DELETED == 0 {
                 ensure(id > found.last && fields > 0)?;
                 (found.last, found.added) = (id, found.added + 1);
-                let word =
+                let element =
                     |i: usize| if is_same { &*[&shared, &own][i % 2][i / 2] } else { &*own[i] };
-                self.sink.take(Part::Entry(id, &(0..2 * fields).map(word).collect::<Vec<_>>()))?;
+                self.sink
+                    .take(Part::Entry(id, &(0..2 * fields).map(element).collect::<Vec<_>>()))?;
             }
         }
         ensure(left == [0, 0])
@@ -351,6 +352,6 @@ fn scored(member: &[u8], score: f64) -> Outcome<Part<'_>> {
     ensure(!score.is_nan()).map(|()| Part::Scored(member, score))
 }
 
-fn field<'a>(name: &'a [u8], value: &'a [u8], deadline_ms: Option<u64>) -> Outcome<Part<'a>> {
-    ensure(deadline_ms <= Some(MAX_DEADLINE_MS)).map(|()| Part::Field { name, value, deadline_ms })
+fn field<'a>(name: &'a [u8], value: &'a [u8], expiry_ms: Option<u64>) -> Outcome<Part<'a>> {
+    ensure(expiry_ms <= Some(MAX_EXPIRY_MS)).map(|()| Part::Field { name, value, expiry_ms })
 }

@@ -4,7 +4,7 @@ use bytes::BufMut;
 
 use super::export::Dialect;
 use super::packed::Listpack;
-use super::{Data, MAX_DEADLINE_MS, Outcome, SAME_FIELDS, code};
+use super::{Data, MAX_EXPIRY_MS, Outcome, SAME_FIELDS, code};
 use crate::collection::{Kind, Rows, joined};
 use crate::types::stream::{BLOCK_BYTES, BLOCK_ENTRIES, Counters, Entry, Group, Id};
 use crate::types::{Content, hash, set, sorted_set};
@@ -53,13 +53,13 @@ impl Encoder<'_> {
     fn hash(&mut self, hash: &Rows, dialect: Dialect) -> Outcome<()> {
         let data = self.data;
         let fields = || hash::fields(hash, data.now_ms);
-        let unix_ms = |log_ms| data.to_unix_ms(log_ms).min(MAX_DEADLINE_MS);
-        let earliest_ms = fields().filter_map(|field| field.deadline_ms).min().map(unix_ms);
+        let unix_ms = |log_ms| data.to_unix_ms(log_ms).min(MAX_EXPIRY_MS);
+        let earliest_ms = fields().filter_map(|field| field.expiry_ms).min().map(unix_ms);
         if earliest_ms.is_some() && dialect == Dialect::Valkey {
             self.code(code::HASH_TTL_1).number(fields().count() as u64);
             return fields().try_for_each(|field| {
                 self.string(field.name).and_then(|()| self.string(field.value))?;
-                self.raw(&field.deadline_ms.map_or(-1, |ms| unix_ms(ms) as i64).to_le_bytes())
+                self.raw(&field.expiry_ms.map_or(-1, |ms| unix_ms(ms) as i64).to_le_bytes())
             });
         }
         self.code(if earliest_ms.is_some() { code::HASH_TTL_2 } else { code::HASH });
@@ -67,7 +67,7 @@ impl Encoder<'_> {
         self.number(fields().count() as u64);
         fields().try_for_each(|field| {
             if let Some(earliest_ms) = earliest_ms {
-                self.number(field.deadline_ms.map_or(0, |ms| unix_ms(ms) - earliest_ms + 1));
+                self.number(field.expiry_ms.map_or(0, |ms| unix_ms(ms) - earliest_ms + 1));
             }
             self.string(field.name).and_then(|()| self.string(field.value))
         })
@@ -98,23 +98,23 @@ impl Encoder<'_> {
 
     /// Writes at least one entry. The others refer to its id and, if they can, to its fields.
     fn block(&mut self, entries: &[Entry]) -> Outcome<()> {
-        let (base, shared) = (entries[0].id, entries[0].words().step_by(2));
+        let (base, shared) = (entries[0].id, entries[0].elements().step_by(2));
         let mut block = Listpack::default();
         [entries.len(), 0, shared.len()].into_iter().for_each(|count| block.number(count as i64));
         shared.clone().for_each(|field| block.string(field));
         block.number(0);
         for entry in entries {
-            let words = entry.reply(self.data)?.words();
-            let fields = words.len() as i64 / 2;
-            let is_same = words.clone().step_by(2).eq(shared.clone());
+            let elements = entry.reply(self.data)?.elements();
+            let fields = elements.len() as i64 / 2;
+            let is_same = elements.clone().step_by(2).eq(shared.clone());
             block.number(if is_same { SAME_FIELDS } else { 0 });
             block.number(entry.id.ms().wrapping_sub(base.ms()) as i64);
             block.number(entry.id.sequence().wrapping_sub(base.sequence()) as i64);
             if is_same {
-                words.skip(1).step_by(2).for_each(|value| block.string(value));
+                elements.skip(1).step_by(2).for_each(|value| block.string(value));
             } else {
                 block.number(fields);
-                words.for_each(|word| block.string(word));
+                elements.for_each(|element| block.string(element));
             }
             block.number(if is_same { fields + 3 } else { 2 * fields + 4 });
         }

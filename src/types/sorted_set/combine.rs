@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use super::{Entry, collect, ordered, parse_score, reply, score};
 use crate::collection::{Iter, Kind, MEMBERS, Row, Rows};
 use crate::format::{Feature, Format};
+use crate::types::base::args::Args;
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::reply::count;
 use crate::types::base::syntax::SYNTAX;
-use crate::types::base::words::Words;
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Operator {
@@ -61,61 +61,60 @@ fn or_zero(score: f64) -> f64 {
 
 /// The format that the options of a union or an intersection need. Word `counter` is the number of
 /// its keys.
-pub fn format(words: &Words, counter: usize) -> Format {
-    let keys = words.at_least(counter, 1).unwrap_or(usize::MAX);
-    let mut options = keys.saturating_add(counter + 1)..words.len();
-    let counts = options.any(|i| words.is(i, "aggregate") && words.is(i + 1, "count"));
+pub fn format(args: &Args, counter: usize) -> Format {
+    let keys = args.at_least(counter, 1).unwrap_or(usize::MAX);
+    let mut options = keys.saturating_add(counter + 1)..args.len();
+    let counts = options.any(|i| args.is(i, "aggregate") && args.is(i + 1, "count"));
     if counts { Feature::AggregateCount.first_format() } else { Format::V3 }
 }
 
-pub fn list(words: &Words, data: &Data, operator: Operator) -> Outcome {
-    let (mut entries, with_scores) = combine(words, data, operator, Output::List)?;
+pub fn list(args: &Args, data: &Data, operator: Operator) -> Outcome {
+    let (mut entries, with_scores) = combine(args, data, operator, Output::List)?;
     entries.sort_unstable_by_key(|&entry| ordered(entry));
     reply(data, entries.into_iter(), with_scores)
 }
 
-pub fn store(words: &Words, data: &mut Data, operator: Operator) -> Outcome {
-    let set = collect(data, combine(words, data, operator, Output::Store)?.0)?;
-    Ok(super::store(data, &words[1], set))
+pub fn store(args: &Args, data: &mut Data, operator: Operator) -> Outcome {
+    let set = collect(data, combine(args, data, operator, Output::Store)?.0)?;
+    Ok(super::store(data, &args[1], set))
 }
 
-pub fn zintercard(words: &Words, data: &Data) -> Outcome {
-    Ok(count(combine(words, data, Operator::Intersection, Output::Count)?.0.len()))
+pub fn zintercard(args: &Args, data: &Data) -> Outcome {
+    Ok(count(combine(args, data, Operator::Intersection, Output::Count)?.0.len()))
 }
 
 /// Returns the entries of the result, and whether the call has WITHSCORES.
 fn combine<'a>(
-    words: &Words,
+    args: &Args,
     data: &'a Data,
     operator: Operator,
     output: Output,
 ) -> Outcome<(Vec<Entry<'a>>, bool)> {
     let first = if output == Output::Store { 3 } else { 2 };
-    if words.integer(first - 1)? < 1 {
+    if args.integer(first - 1)? < 1 {
         return Err(
-            format!("ERR at least 1 input key is needed for '{}' command", words.name()).into()
+            format!("ERR at least 1 input key is needed for '{}' command", args.name()).into()
         );
     }
-    let keys =
-        words.at_least(first - 1, 1).filter(|&it| it <= words.len() - first).ok_or(SYNTAX)?;
-    let sources = words.from(first).take(keys).map(|key| Source::open(data, key));
+    let keys = args.at_least(first - 1, 1).filter(|&it| it <= args.len() - first).ok_or(SYNTAX)?;
+    let sources = args.from(first).take(keys).map(|key| Source::open(data, key));
     let mut sources = sources.collect::<Outcome<Vec<_>>>()?;
 
     let joins_scores = operator != Operator::Difference && output != Output::Count;
     let (mut aggregate, mut limit, mut with_scores): (Aggregate, _, _) = (sum, 0, false);
     let mut ignores_scores = false;
-    let mut options = first + keys..words.len();
+    let mut options = first + keys..args.len();
     while let Some(i) = options.next() {
-        match &words.keyword(i)[..] {
+        match &args.keyword(i)[..] {
             b"weights" if joins_scores && options.nth(keys - 1).is_some() => {
-                for (source, word) in sources.iter_mut().zip(words.from(i + 1)) {
-                    source.weight = parse_score(word).ok_or("ERR weight value is not a float")?;
+                for (source, arg) in sources.iter_mut().zip(args.from(i + 1)) {
+                    source.weight = parse_score(arg).ok_or("ERR weight value is not a float")?;
                 }
             }
             b"aggregate" if joins_scores && options.next().is_some() => {
-                ignores_scores = words.is(i + 1, "count");
+                ignores_scores = args.is(i + 1, "count");
                 // `f64::min` and `f64::max` leave the choice between 0 and -0 to the platform.
-                aggregate = match &words.keyword(i + 1)[..] {
+                aggregate = match &args.keyword(i + 1)[..] {
                     b"sum" => sum,
                     b"count" if data.format.has(Feature::AggregateCount) => sum,
                     b"min" => |a, b| if b < a { b } else { a },
@@ -125,7 +124,7 @@ fn combine<'a>(
             }
             b"withscores" if output == Output::List => with_scores = true,
             b"limit" if output == Output::Count && options.next().is_some() => {
-                limit = words.at_least(i + 1, 0).ok_or("ERR LIMIT can't be negative")?;
+                limit = args.at_least(i + 1, 0).ok_or("ERR LIMIT can't be negative")?;
             }
             _ => return Err(SYNTAX),
         }

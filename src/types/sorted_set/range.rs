@@ -7,10 +7,10 @@ use super::score::parse_bound;
 use super::{Entry, collect, len, rank, remove_ranks, reply, slice, store};
 use crate::collection::Kind::SortedSet;
 use crate::collection::Rows;
+use crate::types::base::args::{Args, positions};
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::reply::count;
 use crate::types::base::syntax::SYNTAX;
-use crate::types::base::words::{Words, positions};
 
 /// What the bounds of a range are.
 #[derive(Clone, Copy, PartialEq)]
@@ -30,18 +30,18 @@ enum Cut<'a> {
 }
 
 impl<'a> Cut<'a> {
-    fn parse(word: &'a [u8], by: By, is_max: bool) -> Outcome<Self> {
-        let excluded = word.strip_prefix(b"(");
+    fn parse(arg: &'a [u8], by: By, is_max: bool) -> Outcome<Self> {
+        let excluded = arg.strip_prefix(b"(");
         let is_after = is_max == excluded.is_none();
         if by == By::Score {
-            return match parse_bound(excluded.unwrap_or(word)) {
+            return match parse_bound(excluded.unwrap_or(arg)) {
                 Some(f64::INFINITY) if is_after => Ok(Self::End),
                 Some(score) if is_after => Ok(Self::BeforeScore(score.next_up())),
                 Some(score) => Ok(Self::BeforeScore(score)),
                 None => Err("ERR min or max is not a float".into()),
             };
         }
-        match word {
+        match arg {
             b"-" => Ok(Self::BeforeScore(f64::NEG_INFINITY)),
             b"+" => Ok(Self::End),
             [b'(' | b'[', member @ ..] if is_after => Ok(Self::After(member)),
@@ -73,35 +73,34 @@ fn bisect(set: &Rows, is_before: impl Fn(&[u8]) -> bool) -> usize {
 }
 
 /// The ranks in the set at word `key` that lie between the next two words.
-fn find(words: &Words, data: &Data, key: usize, by: By, order: Order) -> Outcome<Range<usize>> {
+fn find(args: &Args, data: &Data, key: usize, by: By, order: Order) -> Outcome<Range<usize>> {
     if by == By::Rank {
-        let (start, stop) = (words.integer(key + 1)?, words.integer(key + 2)?);
-        let len = len(data.get(&words[key], SortedSet)?);
+        let (start, stop) = (args.integer(key + 1)?, args.integer(key + 2)?);
+        let len = len(data.get(&args[key], SortedSet)?);
         let positions = positions(start, stop, len);
         return Ok(order.limit(0..len, positions.start, positions.len()));
     }
     let (min, max) = if order == Ascending { (key + 1, key + 2) } else { (key + 2, key + 1) };
-    let (min, max) = (Cut::parse(&words[min], by, false)?, Cut::parse(&words[max], by, true)?);
-    let set = data.get(&words[key], SortedSet)?;
+    let (min, max) = (Cut::parse(&args[min], by, false)?, Cut::parse(&args[max], by, true)?);
+    let set = data.get(&args[key], SortedSet)?;
     Ok(min.rank(set)..max.rank(set))
 }
 
 /// Returns the entries that ZRANGE or a relative asks for, and whether it has WITHSCORES. `fixed`
 /// has the options that follow from the name of the command.
 fn select<'a>(
-    words: &Words,
+    args: &Args,
     data: &'a Data,
     fixed: Option<(By, Order)>,
     stores: bool,
 ) -> Outcome<(impl Iterator<Item = Entry<'a>> + use<'a>, bool)> {
     let (key, (mut by, mut order)) = (1 + usize::from(stores), fixed.unzip());
-    let (mut offset, mut limit, mut with_scores, mut options) =
-        (0, -1, false, key + 3..words.len());
+    let (mut offset, mut limit, mut with_scores, mut options) = (0, -1, false, key + 3..args.len());
     while let Some(i) = options.next() {
-        match &words.keyword(i)[..] {
+        match &args.keyword(i)[..] {
             b"withscores" if !stores => with_scores = true,
             b"limit" if options.nth(1).is_some() => {
-                (offset, limit) = (words.integer(i + 1)?, words.integer(i + 2)?);
+                (offset, limit) = (args.integer(i + 1)?, args.integer(i + 2)?);
             }
             b"rev" if order.is_none() => order = Some(Descending),
             b"byscore" if by.is_none() => by = Some(By::Score),
@@ -117,38 +116,38 @@ fn select<'a>(
         return Err("ERR syntax error, WITHSCORES not supported in combination with BYLEX".into());
     }
     let [offset, limit] = [offset, limit].map(|it| usize::try_from(it).unwrap_or(usize::MAX));
-    let ranks = find(words, data, key, by, order)?;
+    let ranks = find(args, data, key, by, order)?;
     let ranks = if by == By::Rank { ranks } else { order.limit(ranks, offset, limit) };
-    Ok((order.walk(slice(data.get(&words[key], SortedSet)?, ranks)), with_scores))
+    Ok((order.walk(slice(data.get(&args[key], SortedSet)?, ranks)), with_scores))
 }
 
 /// The most members that ZRANGE or ZREVRANGE returns.
-pub fn most_in_range(words: &Words) -> usize {
-    let is_by_rank = !(4..words.len()).any(|i| words.is(i, "byscore") || words.is(i, "bylex"));
-    if is_by_rank { words.spanned() } else { most_by_limit(words) }
+pub fn most_in_range(args: &Args) -> usize {
+    let is_by_rank = !(4..args.len()).any(|i| args.is(i, "byscore") || args.is(i, "bylex"));
+    if is_by_rank { args.spanned() } else { most_by_limit(args) }
 }
 
 /// The most members that a range of scores or of members returns.
-pub fn most_by_limit(words: &Words) -> usize {
-    words.highest_after("limit", 4, 2).unwrap_or(usize::MAX)
+pub fn most_by_limit(args: &Args) -> usize {
+    args.highest_after("limit", 4, 2).unwrap_or(usize::MAX)
 }
 
-pub fn zrange(words: &Words, data: &Data, fixed: Option<(By, Order)>) -> Outcome {
-    let (entries, with_scores) = select(words, data, fixed, false)?;
+pub fn zrange(args: &Args, data: &Data, fixed: Option<(By, Order)>) -> Outcome {
+    let (entries, with_scores) = select(args, data, fixed, false)?;
     reply(data, entries, with_scores)
 }
 
-pub fn zrangestore(words: &Words, data: &mut Data) -> Outcome {
-    let set = collect(data, select(words, data, None, true)?.0)?;
-    Ok(store(data, &words[1], set))
+pub fn zrangestore(args: &Args, data: &mut Data) -> Outcome {
+    let set = collect(data, select(args, data, None, true)?.0)?;
+    Ok(store(data, &args[1], set))
 }
 
-pub fn zcount(words: &Words, data: &Data, by: By) -> Outcome {
-    Ok(count(find(words, data, 1, by, Ascending)?.len()))
+pub fn zcount(args: &Args, data: &Data, by: By) -> Outcome {
+    Ok(count(find(args, data, 1, by, Ascending)?.len()))
 }
 
-pub fn zremrange(words: &Words, data: &mut Data, by: By) -> Outcome {
-    let ranks = find(words, data, 1, by, Ascending)?;
-    remove_ranks(data, &words[1], ranks.clone())?;
+pub fn zremrange(args: &Args, data: &mut Data, by: By) -> Outcome {
+    let ranks = find(args, data, 1, by, Ascending)?;
+    remove_ranks(data, &args[1], ranks.clone())?;
     Ok(count(ranks.len()))
 }

@@ -11,14 +11,14 @@ const DEFAULT_CLAIMS: usize = 100;
 const VISITS_PER_CLAIM: usize = 10;
 
 /// The most pending entries that XAUTOCLAIM visits, whichever of its words is the count.
-pub fn most_visited_to_claim(words: &Words) -> usize {
-    let counts = (7..words.len()).filter_map(|i| words.at_least(i, 1));
+pub fn most_visited_to_claim(args: &Args) -> usize {
+    let counts = (7..args.len()).filter_map(|i| args.at_least(i, 1));
     counts.fold(DEFAULT_CLAIMS, usize::max).saturating_mul(VISITS_PER_CLAIM)
 }
 
 /// The most entries that XAUTOCLAIM returns.
-pub fn most_claimed(words: &Words) -> usize {
-    words.highest_after("count", 6, 1).unwrap_or(DEFAULT_CLAIMS)
+pub fn most_claimed(args: &Args) -> usize {
+    args.highest_after("count", 6, 1).unwrap_or(DEFAULT_CLAIMS)
 }
 
 fn claim_reply(data: &Data, entries: Vec<Entry>, only_ids: bool) -> Outcome {
@@ -29,23 +29,23 @@ fn claim_reply(data: &Data, entries: Vec<Entry>, only_ids: bool) -> Outcome {
 }
 
 /// The format that the options of XCLAIM need.
-pub fn format_of_claim(words: &Words) -> Format {
-    let keeps = (6..words.len()).any(|i| &words.keyword(i)[..] == b"keepref");
+pub fn format_of_claim(args: &Args) -> Format {
+    let keeps = (6..args.len()).any(|i| &args.keyword(i)[..] == b"keepref");
     if keeps { Feature::ClaimKeepsDeleted.first_format() } else { Format::V3 }
 }
 
-pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
+pub fn xclaim(args: &Args, data: &mut Data) -> Outcome {
     let number =
-        |i, name| words.integer(i).map_err(|_| format!("ERR Invalid {name} argument for XCLAIM"));
-    let (stream, mut group) = groups::find(words, data, 1, 2)?;
+        |i, name| args.integer(i).map_err(|_| format!("ERR Invalid {name} argument for XCLAIM"));
+    let (stream, mut group) = groups::find(args, data, 1, 2)?;
     let (min_idle_ms, now_ms) = (number(4, "min-idle-time")?, data.unix_ms() as i64);
-    let ids: Vec<Id> = words.from(5).map_while(|word| Id::parse(word).ok()).collect();
+    let ids: Vec<Id> = args.from(5).map_while(|arg| Id::parse(arg).ok()).collect();
     let (mut is_forced, mut only_ids, mut time_ms, mut deliveries) = (false, false, now_ms, -1);
-    let (mut last, mut positions) = (Id::ZERO, 5 + ids.len()..words.len());
+    let (mut last, mut positions) = (Id::ZERO, 5 + ids.len()..args.len());
     let mut keeps_deleted = false;
     while let Some(i) = positions.next() {
-        let unknown = || Err(format!("ERR Unrecognized XCLAIM option '{}'", words.shown(i)).into());
-        match &words.keyword(i)[..] {
+        let unknown = || Err(format!("ERR Unrecognized XCLAIM option '{}'", args.shown(i)).into());
+        match &args.keyword(i)[..] {
             b"force" => is_forced = true,
             b"justid" => only_ids = true,
             // Redis lacks this option. An import needs it to rebuild a large stream.
@@ -54,12 +54,12 @@ pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
             b"idle" => time_ms = now_ms.saturating_sub(number(i + 1, "IDLE option")?),
             b"time" => time_ms = number(i + 1, "TIME option")?,
             b"retrycount" => deliveries = number(i + 1, "RETRYCOUNT option")?,
-            b"lastid" => last = Id::parse(&words[i + 1])?,
+            b"lastid" => last = Id::parse(&args[i + 1])?,
             _ => return unknown(),
         }
     }
     group.last = group.last.max(last);
-    let (mut delivery, mut claimed) = (Delivery::new(data, group, &words[3]), Vec::new());
+    let (mut delivery, mut claimed) = (Delivery::new(data, group, &args[3]), Vec::new());
     for id in ids {
         let entry = Entry::find(stream, id);
         if entry.is_none() && !keeps_deleted {
@@ -78,27 +78,27 @@ pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
         claimed.extend(entry);
     }
     let reply = claim_reply(data, claimed, only_ids)?;
-    delivery.save(data, &words[1]);
+    delivery.save(data, &args[1]);
     Ok(reply)
 }
 
-pub fn xautoclaim(words: &Words, data: &mut Data) -> Outcome {
+pub fn xautoclaim(args: &Args, data: &mut Data) -> Outcome {
     let min_idle_ms =
-        words.integer(4).or(Err("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
-    let start = Id::parse_start(&words[5])?;
-    let (mut limit, mut only_ids, mut positions) = (DEFAULT_CLAIMS, false, 6..words.len());
+        args.integer(4).or(Err("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
+    let start = Id::parse_start(&args[5])?;
+    let (mut limit, mut only_ids, mut positions) = (DEFAULT_CLAIMS, false, 6..args.len());
     while let Some(i) = positions.next() {
-        match &words.keyword(i)[..] {
+        match &args.keyword(i)[..] {
             b"justid" => only_ids = true,
             b"count" if positions.next().is_some() => {
-                let count = words.at_least(i + 1, 1).filter(|&count| count <= usize::MAX / 32);
+                let count = args.at_least(i + 1, 1).filter(|&count| count <= usize::MAX / 32);
                 limit = count.ok_or("ERR COUNT must be > 0")?;
             }
             _ => return Err(SYNTAX),
         }
     }
-    let (stream, group) = groups::find(words, data, 1, 2)?;
-    let (mut delivery, mut claimed) = (Delivery::new(data, group, &words[3]), Vec::new());
+    let (stream, group) = groups::find(args, data, 1, 2)?;
+    let (mut delivery, mut claimed) = (Delivery::new(data, group, &args[3]), Vec::new());
     let mut cursor = Id::ZERO;
     for (visited, pending) in group.pending(stream, start..).enumerate() {
         if visited == VISITS_PER_CLAIM * limit || claimed.len() + delivery.gone.len() == limit {
@@ -117,6 +117,6 @@ pub fn xautoclaim(words: &Words, data: &mut Data) -> Outcome {
     }
     let gone = data.list(delivery.gone.iter().map(|id| id.reply()))?;
     let reply = data.list([cursor.reply(), claim_reply(data, claimed, only_ids)?, gone])?;
-    delivery.save(data, &words[1]);
+    delivery.save(data, &args[1]);
     Ok(reply)
 }

@@ -30,19 +30,19 @@ struct Read {
 
 impl Read {
     /// Parses the words of a call that doesn't run yet.
-    fn of(words: &Words) -> Option<Self> {
-        Self::parse(words, 0, Format::NEWEST).ok()
+    fn of(args: &Args) -> Option<Self> {
+        Self::parse(args, 0, Format::NEWEST).ok()
     }
 
-    fn parse(words: &Words, unix_ms: u64, format: Format) -> Outcome<Self> {
+    fn parse(args: &Args, unix_ms: u64, format: Format) -> Outcome<Self> {
         let mut min_idle_ms = None;
         let mut timeout_at = None;
         let (mut limit, mut group, mut needs_ack, mut timeout_ms) = (usize::MAX, None, true, None);
-        let (is_plain, mut positions) = (words.is(0, "xread"), 1..words.len());
+        let (is_plain, mut positions) = (args.is(0, "xread"), 1..args.len());
         while let Some(i) = positions.next() {
-            match &words.keyword(i)[..] {
+            match &args.keyword(i)[..] {
                 b"block" if positions.next().is_some() => {
-                    let ms = words
+                    let ms = args
                         .integer(i + 1)
                         .or(Err("ERR timeout is not an integer or out of range"))?;
                     timeout_ms = Some(check_timeout(ms, unix_ms)?);
@@ -50,12 +50,12 @@ impl Read {
                 }
                 b"claim" if format.has(Feature::ReadGroupClaims) && positions.next().is_some() => {
                     if is_plain {
-                        return Err(only_for_groups(words, i));
+                        return Err(only_for_groups(args, i));
                     }
-                    min_idle_ms = Some(parse_min_idle(words, i + 1)?);
+                    min_idle_ms = Some(parse_min_idle(args, i + 1)?);
                 }
                 b"count" if positions.next().is_some() => {
-                    limit = Some(words.integer(i + 1)?).filter(|&it| it > 0).unwrap_or(i64::MAX)
+                    limit = Some(args.integer(i + 1)?).filter(|&it| it > 0).unwrap_or(i64::MAX)
                         as usize;
                 }
                 b"group" if positions.nth(1).is_some() => group = Some(i + 1),
@@ -65,12 +65,12 @@ impl Read {
                     let rule = format!("for each stream key an {id} must be specified.");
                     return Err(format!(
                         "ERR Unbalanced '{}' list of streams: {rule}",
-                        words.name()
+                        args.name()
                     )
                     .into());
                 }
                 b"streams" if !positions.is_empty() => {
-                    let keys = i + 1..words.len().midpoint(i + 1);
+                    let keys = i + 1..args.len().midpoint(i + 1);
                     return Ok(Self {
                         limit,
                         group,
@@ -84,7 +84,7 @@ impl Read {
                 _ => break,
             }
             if is_plain && (group.is_some() || !needs_ack) {
-                return Err(only_for_groups(words, i));
+                return Err(only_for_groups(args, i));
             }
         }
         Err(SYNTAX)
@@ -92,89 +92,87 @@ impl Read {
 }
 
 /// The error of XREAD for the option in word `i`.
-fn only_for_groups(words: &Words, i: usize) -> CommandError {
-    let option = words.shown(i).to_ascii_uppercase();
+fn only_for_groups(args: &Args, i: usize) -> CommandError {
+    let option = args.shown(i).to_ascii_uppercase();
     let rule = "is only supported by XREADGROUP. You called XREAD instead.";
     format!("ERR The {option} option {rule}").into()
 }
 
-fn parse_min_idle(words: &Words, i: usize) -> Outcome<i64> {
-    let ms = words.integer(i).or(Err("ERR min-idle-time is not an integer or out of range"))?;
+fn parse_min_idle(args: &Args, i: usize) -> Outcome<i64> {
+    let ms = args.integer(i).or(Err("ERR min-idle-time is not an integer or out of range"))?;
     if ms < 0 { Err("ERR min-idle-time must be a positive integer".into()) } else { Ok(ms) }
 }
 
 pub const BLOCKING: Option<Blocking> = Some(Blocking {
-    timeout_ms: |words| Read::of(words)?.timeout_ms,
-    timeout_word: |words, ms| Some((Read::of(words)?.timeout_at?, ms.to_string())),
+    timeout_ms: |args| Read::of(args)?.timeout_ms,
+    timeout_arg: |args, ms| Some((Read::of(args)?.timeout_at?, ms.to_string())),
     queries,
 });
 
 /// The most entries that XREADGROUP delivers. With CLAIM, it also visits all pending ones.
-pub fn most_read(words: &Words) -> usize {
-    match Read::of(words) {
-        Some(Read { min_idle_ms: Some(_), .. }) => ALL_ROWS(words),
+pub fn most_read(args: &Args) -> usize {
+    match Read::of(args) {
+        Some(Read { min_idle_ms: Some(_), .. }) => ALL_ROWS(args),
         Some(read) => read.limit.saturating_mul(read.keys.len()),
         None => 0,
     }
 }
 
 /// The format that the options of XREADGROUP need.
-pub fn format_of_read(words: &Words) -> Format {
-    let claims = Read::of(words).is_some_and(|read| read.min_idle_ms.is_some());
+pub fn format_of_read(args: &Args) -> Format {
+    let claims = Read::of(args).is_some_and(|read| read.min_idle_ms.is_some());
     if claims { Feature::ReadGroupClaims.first_format() } else { Format::V3 }
 }
 
 /// The most entries that XREADGROUP returns from one stream.
-pub fn most_delivered(words: &Words) -> usize {
-    Read::of(words).map_or(0, |read| read.limit)
+pub fn most_delivered(args: &Args) -> usize {
+    Read::of(args).map_or(0, |read| read.limit)
 }
 
 /// The names of the group and the consumer count as a reply for each stream. Short ones are within
 /// the bound for an entry.
-pub fn reach_of_group_read(words: &Words) -> Reach {
+pub fn reach_of_group_read(args: &Args) -> Reach {
     const SHORT_BYTES: usize = 256;
-    let at = Read::of(words).and_then(|read| read.group);
-    let name_bytes = at.map_or(0, |at| words[at].len() + words[at + 1].len());
+    let at = Read::of(args).and_then(|read| read.group);
+    let name_bytes = at.map_or(0, |at| args[at].len() + args[at + 1].len());
     if name_bytes <= SHORT_BYTES { Reach::EachRow } else { Reach::Unbounded }
 }
 
 /// Makes `_XREADY key id [group]` for each stream.
-fn queries(words: &Words, keys: &[&[u8]]) -> Vec<Words> {
-    let group = Read::of(words).and_then(|read| words.get(read.group?));
-    let streams = keys.iter().zip(words.from(words.len() - keys.len()));
+fn queries(args: &Args, keys: &[&[u8]]) -> Vec<Args> {
+    let group = Read::of(args).and_then(|read| args.get(read.group?));
+    let streams = keys.iter().zip(args.from(args.len() - keys.len()));
     streams
-        .map(|(&key, id)| Words::of([&b"_xready"[..], key, id].into_iter().chain(group)))
+        .map(|(&key, id)| Args::of([&b"_xready"[..], key, id].into_iter().chain(group)))
         .collect()
 }
 
 /// A new entry serves all plain readers, but only one of a group. A group that is gone has an error
 /// for all of its readers.
-pub fn ready(words: &Words, data: &Data) -> Outcome {
+pub fn ready(args: &Args, data: &Data) -> Outcome {
     const ALL: Value = Value::Integer(i64::MAX);
-    if words.len() > 3 {
-        let Ok((stream, group)) = groups::find(words, data, 1, 3) else { return Ok(ALL) };
+    if args.len() > 3 {
+        let Ok((stream, group)) = groups::find(args, data, 1, 3) else { return Ok(ALL) };
         return Ok(count(Entry::range(stream, group.last.after()).len()));
     }
-    let last = if words.is(2, "+") { Id::ZERO } else { Id::parse(&words[2])? };
-    Ok(Entry::range(data.get(&words[1], Stream)?, last.after())
-        .next()
-        .map_or(count(false), |_| ALL))
+    let last = if args.is(2, "+") { Id::ZERO } else { Id::parse(&args[2])? };
+    Ok(Entry::range(data.get(&args[1], Stream)?, last.after()).next().map_or(count(false), |_| ALL))
 }
 
 /// Makes `_XDUE key group min-idle-time` for each stream of an XREADGROUP with CLAIM.
-pub fn due_queries(words: &Words) -> Vec<Words> {
-    let Some(Read { group: Some(group), min_idle_ms: Some(ms), keys, .. }) = Read::of(words) else {
+pub fn due_queries(args: &Args) -> Vec<Args> {
+    let Some(Read { group: Some(group), min_idle_ms: Some(ms), keys, .. }) = Read::of(args) else {
         return Vec::new();
     };
     let ms = ms.to_string();
-    let query = |key| [&b"_xdue"[..], &words[key], &words[group], ms.as_bytes()];
-    keys.map(|key| Words::of(query(key).into_iter())).collect()
+    let query = |key| [&b"_xdue"[..], &args[key], &args[group], ms.as_bytes()];
+    keys.map(|key| Args::of(query(key).into_iter())).collect()
 }
 
 /// Replies 0 if CLAIM would take an entry now, and nil if the group has none that it ever could.
-pub fn due(words: &Words, data: &Data) -> Outcome {
-    let min_idle_ms = parse_min_idle(words, 3)?;
-    let Ok((stream, group)) = groups::find(words, data, 1, 2) else { return Ok(Value::Null) };
+pub fn due(args: &Args, data: &Data) -> Outcome {
+    let min_idle_ms = parse_min_idle(args, 3)?;
+    let Ok((stream, group)) = groups::find(args, data, 1, 2) else { return Ok(Value::Null) };
     let all = group.pending(stream, ..);
     data.spend(all.len())?;
     let mut earliest_ms = None;
@@ -188,20 +186,18 @@ pub fn due(words: &Words, data: &Data) -> Outcome {
     Ok(Value::Integer((min_idle_ms - idle_ms(data, earliest_ms)).max(0)))
 }
 
-pub fn last_ids(words: &Words, data: &Data) -> Outcome {
-    data.list(
-        words.from(1).map(|key| data.get(key, Stream).map(|it| Counters::of(it).last.reply())),
-    )
+pub fn last_ids(args: &Args, data: &Data) -> Outcome {
+    data.list(args.from(1).map(|key| data.get(key, Stream).map(|it| Counters::of(it).last.reply())))
 }
 
 /// Replies with the entries that `read` returns for the key at each position, or with nil.
 fn by_key(
-    words: &Words,
+    args: &Args,
     data: &Data,
     keys: Range<usize>,
     mut read: impl FnMut(usize) -> Outcome<Option<Value>>,
 ) -> Outcome {
-    let mut found = keys.filter_map(|key| Some((&words[key], read(key).transpose()?))).peekable();
+    let mut found = keys.filter_map(|key| Some((&args[key], read(key).transpose()?))).peekable();
     match found.peek() {
         None => Ok(data.no_list()),
         Some(_) if data.resp3 => data.map(found),
@@ -209,11 +205,11 @@ fn by_key(
     }
 }
 
-pub fn xread(words: &Words, data: &Data) -> Outcome {
-    let Read { limit, keys, .. } = Read::parse(words, data.unix_ms(), data.format)?;
-    by_key(words, data, keys.clone(), |key| {
-        let stream = data.get(&words[key], Stream)?;
-        let last = match &words[key + keys.len()] {
+pub fn xread(args: &Args, data: &Data) -> Outcome {
+    let Read { limit, keys, .. } = Read::parse(args, data.unix_ms(), data.format)?;
+    by_key(args, data, keys.clone(), |key| {
+        let stream = data.get(&args[key], Stream)?;
+        let last = match &args[key + keys.len()] {
             b"$" => Id::MAX,
             b"+" => Entry::all(stream).nth_back(1).map_or(Id::ZERO, |entry| entry.id),
             b">" => {
@@ -343,7 +339,7 @@ impl<'a> Delivery<'a> {
         data.list(consumer.pending(stream, last.after()).take(limit).map(|pending| {
             let fields = Entry::find(stream, pending.id).map_or(Ok(data.no_list()), |entry| {
                 self.give(data, pending, 1)?;
-                data.list(entry.words())
+                data.list(entry.elements())
             });
             (pending.id.reply(), fields)
         }))
@@ -366,24 +362,24 @@ impl<'a> Delivery<'a> {
     }
 }
 
-pub fn xreadgroup(words: &Words, data: &mut Data) -> Outcome {
-    let mut read = Read::parse(words, data.unix_ms(), data.format)?;
+pub fn xreadgroup(args: &Args, data: &mut Data) -> Outcome {
+    let mut read = Read::parse(args, data.unix_ms(), data.format)?;
     let at = read.group.ok_or("ERR Missing GROUP option for XREADGROUP")?;
     // Each stream stores the names, so they are limited like a reply that repeats them.
-    let name_bytes = read.keys.len() * (words[at].len() + words[at + 1].len());
+    let name_bytes = read.keys.len() * (args[at].len() + args[at + 1].len());
     data.check_reply(name_bytes).and_then(|()| data.spend_bytes(2 * name_bytes))?;
     let mut deliveries = BTreeMap::<&[u8], (Rows, Vec<Delivery>)>::new();
-    let reply = by_key(words, data, read.keys.clone(), |key| {
+    let reply = by_key(args, data, read.keys.clone(), |key| {
         data.spend(8)?;
-        let (stream, mut group) = groups::find(words, data, key, at)?;
+        let (stream, mut group) = groups::find(args, data, key, at)?;
         // A key that is named again is read from a copy that has the earlier deliveries.
-        let (stream, earlier) = deliveries.entry(&words[key]).or_insert((stream.clone(), vec![]));
+        let (stream, earlier) = deliveries.entry(&args[key]).or_insert((stream.clone(), vec![]));
         if let Some(previous) = earlier.last() {
             previous.apply(stream);
             group = previous.group;
         }
-        let delivery = earlier.push_mut(Delivery::new(data, group, &words[at + 1]));
-        match parse_group_id(&words[key + read.keys.len()])? {
+        let delivery = earlier.push_mut(Delivery::new(data, group, &args[at + 1]));
+        match parse_group_id(&args[key + read.keys.len()])? {
             Id::MAX => delivery.read_new(data, stream, &read),
             last => {
                 // Redis ignores CLAIM for this stream, and for all that follow it.
@@ -401,8 +397,8 @@ pub fn xreadgroup(words: &Words, data: &mut Data) -> Outcome {
 }
 
 /// Parses an id of XREADGROUP. The highest id asks for new entries.
-fn parse_group_id(word: &[u8]) -> Outcome<Id> {
-    match *word {
+fn parse_group_id(arg: &[u8]) -> Outcome<Id> {
+    match *arg {
         [b'>'] => Ok(Id::MAX),
         [sign @ (b'$' | b'+')] => Err(format!(
             "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the \
@@ -411,6 +407,6 @@ fn parse_group_id(word: &[u8]) -> Outcome<Id> {
             char::from(sign)
         )
         .into()),
-        _ => Id::parse(word),
+        _ => Id::parse(arg),
     }
 }

@@ -4,42 +4,42 @@ use super::*;
 
 /// Finds the stream and the group that the words at these positions name.
 pub fn find<'d, 'w>(
-    words: &'w Words,
+    args: &'w Args,
     data: &'d Data,
     key: usize,
     group: usize,
 ) -> Outcome<(&'d Rows, Group<'w>)> {
-    let stream = data.get(&words[key], Stream)?;
+    let stream = data.get(&args[key], Stream)?;
     let missing = || {
-        let (key, group) = (words.shown(key), words.shown(group));
-        let place = if words.is(0, "xreadgroup") { " in XREADGROUP with GROUP option" } else { "" };
+        let (key, group) = (args.shown(key), args.shown(group));
+        let place = if args.is(0, "xreadgroup") { " in XREADGROUP with GROUP option" } else { "" };
         format!("NOGROUP No such key '{key}' or consumer group '{group}'{place}")
     };
-    Ok((stream, Group::find(stream, &words[group]).ok_or_else(missing)?))
+    Ok((stream, Group::find(stream, &args[group]).ok_or_else(missing)?))
 }
 
 /// Finds the group of a subcommand.
-pub fn group_of<'a>(words: &'a Words, stream: &Rows) -> Outcome<Group<'a>> {
-    Group::find(stream, &words[3]).ok_or_else(|| {
-        let (key, group) = (words.shown(2), words.shown(3));
+pub fn group_of<'a>(args: &'a Args, stream: &Rows) -> Outcome<Group<'a>> {
+    Group::find(stream, &args[3]).ok_or_else(|| {
+        let (key, group) = (args.shown(2), args.shown(3));
         format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into()
     })
 }
 
 /// Parses the options of XGROUP. Returns the stream and the value of ENTRIESREAD.
-fn open<'a>(words: &Words, data: &'a Data) -> Outcome<(&'a Rows, Option<i64>)> {
-    let (mut may_create, mut read, mut positions) = (false, -1, 5..words.len());
+fn open<'a>(args: &Args, data: &'a Data) -> Outcome<(&'a Rows, Option<i64>)> {
+    let (mut may_create, mut read, mut positions) = (false, -1, 5..args.len());
     while let Some(i) = positions.next() {
-        match &words.keyword(i)[..] {
-            b"mkstream" if words.is(1, "create") => may_create = true,
-            b"entriesread" if positions.next().is_some() => read = words.integer(i + 1)?,
-            _ => return Err(words.bad_options()),
+        match &args.keyword(i)[..] {
+            b"mkstream" if args.is(1, "create") => may_create = true,
+            b"entriesread" if positions.next().is_some() => read = args.integer(i + 1)?,
+            _ => return Err(args.bad_options()),
         }
         if read < -1 {
             return Err("ERR value for ENTRIESREAD must be positive or -1".into());
         }
     }
-    let stream = data.get(&words[2], Stream)?;
+    let stream = data.get(&args[2], Stream)?;
     if stream.is_empty() && !may_create {
         return Err(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you \
@@ -50,66 +50,66 @@ fn open<'a>(words: &Words, data: &'a Data) -> Outcome<(&'a Rows, Option<i64>)> {
     Ok((stream, (read >= 0).then(|| read.min(Counters::of(stream).added))))
 }
 
-pub fn create(words: &Words, data: &mut Data) -> Outcome {
-    let (stream, read) = open(words, data)?;
-    let last = match &words[4] {
-        _ if words.len() > 8 => return Err(words.bad_options()),
+pub fn create(args: &Args, data: &mut Data) -> Outcome {
+    let (stream, read) = open(args, data)?;
+    let last = match &args[4] {
+        _ if args.len() > 8 => return Err(args.bad_options()),
         b"$" => Counters::of(stream).last,
         id => Id::parse(id)?,
     };
-    if Group::find(stream, &words[3]).is_some() {
+    if Group::find(stream, &args[3]).is_some() {
         return Err("BUSYGROUP Consumer Group name already exists".into());
     }
-    Group::create(data.edit(&words[2], Stream), &words[3], last, read);
+    Group::create(data.edit(&args[2], Stream), &args[3], last, read);
     Ok(ok())
 }
 
-pub fn setid(words: &Words, data: &mut Data) -> Outcome {
-    let (stream, read) = open(words, data)?;
-    let group = group_of(words, stream)?;
-    let last = match &words[4] {
-        _ if words.len() > 7 => return Err(words.bad_options()),
+pub fn setid(args: &Args, data: &mut Data) -> Outcome {
+    let (stream, read) = open(args, data)?;
+    let group = group_of(args, stream)?;
+    let last = match &args[4] {
+        _ if args.len() > 7 => return Err(args.bad_options()),
         b"$" => Counters::of(stream).last,
         id => Id::parse_bound(id, 0)?,
     };
-    Group { last, read, ..group }.save(data.edit(&words[2], Stream));
+    Group { last, read, ..group }.save(data.edit(&args[2], Stream));
     Ok(ok())
 }
 
-pub fn destroy(words: &Words, data: &mut Data) -> Outcome {
-    let (stream, _) = open(words, data)?;
-    let Some(group) = Group::find(stream, &words[3]) else { return Ok(count(false)) };
+pub fn destroy(args: &Args, data: &mut Data) -> Outcome {
+    let (stream, _) = open(args, data)?;
+    let Some(group) = Group::find(stream, &args[3]) else { return Ok(count(false)) };
     group.consumers(stream).try_for_each(|consumer| consumer.spend(data, stream))?;
-    group.remove(data.edit(&words[2], Stream));
+    group.remove(data.edit(&args[2], Stream));
     Ok(count(true))
 }
 
-pub fn createconsumer(words: &Words, data: &mut Data) -> Outcome {
-    let (stream, _) = open(words, data)?;
-    let (group, now_ms) = (group_of(words, stream)?.serial, data.unix_ms() as i64);
-    let is_new = Consumer::find(stream, group, &words[4]).is_none();
+pub fn createconsumer(args: &Args, data: &mut Data) -> Outcome {
+    let (stream, _) = open(args, data)?;
+    let (group, now_ms) = (group_of(args, stream)?.serial, data.unix_ms() as i64);
+    let is_new = Consumer::find(stream, group, &args[4]).is_none();
     if is_new {
-        Consumer::touch(data.edit(&words[2], Stream), group, &words[4], now_ms, None);
+        Consumer::touch(data.edit(&args[2], Stream), group, &args[4], now_ms, None);
     }
     Ok(count(is_new))
 }
 
-pub fn delconsumer(words: &Words, data: &mut Data) -> Outcome {
-    let (stream, _) = open(words, data)?;
-    let group = group_of(words, stream)?.serial;
-    let Some(consumer) = Consumer::find(stream, group, &words[4]) else { return Ok(count(false)) };
+pub fn delconsumer(args: &Args, data: &mut Data) -> Outcome {
+    let (stream, _) = open(args, data)?;
+    let group = group_of(args, stream)?.serial;
+    let Some(consumer) = Consumer::find(stream, group, &args[4]) else { return Ok(count(false)) };
     let pending = consumer.pending(stream, ..).len();
     consumer.spend(data, stream)?;
-    consumer.remove(data.edit(&words[2], Stream));
+    consumer.remove(data.edit(&args[2], Stream));
     Ok(count(pending))
 }
 
-pub fn xack(words: &Words, data: &mut Data) -> Outcome {
-    let stream = data.get(&words[1], Stream)?;
-    let Some(group) = Group::find(stream, &words[2]) else { return Ok(count(false)) };
-    let mut ids = words.from(3).map(Id::parse).collect::<Outcome<Vec<_>>>()?;
+pub fn xack(args: &Args, data: &mut Data) -> Outcome {
+    let stream = data.get(&args[1], Stream)?;
+    let Some(group) = Group::find(stream, &args[2]) else { return Ok(count(false)) };
+    let mut ids = args.from(3).map(Id::parse).collect::<Outcome<Vec<_>>>()?;
     ids.retain(|&id| Pending::find(stream, group.serial, id).is_some());
-    ids.retain(|&id| Pending::remove(data.edit(&words[1], Stream), group.serial, id));
+    ids.retain(|&id| Pending::remove(data.edit(&args[1], Stream), group.serial, id));
     Ok(count(ids.len()))
 }
 

@@ -38,47 +38,47 @@ impl Id {
     }
 
     /// Parses `5-1`, or `5` for `5-0`.
-    pub fn parse(word: &[u8]) -> Outcome<Self> {
-        Self::parse_or(word, 0)
+    pub fn parse(arg: &[u8]) -> Outcome<Self> {
+        Self::parse_or(arg, 0)
     }
 
     /// Parses an id, which gets `sequence` if it has none.
-    fn parse_or(word: &[u8], sequence: u64) -> Outcome<Self> {
+    fn parse_or(arg: &[u8], sequence: u64) -> Outcome<Self> {
         let number = |text: &str| text.trim_ascii_start().parse().ok();
         let parse = |text: &str| match text.split_once('-') {
             Some((ms, sequence)) => Some(Self::new(number(ms)?, number(sequence)?)),
             None => Some(Self::new(number(text)?, sequence)),
         };
-        let id = str::from_utf8(word).ok().filter(|text| text.len() < 128).and_then(parse);
+        let id = str::from_utf8(arg).ok().filter(|text| text.len() < 128).and_then(parse);
         Ok(id.ok_or("ERR Invalid stream ID specified as stream command argument")?)
     }
 
     /// Returns the lowest and the highest id that a word of XADD, such as `5-*`, allows.
-    pub fn parse_new(word: &[u8]) -> Outcome<(Self, Self)> {
-        match word.strip_suffix(b"-*").filter(|ms| !ms.contains(&b'-')) {
+    pub fn parse_new(arg: &[u8]) -> Outcome<(Self, Self)> {
+        match arg.strip_suffix(b"-*").filter(|ms| !ms.contains(&b'-')) {
             Some(ms) => Self::parse(ms).map(|id| (id, Self::new(id.ms(), u64::MAX))),
-            None => Self::parse(word).map(|id| (id, id)),
+            None => Self::parse(arg).map(|id| (id, id)),
         }
     }
 
     /// Also accepts `-` for the lowest id and `+` for the highest.
-    pub fn parse_bound(word: &[u8], sequence: u64) -> Outcome<Self> {
-        match word {
+    pub fn parse_bound(arg: &[u8], sequence: u64) -> Outcome<Self> {
+        match arg {
             b"-" => Ok(Self::ZERO),
             b"+" => Ok(Self::MAX),
-            _ => Self::parse_or(word, sequence),
+            _ => Self::parse_or(arg, sequence),
         }
     }
 
     /// Returns the first id of a range. A `(` excludes the id after it.
-    pub fn parse_start(word: &[u8]) -> Outcome<Self> {
-        let [b'(', excluded @ ..] = word else { return Self::parse_bound(word, 0) };
+    pub fn parse_start(arg: &[u8]) -> Outcome<Self> {
+        let [b'(', excluded @ ..] = arg else { return Self::parse_bound(arg, 0) };
         Ok(Self::parse(excluded)?.next().ok_or("ERR invalid start ID for the interval")?)
     }
 
     /// Returns the last id of a range.
-    pub fn parse_end(word: &[u8]) -> Outcome<Self> {
-        let [b'(', excluded @ ..] = word else { return Self::parse_bound(word, u64::MAX) };
+    pub fn parse_end(arg: &[u8]) -> Outcome<Self> {
+        let [b'(', excluded @ ..] = arg else { return Self::parse_bound(arg, u64::MAX) };
         let previous = Self::parse_or(excluded, u64::MAX)?.0.checked_sub(1);
         Ok(Self(previous.ok_or("ERR invalid end ID for the interval")?))
     }

@@ -18,17 +18,17 @@ fn pending_reply(data: &Data, stream: &Rows, pending: Pending, time_ms: i64) -> 
     Ok(Value::List(vec![pending.id.reply(), owner, Integer(time_ms), Integer(pending.deliveries)]))
 }
 
-pub fn xpending(words: &Words, data: &Data) -> Outcome {
-    let (min_idle_ms, i) = match words.len() {
-        3 => return pending_summary(words, data),
-        6..=9 if words.is(3, "idle") => (words.integer(4)?, 5),
+pub fn xpending(args: &Args, data: &Data) -> Outcome {
+    let (min_idle_ms, i) = match args.len() {
+        3 => return pending_summary(args, data),
+        6..=9 if args.is(3, "idle") => (args.integer(4)?, 5),
         6..=9 => (0, 3),
         _ => return Err(SYNTAX),
     };
-    let limit = words.get(i + 2).ok_or(SYNTAX).and(words.integer(i + 2))?.max(0) as usize;
-    let ids = Id::parse_start(&words[i])?..=Id::parse_end(&words[i + 1])?;
-    let (stream, group) = find(words, data, 1, 2)?;
-    let consumer = words.get(i + 3).map(|name| Consumer::find(stream, group.serial, name));
+    let limit = args.get(i + 2).ok_or(SYNTAX).and(args.integer(i + 2))?.max(0) as usize;
+    let ids = Id::parse_start(&args[i])?..=Id::parse_end(&args[i + 1])?;
+    let (stream, group) = find(args, data, 1, 2)?;
+    let consumer = args.get(i + 3).map(|name| Consumer::find(stream, group.serial, name));
     let all: &mut dyn Iterator<Item = Pending> = match consumer {
         Some(consumer) => &mut consumer.unwrap_or_default().pending(stream, ids),
         None => &mut group.pending(stream, ids),
@@ -41,8 +41,8 @@ pub fn xpending(words: &Words, data: &Data) -> Outcome {
     data.list(all.map(reply).filter_map(Result::transpose).take(limit))
 }
 
-fn pending_summary(words: &Words, data: &Data) -> Outcome {
-    let (stream, group) = find(words, data, 1, 2)?;
+fn pending_summary(args: &Args, data: &Data) -> Outcome {
+    let (stream, group) = find(args, data, 1, 2)?;
     let all = group.pending(stream, ..);
     let Some((first, last)) = all.clone().next().zip(all.clone().next_back()) else {
         return data.list([Integer(0), Null, Null, data.no_list()]);
@@ -55,9 +55,9 @@ fn pending_summary(words: &Words, data: &Data) -> Outcome {
     data.list([count(all.len()), first.id.reply(), last.id.reply(), owners])
 }
 
-pub fn consumers(words: &Words, data: &Data) -> Outcome {
-    let stream = existing(data, &words[2])?;
-    data.list(group_of(words, stream)?.consumers(stream).map(|it| {
+pub fn consumers(args: &Args, data: &Data) -> Outcome {
+    let stream = existing(data, &args[2])?;
+    data.list(group_of(args, stream)?.consumers(stream).map(|it| {
         let facts = [
             ("name", data.bulk(Some(it.name))?),
             ("pending", count(it.pending(stream, ..).len())),
@@ -71,8 +71,8 @@ pub fn consumers(words: &Words, data: &Data) -> Outcome {
     }))
 }
 
-pub fn groups(words: &Words, data: &Data) -> Outcome {
-    let stream = existing(data, &words[2])?;
+pub fn groups(args: &Args, data: &Data) -> Outcome {
+    let stream = existing(data, &args[2])?;
     data.list(Group::all(stream).map(|group| {
         let facts = [
             ("name", data.bulk(Some(group.name))?),
@@ -86,16 +86,16 @@ pub fn groups(words: &Words, data: &Data) -> Outcome {
     }))
 }
 
-pub fn stream(words: &Words, data: &Data) -> Outcome {
-    let stream = existing(data, &words[2])?;
-    let limit = match words.len() {
+pub fn stream(args: &Args, data: &Data) -> Outcome {
+    let stream = existing(data, &args[2])?;
+    let limit = match args.len() {
         3 => None,
-        4 if words.is(3, "full") => Some(10),
-        6 if words.is(3, "full") && words.is(4, "count") => match words.integer(5)? {
+        4 if args.is(3, "full") => Some(10),
+        6 if args.is(3, "full") && args.is(4, "count") => match args.integer(5)? {
             0 => Some(usize::MAX),
             limit => Some(limit.try_into().unwrap_or(10)),
         },
-        _ => return Err(words.bad_options()),
+        _ => return Err(args.bad_options()),
     };
     let (counters, mut entries) = (Counters::of(stream), Entry::all(stream));
     let blocks = entries.len().div_ceil(BLOCK_ENTRIES);
@@ -117,7 +117,7 @@ pub fn stream(words: &Words, data: &Data) -> Outcome {
         facts.push(("entries", data.list(entries.take(limit).map(|it| it.reply(data)))?));
         facts.push(("groups", data.list(groups)?));
     } else {
-        let reply = |entry: Entry| data.list([entry.id.reply(), data.list(entry.words())?]);
+        let reply = |entry: Entry| data.list([entry.id.reply(), data.list(entry.elements())?]);
         facts.push(("groups", count(Group::all(stream).len())));
         facts.push(("first-entry", entries.clone().next().map_or(Ok(Null), reply)?));
         facts.push(("last-entry", entries.next_back().map_or(Ok(Null), reply)?));

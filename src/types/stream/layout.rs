@@ -17,7 +17,7 @@ const OWNED: u8 = 5;
 const ENTRIES: u8 = 6;
 
 /// Copying a short field or value takes about as long as copying this many bytes.
-const WORD_BYTES: usize = 32;
+const ELEMENT_BYTES: usize = 32;
 
 /// An iterator that knows its length, and can be read from both ends.
 pub trait Sequence<T>: DoubleEndedIterator<Item = T> + ExactSizeIterator + Clone {}
@@ -141,7 +141,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Each field, followed by its value.
-    pub fn words(self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
+    pub fn elements(self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let mut rest = self.body;
         (0..self.body.len().min(take_varint(&mut rest) as usize)).map(move |_| {
             let length = take_varint(&mut rest) as usize;
@@ -151,15 +151,15 @@ impl<'a> Entry<'a> {
 
     /// Spends for the words of the entry, which can be very many.
     pub fn reply(self, data: &Data) -> Outcome<Self> {
-        data.spend_bytes(self.words().len() * WORD_BYTES).map(|()| self)
+        data.spend_bytes(self.elements().len() * ELEMENT_BYTES).map(|()| self)
     }
 
-    pub fn insert(stream: &mut Rows, id: Id, words: impl ExactSizeIterator<Item: AsRef<[u8]>>) {
+    pub fn insert(stream: &mut Rows, id: Id, elements: impl ExactSizeIterator<Item: AsRef<[u8]>>) {
         let mut body = Vec::with_capacity(256);
-        put_varint(&mut body, words.len() as u64);
-        for word in words {
-            put_varint(&mut body, word.as_ref().len() as u64);
-            body.extend_from_slice(word.as_ref());
+        put_varint(&mut body, elements.len() as u64);
+        for element in elements {
+            put_varint(&mut body, element.as_ref().len() as u64);
+            body.extend_from_slice(element.as_ref());
         }
         Self::with_name(id, |name| stream.put(name, &body));
     }
@@ -184,8 +184,8 @@ impl<'a> Entry<'a> {
     /// Appends the id and the list of the words, as two elements of a reply.
     pub fn put_parts(self, buffer: &mut Vec<u8>) -> Outcome<()> {
         self.id.with_text(|id| id.put(buffer))?;
-        Token::List(self.words().len()).encode(buffer);
-        self.words().try_for_each(|word| word.put(buffer))
+        Token::List(self.elements().len()).encode(buffer);
+        self.elements().try_for_each(|element| element.put(buffer))
     }
 }
 

@@ -37,8 +37,8 @@ impl Policy {
     }
 
     /// The most rows that a removal visits besides those that it removes.
-    pub fn most_visited(self, words: &Words) -> usize {
-        if self == Self::KeepReferences { 0 } else { ALL_ROWS(words) }
+    pub fn most_visited(self, args: &Args) -> usize {
+        if self == Self::KeepReferences { 0 } else { ALL_ROWS(args) }
     }
 }
 
@@ -216,22 +216,22 @@ struct Selection {
 }
 
 impl Selection {
-    fn parse(words: &Words, first: usize) -> Outcome<Self> {
+    fn parse(args: &Args, first: usize) -> Outcome<Self> {
         let (mut policy, mut ids) = (None, None);
         let mut i = first;
-        while i < words.len() {
-            if let (None, Some(named)) = (policy, Policy::named(&words.keyword(i))) {
+        while i < args.len() {
+            if let (None, Some(named)) = (policy, Policy::named(&args.keyword(i))) {
                 policy = Some(named);
                 i += 1;
                 continue;
             }
-            if !words.is(i, "ids") || i + 1 == words.len() {
+            if !args.is(i, "ids") || i + 1 == args.len() {
                 return Err(SYNTAX);
             }
             let count =
-                words.at_least(i + 1, 1).ok_or("ERR Number of IDs must be a positive integer")?;
+                args.at_least(i + 1, 1).ok_or("ERR Number of IDs must be a positive integer")?;
             let start = i + 2;
-            if count > words.len() - start {
+            if count > args.len() - start {
                 return Err("ERR The `numids` parameter must match the number of arguments".into());
             }
             i = start + count;
@@ -241,23 +241,23 @@ impl Selection {
         Ok(Self { policy: policy.unwrap_or_default(), ids })
     }
 
-    fn parse_ids(&self, words: &Words) -> Outcome<Vec<Id>> {
-        self.ids.clone().map(|i| Id::parse(&words[i])).collect()
+    fn parse_ids(&self, args: &Args) -> Outcome<Vec<Id>> {
+        self.ids.clone().map(|i| Id::parse(&args[i])).collect()
     }
 }
 
 /// The most rows that XDELEX or XACKDEL visits, whose options begin at word `first`.
-pub fn most_visited(words: &Words, first: usize) -> usize {
-    Selection::parse(words, first).map_or(0, |selection| selection.policy.most_visited(words))
+pub fn most_visited(args: &Args, first: usize) -> usize {
+    Selection::parse(args, first).map_or(0, |selection| selection.policy.most_visited(args))
 }
 
-pub fn xdelex(words: &Words, data: &mut Data) -> Outcome {
-    let stream = data.get(&words[1], Stream)?;
-    let selection = Selection::parse(words, 2)?;
+pub fn xdelex(args: &Args, data: &mut Data) -> Outcome {
+    let stream = data.get(&args[1], Stream)?;
+    let selection = Selection::parse(args, 2)?;
     if stream.is_empty() {
         return data.list(selection.ids.map(|_| NOT_FOUND));
     }
-    let ids = selection.parse_ids(words)?;
+    let ids = selection.parse_ids(args)?;
     let distinct = BTreeSet::from_iter(ids.iter().copied());
     let (removal, kept) = Removal::of_ids(data, stream, &distinct, selection.policy, None)?;
     // An id that is named again has no entry any more.
@@ -267,17 +267,17 @@ pub fn xdelex(words: &Words, data: &mut Data) -> Outcome {
         false if kept.contains(id) => STILL_NEEDED,
         false => NOT_FOUND,
     }))?;
-    removal.delete(data, &words[1]);
+    removal.delete(data, &args[1]);
     Ok(reply)
 }
 
-pub fn xackdel(words: &Words, data: &mut Data) -> Outcome {
-    let stream = data.get(&words[1], Stream)?;
-    let selection = Selection::parse(words, 3)?;
-    let Some(group) = Group::find(stream, &words[2]) else {
+pub fn xackdel(args: &Args, data: &mut Data) -> Outcome {
+    let stream = data.get(&args[1], Stream)?;
+    let selection = Selection::parse(args, 3)?;
+    let Some(group) = Group::find(stream, &args[2]) else {
         return data.list(selection.ids.map(|_| NOT_FOUND));
     };
-    let ids = selection.parse_ids(words)?;
+    let ids = selection.parse_ids(args)?;
     let is_pending = |id: &Id| Pending::find(stream, group.serial, *id).is_some();
     let mut pending = BTreeSet::from_iter(ids.iter().copied().filter(is_pending));
     let (removal, kept) =
@@ -288,6 +288,6 @@ pub fn xackdel(words: &Words, data: &mut Data) -> Outcome {
         true => REMOVED,
         false => NOT_FOUND,
     }))?;
-    removal.delete(data, &words[1]);
+    removal.delete(data, &args[1]);
     Ok(reply)
 }

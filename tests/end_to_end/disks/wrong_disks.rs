@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use raftcache::format::Format;
-use raftcache::server::disk::evidence_file;
+use raftcache::server::disk::acknowledged_file;
 
 use super::disasters::shell;
 use crate::support::processes::{Cluster, Node, contents, eventually};
@@ -32,7 +32,7 @@ fn write_for_all(cluster: &Cluster, value: &'static str) {
     let index = cluster.user().set("k", value).unwrap();
     for node in cluster.nodes.iter().filter(|node| node.is_running()).take(3) {
         eventually("the evidence is on the disk", || {
-            let known = evidence_file::load(&node.data_dir).1.acknowledged;
+            let known = acknowledged_file::load(&node.data_dir).1.acknowledged;
             let count = known.values().filter(|it| it.entry.index.0 >= index).count();
             if count == 3 { Ok(()) } else { Err(format!("{known:?}")) }
         });
@@ -101,14 +101,14 @@ fn a_clone_is_refused_while_its_original_answers_and_never_counts() {
     let original = (cluster.wait_leader() + 1) % 3;
     let clone = add_clone(&mut cluster, original);
     write_for_all(&cluster, "new");
-    let stored = evidence_file::load(&cluster.nodes[clone].data_dir);
+    let stored = acknowledged_file::load(&cluster.nodes[clone].data_dir);
     cluster.nodes[clone].start();
     let refused = cluster.nodes[clone].wait_warning("another one with the same identity runs");
     // It also asks the members to use its address.
     cluster.nodes[clone].wait_log("but another one with it counts");
     write_for_all(&cluster, "newer");
     assert_eq!(cluster.nodes[clone].user().status().unwrap().last, refused.last);
-    assert_eq!(evidence_file::load(&cluster.nodes[clone].data_dir), stored);
+    assert_eq!(acknowledged_file::load(&cluster.nodes[clone].data_dir), stored);
     let members = cluster.nodes[original].user().status().unwrap().members;
     assert!(members.iter().all(|member| member.client_address != cluster.nodes[clone].address));
 

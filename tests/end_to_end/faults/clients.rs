@@ -133,7 +133,7 @@ impl Clients {
     }
 
     /// Stops the clients, reads all keys at each node once more, and checks the history.
-    pub fn judge(self, cluster: &Cluster) {
+    pub fn check_history(self, cluster: &Cluster) {
         self.shared.stop.store(true, Ordering::Relaxed);
         let count = self.threads.len();
         for thread in self.threads {

@@ -31,7 +31,7 @@ pub fn finish_and_check(cluster: &Cluster, clients: Clients) {
     for node in 0..cluster.nodes.len() {
         clients.wait_at(node, 50);
     }
-    clients.judge(cluster);
+    clients.check_history(cluster);
     cluster.wait_leader();
     cluster.wait_caught_up();
     cluster.assert_equal_state_hashes();

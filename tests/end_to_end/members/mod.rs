@@ -1,6 +1,6 @@
 //! How nodes found a cluster, join it, leave it, and are rebuilt.
 
-mod founding;
+mod bootstrap;
 mod invitations;
 mod lost_first_node;
 mod membership;

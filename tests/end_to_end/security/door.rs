@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use raftcache::request::security::PasswordHash;
 
 use super::connections::{Raw, Resp, basic, codes, head, http, login};
-use super::{admin, assert_has, closed_cluster, closed_node, wait_for};
+use super::{admin, assert_has, cluster_with_auth, node_with_auth, wait_for};
 use crate::support::processes::Cluster;
 use crate::support::resp_client::command;
 
@@ -16,7 +16,7 @@ fn pipeline(lines: &str) -> Vec<u8> {
 
 #[test]
 fn each_http_request_has_its_own_credentials() {
-    let cluster = closed_node(&[]);
+    let cluster = node_with_auth(&[]);
     let node = &cluster.nodes[0];
     admin(node).expect("ACL SETUSER app on >p:w => +OK; ACL SETUSER default >a:b => +OK");
     let bearer = |token| format!("authorization: bearer {token}\r\n");
@@ -41,7 +41,7 @@ fn each_http_request_has_its_own_credentials() {
 
 #[test]
 fn the_page_is_public_and_its_data_is_not() {
-    let cluster = closed_node(&[]);
+    let cluster = node_with_auth(&[]);
     let get = |path, headers| http(&cluster.nodes[0], &format!("GET {path}"), headers);
     assert_has(&get("/ui", ""), "Content-Security-Policy: default-src 'none'; script-src 'sha256-");
     assert_eq!(codes(&get("/ui", "Host: page.example\r\nAccept-Language: en\r\n")), "403");
@@ -64,7 +64,7 @@ fn the_map_needs_the_right_to_info() {
 
 #[test]
 fn a_browser_needs_a_known_host() {
-    let cluster = closed_node(&["--http-host=cache.example"]);
+    let cluster = node_with_auth(&["--http-host=cache.example"]);
     let known = ["localhost:1", "LOCALHOST.", "127.0.0.1:1", "[::1]:1", "Cache.example:443"];
     let unknown = ["page.example", "localhost.example", "127.0.0.1.example", "x.cache.example"];
     for host in known.into_iter().chain(unknown) {
@@ -78,7 +78,7 @@ fn a_browser_needs_a_known_host() {
 
 #[test]
 fn failed_logins_are_delayed_and_lock_no_user_out() {
-    let cluster = closed_node(&[]);
+    let cluster = node_with_auth(&[]);
     let node = &cluster.nodes[0];
     let mut guessers = [node; 100].map(Resp::to);
     guessers.iter_mut().for_each(|client| client.0.send(&pipeline("AUTH a; AUTH sesame")));
@@ -96,7 +96,7 @@ fn failed_logins_are_delayed_and_lock_no_user_out() {
 
 #[test]
 fn a_large_request_needs_a_login_before_it() {
-    let cluster = closed_node(&[]);
+    let cluster = node_with_auth(&[]);
     let (node, value) = (&cluster.nodes[0], "v".repeat(1 << 20));
     let send = |first| Raw::to(node).finish(pipeline(&format!("{first}; SET k {value}")));
     assert_has(&send("PING"), "unauthenticated request");
@@ -111,7 +111,7 @@ fn a_large_request_needs_a_login_before_it() {
 
 #[test]
 fn pipelines_of_half_closed_clients_get_all_replies_in_order() {
-    let cluster = closed_cluster(&[]);
+    let cluster = cluster_with_auth(&[]);
     let lines = "GET k; AUTH x; AUTH sesame; CLIENT REPLY SKIP; AUTH y; SET k v; \
                  ACL SETUSER app on >pw ~* +@all; MULTI; AUTH app pw; GET k; EXEC; \
                  ACL SETUSER app -ping; PING; RESET; GET k";
@@ -130,7 +130,7 @@ fn pipelines_of_half_closed_clients_get_all_replies_in_order() {
 
 #[test]
 fn logs_show_no_password_and_odd_names_stay_text() {
-    let cluster = closed_node(&["--log-level=trace"]);
+    let cluster = node_with_auth(&["--log-level=trace"]);
     let (node, mut admin) = (&cluster.nodes[0], admin(&cluster.nodes[0]));
     admin.expect(
         "CONFIG SET slowlog-log-slower-than 0 => +OK; AUTH sesame2 => -WRONGPASS;

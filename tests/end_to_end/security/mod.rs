@@ -1,10 +1,10 @@
 //! Passwords, users and rights, with real processes and in all four protocols.
 
-mod closing;
 mod connections;
 mod door;
+mod enabling_auth;
 pub mod node_key;
-mod rights;
+mod permissions;
 mod strangers;
 mod tls;
 
@@ -21,7 +21,7 @@ fn give_password(node: &mut Node, password: &str) {
 }
 
 /// Starts a single node with the password `sesame`.
-fn closed_node(flags: &[&str]) -> Cluster {
+fn node_with_auth(flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::empty(flags);
     cluster.add();
     give_password(&mut cluster.nodes[0], "sesame");
@@ -31,7 +31,7 @@ fn closed_node(flags: &[&str]) -> Cluster {
 }
 
 /// Starts three open nodes, and closes them with the password `sesame`. The first is the leader.
-fn closed_cluster(flags: &[&str]) -> Cluster {
+fn cluster_with_auth(flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::of(3, flags);
     let leader = cluster.wait_leader();
     cluster.nodes.swap(0, leader);

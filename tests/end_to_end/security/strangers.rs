@@ -6,7 +6,7 @@ use raftcache::protocol::{Codec, Decoded, Limits, ProtocolError};
 use raftcache::request::{Batch, Command, Operation, Request, SecurityChange, SessionStamp};
 
 use super::connections::{Raw, Resp, basic, codes, http};
-use super::{admin, assert_has, closed_node};
+use super::{admin, assert_has, node_with_auth};
 use crate::support::resp_client::Reply;
 
 /// The shortest call of each command and subcommand in a reply of COMMAND.
@@ -25,7 +25,7 @@ fn calls(commands: &Reply) -> Vec<String> {
 
 #[test]
 fn resp_offers_strangers_only_the_login() {
-    let cluster = closed_node(&[]);
+    let cluster = node_with_auth(&[]);
     let node = &cluster.nodes[0];
     let mut calls = calls(&admin(node).0.ask(&["COMMAND"]));
     assert!(calls.len() > 150 && calls.contains(&"config set 1 1".to_owned()), "{calls:?}");
@@ -40,7 +40,7 @@ fn resp_offers_strangers_only_the_login() {
 
 #[test]
 fn text_offers_strangers_only_the_login_and_help() {
-    let cluster = closed_node(&[]);
+    let cluster = node_with_auth(&[]);
     let ask = |line: &str| Raw::to(&cluster.nodes[0]).finish(format!("{line}\n"));
     let (help, mut calls) = (ask("HELP"), Vec::<String>::new());
     for word in help.lines().flat_map(|line| line.split("  ").next().unwrap().split(' ')) {
@@ -61,7 +61,7 @@ fn http_offers_strangers_only_health_the_empty_page_and_open_monitoring() {
     for (flags, public) in
         [(&[][..], "/health /ui"), (&["--monitoring=open"], "/metrics /health /ready /ui")]
     {
-        let cluster = closed_node(flags);
+        let cluster = node_with_auth(flags);
         let node = &cluster.nodes[0];
         let body = |route| {
             http(node, route, &basic(":sesame")).split_once("\r\n\r\n").unwrap().1.to_owned()
@@ -121,7 +121,7 @@ fn sample(opcode: &[u8]) -> Option<Vec<u8>> {
 
 #[test]
 fn binary_offers_strangers_only_the_login() {
-    let cluster = closed_node(&[]);
+    let cluster = node_with_auth(&[]);
     let is_known = |opcode: &Vec<u8>| {
         let decoded = BinaryCodec::default().decode(&mut opcode[..].into());
         opcode[..] != [0x1f] && !matches!(decoded, Err(ProtocolError::UnknownOpcode(_)))

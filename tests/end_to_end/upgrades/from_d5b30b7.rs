@@ -87,7 +87,7 @@ fn a_new_cluster_admits_no_old_node_and_its_disks_refuse_the_old_program() {
     cluster.nodes[node].program = CACHED.into();
     cluster.nodes[node].restart();
     cluster.wait_voter(node);
-    cluster.nodes.iter_mut().for_each(assert_refuses_old_program);
+    cluster.nodes.iter_mut().for_each(assert_refuses_old_version);
 }
 
 #[test]

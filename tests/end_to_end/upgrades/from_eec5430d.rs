@@ -23,7 +23,7 @@ fn each_version_rebuilds_a_node_of_the_other_and_old_members_block_the_upgrade()
 #[test]
 #[ignore = "needs version 0.4: run `make upgrades`"]
 fn both_versions_bootstrap_a_cluster_with_a_password_together_and_change_its_node_key() {
-    (0..2).for_each(found_together);
+    (0..2).for_each(bootstrap_together);
 }
 
 #[test]

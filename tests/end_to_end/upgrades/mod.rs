@@ -124,7 +124,7 @@ fn assert_executes_new_command(node: &Node) {
 }
 
 /// Checks that the release ends with one sentence on a node's directory, and changes nothing.
-fn assert_refuses_old_program(node: &mut Node) {
+fn assert_refuses_old_version(node: &mut Node) {
     node.kill9();
     let (files, logged) = (contents(&node.data_dir), node.log().len());
     node.program = released("cached");
@@ -140,7 +140,7 @@ fn assert_refuses_old_program(node: &mut Node) {
 }
 
 /// The first node runs the release. `founder` gets the smallest identity, so it founds.
-fn found_together(founder: usize) {
+fn bootstrap_together(founder: usize) {
     let mut cluster = Cluster::empty(&[]);
     let password = cluster.dir.path().join("password");
     std::fs::write(&password, "sesame").unwrap();
@@ -299,7 +299,7 @@ impl Rollout {
         }
         for node in 0..3 {
             self.under_load(|cluster, _| {
-                assert_refuses_old_program(&mut cluster.nodes[node]);
+                assert_refuses_old_version(&mut cluster.nodes[node]);
                 cluster.wait_serving(node);
             });
         }

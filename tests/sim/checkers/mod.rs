@@ -5,8 +5,8 @@
 //! don't depend on each other.
 
 pub mod atomicity;
-pub mod deadline;
 pub mod exactly_once;
+pub mod expiry;
 pub mod linearizability;
 pub mod stale;
 mod tests;

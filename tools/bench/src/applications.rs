@@ -72,7 +72,7 @@ fn deliveries(settings: &Settings, server: &Server, cell: &mut Cell) -> Outcome<
     let mut message = Vec::new();
     put_command(&[b"message", channel.as_bytes(), text.as_bytes()], &mut message);
     let messages = message.repeat(publishers.len());
-    let (begun, before, mut count) = (Instant::now(), server.processor_time()?, 0.0);
+    let (begun, before, mut count) = (Instant::now(), server.cpu_time()?, 0.0);
     while begun.elapsed() < settings.duration {
         publishers.iter_mut().try_for_each(|it| it.send(&["PUBLISH", &channel, &text]))?;
         publishers.iter_mut().try_for_each(|it| it.receive().map(drop))?;
@@ -80,7 +80,7 @@ fn deliveries(settings: &Settings, server: &Server, cell: &mut Cell) -> Outcome<
         count += (publishers.len() * SUBSCRIBERS) as f64;
     }
     cell.rounds.push(count / begun.elapsed().as_secs_f64());
-    cell.cpu_us.push((server.processor_time()? - before).as_secs_f64() * 1e6 / count);
+    cell.cpu_us.push((server.cpu_time()? - before).as_secs_f64() * 1e6 / count);
     Ok(())
 }
 
@@ -148,7 +148,7 @@ fn measure_idle_clients(
     const STEP: usize = 100;
     let start = |name| -> Outcome<Server> {
         let (dir, flags) = (settings.dir.join(title).join(name), ["--max-connections", "15000"]);
-        Ok(Server { name, ..Cluster::start(&settings.programs, &dir, 3, &flags)?.server })
+        Ok(Server { name, ..Cluster::start(&settings.binaries, &dir, 3, &flags)?.server })
     };
     let servers = [start("raftcache")?, start("raftcache, SET alone")?];
     if let note @ Some(_) = too_many(count, settings.descriptors) {

@@ -53,7 +53,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
 pub fn start(settings: &Settings, nodes: usize, has_peer: bool) -> Outcome<Vec<Server>> {
     let dir = directory(settings);
     let _ = std::fs::remove_dir_all(&dir);
-    let mut servers = vec![Cluster::start(&settings.programs, &dir, nodes, &[])?.server];
+    let mut servers = vec![Cluster::start(&settings.binaries, &dir, nodes, &[])?.server];
     if has_peer && VALKEY.version().is_ok() {
         servers.push(VALKEY.start_durable(&dir.join("valkey"), &[])?);
     }
@@ -194,7 +194,7 @@ fn load(
     let open = |_| Connection::open(server.addresses[server.leader]);
     let mut clients = (0..CLIENTS).map(open).collect::<Outcome<Vec<_>>>()?;
     let requests = settings.many_keys / 25;
-    let (begun, before) = (Instant::now(), server.processor_time()?);
+    let (begun, before) = (Instant::now(), server.cpu_time()?);
     for request in 0..requests + CLIENTS {
         let client = &mut clients[(request % CLIENTS) as usize];
         if request >= CLIENTS {
@@ -205,6 +205,6 @@ fn load(
             client.send_lines(&[numbered(command, number)])?;
         }
     }
-    let cpu_us = (server.processor_time()? - before).as_secs_f64() * 1e6;
+    let cpu_us = (server.cpu_time()? - before).as_secs_f64() * 1e6;
     Ok((requests as f64 / begun.elapsed().as_secs_f64(), cpu_us / requests as f64))
 }

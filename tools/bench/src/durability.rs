@@ -25,7 +25,7 @@ const AFTER: Duration = Duration::from_millis(300);
 pub fn check(settings: &Settings) -> Outcome<Row> {
     eprintln!("{TITLE}");
     let dir = settings.dir.join("durability");
-    let mut cluster = Cluster::start(&settings.programs, &dir, 3, &[])?;
+    let mut cluster = Cluster::start(&settings.binaries, &dir, 3, &[])?;
     // Each key is written once, so every acknowledged key has to exist.
     let work = crate::load::Work { duration: BEFORE + AFTER, ..filling(0..u64::MAX, 100) };
     let (speaks, addresses) = (cluster.server.speaks, cluster.server.addresses.clone());

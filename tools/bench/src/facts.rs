@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use crate::rows::median;
-use crate::servers::ours::Programs;
+use crate::servers::ours::Binaries;
 use crate::servers::{etcd, memcached, redis};
 use crate::{Outcome, Settings};
 
@@ -28,8 +28,8 @@ pub fn collect(settings: &Settings) -> Outcome<Vec<(&'static str, String)>> {
         ("system", said_by("uname", &["-sr"])),
         ("file system", said_by("stat", &["-f", "-c", "%T", &dir])),
         ("fdatasync of 4 KiB", format!("{:.0} µs, the median of 200", sync_us(&settings.dir)?)),
-        ("raftcache", settings.programs.version()?),
-        ("the last release", orelse(settings.release().and_then(Programs::version))),
+        ("raftcache", settings.binaries.version()?),
+        ("the last release", orelse(settings.release().and_then(Binaries::version))),
         ("redis", orelse(redis::REDIS.version())),
         ("valkey", orelse(redis::VALKEY.version())),
         ("memcached", orelse(memcached::version())),

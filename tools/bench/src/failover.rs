@@ -31,7 +31,7 @@ fn row(title: &str, unit: Unit, limit: f64, cell: Cell) -> Row {
 /// Kills one leader after the other, while clients write through the followers.
 pub fn measure_kills(settings: &Settings) -> Outcome<[Row; 3]> {
     eprintln!("{KILLS}");
-    let mut cluster = Cluster::start(&settings.programs, &settings.dir.join("failover"), 3, &[])?;
+    let mut cluster = Cluster::start(&settings.binaries, &settings.dir.join("failover"), 3, &[])?;
     cluster.server.run_all(&filling(KEYS, 100))?;
     let work = writing(KEYS, 100, BEFORE + AFTER);
     let (mut gaps, mut errors) = (Cell::of(&cluster.server), 0);
@@ -60,7 +60,7 @@ pub fn measure_kills(settings: &Settings) -> Outcome<[Row; 3]> {
 /// Stops and starts each node, the next one as soon as the last answers PING.
 pub fn measure_restarts(settings: &Settings) -> Outcome<Row> {
     eprintln!("{RESTARTS}");
-    let mut cluster = Cluster::start(&settings.programs, &settings.dir.join("restarts"), 3, &[])?;
+    let mut cluster = Cluster::start(&settings.binaries, &settings.dir.join("restarts"), 3, &[])?;
     cluster.server.run_all(&filling(0..settings.many_keys, 100))?;
     let work = writing(KEYS, 100, settings.restart_load);
     let mut cell =

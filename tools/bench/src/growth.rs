@@ -65,7 +65,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Growth>> {
     };
     let start = |name: String, nodes| {
         let dir = settings.dir.join("growth").join(name);
-        Cluster::start(&settings.programs, &dir, nodes, &["--max-connections", "15000"])
+        Cluster::start(&settings.binaries, &dir, nodes, &["--max-connections", "15000"])
     };
     let nodes = grow("nodes", &[1, 3, 5, 7], &mut |nodes| {
         let cluster = start(format!("nodes-{nodes}"), nodes)?;

@@ -16,7 +16,7 @@ pub fn measure(settings: &Settings) -> Outcome<Option<Row>> {
     eprintln!("{TITLE}");
     // The history is this small so that it is also pruned during the measurement.
     let keeping = ["--history=24h", "--history-bytes=512mb"];
-    let start = |dir, flags| Cluster::start(&settings.programs, &settings.dir.join(dir), 3, flags);
+    let start = |dir, flags| Cluster::start(&settings.binaries, &settings.dir.join(dir), 3, flags);
     let mut clusters = [start("history", &keeping)?, start("no-history", &[])?];
     let promise = clusters[0].server.promise;
     let mut cells = ["with --history", "without"].map(|name| Cell::new(name, promise));

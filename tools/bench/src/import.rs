@@ -46,7 +46,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     }
     fs::write(&file, commands)?;
     let redis = REDIS.start_volatile(&settings.dir.join("import-source"))?;
-    let cluster = Cluster::start(&settings.programs, &settings.dir.join("import"), 3, &[])?;
+    let cluster = Cluster::start(&settings.binaries, &settings.dir.join("import"), 3, &[])?;
     let (source, server) = (redis.addresses[0], &cluster.server);
     let mut client = Connection::open(source)?;
     // By default, Redis waits 5 s for more replicas before it sends anything.
@@ -112,7 +112,7 @@ impl Route<'_> {
     }
 
     fn import(&self, login: &str) -> Command {
-        let mut command = Command::new(&self.settings.programs.cachecli);
+        let mut command = Command::new(&self.settings.binaries.cachecli);
         let url = format!("redis://{login}{}", self.from);
         command.args(["--addr", &self.to.to_string(), "import", &url]);
         command
@@ -137,7 +137,7 @@ impl Route<'_> {
         let elapsed = start.elapsed();
         import.kill().and_then(|()| import.wait())?;
         let words = ["--addr", &self.leader.to_string(), "import", "--finish"];
-        time(Command::new(&self.settings.programs.cachecli).args(words)).map(|_| elapsed)
+        time(Command::new(&self.settings.binaries.cachecli).args(words)).map(|_| elapsed)
     }
 }
 

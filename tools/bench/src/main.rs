@@ -79,7 +79,7 @@ use serde_json::json;
 
 use growth::Growth;
 use rows::Row;
-use servers::ours::Programs;
+use servers::ours::Binaries;
 
 /// The load generator asks for this fact about sockets. The comparison runs only on Linux.
 const SHORT_READ_EMPTIES_SOCKET: bool = true;
@@ -89,9 +89,9 @@ pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The settings of a run.
 pub struct Settings {
-    pub programs: Programs,
+    pub binaries: Binaries,
     /// The programs of the last release, if they have been built.
-    pub released: Option<Programs>,
+    pub released: Option<Binaries>,
     /// The directory in which BullMQ is installed, if it is.
     pub node_packages: Option<PathBuf>,
     /// The directory for the data of all servers.
@@ -144,7 +144,7 @@ impl Settings {
             None if is_quick => 1,
             None => 4,
         };
-        let released = env::var_os("RELEASED").map(PathBuf::from).map(|dir| Programs {
+        let released = env::var_os("RELEASED").map(PathBuf::from).map(|dir| Binaries {
             cached: dir.join("cached"),
             cachecli: dir.join("cachecli"),
             launcher: Vec::new(),
@@ -152,8 +152,8 @@ impl Settings {
         let node_packages = env::var_os("NODE_PACKAGES").map(PathBuf::from);
         Ok(Self {
             node_packages: node_packages.filter(|dir| dir.join("node_modules/bullmq").exists()),
-            released: released.filter(|programs| programs.cached.exists()),
-            programs: Programs {
+            released: released.filter(|binaries| binaries.cached.exists()),
+            binaries: Binaries {
                 cached: variable("CACHED")?.into(),
                 cachecli: variable("CACHECLI")?.into(),
                 launcher: Vec::new(),
@@ -181,7 +181,7 @@ impl Settings {
     }
 
     /// Returns the programs of the last release, or the note for a cell that lacks them.
-    pub fn release(&self) -> Outcome<&Programs> {
+    pub fn release(&self) -> Outcome<&Binaries> {
         Ok(self.released.as_ref().ok_or("skipped: `make bench-release` builds it")?)
     }
 

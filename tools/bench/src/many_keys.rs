@@ -110,7 +110,7 @@ pub fn time_restart(server: &mut Server, node: usize) -> Outcome<Duration> {
 pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let dir = settings.dir.join("many-keys");
     let keys = settings.many_keys;
-    let mut ours = Cluster::start(&settings.programs, &dir.join("ours"), 3, &[])?;
+    let mut ours = Cluster::start(&settings.binaries, &dir.join("ours"), 3, &[])?;
     let mut rows = TITLES.map(|title| row(title, keys));
     live_through(&mut ours, &dir.join("ours/node1"), settings, &mut rows)?;
     match redis::REDIS.start_volatile(&dir.join("redis")) {
@@ -123,7 +123,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     }
     let [.., deleted] = &mut rows;
     // The floor of this row compares with a cluster that never held more keys, not with redis.
-    let few = Cluster::start(&settings.programs, &dir.join("few"), 3, &[])?;
+    let few = Cluster::start(&settings.binaries, &dir.join("few"), 3, &[])?;
     few.server.run_all(&filling(0..keys / STAYS, VALUE_BYTES))?;
     let name = "raftcache that never had more";
     let needed = Cell::new(name, few.server.promise).with(few.server.resident_mb()?);

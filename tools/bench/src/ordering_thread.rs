@@ -50,16 +50,16 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
 /// Starts the clusters that are compared, and stores their keys.
 fn start(settings: &Settings) -> Outcome<Vec<Cluster>> {
     let mut servers = vec![
-        ("raftcache, two I/O threads", &settings.programs, "--io-threads=2"),
-        ("raftcache, one thread", &settings.programs, "--io-threads=1"),
+        ("raftcache, two I/O threads", &settings.binaries, "--io-threads=2"),
+        ("raftcache, one thread", &settings.binaries, "--io-threads=1"),
     ];
     if let Some(released) = &settings.released {
         servers.push(("raftcache, the last release, two I/O threads", released, "--io-threads=2"));
     }
     let mut clusters = Vec::new();
-    for (name, programs, flag) in servers {
+    for (name, binaries, flag) in servers {
         let dir = settings.dir.join(format!("ordering-thread-{}", clusters.len()));
-        let mut cluster = Cluster::start(programs, &dir, 3, &[flag])?;
+        let mut cluster = Cluster::start(binaries, &dir, 3, &[flag])?;
         cluster.server.name = name;
         cluster.server.run_all(&filling(0..settings.keys, VALUE_BYTES))?;
         clusters.push(cluster);

@@ -65,7 +65,7 @@ impl Process {
     }
 
     /// Returns the processor time that the process has used, in user and system mode.
-    pub fn processor_time(&self) -> io::Result<Duration> {
+    pub fn cpu_time(&self) -> io::Result<Duration> {
         Ok(time_in(&self.read("stat")?))
     }
 

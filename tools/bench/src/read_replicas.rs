@@ -48,7 +48,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     // With small segments, the log is soon compacted, so that a new node needs a snapshot.
     let flags = ["--snapshot-log-bytes", "8mb", "--segment-bytes", "8mb"];
     let mut cluster =
-        Cluster::start(&settings.programs, &settings.dir.join("replicas"), 3, &flags)?;
+        Cluster::start(&settings.binaries, &settings.dir.join("replicas"), 3, &flags)?;
     cluster.server.run_all(&filling(0..settings.keys, STORED_BYTES))?;
     cluster.wait_until_ready()?;
     let follower = (cluster.server.leader + 1) % 3;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::load::{Tally, Work};
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::{Cluster, Programs};
+use crate::servers::ours::{Binaries, Cluster};
 use crate::servers::{Promise, Server, filling, redis, writing};
 use crate::{Outcome, Settings};
 
@@ -49,8 +49,8 @@ fn measure_disk(settings: &Settings, delay_ms: u64) -> Outcome<Vec<Row>> {
     let launcher = launcher(delay..=delay)?;
     let peers = [(redis::REDIS, "redis"), (redis::VALKEY, "valkey")]
         .map(|(flavour, name)| (name, flavour.start_durable(&dir.join(name), &launcher)));
-    let programs = Programs { launcher, ..settings.programs.clone() };
-    let mut ours = Cluster::start(&programs, &dir.join("ours"), 3, &[])?;
+    let binaries = Binaries { launcher, ..settings.binaries.clone() };
+    let mut ours = Cluster::start(&binaries, &dir.join("ours"), 3, &[])?;
     for server in [&ours.server].into_iter().chain(peers.iter().flat_map(|(_, peer)| peer)) {
         server.run_all(&filling(KEYS, VALUE_BYTES))?;
         check_delay(server, delay)?;

@@ -29,7 +29,7 @@ fn measure_one(settings: &Settings, title: &str, prefix: &'static str) -> Outcom
     let dir = settings.dir.join(title);
     let start = |name, log_bytes: u64| {
         let flags = ["--snapshot-log-bytes", &log_bytes.to_string()];
-        let cluster = Cluster::start(&settings.programs, &dir.join(name), 3, &flags)?;
+        let cluster = Cluster::start(&settings.binaries, &dir.join(name), 3, &flags)?;
         let work = filling(0..settings.many_keys, VALUE_BYTES);
         cluster.server.run_all(&Work { prefix, ..work })?;
         Outcome::Ok(cluster)

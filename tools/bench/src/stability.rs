@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::load::Work;
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::{Cluster, Programs};
+use crate::servers::ours::{Binaries, Cluster};
 use crate::servers::{run, writing};
 use crate::slow_disk::{check_delay, launcher};
 use crate::{Outcome, Settings};
@@ -28,13 +28,13 @@ const GAPS_MS: [u64; 5] = [50, 3000, 400, 1700, 900];
 pub fn measure(settings: &Settings) -> Outcome<Row> {
     eprintln!("{TITLE}");
     let launcher = launcher(SHORTEST_SYNC..=LONGEST_SYNC)?;
-    let start = |name, programs: &Programs| {
-        let programs = Programs { launcher: launcher.clone(), ..programs.clone() };
-        let mut cluster = Cluster::start(&programs, &settings.dir.join(name), 3, &[])?;
+    let start = |name, binaries: &Binaries| {
+        let binaries = Binaries { launcher: launcher.clone(), ..binaries.clone() };
+        let mut cluster = Cluster::start(&binaries, &settings.dir.join(name), 3, &[])?;
         cluster.server.name = name;
         check_delay(&cluster.server, SHORTEST_SYNC).map(|()| cluster)
     };
-    let mut clusters = vec![start("raftcache", &settings.programs)?];
+    let mut clusters = vec![start("raftcache", &settings.binaries)?];
     if let Some(released) = &settings.released {
         clusters.push(start("the last release", released)?);
     }

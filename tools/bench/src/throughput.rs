@@ -61,11 +61,11 @@ impl Who {
             Self::Ours | Self::OursInBinary | Self::OurFollower | Self::OursInACrowd => {
                 return None;
             }
-            Self::OursAlone => Cluster::start(&settings.programs, dir, 1, &[])
+            Self::OursAlone => Cluster::start(&settings.binaries, dir, 1, &[])
                 .map(|cluster| Server { promise, ..cluster.server }),
             Self::Released => settings
                 .release()
-                .and_then(|programs| Ok(Cluster::start(programs, dir, 3, &[])?.server)),
+                .and_then(|binaries| Ok(Cluster::start(binaries, dir, 3, &[])?.server)),
             Self::ValkeyReplicated => VALKEY.start_replicated(dir, Links::Plain),
             Self::Valkey => VALKEY.start_durable(dir, &[]),
             Self::Redis => REDIS.start_durable(dir, &[]),
@@ -125,7 +125,7 @@ struct Field {
 impl Field {
     fn start(settings: &Settings, specs: &[Spec]) -> Outcome<Self> {
         let dir = settings.dir.join(format!("throughput-{}", specs[0].work.value_bytes));
-        let ours = Cluster::start(&settings.programs, &dir, 3, &["--max-connections", "15000"])?;
+        let ours = Cluster::start(&settings.binaries, &dir, 3, &["--max-connections", "15000"])?;
         let mut others: Vec<(Who, _)> = Vec::new();
         for &who in specs.iter().flat_map(|spec| &spec.who) {
             if others.iter().all(|other| other.0 != who) {
@@ -165,9 +165,9 @@ impl Field {
         let server = self.server(who)?;
         let node = (server.leader + usize::from(who == Who::OurFollower)) % server.addresses.len();
         let work = Work { idle: if who == Who::OursInACrowd { IDLE } else { 0 }, ..work.clone() };
-        let before = server.nodes[node].processor_time()?;
+        let before = server.nodes[node].cpu_time()?;
         let (tally, by_all) = server.measure(&[server.addresses[node]], &work)?;
-        let by_one = server.nodes[node].processor_time()? - before;
+        let by_one = server.nodes[node].cpu_time()? - before;
         if tally.wrong > 0 || tally.misses > 0 {
             let (wrong, misses) = (tally.wrong, tally.misses);
             return Err(format!("{}: {wrong} wrong values, {misses} missing", rate.name).into());

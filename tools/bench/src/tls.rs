@@ -13,7 +13,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 use crate::Outcome;
 use crate::load::Cipher;
-use crate::servers::ours::Programs;
+use crate::servers::ours::Binaries;
 
 /// The paths of the certificate that all servers use, of its key, and of its authority.
 pub struct Certificate {
@@ -25,9 +25,9 @@ pub struct Certificate {
 
 impl Certificate {
     /// Makes the files in this directory.
-    pub fn make(programs: &Programs, dir: &Path) -> Outcome<Self> {
+    pub fn make(binaries: &Binaries, dir: &Path) -> Outcome<Self> {
         let output =
-            Command::new(&programs.cachecli).args(["cert", "node", "--dir"]).arg(dir).output()?;
+            Command::new(&binaries.cachecli).args(["cert", "node", "--dir"]).arg(dir).output()?;
         if !output.status.success() {
             let reason = String::from_utf8_lossy(&output.stderr);
             return Err(format!("cannot make a certificate: {reason}").into());

@@ -164,7 +164,7 @@ impl<'a> Client<'a> {
         let start = self.run.timeline.now();
         let Err(text) = self.connect() else { return Ok(()) };
         let trouble = Trouble::Unreachable(text.clone());
-        self.judge(Kind::Other, "connecting", self.run.timeline.since(start), Some(&trouble));
+        self.classify(Kind::Other, "connecting", self.run.timeline.since(start), Some(&trouble));
         thread::sleep(Duration::from_millis(200));
         Err(text)
     }
@@ -193,7 +193,7 @@ impl<'a> Client<'a> {
             Err(error) if error.is_timeout() => Err(Trouble::Silent),
             Err(error) => Err(Trouble::Closed(error.to_string())),
         };
-        self.judge(kind, what, self.run.timeline.since(start), result.as_ref().err());
+        self.classify(kind, what, self.run.timeline.since(start), result.as_ref().err());
         match result {
             Ok(value) => Outcome::Done(value),
             Err(Trouble::Error(text)) if answers::had_no_effect(&text) => Outcome::Refused(text),
@@ -246,7 +246,7 @@ impl<'a> Client<'a> {
         Ok(())
     }
 
-    fn judge(&self, kind: Kind, what: &str, span: Span, trouble: Option<&Trouble>) {
+    fn classify(&self, kind: Kind, what: &str, span: Span, trouble: Option<&Trouble>) {
         let Run { plan, cluster, timeline, report, .. } = self.run;
         if trouble.is_none() && span.length() < Duration::from_millis(100) {
             return;
@@ -274,7 +274,7 @@ impl<'a> Client<'a> {
             let result = trouble.map_or("an answer".to_owned(), Trouble::to_string);
             format!("{}: {what} at {node} got {result} after {:.1?}", self.workload, span.length())
         };
-        match answers::judge(kind, trouble, circumstances) {
+        match answers::classify(kind, trouble, circumstances) {
             Verdict::Allowed => {}
             Verdict::Wrong(check) => report.fail(check, format!("{} ({span})", describe())),
             Verdict::WrongIfHealthy(_) if has_faults => {}

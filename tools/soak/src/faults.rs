@@ -102,7 +102,7 @@ struct Start {
     loading: Duration,
     /// The time until it serves.
     total: Duration,
-    processor_time: Duration,
+    cpu_time: Duration,
 }
 
 impl Start {
@@ -112,7 +112,7 @@ impl Start {
 
     /// A start that has only waited for a busy machine or for an election isn't too slow.
     fn is_too_slow(&self) -> bool {
-        self.total > START_TOLERANCE * self.goal() && self.processor_time > self.goal()
+        self.total > START_TOLERANCE * self.goal() && self.cpu_time > self.goal()
     }
 }
 
@@ -128,11 +128,11 @@ fn restart(run: &Run, number: usize, killed_at: Duration) -> Result<()> {
     let loading = run.timeline.since(begun).length();
     Operator::new(run, number).insist::<()>(&command!["PING"])?;
     let total = run.timeline.since(begun).length();
-    let processor_time = node.processor_time().unwrap_or_default();
-    let start = Start { loading, total, processor_time };
+    let cpu_time = node.cpu_time().unwrap_or_default();
+    let start = Start { loading, total, cpu_time };
 
     let text = format!(
-        "{} serves after {:.1?}, with {loading:.1?} of loading and {processor_time:.1?} of \
+        "{} serves after {:.1?}, with {loading:.1?} of loading and {cpu_time:.1?} of \
          processor time; the goal is {:.1?}",
         node.name,
         start.total,
@@ -160,8 +160,8 @@ mod tests {
     #[test]
     fn a_start_fails_if_it_works_far_longer_than_its_snapshot_explains() {
         let is_too_slow = |seconds: [u64; 3]| {
-            let [loading, total, processor_time] = seconds.map(Duration::from_secs);
-            Start { loading, total, processor_time }.is_too_slow()
+            let [loading, total, cpu_time] = seconds.map(Duration::from_secs);
+            Start { loading, total, cpu_time }.is_too_slow()
         };
         assert!(is_too_slow([1, 30, 20]));
         assert!(!is_too_slow([4, 30, 20]));

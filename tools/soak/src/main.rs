@@ -135,7 +135,7 @@ fn exercise(run: &Run, selection: &Selection, ending: &mpsc::Sender<Result<()>>)
             run.end();
         },
     );
-    run.report.judge_suspicions(&run.timeline);
+    run.report.resolve_suspicions(&run.timeline);
     for workload in steady.iter().chain(surges) {
         if run.report.counted(&client::done_figure(workload.name)) == 0 {
             run.report.fail(Check::Progress, format!("{} got nothing done", workload.name));

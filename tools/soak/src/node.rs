@@ -104,7 +104,7 @@ impl Node {
     }
 
     /// Returns the processor time that the process has used outside the kernel.
-    pub fn processor_time(&self) -> Option<Duration> {
+    pub fn cpu_time(&self) -> Option<Duration> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid()?)).ok()?;
         let (_, behind_name) = stat.rsplit_once(')')?;
         let ticks: u64 = behind_name.split_whitespace().nth(11)?.parse().ok()?;

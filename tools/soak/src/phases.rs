@@ -129,7 +129,7 @@ impl Phases<'_> {
             run.timeline.add(Period::Faults, run.timeline.since(start));
             run.timeline.during(Period::Faults, || self.recover())?;
         }
-        run.report.judge_suspicions(&run.timeline);
+        run.report.resolve_suspicions(&run.timeline);
         Ok(())
     }
 

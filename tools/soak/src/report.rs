@@ -81,7 +81,7 @@ impl Report {
     }
 
     /// Turns the suspicions that no fault excuses into failures, and drops the others.
-    pub fn judge_suspicions(&self, timeline: &Timeline) {
+    pub fn resolve_suspicions(&self, timeline: &Timeline) {
         let suspicions = std::mem::take(&mut *self.suspicions.locked());
         for Suspicion { check, span, text } in suspicions {
             if !timeline.touches(Period::Faults, span) {
@@ -146,12 +146,12 @@ mod tests {
         let (report, timeline) = (Report::default(), Timeline::new());
         report.suspect(Check::Errors, Span::seconds(8, 11), "UNKNOWN".into());
         timeline.add(Period::Faults, Span::seconds(10, 20));
-        report.judge_suspicions(&timeline);
+        report.resolve_suspicions(&timeline);
         assert!(report.is_clean());
 
         timeline.add(Period::Overload, Span::seconds(21, 30));
         report.suspect(Check::Errors, Span::seconds(21, 22), "UNKNOWN".into());
-        report.judge_suspicions(&timeline);
+        report.resolve_suspicions(&timeline);
         assert!(!report.is_clean());
     }
 }

@@ -121,9 +121,11 @@ impl Preview {
     pub fn is_reliable(&self, fsm: &Fsm, run: &DryRun, index: u64) -> bool {
         // Versions and the random choices of reads follow from the index, which a change of the
         // members may have taken meanwhile.
-        let draws =
+        let uses_random =
             |step: &Command| matches!(step, Command::Call(call) if call.definition().repeats);
-        if index != self.seen + 1 && (tests_version(&run.batch) || steps(&run.batch).any(draws)) {
+        if index != self.seen + 1
+            && (tests_version(&run.batch) || steps(&run.batch).any(uses_random))
+        {
             return false;
         }
         // The entry may begin by removing an expired field, which changes the version of its hash.

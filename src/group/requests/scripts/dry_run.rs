@@ -22,7 +22,7 @@ use crate::request::{Batch, Reply, SessionStamp};
 const TURNS_OF_WORK: usize = 8;
 
 /// The state of a dry run.
-pub(super) struct Trial {
+pub(super) struct DryRunState {
     run: DryRun,
     /// The cost by the estimate, which is the result if the dry run takes too long.
     estimate: Cost,
@@ -43,19 +43,25 @@ pub enum Tried {
 
 impl Scripts {
     /// Holds back other writes for the dry run of a batch. [`Self::may_begin`] has to allow that.
-    pub fn begin_trial(&mut self, core: &mut Core, ticket: Ticket, batch: &Batch, estimate: Cost) {
+    pub fn begin_dry_run(
+        &mut self,
+        core: &mut Core,
+        ticket: Ticket,
+        batch: &Batch,
+        estimate: Cost,
+    ) {
         let estimate = Cost { basis: Basis::Final, ..estimate };
-        let trial = Trial { run: DryRun::of(batch), estimate, has_begun: false };
-        self.begin(core, Running { trial: Some(trial), ..Running::new(ticket) });
+        let dry_run = DryRunState { run: DryRun::of(batch), estimate, has_begun: false };
+        self.begin(core, Running { dry_run: Some(dry_run), ..Running::new(ticket) });
     }
 
     /// Whether the running batch is a dry run.
     pub fn is_trying(&self) -> bool {
-        self.running.as_ref().is_some_and(|running| running.trial.is_some())
+        self.running.as_ref().is_some_and(|running| running.dry_run.is_some())
     }
 
     /// Continues the dry run of a batch. Returns `None` if it needs another turn.
-    pub fn continue_trial(
+    pub fn continue_dry_run(
         &mut self,
         core: &Core,
         now: Now,
@@ -63,16 +69,16 @@ impl Scripts {
         session: Option<SessionStamp>,
     ) -> Option<Tried> {
         let Self { running, preview, .. } = self;
-        let Running { trial, ran_at, spent, stamp_ms, .. } = running.as_mut()?;
-        let trial = trial.as_mut()?;
+        let Running { dry_run, ran_at, spent, stamp_ms, .. } = running.as_mut()?;
+        let dry_run = dry_run.as_mut()?;
         self.was_continued = true;
         if let Some(at) = ran_at.take() {
             *spent += now.time.since(at);
         }
-        if !trial.has_begun {
+        if !dry_run.has_begun {
             preview.release(&core.fsm);
             *stamp_ms = preview.begin(&core.fsm, core.log_time_ms(now))?;
-            trial.has_begun = true;
+            dry_run.has_begun = true;
         }
         // A retry would run on its own effects, and could be refused although it has succeeded. Its
         // first attempt may be pending, but the dry run waits for that because it has the same keys.
@@ -82,7 +88,7 @@ impl Scripts {
             return Some(Tried::Skipped);
         }
         if *spent >= time_limit(core) || !DryRun::is_possible(batch) {
-            return Some(Tried::GivenUp(trial.estimate));
+            return Some(Tried::GivenUp(dry_run.estimate));
         }
         let turn_bytes = core.config.applied_bytes_per_turn;
         let reply = loop {
@@ -92,7 +98,7 @@ impl Scripts {
                 return None;
             }
             let work_before = preview.changes.work_bytes + preview.changes.opening_bytes;
-            let result = preview.dry_run(&core.fsm, &mut trial.run, turn_bytes);
+            let result = preview.dry_run(&core.fsm, &mut dry_run.run, turn_bytes);
             self.tried_bytes +=
                 preview.changes.work_bytes + preview.changes.opening_bytes - work_before;
             self.has_tried_enough = self.tried_bytes >= turn_bytes.saturating_mul(TURNS_OF_WORK);
@@ -114,10 +120,10 @@ impl Scripts {
                 }
             }
         };
-        if !preview.is_reliable(&core.fsm, &trial.run, core.raft.last().index.0 + 1) {
-            return Some(Tried::GivenUp(trial.estimate));
+        if !preview.is_reliable(&core.fsm, &dry_run.run, core.raft.last().index.0 + 1) {
+            return Some(Tried::GivenUp(dry_run.estimate));
         }
-        let cost = preview.changes.cost(trial.estimate.reserve);
+        let cost = preview.changes.cost(dry_run.estimate.reserve);
         Some(Tried::Measured { cost, reply, stamp_ms: *stamp_ms })
     }
 }

@@ -40,7 +40,7 @@ pub fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Resul
 /// because the preview itself takes that memory on the leader.
 pub fn is_too_large(core: &Core, preview: &Preview) -> bool {
     let used_bytes = core.fsm.memory_bytes() + core.backlog.growth().likely_bytes;
-    preview.changes.peak_bytes > core.ceiling.room_for_preview(&core.config, used_bytes)
+    preview.changes.peak_bytes > core.ceiling.room_for_speculation(&core.config, used_bytes)
 }
 
 /// Checks all that the running batch has changed so far.

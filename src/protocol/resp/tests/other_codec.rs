@@ -43,9 +43,9 @@ impl AnyReply {
                 out.array(replies.len());
                 replies.iter().for_each(|reply| reply.write(out));
             }
-            Self::Set(words) => {
-                out.set(words.len());
-                words.iter().for_each(|word| out.bulk(word));
+            Self::Set(args) => {
+                out.set(args.len());
+                args.iter().for_each(|arg| out.bulk(arg));
             }
             Self::Map(pairs) => {
                 out.map(pairs.len());
@@ -67,8 +67,8 @@ impl AnyReply {
             Self::Verbatim(text) => Frame2::BulkString(text.clone().into()),
             Self::Null | Self::NullArray => Frame2::Null,
             Self::Array(replies) => Frame2::Array(replies.iter().map(Self::frame2).collect()),
-            Self::Set(words) => {
-                Frame2::Array(words.iter().cloned().map(Frame2::BulkString).collect())
+            Self::Set(args) => {
+                Frame2::Array(args.iter().cloned().map(Frame2::BulkString).collect())
             }
             Self::Map(pairs) => {
                 let pair = |(name, reply): (&Vec<u8>, &Self)| {
@@ -96,8 +96,8 @@ impl AnyReply {
             Self::Array(replies) => {
                 Frame3::Array { data: replies.iter().map(Self::frame3).collect(), attributes }
             }
-            Self::Set(words) => {
-                Frame3::Set { data: words.iter().map(|word| blob(word)).collect(), attributes }
+            Self::Set(args) => {
+                Frame3::Set { data: args.iter().map(|arg| blob(arg)).collect(), attributes }
             }
             Self::Map(pairs) => {
                 let pair = |(name, reply): (&Vec<u8>, &Self)| (blob(name), reply.frame3());
@@ -138,7 +138,7 @@ fn any_reply() -> impl Strategy<Value = AnyReply> {
         Just(AnyReply::Null),
         Just(AnyReply::NullArray),
         btree_map(any_bytes(), Just(()), 0..4)
-            .prop_map(|words| AnyReply::Set(words.into_keys().collect())),
+            .prop_map(|args| AnyReply::Set(args.into_keys().collect())),
     ];
     leaf.prop_recursive(3, 24, 4, |reply| {
         prop_oneof![
@@ -149,26 +149,26 @@ fn any_reply() -> impl Strategy<Value = AnyReply> {
 }
 
 /// Encodes a command with both encoders of the library.
-fn commands(words: &[Vec<u8>]) -> [Vec<u8>; 2] {
-    let frame2 = Frame2::Array(words.iter().cloned().map(Frame2::BulkString).collect());
+fn commands(args: &[Vec<u8>]) -> [Vec<u8>; 2] {
+    let frame2 = Frame2::Array(args.iter().cloned().map(Frame2::BulkString).collect());
     let mut bytes2 = vec![0; frame2.encode_len(false)];
     resp2::encode::encode(&mut bytes2, &frame2, false).unwrap();
-    let data = words.iter().map(|word| blob(word)).collect();
+    let data = args.iter().map(|arg| blob(arg)).collect();
     let frame3 = Frame3::Array { data, attributes: None };
     let mut bytes3 = vec![0; frame3.encode_len(false)];
     resp3::encode::complete::encode(&mut bytes3, &frame3, false).unwrap();
     [bytes2, bytes3]
 }
 
-fn assert_parsed(bytes: &[u8], words: &[Vec<u8>], cut: usize) {
+fn assert_parsed(bytes: &[u8], args: &[Vec<u8>], cut: usize) {
     let (mut parser, limits) = (Parser::default(), Limits::default());
     let mut input = BytesMut::from(&bytes[..cut]);
     assert_eq!(parser.next(&mut input, &limits), Ok(None), "the command is incomplete");
     input.extend_from_slice(&bytes[cut..]);
     input.extend_from_slice(b"*1");
     let parsed = parser.next(&mut input, &limits).unwrap().expect("the command is complete");
-    let parsed: Vec<_> = parsed.words.from(0).map(<[u8]>::to_vec).collect();
-    assert_eq!(parsed, words);
+    let parsed: Vec<_> = parsed.args.from(0).map(<[u8]>::to_vec).collect();
+    assert_eq!(parsed, args);
     assert_eq!(input, "*1", "the next command stays in the input");
 }
 
@@ -176,9 +176,9 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn commands_of_the_library_are_parsed(words in vec(any_bytes(), 1..8), cut in any::<prop::sample::Index>()) {
-        for bytes in commands(&words) {
-            assert_parsed(&bytes, &words, cut.index(bytes.len()));
+    fn commands_of_the_library_are_parsed(args in vec(any_bytes(), 1..8), cut in any::<prop::sample::Index>()) {
+        for bytes in commands(&args) {
+            assert_parsed(&bytes, &args, cut.index(bytes.len()));
         }
     }
 
@@ -209,24 +209,24 @@ fn every_reply_is_a_single_frame() {
         &["NONSENSE", "\r\n"],
     ];
     for version in ["2", "3"] {
-        let is_one = |bytes: &[u8], words: &[&str]| {
+        let is_one = |bytes: &[u8], args: &[&str]| {
             let length = match version {
                 "2" => decoded2(bytes).map(|(_, length)| length),
                 _ => decoded3(bytes).map(|(_, length)| length),
             };
-            assert_eq!(length, Some(bytes.len()), "{words:?}: {}", bytes.escape_ascii());
+            assert_eq!(length, Some(bytes.len()), "{args:?}: {}", bytes.escape_ascii());
         };
         let mut codec = codec();
         is_one(reply_of(&mut codec, &["HELLO", version]).as_bytes(), &["HELLO"]);
-        for words in local {
-            is_one(reply_of(&mut codec, words).as_bytes(), words);
+        for args in local {
+            is_one(reply_of(&mut codec, args).as_bytes(), args);
         }
-        for (words, _, reply, _) in exchanges() {
-            request_of(&mut codec, words);
-            is_one(encode(&mut codec, &answers(reply)).as_bytes(), words);
-            request_of(&mut codec, words);
+        for (args, _, reply, _) in exchanges() {
+            request_of(&mut codec, args);
+            is_one(encode(&mut codec, &answers(reply)).as_bytes(), args);
+            request_of(&mut codec, args);
             let refused = Reply::Error(ErrorKind::Refused, "why\r\nnot".to_owned());
-            is_one(encode(&mut codec, &refused).as_bytes(), words);
+            is_one(encode(&mut codec, &refused).as_bytes(), args);
         }
     }
 }

@@ -69,9 +69,9 @@ impl Digester {
     }
 
     /// Takes a field of a hash, with the Unix time at which it expires.
-    pub fn field(&mut self, name: &[u8], value: &[u8], deadline_ms: Option<u64>) {
-        if deadline_ms.is_none_or(|ms| ms > self.now_ms) {
-            self.add(hash(5, &[name, value, &deadline_ms.unwrap_or(0).to_le_bytes()]));
+    pub fn field(&mut self, name: &[u8], value: &[u8], expiry_ms: Option<u64>) {
+        if expiry_ms.is_none_or(|ms| ms > self.now_ms) {
+            self.add(hash(5, &[name, value, &expiry_ms.unwrap_or(0).to_le_bytes()]));
         }
     }
 
@@ -121,7 +121,7 @@ impl Sink for Digester {
             Part::Element(element) => self.element(element),
             Part::Member(member) => self.member(member),
             Part::Scored(member, score) => self.scored(member, score),
-            Part::Field { name, value, deadline_ms } => self.field(name, value, deadline_ms),
+            Part::Field { name, value, expiry_ms } => self.field(name, value, expiry_ms),
             Part::Entry(id, words) => self.entry(&text(id), words),
             Part::Counters(counters) => self.last_id(&text(counters.last)),
             Part::Group { name, last, .. } => self.group(name, &text(last)),

@@ -98,8 +98,8 @@ impl Sink for Parts<'_> {
             Part::Scored(member, score) => {
                 self.add("ZADD", &[format!("{score:e}").as_bytes(), member])
             }
-            Part::Field { name, value, deadline_ms: None } => self.add("HSET", &[name, value]),
-            Part::Field { name, value, deadline_ms: Some(ms) } => {
+            Part::Field { name, value, expiry_ms: None } => self.add("HSET", &[name, value]),
+            Part::Field { name, value, expiry_ms: Some(ms) } => {
                 let ms = &digits(ms.min(MAX_UNIX_MS));
                 self.send(&[b"HSETEX", key, b"PXAT", ms, b"FIELDS", b"1", name, value])
             }

@@ -1,6 +1,6 @@
 //! Tests of the small checkers, with observations that are right or wrong.
 
-use crate::checkers::deadline::{Change, Key};
+use crate::checkers::expiry::{Change, Key};
 use crate::checkers::stale::Seen;
 use crate::checkers::ttl::Event;
 use crate::checkers::{atomicity, exactly_once, stale, ttl};

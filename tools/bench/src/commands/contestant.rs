@@ -102,7 +102,7 @@ impl Contestant<'_> {
         let mut warm_up = None;
         let tally = self.run(&template, work, |elapsed, replies| {
             if elapsed.is_zero() {
-                before = self.server.processor_time();
+                before = self.server.cpu_time();
             }
             if warm_up.is_none() && elapsed >= settings.command_warm_up {
                 warm_up = Some((elapsed, replies));
@@ -111,7 +111,7 @@ impl Contestant<'_> {
         let (warm_up_time, warm_up_replies) = warm_up.ok_or("the load ended in its warm-up")?;
         // The work that replicas do afterwards belongs to these requests.
         self.settle(settings)?;
-        let time = self.server.processor_time()? - before?;
+        let time = self.server.cpu_time()? - before?;
         let replies = (tally.done() - warm_up_replies) as f64;
         cell.rounds.push(replies / (tally.duration - warm_up_time).as_secs_f64());
         cell.cpu_us.push(time.as_secs_f64() * 1e6 / tally.done() as f64);

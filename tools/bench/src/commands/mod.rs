@@ -19,7 +19,7 @@ use loads::{LOADS, Load};
 
 use crate::load::histogram;
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::{Cluster, Programs, RELEASE_NAME, note_new_leader};
+use crate::servers::ours::{Binaries, Cluster, RELEASE_NAME, note_new_leader};
 use crate::servers::redis::{Links, VALKEY, tls_address};
 use crate::servers::{Promise, Server};
 use crate::tls::Certificate;
@@ -52,7 +52,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     if loads.is_empty() {
         return Ok(Vec::new());
     }
-    let certificate = Certificate::make(&settings.programs, &settings.dir.join("commands-certs"))?;
+    let certificate = Certificate::make(&settings.binaries, &settings.dir.join("commands-certs"))?;
     let dir = settings.dir.join("commands");
     let mut rows = Vec::new();
     for load in loads {
@@ -77,13 +77,13 @@ fn title(load: &Load) -> String {
 fn start<'a>(settings: &Settings, dir: &Path, certificate: &'a Certificate) -> Outcome<Field<'a>> {
     let plain = |server| Contestant { server, tls: None };
     let secure = |server, address| Contestant { server, tls: Some(Tls { address, certificate }) };
-    let cluster = |programs: &Programs, name: &str, flags: &[&str]| -> Outcome<Server> {
-        Ok(Cluster::start(programs, &dir.join(name), 3, flags)?.server)
+    let cluster = |binaries: &Binaries, name: &str, flags: &[&str]| -> Outcome<Server> {
+        Ok(Cluster::start(binaries, &dir.join(name), 3, flags)?.server)
     };
-    let ours = plain(cluster(&settings.programs, "ours", &[])?);
+    let ours = plain(cluster(&settings.binaries, "ours", &[])?);
     let peer = VALKEY.start_replicated(&dir.join("valkey"), Links::Plain).map(plain);
     let released = match settings.release() {
-        Ok(programs) => Ok(plain(cluster(programs, "released", &[])?)),
+        Ok(binaries) => Ok(plain(cluster(binaries, "released", &[])?)),
         Err(reason) => Err(reason),
     };
     let mut field = vec![Ok(ours), peer, released];
@@ -93,7 +93,7 @@ fn start<'a>(settings: &Settings, dir: &Path, certificate: &'a Certificate) -> O
 
     let Certificate { cert, key, authority, .. } = certificate;
     let flags = ["--tls-cert", cert, "--tls-key", key, "--tls-ca", authority, "--peer-tls", "only"];
-    let ours_tls = cluster(&settings.programs, "ours-tls", &flags)?;
+    let ours_tls = cluster(&settings.binaries, "ours-tls", &flags)?;
     let address = ours_tls.addresses[ours_tls.leader];
     let ours_tls = secure(ours_tls, address);
     let peer_tls = VALKEY.start_replicated(&dir.join("valkey-tls"), Links::Tls(certificate));

@@ -58,7 +58,7 @@ pub fn of_ours(settings: &Settings, keys: u64) -> Outcome<Ours> {
     let name = format!("raftcache, {} keys", number(keys as f64));
     let dir = settings.dir.join("scale");
     let flags = ["--snapshot-log-bytes", &settings.snapshot_log_bytes.to_string()];
-    let cluster = Cluster::start(&settings.programs, &dir, 3, &flags)?;
+    let cluster = Cluster::start(&settings.binaries, &dir, 3, &flags)?;
     let empty = Cell::new(&name, cluster.server.promise);
     let cell = |figure| empty.clone().with(figure);
     let first_term = cluster.term()?;

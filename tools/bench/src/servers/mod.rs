@@ -97,8 +97,8 @@ impl Server {
     /// for it.
     pub fn measure(&self, addresses: &[SocketAddr], work: &Work) -> Outcome<(Tally, Duration)> {
         let mut before = Ok(Duration::ZERO);
-        let tally = run_from(self.speaks, addresses, work, &mut || before = self.processor_time())?;
-        Ok((tally, self.processor_time()? - before?))
+        let tally = run_from(self.speaks, addresses, work, &mut || before = self.cpu_time())?;
+        Ok((tally, self.cpu_time()? - before?))
     }
 
     /// Executes the work through the leader, and calls `begin` once all connections are open.
@@ -107,8 +107,8 @@ impl Server {
     }
 
     /// Returns the processor time that all nodes have used.
-    pub fn processor_time(&self) -> Outcome<Duration> {
-        let times = self.nodes.iter().map(Process::processor_time);
+    pub fn cpu_time(&self) -> Outcome<Duration> {
+        let times = self.nodes.iter().map(Process::cpu_time);
         Ok(times.sum::<Result<Duration, _>>()?)
     }
 
@@ -125,9 +125,9 @@ impl Server {
 
     fn wait_until_idle_for(&self, look: Duration) -> Outcome<()> {
         wait_for("the nodes to be idle", || {
-            let before = self.processor_time().ok()?;
+            let before = self.cpu_time().ok()?;
             std::thread::sleep(look);
-            let is_busy = self.processor_time().ok()? - before >= look / 10;
+            let is_busy = self.cpu_time().ok()? - before >= look / 10;
             let has_forked = self.nodes.iter().any(Process::has_child);
             (!is_busy && !has_forked).then_some(())
         })

@@ -26,14 +26,14 @@ const MOST: usize = 8;
 
 /// The two programs of raftcache.
 #[derive(Debug, Clone)]
-pub struct Programs {
+pub struct Binaries {
     pub cached: PathBuf,
     pub cachecli: PathBuf,
     /// The words before `cached` in the command that starts a node.
     pub launcher: Vec<String>,
 }
 
-impl Programs {
+impl Binaries {
     pub fn version(&self) -> Outcome<String> {
         version_of(&self.cached.display().to_string(), "--version")
     }
@@ -42,7 +42,7 @@ impl Programs {
 /// A cluster that more nodes can join.
 pub struct Cluster {
     pub server: Server,
-    programs: Programs,
+    binaries: Binaries,
     dir: PathBuf,
     flags: Vec<String>,
     addresses: [[SocketAddr; 4]; MOST],
@@ -52,13 +52,13 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts nodes with additional flags, and waits until all have applied every committed entry.
-    pub fn start(programs: &Programs, dir: &Path, nodes: usize, flags: &[&str]) -> Outcome<Self> {
-        Self::start_apart(programs, dir, nodes, flags, Duration::ZERO)
+    pub fn start(binaries: &Binaries, dir: &Path, nodes: usize, flags: &[&str]) -> Outcome<Self> {
+        Self::start_apart(binaries, dir, nodes, flags, Duration::ZERO)
     }
 
     /// Does the same with nodes whose round trips to each other take this much longer.
     pub fn start_apart(
-        programs: &Programs,
+        binaries: &Binaries,
         dir: &Path,
         nodes: usize,
         flags: &[&str],
@@ -76,7 +76,7 @@ impl Cluster {
         };
         let mut cluster = Self {
             server,
-            programs: programs.clone(),
+            binaries: binaries.clone(),
             dir: dir.to_owned(),
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
             addresses: std::array::from_fn(|node| addresses.as_chunks().0[node]),
@@ -116,7 +116,7 @@ impl Cluster {
         self.server.nodes.pop().ok_or("there is no node")?.kill();
         self.server.addresses.pop();
         let leader = self.server.addresses[self.server.leader].to_string();
-        let mut leave = Command::new(&self.programs.cachecli);
+        let mut leave = Command::new(&self.binaries.cachecli);
         let output = leave.args(["--addr", &leader, "leave", &name]).output()?;
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned().into());
@@ -131,8 +131,8 @@ impl Cluster {
         // The default assumes that a node has the machine to itself. Unlike a flag, the variable
         // can be overridden, and a release without that setting ignores it.
         let mut command = vec!["env".to_owned(), "CACHED_IO_THREADS=1".to_owned()];
-        command.extend(self.programs.launcher.iter().cloned());
-        command.push(self.programs.cached.display().to_string());
+        command.extend(self.binaries.launcher.iter().cloned());
+        command.push(self.binaries.cached.display().to_string());
         command.extend(["--id".to_owned(), format!("node{}", number + 1)]);
         command.extend(["--listen".to_owned(), client.to_string()]);
         command.extend(["--peer-listen".to_owned(), peer.to_string()]);
@@ -177,7 +177,7 @@ impl Cluster {
     /// Returns the status of every node.
     pub fn status(&self) -> Option<Vec<Value>> {
         let addresses: Vec<_> = self.server.addresses.iter().map(SocketAddr::to_string).collect();
-        let output = Command::new(&self.programs.cachecli)
+        let output = Command::new(&self.binaries.cachecli)
             .args(["--addr", &addresses.join(","), "--output", "json", "status"])
             .stdin(Stdio::null())
             .output()

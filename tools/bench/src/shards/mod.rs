@@ -16,7 +16,7 @@ use crate::load::values::PREFIX;
 use crate::load::{Work, histogram};
 use crate::resp_client::Connection;
 use crate::rows::{Cell, Floor, Row, Unit};
-use crate::servers::ours::{Cluster, Programs};
+use crate::servers::ours::{Binaries, Cluster};
 use crate::servers::{Server, filling};
 use crate::{Outcome, Settings};
 
@@ -36,7 +36,7 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// The shards of a cluster, each of three nodes.
 struct Shards<'a> {
     settings: &'a Settings,
-    programs: &'a Programs,
+    binaries: &'a Binaries,
     name: &'a str,
     flag: &'a str,
     all: Vec<Cluster>,
@@ -49,7 +49,7 @@ impl Shards<'_> {
             let dir = self.settings.dir.join(format!("shards-{}-{number}", self.name));
             let flags = [self.flag, &format!("--shard=s{number}")];
             let flags = if number == 0 { &flags[..1] } else { &flags };
-            self.all.push(Cluster::start(self.programs, &dir, 3, flags)?);
+            self.all.push(Cluster::start(self.binaries, &dir, 3, flags)?);
         }
         Ok(())
     }
@@ -57,7 +57,7 @@ impl Shards<'_> {
     /// Adds the new clusters, and waits until they have their slots.
     fn rebalance(&self) -> Outcome<()> {
         let all = Vec::from_iter(self.servers().map(|it| it.addresses[0].to_string()));
-        let mut command = Command::new(&self.programs.cachecli);
+        let mut command = Command::new(&self.binaries.cachecli);
         let output =
             command.args(["--addr", &all[0], "shards", "add", "--yes"]).args(&all[1..]).output()?;
         output.status.success().then_some(()).ok_or(format!("{command:?}: {output:?}").into())
@@ -83,7 +83,7 @@ impl Shards<'_> {
     /// Returns the largest share of a core that a node uses for a while.
     fn busiest_share(&self) -> Outcome<f64> {
         let times = || -> Result<Vec<_>, _> {
-            self.servers().flat_map(|it| &it.nodes).map(|it| it.processor_time()).collect()
+            self.servers().flat_map(|it| &it.nodes).map(|it| it.cpu_time()).collect()
         };
         let (before, start) = (times()?, Instant::now());
         thread::sleep(3 * self.settings.duration);
@@ -190,7 +190,7 @@ fn measure_fit(settings: &Settings) -> Outcome<Row> {
     eprintln!("{FIT}");
     let flag = &format!("--max-memory-bytes={}mb", if settings.is_quick { 2 } else { 32 });
     let mut shards =
-        Shards { settings, programs: &settings.programs, name: "fit", flag, all: Vec::new() };
+        Shards { settings, binaries: &settings.binaries, name: "fit", flag, all: Vec::new() };
     let (mut cells, mut next) = (Vec::new(), 0);
     for count in [1, 2, 4] {
         shards.start(count)?;
@@ -259,7 +259,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     eprintln!("{BUSIEST}");
     let mut shards = Shards {
         settings,
-        programs: &settings.programs,
+        binaries: &settings.binaries,
         name: "load",
         flag: "--listen-cluster",
         all: Vec::new(),

@@ -83,31 +83,31 @@ impl<'a> Target<'a> {
             work: work.clone(),
         };
         let leader = &self.server.nodes[self.server.leader];
-        let before = leader.processor_time()?;
+        let before = leader.cpu_time()?;
         let tally = load::run(&plan, |_, _| ())?;
         if let Some(error) = &tally.last_error {
             return Err(format!("{}: {:?}, the last one: {error}", self.name, tally.errors).into());
         }
         // A snapshot that is still being written belongs to these requests.
         self.server.settle_briefly()?;
-        Ok((leader.processor_time()? - before).as_secs_f64() * 1e6 / tally.done() as f64)
+        Ok((leader.cpu_time()? - before).as_secs_f64() * 1e6 / tally.done() as f64)
     }
 }
 
 /// Measures two shards, a cluster without shards, and two shards of the last release.
 pub fn measure(settings: &Settings) -> Outcome<Row> {
     eprintln!("{TITLE}");
-    let shards = |programs, name| Shards {
+    let shards = |binaries, name| Shards {
         settings,
-        programs,
+        binaries,
         name,
         flag: "--listen-cluster",
         all: Vec::new(),
     };
-    let mut ours = shards(&settings.programs, "cost");
-    let mut released = settings.released.as_ref().map(|programs| shards(programs, "cost-released"));
+    let mut ours = shards(&settings.binaries, "cost");
+    let mut released = settings.released.as_ref().map(|binaries| shards(binaries, "cost-released"));
     let dir = settings.dir.join("shards-cost-none");
-    let server = Cluster::start(&settings.programs, &dir, 3, &[])?.server;
+    let server = Cluster::start(&settings.binaries, &dir, 3, &[])?.server;
 
     let sharded = Target::sharded("raftcache, two shards", &mut ours)?;
     let unsharded = Target {

@@ -88,7 +88,7 @@ fn start(settings: &Settings, delay: Duration) -> Outcome<[Contestant; 4]> {
     let dir = settings.dir.join("zones");
     let ours = |mode: &str| -> Outcome<Server> {
         let flags = ["--read-mode", mode];
-        Ok(Cluster::start_apart(&settings.programs, &dir.join(mode), 3, &flags, delay)?.server)
+        Ok(Cluster::start_apart(&settings.binaries, &dir.join(mode), 3, &flags, delay)?.server)
     };
     let valkey = VALKEY.start_replicated(&dir.join("valkey"), Links::Delayed(delay));
     let valkey = valkey.map(|server| Server {

@@ -87,7 +87,7 @@ fn is_script_timeout(error: &str) -> bool {
     error.starts_with("ERR the script ran for more than")
 }
 
-pub fn judge(kind: Kind, trouble: Option<&Trouble>, circumstances: Circumstances) -> Verdict {
+pub fn classify(kind: Kind, trouble: Option<&Trouble>, circumstances: Circumstances) -> Verdict {
     let by_time = judge_time(kind, circumstances);
     let by_trouble = match trouble {
         None => Verdict::Allowed,
@@ -152,7 +152,7 @@ mod tests {
     const NEEDS_FAULT: Verdict = Verdict::WrongIfHealthy(Check::Errors);
 
     fn error(kind: Kind, text: &str, circumstances: Circumstances) -> Verdict {
-        judge(kind, Some(&Trouble::Error(text.to_owned())), circumstances)
+        classify(kind, Some(&Trouble::Error(text.to_owned())), circumstances)
     }
 
     #[test]
@@ -163,14 +163,17 @@ mod tests {
         assert_eq!(error(Kind::Read, "CLUSTERDOWN no leader", SURGE), NEEDS_FAULT);
         assert_eq!(error(Kind::Write, "UNKNOWN timed out", SURGE), NEEDS_FAULT);
         assert_eq!(error(Kind::Blocking, "BUSY try later", SURGE), NEEDS_FAULT);
-        assert_eq!(judge(Kind::Read, Some(&Trouble::Closed("reset".into())), SURGE), NEEDS_FAULT);
+        assert_eq!(
+            classify(Kind::Read, Some(&Trouble::Closed("reset".into())), SURGE),
+            NEEDS_FAULT
+        );
     }
 
     #[test]
     fn only_overload_or_a_fault_closes_a_connection_with_tracking() {
         let closed = Trouble::Closed("reset".into());
-        assert_eq!(judge(Kind::Tracking, Some(&closed), SURGE), Verdict::Allowed);
-        assert_eq!(judge(Kind::Tracking, Some(&closed), REST), NEEDS_FAULT);
+        assert_eq!(classify(Kind::Tracking, Some(&closed), SURGE), Verdict::Allowed);
+        assert_eq!(classify(Kind::Tracking, Some(&closed), REST), NEEDS_FAULT);
     }
 
     #[test]
@@ -182,11 +185,11 @@ mod tests {
     #[test]
     fn only_a_write_behind_a_backlog_may_be_late() {
         let late = |circumstances| Circumstances { waited: 3 * REQUEST_TIMEOUT, ..circumstances };
-        assert_eq!(judge(Kind::Write, None, late(SURGE)), Verdict::Allowed);
-        assert_eq!(judge(Kind::Write, None, late(REST)), Verdict::WrongIfHealthy(Check::InTime));
+        assert_eq!(classify(Kind::Write, None, late(SURGE)), Verdict::Allowed);
+        assert_eq!(classify(Kind::Write, None, late(REST)), Verdict::WrongIfHealthy(Check::InTime));
         assert_eq!(error(Kind::Read, "BUSY late", late(SURGE)), Verdict::Wrong(Check::InTime));
         assert_eq!(
-            judge(Kind::Write, Some(&Trouble::Silent), SURGE),
+            classify(Kind::Write, Some(&Trouble::Silent), SURGE),
             Verdict::Wrong(Check::InTime)
         );
     }

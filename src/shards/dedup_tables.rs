@@ -1,4 +1,4 @@
-//! The guest's side of its [books of receipts](crate::request::shards::receipts) in one shard.
+//! The guest's side of its [books of receipts](crate::request::shards::dedup) in one shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::fsm::sessions::reply;
 use crate::group::Ticket;
 use crate::mutants::{self, Mutant};
 use crate::raft::Time;
-use crate::request::shards::receipts::{Receipt, SealedBook, WINDOW};
+use crate::request::shards::dedup::{SealedTable, WINDOW, WriteId};
 use crate::request::{Reply, SessionStamp};
 
 /// A book that had no write for this long is replaced, well before its shard would let it expire.
@@ -16,7 +16,7 @@ const MAX_IDLE: Duration = Duration::from_secs(20 * 60);
 
 /// The book in which new writes get their receipts.
 #[derive(Debug)]
-struct OpenBook {
+struct OpenTable {
     id: u64,
     last_number: u64,
     used_at: Time,
@@ -25,57 +25,57 @@ struct OpenBook {
 /// A write whose tunnel has broken.
 #[derive(Debug)]
 struct LostWrite {
-    receipt: Receipt,
+    write_id: WriteId,
     /// The time at which its outcome counts as unknown.
     deadline: Time,
 }
 
 /// The books of this node in one shard.
 #[derive(Debug, Default)]
-pub struct Books {
-    open: Option<OpenBook>,
+pub struct DedupTables {
+    open: Option<OpenTable>,
     /// The receipts of the writes whose replies are awaited.
-    awaited: BTreeSet<Receipt>,
+    awaited: BTreeSet<WriteId>,
     lost: BTreeMap<Ticket, LostWrite>,
 }
 
-impl Books {
+impl DedupTables {
     /// Returns the receipt and the stamp for a write. Without a book that has room, the write has to
     /// go without: waiting would make the book a new reason for failures.
-    pub fn issue(&mut self, now: Time) -> Option<(Receipt, SessionStamp)> {
+    pub fn issue(&mut self, now: Time) -> Option<(WriteId, SessionStamp)> {
         let oldest = self.oldest_awaited()?;
-        let book = self.open.as_mut()?;
-        let receipt = Receipt { book: book.id, number: book.last_number + 1 };
-        if receipt.number - oldest >= WINDOW {
+        let table = self.open.as_mut()?;
+        let write_id = WriteId { table: table.id, number: table.last_number + 1 };
+        if write_id.number - oldest >= WINDOW {
             return None;
         }
-        book.last_number = receipt.number;
-        book.used_at = now;
-        self.awaited.insert(receipt);
-        Some((receipt, receipt.stamp(oldest)))
+        table.last_number = write_id.number;
+        table.used_at = now;
+        self.awaited.insert(write_id);
+        Some((write_id, write_id.stamp(oldest)))
     }
 
     /// The number of the oldest write in the open book that has no reply, or else of the next write.
     fn oldest_awaited(&self) -> Option<u64> {
-        let book = self.open.as_ref()?;
-        let from_start = self.awaited.range(Receipt { book: book.id, number: 0 }..).next();
-        let oldest = from_start.filter(|receipt| receipt.book == book.id);
-        Some(oldest.map_or(book.last_number + 1, |receipt| receipt.number))
+        let table = self.open.as_ref()?;
+        let from_start = self.awaited.range(WriteId { table: table.id, number: 0 }..).next();
+        let oldest = from_start.filter(|write_id| write_id.table == table.id);
+        Some(oldest.map_or(table.last_number + 1, |write_id| write_id.number))
     }
 
     /// Notes that a write has its reply, or that its client no longer waits for one.
-    pub fn forget(&mut self, receipt: Receipt) {
-        self.awaited.remove(&receipt);
+    pub fn forget(&mut self, write_id: WriteId) {
+        self.awaited.remove(&write_id);
     }
 
     /// Notes that the shard has refused a write, because its book is sealed or has expired.
-    pub fn abandon(&mut self, book: u64) {
-        self.open.take_if(|open| open.id == book);
+    pub fn abandon(&mut self, table: u64) {
+        self.open.take_if(|open| open.id == table);
     }
 
     /// Notes that the tunnel of a write has broken.
-    pub fn lose(&mut self, ticket: Ticket, receipt: Receipt, deadline: Time) {
-        self.lost.insert(ticket, LostWrite { receipt, deadline });
+    pub fn lose(&mut self, ticket: Ticket, write_id: WriteId, deadline: Time) {
+        self.lost.insert(ticket, LostWrite { write_id, deadline });
     }
 
     /// Whether a write waits until its book is sealed.
@@ -86,15 +86,15 @@ impl Books {
     /// Returns the books to seal, if a new book has to be opened now.
     pub fn due_renewal(&self, now: Time) -> Option<Vec<u64>> {
         let is_usable =
-            self.open.as_ref().zip(self.oldest_awaited()).is_some_and(|(book, oldest)| {
+            self.open.as_ref().zip(self.oldest_awaited()).is_some_and(|(table, oldest)| {
                 // One write can wait for as long as its client doesn't read, and blocks the window.
-                book.last_number + 1 - oldest < WINDOW / 2 && now.since(book.used_at) < MAX_IDLE
+                table.last_number + 1 - oldest < WINDOW / 2 && now.since(table.used_at) < MAX_IDLE
             });
         if is_usable && self.lost.is_empty() {
             return None;
         }
-        let books: BTreeSet<u64> = self.lost.values().map(|write| write.receipt.book).collect();
-        Some(books.into_iter().collect())
+        let tables: BTreeSet<u64> = self.lost.values().map(|write| write.write_id.table).collect();
+        Some(tables.into_iter().collect())
     }
 
     /// Takes the result of a renewal that has asked to seal the books `asked`. Returns the replies
@@ -104,15 +104,15 @@ impl Books {
         now: Time,
         opened: u64,
         asked: &[u64],
-        sealed: &[SealedBook],
+        sealed: &[SealedTable],
     ) -> Vec<(Ticket, Reply)> {
-        self.open = Some(OpenBook { id: opened, last_number: 0, used_at: now });
+        self.open = Some(OpenTable { id: opened, last_number: 0, used_at: now });
         self.end_lost(|write| {
-            let Receipt { book, number } = write.receipt;
-            let contents = sealed.iter().find(|contents| contents.book == book);
+            let WriteId { table, number } = write.write_id;
+            let contents = sealed.iter().find(|contents| contents.table == table);
             // A book that has expired has forgotten its writes.
             let reply = || contents.map_or_else(unknown, |contents| reply_in(contents, number));
-            asked.contains(&book).then(reply)
+            asked.contains(&table).then(reply)
         })
     }
 
@@ -125,7 +125,7 @@ impl Books {
         let mut replies = Vec::new();
         self.lost.retain(|&ticket, write| {
             let Some(reply) = reply_to(write) else { return true };
-            self.awaited.remove(&write.receipt);
+            self.awaited.remove(&write.write_id);
             replies.push((ticket, reply));
             false
         });
@@ -139,17 +139,17 @@ impl Books {
 }
 
 /// The reply to a write, by the contents of its sealed book.
-fn reply_in(book: &SealedBook, number: u64) -> Reply {
+fn reply_in(table: &SealedTable, number: u64) -> Reply {
     if mutants::on(Mutant::ReceiptsIgnored) {
         return interrupted();
     }
-    if number <= book.floor {
+    if number <= table.floor {
         return unknown();
     }
-    let Ok(place) = book.executed.binary_search_by_key(&number, |&(number, _)| number) else {
+    let Ok(place) = table.executed.binary_search_by_key(&number, |&(number, _)| number) else {
         return interrupted();
     };
-    let (_, kept) = &book.executed[place];
+    let (_, kept) = &table.executed[place];
     kept.clone().and_then(|bytes| reply::decode(bytes).ok()).unwrap_or_else(unknown)
 }
 
@@ -157,41 +157,42 @@ fn reply_in(book: &SealedBook, number: u64) -> Reply {
 mod tests {
     use super::*;
     use crate::request::Answer;
-    use crate::request::shards::receipts::FIRST_BOOK;
+    use crate::request::shards::dedup::FIRST_DEDUP_TABLE;
 
-    fn with_book() -> Books {
-        let mut books = Books::default();
-        assert!(books.issue(Time::ZERO).is_none() && books.due_renewal(Time::ZERO).is_some());
-        books.renew(Time::ZERO, FIRST_BOOK, &[], &[]);
-        books
+    fn with_table() -> DedupTables {
+        let mut tables = DedupTables::default();
+        assert!(tables.issue(Time::ZERO).is_none() && tables.due_renewal(Time::ZERO).is_some());
+        tables.renew(Time::ZERO, FIRST_DEDUP_TABLE, &[], &[]);
+        tables
     }
 
     #[test]
     fn a_lost_write_gets_its_reply_or_counts_as_refused_or_stays_unknown() {
-        let mut books = with_book();
+        let mut tables = with_table();
         for number in 0..3 {
-            let (receipt, _) = books.issue(Time::ZERO).unwrap();
-            books.lose(Ticket { connection: 1, number }, receipt, Time::MAX);
+            let (write_id, _) = tables.issue(Time::ZERO).unwrap();
+            tables.lose(Ticket { connection: 1, number }, write_id, Time::MAX);
         }
-        assert_eq!(books.due_renewal(Time::ZERO), Some(vec![FIRST_BOOK]));
+        assert_eq!(tables.due_renewal(Time::ZERO), Some(vec![FIRST_DEDUP_TABLE]));
         let stored = Reply::Answers(vec![Answer::Integer(7)]);
         let executed = vec![(1, reply::encode(&stored)), (3, None)];
-        let sealed = SealedBook { book: FIRST_BOOK, floor: 0, executed };
-        let replies = books.renew(Time::ZERO, FIRST_BOOK + 1, &[FIRST_BOOK], &[sealed]);
+        let sealed = SealedTable { table: FIRST_DEDUP_TABLE, floor: 0, executed };
+        let replies =
+            tables.renew(Time::ZERO, FIRST_DEDUP_TABLE + 1, &[FIRST_DEDUP_TABLE], &[sealed]);
         let replies = Vec::from_iter(replies.into_iter().map(|(_, reply)| reply));
         assert_eq!(replies, [stored, interrupted(), unknown()]);
-        assert!(books.awaited.is_empty() && books.due_renewal(Time::ZERO).is_none());
+        assert!(tables.awaited.is_empty() && tables.due_renewal(Time::ZERO).is_none());
     }
 
     #[test]
     fn a_write_without_a_reply_asks_for_a_new_book_before_it_fills_the_window() {
-        let mut books = with_book();
-        books.issue(Time::ZERO).unwrap();
+        let mut tables = with_table();
+        tables.issue(Time::ZERO).unwrap();
         for count in 2..=WINDOW {
-            let (receipt, _) = books.issue(Time::ZERO).unwrap();
-            books.forget(receipt);
-            assert_eq!(books.due_renewal(Time::ZERO).is_some(), count >= WINDOW / 2);
+            let (write_id, _) = tables.issue(Time::ZERO).unwrap();
+            tables.forget(write_id);
+            assert_eq!(tables.due_renewal(Time::ZERO).is_some(), count >= WINDOW / 2);
         }
-        assert!(books.issue(Time::ZERO).is_none());
+        assert!(tables.issue(Time::ZERO).is_none());
     }
 }

@@ -14,45 +14,45 @@ use crate::encoding::{Malformed, Reader, wire_structs};
 use crate::request::SessionStamp;
 
 /// The ids of books begin here. Those of other sessions are indexes of a log, which stay far below.
-pub const FIRST_BOOK: u64 = 1 << 63;
+pub const FIRST_DEDUP_TABLE: u64 = 1 << 63;
 
 /// The numbers of the writes of a book that have no reply yet differ by less than this.
 pub const WINDOW: u64 = 1 << 15;
 
 /// The place of a write in a book.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Receipt {
+pub struct WriteId {
     /// The id of the book.
-    pub book: u64,
+    pub table: u64,
     /// The number of the write, from 1.
     pub number: u64,
 }
 
-impl Receipt {
+impl WriteId {
     /// Returns the stamp of the write. It also tells the shard that the node has the replies to all
     /// writes before the number `oldest`, so that the book can forget them.
     pub fn stamp(self, oldest: u64) -> SessionStamp {
         let lag = self.number - oldest;
         assert!(lag < WINDOW, "a full book takes no further write");
-        SessionStamp { session: self.book, sequence: self.number * WINDOW + lag }
+        SessionStamp { session: self.table, sequence: self.number * WINDOW + lag }
     }
 
     /// Reads a stamp, unless it is one of an ordinary session. Returns the receipt and `oldest`.
     pub fn of(stamp: SessionStamp) -> Option<(Self, u64)> {
-        if stamp.session < FIRST_BOOK {
+        if stamp.session < FIRST_DEDUP_TABLE {
             return None;
         }
         let number = stamp.sequence / WINDOW;
         let oldest = number.saturating_sub(stamp.sequence % WINDOW);
-        Some((Self { book: stamp.session, number }, oldest))
+        Some((Self { table: stamp.session, number }, oldest))
     }
 }
 
 /// The contents of a book that is sealed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SealedBook {
+pub struct SealedTable {
     /// Its id.
-    pub book: u64,
+    pub table: u64,
     /// It has forgotten the writes up to this number.
     pub floor: u64,
     /// The executed writes above that, in the order of their numbers. Each has its encoded reply,
@@ -60,7 +60,7 @@ pub struct SealedBook {
     pub executed: Vec<(u64, Option<Bytes>)>,
 }
 
-wire_structs! { SealedBook { book, floor, executed } }
+wire_structs! { SealedTable { table, floor, executed } }
 
 #[cfg(test)]
 mod tests {
@@ -69,9 +69,9 @@ mod tests {
     #[test]
     fn a_stamp_has_the_receipt_and_the_oldest_write_without_a_reply() {
         for (number, oldest) in [(1, 1), (WINDOW, 1), (1 << 40, (1 << 40) - 5)] {
-            let receipt = Receipt { book: FIRST_BOOK + 9, number };
-            assert_eq!(Receipt::of(receipt.stamp(oldest)), Some((receipt, oldest)));
+            let write_id = WriteId { table: FIRST_DEDUP_TABLE + 9, number };
+            assert_eq!(WriteId::of(write_id.stamp(oldest)), Some((write_id, oldest)));
         }
-        assert_eq!(Receipt::of(SessionStamp { session: 1 << 53, sequence: 1 }), None);
+        assert_eq!(WriteId::of(SessionStamp { session: 1 << 53, sequence: 1 }), None);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftcache::request::{Command, ErrorKind, Key, Reply, Request, SecurityChange};
 
 use super::connections::{Raw, Resp, basic, codes, http, login};
-use super::{admin, assert_has, closed_cluster, closed_node};
+use super::{admin, assert_has, cluster_with_auth, node_with_auth};
 use crate::support::processes::Node;
 use crate::support::resp_client::RespClient;
 
@@ -38,7 +38,7 @@ fn connect(node: &Node) -> [Connection; 4] {
 
 #[test]
 fn the_first_request_after_a_change_is_judged_by_it() {
-    let cluster = closed_cluster(&[]);
+    let cluster = cluster_with_auth(&[]);
     let mut admins: Vec<_> = cluster.nodes.iter().map(admin).collect();
     admins[0].expect("SET k v => +OK; ACL SETUSER app on >pw ~* +@all => +OK");
     for (number, mut ask) in cluster.nodes.iter().flat_map(connect).enumerate() {
@@ -70,7 +70,7 @@ fn the_first_request_after_a_change_is_judged_by_it() {
 
 #[test]
 fn a_transaction_is_judged_again_at_exec_and_a_deleted_user_is_disconnected() {
-    let cluster = closed_cluster(&[]);
+    let cluster = cluster_with_auth(&[]);
     let mut admin = admin(&cluster.nodes[0]);
     for node in &cluster.nodes {
         let mut app = Resp::to(node);
@@ -93,7 +93,7 @@ fn a_transaction_is_judged_again_at_exec_and_a_deleted_user_is_disconnected() {
 
 #[test]
 fn administration_needs_its_category() {
-    let cluster = closed_node(&[]);
+    let cluster = node_with_auth(&[]);
     let (node, mut admin) = (&cluster.nodes[0], admin(&cluster.nodes[0]));
     for (rules, is_denied) in [("+@all -@admin", true), ("-@all +@admin", false)] {
         admin.expect(&format!("ACL SETUSER app on >pw ~* {rules} => +OK"));
@@ -131,7 +131,7 @@ fn administration_needs_its_category() {
 
 #[test]
 fn every_node_closes_the_monitors_and_trackers_of_a_user_that_is_turned_off() {
-    let cluster = closed_cluster(&["--io-threads=2"]);
+    let cluster = cluster_with_auth(&["--io-threads=2"]);
     let mut admin = admin(&cluster.nodes[0]);
     admin.expect("ACL SETUSER app on >pw ~* +@all => +OK; ACL SETUSER other on >pw +@all => +OK");
     let mut listeners = Vec::new();
@@ -153,7 +153,7 @@ fn every_node_closes_the_monitors_and_trackers_of_a_user_that_is_turned_off() {
 /// A follower passes on the reply to a change before it has applied the change itself.
 #[test]
 fn a_monitor_at_a_follower_sees_nothing_that_follows_the_end_of_its_login() {
-    let cluster = closed_cluster(&[]);
+    let cluster = cluster_with_auth(&[]);
     for node in cluster.nodes.iter().cycle().take(9) {
         let mut admin = admin(node);
         admin.expect("ACL SETUSER app on >pw ~* +@all => +OK");

@@ -15,7 +15,7 @@ use crate::types::Unblock;
 
 /// A node of another shard that has a tunnel to this one.
 #[derive(Debug, Default)]
-struct Guest {
+struct SendingNode {
     pulse: Pulse,
     /// Whether its program reads format 4, and so knows of pauses.
     is_current: bool,
@@ -30,27 +30,27 @@ struct Guest {
 #[derive(Debug, Clone, Copy)]
 struct Origin {
     tunnel: u64,
-    stream: u64,
+    remote_id: u64,
 }
 
 /// All guests.
 #[derive(Debug, Default)]
-pub struct Host {
+pub struct ReceivingNode {
     /// Whether this node can serve guests.
     pub serves: bool,
     /// The highest format that its program reads.
     pub reads: Format,
     /// The guests, by the numbers of their tunnels.
-    guests: BTreeMap<u64, Guest>,
+    senders: BTreeMap<u64, SendingNode>,
     /// The origin of each connection.
     origins: BTreeMap<u64, Origin>,
     /// The size of the messages for each connection since the last call of [`Self::advance`].
     pushed_bytes: BTreeMap<u64, usize>,
 }
 
-impl Host {
+impl ReceivingNode {
     pub fn is_empty(&self) -> bool {
-        self.guests.is_empty()
+        self.senders.is_empty()
     }
 
     /// Handles an event of a tunnel that this node has accepted.
@@ -59,38 +59,38 @@ impl Host {
             if !self.serves {
                 return net.traffic.events.push((tunnel, Tunnel::Closed));
             }
-            self.guests.insert(tunnel, Guest::default());
+            self.senders.insert(tunnel, SendingNode::default());
         }
-        let Some(guest) = self.guests.get_mut(&tunnel) else { return };
-        guest.pulse.heard_at = net.now;
+        let Some(sender) = self.senders.get_mut(&tunnel) else { return };
+        sender.pulse.heard_at = net.now;
         match event {
             Tunnel::Reads(format) if format.min(self.reads).has(Feature::TunnelControl) => {
-                guest.is_current = true;
+                sender.is_current = true;
                 net.traffic.events.push((tunnel, Tunnel::Reads(self.reads)));
             }
-            Tunnel::Request(Ticket { connection: stream, number }, request, claim) => {
-                let connection = *guest.connections.entry(stream).or_insert(net.next_number());
-                self.origins.insert(connection, Origin { tunnel, stream });
+            Tunnel::Request(Ticket { connection: remote_id, number }, request, claim) => {
+                let connection = *sender.connections.entry(remote_id).or_insert(net.next_number());
+                self.origins.insert(connection, Origin { tunnel, remote_id });
                 let ticket = Ticket { connection, number };
                 net.local.push(Input::Request { ticket, request, claim });
                 // The guest has sent this before it heard that it has to leave.
-                if guest.is_leaving {
+                if sender.is_leaving {
                     net.local.push(Input::Unblock(connection, Unblock::Close));
                 }
             }
-            Tunnel::Unblock(stream, how) => {
-                if let Some(&connection) = guest.connections.get(&stream) {
+            Tunnel::Unblock(remote_id, how) => {
+                if let Some(&connection) = sender.connections.get(&remote_id) {
                     net.local.push(Input::Unblock(connection, how));
                 }
             }
             Tunnel::Resume(ticket) => {
-                if let Some(&connection) = guest.connections.get(&ticket.connection) {
+                if let Some(&connection) = sender.connections.get(&ticket.connection) {
                     net.local.push(Input::Resume(Ticket { connection, ..ticket }));
                 }
             }
-            Tunnel::End(stream) => {
-                guest.pauses.remove(&stream);
-                if let Some(connection) = guest.connections.remove(&stream) {
+            Tunnel::End(remote_id) => {
+                sender.pauses.remove(&remote_id);
+                if let Some(connection) = sender.connections.remove(&remote_id) {
                     self.end_connection(net, connection);
                 }
             }
@@ -102,20 +102,20 @@ impl Host {
 
     /// Asks a guest to leave, and lets none of its requests wait any longer.
     fn send_away(&mut self, net: &mut Net, tunnel: u64) {
-        let Some(guest) = self.guests.get_mut(&tunnel).filter(|guest| !guest.is_leaving) else {
+        let Some(sender) = self.senders.get_mut(&tunnel).filter(|sender| !sender.is_leaving) else {
             return;
         };
-        guest.is_leaving = true;
+        sender.is_leaving = true;
         net.traffic.events.push((tunnel, Tunnel::Leaving));
-        for &connection in guest.connections.values() {
+        for &connection in sender.connections.values() {
             net.local.push(Input::Unblock(connection, Unblock::Close));
         }
-        net.local.extend(std::mem::take(&mut guest.pauses).into_values().map(Input::Resume));
+        net.local.extend(std::mem::take(&mut sender.pauses).into_values().map(Input::Resume));
     }
 
     fn remove(&mut self, net: &mut Net, tunnel: u64) {
-        let Some(guest) = self.guests.remove(&tunnel) else { return };
-        for connection in guest.connections.into_values() {
+        let Some(sender) = self.senders.remove(&tunnel) else { return };
+        for connection in sender.connections.into_values() {
             self.end_connection(net, connection);
         }
     }
@@ -129,15 +129,15 @@ impl Host {
     pub fn advance(&mut self, net: &mut Net) {
         self.pushed_bytes.clear();
         let mut silent = Vec::new();
-        for (&tunnel, guest) in &mut self.guests {
-            let event = match guest.pulse.beat(net.now, net.timeout) {
+        for (&tunnel, sender) in &mut self.senders {
+            let event = match sender.pulse.beat(net.now, net.timeout) {
                 None => continue,
                 Some(Beat::Silence) => {
                     silent.push(tunnel);
                     Tunnel::Closed
                 }
                 // This asks the guest to wait for its last writes, which a leader can still answer.
-                Some(Beat::Alive) if guest.is_leaving && net.own.has_leader => Tunnel::Leaving,
+                Some(Beat::Alive) if sender.is_leaving && net.own.has_leader => Tunnel::Leaving,
                 Some(Beat::Alive) => Tunnel::Alive,
             };
             net.traffic.events.push((tunnel, event));
@@ -146,22 +146,22 @@ impl Host {
             self.remove(net, tunnel);
         }
         if !self.serves {
-            for tunnel in Vec::from_iter(self.guests.keys().copied()) {
+            for tunnel in Vec::from_iter(self.senders.keys().copied()) {
                 self.send_away(net, tunnel);
             }
         }
     }
 
     pub fn wake_at(&self) -> Option<Time> {
-        self.guests.values().map(|guest| guest.pulse.due_at).min()
+        self.senders.values().map(|sender| sender.pulse.due_at).min()
     }
 
     /// Sends a reply to its guest, or returns it if it isn't for one.
     pub fn reply(&self, net: &mut Net, ticket: Ticket, reply: Reply) -> Option<Reply> {
-        let Some(&Origin { tunnel, stream }) = self.origins.get(&ticket.connection) else {
+        let Some(&Origin { tunnel, remote_id }) = self.origins.get(&ticket.connection) else {
             return Some(reply);
         };
-        let ticket = Ticket { connection: stream, ..ticket };
+        let ticket = Ticket { connection: remote_id, ..ticket };
         net.traffic.events.push((tunnel, Tunnel::Reply(ticket, reply)));
         None
     }
@@ -171,13 +171,13 @@ impl Host {
     /// A guest that leaves opens no other tunnel before its writes have ended. So its requests go on
     /// at once, or one slow client would cut all others of that node off from this shard.
     pub fn pause(&mut self, net: &mut Net, ticket: Ticket) -> bool {
-        let Some(&Origin { tunnel, stream }) = self.origins.get(&ticket.connection) else {
+        let Some(&Origin { tunnel, remote_id }) = self.origins.get(&ticket.connection) else {
             return false;
         };
-        match self.guests.get_mut(&tunnel) {
-            Some(guest) if guest.is_current && !guest.is_leaving => {
-                guest.pauses.insert(stream, ticket);
-                let ticket = Ticket { connection: stream, ..ticket };
+        match self.senders.get_mut(&tunnel) {
+            Some(sender) if sender.is_current && !sender.is_leaving => {
+                sender.pauses.insert(remote_id, ticket);
+                let ticket = Ticket { connection: remote_id, ..ticket };
                 net.traffic.events.push((tunnel, Tunnel::Paused(ticket)));
             }
             _ => net.local.push(Input::Resume(ticket)),
@@ -190,7 +190,9 @@ impl Host {
     pub fn push(&mut self, net: &mut Net, push: &SharedPush) {
         let mut receivers = BTreeMap::<u64, Vec<u64>>::new();
         for connection in push.to.iter() {
-            let Some(&Origin { tunnel, stream }) = self.origins.get(connection) else { continue };
+            let Some(&Origin { tunnel, remote_id }) = self.origins.get(connection) else {
+                continue;
+            };
             let bytes = self.pushed_bytes.entry(*connection).or_default();
             if mutants::on(Mutant::TunnelMessagesUnlimited) {
                 *bytes = 0;
@@ -198,9 +200,9 @@ impl Host {
             let was_open = *bytes <= MAX_PUSHED_BYTES;
             *bytes += push.resp3.len() + push.tail.len();
             if *bytes <= MAX_PUSHED_BYTES {
-                receivers.entry(tunnel).or_default().push(stream);
+                receivers.entry(tunnel).or_default().push(remote_id);
             } else if was_open {
-                net.traffic.events.push((tunnel, Tunnel::End(stream)));
+                net.traffic.events.push((tunnel, Tunnel::End(remote_id)));
             }
         }
         for (tunnel, streams) in receivers {
@@ -211,8 +213,8 @@ impl Host {
 
     /// Tells a guest that the router has closed one of its streams.
     pub fn close(&self, net: &mut Net, connection: u64) {
-        if let Some(&Origin { tunnel, stream }) = self.origins.get(&connection) {
-            net.traffic.events.push((tunnel, Tunnel::End(stream)));
+        if let Some(&Origin { tunnel, remote_id }) = self.origins.get(&connection) {
+            net.traffic.events.push((tunnel, Tunnel::End(remote_id)));
         }
     }
 }
@@ -227,15 +229,16 @@ mod tests {
     use crate::request::{Command, Key, Request};
 
     /// Returns a host whose guest reads this format, and the ticket of the guest's one request.
-    fn with_guest(reads: Format) -> (Host, Net, Ticket) {
-        let mut host = Host { serves: true, reads: Format::NEWEST, ..Host::default() };
+    fn with_sender(reads: Format) -> (ReceivingNode, Net, Ticket) {
+        let mut receiver =
+            ReceivingNode { serves: true, reads: Format::NEWEST, ..ReceivingNode::default() };
         let mut net = Net::default();
         let ticket = Ticket { connection: 7, number: 0 };
-        host.on_tunnel(&mut net, 1, Tunnel::Open(0, String::new()));
-        host.on_tunnel(&mut net, 1, Tunnel::Reads(reads));
-        host.on_tunnel(&mut net, 1, Tunnel::Request(ticket, Request::Ping, Claim::default()));
+        receiver.on_tunnel(&mut net, 1, Tunnel::Open(0, String::new()));
+        receiver.on_tunnel(&mut net, 1, Tunnel::Reads(reads));
+        receiver.on_tunnel(&mut net, 1, Tunnel::Request(ticket, Request::Ping, Claim::default()));
         let Some(Input::Request { ticket, .. }) = net.local.pop() else { panic!("no request") };
-        (host, net, ticket)
+        (receiver, net, ticket)
     }
 
     fn resumes(net: &Net) -> usize {
@@ -244,29 +247,29 @@ mod tests {
 
     #[test]
     fn the_requests_of_a_guest_that_leaves_wait_for_no_client() {
-        let (mut host, mut net, ticket) = with_guest(Format::V4);
-        host.pause(&mut net, ticket);
+        let (mut receiver, mut net, ticket) = with_sender(Format::V4);
+        receiver.pause(&mut net, ticket);
         assert_eq!(resumes(&net), 0);
-        host.on_tunnel(&mut net, 1, Tunnel::Leaving);
+        receiver.on_tunnel(&mut net, 1, Tunnel::Leaving);
         assert_eq!(resumes(&net), 1);
-        host.pause(&mut net, Ticket { number: 5, ..ticket });
+        receiver.pause(&mut net, Ticket { number: 5, ..ticket });
         assert_eq!(resumes(&net), 2);
     }
 
     #[test]
     fn a_guest_of_version_0_3_gets_nothing_that_it_cannot_read() {
-        let (mut host, mut net, ticket) = with_guest(Format::V3);
-        host.pause(&mut net, ticket);
+        let (mut receiver, mut net, ticket) = with_sender(Format::V3);
+        receiver.pause(&mut net, ticket);
         assert_eq!(net.traffic.events, []);
         assert_eq!(resumes(&net), 1);
     }
 
     #[test]
     fn a_subscriber_with_too_many_messages_ends_before_they_fill_its_tunnel() {
-        let (mut host, mut net, ticket) = with_guest(Format::V3);
+        let (mut receiver, mut net, ticket) = with_sender(Format::V3);
         let to = [ticket.connection].into();
         let push = SharedPush { to, tail: vec![0; 10 << 20].into(), ..SharedPush::default() };
-        (0..100).for_each(|_| host.push(&mut net, &push));
+        (0..100).for_each(|_| receiver.push(&mut net, &push));
         assert_eq!(net.traffic.events.len(), 4);
         assert!(net.traffic.events[3] == (1, Tunnel::End(7)));
     }
@@ -275,37 +278,37 @@ mod tests {
     /// whether the guest still waits after three timeouts.
     fn still_waits(command: Command, has_leader: bool) -> bool {
         const SHARD: u128 = 1;
-        let [mut guest, mut of_host] = [Net::default(), Net::default()];
+        let [mut sender, mut of_receiver] = [Net::default(), Net::default()];
         let mut standing = Standing::default();
         standing.map.shards.push(Shard {
             id: SHARD,
             nodes: vec![Node::default()],
             ..Shard::default()
         });
-        guest.own.standing = standing.into();
-        guest.timeout = Duration::from_secs(3);
-        of_host.timeout = guest.timeout;
-        of_host.own.has_leader = has_leader;
-        let mut host = Host { serves: true, ..Host::default() };
+        sender.own.standing = standing.into();
+        sender.timeout = Duration::from_secs(3);
+        of_receiver.timeout = sender.timeout;
+        of_receiver.own.has_leader = has_leader;
+        let mut receiver = ReceivingNode { serves: true, ..ReceivingNode::default() };
         let request = Request::run(command);
         for millis in (0..9000).step_by(100) {
-            guest.now = Time::from_millis(millis);
-            of_host.now = guest.now;
-            if host.serves && guest.can_send(SHARD, &request) {
-                guest.send(1, SHARD, request.clone(), Claim::default());
-                host.serves = false;
+            sender.now = Time::from_millis(millis);
+            of_receiver.now = sender.now;
+            if receiver.serves && sender.can_send(SHARD, &request) {
+                sender.send(1, SHARD, request.clone(), Claim::default());
+                receiver.serves = false;
             }
-            for (tunnel, event) in std::mem::take(&mut guest.traffic.events) {
-                host.on_tunnel(&mut of_host, tunnel, event);
+            for (tunnel, event) in std::mem::take(&mut sender.traffic.events) {
+                receiver.on_tunnel(&mut of_receiver, tunnel, event);
             }
-            host.advance(&mut of_host);
-            for (tunnel, event) in std::mem::take(&mut of_host.traffic.events) {
-                guest.on_tunnel(tunnel, event);
+            receiver.advance(&mut of_receiver);
+            for (tunnel, event) in std::mem::take(&mut of_receiver.traffic.events) {
+                sender.on_tunnel(tunnel, event);
             }
-            guest.advance();
+            sender.advance();
         }
-        assert!(!host.serves, "the request was never sent");
-        guest.traffic.replies.is_empty()
+        assert!(!receiver.serves, "the request was never sent");
+        sender.traffic.replies.is_empty()
     }
 
     #[test]

@@ -4,7 +4,7 @@ use raftcache::request::security::PasswordHash;
 use raftcache::request::{Reply, Request, SecurityChange};
 
 use super::connections::{Raw, Resp, basic, codes, http, login};
-use super::{admin, assert_has, closed_cluster, closed_node, give_password, wait_for};
+use super::{admin, assert_has, cluster_with_auth, give_password, node_with_auth, wait_for};
 use crate::support::processes::{Cluster, Node, cached, contents, eventually};
 
 fn status(node: &Node) -> String {
@@ -76,7 +76,7 @@ fn members_with_the_same_password_take_only_the_first_step() {
 
 #[test]
 fn a_password_changes_without_downtime_and_only_the_state_counts() {
-    let mut cluster = closed_node(&[]);
+    let mut cluster = node_with_auth(&[]);
     let node = &mut cluster.nodes[0];
     admin(node).expect(
         "ACL SETUSER default >next => +OK; AUTH next => +OK; AUTH sesame => +OK;
@@ -91,7 +91,7 @@ fn a_password_changes_without_downtime_and_only_the_state_counts() {
 
 #[test]
 fn a_lost_password_is_reset_once_through_a_follower() {
-    let mut cluster = closed_cluster(&[]);
+    let mut cluster = cluster_with_auth(&[]);
     admin(&cluster.nodes[0]).expect("SET k v => +OK; ACL SETUSER default reset => +OK");
     let dir = cluster.nodes[1].data_dir.clone();
     let reset = |user, password| {
@@ -114,7 +114,7 @@ fn a_lost_password_is_reset_once_through_a_follower() {
 
 #[test]
 fn a_member_that_restarts_alone_stays_closed_by_its_log_or_its_snapshot() {
-    let mut cluster = closed_cluster(&["--snapshot-log-bytes=20000"]);
+    let mut cluster = cluster_with_auth(&["--snapshot-log-bytes=20000"]);
     admin(&cluster.nodes[0]).expect("ACL SETUSER app on >pw %R~a* &c +@read -keys => +OK");
     let users = admin(&cluster.nodes[0]).ask("ACL LIST");
     for has_snapshot in [false, true] {

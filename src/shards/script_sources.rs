@@ -14,12 +14,12 @@ use crate::types::hidden::{functions, scripts};
 
 /// The stored scripts and libraries of this node's shard.
 #[derive(Debug, Default)]
-pub struct Texts {
+pub struct ScriptSources {
     scripts: Rows,
     functions: Rows,
 }
 
-impl Texts {
+impl ScriptSources {
     pub fn of(fsm: &Fsm) -> Self {
         Self {
             scripts: fsm.hidden_rows(scripts::HIDDEN[0]),
@@ -35,15 +35,15 @@ impl Texts {
     }
 
     fn script_may(&self, call: &Call) -> bool {
-        let words = call.words();
+        let args = call.args();
         let text = match call.definition().script() {
-            Some(Script::Eval) => Some(&words[1]),
-            Some(Script::EvalSha) => scripts::text_in(&self.scripts, &words[1]),
-            Some(Script::Fcall) => functions::library_text_in(&self.functions, &words[1]),
+            Some(Script::Eval) => Some(&args[1]),
+            Some(Script::EvalSha) => scripts::source_in(&self.scripts, &args[1]),
+            Some(Script::Fcall) => functions::library_source_in(&self.functions, &args[1]),
             _ => return false,
         };
         // This node's shard may have missed a script that the others have.
-        text.is_none_or(names_publish) || (2..words.len()).any(|place| names_publish(&words[place]))
+        text.is_none_or(names_publish) || (2..args.len()).any(|place| names_publish(&args[place]))
     }
 }
 

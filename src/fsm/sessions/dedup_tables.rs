@@ -1,5 +1,5 @@
 //! The sessions that nodes of other shards use as their
-//! [books of receipts](crate::request::shards::receipts).
+//! [books of receipts](crate::request::shards::dedup).
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::{Session, SessionDecision, Sessions};
 use crate::format::Format;
 use crate::fsm::entries::limits::SessionLimits;
 use crate::mutants::{self, Mutant};
-use crate::request::shards::receipts::{FIRST_BOOK, Receipt, SealedBook};
+use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, SealedTable, WriteId};
 
 /// All books count as the sessions of one user with this id, so they push out no client's session.
 pub(super) const OWNER: u64 = u64::MAX;
@@ -18,10 +18,10 @@ pub(super) const OWNER: u64 = u64::MAX;
 const SEALED: u64 = u64::MAX;
 
 /// A book of this size keeps no further reply. This is a part of the log's format.
-const MAX_BOOK_BYTES: u64 = 4 << 20;
+const MAX_TABLE_BYTES: u64 = 4 << 20;
 
 impl Session {
-    pub(super) fn decide_in_book(&self, number: u64) -> SessionDecision {
+    pub(super) fn decide_in_dedup_table(&self, number: u64) -> SessionDecision {
         if mutants::on(Mutant::SealedBookTakesWrites) {
             return self.decide(number);
         }
@@ -32,33 +32,44 @@ impl Session {
     }
 
     /// Keeps the reply to a write, and forgets those before the number `oldest`.
-    pub(super) fn record_in_book(&mut self, receipt: Receipt, oldest: u64, reply: Option<Bytes>) {
+    pub(super) fn record_in_dedup_table(
+        &mut self,
+        write_id: WriteId,
+        oldest: u64,
+        reply: Option<Bytes>,
+    ) {
         self.floor = self.floor.max(oldest.saturating_sub(1));
-        self.extend_window(receipt.book, receipt.number, u64::MAX);
-        let fits = |reply: &Bytes| self.memory_bytes + reply.len() as u64 <= MAX_BOOK_BYTES;
+        self.extend_window(write_id.table, write_id.number, u64::MAX);
+        let fits = |reply: &Bytes| self.memory_bytes + reply.len() as u64 <= MAX_TABLE_BYTES;
         let reply = reply.filter(fits);
-        self.insert(receipt.book, receipt.number, reply);
+        self.insert(write_id.table, write_id.number, reply);
     }
 }
 
 impl Sessions {
     /// Opens a book, unless the id is taken or isn't that of a book.
-    pub(crate) fn open_book(&mut self, id: u64, index: u64, now_ms: u64, limits: &SessionLimits) {
-        if id >= FIRST_BOOK && !self.sessions.contains_key(&id) {
+    pub(crate) fn open_dedup_table(
+        &mut self,
+        id: u64,
+        index: u64,
+        now_ms: u64,
+        limits: &SessionLimits,
+    ) {
+        if id >= FIRST_DEDUP_TABLE && !self.sessions.contains_key(&id) {
             self.insert(id, Arc::new(Session { owner: OWNER, ..Session::new(index, now_ms) }));
             self.evict(OWNER, limits, Format::V4);
         }
     }
 
     /// Makes a book refuse all further writes, and returns its contents, unless it has ended.
-    pub(crate) fn seal_book(&mut self, book: u64) -> Option<SealedBook> {
-        if book < FIRST_BOOK {
+    pub(crate) fn seal_dedup_table(&mut self, table: u64) -> Option<SealedTable> {
+        if table < FIRST_DEDUP_TABLE {
             return None;
         }
-        self.update(book, |session| {
+        self.update(table, |session| {
             session.highest = SEALED;
             let executed = session.executed.clone().into_iter().collect();
-            SealedBook { book, floor: session.floor, executed }
+            SealedTable { table, floor: session.floor, executed }
         })
     }
 }
@@ -67,15 +78,15 @@ impl Sessions {
 mod tests {
     use super::*;
     use crate::encoding::Reader;
-    use crate::request::shards::receipts::WINDOW;
+    use crate::request::shards::dedup::WINDOW;
     use crate::request::{Answer, Reply};
 
-    const BOOK: u64 = FIRST_BOOK + 5;
+    const TABLE: u64 = FIRST_DEDUP_TABLE + 5;
     const LIMITS: &SessionLimits = &SessionLimits::FORMAT;
 
     /// Sends a write to the book, and returns whether it was executed.
     fn write(sessions: &mut Sessions, number: u64, oldest: u64) -> bool {
-        let stamp = Receipt { book: BOOK, number }.stamp(oldest);
+        let stamp = WriteId { table: TABLE, number }.stamp(oldest);
         let is_executed = sessions.decide(stamp, 2, 0, LIMITS) == SessionDecision::Execute;
         if is_executed {
             let reply = Reply::Answers(vec![Answer::Integer(number as i64)]);
@@ -88,11 +99,11 @@ mod tests {
     fn a_sealed_book_names_the_executed_writes_and_takes_no_further_one() {
         let mut sessions = Sessions::default();
         assert!(!write(&mut sessions, 1, 1), "the book isn't open");
-        sessions.open_book(BOOK, 1, 0, LIMITS);
+        sessions.open_dedup_table(TABLE, 1, 0, LIMITS);
         for (number, oldest) in [(1, 1), (2, 1), (5, 2), (WINDOW + 1, 2), (3, 2)] {
             assert!(write(&mut sessions, number, oldest));
         }
-        let sealed = sessions.seal_book(BOOK).unwrap();
+        let sealed = sessions.seal_dedup_table(TABLE).unwrap();
         let numbers = Vec::from_iter(sealed.executed.iter().map(|(number, _)| *number));
         assert_eq!((sealed.floor, numbers), (1, vec![2, 3, 5, WINDOW + 1]));
 
@@ -101,13 +112,13 @@ mod tests {
         let mut restored = Sessions::decode(&mut Reader::new(bytes.into())).unwrap();
         assert_eq!(restored, sessions);
         assert!(!write(&mut restored, 4, 2));
-        assert_eq!(restored.seal_book(BOOK), Some(sealed));
+        assert_eq!(restored.seal_dedup_table(TABLE), Some(sealed));
     }
 
     #[test]
     fn a_book_neither_moves_nor_raises_the_horizon() {
         let mut sessions = Sessions::default();
-        sessions.open_book(BOOK, 1, 0, LIMITS);
+        sessions.open_dedup_table(TABLE, 1, 0, LIMITS);
         assert_eq!((sessions.summaries().count(), sessions.has_owners()), (0, false));
         sessions.remove_idle(u64::MAX, 1, LIMITS);
         assert_eq!((sessions.count(), sessions.ended), (0, 0));

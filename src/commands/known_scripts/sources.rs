@@ -13,10 +13,10 @@ use crate::request::syntax::CommandError;
 use crate::request::{Command, Key};
 
 /// Longer texts aren't compared with the known scripts.
-pub const MAX_TEXT_BYTES: usize = 4 << 10;
+pub const MAX_SOURCE_BYTES: usize = 4 << 10;
 
 /// The maximum number of texts that a connection remembers, in addition to those of the libraries.
-pub const MAX_LOADED_TEXTS: usize = 128;
+pub const MAX_LOADED_SOURCES: usize = 128;
 
 /// One of the texts of a known script.
 #[derive(Debug)]
@@ -43,9 +43,9 @@ pub fn sha1_hex(bytes: &[u8]) -> String {
 
 /// Other texts of known scripts that a connection has sent, the newest first.
 #[derive(Debug, Default)]
-pub struct LoadedTexts(VecDeque<Arc<Text>>);
+pub struct LoadedSources(VecDeque<Arc<Text>>);
 
-impl LoadedTexts {
+impl LoadedSources {
     pub fn find(&self, digest: &[u8]) -> Option<Arc<Text>> {
         let has_digest = |text: &&Arc<Text>| digest.eq_ignore_ascii_case(text.digest.as_bytes());
         LIBRARY_TEXTS.iter().chain(&self.0).find(has_digest).cloned()
@@ -58,7 +58,7 @@ impl LoadedTexts {
 
     /// Recognizes the text of a known script. From then on, the connection finds it by its digest.
     pub fn load(&mut self, text: &[u8]) -> Option<Arc<Text>> {
-        if text.len() > MAX_TEXT_BYTES {
+        if text.len() > MAX_SOURCE_BYTES {
             return None;
         }
         let digest = sha1_hex(text);
@@ -69,7 +69,7 @@ impl LoadedTexts {
         let token_digest = sha1_hex(&tokens);
         let script = SCRIPTS.iter().find(|script| script.token_digest == token_digest)?;
         let text = Arc::new(Text { script, digest, call_lines });
-        self.0.truncate(MAX_LOADED_TEXTS - 1);
+        self.0.truncate(MAX_LOADED_SOURCES - 1);
         self.0.push_front(text.clone());
         Some(text)
     }

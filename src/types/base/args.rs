@@ -47,7 +47,7 @@ pub type Spans = SmallVec<[Span; 6]>;
 /// or for another node. They keep all of that input in memory, so words that are kept for long are
 /// [compact](Self::compact).
 #[derive(Debug, Clone)]
-pub struct Words {
+pub struct Args {
     buffer: Bytes,
     spans: Spans,
     /// Whether the buffer has the layout of the log: each word after its length, a u32.
@@ -56,22 +56,22 @@ pub struct Words {
     size_bytes: usize,
 }
 
-impl PartialEq for Words {
+impl PartialEq for Args {
     fn eq(&self, other: &Self) -> bool {
         self.from(0).eq(other.from(0))
     }
 }
 
-impl Eq for Words {}
+impl Eq for Args {}
 
-impl Words {
+impl Args {
     /// Copies words into a compact buffer.
-    pub fn of<'a>(words: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
-        let mut buffer = Vec::with_capacity(words.clone().map(|it| LENGTH_BYTES + it.len()).sum());
-        let mut spans = Spans::with_capacity(words.size_hint().0);
-        for word in words {
-            put_bytes(&mut buffer, word);
-            spans.push(Span::new(buffer.len() - word.len(), buffer.len()));
+    pub fn of<'a>(args: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
+        let mut buffer = Vec::with_capacity(args.clone().map(|it| LENGTH_BYTES + it.len()).sum());
+        let mut spans = Spans::with_capacity(args.size_hint().0);
+        for arg in args {
+            put_bytes(&mut buffer, arg);
+            spans.push(Span::new(buffer.len() - arg.len(), buffer.len()));
         }
         Self { size_bytes: buffer.len(), buffer: buffer.into(), spans, is_compact: true }
     }
@@ -135,15 +135,15 @@ impl Words {
 
     /// Whether word `i` is this one, ignoring case.
     #[inline]
-    pub fn is(&self, i: usize, word: &str) -> bool {
-        self[i].eq_ignore_ascii_case(word.as_bytes())
+    pub fn is(&self, i: usize, arg: &str) -> bool {
+        self[i].eq_ignore_ascii_case(arg.as_bytes())
     }
 
     /// The beginning of word `i` in lower case, to match it with the names of options.
     pub fn keyword(&self, i: usize) -> SmallVec<[u8; KEYWORD_BYTES]> {
-        let mut word = SmallVec::from_slice(&self[i][..self[i].len().min(KEYWORD_BYTES)]);
-        word.make_ascii_lowercase();
-        word
+        let mut arg = SmallVec::from_slice(&self[i][..self[i].len().min(KEYWORD_BYTES)]);
+        arg.make_ascii_lowercase();
+        arg
     }
 
     /// The beginning of word `i`, for the text of an error.
@@ -238,7 +238,7 @@ pub fn most_positions(start: i64, stop: i64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
-impl Index<usize> for Words {
+impl Index<usize> for Args {
     type Output = [u8];
 
     #[inline]
@@ -247,7 +247,7 @@ impl Index<usize> for Words {
     }
 }
 
-impl Wire for Words {
+impl Wire for Args {
     fn encode(&self, buffer: &mut Vec<u8>) {
         if self.is_compact {
             return self.buffer.encode(buffer);
@@ -279,12 +279,12 @@ mod tests {
     #[test]
     fn the_size_is_that_of_format_3_wherever_the_words_lie() {
         let spans = Spans::from_slice(&[Span::new(1, 5), Span::new(6, 7), Span::new(8, 8)]);
-        let parsed = Words::within(Bytes::from_static(b" SADD k  and more"), spans);
-        let compact = Words::of([&b"SADD"[..], b"k", b""].into_iter());
+        let parsed = Args::within(Bytes::from_static(b" SADD k  and more"), spans);
+        let compact = Args::of([&b"SADD"[..], b"k", b""].into_iter());
         assert_eq!((parsed.size_bytes(), compact.size_bytes()), (17, 17));
         assert_eq!(parsed.compact(), compact);
         assert_eq!(parsed.encoded(), compact.encoded());
-        assert_ne!(parsed, Words::of([&b"SADD"[..], b"", b"k"].into_iter()));
-        assert_eq!(Words::decode_all(compact.encoded().into()), Ok(compact));
+        assert_ne!(parsed, Args::of([&b"SADD"[..], b"", b"k"].into_iter()));
+        assert_eq!(Args::decode_all(compact.encoded().into()), Ok(compact));
     }
 }

@@ -31,7 +31,7 @@ const READ_COMMANDS_PER_TURN: usize = 8192;
 
 /// What the group has to remember about a stream to keep its requests in order.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Stream {
+pub struct ConnectionQueue {
     /// The last write of the stream, or the last entry that the leader had applied when it
     /// replied to a forwarded request. Later reads wait for this entry.
     pub last_write: EntryId,
@@ -45,7 +45,7 @@ pub struct Stream {
     needs_read_index: bool,
 }
 
-impl Stream {
+impl ConnectionQueue {
     /// Whether a new read would wait for nothing. Then this state can be dropped.
     pub fn is_idle(&self, applied: EntryId) -> bool {
         self.pending_reads == 0 && self.last_write <= applied
@@ -54,7 +54,7 @@ impl Stream {
 
 /// All streams, with their waiting reads.
 #[derive(Debug, Default)]
-pub struct Streams {
+pub struct ConnectionQueues {
     pub reads: Reads,
     pub long_calls: LongCalls,
     pub large_writes: LargeWrites,
@@ -66,18 +66,18 @@ pub struct Streams {
     /// forwarding it. All of them are settled once this entry or a later one is applied.
     pub last_appended: EntryId,
     /// The streams by their numbers. A stream that is missing here is idle or closed.
-    pub active: HashMap<u64, Stream, foldhash::fast::FixedState>,
+    pub active: HashMap<u64, ConnectionQueue, foldhash::fast::FixedState>,
 }
 
-impl Streams {
+impl ConnectionQueues {
     /// The stream of a request, which becomes active.
-    pub fn open(&mut self, ticket: Ticket) -> &mut Stream {
+    pub fn open(&mut self, ticket: Ticket) -> &mut ConnectionQueue {
         self.active.entry(ticket.connection).or_default()
     }
 
     /// Number of waiting reads in the stream of a request.
     pub fn pending_reads(&self, ticket: Ticket) -> u32 {
-        self.active.get(&ticket.connection).map_or(0, |stream| stream.pending_reads)
+        self.active.get(&ticket.connection).map_or(0, |queue| queue.pending_reads)
     }
 
     /// Queues a read until the last write of its stream is applied and, if the read is
@@ -91,15 +91,15 @@ impl Streams {
         level: Consistency,
         deadline: Time,
     ) {
-        let stream = self.open(ticket);
-        stream.pending_reads += 1;
+        let queue = self.open(ticket);
+        queue.pending_reads += 1;
         // A stale read must not overtake a linearizable one, so it gets a read index as well.
-        stream.needs_read_index = level == Consistency::Linearizable
-            || (stream.needs_read_index && stream.pending_reads > 1);
-        let uses_read_index = stream.needs_read_index;
+        queue.needs_read_index = level == Consistency::Linearizable
+            || (queue.needs_read_index && queue.pending_reads > 1);
+        let uses_read_index = queue.needs_read_index;
         let uses_read_index =
             if mutants::on(Mutant::ReadsAskNobody) { false } else { uses_read_index };
-        let after = stream.last_write;
+        let after = queue.last_write;
         let read_id = uses_read_index.then(|| core.raft.read());
         let bytes = batch.size_bytes();
         let read = Read { ticket, batch, claim, read_id, after, stamp_ms: 0, deadline, bytes };
@@ -140,8 +140,8 @@ impl Streams {
             self.query(core, now, (ticket, deadline), batch, &claim, stamp_ms);
         }
         let PendingRequest { ticket, deadline, .. } = write;
-        let stream = self.open(ticket);
-        stream.last_write = stream.last_write.max(entry);
+        let queue = self.open(ticket);
+        queue.last_write = queue.last_write.max(entry);
         self.last_appended = self.last_appended.max(entry);
         core.writes
             .insert(entry, PendingWrite { ticket, deadline, entry_bytes: 0, original: None });
@@ -327,9 +327,9 @@ impl Streams {
                 core.outputs.push_back(Output::Abandoned(ticket, batch, entry));
             }
             core.end_request(ticket, Outcome::Unknown);
-            self.update(core, ticket, |stream| {
-                if stream.last_write == entry {
-                    stream.abandoned_write = entry;
+            self.update(core, ticket, |queue| {
+                if queue.last_write == entry {
+                    queue.abandoned_write = entry;
                 }
             });
         }
@@ -346,11 +346,11 @@ impl Streams {
     }
 
     /// Changes the stream of a request that has ended, and forgets the stream if it is idle then.
-    fn update(&mut self, core: &Core, ticket: Ticket, change: impl FnOnce(&mut Stream)) {
-        let Some(stream) = self.active.get_mut(&ticket.connection) else { return };
-        change(stream);
-        let is_abandoned = stream.pending_reads == 0 && stream.last_write == stream.abandoned_write;
-        if is_abandoned || stream.is_idle(core.applied) {
+    fn update(&mut self, core: &Core, ticket: Ticket, change: impl FnOnce(&mut ConnectionQueue)) {
+        let Some(queue) = self.active.get_mut(&ticket.connection) else { return };
+        change(queue);
+        let is_abandoned = queue.pending_reads == 0 && queue.last_write == queue.abandoned_write;
+        if is_abandoned || queue.is_idle(core.applied) {
             self.active.remove(&ticket.connection);
         }
     }

@@ -12,25 +12,25 @@ use super::plan::{Invocation, Spec};
 use super::transaction;
 use crate::acl::{Denial, User};
 use crate::request::{Category, Many};
-use crate::types::{Flags, Words};
+use crate::types::{Args, Flags};
 
 /// Checks the rights to a command, to its channels and to its keys. The number of words has to fit
 /// the command. `packed` has the same keys, and only saves time.
-pub fn check(user: &User, spec: &Spec, words: &Words, packed: Option<&Many>) -> Result<(), Denial> {
+pub fn check(user: &User, spec: &Spec, args: &Args, packed: Option<&Many>) -> Result<(), Denial> {
     if spec.has(Flags::NO_LOGIN) {
         return Ok(());
     }
     user.check_command(spec)?;
-    user.check_channels(spec, words.from(1))?;
-    let mut keys = spec.keys_of(words.len(), |i| &words[i]).peekable();
+    user.check_channels(spec, args.from(1))?;
+    let mut keys = spec.keys_of(args.len(), |i| &args[i]).peekable();
     // All keys of a packed command need the same access.
     if let (Some(many), Some(&(_, access))) = (packed, keys.peek())
         && user.has_keys_with_prefix(many.common_prefix(), access.into())
     {
         return Ok(());
     }
-    keys.try_for_each(|(i, access)| user.check_key(&words[i], access.into()))?;
-    if spec.call.is_some_and(|call| (call.reads_other_keys)(words)) {
+    keys.try_for_each(|(i, access)| user.check_key(&args[i], access.into()))?;
+    if spec.call.is_some_and(|call| (call.reads_other_keys)(args)) {
         user.check_reads_all_keys()?;
     }
     Ok(())
@@ -40,7 +40,7 @@ pub fn check(user: &User, spec: &Spec, words: &Words, packed: Option<&Many>) -> 
 /// current, unless the group will repeat the check.
 #[inline]
 pub fn authorize(call: &mut Invocation<'_>) -> Verdict {
-    let Invocation { spec, words, packed, .. } = *call;
+    let Invocation { spec, args, packed, .. } = *call;
     if spec.has(Flags::NO_LOGIN) {
         return Poll::Ready(Ok(()));
     }
@@ -48,7 +48,7 @@ pub fn authorize(call: &mut Invocation<'_>) -> Verdict {
     if spec.has(Flags::SUBSCRIBES) && subscriptions::is_confirmed_by_log(call) {
         judgement = Judgement::Subscription;
     }
-    call.node.authorize(judgement, &|user| check(user, spec, words, packed))
+    call.node.authorize(judgement, &|user| check(user, spec, args, packed))
 }
 
 #[inline]
