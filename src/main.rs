@@ -38,7 +38,7 @@ fn main() -> ExitCode {
     os::return_freed_blocks();
     ALLOCATOR.start();
     os::survive_signals();
-    end_with_stdin();
+    exit_with_stdin();
     let log_file = flags.log_file.clone();
     if let Err(error) = start_log(&flags) {
         let file = log_file.unwrap_or_default();
@@ -79,10 +79,10 @@ fn start_log(flags: &Flags) -> std::io::Result<()> {
     logging::start(flags.log_level, flags.log_file.clone())
 }
 
-/// Ends the process when its standard input is closed, if `CACHED_EXIT_WITH_STDIN` is set. A program
-/// that starts nodes can rely on this, even if it is killed: the system then closes its end of the
-/// pipe, so that no node outlives it.
-fn end_with_stdin() {
+/// Makes the process exit when its standard input is closed, if `CACHED_EXIT_WITH_STDIN` is set. A
+/// program that starts nodes can rely on this, even if it is killed: the system then closes its end
+/// of the pipe, so that no node outlives it.
+fn exit_with_stdin() {
     if command_line::variable(EXIT_WITH_STDIN).is_none() {
         return;
     }
@@ -92,7 +92,7 @@ fn end_with_stdin() {
     });
 }
 
-/// Prints why the program can't go on.
+/// Prints why the process can't continue.
 fn fail(reason: &str) -> ExitCode {
     eprintln!("cached: {reason}");
     ExitCode::FAILURE

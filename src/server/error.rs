@@ -1,4 +1,4 @@
-//! The errors that end a node.
+//! The errors that make a node exit.
 
 use std::io;
 use std::path::PathBuf;
@@ -33,8 +33,8 @@ pub enum StartError {
     },
     /// The data directory is empty, and the node may not create a cluster.
     #[error(
-        "{0} is empty, and --bootstrap=never forbids to create a new cluster: name a member of \
-         an existing one with --join"
+        "{0} is empty, and --bootstrap=never forbids creating a new cluster: name a member of an \
+         existing one with --join"
     )]
     Empty(PathBuf),
     /// The data directory contains files, but none that says which node they belong to.
@@ -56,9 +56,9 @@ pub enum StartError {
     )]
     Unjoined(PathBuf),
     /// The file that `cached restore` or `cached recover` has left can't be used.
-    #[error("cannot found a cluster from {0}: {1}")]
+    #[error("cannot bootstrap a cluster from {0}: {1}")]
     Seed(PathBuf, String),
-    /// The journal can't be used.
+    /// The write-ahead log can't be used.
     #[error("{0}{advice}", advice = advice(.0))]
     Journal(#[from] WalError),
     /// Another error of the system.

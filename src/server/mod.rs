@@ -7,11 +7,12 @@
 //!
 //! One thread runs the event loop. It owns the replica. On a small machine it also runs the
 //! [`frontend`](crate::frontend), which serves the clients, so a request needs no switch between
-//! threads. With `--io-threads`, several front ends have a thread each. The links to other nodes stay
-//! on the thread of the event loop. Three more threads do work that would block it: one writes and
-//! fsyncs the journal, one reads and writes snapshot files, and one frees the disk space of deleted
-//! files (all in [`disk`]). Further threads accept clients, watch tokio's timers, write the log, hash
-//! passwords, do the cryptography of handshakes, and free large blocks of memory.
+//! threads. With `--io-threads`, several front ends have a thread each. The links to other nodes
+//! stay on the thread of the event loop. Three more threads do work that would block it: one writes
+//! and fsyncs the journal (the write-ahead log), one reads and writes snapshot files, and one frees
+//! the disk space of deleted files (all in [`disk`]). Further threads accept clients, watch tokio's
+//! timers, write the node's log, hash passwords, do the cryptography of handshakes, and free large
+//! blocks of memory.
 //!
 //! # Folders
 //!
@@ -28,7 +29,7 @@
 //! | [`lifecycle`] | opens the data directory, and gets this node into a cluster: by bootstrapping, joining, a rebuild or a restore |
 //! | `demo` | is `cached demo`: it runs a cluster in child processes, and kills its leader |
 //! | [`offline`] | has the subcommands of `cached`; all but the demo work on a data directory |
-//! | [`event_loop`] | runs the turns; it also tells the way of a request |
+//! | [`event_loop`] | runs the turns; it also describes the path of a request |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operations.md"))]
 
@@ -57,9 +58,9 @@ use event_loop::EventLoop;
 use event_loop::tasks::Runtime;
 use front_ends::ports::ClientPorts;
 
-/// Runs a node until it is asked to stop. The process has to end afterwards, because the state is
-/// never freed. The node binds its addresses before it touches the data directory, so a node
-/// that finds its port in use leaves no trace.
+/// Runs a node until it is asked to stop. The process has to exit afterwards, because the state is
+/// never freed. The node binds its addresses before it touches the data directory, so a node that
+/// finds its port in use leaves no trace.
 pub fn run(config: ServerConfig) -> Result<(), StartError> {
     let mut settings = config::extras::reunite(config);
     settings.read_mode = system::os::safe_read_mode(settings.read_mode);
@@ -93,8 +94,8 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
             result
         },
     );
-    // Freeing the keys one by one would take 100 ms per million. The end of the process frees them
-    // at once.
+    // Freeing the keys one by one would take 100 ms per million. They are freed at once when the
+    // process exits.
     std::mem::forget(local);
     result
 }

@@ -19,7 +19,7 @@ pub fn listen_and_advertise(
         }
         _ => first.clone(),
     };
-    // The cluster stores this address, and has always had this form for one without a host.
+    // The cluster stores this address, and has always stored a missing host as 0.0.0.0.
     let host = if advertise.starts_with(':') { "0.0.0.0" } else { "" };
     Ok((listen, format!("{host}{advertise}")))
 }

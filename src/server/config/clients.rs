@@ -20,7 +20,7 @@ const MAX_CHOSEN_THREADS: usize = 8;
 pub struct ClientFlags {
     /// Maximum number of connected clients.
     ///
-    /// A further one gets an error.
+    /// Any further client gets an error.
     #[arg(long, env = "CACHED_MAX_CONNECTIONS", default_value_t = 10_000, value_name = "COUNT",
           value_parser = value_parser!(u32).range(1..))]
     max_connections: u32,
@@ -31,7 +31,7 @@ pub struct ClientFlags {
     #[arg(long, env = "CACHED_IDLE_TIMEOUT_S", default_value_t = 0, value_name = "SECONDS")]
     idle_timeout_s: u32,
 
-    /// Silence until TCP probes a client's machine.
+    /// Idle time until TCP sends keepalive probes.
     ///
     /// 0 means never.
     #[arg(long, env = "CACHED_TCP_KEEPALIVE_S", default_value_t = 300, value_name = "SECONDS",
@@ -57,7 +57,7 @@ pub struct ClientFlags {
 
     /// The master's name for clients of Sentinel.
     ///
-    /// Give all nodes the same.
+    /// Give all nodes the same name.
     #[arg(long, env = "CACHED_SENTINEL_NAME", default_value = DEFAULT_NAME, value_name = "NAME",
           value_parser = one_word)]
     pub(super) sentinel_name: String,

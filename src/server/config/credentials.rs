@@ -30,7 +30,7 @@ pub struct CredentialFlags {
 }
 
 impl CredentialFlags {
-    /// Returns the sign that a password was meant to be given, if there is none.
+    /// If no password is given, returns the setting which shows that one was intended.
     pub(super) fn missing_password(&self) -> Option<&'static str> {
         let is_empty = |name| std::env::var_os(name).map(|value| value.is_empty());
         if self.password_file.is_some() || is_empty(PASSWORD_VARIABLE).is_some() {
@@ -86,7 +86,7 @@ impl Credentials {
     }
 
     /// Checks a name and a password. An empty password is an error: if a script has failed to find
-    /// its secret, the cluster must not be left open.
+    /// its secret, the cluster must not run without authentication.
     pub fn new(user: String, password: Password) -> Result<Self, String> {
         if !password.is_valid() {
             return Err(format!(
@@ -99,7 +99,7 @@ impl Credentials {
         checked.map(|_| credentials).map_err(|reason| format!("--user: {reason}"))
     }
 
-    /// The change that gives this user all rights and this password.
+    /// The change that gives this user all permissions and this password.
     pub fn to_change(&self) -> SecurityChange {
         SecurityChange::administrator(&self.user, PasswordHash::of(&self.password.0))
     }

@@ -22,7 +22,7 @@ Commas or spaces separate the elements of a list.
 
 BYTES is a number of bytes, or a number with a unit, such as 512mb, 1gb or 4Gi.";
 
-/// Ends the process when its standard input is closed; see `main.rs`.
+/// The variable that makes the process exit when its standard input is closed; see `main.rs`.
 pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
 
 /// Runs one node of a replicated cache that never loses an acknowledged write.
@@ -39,8 +39,8 @@ pub struct Flags {
     /// The name of this node.
     ///
     /// Each member of a cluster needs a different one. Default: the name in the data directory. A
-    /// new node is called by its address in --join if that names it and others, and otherwise
-    /// node1.
+    /// new node is named after its address if --join lists it together with other nodes, and is
+    /// otherwise called node1.
     #[arg(long, env = "CACHED_ID", value_name = "NAME")]
     #[arg(help_heading = "Node")]
     pub id: Option<String>,
@@ -81,7 +81,8 @@ pub struct Flags {
 
     /// The directory for the data of this node.
     ///
-    /// It holds the log, the snapshots and the identity, and is created if it doesn't exist.
+    /// It holds the write-ahead log, the snapshots and the identity, and is created if it doesn't
+    /// exist.
     #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
     #[arg(help_heading = "Node")]
     pub data_dir: PathBuf,
@@ -115,7 +116,7 @@ pub struct Flags {
     #[arg(help_heading = "Memory and disk")]
     pub snapshot_log_bytes: u64,
 
-    /// The size of one file of the log.
+    /// The size of one file of the write-ahead log.
     ///
     /// The log needs the disk space of at least two such segments. From 64kb to 1gb.
     #[arg(long, env = "CACHED_SEGMENT_BYTES", default_value = "64mb", value_name = "BYTES",
@@ -152,7 +153,7 @@ pub struct Flags {
 
     /// A file for the log, instead of standard error.
     ///
-    /// The node appends to it, and opens it anew on SIGHUP.
+    /// The node appends to it, and reopens it on SIGHUP.
     #[arg(long, env = "CACHED_LOG_FILE", value_name = "FILE")]
     #[arg(help_heading = "Logging")]
     pub log_file: Option<PathBuf>,
@@ -226,8 +227,8 @@ pub struct Flags {
 }
 
 impl Flags {
-    /// Reads the flags and variables of this process. Ends the process if they ask for help or
-    /// can't be understood.
+    /// Reads the flags and variables of this process. Exits if they ask for help or can't be
+    /// parsed.
     pub fn of_process() -> Self {
         let args: Vec<_> = std::env::args_os().collect();
         command_line::parse(Self::command(), &args).unwrap_or_else(|error| error.exit())
@@ -276,7 +277,7 @@ pub enum ReadModeFlag {
 pub enum BootstrapFlag {
     /// The node bootstraps a cluster, alone or with the nodes of --join.
     Auto,
-    /// The node only joins a cluster, and refuses to start if it is to join none.
+    /// The node only joins a cluster, and refuses to start if it has none to join.
     Never,
 }
 

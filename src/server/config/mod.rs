@@ -45,7 +45,8 @@ pub struct ServerConfig {
     pub name: String,
     /// Whether `--id` gave the name. If not, the start may choose another one.
     pub is_named: bool,
-    /// Identifies this process among all that have had the node's identity.
+    /// The id of this process instance, which tells it from all others that have had the node's
+    /// identity.
     pub run: Run,
     /// The addresses on which the node accepts clients.
     pub listen: Vec<String>,
@@ -58,7 +59,7 @@ pub struct ServerConfig {
     /// The address at which other nodes reach this one. If its host is unspecified, the others fill
     /// in where this node connects from.
     pub peer_advertise: String,
-    /// Client addresses of the nodes to join, or to found a cluster with.
+    /// Client addresses of the nodes to join, or to bootstrap a cluster with.
     pub join: Vec<String>,
     /// Whether the node replaces a lost one of the same name.
     pub rebuild: bool,
@@ -93,7 +94,7 @@ pub struct ServerConfig {
 }
 
 impl ServerConfig {
-    /// Whether a node with an empty data directory would found a cluster of its own.
+    /// Whether a node with an empty data directory would bootstrap a cluster of its own.
     pub fn founds_alone(&self) -> bool {
         self.join.is_empty() && !self.rebuild
     }
@@ -139,7 +140,7 @@ impl TryFrom<Flags> for Settings {
             );
         }
         if let Some(reason) = extras.missing_password {
-            log::warn!("{reason}, so this node has no password and founds no cluster");
+            log::warn!("{reason}, so this node has no password and won't bootstrap a cluster");
         }
         for warning in &extras.mistakes {
             log::warn!("{warning}");

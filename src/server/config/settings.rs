@@ -37,7 +37,7 @@ impl DerefMut for Settings {
 pub(crate) struct Extras {
     /// The files that flags name. They may lie in the data directory, and are never moved.
     pub files: Vec<PathBuf>,
-    /// The sign that the node was meant to get a password, if it has got none.
+    /// The setting which shows that a password was intended, if the node has none.
     pub missing_password: Option<&'static str>,
     /// The warnings about flags that were probably mistyped.
     pub mistakes: Vec<String>,
@@ -81,8 +81,9 @@ impl Extras {
     pub fn check_may_bootstrap(&self) -> io::Result<()> {
         let Some(reason) = self.missing_password else { return Ok(()) };
         Err(io::Error::other(format!(
-            "{reason}, so a new cluster would be open to all clients: give the password in \
-             CACHED_PASSWORD or --password-file, or remove that setting to found an open cluster"
+            "{reason}, so a new cluster would have no authentication: give the password in \
+             CACHED_PASSWORD or --password-file, or remove that setting to bootstrap a cluster \
+             without authentication"
         )))
     }
 }

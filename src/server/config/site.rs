@@ -24,7 +24,7 @@ pub struct SiteFlags {
 
     /// Whether other nodes have to use TLS.
     ///
-    /// With `only`, this node has no link without it, from its first start on. A cluster that it
+    /// With `only`, this node uses TLS on all its links, from its first start on. A cluster that it
     /// bootstraps requires TLS of all nodes, as after `cachecli tls require`.
     #[arg(long, env = "CACHED_PEER_TLS", value_name = "MODE", default_value = "optional")]
     #[arg(help_heading = "Security", requires_if("only", "tls_ca"), hide_possible_values = true)]

@@ -22,7 +22,7 @@ pub fn warnings_of_node() -> Vec<String> {
 }
 
 /// Returns a warning for each variable of this process that is nearly one of `cachecli`. That
-/// program reads the variables of the flags of `command`, and those in `without_flag`.
+/// binary reads the variables of the flags of `command`, and those in `without_flag`.
 pub fn warnings_of_client(command: &Command, without_flag: &[&str]) -> Vec<String> {
     client_warnings(&names_of_process(), &known_names(command, without_flag))
 }
@@ -109,7 +109,7 @@ fn nearest<'a>(name: &str, known: &'a [String]) -> Option<&'a String> {
     closest.map(|(candidate, _)| candidate)
 }
 
-/// The part of a name after the program's prefix, in upper case and without underscores.
+/// The part of a name after the binary's prefix, in upper case and without underscores.
 fn letters(name: &str) -> String {
     name.split('_').skip(1).collect::<String>().to_ascii_uppercase()
 }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_variables_of_both_programs_and_of_kubernetes_get_no_warning() {
+    fn the_variables_of_both_binaries_and_of_kubernetes_get_no_warning() {
         let own = names("CACHECLI_ADDR CACHECLI_TLS CACHECLI_TLS_CA CACHED_PASSWORD");
         let foreign = names(
             "PATH cached_result CACHED CACHECLI CACHED_PORT CACHED_PORT_3001_TCP_ADDR \

@@ -21,7 +21,7 @@ const VALUES: usize = 10;
 /// The key that is written while the killed node is away.
 const MEANWHILE: &str = "written_meanwhile";
 
-/// The exit code of a process that Ctrl-C has ended.
+/// The exit code of a process that Ctrl-C has interrupted.
 const INTERRUPTED: i32 = 130;
 
 /// Start a cluster, kill its leader, and lose nothing.
@@ -69,7 +69,7 @@ impl Demo {
     }
 }
 
-/// Prints a line. If the reader of a pipe has left, the demo still ends in order and cleans up.
+/// Prints a line. If the reader of a pipe has left, the demo still finishes normally and cleans up.
 fn say(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -1,4 +1,4 @@
-//! The processes of the demo: their ports, their directory, their start and their end.
+//! The processes of the demo: their ports, their directory, and how they start and stop.
 //!
 //! Nodes are numbered from 0 here, and named from `node1`.
 
@@ -107,7 +107,7 @@ impl Nodes {
                 command.env_remove(variable);
             }
         }
-        // The system closes this pipe however the demo ends, so no node outlives it.
+        // The system closes this pipe however the demo exits, so no node outlives it.
         command.env(EXIT_WITH_STDIN, "1").stdin(Stdio::piped());
         let log = File::options().create(true).append(true).open(self.log_path(number))?;
         command.stdout(Stdio::null()).stderr(log);
@@ -115,7 +115,7 @@ impl Nodes {
         Ok(command)
     }
 
-    /// Ends a node at once, as `kill -9` does.
+    /// Kills a node at once, as `kill -9` does.
     pub fn kill(&mut self, number: usize) {
         if let Some(mut child) = self.processes[number].take() {
             // These calls fail only if the process has exited already.
@@ -125,7 +125,7 @@ impl Nodes {
         }
     }
 
-    /// On Windows, the node is a child of the killed process, and ends a moment after it.
+    /// On Windows, the node is a child of the killed process, and exits a moment after it.
     fn wait_for_unlock(&self, number: usize) {
         let path = self.dir.join(Self::name(number)).join(StdDisk::LOCK);
         let is_locked =
@@ -140,7 +140,7 @@ impl Nodes {
     pub async fn stop_all(&mut self) -> Result<(), String> {
         for number in 0..self.count() {
             let Some(child) = &mut self.processes[number] else { continue };
-            // On Windows, a process without a console can't be asked.
+            // On Windows, a process without a console can't be asked to stop.
             if os::ask_to_stop(child).is_err() {
                 self.kill(number);
                 continue;

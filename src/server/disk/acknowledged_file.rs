@@ -1,11 +1,12 @@
-//! Keeps the [`Evidence`] of the replica on the disk: what each member has acknowledged.
+//! Stores the acknowledged indexes ([`Evidence`]): the last entry that each member has acknowledged
+//! as durable. They show when a member's disk was rolled back.
 //!
 //! The file has two slots of 4 KiB, which are overwritten in turn. So a write needs no space on a
 //! full disk, and one that a power cut interrupts leaves the other slot. The intact slot with the
 //! higher number counts:
 //!
 //! ```text
-//! CRC-32 of the rest u32 | number u64 | evidence, as between nodes | zeros
+//! CRC-32 of the rest u32 | number u64 | acknowledged indexes, as between nodes | zeros
 //! ```
 
 use std::cell::RefCell;
@@ -28,11 +29,11 @@ const NAME: &str = "acknowledged";
 
 const SLOT_BYTES: usize = 4096;
 
-/// The pause between two writes. Evidence that hasn't changed isn't written.
+/// The pause between two writes. Nothing is written if the indexes haven't changed.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Reads the evidence in a data directory, and the number of its slot. Without an intact slot there
-/// is none, and the node learns it from the others again.
+/// Reads the acknowledged indexes in a data directory, and the number of their slot. Without an
+/// intact slot they are empty, and the node learns them from its peers again.
 pub fn load(dir: &Path) -> (u64, Evidence) {
     let mut bytes = Vec::new();
     if let Ok(file) = std::fs::File::open(dir.join(NAME)) {
@@ -47,13 +48,13 @@ pub fn load(dir: &Path) -> (u64, Evidence) {
     slots.max_by_key(|&(number, _)| number).unwrap_or_default()
 }
 
-/// Does what [`load`] does, unless the directory has a seed. The file then belongs to the old member,
-/// and stays as it is in case the recovery is taken back.
+/// Does what [`load`] does, unless the directory has a seed. The file then belongs to the old
+/// member, and stays as it is in case the operator cancels the recovery.
 pub(crate) fn load_own(dir: &Path) -> (u64, Evidence) {
     if dir.join(SEED).exists() { Default::default() } else { load(dir) }
 }
 
-/// The file of a running node.
+/// The file in which a running node stores the acknowledged indexes.
 pub struct EvidenceFile {
     disk: StdDisk,
     /// The content of the newer slot. The lock is held during a write.
@@ -68,16 +69,17 @@ impl EvidenceFile {
         Arc::new(Self { disk, saved: Mutex::new(load_own(dir)), warning: Once::new() })
     }
 
-    /// Makes the evidence durable. This blocks. After a failure, the next call tries again.
-    pub fn save(&self, evidence: Evidence) {
+    /// Makes the acknowledged indexes durable. This blocks. After a failure, the next call tries
+    /// again.
+    pub fn save(&self, acknowledged: Evidence) {
         let mut saved = self.saved.lock().expect("no write panics");
-        let next = (saved.0.wrapping_add(1), evidence);
+        let next = (saved.0.wrapping_add(1), acknowledged);
         if next.1 != saved.1 {
             match self.write(&next, saved.0 == 0) {
                 Ok(()) => *saved = next,
                 Err(error) => self.warning.call_once(|| {
                     let path = self.disk.path(NAME);
-                    log::warn!("cannot write {path}, which helps to notice old copies: {error}");
+                    log::warn!("cannot write {path}, which helps to detect stale disks: {error}");
                 }),
             }
         }
@@ -100,8 +102,9 @@ impl EvidenceFile {
     pub async fn run(self: Arc<Self>, router: Rc<RefCell<Router>>) {
         loop {
             sleep(INTERVAL).await;
-            let (file, evidence) = (Arc::clone(&self), router.borrow().group().evidence().clone());
-            spawn_blocking(move || file.save(evidence)).await.ok();
+            let file = Arc::clone(&self);
+            let acknowledged = router.borrow().group().evidence().clone();
+            spawn_blocking(move || file.save(acknowledged)).await.ok();
         }
     }
 }
@@ -119,11 +122,11 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_write_leaves_the_evidence_before_it() {
+    fn an_interrupted_write_leaves_the_previous_indexes() {
         let dir = tempfile::tempdir().unwrap();
         let disk = StdDisk::open(&dir).unwrap();
         EvidenceFile::new(dir.path(), disk.clone()).save(Evidence::default());
-        assert!(!dir.path().join(NAME).exists(), "format 1 has no evidence, and gets no file");
+        assert!(!dir.path().join(NAME).exists(), "format 1 has nothing to store in the file");
         for index in 1..=4 {
             EvidenceFile::new(dir.path(), disk.clone()).save(largest(index));
             assert_eq!(load(dir.path()), (index, largest(index)));

@@ -1,4 +1,5 @@
-//! Writes log time down beside the machine's clocks, and passes on what the kernel says about them.
+//! Stores log time together with the readings of the machine's clocks, and tells the replica
+//! whether the kernel considers the wall clock synchronised.
 //!
 //! ```text
 //! CRC-32 of the rest u32 | log time u64 | offset i64 | wall clock u64 | boot id u128 | boot clock u64

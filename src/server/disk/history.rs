@@ -181,7 +181,7 @@ impl Keeper {
         }
     }
 
-    /// Creates the subfolder with the rights of the data directory, unless it exists.
+    /// Creates the subfolder with the permissions of the data directory, unless it exists.
     fn create_folder(&self) -> io::Result<()> {
         if self.folder.is_dir() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The journal of this node, and the threads that work on its files.
+//! The journal (write-ahead log) of this node, and the threads that work on its files.
 //!
 //! A node that is started to join a cluster has an identity, but no journal yet. The first member
 //! that connects and addresses the node by this identity tells it the cluster. The node saves that
@@ -37,7 +37,7 @@ pub fn wal_config(identity: &Identity, cluster: ClusterId, segment_bytes: u64) -
 
 /// The disk thread and the snapshot thread, or what is needed to start them.
 pub struct Journal {
-    /// The queues to the threads, until they are closed. Sending fails only if a thread has ended,
+    /// The queues to the threads, until they are closed. Sending fails only if a thread has exited,
     /// and then it has reported the reason.
     queues: RefCell<Option<(Sender<JournalJob>, Sender<SnapshotJob>)>>,
     /// The other ends of the queues, until the threads start.
@@ -69,7 +69,7 @@ impl Journal {
 
     /// Starts the threads. This may happen only once.
     pub fn start(&self, wal: Wal<StdDisk>) -> io::Result<()> {
-        let (disk, queue) = self.unstarted.take().expect("the journal is started once");
+        let (disk, queue) = self.unstarted.take().expect("the write-ahead log is started once");
         let worker = SnapshotWorker::new(wal.disk().clone(), wal.cluster());
         let (is_closing, reports) = (Arc::clone(&self.is_closing), self.reports.clone());
         let snapshots = move || run_snapshot_jobs(worker, &queue, &is_closing, &reports);
@@ -98,13 +98,13 @@ impl Journal {
 
     /// Lets `create` make the first journal of this node, and starts the threads. Returns `None` if
     /// the node has a cluster already, or if this fails. After a failure, the threads' reports say
-    /// why, and the process ends.
+    /// why, and the process exits.
     pub fn begin<T>(
         &self,
         create: impl FnOnce(Unjoined) -> Result<(Wal<StdDisk>, T), WalError>,
     ) -> Option<T> {
         let start = |(wal, result)| {
-            let (what, file) = ("start a thread", "journal".to_owned());
+            let (what, file) = ("start a thread", "write-ahead log".to_owned());
             self.start(wal).map(|()| result).map_err(|source| WalError::Io { what, file, source })
         };
         let report = |error| self.reports.send(Err(error));
@@ -132,7 +132,7 @@ impl Journal {
         }
     }
 
-    /// Ends the threads. The disk thread finishes its queued jobs and syncs its mark. The snapshot
+    /// Stops the threads. The disk thread finishes its queued jobs and syncs its mark. The snapshot
     /// thread finishes only its current job: the next start removes an unfinished file.
     pub fn close(&self) {
         self.is_closing.store(true, Ordering::Relaxed);
@@ -163,15 +163,15 @@ mod tests {
         let disk = StdDisk::open(temp.path()).unwrap();
         let sizes = wal::Config::new(NodeId(1), ClusterId(1));
         let config = wal::Config { create: true, segment_bytes: 1 << 20, ..sizes };
-        let heard = Reports::default();
-        let journal = Journal::new(None, heard.clone(), Durations::default().sync);
+        let reports = Reports::default();
+        let journal = Journal::new(None, reports.clone(), Durations::default().sync);
         journal.start(Wal::open(disk.clone(), config).unwrap().0).unwrap();
-        (temp, disk, journal, heard)
+        (temp, disk, journal, reports)
     }
 
     #[test]
     fn a_thread_that_panics_is_reported() {
-        let (_temp, _, journal, heard) = start();
+        let (_temp, _, journal, reports) = start();
         // An entry with a gap before it makes the journal panic.
         let entries = vec![Entry { id: EntryId::new(1, 5), payload: Payload::Noop }];
         let hard_state = HardState { term: Term(1), ..HardState::default() };
@@ -182,7 +182,7 @@ mod tests {
             entries,
         }));
         journal.close();
-        assert!(heard.take().iter().any(Result::is_err));
+        assert!(reports.take().iter().any(Result::is_err));
     }
 
     #[test]
@@ -190,7 +190,7 @@ mod tests {
         let (_temp, _, journal, _) = start();
         journal.close();
         assert!(journal.is_closing.load(Ordering::Relaxed));
-        let (_temp, disk, journal, heard) = start();
+        let (_temp, disk, journal, reports) = start();
         let mut fsm = Fsm::new(Limits::default());
         let head = Box::new(fsm.begin_snapshot());
         let last = EntryId::new(1, 7);
@@ -198,7 +198,7 @@ mod tests {
         journal.submit_snapshot(SnapshotJob::Begin { meta, head });
         journal.submit_snapshot(SnapshotJob::Read { to: NodeId(2), last, offset: 0 });
         // The thread has begun the snapshot and waits for the next job.
-        while !heard.take().iter().any(|report| matches!(report, Ok(Input::Snapshot(_)))) {
+        while !reports.take().iter().any(|report| matches!(report, Ok(Input::Snapshot(_)))) {
             std::thread::yield_now();
         }
         journal.is_closing.store(true, Ordering::Relaxed);

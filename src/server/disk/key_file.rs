@@ -3,7 +3,7 @@
 //! ```text
 //! "RAFTKEYS" | CRC-32 of the rest u32 | ring | count u32 | client address …
 //! ring  cluster u128 | term u64 | change u64 | count u32 | key of 32 bytes … | epoch u64
-//!       | is demanded u8 | is closed u8
+//!       | is demanded u8 | has authentication u8
 //! ```
 //!
 //! It is replaced by a rename. It names no node, so a copy from another member is as good.

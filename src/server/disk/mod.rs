@@ -1,4 +1,5 @@
-//! The data directory: the threads for the journal and for snapshots, and the small files.
+//! The data directory: the threads for the journal (the write-ahead log) and for snapshots, and the
+//! small files.
 //!
 //! This folder may block on files, and touches no socket. Its threads report to the event loop
 //! through a queue. The contents of the journal and of snapshots are left to [`crate::storage`].

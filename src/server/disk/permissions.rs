@@ -25,10 +25,10 @@ pub(super) fn belongs_to_volume(name: &str) -> bool {
     OF_VOLUME.contains(&name)
 }
 
-/// Takes the rights of other users from a directory and its entries, where this process owns them.
-/// A failure is only a warning, because some file systems have no modes.
+/// Removes the permissions of other users from a directory and its entries, where this process owns
+/// them. A failure is only a warning, because some file systems have no modes.
 pub fn restrict(dir: &Path) {
-    // A folder of snapshots is read-only, and its error would leave the remaining files open.
+    // A folder of snapshots is read-only, and its error would leave the remaining files readable.
     if let Err(error) = os::restrict(dir, belongs_to_volume) {
         log::warn!("cannot make {} private: {error}; check who can read it", dir.display());
     }

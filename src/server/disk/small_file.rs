@@ -6,8 +6,9 @@ use std::path::Path;
 
 use crate::os::{self, Readers, User};
 
-/// Creates or replaces a file in a data directory, with the same rights as the journal's files.
-/// With an `owner`, only that user can read it: root may write it for a node of another user.
+/// Creates or replaces a file in a data directory, with the same permissions as the journal's
+/// files. With an `owner`, only that user can read it: root may write it for a node of another
+/// user.
 pub fn write(dir: &Path, name: &str, bytes: &[u8], owner: Option<User>) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
     // A leftover isn't opened, because it could be a link to a file elsewhere.

@@ -1,4 +1,4 @@
-//! The event loop's part when this node founds a cluster, is removed from one, or starts over.
+//! The event loop's part when this node bootstraps a cluster, is removed from one, or starts over.
 
 use std::io;
 
@@ -15,11 +15,12 @@ use crate::server::lifecycle::rebuild;
 use crate::server::system::{logging, os};
 
 impl EventLoop {
-    /// Takes the requests to found a cluster, which only a node without one serves.
+    /// Takes the requests to bootstrap a cluster, which only a node without one serves.
     pub(super) fn take_bootstrap_requests(&mut self) {
         let users = self.peers.access.users();
         self.inputs.retain_mut(|input| {
-            // The requests of clients without the right stay, so that the replica refuses them.
+            // The requests of clients that lack the permission stay, so that the replica refuses
+            // them.
             if let Input::Request { ticket, request, claim } = input
                 && claim.check(&users, request).is_ok()
                 && let Request::Found { without } = request

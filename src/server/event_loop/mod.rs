@@ -11,16 +11,16 @@
 //! ```
 //!
 //! One poll waits for all of these, and for the time at which the next turn is due. It has the
-//! sockets of clients and of other nodes. Other threads end it with the bell.
+//! sockets of clients and of other nodes. Other threads interrupt it by ringing the bell.
 //!
 //! The event loop works in *turns*. A turn takes all inputs that have arrived, reads the clock
 //! once, passes the inputs to the replica, and carries out the [`Effects`] that the replica
 //! returns: it queues jobs for the disk threads, sends messages to other nodes, and hands replies
 //! to the front end.
 //!
-//! Before a turn, all sockets that are ready are read. So all requests that had arrived by then share
-//! one append to the log and one write to the disk. And no timeout ends while the awaited message
-//! lies in a socket, even if the process was paused.
+//! Before a turn, all sockets that are ready are read. So all requests that had arrived by then
+//! share one append to the log and one write to the disk. And no timeout expires while the awaited
+//! message lies in a socket, even if the process was paused.
 //!
 //! # The way of a request
 //!
@@ -127,8 +127,8 @@ pub(super) struct EventLoop {
     /// The journal keeps the entries after this index, as it was last told.
     pinned: Option<Index>,
     turn_timer: TurnTimer,
-    /// When a stopping node ends, even if requests are unanswered. `None` until it is asked to
-    /// stop.
+    /// The time at which a stopping node exits, even if requests are unanswered. `None` until it is
+    /// asked to stop.
     stop_by: Option<Instant>,
     /// Whether the node is stopping, and hasn't told the front ends yet.
     is_close_due: bool,
@@ -173,11 +173,11 @@ impl EventLoop {
             },
         );
         peers.sockets = Sockets::new(front_ends.sockets().registry()?);
-        let judge = Rc::clone(&router);
+        let for_verdicts = Rc::clone(&router);
         peers.run_verdict =
-            Box::new(move |node, run| judge.borrow().group().run_verdict(node, run));
-        let judge = Rc::clone(&router);
-        let is_unused = move || start::is_unused(judge.borrow().group());
+            Box::new(move |node, run| for_verdicts.borrow().group().run_verdict(node, run));
+        let for_invitations = Rc::clone(&router);
+        let is_unused = move || start::is_unused(for_invitations.borrow().group());
         let bootstrap = Rc::new(bootstrap::Shared::default());
         let invitations = Rc::new(invitation::Shared::new(
             Rc::clone(&bootstrap),

@@ -17,7 +17,7 @@ use tokio::task::LocalSet;
 
 use crate::server::queues::bell::Bell;
 
-/// Tokio's runtime, on a thread that ends when this value is dropped.
+/// Tokio's runtime, on a thread that exits when this value is dropped.
 pub(in crate::server) struct Runtime {
     pub handle: Handle,
     _stop: oneshot::Sender<()>,
@@ -62,7 +62,7 @@ pub(super) struct Tasks<'a> {
 }
 
 impl<'a> Tasks<'a> {
-    /// The tasks that the set has already start after the next wait.
+    /// Wraps a set. The tasks that are already in it start after the next wait.
     pub fn new(set: &'a LocalSet, bell: Bell) -> Self {
         let signal = Arc::new(Signal { is_woken: AtomicBool::new(false), bell });
         signal.wake_by_ref();

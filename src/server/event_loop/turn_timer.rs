@@ -3,8 +3,8 @@
 //! During a turn, the node replies to no heartbeat and grants no vote. A leader whose turn takes as
 //! long as an election timeout loses leadership. So the operator gets a warning long before that.
 //!
-//! A turn also lasts while the system runs something else. Its processor time tells whether the
-//! node had too much to do, or had no core.
+//! A turn also lasts while the system runs something else. Its CPU time tells whether the node had
+//! too much to do, or had no core.
 
 use std::time::Duration;
 
@@ -18,15 +18,15 @@ const LONG_TURN: Duration = Duration::from_millis(50);
 /// Minimum time between two warnings.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// Reading the processor time takes a system call, so short turns share one reading for this long.
-/// The processor time of a turn may be overstated by as much.
+/// Reading the CPU time takes a system call, so short turns share one reading for this long. The
+/// CPU time of a turn may be overstated by as much.
 const READING_LASTS: Duration = Duration::from_millis(1);
 
 /// The durations of turns.
 #[derive(Debug)]
 pub struct TurnTimer {
     begun: Instant,
-    /// When the processor time of the thread was last read, and what it was.
+    /// When the CPU time of the thread was last read, and what it was.
     reading: (Instant, Duration),
     /// The longest turn since the start of the process.
     longest: Duration,
@@ -54,7 +54,7 @@ impl TurnTimer {
         self.begun
     }
 
-    /// Ends the turn, and warns if turns take too long. Returns its duration and its processor time.
+    /// Ends the turn, and warns if turns take too long. Returns its duration and its CPU time.
     pub fn end(&mut self) -> (Duration, Duration) {
         let now = Instant::now();
         let (elapsed, before) = (now - self.begun, self.reading.1);
@@ -109,7 +109,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_turn_counts_only_its_own_work_as_processor_time() {
+    fn a_turn_counts_only_its_own_work_as_cpu_time() {
         let work = |duration| {
             let until = os::thread_time() + duration;
             while os::thread_time() < until {}

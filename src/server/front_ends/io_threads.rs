@@ -5,8 +5,8 @@
 //! inputs are taken.
 //!
 //! Only the ordering thread reads the data, because items move in place. It reads the clock after
-//! it has taken a mailbox, so that no read is judged by a time before its arrival. It serves the
-//! reads of a mailbox at once if its lease allows that, and keeps all other inputs for the next
+//! it has taken a mailbox, so that no read is checked against a time before its arrival. It serves
+//! the reads of a mailbox at once if its lease allows that, and keeps all other inputs for the next
 //! turn.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -266,10 +266,10 @@ struct IoThread {
     exchange: Arc<Exchange>,
 }
 
-/// Reports that the thread has ended. Without this, its clients would wait for ever after a panic.
+/// Reports that the thread has exited. Without this, its clients would wait for ever after a panic.
 impl Drop for IoThread {
     fn drop(&mut self) {
-        self.exchange.failure.lock().get_or_insert(io::Error::other("an I/O thread has ended"));
+        self.exchange.failure.lock().get_or_insert(io::Error::other("an I/O thread has exited"));
         self.exchange.announce();
     }
 }

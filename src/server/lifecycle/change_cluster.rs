@@ -24,7 +24,7 @@ use crate::wal::{Disk, StdDisk};
 /// The pause between two looks at whether an invited node is a member.
 const MEMBER_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Goes on with a move that an earlier process has begun. Flags and a restore count more than the
+/// Continues a move that an earlier process has begun. Flags and a restore take precedence over the
 /// inviter's address.
 pub fn follow_invitation(settings: &mut Settings) -> Result<(), StartError> {
     let dir = settings.data_dir.clone();
@@ -32,7 +32,7 @@ pub fn follow_invitation(settings: &mut Settings) -> Result<(), StartError> {
         if dir.join(LEAVING).exists() {
             let disk = StdDisk::open(&dir)?;
             set_aside::announce(&set_aside::move_aside(&dir, &settings.extras.files)?);
-            // The mark must outlast the old names of the files.
+            // The moves have to be durable before `leaving` is renamed.
             disk.sync_dir()?;
             disk.rename(LEAVING, INVITED)?;
             disk.sync_dir()?;

@@ -1,7 +1,8 @@
-//! The files of a node after `cached restore` or `cached recover`, up to the founding from its seed.
+//! The files of a node after `cached restore` or `cached recover`, until it has bootstrapped a
+//! cluster from its seed.
 //!
 //! The seed is deleted, durably, before the node serves. So whenever a start finds it, no client
-//! has seen the new cluster, and the founding can begin again.
+//! has seen the new cluster, and the bootstrap can begin again.
 
 use std::fs::File;
 use std::io;
@@ -36,7 +37,7 @@ pub(crate) struct Seed {
 }
 
 impl Seed {
-    /// Reads the seed of a node, and checks that the node may found a cluster from it.
+    /// Reads the seed of a node, and checks that the node may bootstrap a cluster from it.
     pub fn read_checked(settings: &Settings) -> io::Result<Self> {
         let seed = Self::read(&settings.data_dir)?;
         if !seed.has_users {
@@ -105,7 +106,8 @@ pub fn await_old_members(config: &ServerConfig) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Notes that the seed must found no cluster. The note is empty, so that it fits on a full disk.
+/// Notes that no cluster may be bootstrapped from the seed. The note is empty, so that it fits on a
+/// full disk.
 pub(crate) fn hold(dir: &Path) -> io::Result<()> {
     File::create(dir.join(HELD))?.sync_all()?;
     os::sync_directory(dir)
@@ -137,12 +139,12 @@ fn replace_seed<T>(
 
 /// Makes this an empty node, because a cluster has the data of its seed already.
 pub(crate) fn give_up(settings: &Settings, disk: &StdDisk, node: NodeId) -> io::Result<()> {
-    log::info!("{}: joining the cluster that was founded from the same data", settings.name);
+    log::info!("{}: joining the cluster that was bootstrapped from the same data", settings.name);
     let identity = Identity { node, ..new_identity(settings, false) };
     replace_seed(settings, disk, || identity.save(disk).map_err(explain))
 }
 
-/// Founds a new cluster from the seed whose digest is `backup`, and loads its data.
+/// Bootstraps a new cluster from the seed whose digest is `backup`, and loads its data.
 pub fn found_cluster(
     settings: &Settings,
     disk: &StdDisk,
@@ -153,8 +155,8 @@ pub fn found_cluster(
     let write = || write_cluster(settings, disk, node, cluster);
     let (mut identity, ring) = replace_seed(settings, disk, write)?;
     let journal = wal_config(&identity, cluster, settings.segment_bytes);
-    let founding = || unreachable!("the journal begins with a snapshot");
-    Ok((storage::open(disk, &mut identity, journal, founding).map_err(explain)?, ring))
+    let first_entries = || unreachable!("the write-ahead log begins with a snapshot");
+    Ok((storage::open(disk, &mut identity, journal, first_entries).map_err(explain)?, ring))
 }
 
 fn write_cluster(
@@ -181,7 +183,8 @@ fn write_cluster(
     keys.save(disk)?;
     identity.save(disk).map_err(explain)?;
     log::info!(
-        "{}: founded the new cluster {cluster} with {} keys of cluster {}; its log begins at {}",
+        "{}: bootstrapped the new cluster {cluster} with {} keys of cluster {}; \
+         its log begins at {}",
         settings.name,
         head.keys(),
         seed.cluster(),

@@ -1,4 +1,4 @@
-//! Both sides of taking in a node that was started alone, and has founded a cluster of its own.
+//! Both sides of adding a node that was started alone, and has bootstrapped a cluster of its own.
 //!
 //! 1. The leader probes the address of a JOIN, finds a node of another cluster, and *invites* it.
 //! 2. The node agrees if its cluster is unused. It stops, and sets its directory aside
@@ -59,7 +59,7 @@ const IS_STOPPING: &str = "it is stopping: retry later";
 
 /// The state that invitations share with the event loop.
 pub struct Shared {
-    /// Whether the flags of this node leave the choice of its cluster open.
+    /// Whether the flags of this node allow it to move to another cluster.
     pub may_move: bool,
     /// Returns whether this node's cluster is unused; `None` until the node has applied its log.
     pub is_unused: Box<dyn Fn() -> Option<bool>>,
@@ -167,7 +167,8 @@ async fn invite(address: &str, name: &str, peers: &Peers) -> io::Result<()> {
     } else if is_proved {
         return Ok(());
     }
-    // An open cluster proves no password, so that no node leaves a closed cluster for it.
+    // A cluster without authentication proves no password, so that no node leaves a cluster with
+    // authentication for it.
     let anonymous = Access::default();
     let prover = if access.users().admits_any_node() { &anonymous } else { access };
     // The reason that a login gives would read as if the leader were the newcomer.
@@ -194,7 +195,7 @@ pub async fn answer(
         talk.receive().await?;
         return talk.fail(NO_COMMON_KEY).await;
     }
-    let was_closed = !access.users().admits_any_node();
+    let had_auth = !access.users().admits_any_node();
     check_caller(talk, access).await?;
     talk.send(Step::Done).await?;
     let Step::Invitation(name) = talk.receive().await? else { return Err(out_of_turn()) };
@@ -212,7 +213,7 @@ pub async fn answer(
         Err("it has the leader's name: start it with another --id and an empty directory"
             .to_owned())
     } else {
-        consider(hello, source, was_closed, shared, peers)
+        consider(hello, source, had_auth, shared, peers)
     };
     talk.send(outcome.map_or_else(Step::Failed, |()| Step::Done)).await
 }

@@ -3,12 +3,12 @@
 //! A node that joins asks the members that `--join` names, one after the other, until it finds
 //! itself in the log as a member. A positive reply isn't enough, because it can be lost together
 //! with the leader that gave it. Asking again does no harm, because the request names the same
-//! node. No reply ends the process: the operator can read the reason in the log and correct it
-//! while the node keeps asking.
+//! node. The node never exits because of a reply: the operator can read the reason in the log and
+//! correct it while the node keeps asking.
 //!
 //! `--join` names ports for clients. These only tell the address for nodes, where the request is
-//! made after a proof of the node key or an [enrolment](enrol). Version 0.1 is asked as by a
-//! client.
+//! made after a proof of the node key or an [enrolment](enrol). Version 0.1 gets an ordinary client
+//! request instead.
 //!
 //! A member that restarts doesn't join again. But if it has no leader, or if the others know it
 //! under another address, then it or the others may have moved. It then sends the same request, and
@@ -189,23 +189,24 @@ impl Joiner {
         Err(format!(
             "can't join yet, because no member answers ({reason}); this node keeps trying: start a \
              member there, or name another one with --join; only a list that also leads to this \
-             node founds a cluster"
+             node bootstraps a cluster"
         ))
     }
 
     async fn ask_at(&self, address: &str, peer_address: String) -> io::Result<()> {
         let access = &self.access;
-        // An open cluster can prove nothing. So a newcomer trusts only the one that the operator
-        // has named, and a member only if it knows that its own cluster is open.
-        let trusts_open = match access.cluster() {
-            // The named node may have lost its volume, and founded another cluster.
+        // A cluster without authentication can prove nothing. So a newcomer trusts such a cluster
+        // only if the operator has named it, and a member only if it knows that its own cluster has
+        // no authentication.
+        let accepts_no_auth = match access.cluster() {
+            // The named node may have lost its volume, and bootstrapped another cluster.
             None if access.ring().is_closed => false,
             None if has_left(address, "", &self.remembered, access).await => false,
             None => self.join_addresses.iter().any(|named| named == address),
             Some(_) => !access.ring().is_demanded || access.users().admits_any_node(),
         };
         let Some(member) = within(LONGEST_WAIT, find_peer_address(address)).await? else {
-            return self.ask_first_release(address, peer_address, trusts_open).await;
+            return self.ask_first_release(address, peer_address, accepts_no_auth).await;
         };
         let mut sender = Peer { cluster: access.cluster(), ..self.own.clone() };
         // A default name doesn't say which member this node was, so the leader goes by its address.
@@ -219,14 +220,14 @@ impl Joiner {
             opened.map_err(|error| if is_answer(&error) { error } else { explain(error) })?;
         talk.patience = REQUEST_TIMEOUT;
         if !is_proved {
-            enrol::apply(&mut talk, access, trusts_open).await?;
+            enrol::apply(&mut talk, access, accepts_no_auth).await?;
             talk.send(Step::Done).await?;
         }
         let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
         Ok(())
     }
 
-    /// Asks a node of version 0.1, whose cluster is always open.
+    /// Asks a node of version 0.1, whose cluster never has authentication.
     async fn ask_first_release(
         &self,
         address: &str,

@@ -1,4 +1,4 @@
-//! Gets this node into a cluster: by founding one, by joining, by a rebuild, or from a backup.
+//! Gets this node into a cluster: by bootstrapping one, by joining, by a rebuild, or from a backup.
 //!
 //! This folder talks to other nodes outside of consensus, because the node may have no log yet. It
 //! may set the data directory aside, but only a leader's group changes the members.

@@ -2,7 +2,8 @@
 //!
 //! A backup has no node key, and a password must not go to whatever has an old address by now. So
 //! the question only names the cluster's id, which strangers don't know. A node of that cluster
-//! answers with its last entry. Version 0.1 doesn't know the question, and is asked as by a client.
+//! answers with its last entry. Version 0.1 doesn't know the question, and gets an ordinary client
+//! request instead.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -71,8 +72,8 @@ async fn ask_all(cluster: ClusterId, members: &Membership) -> Vec<Survivor> {
     survivors
 }
 
-/// Returns the members that answer, as if `--join` named them. A closed cluster doesn't tell
-/// whether it has a leader, so that is assumed if most of its voters answer.
+/// Returns the members that answer, as if `--join` named them. A cluster with authentication
+/// doesn't say whether it has a leader, so that is assumed if most of its voters answer.
 pub(crate) async fn survey(cluster: ClusterId, members: &Membership) -> Vec<Answer> {
     let survivors = ask_all(cluster, members).await;
     let Some(first) = survivors.first() else { return Vec::new() };

@@ -2,7 +2,7 @@
 //! *repair* after it has found damage. Both need the [approval](rebuild_approval) of a leader.
 //!
 //! The file `rebuilt` marks a directory that began in this way. Until the node has joined, it keeps
-//! the node from founding a cluster, and holds its name. Afterwards it makes the node ignore
+//! the node from bootstrapping a cluster, and holds its name. Afterwards it makes the node ignore
 //! `--rebuild`, which may have been left in a service file, until a start without that flag deletes
 //! the mark.
 
@@ -46,7 +46,7 @@ const MAX_OLD_COPIES: usize = 2;
 pub fn open(settings: &mut Settings) -> Result<(Started, bool), StartError> {
     let dir = settings.data_dir.clone();
     let unusable = |error| StartError::DataDir(dir.clone(), error);
-    // An old copy may have the mark, and needs a rebuild all the same.
+    // A disk that was rolled back may have the mark, but still needs a rebuild.
     let is_marked = dir.join(REBUILT).exists() && !acknowledged_file::load(&dir).1.is_lost;
     let identity = start::stored_identity(&dir);
     // Without an identity, the node can't start to have its mark deleted.
@@ -65,7 +65,7 @@ pub fn open(settings: &mut Settings) -> Result<(Started, bool), StartError> {
         Err(error) if is_asked && needs_rebuild(&error) => {
             log::warn!("{}: {error}", settings.name);
             let disk = StdDisk::open(&dir).map_err(unusable)?;
-            await_consent(settings, &disk, RebuildReason::Unusable).map_err(unusable)?;
+            await_approval(settings, &disk, RebuildReason::Unusable).map_err(unusable)?;
             set_aside::put_aside(&dir, &settings.extras.files)
                 .and_then(|()| mark(settings))
                 .map_err(unusable)?;
@@ -89,7 +89,7 @@ pub fn open(settings: &mut Settings) -> Result<(Started, bool), StartError> {
 }
 
 /// Whether an error is about what the directory holds. A later format isn't, because the cluster
-/// would not admit this program either.
+/// would not admit this version either.
 fn needs_rebuild(error: &StartError) -> bool {
     match error {
         StartError::Journal(error) => {
@@ -105,7 +105,7 @@ fn needs_rebuild(error: &StartError) -> bool {
 pub fn mark(config: &ServerConfig) -> io::Result<()> {
     let dir = &config.data_dir;
     os::create_private_dir(dir)?;
-    // An empty mark fits on a full disk, and already keeps the node from founding a cluster.
+    // An empty mark fits on a full disk, and already keeps the node from bootstrapping a cluster.
     os::open_or_create(File::options().append(true), &dir.join(REBUILT), os::Readers::Owner)?;
     rebuilt::note_name(dir, &config.name)
 }
@@ -120,7 +120,7 @@ fn repair(settings: &Settings, damage: &StartError) -> io::Result<()> {
         return Err(io::Error::other(reason));
     }
     let disk = StdDisk::open(dir)?;
-    await_consent(settings, &disk, RebuildReason::Damaged)?;
+    await_approval(settings, &disk, RebuildReason::Damaged)?;
     log::warn!("{}: repairing this node from the others, because of this: {damage}", settings.name);
     // The files move within the directory, so that the mark is there at every moment.
     mark(settings)?;
@@ -130,7 +130,7 @@ fn repair(settings: &Settings, damage: &StartError) -> io::Result<()> {
 }
 
 /// Asks until a leader agrees, for a node that can't run. Only a repair gives up.
-fn await_consent(settings: &Settings, disk: &StdDisk, reason: RebuildReason) -> io::Result<()> {
+fn await_approval(settings: &Settings, disk: &StdDisk, reason: RebuildReason) -> io::Result<()> {
     let keys = KeyFile::load(&settings.data_dir).ok().flatten().unwrap_or_default();
     let remembered = keys.addresses.clone();
     let access = Access::new(settings, disk.clone(), keys, Rc::default());
@@ -155,7 +155,8 @@ fn await_consent(settings: &Settings, disk: &StdDisk, reason: RebuildReason) -> 
     outcome.map_err(io::Error::other)
 }
 
-/// Asks while the node takes part with what it has. Once a leader agrees, the node starts over.
+/// Asks for approval while the node still runs with its old data. Once a leader agrees, the node
+/// starts over.
 pub async fn ask_while_running(
     named: Vec<String>,
     remembered: Vec<String>,

@@ -41,10 +41,11 @@ pub async fn ask(
 ) -> Result<(), String> {
     let mut failures = Vec::new();
     for address in named.iter().chain(remembered.iter().filter(|it| !named.contains(it))) {
-        // An open cluster can prove nothing, so only the word of an operator makes it count.
-        let trusts_open =
+        // A cluster without authentication can prove nothing, so its approval counts only if the
+        // operator has named it.
+        let accepts_no_auth =
             named.contains(address) && reason != RebuildReason::Damaged && !access.ring().is_closed;
-        match ask_at(address, remembered, own, reason, access, trusts_open).await {
+        match ask_at(address, remembered, own, reason, access, accepts_no_auth).await {
             Ok(()) => return Ok(()),
             Err(error) => failures.push(explain_failure(address, &error)),
         }
@@ -58,10 +59,10 @@ async fn ask_at(
     own: &Peer,
     reason: RebuildReason,
     access: &Access,
-    trusts_open: bool,
+    accepts_no_auth: bool,
 ) -> io::Result<()> {
     let Some(member) = within(PROBE_TIMEOUT, find_peer_address(address)).await? else {
-        if !trusts_open || has_left(address, "", remembered, access).await {
+        if !accepts_no_auth || has_left(address, "", remembered, access).await {
             return Err(denied("it has proved neither the key nor the password of the node"));
         }
         let mut client = Client::new([address]).with_timeout(PATIENCE);
@@ -82,7 +83,7 @@ async fn ask_at(
             "it was a member of this node's cluster, and has another one now: if it has lost its \
              disk, rebuild it instead; to move this node anyway, give it an empty data directory",
         ));
-    } else if !is_proved && log_in(&mut talk, access, trusts_open).await?.0 != Step::Done {
+    } else if !is_proved && log_in(&mut talk, access, accepts_no_auth).await?.0 != Step::Done {
         return Err(out_of_turn());
     }
     talk.send(Step::Rebuild(reason)).await?;
@@ -105,8 +106,8 @@ async fn ask_at(
 }
 
 /// Whether another cluster answers in the place of a member. That member may have lost its disk and
-/// founded an empty cluster, whose leader would gladly agree to the loss of all other copies.
-/// An open cluster can be asked without a `peer_address`.
+/// bootstrapped an empty cluster, whose leader would approve the loss of all other copies. A
+/// cluster without authentication can be asked without a `peer_address`.
 pub async fn has_left(
     address: &str,
     peer_address: &str,
@@ -147,7 +148,8 @@ pub async fn answer(
     let Step::Rebuild(reason) = talk.receive().await? else { return Err(out_of_turn()) };
     let call = async |request| access.requests.call(request).await;
     let outcome = if let Err(refusal) = peers.admit_run(&hello.sender).await {
-        // The leader would remove the member, and so stop the process that counts.
+        // The leader would remove the member, and so stop the process instance that the cluster has
+        // admitted.
         Err(format!("{refusal}: stop that one first, or make this one a node of its own"))
     } else if !access.requests.catch_up().await {
         Err(NO_LEADER.to_owned())

@@ -56,9 +56,10 @@ impl Started {
 pub fn open(settings: &Settings) -> Result<Started, StartError> {
     let unusable = |error| StartError::DataDir(settings.data_dir.clone(), explain(error));
     let has_seed = from_backup::has_seed(settings)?;
-    // No other node has heard of a cluster whose founder was killed before its journal existed.
-    let is_half_founded = |it: Identity| it.founder && !it.has_journal;
-    let asks_again = || stored_identity(&settings.data_dir).is_some_and(is_half_founded);
+    // If a bootstrapping node was killed before its journal existed, no other node knows its
+    // cluster.
+    let is_half_bootstrapped = |it: Identity| it.founder && !it.has_journal;
+    let asks_again = || stored_identity(&settings.data_dir).is_some_and(is_half_bootstrapped);
     if !has_seed && !settings.join.is_empty() && asks_again() {
         let _lock = StdDisk::open(&settings.data_dir).map_err(unusable)?;
         set_aside::put_aside(&settings.data_dir, &settings.extras.files).map_err(unusable)?;
@@ -71,7 +72,7 @@ pub fn open(settings: &Settings) -> Result<Started, StartError> {
     }
     let calls = SystemCalls { discard, ..os::file_calls() };
     let disk = StdDisk::open_with(&settings.data_dir, calls).map_err(unusable)?;
-    // A node with a seed is a new one, and stores nothing until it founds or joins a cluster.
+    // A node with a seed is a new one, and stores nothing until it bootstraps or joins a cluster.
     let identity =
         if has_seed { restored_identity(settings) } else { load_identity(settings, &disk)? };
     if identity.founder && !identity.has_journal {
@@ -131,7 +132,7 @@ pub fn open(settings: &Settings) -> Result<Started, StartError> {
     Ok(Started { group, journal, unjoined, own, disk, keys, history })
 }
 
-/// Makes a node without a cluster the founder of one with these voters.
+/// Bootstraps a cluster with these voters, on a node that has no cluster yet.
 pub fn found(
     settings: &Settings,
     Unjoined { disk, identity, .. }: Unjoined,
@@ -145,7 +146,7 @@ pub fn found(
     Ok(first_replica(settings, node, recover(settings, &disk, founder, cluster, voters, format)?))
 }
 
-/// Builds the replica of a node that has just founded its cluster.
+/// Builds the replica of a node that has just bootstrapped its cluster.
 pub(super) fn first_replica(
     settings: &Settings,
     node: NodeId,
@@ -224,19 +225,20 @@ pub fn stored_identity(dir: &Path) -> Option<Identity> {
     Identity::load(&disk.ok()?).ok()?
 }
 
-/// Draws the node key of a new cluster.
+/// Generates the node key of a new cluster.
 pub fn first_ring(config: &ServerConfig, cluster: ClusterId) -> KeyRing {
     let is_closed = config.credentials.is_some();
     let mut ring =
         KeyRing { cluster: cluster.0, is_demanded: true, is_closed, ..KeyRing::default() };
-    // Closing a cluster asks for a new key. This one is new enough, and another would hold up joins.
+    // Turning authentication on requires a new key. This one is new enough, and another would hold
+    // up joins.
     let epoch = if is_closed { storage::open::FIRST_USER_INDEX } else { 0 };
     ring.change(KeyChange::Draw(epoch), 0, os::random_key());
     ring
 }
 
-/// Loads the node keys. A founder draws one before it writes its first entry, and a rebuilt node
-/// takes those of its old directory.
+/// Loads the node keys. A bootstrapping node generates one before it writes its first entry, and a
+/// rebuilt node takes those of its old directory.
 fn load_keys(config: &ServerConfig, disk: &StdDisk, identity: &Identity) -> io::Result<KeyFile> {
     let is_ours = |file: &KeyFile| identity.cluster.is_none_or(|it| it.0 == file.ring.cluster);
     if let Some(file) = KeyFile::load(&config.data_dir)?.filter(is_ours) {
@@ -269,13 +271,13 @@ fn recover(
 ) -> Result<storage::Opened<StdDisk>, WalError> {
     let journal = wal_config(&identity, cluster, settings.segment_bytes);
     let listed = voters.get(identity.node).cloned();
-    let founding = || storage::Founding {
+    let first_entries = || storage::Founding {
         member: listed.unwrap_or_else(|| first_member(settings)),
         format,
         secret: Secret(os::random_u128()),
         users: group_config(settings, Some(cluster)).founding_changes(),
     };
-    storage::open_with_voters(disk, &mut identity, journal, founding, voters.clone())
+    storage::open_with_voters(disk, &mut identity, journal, first_entries, voters.clone())
 }
 
 /// Whether this node is the only member of its cluster and no client has ever written there.
@@ -304,12 +306,12 @@ pub fn is_only_member(group: &Group) -> bool {
     raft.membership().iter().map(|(node, _)| node).eq([raft.id()])
 }
 
-/// Draws the identity of a node, and that of its cluster if it `founds` one alone.
-pub(super) fn new_identity(config: &ServerConfig, founds: bool) -> Identity {
+/// Generates the identity of a node, and that of its cluster if it `bootstraps` one alone.
+pub(super) fn new_identity(config: &ServerConfig, bootstraps: bool) -> Identity {
     Identity {
         node: NodeId(os::random_u128()),
-        cluster: founds.then(|| ClusterId(os::random_u128())),
-        founder: founds,
+        cluster: bootstraps.then(|| ClusterId(os::random_u128())),
+        founder: bootstraps,
         has_journal: false,
         format: Format::V1,
         name: config.name.clone(),
@@ -326,7 +328,7 @@ fn restored_identity(settings: &Settings) -> Identity {
 
 /// Loads the identity from the data directory, or creates one if the directory is unused.
 fn load_identity(settings: &Settings, disk: &StdDisk) -> Result<Identity, StartError> {
-    let (dir, founds) = (|| settings.data_dir.clone(), settings.founds_alone());
+    let (dir, bootstraps) = (|| settings.data_dir.clone(), settings.founds_alone());
     match Identity::load(disk)? {
         Some(identity) if identity.name != settings.name => Err(StartError::OtherName {
             dir: dir(),
@@ -335,11 +337,13 @@ fn load_identity(settings: &Settings, disk: &StdDisk) -> Result<Identity, StartE
         }),
         // Another cluster may have this node in its log already, so it can't create a cluster of
         // its own.
-        Some(identity) if identity.cluster.is_none() && founds => Err(StartError::Unjoined(dir())),
+        Some(identity) if identity.cluster.is_none() && bootstraps => {
+            Err(StartError::Unjoined(dir()))
+        }
         Some(identity) => Ok(identity),
         None => {
             check_may_be_used(settings)?;
-            let identity = new_identity(settings, founds);
+            let identity = new_identity(settings, bootstraps);
             identity.save(disk)?;
             Ok(identity)
         }
@@ -390,7 +394,7 @@ mod tests {
         Flags::try_parse_from(args).unwrap().try_into().unwrap()
     }
 
-    /// With `--rebuild`, this does what the consent of a leader leads to.
+    /// With `--rebuild`, this does what the approval of a leader leads to.
     fn start(dir: &Path, args: &[&str]) -> Result<Started, StartError> {
         let settings = config(dir, args);
         if args.contains(&"--rebuild") && stored_identity(dir).is_some_and(|it| it.has_journal) {
@@ -454,7 +458,7 @@ mod tests {
 
     /// Otherwise it would write a first entry that names only itself, and serve alone.
     #[test]
-    fn a_founder_that_is_killed_before_its_journal_exists_asks_again() {
+    fn a_bootstrapping_node_that_is_killed_before_its_journal_exists_asks_again() {
         let temp = tempfile::tempdir().unwrap();
         let (dir, args) = (temp.path().join("data"), ["--join", "a:1,b:1"]);
         let Unjoined { disk, identity, .. } = start(&dir, &args).unwrap().unjoined.unwrap();
@@ -465,10 +469,10 @@ mod tests {
         let mut voters = Membership::default();
         voters.insert(again.own.node, Member::test("a", true));
         voters.insert(NodeId(2), Member::test("b", true));
-        let founding = config(&dir, &["--segment-bytes", "64kb"]);
+        let settings = config(&dir, &["--segment-bytes", "64kb"]);
         drop((
             again.disk,
-            found(&founding, again.unjoined.unwrap(), ClusterId(8), &voters, Format::V2).unwrap(),
+            found(&settings, again.unjoined.unwrap(), ClusterId(8), &voters, Format::V2).unwrap(),
         ));
         assert_eq!(*start(&dir, &args).unwrap().group.raft().membership(), voters);
         assert_eq!(stored_identity(&dir).unwrap().format, Format::V2);
@@ -600,20 +604,20 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_lacks_its_password_restarts_but_founds_nothing() {
+    fn a_node_that_lacks_its_password_restarts_but_does_not_bootstrap() {
         let temp = tempfile::tempdir().unwrap();
         let (dir, log) = (temp.path(), temp.path().join("cached.log"));
         std::fs::write(&log, "").unwrap();
         let args = ["--log-file", log.to_str().unwrap(), "--user=admin"];
         let refusal = || start(dir, &args).err().unwrap().to_string();
-        assert!(refusal().contains("would be open"));
+        assert!(refusal().contains("no authentication"));
         assert!(!config(dir, &["--user=admin", "--join=a:1,b:1"]).bootstrap);
         drop(start(dir, &args[..2]).unwrap());
         let Started { own, disk, .. } = start(dir, &args).unwrap();
         let journal = crate::wal::Config::new(own.node, own.cluster.unwrap());
         storage::backup::plant_journal(&disk, journal).unwrap();
         drop(disk);
-        assert!(refusal().contains("would be open") && log.exists());
+        assert!(refusal().contains("no authentication") && log.exists());
         let Started { own, disk, .. } = start(dir, &args[..2]).unwrap();
         drop((
             from_backup::found_cluster(&config(dir, &args[..2]), &disk, own.node, 7).unwrap(),
@@ -623,7 +627,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_cluster_is_known_as_such_at_each_start() {
+    fn each_start_knows_that_the_cluster_has_authentication() {
         let temp = tempfile::tempdir().unwrap();
         let file = temp.path().join("password");
         std::fs::write(&file, "secret").unwrap();

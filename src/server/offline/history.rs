@@ -53,8 +53,8 @@ fn parse_command(text: &str) -> Result<String, String> {
     if let Some(stored) = stored_name(&typed) {
         return Ok(stored.to_owned());
     }
-    let words = Vec::from_iter(typed.split([' ', '|']).map(|word| Bytes::from(word.to_owned())));
-    match declaration_of(&words) {
+    let args = Vec::from_iter(typed.split([' ', '|']).map(|arg| Bytes::from(arg.to_owned())));
+    match declaration_of(&args) {
         Some(command) if command.is_in(Category::Read) => {
             Err("the log has no reads: name a command that writes".to_owned())
         }

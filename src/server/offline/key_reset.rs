@@ -1,4 +1,4 @@
-//! `cached new-node-key`: the way back for a cluster in which no member has the node key.
+//! `cached new-node-key`: recovers a cluster in which no member has the node key.
 
 use std::path::PathBuf;
 
@@ -32,9 +32,9 @@ impl NewNodeKey {
             return Err(format!("{path:?} exists already: copy it to the members that lack it"));
         }
         let mut ring = KeyRing { cluster: cluster.0, is_demanded: true, ..KeyRing::default() };
-        // The members of an open cluster correct this once they have a leader.
+        // If the cluster has no authentication, its members correct this once they have a leader.
         ring.is_closed = true;
-        // No cluster has this epoch, so the first leader draws a key with the highest stamp.
+        // No cluster has this epoch, so the first leader generates a key with the highest stamp.
         ring.change(KeyChange::Draw(u64::MAX), 0, os::random_key());
         let bytes = KeyFile { ring, addresses: Vec::new() }.to_bytes();
         small_file::write(&self.data_dir, key_file::NAME, &bytes, Some(owner))

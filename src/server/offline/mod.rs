@@ -1,4 +1,4 @@
-//! The subcommands of `cached`: the ways back after a disaster. The demo has its own folder.
+//! The subcommands of `cached`: the tools for disaster recovery. The demo has its own folder.
 //!
 //! `history` and `rewind` only read a data directory, so its node may run. Each of the others locks
 //! the directory of a stopped node, and leaves a file there that the next start acts on. None changes

@@ -1,4 +1,4 @@
-//! `cached reset-password`: the way back into a cluster whose password is lost.
+//! `cached reset-password`: restores access to a cluster whose password is lost.
 //!
 //! The command leaves a note in the directory of a stopped member. At its next start, the member
 //! proposes the change in the note as an ordinary entry, and deletes the note once that is applied.
@@ -63,7 +63,9 @@ impl ResetPassword {
         small_file::write(&self.data_dir, NAME, &note, Some(owner))
             .map_err(|error| format!("cannot write to {dir}: {error}"))?;
         let user = credentials.user;
-        Ok(format!("Start this member. The user {user:?} then gets all rights and this password."))
+        Ok(format!(
+            "Start this member. The user {user:?} then gets all permissions and this password."
+        ))
     }
 }
 
@@ -77,7 +79,9 @@ pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, User), Str
     let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
     match identity.filter(|it| it.format.has(Feature::Users)).and_then(|it| it.cluster) {
         Some(cluster) => Ok((disk, cluster, owner)),
-        None => Err(format!("the node of {dir} isn't a member of a cluster with passwords")),
+        None => {
+            Err(format!("the node of {dir} isn't a member of a cluster that supports passwords"))
+        }
     }
 }
 

@@ -57,7 +57,7 @@ fn report<T>(
         print(line);
     };
     thread::scope(|scope| {
-        // The thread ends when the sender is dropped, at the end of this closure.
+        // The thread exits when the sender is dropped, at the end of this closure.
         let (_running, ended) = mpsc::channel::<()>();
         scope.spawn(move || {
             while ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {

@@ -1,7 +1,7 @@
 //! `cached restore` and `cached recover`: a new cluster from a backup, or from what is left of one.
 //!
-//! Both only write the seed, a file with the data. The next start founds the cluster from it; see
-//! [`from_backup`]. Until that founding, deleting the file takes the command back.
+//! Both only write the seed, a file with the data. The next start bootstraps the cluster from it;
+//! see [`from_backup`]. Until then, deleting the file cancels the command.
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/disasters.md"))]
 
@@ -82,7 +82,8 @@ impl Restore {
 /// Prepare a new cluster after a majority is lost for good.
 ///
 /// Writes that only the lost nodes had are lost, although they were acknowledged. Stop one member
-/// that is left, and run this on it. If others still run, the command names the one that knows most.
+/// that is left, and run this on it. If others still run, the command names the one with the latest
+/// entry.
 #[derive(Debug, Parser)]
 pub struct Recover {
     /// Confirms that the other members will never run again with their data.
@@ -94,7 +95,7 @@ pub struct Recover {
     #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
     data_dir: Vec<PathBuf>,
 
-    /// Takes the directory even if it is an old copy, which lacks writes that it had confirmed.
+    /// Takes the directory even if it is an old copy, which lacks writes that it had acknowledged.
     #[arg(long)]
     force: bool,
 }
@@ -120,7 +121,8 @@ impl Remains<'_> {
         self.members.is_read_replica(self.journal.node)
     }
 
-    /// Whether the evidence in any of these directories shows that this one has lost entries.
+    /// Whether the acknowledged indexes in any of these directories show that this one has lost
+    /// entries.
     fn is_old_copy(&self, all: &[Remains]) -> bool {
         if mutants::on(Mutant::OldCopyRecovered) {
             return false;
@@ -159,8 +161,8 @@ impl Recover {
         let better = best.better_members(&all);
         if best.is_old_copy(&all) && !self.force {
             return Err(format!(
-                "{dir} is an old copy, which lacks writes that it had confirmed: recover {}; only \
-                 if no better directory is left, add --force",
+                "{dir} is an old copy, which lacks writes that it had acknowledged: recover {}; \
+                 only if no better directory is left, add --force",
                 better.as_deref().unwrap_or("another member")
             ));
         }
@@ -242,7 +244,8 @@ fn hand_over(dir: &Path, name: &str) -> Result<(), String> {
     changed.map_err(|error| format!("cannot set the owner of {}: {error}", path.display()))
 }
 
-/// Lets a new seed found a cluster. Returns the number of its keys, and the operator's next steps.
+/// Makes a new seed ready for the bootstrap. Returns the number of its keys, and the operator's
+/// next steps.
 fn finish(disk: &StdDisk, planted: wal::Result<Fsm>) -> Result<(u64, String), String> {
     let (fsm, dir) = (planted.map_err(|error| backup::explain(&error))?, disk.root().display());
     hand_over(disk.root(), SEED)?;
@@ -250,8 +253,8 @@ fn finish(disk: &StdDisk, planted: wal::Result<Fsm>) -> Result<(u64, String), St
     let tls =
         if fsm.users().requires_tls { " The cluster requires TLS between nodes." } else { "" };
     let next_steps = format!(
-        "Start a node with --data-dir {dir}; it founds the new cluster. Then start the other nodes \
-         with empty directories, and with its address in --join.{tls}"
+        "Start a node with --data-dir {dir}; it bootstraps the new cluster. Then start the other \
+         nodes with empty directories, and with its address in --join.{tls}"
     );
     Ok((fsm.keys(), next_steps))
 }

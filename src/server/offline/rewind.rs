@@ -38,8 +38,8 @@ pub struct Rewind {
 
     /// Also takes the entries that this directory doesn't mark as committed.
     ///
-    /// The mark lags, so clients may have had such a write confirmed. But on a node that was cut off,
-    /// they may also be writes that never took effect.
+    /// The mark lags, so such a write may have been acknowledged to a client. But on a node that
+    /// was cut off, they may also be writes that never took effect.
     #[arg(long)]
     uncommitted: bool,
 }

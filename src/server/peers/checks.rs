@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 struct Check {
     task: Option<JoinHandle<Vec<Problem>>>,
-    /// When the last check began, and the member's run that was connected then.
+    /// When the last check began, and the member's process instance that was connected then.
     begun: Option<(Instant, Option<Run>)>,
     found: Vec<Problem>,
     /// Whether the last check has reached the member.

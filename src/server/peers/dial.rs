@@ -82,8 +82,9 @@ pub async fn dial(
         Welcome::Refused(refusal) => format!("{address} refuses this node: {refusal}"),
         Welcome::Challenge(_) => explain_failure(address, &out_of_turn()),
     };
-    let is_other_run = opened.is_proved && opened.welcome == Welcome::Refused(Refusal::OtherRun);
-    Err(if is_other_run { DialError::OtherRun(reason) } else { DialError::Failed(reason) })
+    let is_other_instance =
+        opened.is_proved && opened.welcome == Welcome::Refused(Refusal::OtherRun);
+    Err(if is_other_instance { DialError::OtherRun(reason) } else { DialError::Failed(reason) })
 }
 
 /// Like [`dial`], but only this member may answer. Its address is remembered.
@@ -133,8 +134,8 @@ async fn negotiate(
     Ok(if again.welcome == IS_OLD { fallback } else { again })
 }
 
-/// Connects, sends the hello, and exchanges the proofs. The caller has to judge the result.
-/// The lookup of a host name doesn't count towards `patience`.
+/// Connects, sends the hello, and exchanges the proofs. The caller has to check the result. The
+/// lookup of a host name doesn't count towards `patience`.
 pub async fn open(
     address: &str,
     hello: &Hello,

@@ -141,8 +141,8 @@ async fn exchange(
     let opening = places.unproved.run(limit, source, opening).await??;
     if opening.intent == Intent::Tunnel {
         let admission = tunnels::admit(&mut talk, &hello, peers);
-        let guest = places.unproved.run(limit, source, admission).await??;
-        return Ok(tunnels::serve(talk, guest, &hello, peers).await?);
+        let sender = places.unproved.run(limit, source, admission).await??;
+        return Ok(tunnels::serve(talk, sender, &hello, peers).await?);
     }
     let stage = if opening.is_proved { &places.proved } else { &places.unproved };
     let handshake = async {
@@ -227,7 +227,8 @@ async fn welcome(
     checked.map_err(|refusal| LinkError::Refused(name.to_string(), explain(hello, refusal, peers)))
 }
 
-/// Whether this very process has sent a hello. A copy of its data directory would have another run.
+/// Whether this very process has sent a hello. A copy of its data directory would run as another
+/// process instance.
 fn is_own_process(hello: &Hello, peers: &Peers) -> bool {
     let own = peers.own();
     hello.sender.node == own.node && hello.sender.run == own.run

@@ -71,10 +71,11 @@ const MAX_PROBES: usize = 32;
 /// Number of nodes whose announced address is kept.
 const MAX_ANNOUNCED: usize = 64;
 
-/// How long a handshake waits for the verdict on a run. A dead leader is given up before that.
+/// How long a handshake waits for the decision whether to admit a process instance. A dead leader
+/// is given up before that.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause between two looks at that verdict.
+/// The pause between two checks for that decision.
 const VERDICT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What a node has told about itself when it connected.
@@ -95,7 +96,7 @@ pub struct Peers {
     pub access: Rc<Access>,
     /// Handles what other nodes send about bootstrapping, invitations and rebuilds.
     pub(crate) lifecycle: Box<dyn Lifecycle>,
-    /// Returns the replica's verdict on a run of a node.
+    /// Returns whether the replica admits a process instance of a node.
     pub run_verdict: Box<dyn Fn(NodeId, Run) -> RunVerdict>,
     /// The sockets from which the event loop reads. They need its poll before a node connects.
     pub sockets: Sockets,
@@ -260,7 +261,7 @@ impl Peers {
         self.update_links();
     }
 
-    /// Waits until the replica has decided whether it exchanges messages with this run of a node.
+    /// Waits until the replica has decided whether it admits this process instance of a node.
     pub async fn admit_run(&self, peer: &Peer) -> Result<(), Refusal> {
         let give_up_at = Instant::now() + VERDICT_TIMEOUT;
         loop {
@@ -275,12 +276,12 @@ impl Peers {
         }
     }
 
-    /// Closes all connections with a run of a node.
+    /// Closes all connections with a process instance of a node.
     pub fn close_run(&self, node: NodeId, run: Run) {
-        self.close_runs(node, |it| it == run);
+        self.close_instances(node, |it| it == run);
     }
 
-    fn close_runs(&self, node: NodeId, has_ended: impl Fn(Run) -> bool + Copy) {
+    fn close_instances(&self, node: NodeId, has_ended: impl Fn(Run) -> bool + Copy) {
         if self.announced.borrow().get(&node).is_some_and(|known| has_ended(known.run)) {
             let incoming = self.incoming.borrow();
             incoming.iter().filter(|(key, _)| key.0 == node).for_each(|(_, it)| it.send());
@@ -289,13 +290,13 @@ impl Peers {
         links.values().filter(|it| it.to == node).for_each(|it| it.leave_run(has_ended));
     }
 
-    /// Connects a link. Returns the connection, its address, and the run at its other end.
+    /// Connects a link. Returns the connection, its address, and the peer's process instance.
     pub async fn dial(&self, link: &Link) -> Result<(Conversation, String, Run), String> {
         let address = self.address_of(link.to).ok_or("its address is unknown")?;
         let hello = self.hello(link.class, Some(link.to));
         match dial_member(link.to, &address, &hello, &self.access, self.limits.dial_timeout).await {
             Ok((opened, found)) => {
-                self.admit_run(&found).await.map_err(|_| explain_second_run(&address, &found))?;
+                self.admit_run(&found).await.map_err(|_| explain_duplicate(&address, &found))?;
                 Ok((opened.talk, address, found.run))
             }
             Err(DialError::OtherRun(reason)) => {
@@ -355,7 +356,7 @@ impl Peers {
             return Err(format!("the node at {address} has a member's id, but not the node key"));
         }
         if self.is_peer(&peer) && self.admit_run(&peer).await.is_err() {
-            return Err(explain_second_run(address, &peer));
+            return Err(explain_duplicate(address, &peer));
         }
         // If the probe has found a member, its links use this address from now on.
         if self.peer_addresses.borrow().contains_key(&peer.node) && self.is_peer(&peer) {
@@ -412,8 +413,8 @@ impl Peers {
         let close_requested = Rc::<CloseRequest>::default();
         let from = hello.sender.node;
         let (program, run) = (hello.sender.program.clone(), hello.sender.run);
-        self.close_runs(from, |it| it != run);
-        // The replica knows one program per node, so connections that have named another one end.
+        self.close_instances(from, |it| it != run);
+        // The replica knows one version per node, so this closes connections that named another.
         let mut announced = self.announced.borrow_mut();
         let has_changed = announced.get(&from).is_some_and(|known| known.program != program);
         for (&(node, class), old) in self.incoming.borrow().iter() {
@@ -490,7 +491,10 @@ impl Peers {
     }
 }
 
-fn explain_second_run(address: &str, peer: &Peer) -> String {
+fn explain_duplicate(address: &str, peer: &Peer) -> String {
     let name = peer.name.escape_debug();
-    format!("the process at {address} has the identity of {name}, but another one with it counts")
+    format!(
+        "the process at {address} has the identity of {name}, but another process with that \
+         identity is already admitted"
+    )
 }

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_late_answer_is_kept_and_outlasts_a_resolver_that_hangs_or_fails() {
+    async fn a_late_answer_is_kept_and_survives_a_resolver_that_hangs_or_fails() {
         let (name, (answer, awaited)) = (Sender::default(), channel());
         let first = renew(&name, move || awaited.recv().unwrap());
         assert!(timeout(Duration::ZERO, first).await.is_err());

@@ -56,7 +56,7 @@ pub struct Link {
 
 struct State {
     stream: Option<Rc<TcpStream>>,
-    /// The address that the link last connected to, and the run that it found there.
+    /// The address that the link last connected to, and the process instance that it found there.
     address: String,
     run: Run,
     output: FrameQueue,
@@ -208,15 +208,16 @@ impl Link {
         }
     }
 
-    /// Ends a long pause before the next attempt to connect, because the node is back. Otherwise
-    /// it could vote before this node's evidence against its disk has reached it.
+    /// Ends a long pause before the next attempt to connect, because the node is back. Otherwise it
+    /// could vote with a stale disk before it has received this node's acknowledged indexes, which
+    /// would show that.
     pub fn retry_soon(&self) {
         if self.state.borrow().stream.is_none() {
             self.retry.notify_one();
         }
     }
 
-    /// Reconnects if the link is connected to a run of the node that has ended.
+    /// Reconnects if the link is connected to a process instance that has exited or was replaced.
     pub fn leave_run(&self, has_ended: impl Fn(Run) -> bool) {
         let mut state = self.state.borrow_mut();
         if state.stream.is_some() && has_ended(state.run) {

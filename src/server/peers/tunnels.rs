@@ -117,7 +117,7 @@ fn submit(peers: &Peers, id: u64, event: Tunnel) {
     peers.inbox.submit(Input::Tunnel(id, Box::new(event)));
 }
 
-/// Opens a tunnel. Returns it with the keys that the host has proved.
+/// Opens a tunnel. Returns it with the keys that the receiving node has proved.
 async fn connect(
     peers: &Peers,
     id: u64,
@@ -141,9 +141,9 @@ async fn connect(
         Step::Dismissal(encoded, signatures) => {
             let text = [&text[..], &encoded].concat();
             if !verify(peers, shard, text, signatures).await?.is_empty()
-                && let Ok(testimony) = Testimony::decode_all(encoded)
+                && let Ok(view) = Testimony::decode_all(encoded)
             {
-                submit(peers, id, Tunnel::Dismissed(testimony));
+                submit(peers, id, Tunnel::Dismissed(view));
             }
             Err(denied(UNKNOWN_SHARD))
         }
@@ -151,25 +151,25 @@ async fn connect(
     }
 }
 
-/// Ends the handshake of a guest. Returns its shard, and the keys that it has proved.
+/// Ends the handshake with a sending node. Returns its shard, and the keys that it has proved.
 pub async fn admit(
     talk: &mut Conversation,
     hello: &Hello,
     peers: &Peers,
 ) -> io::Result<(ShardId, Vec<Bytes>)> {
-    let guest = hello.sender.cluster.map_or(0, |cluster| cluster.0);
-    let (binding, shards) = (talk.channel()?.binding, [guest, peers.access.ring().cluster]);
+    let sender = hello.sender.cluster.map_or(0, |cluster| cluster.0);
+    let (binding, shards) = (talk.channel()?.binding, [sender, peers.access.ring().cluster]);
     let own_text = binding.to_sign(Side::Acceptor, shards);
     let Step::Signatures(signatures) = talk.receive().await? else { return Err(out_of_turn()) };
     if hello.sender.program.reads.has(Feature::ShardDismissals)
-        && let Some(testimony) = dismissal_of(peers, guest)
+        && let Some(view) = dismissal_of(peers, sender)
     {
-        let encoded = testimony.encoded();
+        let encoded = view.encoded();
         let signatures = sign(peers, &[&own_text[..], &encoded].concat());
         talk.send(Step::Dismissal(encoded.into(), signatures)).await?;
         return Err(denied(UNKNOWN_SHARD));
     }
-    let keys = verify(peers, guest, binding.to_sign(Side::Dialer, shards), signatures).await?;
+    let keys = verify(peers, sender, binding.to_sign(Side::Dialer, shards), signatures).await?;
     if keys.is_empty() {
         return talk.fail(UNKNOWN_SHARD).await;
     }
@@ -177,30 +177,31 @@ pub async fn admit(
         return talk.fail("it has too many tunnels").await;
     }
     talk.send(Step::Signatures(sign(peers, &own_text))).await?;
-    Ok((guest, keys))
+    Ok((sender, keys))
 }
 
-/// The testimony for a guest that isn't in the map. A restored copy gives none.
-fn dismissal_of(peers: &Peers, guest: ShardId) -> Option<Testimony> {
+/// Returns this shard's view of a sending shard that isn't in the map. A restored copy reports
+/// none.
+fn dismissal_of(peers: &Peers, sender: ShardId) -> Option<Testimony> {
     let own = peers.tunnels.standing.borrow();
-    let may_testify = own.id == peers.access.ring().cluster && own.is_listed();
-    let is_stranger = own.map.get(guest).is_none();
-    (may_testify && is_stranger).then(|| own.testimony_on(guest))
+    let may_report = own.id == peers.access.ring().cluster && own.is_listed();
+    let is_stranger = own.map.get(sender).is_none();
+    (may_report && is_stranger).then(|| own.testimony_on(sender))
 }
 
-/// Serves a guest that was admitted.
+/// Serves a sending node that was admitted.
 pub async fn serve(
     talk: Conversation,
-    guest: (ShardId, Vec<Bytes>),
+    sender: (ShardId, Vec<Bytes>),
     hello: &Hello,
     peers: &Rc<Peers>,
 ) -> io::Result<()> {
     peers.tunnels.accepted.update(|count| count + 1);
     let id = TunnelEnd::Host.number(peers.tunnels.accepted.get());
     let output = Rc::clone(peers.tunnels.outputs.borrow_mut().entry(id).or_default());
-    submit(peers, id, Tunnel::Open(guest.0, String::new()));
+    submit(peers, id, Tunnel::Open(sender.0, String::new()));
     submit(peers, id, Tunnel::Reads(hello.sender.program.reads));
-    until_closed(peers, id, &output, carry(peers, id, &output, talk, guest)).await
+    until_closed(peers, id, &output, carry(peers, id, &output, talk, sender)).await
 }
 
 /// Signs a text with each key of this shard.

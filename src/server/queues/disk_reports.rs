@@ -9,7 +9,7 @@ use crate::group::{CanWait, Input};
 use crate::wal::WalError;
 
 /// An input for the replica, or an error. After an error, the disk can't be relied on any more, so
-/// the process has to end at once.
+/// the process has to exit at once.
 pub type Report = Result<Input, WalError>;
 
 /// The reports that no turn has taken yet. Clones share one queue.

@@ -1,4 +1,4 @@
-//! Requests that tasks of the server make themselves. They need no rights.
+//! Requests that tasks of the server make themselves. They need no permissions.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

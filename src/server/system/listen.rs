@@ -121,8 +121,9 @@ pub fn open(flag: &'static str, sockets: &[StdListener]) -> Result<(), StartErro
     Ok(())
 }
 
-/// Makes the system check that a client is still there after this much silence, and give it up
-/// after twice as much, as in Redis. The sockets of clients inherit this from their listener.
+/// Makes the system send keepalive probes to a client after this much idle time, and close the
+/// connection after twice as much, as in Redis. The sockets of clients inherit this from their
+/// listener.
 pub fn keep_alive(listener: &StdListener, silence: Duration) -> io::Result<()> {
     const PROBES: u32 = 3;
     let interval = (silence / PROBES).max(Duration::from_secs(1));
@@ -134,8 +135,9 @@ pub fn keep_alive(listener: &StdListener, silence: Duration) -> io::Result<()> {
 pub fn exposure(address: SocketAddr, requires_login: bool) -> Option<String> {
     (!requires_login && !address.ip().is_loopback()).then(|| {
         format!(
-            "{address} can be reached from other machines without a login: found the cluster with \
-             CACHED_PASSWORD, close it with `cachecli passwd`, or let only trusted machines connect"
+            "{address} can be reached from other machines without a login: bootstrap the cluster \
+             with CACHED_PASSWORD, turn authentication on with `cachecli passwd`, or let only \
+             trusted machines connect"
         )
     })
 }
@@ -195,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_open_node_on_the_network_is_warned() {
+    fn only_a_node_without_authentication_on_the_network_is_warned() {
         let [all, local] = ["0.0.0.0:1", "127.0.0.1:1"].map(|it| it.parse().unwrap());
         assert!(exposure(all, false).unwrap().contains("CACHED_PASSWORD"));
         assert_eq!([exposure(all, true), exposure(local, false)], [None, None]);

@@ -23,7 +23,7 @@ const MAX_QUEUED_BYTES: usize = 1 << 20;
 /// How long the other threads together wait for their lines to be written, in each second.
 const WAIT_PER_SECOND: Duration = Duration::from_millis(20);
 
-/// How long a process that ends waits for its last lines.
+/// How long an exiting process waits for its last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The longest time until SIGHUP is noticed, if nothing is logged.
@@ -132,7 +132,7 @@ fn write_lines(mut output: Box<dyn Write + Send>, path: Option<PathBuf>) {
         if os::HANGUP.swap(false, Ordering::Relaxed) {
             match open(path.as_deref()) {
                 Ok(reopened) => output = reopened,
-                Err(error) => text += &own_line(&format!("cannot open --log-file anew: {error}")),
+                Err(error) => text += &own_line(&format!("cannot reopen --log-file: {error}")),
             }
         }
         let is_idle = line.as_ref().is_none_or(String::is_empty);
@@ -168,8 +168,8 @@ fn now() -> jiff::Timestamp {
     jiff::Timestamp::from_second((os::now().wall_ms / 1000).cast_signed()).unwrap_or_default()
 }
 
-/// Converts whole lines. An indented one continues its message. One without a time and a level is the
-/// reason why the process ends.
+/// Converts whole lines. An indented one continues its message. One without a time and a level is
+/// the reason why the process exits.
 fn to_json(text: &str) -> String {
     let mut json = String::new();
     for line in text.replace("\n    ", " ").lines() {

@@ -14,7 +14,7 @@ pub(crate) fn planted() -> Option<Key> {
     std::env::var(PLANTED).ok().filter(|_| cfg!(debug_assertions)).map(Key::new)
 }
 
-/// Makes a panic in an entry write its index and the way out to the log.
+/// Makes a panic while an entry is applied log the entry's index, and how to recover.
 pub fn explain_in_log(data_dir: PathBuf) {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -22,10 +22,10 @@ pub fn explain_in_log(data_dir: PathBuf) {
         let Some(index) = Applying::index() else { return };
         let reason = panic.payload_as_str().unwrap_or("no reason is given");
         logging::finish(format!(
-            "cached: this node has panicked while it applied entry {index} ({reason}). Please report \
-             that. If all nodes end at this entry, also after a new start, run `cached rewind \
-             --data-dir {} --before {index} --uncommitted FILE` and restore FILE; the manual has the \
-             steps under \"An entry ends every node\"\n",
+            "cached: this node has panicked while it applied entry {index} ({reason}). Please \
+             report that. If all nodes crash at this entry, even after a restart, run \
+             `cached rewind --data-dir {} --before {index} --uncommitted FILE` and restore FILE; \
+             the manual has the steps under \"An entry crashes every node\"\n",
             data_dir.display()
         ));
     }));

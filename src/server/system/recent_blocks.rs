@@ -4,7 +4,8 @@
 //! other free blocks of a page before it reuses such a block, so each allocation would miss the CPU
 //! cache. Here, a thread keeps a short stack of free blocks for each size.
 //!
-//! Only a thread that lives as long as the process keeps any, because its end wouldn't free them.
+//! Only a thread that lives as long as the process keeps any, because they wouldn't be freed when
+//! it exits.
 
 #![expect(unsafe_code, reason = "a free block holds the pointer to the next one")]
 

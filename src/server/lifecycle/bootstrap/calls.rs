@@ -1,4 +1,5 @@
-//! Notices the calls of another cluster, which show that this node may have lost its disk.
+//! Notices *calls*: connections from the members of another cluster, which show that this node may
+//! have lost its disk.
 //!
 //! The members of a cluster keep connecting to the address of one that is missing. An empty node at
 //! that address must not serve beside them, because it would grant a lock that they have granted.
@@ -44,7 +45,7 @@ struct Call {
     at: Instant,
 }
 
-/// What this node has heard of other clusters.
+/// The calls that this node has received from other clusters.
 #[derive(Default)]
 pub(crate) struct Calls {
     last: RefCell<Option<Call>>,
@@ -144,8 +145,8 @@ impl Calls {
         self.is_listening().then_some(wait)
     }
 
-    /// The warning of a node that has a cluster, while another one calls. `cachecli status` knows
-    /// it by its words up to the colon, which are those of earlier versions.
+    /// The warning of a node that has a cluster, while another one calls. `cachecli status`
+    /// recognises it by its text up to the colon, which is the same as in earlier versions.
     pub(super) fn warning(&self, group: &Group) -> Option<String> {
         // A member comes first, because joining its cluster repairs this node without a loss.
         let Some(caller) = self.caller(Some(group.config().cluster?)) else {

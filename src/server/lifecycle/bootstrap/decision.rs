@@ -11,7 +11,8 @@ use crate::protocol::peer::{Stage, Standing};
 use crate::raft::{Change, ClusterId, InvalidChange, Member, Membership, NodeId};
 pub(crate) use restoring::{Restored, Restoring, Sightings};
 
-/// For this long, a call of another cluster holds a founding, and a silent address a restored node.
+/// The time for which a call from another cluster delays a bootstrap. A restored node waits equally
+/// long for an address that doesn't answer.
 pub(crate) const HOLD_FOR: Duration = Duration::from_secs(10);
 
 /// The node that decides.
@@ -19,7 +20,7 @@ pub(crate) const HOLD_FOR: Duration = Duration::from_secs(10);
 pub struct Own {
     /// Its identity.
     pub node: u128,
-    /// Whether it may take part in a founding.
+    /// Whether it may take part in bootstrapping a cluster.
     pub is_willing: bool,
     /// Whether it is new and joins as a read replica, so that the others bootstrap without it.
     pub is_read_replica: bool,
@@ -50,9 +51,9 @@ pub enum Failure {
 /// The next step of a node without a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// It offers a founding to these voters, and founds the cluster if all agree.
+    /// It proposes a new cluster to these voters, and bootstraps it if all agree.
     Found(Membership),
-    /// It would agree to a founding, and waits for other nodes for this reason.
+    /// It would agree to another node's bootstrap, and waits for other nodes for this reason.
     Agree(String),
     /// It asks to join at these addresses, which lead to one cluster.
     Join(Vec<String>),
@@ -93,7 +94,8 @@ pub fn first_present<'a>(answers: &'a [Answer], without: &[String]) -> Option<&'
     present.map(|answer| &answer.address).find(|address| without.contains(address))
 }
 
-/// Whether a node at this stage agrees to the founding that `founder` offers.
+/// Whether a node at this stage agrees to the new cluster that the node `founder` offers to
+/// bootstrap.
 pub fn agrees(stage: &Stage, founder: u128, offered: &[u128]) -> bool {
     matches!(stage, Stage::Waiting { voters, .. } if voters == offered)
         && offered.first() == Some(&founder)
@@ -153,7 +155,7 @@ fn await_voters(own: Own, answers: &[Answer]) -> Decision {
     Decision::Wait(refusal(answers).map_or(reason, String::as_str).to_owned())
 }
 
-/// Returns the voters with which this node would found a cluster, or why it wouldn't.
+/// Returns the voters with which this node would bootstrap a cluster, or why it wouldn't.
 fn voters(
     own: Own,
     answers: &[Answer],
@@ -164,7 +166,7 @@ fn voters(
         return Err(Decision::Unlisted);
     }
     let call = called(caller, "add that address to --join");
-    if let Some(reason) = call.or_else(|| flaw(own, answers)) {
+    if let Some(reason) = call.or_else(|| find_problem(own, answers)) {
         return Err(Decision::Wait(reason));
     }
     // A read replica counts for no majority of the list. A silent address may be a voter's.
@@ -195,22 +197,23 @@ fn voters(
     })
 }
 
-/// Holds a founding while a cluster calls, because the list may name only its emptied members.
+/// Delays the bootstrap while another cluster calls, because the list may name only those of its
+/// members that have lost their data.
 fn called(caller: Option<&str>, way_in: &str) -> Option<String> {
     if mutants::on(Mutant::FoundingIgnoresCalls) {
         return None;
     }
     Some(format!(
-        "{} calls this node. To join that cluster, {way_in}; to found a new one, stop its nodes \
-         for good, and wait {HOLD_FOR:?}",
+        "{} calls this node. To join that cluster, {way_in}; to bootstrap a new one, stop its \
+         nodes for good, and wait {HOLD_FOR:?}",
         caller?
     ))
 }
 
 /// Returns what is wrong with the list or with one of its nodes, apart from silence.
-fn flaw(own: Own, answers: &[Answer]) -> Option<String> {
-    const UNWILLING: &str =
-        "founds no cluster, because it has --bootstrap never, lacks its password or is rebuilt";
+fn find_problem(own: Own, answers: &[Answer]) -> Option<String> {
+    const UNWILLING: &str = "won't bootstrap a cluster, because it has --bootstrap never, lacks \
+        its password or is being rebuilt";
     let mut seen = BTreeMap::new();
     for (answer, node) in nodes(answers) {
         let address = &answer.address;
@@ -226,7 +229,9 @@ fn flaw(own: Own, answers: &[Answer]) -> Option<String> {
                  directory: name each node once in --join"
             ));
         } else if matches!(node.stage, Stage::Restored { .. }) {
-            return Some(format!("{address} is to found it from restored data; see its log"));
+            return Some(format!(
+                "{address} will bootstrap the cluster from restored data; see its log"
+            ));
         } else if own.is_closed && !answer.is_proved {
             return Some(format!("{address} has no password: give all nodes the same one"));
         }
@@ -235,7 +240,7 @@ fn flaw(own: Own, answers: &[Answer]) -> Option<String> {
     if answers.len() == 1 {
         Some(
             "--join names only this node, which may have lost its disk: name the other nodes too, \
-             or start with an empty data directory and without --join to found a cluster alone"
+             or start with an empty data directory and without --join to bootstrap a cluster alone"
                 .to_owned(),
         )
     } else if let Some(reason) = refusal(answers) {
@@ -249,7 +254,7 @@ fn flaw(own: Own, answers: &[Answer]) -> Option<String> {
 
 /// Names the addresses that don't answer, unless an operator has told this node or another listed
 /// one to leave them out. Most of the list has to remain, so that two separate parts of it can't
-/// found a cluster each.
+/// each bootstrap a cluster.
 fn silence(answers: &[Answer], without: &[String]) -> Option<String> {
     let (mut silent, mut reasons) = (Vec::new(), Vec::new());
     for answer in answers {
@@ -264,7 +269,7 @@ fn silence(answers: &[Answer], without: &[String]) -> Option<String> {
     });
     let reasons = reasons.join("; ");
     if 2 * silent.len() >= answers.len() {
-        Some(format!("{reasons}; a founding needs most nodes of --join: start them"))
+        Some(format!("{reasons}; bootstrapping needs most nodes of --join: start them"))
     } else if is_forced_elsewhere || silent.iter().all(|it| without.contains(&it.address)) {
         None
     } else {
@@ -276,7 +281,7 @@ fn silence(answers: &[Answer], without: &[String]) -> Option<String> {
     }
 }
 
-/// Returns why this node doesn't found a cluster of these voters, if there is a reason.
+/// Returns why this node doesn't bootstrap a cluster of these voters, if there is a reason.
 fn compare(own: Own, answers: &[Answer], expected: &[u128]) -> Option<Decision> {
     let mut unready = None;
     for (answer, node) in nodes(answers).filter(|(_, node)| node.node != own.node) {
@@ -293,11 +298,12 @@ fn compare(own: Own, answers: &[Answer], expected: &[u128]) -> Option<Decision> 
     }
     let first = expected.first().filter(|&&first| first != own.node);
     let founder = nodes(answers).find(|(_, node)| Some(&node.node) == first);
-    let founder = founder.map(|(it, _)| format!("{} is to found it; see its log", it.address));
+    let founder =
+        founder.map(|(it, _)| format!("{} will bootstrap the cluster; see its log", it.address));
     unready.or(founder).map(Decision::Agree)
 }
 
-/// What a node has stored in its cluster.
+/// The data that a node holds as a member of its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Holdings {
     /// It has never stored a log entry.
@@ -320,9 +326,10 @@ pub enum Review {
 }
 
 /// Returns the next step of a node that belongs to `cluster`. It must have asked for the answers
-/// after it was bound, because earlier ones may show its founder without a log.
+/// after it was bound, because earlier ones may be from before the bootstrapping node had a log.
 pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -> Review {
-    // The founder may have lost its disk before any other voter had the first entry.
+    // The node that bootstrapped the cluster may have lost its disk before any other voter had the
+    // first entry.
     let has_log = |node: &Standing| match node.stage {
         Stage::Joined { cluster: theirs, has_log, .. } => has_log && theirs == cluster,
         _ => false,

@@ -1,31 +1,32 @@
-//! Finds out what the `--join` list leads to, and founds a cluster with the other nodes on it.
+//! Finds out what the `--join` list leads to, and bootstraps a cluster with the other nodes on it.
 //!
-//! A node without a cluster asks every address of its list who is there, again and again. If a
-//! listed node belongs to a cluster, it joins that one. If the list names the node itself, and all
-//! listed nodes are empty and wait for the same identities, the one with the smallest founds:
+//! A node without a cluster repeatedly asks which node is at each address of its list. If a listed
+//! node belongs to a cluster, it joins that one. If the list names the node itself, and all listed
+//! nodes are empty and wait for the same identities, the node with the smallest identity bootstraps
+//! the cluster:
 //!
-//! 1. It draws the id and the node key of the cluster, and stores them.
+//! 1. It generates the id and the node key of the cluster, and stores them.
 //! 2. It offers them to each other voter. A voter *agrees* by storing them in place of any earlier
-//!    ones. That binds it to nothing, so a founder that is killed now leaves no node stuck.
+//!    ones. That binds it to nothing, so no node is stuck if the bootstrapping node is killed now.
 //! 3. When all have agreed, it writes the first entries, which name all voters. Until they are
 //!    durable, it sends nothing, and after a crash it starts as a new node.
-//! 4. It stands for election. Each voter is bound to the cluster by the first link that proves the
-//!    key, like any newcomer. From then on, it agrees to no founding.
+//! 4. It campaigns. Each voter is bound to the cluster by the first link that proves the key, like
+//!    any newcomer. From then on, that voter agrees to no other bootstrap.
 //!
 //! A listed node that waits to join as a read replica takes no part in this, and joins afterwards.
 //!
-//! A founder may lose its disk after step 3, so that the same nodes found another cluster. The
-//! first one can never commit an entry then: all its other voters have replaced its key, and it
-//! would need a leader to admit them again.
+//! The bootstrapping node may lose its disk after step 3, so that the same nodes bootstrap another
+//! cluster. The first one can never commit an entry then: all its other voters have replaced its
+//! key, and it would need a leader to admit them again.
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`decision`] | decides from the answers whether to found, join, wait or start over |
+//! | [`decision`] | decides from the answers whether to bootstrap, join, wait or start over |
 //! | [`questions`] | asks and answers, and offers and stores the node key |
 //! | `calls` | notices that another cluster expects a member at this address |
 //! | `shard_calls` | notices that a shard expects another cluster at this address |
 //! | [`name`] | names a node that has no `--id` |
-//! | `restored` | waits and founds after `cached restore` or `cached recover` |
+//! | `restored` | waits, and then bootstraps, after `cached restore` or `cached recover` |
 //! | this one | repeats the question, and carries out the decisions |
 
 mod calls;
@@ -75,7 +76,7 @@ const LONGEST_WAIT_WITH_DATA: Duration = Duration::from_secs(60);
 /// A reason to wait is logged once it has lasted this long, because most pass by themselves.
 const LOG_AFTER: Duration = Duration::from_secs(1);
 
-/// The time for which `cachecli found --without` counts. A permission that stayed could found a
+/// The time for which `cachecli found --without` counts. A permission that stayed could bootstrap a
 /// second cluster long after the operator has forgotten it.
 const FORCED_FOR: Duration = Duration::from_secs(30);
 
@@ -85,7 +86,8 @@ pub struct Shared {
     /// The stage of a node without a cluster, after its last survey.
     stage: RefCell<Stage>,
     list: RefCell<String>,
-    /// The addresses of a founding list, each with the name of the node that was last found there.
+    /// The addresses of a `--join` list that can bootstrap a cluster, each with the name of the
+    /// node that was last found there.
     listed: RefCell<BTreeMap<String, String>>,
     /// The calls of other clusters.
     pub(crate) calls: Calls,
@@ -99,7 +101,7 @@ pub struct Shared {
     replies: RefCell<Vec<(Ticket, Reply)>>,
     /// Whether the node has to stop, and start as a new one.
     pub starts_over: Cell<bool>,
-    /// Whether the node stops, so that it must not found a cluster any more.
+    /// Whether the node stops, so that it must not bootstrap a cluster any more.
     pub is_stopping: Cell<bool>,
 }
 
@@ -144,8 +146,9 @@ impl Shared {
     }
 }
 
-/// Warns of a founding list whose nodes could all lose their disks while the cluster goes on.
-/// `listed` has each address with the name of the node that was last found there.
+/// Warns if all nodes of a `--join` list could lose their disks while the cluster keeps running,
+/// because they would then bootstrap a second one. `listed` has each address with the name of the
+/// node that was last found there.
 fn short_list(listed: &BTreeMap<String, String>, members: &Membership) -> Option<String> {
     let voters = members.iter().map(|(_, member)| member).filter(|member| member.voter);
     let (named, missing): (Vec<_>, Vec<_>) = voters.partition(|voter| {
@@ -154,7 +157,7 @@ fn short_list(listed: &BTreeMap<String, String>, members: &Membership) -> Option
     let missing: Vec<_> = missing.iter().map(|voter| &voter.client_address[..]).collect();
     (listed.len() > 1 && missing.len() >= named.len().max(1)).then(|| {
         format!(
-            "--join names no majority of the voters, so its nodes could found a second cluster \
+            "--join names no majority of the voters, so its nodes could bootstrap a second cluster \
              after losing their disks: add {}, or set --bootstrap never",
             missing.join(",")
         )
@@ -170,7 +173,7 @@ pub fn holdings(group: &Group) -> Holdings {
     }
 }
 
-/// Acts on the `--join` list of a node.
+/// Bootstraps or joins a cluster, depending on what the `--join` list of a node leads to.
 pub struct Founder {
     settings: Settings,
     own: Own,
@@ -190,7 +193,8 @@ impl Founder {
         journal: Rc<Journal>,
         router: Rc<RefCell<Router>>,
     ) -> Rc<Self> {
-        // A rebuilt node that remembers members asks those. It has held data, so it founds nothing.
+        // A rebuilt node that remembers members asks those. It has held data, so it never
+        // bootstraps a cluster.
         let is_rebuilt = peers.access.cluster().is_none() && !joiner.remembered.is_empty();
         let is_new = !settings.rebuild && !is_rebuilt;
         let Peer { node, read_replica, .. } = peers.own();
@@ -281,7 +285,7 @@ impl Founder {
         let addresses = match decision {
             _ if !self.is_waiting() => return None,
             Decision::Found(_) if !self.has_listened() => return None,
-            Decision::Found(voters) => return self.found(voters).await.err(),
+            Decision::Found(voters) => return self.bootstrap_cluster(voters).await.err(),
             Decision::Agree(reason) | Decision::Wait(reason) => return Some(reason.clone()),
             Decision::Join(addresses) => addresses,
             Decision::Unlisted => &self.settings.join,
@@ -290,7 +294,7 @@ impl Founder {
         None
     }
 
-    async fn found(&self, voters: &Membership) -> Result<(), String> {
+    async fn bootstrap_cluster(&self, voters: &Membership) -> Result<(), String> {
         let (peers, access) = (&self.peers, &self.peers.access);
         let cluster = ClusterId(os::random_u128());
         let ring = start::first_ring(&self.settings, cluster);
@@ -319,7 +323,8 @@ impl Founder {
         let (settings, peers, cluster) = (&self.settings, &self.peers, ClusterId(ring.cluster));
         peers.access.observe(&group);
         let mut old = self.router.replace(Router::new(group));
-        // A turn after all their deadlines ends the requests that wait in the old replica.
+        // A turn at a time far enough ahead makes all requests that wait in the old replica time
+        // out.
         let late = || Now { time: os::now().time + 2 * settings.request_timeout, ..os::now() };
         self.shared.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
         self.shared.has_log.set(true);
@@ -338,10 +343,13 @@ impl Founder {
         spawn_local(async move {
             let (shared, inbox) = (&founder.shared, &founder.peers.inbox);
             let reply = if shared.is_forcing.replace(true) {
-                Reply::Error(ErrorKind::Busy, "another founding is under way: retry later".into())
+                Reply::Error(
+                    ErrorKind::Busy,
+                    "another bootstrap is in progress: retry later".into(),
+                )
             } else {
                 let reply = match founder.leave_out(&without).await {
-                    Ok(()) => founder.await_founding().await,
+                    Ok(()) => founder.await_bootstrap().await,
                     Err(reason) => Reply::Error(ErrorKind::Refused, reason),
                 };
                 shared.is_forcing.set(false);
@@ -352,11 +360,12 @@ impl Founder {
         });
     }
 
-    async fn await_founding(&self) -> Reply {
+    async fn await_bootstrap(&self) -> Reply {
         let deadline = Instant::now() + self.settings.request_timeout;
         while self.is_waiting() {
             if Instant::now() >= deadline {
-                let reason = "the cluster isn't founded yet, but may still be: check its status";
+                let reason =
+                    "the cluster isn't bootstrapped yet, but may still be: check its status";
                 return Reply::Error(ErrorKind::Unknown, reason.to_owned());
             }
             sleep(FIRST_WAIT).await;
@@ -368,7 +377,9 @@ impl Founder {
         refuse_password("--without", &without.join(","))?;
         let (shared, list) = (&self.shared, &self.settings.join);
         if shared.is_restored() {
-            return Err("this node is restored, and leaves silent nodes out by itself".to_owned());
+            return Err(
+                "this node is restored, and leaves out unreachable nodes by itself".to_owned()
+            );
         }
         if self.own.is_read_replica {
             return Err(
@@ -392,7 +403,11 @@ impl Founder {
             Decision::Unlisted => return Err("--join doesn't name this node itself".to_owned()),
             Decision::Wait(reason) => return Err(reason),
         }
-        log::warn!("{}: told to found a cluster without {}", self.settings.name, without.join(","));
+        log::warn!(
+            "{}: told to bootstrap a cluster without {}",
+            self.settings.name,
+            without.join(",")
+        );
         shared.without.replace(Some((without, Instant::now() + FORCED_FOR)));
         shared.survey_due.notify_one();
         Ok(())

@@ -11,7 +11,8 @@ use crate::server::config::{ServerConfig, check_name};
 use crate::server::disk::rebuilt;
 use crate::server::lifecycle::start::stored_identity;
 
-/// Returns the name in the data directory, or else this node's address in a founding list.
+/// Returns the name in the data directory, or else this node's address in a `--join` list of
+/// several nodes.
 pub fn choose(config: &ServerConfig, listeners: &[TcpListener]) -> Option<String> {
     let bound: Vec<_> = listeners.iter().flat_map(TcpListener::local_addr).collect();
     let listed = || own_address(&config.join, &config.advertise, &bound);

@@ -1,5 +1,5 @@
-//! Both sides of the two conversations about a founding: the question who is at an address, and the
-//! offer of a node key.
+//! Both sides of the two exchanges that bootstrap a cluster: the question which node is at an
+//! address, and the offer of a node key.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -130,7 +130,7 @@ async fn find_harmless(address: &str, shared: &Shared, peers: &Peers) -> Option<
 async fn ask_first_release(socket: &str) -> io::Result<Standing> {
     let status = first_release_status(socket).await?;
     if status.cluster == 0 {
-        return Err(denied("it runs version 0.1, which can't found a cluster with others"));
+        return Err(denied("it runs version 0.1, which can't bootstrap a cluster with others"));
     }
     let (has_log, has_leader) = (status.last > 0, status.leader.is_some());
     Ok(Standing {
@@ -143,7 +143,8 @@ async fn ask_first_release(socket: &str) -> io::Result<Standing> {
     })
 }
 
-/// Tells a caller the standing of this node, if it has the node key or could be admitted.
+/// Tells a caller the identity and the stage of this node, if the caller has the node key or could
+/// be admitted.
 pub async fn answer(
     talk: &mut Conversation,
     hello: &Hello,
@@ -193,7 +194,7 @@ pub async fn offer(
     Ok(())
 }
 
-/// Stores the node key that a founder offers, if this node waits for the same voters.
+/// Stores the node key that the bootstrapping node offers, if this node waits for the same voters.
 pub async fn consider(
     talk: &mut Conversation,
     hello: &Hello,
@@ -211,7 +212,7 @@ pub async fn consider(
             file.ring = ring.clone();
         }
     });
-    // During the write, a member of an earlier founding may have bound this node to its cluster.
+    // During the write, a node from an earlier bootstrap may have bound this node to its cluster.
     match stored.await {
         Ok(()) if access.cluster().is_none() && access.ring() == ring => {
             talk.send(Step::Done).await

@@ -1,7 +1,7 @@
 //! Repeats the question and carries out the decisions for a node that has a seed.
 //!
 //! Such a node answers like one without a cluster, but leaves its directory unlocked and its old
-//! files alone. So the operator can still repeat the command, or take it back.
+//! files alone. So the operator can still repeat the command, or cancel it.
 
 use std::io;
 use std::time::Duration;
@@ -26,15 +26,15 @@ const ASK_AGAIN: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Founder {
-    /// Waits until this node has founded a cluster from its seed, or may join one that has the same
-    /// data. Returns false if the process ends instead.
+    /// Waits until this node has bootstrapped a cluster from its seed, or may join one that has the
+    /// same data. Returns false if the process exits instead.
     pub(super) async fn use_seed(&self) -> bool {
         let Err(source) = self.await_decision().await else {
             self.shared.stage.replace(Stage::Unwilling);
             return !self.shared.is_stopping.get();
         };
         let file = self.settings.data_dir.join(SEED).display().to_string();
-        let error = WalError::Io { what: "found a cluster from it", file, source };
+        let error = WalError::Io { what: "bootstrap a cluster from it", file, source };
         self.journal.begin::<()>(|_| Err(error));
         false
     }
@@ -75,14 +75,14 @@ impl Founder {
                 || !shared.is_stopping.get() && disk.set_locked(true).is_ok() && is_unchanged();
             match step {
                 Restoring::Found if self.has_listened() && lock() => {
-                    return self.found_from_seed(disk.clone(), restored.backup).await;
+                    return self.bootstrap_from_seed(disk.clone(), restored.backup).await;
                 }
                 Restoring::Join if lock() => {
                     return from_backup::give_up(&self.settings, disk, NodeId(self.own.node));
                 }
                 Restoring::Hold if is_unchanged() => from_backup::hold(dir)?,
                 Restoring::Wait(reason) => {
-                    let warning = format!("waiting to found the restored cluster: {reason}");
+                    let warning = format!("waiting to bootstrap the restored cluster: {reason}");
                     if warning != logged && Instant::now() >= log_at {
                         log::warn!("{}: {warning}", self.settings.name);
                         (logged, log_at) = (warning.clone(), Instant::now() + LOG_INTERVAL);
@@ -96,12 +96,12 @@ impl Founder {
     }
 
     /// Another thread copies and loads the data. If this node fell silent for that long, the next
-    /// one with the same seed would found a cluster too.
-    async fn found_from_seed(&self, disk: StdDisk, backup: u64) -> io::Result<()> {
+    /// one with the same seed would bootstrap a cluster too.
+    async fn bootstrap_from_seed(&self, disk: StdDisk, backup: u64) -> io::Result<()> {
         let (settings, node) = (self.settings.clone(), NodeId(self.own.node));
         self.shared.warning.replace(Some("loading the restored data".to_owned()));
-        let found = move || from_backup::found_cluster(&settings, &disk, node, backup);
-        let (opened, ring) = spawn_blocking(found).await??;
+        let bootstrap = move || from_backup::found_cluster(&settings, &disk, node, backup);
+        let (opened, ring) = spawn_blocking(bootstrap).await??;
         let stored = self.peers.access.update(|file| file.ring = ring.clone());
         stored.await.map_err(io::Error::other)?;
         if !self.shared.is_stopping.get()

@@ -30,7 +30,7 @@ struct Call {
     at: Instant,
 }
 
-/// What this node has heard of other shards.
+/// The calls that this node has received from other shards.
 #[derive(Default)]
 pub(super) struct ShardCalls {
     last: RefCell<Option<Call>>,
@@ -83,7 +83,8 @@ impl ShardCalls {
         (may_be_lost && !is_in_effect).then_some(Hold::Refuse)
     }
 
-    /// The warning while a shard calls. `cachecli status` knows it by its words up to the colon.
+    /// The warning while a shard calls. `cachecli status` recognises it by its text up to the
+    /// colon.
     pub fn warning(&self, group: &Group) -> Option<String> {
         let caller = self.unexpected_caller(group).filter(|_| self.has_caught_up.get())?;
         let prefix = if start::was_never_written(group) { "not serving: " } else { "" };

@@ -65,7 +65,7 @@ fn a_read_replica_takes_no_part_in_bootstrapping() {
     // The read replica has the smallest identity.
     let all: Nodes = &[&[replica], &[two], &[three]];
     assert_says(decide_as(own(2), all), "Found … voters: [2, 3]");
-    assert_says(decide_as(own(3), all), "Agree(\"b:1 is to");
+    assert_says(decide_as(own(3), all), "Agree(\"b:1 will bootstrap");
     assert_says(decide_as(own(2), &[&[replica], &[two]]), "Found … voters: [2]");
     // Read replicas make no majority of the list, whatever the operator says.
     let mostly_replicas = list(&[&[replica], &[other], &[two], &[]]);
@@ -87,7 +87,7 @@ fn an_empty_node_decides_by_the_answers() {
     let table: [(u128, Nodes, &str); 18] = [
         (1, &[&[one], &[two], &[three]], "Found … \"a:2\" … \"b:1\" … \"c:2\""),
         (1, &[&[three], &[one], &[two]], "Found"),
-        (2, &[&[one], &[two], &[three]], "Agree(\"a:1 is to found it"),
+        (2, &[&[one], &[two], &[three]], "Agree(\"a:1 will bootstrap the cluster"),
         (1, &[&[one], &[two], &[unready]], "Agree(\"c:1 isn't ready … x:1,y:1 … a:1,b:1,c:1"),
         (1, &[&[one], &[two], &[other]], "Wait(\"c:1 waits for other … x:1,y:1 … a:1,b:1,c:1"),
         (1, &[&[one], &[two], &[]], "Wait(\"cannot reach c:1 … `cachecli found --without c:1`"),
@@ -96,7 +96,7 @@ fn an_empty_node_decides_by_the_answers() {
         (1, &[&[one], &[two], &[two]], "Wait(\"b:1 and c:1 lead to the same node"),
         (1, &[&[one], &[one]], "Wait(\"a:1 and b:1 lead to the same node"),
         (1, &[&[one], &[two], &[twin]], "Wait(\"two nodes of --join are called"),
-        (1, &[&[one], &[two], &[never]], "Wait(\"c:1 founds no cluster"),
+        (1, &[&[one], &[two], &[never]], "Wait(\"c:1 won't bootstrap a cluster"),
         (1, &[&[one]], "Wait(\"--join names only this node"),
         (1, &[&[two], &[three]], "Unlisted"),
         (1, &[&[one], &[led], &[]], "Join([\"b:1\"])"),
@@ -116,19 +116,19 @@ fn an_empty_node_decides_by_the_answers() {
 }
 
 #[test]
-fn a_founding_needs_the_will_and_the_password_of_all() {
+fn a_bootstrap_needs_all_nodes_to_be_willing_and_to_have_the_password() {
     let [one, two] = &[1, 2].map(|node| waiting(node, &[1, 2]));
     let mut answers = list(&[&[one], &[two]]);
     let never = Own { is_willing: false, ..own(1) };
     assert_says(decide(never, &answers, &[], None), "Wait … --bootstrap never … Unwilling");
     assert_says(decide(never, &list(&[&[one], &[&member(2, 7, true)]]), &[], None), "Join");
-    let closed = Own { is_closed: true, ..own(1) };
+    let with_password = Own { is_closed: true, ..own(1) };
     answers[0].is_proved = true;
-    assert_says(decide(closed, &answers, &[], None), "Wait(\"b:1 has no password");
+    assert_says(decide(with_password, &answers, &[], None), "Wait(\"b:1 has no password");
     answers[1].is_proved = true;
-    assert_says(decide(closed, &answers, &[], None), "Found");
+    assert_says(decide(with_password, &answers, &[], None), "Found");
     answers.push(Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(2, vec![]) });
-    assert_says(decide(closed, &answers, &[address(2)], None), "Wait(\"wrong");
+    assert_says(decide(with_password, &answers, &[address(2)], None), "Wait(\"wrong");
 }
 
 #[test]
@@ -171,10 +171,10 @@ fn a_member_leaves_only_a_cluster_in_which_it_has_nothing() {
     for (holdings, nodes, expected) in table {
         assert_says(review(own(1), 7, holdings, &list(nodes)), expected);
     }
-    let closed = Own { is_closed: true, ..own(1) };
-    assert_says(review(closed, 7, Holdings::UnusedCluster, &list(&[&[foreign]])), "Warn");
+    let with_password = Own { is_closed: true, ..own(1) };
+    assert_says(review(with_password, 7, Holdings::UnusedCluster, &list(&[&[foreign]])), "Warn");
     let refused = [Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(0, vec![]) }];
-    assert_says(review(closed, 7, Holdings::UnusedCluster, &refused), "Warn … wrong");
+    assert_says(review(with_password, 7, Holdings::UnusedCluster, &refused), "Warn … wrong");
 }
 
 /// A backup of cluster 7.
@@ -221,7 +221,7 @@ fn a_restored_node_decides_by_the_answers() {
 }
 
 #[test]
-fn a_founding_list_has_to_name_most_voters() {
+fn a_list_that_can_bootstrap_has_to_name_most_voters() {
     let listed =
         ["a", "b", "gone"].map(|name| (format!("{name}.example:1"), name.to_owned())).into();
     let mut members = Membership::default();
@@ -261,15 +261,15 @@ struct Model {
     listed: usize,
     processes: Vec<Option<Process>>,
     /// The voters of each cluster whose first entry was written.
-    founded: BTreeMap<u128, Vec<u128>>,
+    bootstrapped: BTreeMap<u128, Vec<u128>>,
     /// The nodes that have ever stored the first entry of each cluster.
     stored: BTreeMap<u128, BTreeSet<u128>>,
 }
 
 impl Model {
     fn new(rng: SmallRng, count: usize) -> Self {
-        let ((disks, founded, stored), processes) = (Default::default(), vec![None; count]);
-        let mut model = Self { rng, disks, listed: count, processes, founded, stored };
+        let ((disks, bootstrapped, stored), processes) = (Default::default(), vec![None; count]);
+        let mut model = Self { rng, disks, listed: count, processes, bootstrapped, stored };
         model.disks = (0..count).map(|_| model.new_disk()).collect();
         model
     }
@@ -283,7 +283,7 @@ impl Model {
     }
 
     fn has_leader(&self, cluster: u128) -> bool {
-        let Some(voters) = self.founded.get(&cluster) else { return false };
+        let Some(voters) = self.bootstrapped.get(&cluster) else { return false };
         let votes =
             |disk: &Disk| disk.is_bound && disk.key == cluster && voters.contains(&disk.node);
         let up: Vec<_> = self.running().filter(|(_, disk)| votes(disk)).collect();
@@ -312,7 +312,7 @@ impl Model {
                     process.offer = Some((cluster, voters, agreed + 1));
                 }
             } else if key == cluster && !is_bound {
-                self.founded.insert(cluster, voters);
+                self.bootstrapped.insert(cluster, voters);
                 self.store(place);
             }
         } else if process.answers.len() < self.listed {
@@ -395,7 +395,10 @@ impl Model {
         let stored = |cluster, voters: &[u128]| {
             voters.iter().filter(|node| self.stored[cluster].contains(node)).count()
         };
-        self.founded.iter().filter(|(id, voters)| 2 * stored(id, voters) > voters.len()).count()
+        self.bootstrapped
+            .iter()
+            .filter(|(id, voters)| 2 * stored(id, voters) > voters.len())
+            .count()
     }
 
     fn work(&mut self) {
@@ -441,7 +444,7 @@ fn play(seed: u64) -> usize {
     // Without a cluster, only a first entry that lacks its majority may be in the way.
     let has_logs = model.disks.iter().filter(|disk| disk.has_log).count();
     assert!(has_logs > 0 && (loses_disks || model.committed() == 1), "no cluster");
-    model.founded.len()
+    model.bootstrapped.len()
 }
 
 /// An operator restores or empties nodes of a working cluster. A step takes 10 ms.
@@ -449,7 +452,7 @@ fn play_restore(seed: u64) {
     let mut model = Model::new(SmallRng::seed_from_u64(seed), 5);
     let (same, other) = (Some(BACKUP), Some(Restored { backup: 6, ..BACKUP }));
     // Each row has the working cluster, the new disks, the step by which their nodes have started,
-    // the steps during which the other nodes are down, and the number of clusters to be founded.
+    // the steps during which the other nodes are down, and the number of new clusters to expect.
     let (cluster, seeds, started_by, down, expected): (_, &[_], _, _, _) = match seed % 8 {
         0 => (7, &[same; 5], 2000, 0..0, 1),
         1 => (7, &[same, same, None, None, None], 1500, 0..0, 1),
@@ -461,7 +464,7 @@ fn play_restore(seed: u64) {
         _ => (7, &[None, None], 500, 0..0, 0),
     };
     model.listed = if seeds[0].is_none() { 2 } else { 5 };
-    model.founded.insert(cluster, model.disks.iter().map(|disk| disk.node).collect());
+    model.bootstrapped.insert(cluster, model.disks.iter().map(|disk| disk.node).collect());
     for place in 0..5 {
         model.disks[place].key = cluster;
         model.store(place);
@@ -481,7 +484,7 @@ fn play_restore(seed: u64) {
         }
         model.work();
     }
-    assert_eq!(model.founded.len() - 1, expected);
+    assert_eq!(model.bootstrapped.len() - 1, expected);
     assert!(expected == 0 || model.disks.iter().all(|it| it.is_bound && it.key as u64 == 5));
 }
 
@@ -489,24 +492,25 @@ fn with_seeds<T>(count: u64, play: fn(u64) -> T) -> Vec<T> {
     let first = std::env::var("FUZZ_SEED").map_or(0, |it| it.parse::<u64>().unwrap());
     let play = |seed| {
         let played = std::panic::catch_unwind(|| play(seed));
-        played.unwrap_or_else(|_| panic!("FUZZ_SEED={seed} cargo test --lib founds_two"))
+        played.unwrap_or_else(|_| panic!("FUZZ_SEED={seed} cargo test --lib bootstraps_two"))
     };
     (first..first + count).map(play).collect()
 }
 
 #[test]
-fn no_order_of_starts_kills_and_answers_founds_two_clusters() {
-    let repeated = with_seeds(500, play).into_iter().filter(|&founded| founded > 1).count();
-    assert!(repeated > 10, "only {repeated} founders have lost their first entry");
+fn no_order_of_starts_kills_and_answers_bootstraps_two_clusters() {
+    let repeated =
+        with_seeds(500, play).into_iter().filter(|&bootstrapped| bootstrapped > 1).count();
+    assert!(repeated > 10, "only {repeated} runs have lost a first entry and bootstrapped again");
 }
 
 #[test]
-fn no_restore_and_no_emptied_list_founds_two_clusters() {
+fn no_restore_and_no_emptied_list_bootstraps_two_clusters() {
     with_seeds(240, play_restore);
 }
 
 #[test]
-fn a_restored_node_that_was_refused_founds_nothing_when_the_cluster_falls_silent() {
+fn a_restored_node_that_was_refused_does_not_bootstrap_when_the_cluster_falls_silent() {
     let mut seen = Sightings::default();
     let mut step = |restored: Restored, failure: fn(String) -> Failure, seconds| {
         let answer =

@@ -1,5 +1,5 @@
 //! The handshake of a connection that this node has accepted: it finds out whether the other node
-//! may be here, and serves requests to join and deliveries of the node key.
+//! may connect, and serves requests to join and deliveries of the node key.
 
 use std::io;
 use std::net::IpAddr;
@@ -40,7 +40,8 @@ pub(crate) const IN_PLACE_OF_MEMBER: &str =
 const NEEDS_JOIN: &str = "a waiting node that has a password can't be added to a cluster of \
                           format 1: start it with a member's address in --join";
 
-const IS_RESTORED: &str = "the node waits to found a cluster from restored data: see its status";
+const IS_RESTORED: &str =
+    "the node waits to bootstrap a cluster from restored data: see its status";
 
 const NEEDS_TLS: &str = "the cluster requires TLS between nodes: check --tls-cert, --tls-key and \
                          --tls-ca";
@@ -100,8 +101,8 @@ pub async fn open(
         hello.sender.program.explain_too_old("it", Feature::NodeKey.first_format())
     {
         peers.lifecycle.on_hello(hello, Intent::Link, source, peers);
-        let is_open = !peers.lifecycle.is_restored() && !would_be_promoted(hello, peers);
-        if access.trusts_unproved(hello) && is_open {
+        let may_be_added = !peers.lifecycle.is_restored() && !would_be_promoted(hello, peers);
+        if access.trusts_unproved(hello) && may_be_added {
             return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
         }
         talk.write(&Welcome::Refused(Refusal::UnknownVersion).encode()).await?;

@@ -1,4 +1,4 @@
-//! All that decides which nodes this one talks to: node keys, users and the certificate.
+//! The secrets that decide which nodes this one talks to: node keys, users and the certificate.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -214,12 +214,12 @@ mod tests {
         KeyRing { cluster: 9, keys, stamp, is_demanded: true, ..KeyRing::default() }
     }
 
-    fn closed_member() -> Rc<Peers> {
+    fn member_with_auth() -> Rc<Peers> {
         let inbox = Rc::new(Inbox::default());
         let requests = Rc::new(OwnRequests::new(Rc::clone(&inbox)));
         let access = Rc::new(Access { requests, ..Access::default() });
-        let close = SecurityChange::administrator("default", PasswordHash::of(b"right"));
-        access.users.replace(Arc::new(Users::default().changed(1, &close).unwrap()));
+        let enable_auth = SecurityChange::administrator("default", PasswordHash::of(b"right"));
+        access.users.replace(Arc::new(Users::default().changed(1, &enable_auth).unwrap()));
         access.publish(ring(1));
         let own = Peer {
             node: NodeId(1),
@@ -288,7 +288,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_that_has_missed_the_upgrade_catches_up_before_it_admits() {
-        let member = closed_member();
+        let member = member_with_auth();
         member.access.users.take();
         member.access.ring.send_modify(|ring| ring.is_demanded = false);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -309,9 +309,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn fuzz_a_closed_member_with_the_steps_of_strangers() {
+    async fn fuzz_a_member_that_has_auth_with_the_steps_of_strangers() {
         let number = |name| std::env::var(name).map_or(0, |it| it.parse::<u64>().unwrap());
-        let (first, member) = (number("FUZZ_SEED"), closed_member());
+        let (first, member) = (number("FUZZ_SEED"), member_with_auth());
         let until = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();

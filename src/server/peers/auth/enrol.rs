@@ -29,8 +29,8 @@ const DELAY: Duration = Duration::from_millis(50);
 /// The time that each step of SPAKE2 appears to take.
 const STEP_TIME: Duration = Duration::from_millis(20);
 
-const NO_PASSWORD: &str = "the cluster is closed, and the node has no password: give it an \
-                           administrator's in CACHED_PASSWORD or --password-file";
+const NO_PASSWORD: &str = "the cluster requires authentication, and the node has no password: give \
+                           it an administrator's in CACHED_PASSWORD or --password-file";
 
 const WRONG_PASSWORD: &str = "the node's password is wrong, or its user lacks @admin: correct \
                               CACHED_PASSWORD, --password-file or CACHED_USER";
@@ -60,25 +60,25 @@ async fn in_fixed_time<T: Send + 'static>(
     result
 }
 
-/// The newcomer's side: gets the ring and stores it. With `trusts_open`, it also takes it from a
-/// cluster that proves nothing.
+/// The newcomer's side: gets the ring and stores it. With `accepts_no_auth`, it also takes the ring
+/// from a cluster that proves nothing.
 pub async fn apply(
     talk: &mut Conversation,
     access: &Rc<Access>,
-    trusts_open: bool,
+    accepts_no_auth: bool,
 ) -> io::Result<()> {
-    let (Step::Ring(ring), _) = log_in(talk, access, trusts_open).await? else {
+    let (Step::Ring(ring), _) = log_in(talk, access, accepts_no_auth).await? else {
         return Err(out_of_turn());
     };
     access.update(|file| file.ring.adopt(ring)).await.map_err(io::Error::other)
 }
 
 /// Proves the password of this node. Returns the step that follows, and whether the other node has
-/// proved the password too, which it has to without `trusts_open`.
+/// proved the password too, which it has to without `accepts_no_auth`.
 pub async fn log_in(
     talk: &mut Conversation,
     access: &Access,
-    trusts_open: bool,
+    accepts_no_auth: bool,
 ) -> io::Result<(Step, bool)> {
     let (binding, credentials) = (talk.channel()?.binding, access.credentials.as_ref());
     let user = credentials.map_or(DEFAULT_USER, |it| &it.user).to_owned();
@@ -90,7 +90,7 @@ pub async fn log_in(
         Some(_) => in_fixed_time(async { Ok(started.unzip()) }).await?,
         None => Default::default(),
     };
-    talk.send(Step::Apply(user, trusts_open, shares)).await?;
+    talk.send(Step::Apply(user, accepts_no_auth, shares)).await?;
     match (talk.receive().await?, password) {
         (Step::Answers(answers), Some(password)) => {
             let pairs = exchanges.into_iter().zip(answers).zip(0..);
@@ -107,7 +107,7 @@ pub async fn log_in(
             talk.send(Step::Password(password)).await?;
             Ok((talk.receive().await?, true))
         }
-        (step, _) if trusts_open => Ok((step, false)),
+        (step, _) if accepts_no_auth => Ok((step, false)),
         _ => talk.fail(UNPROVED).await,
     }
 }
@@ -116,7 +116,8 @@ pub async fn log_in(
 pub async fn admit(talk: &mut Conversation, access: &Access, application: Step) -> io::Result<()> {
     // The ring is taken first, so that it isn't newer than the users that decide about it.
     let ring = access.ring_to_send();
-    // A node with a key may have missed the upgrade, and the closing after it.
+    // A node with a key may have missed the upgrade, and that authentication was turned on
+    // afterwards.
     if ring.is_demanded || !ring.keys.is_empty() {
         wait_for_turn(access).await;
         if !access.requests.catch_up().await {
@@ -145,13 +146,13 @@ async fn check_application(
     access: &Access,
     application: Step,
 ) -> io::Result<()> {
-    let Step::Apply(name, trusts_open, shares) = application else { return Err(out_of_turn()) };
+    let Step::Apply(name, accepts_no_auth, shares) = application else { return Err(out_of_turn()) };
     let users = access.users();
     let user = users.find(name.as_bytes()).filter(|user| user.may_add_nodes());
-    let is_open = users.admits_any_node() || user.is_some_and(|user| user.needs_no_password);
-    if !(is_open && trusts_open) {
+    let needs_no_auth = users.admits_any_node() || user.is_some_and(|user| user.needs_no_password);
+    if !(needs_no_auth && accepts_no_auth) {
         let hashes = user.map(|user| user.passwords.clone()).unwrap_or_default();
-        if is_open && (hashes.is_empty() || shares.is_empty()) {
+        if needs_no_auth && (hashes.is_empty() || shares.is_empty()) {
             return talk.fail(UNPROVED).await;
         }
         check_password(talk, name, hashes, shares).await?;

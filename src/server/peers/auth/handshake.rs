@@ -109,7 +109,7 @@ impl Conversation {
                 }
                 self.input.reserve(1024);
                 if self.stream.read_buf(&mut self.input).await? == 0 {
-                    let text = "it closed the connection without a word";
+                    let text = "it closed the connection without an answer";
                     return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
                 }
             }
@@ -124,12 +124,12 @@ impl Conversation {
         challenge: Option<[u8; 32]>,
     ) -> io::Result<Binding> {
         let failed = |_| denied("the key exchange has failed");
-        let draw = async move {
+        let generate = async move {
             let key =
                 EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).map_err(failed)?;
             Ok((key.compute_public_key().map_err(failed)?, key))
         };
-        let (public, private) = aside(draw).await?;
+        let (public, private) = aside(generate).await?;
         let own: [u8; 32] = public.as_ref().try_into().expect("an X25519 key has 32 bytes");
         let (side, theirs, [challenge, response]) = if let Some(theirs) = challenge {
             self.write(&own).await?;

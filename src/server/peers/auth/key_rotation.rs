@@ -49,7 +49,7 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
         });
         match (updated.await, made) {
             (Err(why), _) => peers.log_rate_limited(peers.own().name, log::Level::Warn, &why),
-            (_, Some(KeyChange::Draw(_))) => log::info!("drew a new node key"),
+            (_, Some(KeyChange::Draw(_))) => log::info!("generated a new node key"),
             (_, Some(KeyChange::Retire)) => log::info!("all members have the new node key"),
             _ => {}
         }

@@ -31,9 +31,9 @@ pub(crate) struct Restored {
 /// The next step of a restored node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Restoring {
-    /// It founds a cluster from its seed.
+    /// It bootstraps a cluster from its seed.
     Found,
-    /// It gives up its seed, and joins the cluster that was founded from the same data.
+    /// It gives up its seed, and joins the cluster that was bootstrapped from the same data.
     Join,
     /// It notes on its disk that another cluster works.
     Hold,
@@ -44,7 +44,7 @@ pub(crate) enum Restoring {
 /// What a restored node remembers of earlier answers. Times count from its first question.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sightings {
-    heard_at: BTreeMap<String, Duration>,
+    answered_at: BTreeMap<String, Duration>,
     led_since: Option<Duration>,
 }
 
@@ -52,7 +52,7 @@ const TAKE_BACK: &str = "move the file `restored` out of the data directory, and
                          again with a member in --join";
 
 impl Restored {
-    /// The stage of a node that has chosen this founder.
+    /// The stage of a node that has chosen the node `founder` to bootstrap the cluster.
     pub fn stage(self, founder: u128) -> Stage {
         Stage::Restored { backup: self.backup, index: self.index, founder }
     }
@@ -67,9 +67,9 @@ impl Restored {
         now: Duration,
     ) -> (Restoring, Stage) {
         for Answer { address, nodes, .. } in answers {
-            let heard_at = seen.heard_at.entry(address.clone()).or_default();
+            let answered_at = seen.answered_at.entry(address.clone()).or_default();
             if !matches!(nodes, Err(Failure::Silent(_))) {
-                *heard_at = now;
+                *answered_at = now;
             }
         }
         let obstacle = || self.obstacle(answers, caller).map(Restoring::Wait);
@@ -81,18 +81,20 @@ impl Restored {
                 .filter(|(_, it)| it.node != own && matches!(it.stage, Stage::Restored { .. }))
         };
         let founder = rivals().map(|(_, it)| it.node).fold(own, u128::min);
-        // A node that hasn't chosen this one may have missed its start, and be founding already.
+        // A node that hasn't chosen this one may have missed its start, and be bootstrapping
+        // already.
         let rival = rivals().find(|(_, it)| it.node == founder);
         let unready = rivals().find(|(_, it)| it.stage != self.stage(own));
         let unready = if mutants::on(Mutant::RestoreWithoutAgreement) { None } else { unready };
-        let silent = seen.heard_at.iter().find(|&(_, &at)| at < now && now < at + HOLD_FOR);
+        let silent = seen.answered_at.iter().find(|&(_, &at)| at < now && now < at + HOLD_FOR);
         let silent = if mutants::on(Mutant::RestoreIgnoresSilence) { None } else { silent };
         let step = match (rival.or(unready), silent) {
             (Some((Answer { address, .. }, _)), _) => Restoring::Wait(format!(
-                "{address} has restored the same data, and may found the cluster; see its log"
+                "{address} has restored the same data, and may bootstrap the cluster; see its log"
             )),
             (None, Some((address, _))) => Restoring::Wait(format!(
-                "{address} doesn't answer; after {HOLD_FOR:?}, this node founds the cluster without it"
+                "{address} doesn't answer; after {HOLD_FOR:?}, this node bootstraps the cluster \
+                 without it"
             )),
             (None, None) => Restoring::Found,
         };
@@ -118,7 +120,7 @@ impl Restored {
             }
         }
         let is_foreign = |cluster: &u128| *cluster as u64 != self.backup;
-        // A closed cluster doesn't tell a node that it refuses whether it has a leader.
+        // If a cluster with authentication refuses a node, it doesn't say whether it has a leader.
         let may_be_led = led.iter().any(is_foreign) || refusal(answers).is_some();
         seen.led_since = may_be_led.then(|| seen.led_since.unwrap_or(now));
         let holds = !self.is_held && seen.led_since.is_some_and(|since| now >= since + LED_FOR);
@@ -150,7 +152,7 @@ impl Restored {
         )))
     }
 
-    /// Returns what forbids a founding although no member of a cluster answers.
+    /// Returns what forbids a bootstrap although no member of a cluster answers.
     fn obstacle(self, answers: &[Answer], caller: Option<&str>) -> Option<String> {
         let is_held = if mutants::on(Mutant::RestoreForgetsLeader) { false } else { self.is_held };
         if is_held && refusal(answers).is_none() {
@@ -166,7 +168,7 @@ impl Restored {
                 node.name, self.index
             )),
             Stage::Waiting { voters, .. } if !voters.is_empty() => Some(format!(
-                "{address} is about to found an empty cluster: name this node in its --join"
+                "{address} is about to bootstrap an empty cluster: name this node in its --join"
             )),
             _ => None,
         });
