@@ -13,7 +13,7 @@ use crate::request::{Key, MemoryLimit};
 /// The settings of a replica.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The program that this node runs. Only tests name another than the current one.
+    /// The version that this node runs. Only tests set one other than the current version.
     pub program: Program,
     /// The name that users gave this node.
     pub name: String,
@@ -77,21 +77,22 @@ pub struct Config {
     pub credentials: Option<(String, PasswordHash)>,
     /// Whether the node has a certificate for its links to other nodes.
     pub has_certificate: bool,
-    /// Whether a cluster that this node founds requires TLS between nodes.
+    /// Whether a cluster that this node bootstraps requires TLS between nodes.
     pub requires_tls: bool,
-    /// The last note that an earlier run of the node has written about its clocks.
+    /// The last note that an earlier process instance of the node has written about its clocks.
     pub clock_note: Option<ClockNote>,
-    /// Identifies this process among all that have had the node's identity.
+    /// Identifies this process instance among all that have had the node's identity.
     pub run: Run,
-    /// The evidence that was on the disk at the start.
+    /// The members' acknowledged indexes that were on the disk at the start.
     pub evidence: Evidence,
     /// Identifies the present boot of the machine; 0 if the system doesn't tell.
     pub boot: u128,
-    /// A wall clock that shows less than this is wrong, because the program didn't exist yet.
+    /// A wall clock that shows less than this is wrong, because this binary wasn't built yet.
     pub built_ms: u64,
     /// Runs scripts. Without one, they are refused.
     pub interpreter: Option<Interpreter>,
-    /// A key whose write makes a node with debug assertions panic, so that tests can try the way out.
+    /// A key whose write makes a node with debug assertions panic, so that tests can try the
+    /// recovery.
     pub planted_panic: Option<Key>,
 }
 
@@ -142,7 +143,8 @@ impl Config {
         self.applied_bytes_per_turn / crate::fsm::execution::call::ROW_COST_BYTES
     }
 
-    /// The changes that close a new cluster with the credentials and the rule on TLS of this node.
+    /// The security changes with which this node bootstraps a cluster. They enable authentication
+    /// with its credentials, and apply its rule on TLS.
     pub fn founding_changes(&self) -> Vec<SecurityChange> {
         let mut changes = Vec::new();
         if let Some((name, password)) = &self.credentials {

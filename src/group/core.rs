@@ -49,7 +49,7 @@ pub struct Counts {
     pub is_sharded: bool,
     /// Number of shards that don't answer it.
     pub shards_down: u64,
-    /// Number of slots that its clients can't use, because their shards are down or in doubt.
+    /// Number of slots that its clients can't use, because their shards are down or fenced.
     pub slots_unavailable: u64,
     /// The value of `notify-all-shards`.
     pub notifies_all_shards: bool,
@@ -69,7 +69,7 @@ pub struct Counts {
     pub expired: u64,
     /// Number of expired fields of hashes that it has deleted.
     pub expired_members: u64,
-    /// For each database, the number of hashes that have a field with a deadline.
+    /// For each database, the number of hashes that have a field with an expiry time.
     pub expiring_collections: [u64; crate::request::DATABASES as usize],
     /// Number of keys that were evicted by its choice, to free memory.
     pub evicted: u64,
@@ -119,13 +119,14 @@ pub struct Core {
     pub backlog: Backlog,
     pub ceiling: Ceiling,
     pub evictions: Evictions,
-    /// The programs that nodes have named on their present connections to this one.
+    /// The versions that nodes have announced on their present connections to this one.
     pub programs: BTreeMap<NodeId, Program>,
     /// The counters that no other part of the group has.
     pub counts: Counts,
     pub keys: KeyHolders,
     pub leads: bool,
-    /// Whether a script or a trial has the end of the log, so that no other command may be proposed.
+    /// Whether a script or a dry run holds back other writes. No other command may be proposed
+    /// then.
     pub is_script_running: bool,
     /// The events that the router wants.
     pub interests: Interests,
@@ -196,7 +197,7 @@ impl Core {
         ClockReading { estimate_ms: self.clock.estimate_ms(now), wall_ms }
     }
 
-    /// The users by which this node judges requests.
+    /// The users against which this node authorises requests.
     pub fn users(&self) -> &Arc<Users> {
         self.early_users.as_ref().map_or(self.fsm.users(), |early| &early.users)
     }
@@ -269,7 +270,7 @@ impl Core {
     }
 
     /// Proposes an entry that has its stamp already, with the origin of a forwarded write. No other
-    /// request may have the end of the log. Returns the id and the command of the entry.
+    /// request may be holding back writes. Returns the id and the command of the entry.
     ///
     /// Only the encoded proposal is kept, and it is decoded again when it is applied. The decoded
     /// command would keep its client's whole input buffer in memory.

@@ -68,11 +68,11 @@ pub enum Input {
         /// The message.
         message: PeerMessage,
     },
-    /// A node has connected to this one and named its program. Its messages follow.
+    /// A node has connected to this one and announced its version. Its messages follow.
     PeerConnected(NodeId, Program),
-    /// The last connection from a node is closed. The node may come back with another program.
+    /// The last connection from a node is closed. The node may come back with another version.
     PeerDisconnected(NodeId),
-    /// A handshake has shown something about the runs of a node.
+    /// A handshake has shown something about the process instances of a node.
     Run(NodeId, RunEvent),
     /// Messages to this node were lost, because it can't be reached or takes too long.
     LinkLost(NodeId),
@@ -120,7 +120,7 @@ pub enum Input {
     Worked(Work),
     /// The memory limit of this node has changed. It has no effect if the cluster has settings.
     MemoryLimit(MemoryLimit),
-    /// The kernel has changed its mind on whether the wall clock is synchronised.
+    /// The kernel's report on whether the wall clock is synchronised has changed.
     ClockSynchronised(bool),
     /// A shard has begun or ceased to expect another cluster at the address of this empty one.
     /// Meanwhile the node serves no keys, like one that waits to be added as a shard.
@@ -133,11 +133,13 @@ pub enum Input {
 /// What a handshake with another node has shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunEvent {
-    /// This run has connected. The node's further messages come from it alone.
+    /// This process instance has connected. The node's further messages come from it alone.
     Connected(Run),
-    /// This run waits for a verdict. The caller repeats the event while it does.
+    /// This process instance waits to be admitted or refused. The caller repeats the event while it
+    /// does.
     Appeared(Run),
-    /// The node refuses this process, because another run with its identity counts there.
+    /// The node refuses this process, because it has admitted another process instance with the
+    /// same identity.
     Refuses,
 }
 
@@ -187,11 +189,12 @@ pub struct Effects {
     pub tunnels: Vec<(u64, Tunnel)>,
     /// The addresses of all nodes that this one may have to reach; `None` if they haven't changed.
     pub peer_addresses: Option<Vec<(NodeId, String)>>,
-    /// The runs whose connections have to be closed, before any more of their messages arrive.
+    /// The process instances whose connections have to be closed, before any more of their messages
+    /// arrive.
     pub closed_runs: Vec<(NodeId, Run)>,
     /// Addresses of nodes to ask for their identity.
     pub probes: Vec<Probe>,
-    /// The entries after this index were deleted. The journal has to hear that before `write`.
+    /// The entries after this index were deleted. The journal has to be told that before `write`.
     pub truncated: Option<Index>,
     /// A write to the journal. Writes are done in order.
     pub write: Option<DiskWrite>,
@@ -211,7 +214,7 @@ pub struct Effects {
     pub wake_at: Option<Time>,
     /// The inputs that can wait until then.
     pub can_wait: CanWait,
-    /// Whether the process can end: after [`Input::Stop`], no request is pending any more.
+    /// Whether the process can exit: after [`Input::Stop`], no request is pending any more.
     pub drained: bool,
     /// Whether a committed entry has removed this node from its cluster.
     pub removed: bool,
@@ -250,7 +253,7 @@ pub enum Output {
 pub enum Outcome {
     /// It has this reply.
     Reply(Reply),
-    /// It had no effect, but later requests of its stream may have started.
+    /// It had no effect, but later requests of its connection may have started.
     Overtaken,
     /// It may have had an effect.
     Unknown,

@@ -121,13 +121,13 @@ impl Group {
             Input::PeerConnected(node, program) => {
                 // The node may have restarted with another certificate, or without its key.
                 core.keys.visits.remove(&node);
-                // Version 0.1 has no evidence to wait for.
+                // Version 0.1 reports no acknowledged indexes, so there is nothing to wait for.
                 if !program.reads.has(Feature::RollbackCheck) {
                     self.disk_check.add_witness(core, node);
                 }
                 upgrade::note_program(core, node, Some(program));
             }
-            // A run opens one connection for each class of messages.
+            // A process instance opens one connection for each class of messages.
             Input::Run(node, RunEvent::Connected(run)) if self.instances.of(node) == Some(run) => {}
             Input::Run(node, event) => {
                 if matches!(event, RunEvent::Connected(_)) {
@@ -242,7 +242,8 @@ impl Group {
                 self.instances.on_report(core, from, &report);
                 self.disk_check.on_report(core, &self.instances, now.time, from, *report);
             }
-            // A run whose disk is lost leaves its place to one whose disk may be intact.
+            // A process instance with a stale disk doesn't answer, so that it is replaced by one
+            // whose disk may be intact.
             PeerMessage::RunQuestion(_) if self.disk_check.evidence().is_lost => {}
             PeerMessage::RunQuestion(number) => core.send(from, PeerMessage::RunAnswer(number)),
             PeerMessage::RunAnswer(number) => self.instances.on_answer(now.time, from, number),

@@ -44,9 +44,11 @@ pub enum PeerMessage {
     KeyProofs(Vec<[u8; 32]>),
     /// A committed entry has removed the receiver from the cluster. This needs format 2.
     Removed,
-    /// What the sender knows about the disks and the runs of the members. This needs format 2.
+    /// What the sender knows about the disks and the process instances of the members. This needs
+    /// format 2.
     Report(Box<Report>),
-    /// Asks whether the receiving process lives, with a random number. This needs format 2.
+    /// Asks whether the receiving process instance is alive, with a random number. This needs
+    /// format 2.
     RunQuestion(u64),
     /// The answer to that question, with its number.
     RunAnswer(u64),
@@ -102,7 +104,7 @@ impl PeerMessage {
 /// What a member tells the other members as a sentinel.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SentinelReport {
-    /// The latest choice that it knows; `None` if it has heard of none since its start.
+    /// The latest choice that it knows; `None` if it has learnt of none since its start.
     pub choice: Option<MasterChoice>,
     /// Its port that is only a sentinel, or 0.
     pub port: u16,
@@ -161,7 +163,7 @@ pub struct Forward {
 pub struct Author {
     /// The client and its commands.
     pub claim: Claim,
-    /// The run of the sender. The entry of a write has to name it.
+    /// The process instance of the sender. The entry of a write has to name it.
     pub run: Run,
     /// Requests up to this id are not executed any more, and their replies are not asked for. It is
     /// below the first request that still waits, unless the deadline of a later write has passed.
@@ -173,7 +175,7 @@ pub struct Author {
 pub struct Inquiry {
     /// The term in which the requests were sent.
     pub term: Term,
-    /// The run of the sender.
+    /// The process instance of the sender.
     pub run: Run,
     /// Whether the sender's path has broken. Otherwise the replies may only be slow.
     pub was_cut_off: bool,
@@ -199,9 +201,9 @@ pub struct Peer {
     pub member: bool,
     /// Whether it asks to join as a read replica. A hello doesn't say that, only a welcome.
     pub read_replica: bool,
-    /// The program that it runs.
+    /// The version that it runs.
     pub program: Program,
-    /// Its present process; unknown for version 0.1.
+    /// Its present process instance; unknown for version 0.1.
     pub run: Run,
     /// The largest data set that its machine can hold, in bytes; `None` for version 0.1.
     pub machine_limit_bytes: Option<u64>,

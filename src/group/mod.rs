@@ -5,8 +5,8 @@
 //! same code. The [`router`](crate::router) owns it and runs it in turns. Begin there to follow a
 //! write, a read or a failover through both modules.
 //!
-//! The group knows clients only as *streams*: sequences of requests that take effect in order. It
-//! doesn't know whether a stream comes from a client of this node or of another, and outcomes and
+//! The group knows a client only by the number of its connection, whose requests take effect in
+//! order. It doesn't know whether that client is connected to this node or to another. Outcomes and
 //! messages go into one queue, from which the router takes them. The group calls back only while it
 //! applies entries: to ask for the forwarded write of the next one, and after one that has recorded
 //! events.
@@ -21,7 +21,7 @@
 //! | [`capacity`] | whether there is room for a write, and which keys are evicted |
 //! | `snapshots/` | taking, sending and receiving snapshots; backups |
 //! | `members/` | joining, replacing, removing and stopping nodes; upgrades |
-//! | [`integrity`] | noticing a wrong state, an old copy of a disk, or a clone |
+//! | [`integrity`] | noticing a wrong state, a stale disk, or a clone |
 //! | `auth/` | node keys, and the password that a node was started with |
 //! | `core` | the state that all these parts share |
 //! | `effects`, `pushes`, `messages`, `config` | the inputs and effects of a turn, messages for clients and between nodes, settings |

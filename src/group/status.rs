@@ -78,7 +78,7 @@ impl Group {
         &self.core.fsm
     }
 
-    /// The users by which this node judges requests.
+    /// The users against which this node authorises requests.
     pub fn users(&self) -> &Arc<Users> {
         self.core.users()
     }
@@ -101,8 +101,8 @@ impl Group {
         keeps_up && can_store && self.serves() && raft.leader().is_some()
     }
 
-    /// A run with subscriptions that is no member's present one, or is silent for the request
-    /// timeout. Only a leader finds any.
+    /// A process instance that has subscriptions, but is no member's present instance or has been
+    /// silent for the request timeout. Only a leader finds any.
     pub(crate) fn ended_subscriber_instance(&self, now: Time) -> Option<u64> {
         let (core, raft) = (&self.core, &self.core.raft);
         if !core.leads || core.fsm.is_applying() {
@@ -160,12 +160,12 @@ impl Group {
         self.core.fault.is_none()
     }
 
-    /// What this node has to keep on its disk about the members' acknowledgements.
+    /// The acknowledged indexes of the members, which this node has to keep on its disk.
     pub fn evidence(&self) -> &Evidence {
         self.disk_check.evidence()
     }
 
-    /// Whether this node exchanges messages with this run of another node.
+    /// Whether this node exchanges messages with this process instance of another node.
     pub fn run_verdict(&self, node: NodeId, run: Run) -> RunVerdict {
         self.instances.verdict(&self.core, node, run)
     }
@@ -288,7 +288,7 @@ impl Group {
     pub fn clock_note(&self, now: Now) -> Option<ClockNote> {
         let core = &self.core;
         let is_known = core.is_current() && core.fsm.format().has(Feature::ClockOffset);
-        // A clock that went back has to be doubted after the next start, too.
+        // A clock that went back must not be trusted after the next start either.
         let doubted = core.config.clock_note.filter(|_| core.clock.ignores_wall);
         Some(ClockNote {
             log_ms: core.clock.estimate_ms(now).filter(|_| is_known)?,

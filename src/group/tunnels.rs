@@ -8,8 +8,9 @@ use crate::request::shards::{ShardId, Testimony};
 use crate::request::{Reply, Request};
 use crate::types::Unblock;
 
-/// An event of a tunnel: a connection on which a node, the *guest*, is a client of a node in another
-/// shard, the *host*. Events arrive in order and at most once, and none is lost before its end.
+/// An event of a tunnel: a connection on which the *sending node* is a client of the *receiving
+/// node*, which is in another shard. Events arrive in order and at most once, and none is lost
+/// before its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tunnel {
     /// As an effect, the caller has to connect to this shard at this address. As an input, a node of
@@ -17,34 +18,36 @@ pub enum Tunnel {
     Open(ShardId, String),
     /// The connection has to end, or has ended.
     Closed,
-    /// The sender lives. The host's first one says that it serves.
+    /// The other end is alive. With its first one, the receiving node says that it serves.
     Alive,
-    /// The guest has to stop sending, and to close the tunnel once it has all replies.
+    /// The sending node has to stop sending, and to close the tunnel once it has all replies.
     Leaving,
-    /// A request of one of the guest's streams.
+    /// A request of one of the sending node's connections.
     Request(Ticket, Request, Claim),
-    /// The blocking command of a stream has to end.
+    /// The blocking command of such a connection has to end.
     Unblock(u64, Unblock),
-    /// A stream has ended, or has to.
+    /// Such a connection has ended, or has to.
     End(u64),
     /// The reply to a request.
     Reply(Ticket, Reply),
     /// Messages for subscribers.
     Push(SharedPush),
-    /// This request waits until its client has taken the replies before it. This needs a guest whose
-    /// program reads format 4.
+    /// This request waits until its client has taken the replies before it. This needs a sending
+    /// node whose version reads format 4.
     Paused(Ticket),
     /// The client has taken them. Only a `Paused` is answered with this.
     Resume(Ticket),
-    /// The other side's program reads this format. The caller tells the host after `Open`, and the
-    /// host tells a guest that reads format 4. Without this, it is format 3.
+    /// The other side's version reads this format. The caller tells the receiving node after
+    /// `Open`, and the receiving node tells a sending node that reads format 4. Without this, it is
+    /// format 3.
     Reads(Format),
-    /// The caller tells the guest that the connection stands.
+    /// The caller tells the sending node that the connection is established.
     Connected {
         /// Whether it is encrypted.
         has_tls: bool,
     },
-    /// The caller tells the guest that the host has refused it, with this signed testimony.
+    /// The caller tells the sending node that the receiving node has refused it. The value is the
+    /// other shard's signed view of this shard.
     Dismissed(Testimony),
 }
 
@@ -52,9 +55,9 @@ pub enum Tunnel {
 /// it opens, and the caller those that it accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TunnelEnd {
-    /// The node has opened the tunnel.
+    /// The sending node, which has opened the tunnel.
     Guest = 0,
-    /// The node has accepted it.
+    /// The receiving node, which has accepted it.
     Host = 1,
 }
 

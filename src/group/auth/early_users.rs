@@ -1,9 +1,10 @@
-//! The users by which a node judges clients until its state has caught up after a start.
+//! The users against which a node authorises clients until its state has caught up after a start.
 //!
-//! A node starts from its last snapshot, or from nothing. By that state alone, a cluster that was
-//! closed later would look open, and stay so for as long as the node finds no leader.
+//! A node starts from its last snapshot, or from nothing. If authentication was enabled later, that
+//! state doesn't show it. The node would then serve clients without a password for as long as it
+//! finds no leader.
 //!
-//! So it goes by all changes of users in its log until it has applied them.
+//! So it uses all changes of users in its log until it has applied them.
 
 use std::sync::Arc;
 
@@ -21,8 +22,8 @@ pub struct EarlyUsers {
 }
 
 impl EarlyUsers {
-    /// A newcomer knows only the password that it was started with. A member goes by all changes in
-    /// its log, because it can't tell which of them it had applied.
+    /// A newcomer knows only the password that it was started with. A member uses all changes of
+    /// users in its log, because it can't tell which of them it had applied.
     pub fn at_start(config: &Config, raft: &Raft, fsm: &Fsm) -> Option<Self> {
         let adds_node = |entry: &Entry| matches!(&entry.payload, Payload::Membership(it) if it.contains(raft.id()));
         if !raft.applied_membership().contains(raft.id()) && !raft.unapplied().any(adds_node) {
@@ -46,7 +47,8 @@ impl EarlyUsers {
         until.is_some().then_some(Self { users, until })
     }
 
-    /// A newcomer to a closed cluster that knows no password serves no client.
+    /// The users of a new node that knows no password and joins a cluster with authentication. They
+    /// admit no client.
     pub fn locked() -> Self {
         let (name, rules) = (DEFAULT_USER.to_owned(), vec![Rule::ResetPasswords]);
         let users = Users::default().changed(1, &SecurityChange::SetUser { name, rules });

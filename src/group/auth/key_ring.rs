@@ -47,18 +47,19 @@ pub struct KeyRing {
     pub stamp: Stamp,
     /// The key in use, and during a change the new one. Empty before an upgrade.
     pub keys: Vec<NodeKey>,
-    /// The [epoch](crate::acl::Users::key_epoch) for which the last key was drawn.
+    /// The [epoch](crate::acl::Users::key_epoch) for which the last key was generated.
     pub epoch: u64,
     /// Whether format 2 is known to be committed, so that other nodes have to prove a key.
     pub is_demanded: bool,
-    /// Whether the cluster was last known as closed. This is for a node that has no users yet.
+    /// Whether the cluster had authentication when this was last known. It is used by a node that
+    /// has no users yet.
     pub is_closed: bool,
 }
 
 /// A leader's change to its ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyChange {
-    /// Adds a new key for this epoch.
+    /// Generates a new key for this epoch, and adds it.
     Draw(u64),
     /// Changes only the stamp, so that members refuse the rings of earlier leaders.
     Restamp,
@@ -78,7 +79,8 @@ impl KeyRing {
     }
 
     /// The next change for the leader of `term`. `others` has the stamp that each other member has
-    /// confirmed. A further key waits for the end of a change, because the old one counts anyway.
+    /// confirmed. A further key waits for the end of a change, because the old one is valid until
+    /// then anyway.
     pub fn next_change(
         &self,
         term: u64,
@@ -98,7 +100,8 @@ impl KeyRing {
         }
     }
 
-    /// Makes a change as the leader of `term`. `random` becomes the new key, if one is drawn.
+    /// Makes a change as the leader of `term`. `random` becomes the new key, if the change adds
+    /// one.
     pub fn change(&mut self, change: KeyChange, term: u64, random: [u8; 32]) {
         self.stamp = (term, if self.stamp.0 == term { self.stamp.1.saturating_add(1) } else { 1 });
         match change {

@@ -147,13 +147,13 @@ pub fn warning(core: &Core) -> Option<String> {
     let names = list(core, |node| is_undrawn || core.keys.lags(node, ring));
     if names.is_none() && ring.is_changing() && !is_known_to_shards(core, ring) {
         let warning =
-            "the old node key counts until all shards have the new one: see `cachecli shards`";
+            "the old node key stays valid until all shards have the new one: see `cachecli shards`";
         return Some(warning.to_owned());
     }
     let names = names.or_else(own)?;
     Some(format!(
-        "the old node key counts until these members have confirmed the new one, or are removed: \
-         {names}"
+        "the old node key stays valid until these members have confirmed the new one, or are \
+         removed: {names}"
     ))
 }
 

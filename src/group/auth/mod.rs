@@ -1,7 +1,8 @@
 //! The cluster's secrets: node keys, and the password that a node was started with.
 //!
-//! This folder decides when a node key changes, and by which users a starting node judges clients.
-//! The server draws, stores and sends the keys. [`crate::acl`] has the rights of users.
+//! This folder decides when a node key changes, and against which users a starting node authorises
+//! clients. The server generates, stores and sends the keys. [`crate::acl`] has the permissions of
+//! users.
 
 pub(super) mod early_users;
 pub(super) mod key_holders;

@@ -1,7 +1,8 @@
 //! The password that a node was started with, and how it relates to the replicated users.
 //!
-//! Only the users count. The node's own password founds a cluster, and is offered to the clients of
-//! an open one once all members have it. In all other cases, a difference causes only a warning.
+//! Only the replicated users decide who can log in. The node's own password becomes that of a
+//! cluster which the node bootstraps. A cluster without authentication begins to accept it from
+//! clients once all members have it. In all other cases, a difference causes only a warning.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,12 +60,12 @@ impl Passwords {
         match mode {
             _ if self.logged_mode.replace(mode) == Some(mode) => {}
             LoginMode::Open => log::info!(
-                "{name}: the cluster is open, so any client can use it without a password; \
-                 `cachecli passwd` closes it"
+                "{name}: the cluster has no authentication, so any client can use it without a \
+                 password; `cachecli passwd` enables authentication"
             ),
             LoginMode::Optional => log::info!(
                 "{name}: the cluster still serves clients without its password; `cachecli passwd \
-                 --require` ends that"
+                 --require` makes the password mandatory"
             ),
             LoginMode::Required => log::info!("{name}: clients have to log in"),
         }
@@ -93,7 +94,7 @@ impl Passwords {
         if let Some(tag) = tag.filter(|_| awaits_password(core)) {
             let names = Some(self.differing(core, tag).join(", ")).filter(|it| !it.is_empty())?;
             return Some(format!(
-                "the cluster stays open, because these members are down or weren't started with \
+                "authentication stays off, because these members are down or weren't started with \
                  the same password: {names}"
             ));
         }
@@ -102,11 +103,12 @@ impl Passwords {
         if user.is_some_and(|user| user.passwords.contains(password)) {
             None
         } else if !core.latest_format().has(Feature::Users) {
-            Some("the cluster stays open, because a password needs `cachecli upgrade`".to_owned())
+            Some("authentication stays off, because a password needs `cachecli upgrade`".to_owned())
         } else {
             Some(format!(
                 "this node was started with a password that the cluster's user {name:?} doesn't \
-                 have, and only the cluster's counts: correct CACHED_PASSWORD or --password-file"
+                 have, and only the cluster's passwords are valid: correct CACHED_PASSWORD or \
+                 --password-file"
             ))
         }
     }

@@ -1,7 +1,7 @@
 //! Admission: whether a write may enter the log now, has to wait, or is refused.
 //!
 //! The leader decides this before the log, because applying an entry never fails: all nodes have to
-//! get the same result, and the reply of a script is already in its entry. It judges the [`Cost`]
+//! get the same result, and the reply of a script is already in its entry. It checks the [`Cost`]
 //! of the write together with its [backlog](super::backlog). A write waits only for what will
 //! happen without it: entries are applied, keys expire, or keys are evicted.
 //!
@@ -52,7 +52,7 @@ pub enum Verdict {
     Refuse,
 }
 
-/// Judges the next write.
+/// Decides whether the next write is admitted.
 pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
     let is_busy = cost.work_bytes > 0
         && (core.backlog.is_full_for(cost.work_bytes)
@@ -67,7 +67,7 @@ pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
     }
 }
 
-/// Judges the memory that the next write needs.
+/// Checks whether there is enough memory for the next write.
 pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> Verdict {
     let Growth { likely_bytes, max_bytes } = growth;
     if max_bytes == 0 {

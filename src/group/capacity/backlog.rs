@@ -61,7 +61,8 @@ pub struct Backlog {
     pub forecast: Forecast,
     /// The likely growth of the first write in the router's queue that waits for memory.
     pub wanted_bytes: Option<u64>,
-    /// The work that was proposed since the last ticks. It limits the deadlines that were set.
+    /// The work that was proposed since the last ticks. It is an upper bound on how many expiry
+    /// times were set since then.
     pub work_since_ticks_bytes: u64,
 }
 

@@ -58,8 +58,8 @@ impl Ceiling {
         eighth_bytes.min(self.bytes_for(config, Reserve::None, true))
     }
 
-    /// The most that a script or a transaction may add while it runs on the preview: the room that
-    /// is left above `used_bytes`, or the reserve, for which keys may still be evicted.
+    /// The most that a script or a transaction may add while it runs on the speculative state: the
+    /// room that is left above `used_bytes`, or the reserve, for which keys may still be evicted.
     pub fn room_for_speculation(&self, config: &Config, used_bytes: u64) -> u64 {
         let room_bytes = self.whole_bytes(config).saturating_sub(used_bytes);
         room_bytes.max(reserve_bytes(config, self.base_bytes))

@@ -34,11 +34,12 @@ use crate::request::{
     Test,
 };
 
-/// The number of keys in a sample, and how many of them there are for each victim. Redis draws five.
+/// The number of keys in a sample, and how many of them there are for each victim. Redis samples
+/// five.
 const SAMPLE_KEYS: usize = 512;
 const KEYS_PER_VICTIM: usize = 16;
 
-/// The same numbers for keys with a deadline. Those are drawn one by one, which takes longer.
+/// The same numbers for keys with an expiry time. Those are sampled one by one, which takes longer.
 const VOLATILE_SAMPLE_KEYS: usize = 128;
 const VOLATILE_KEYS_PER_VICTIM: usize = 8;
 
@@ -365,7 +366,7 @@ impl Evictions {
             return false;
         }
         // An entry that is applied in part may write its keys again, with the same version. The
-        // eviction wouldn't notice that, and could delete a key that has lost its deadline.
+        // eviction wouldn't notice that, and could delete a key that no longer has an expiry time.
         if item.version() > fsm.version_at(fsm.applied()) {
             return false;
         }
@@ -373,7 +374,7 @@ impl Evictions {
         if db == 0 && fsm.standing().is_some_and(|own| !own.serves(slot_of(item.name()))) {
             return false;
         }
-        // The key may have lost its deadline since the sample, or have got a later one.
+        // Since the sample, the key's expiry time may have been removed or postponed.
         if self.policy.order() == Some(EvictionOrder::Ttl) && u64::MAX - item.end_ms() < score {
             return false;
         }
@@ -395,7 +396,7 @@ impl Evictions {
         let (condition, removal) = if was_spared && !is_volatile {
             (Condition::Always, Command::Delete(key.clone()))
         } else if was_spared && victim.has_deadline {
-            // A pending write may take the deadline away, and the key then has to stay.
+            // A pending write may remove the expiry time, and the key then has to stay.
             let only = Only::IfAny;
             let only =
                 if mutants::on(Mutant::PersistedKeyEvicted) { Only::IfEarlier } else { only };
@@ -524,7 +525,8 @@ mod tests {
         }
     }
 
-    /// Draws a key by Zipf's law: the probability of the key of rank k is proportional to 1/k.
+    /// Chooses a random key by Zipf's law: the probability of the key of rank k is proportional to
+    /// 1/k.
     fn skewed(rng: &mut Xoshiro256PlusPlus, sums: &[f64]) -> u32 {
         let at = rng.random::<f64>() * sums[sums.len() - 1];
         u32::try_from(sums.partition_point(|&sum| sum < at)).unwrap()

@@ -5,7 +5,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `admission` | the verdict on a write: admit it, let it wait, try it on the preview, or refuse it |
+//! | `admission` | the verdict on a write: admit it, let it wait, give it a dry run, or refuse it |
 //! | `backlog` | the growth and the work of the entries that the leader hasn't applied |
 //! | `ceiling` | how far each kind of write may take the data set beyond its limit |
 //! | `victims`, [`eviction`], [`key_usage`] | when keys are evicted; which ones; how much each is used |

@@ -33,7 +33,7 @@ impl Outgrown {
             stop_serving(core, held_bytes(core));
             self.index = Some(core.applied.index);
         }
-        // A node that replays its own log after a start may not have heard from the leader yet.
+        // A node that replays its own log after a start may have no message from the leader yet.
         if let Some(index) = self.index
             && let Some(leader_commit) = core.raft.leader_commit()
         {

@@ -155,7 +155,7 @@ impl Memory {
             if report.flags != settings.flags {
                 warnings.push(format!(
                     "the memory flags of {name} ({}) have no effect until all members have them: \
-                     the cluster has last taken over {}",
+                     the flags that the cluster last adopted are {}",
                     report.flags, settings.flags
                 ));
             }
@@ -262,7 +262,7 @@ mod tests {
             ([Some(100), Some(50), None], 49, 50, "a smaller machine lowers the limit"),
             ([Some(100), Some(50), Some(100)], 50, 100, "it would evict or refuse"),
             ([Some(100), Some(50), Some(80)], 60, 80, "the next larger one counts"),
-            ([Some(200), Some(100), Some(200)], 110, 100, "eviction is under way"),
+            ([Some(200), Some(100), Some(200)], 110, 100, "eviction is in progress"),
             ([Some(200), None, Some(200)], 0, 100, "the smallest machine may be down"),
             ([Some(200), Some(300), Some(200)], 0, 200, "all machines have grown"),
             ([Some(99), Some(400), Some(400)], 100, 100, "the smallest machine has shrunk"),

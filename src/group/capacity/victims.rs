@@ -18,8 +18,8 @@ use crate::types::hidden::import::Mode;
 /// The largest number of victims that a write can choose for itself.
 const MAX_VICTIMS_PER_WRITE: usize = 32;
 
-/// Whether the policy allows eviction. It doesn't while another program's data is imported, which
-/// has to arrive whole.
+/// Whether the policy allows eviction. It doesn't during an import, because the imported data has
+/// to arrive whole.
 pub fn is_allowed(core: &Core) -> bool {
     core.config.memory.eviction != EvictionPolicy::NoEviction
         && core.fsm.import_mode().is_none_or(|mode| mode == Mode::Merge)

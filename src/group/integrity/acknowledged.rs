@@ -4,19 +4,20 @@ use std::collections::BTreeMap;
 
 use crate::raft::{EntryId, Membership, NodeId, Term};
 
-/// Identifies one process of a node. Each start draws a new number; 0 stands for an unknown run.
+/// Identifies one process instance of a node. Each start generates a new random number; 0 stands
+/// for an unknown instance.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Run(pub u64);
 
 /// The last entry that a member has acknowledged as durable.
 ///
 /// Only entries of the leader's own term are noted, because only those count for a commit. So the
-/// term of the entry is that of the leader who heard the acknowledgement.
+/// term of the entry is that of the leader that received the acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Acknowledged {
     /// The entry.
     pub entry: EntryId,
-    /// The run that has acknowledged it.
+    /// The process instance that has acknowledged it.
     pub run: Run,
 }
 
@@ -28,17 +29,19 @@ impl Acknowledged {
     }
 }
 
-/// What a node keeps on its disk, to notice disks that have lost entries.
+/// The acknowledged indexes of the members. A node keeps them on its disk, to notice stale disks,
+/// which have lost entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Evidence {
-    /// The highest acknowledgement of each member that this node has heard of.
+    /// The highest acknowledgement of each member that this node knows of.
     pub acknowledged: BTreeMap<NodeId, Acknowledged>,
-    /// Whether this node's own disk has lost entries.
+    /// Whether this node's own disk is stale, which means that it has lost acknowledged entries.
     pub is_lost: bool,
 }
 
 impl Evidence {
-    /// The largest number of nodes in it. A node that lags hears of members that it doesn't know.
+    /// The largest number of nodes in it. A node that lags is also told about members that it
+    /// doesn't know yet.
     pub const LIMIT: usize = 2 * Membership::LIMIT;
 
     /// Keeps an acknowledgement if it is the highest of that node.
@@ -53,7 +56,7 @@ impl Evidence {
     }
 }
 
-/// What a node knows about the disks and the runs of the members.
+/// What a node knows about the disks and the process instances of the members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// The sender's term.
@@ -62,15 +65,16 @@ pub struct Report {
     pub leads: bool,
     /// Whether the sender wants a report in return.
     pub wants_reply: bool,
-    /// The sender's evidence.
+    /// The acknowledged indexes that the sender knows.
     pub evidence: Evidence,
-    /// The other nodes whose evidence the sender has just taken into its own.
+    /// The other nodes whose acknowledged indexes the sender has just merged into its own.
     pub witnesses: Vec<NodeId>,
     /// The last entry of the sender's log.
     pub last: EntryId,
     /// The voters of the sender's configuration.
     pub voters: Vec<NodeId>,
-    /// The runs that are connected to the sender. Those of a leader count on its followers, too.
+    /// The process instances that are connected to the sender. If the sender leads, its followers
+    /// admit the same ones.
     pub runs: Vec<(NodeId, Run)>,
     /// The members that don't respond to the sender, if it leads. This is only shown to operators.
     /// From format 3 on, a sender whose committed entries conflict with a leader's names itself.
@@ -96,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_acknowledgement_stays_with_the_run_that_made_it_first() {
+    fn the_highest_acknowledgement_stays_with_the_instance_that_made_it_first() {
         let (mut evidence, members) = (Evidence::default(), Membership::default());
         for (term, index, run) in [(2, 20, 1), (3, 10, 2), (3, 10, 3), (2, 30, 4)] {
             evidence.note(NodeId(1), acknowledged(term, index, run), &members);

@@ -1,16 +1,18 @@
-//! Decides which process counts if two have the same identity, as after a machine was cloned.
+//! Decides which process is admitted if two have the same identity, as after a machine was cloned.
 //!
-//! A node exchanges messages with one [`Run`] of each other node. When another run appears while
-//! the earlier one is still connected, the node sends the earlier one a random question:
+//! A node exchanges messages with one process instance ([`Run`]) of each other node. When another
+//! instance appears while the earlier one is still connected, the node sends the earlier one a
+//! random question:
 //!
 //! - If it answers within [`ANSWER_TIMEOUT`], the newcomer is refused, and tries again.
 //! - Otherwise its connections are closed, which admits the newcomer.
 //!
-//! A follower takes the runs from its leader's reports, so that all nodes agree. It asks only those
-//! that the leader doesn't name: the leader itself, and nodes that aren't connected to it.
+//! A follower admits the instances that its leader reports, so that all nodes agree. It asks only
+//! those that the leader doesn't name: the leader itself, and nodes that aren't connected to it.
 //!
-//! Without a leader, two nodes can each admit another run, and one identity could vote twice in a
-//! term. So a run doesn't vote while any node refuses it because another run answers.
+//! Without a leader, two nodes can each admit a different instance, and one identity could vote
+//! twice in a term. So an instance doesn't vote while any node refuses it because another instance
+//! answers.
 //!
 //! Without this check, the acknowledgements of two disks would count as those of one.
 
@@ -28,27 +30,27 @@ use crate::group::messages::PeerMessage;
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Term, Time};
 
-/// How long the earlier run has for its answer.
+/// How long the earlier process instance has for its answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The shortest time before a question is repeated, in case it was lost.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a refusal is remembered. A refused run tries again more often than this.
+/// How long a refusal is remembered. A refused process instance tries again more often than this.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(3);
 
-/// Whether a node exchanges messages with a run of another one.
+/// Whether a node exchanges messages with a process instance of another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunVerdict {
     /// It does.
     Admitted,
     /// It doesn't yet. [`RunEvent::Appeared`] leads to a decision.
     Pending,
-    /// It doesn't, because another run answers.
+    /// It doesn't, because another instance answers.
     Refused,
 }
 
-/// A question to a run, which shows whether it lives.
+/// A question to a process instance, which shows whether it is alive.
 #[derive(Debug)]
 struct Question {
     number: u64,
@@ -57,18 +59,18 @@ struct Question {
     is_answered: bool,
 }
 
-/// The runs of the other nodes.
+/// The process instances of the other nodes.
 #[derive(Debug)]
 pub struct ProcessInstances {
-    /// The run from which each node's messages come.
+    /// The instance from which each node's messages come.
     connected: BTreeMap<NodeId, Run>,
-    /// The questions to those runs. An answered one stays until its deadline.
+    /// The questions to those instances. An answered one stays until its deadline.
     questions: BTreeMap<NodeId, Question>,
-    /// The runs in the last report of a leader, and its term.
+    /// The instances in the last report of a leader, and its term.
     named: (Term, Vec<(NodeId, Run)>),
-    /// The nodes that refuse this run, and until when that is remembered.
+    /// The nodes that refuse this process instance, and until when that is remembered.
     refused_by: BTreeMap<NodeId, Time>,
-    /// The nodes of which this one refuses a second run, and until when that is remembered.
+    /// The nodes of which this one refuses a second instance, and until when that is remembered.
     doubled: BTreeMap<NodeId, Time>,
     rng: Xoshiro256PlusPlus,
 }
@@ -85,12 +87,12 @@ impl ProcessInstances {
         }
     }
 
-    /// The run of a node that is connected to this one.
+    /// The process instance of a node that is connected to this one.
     pub fn of(&self, node: NodeId) -> Option<Run> {
         self.connected.get(&node).copied()
     }
 
-    /// The run of a node that this node's leader has named.
+    /// The process instance that this node's leader has reported for a node.
     fn named_by_leader(&self, core: &Core, node: NodeId) -> Option<Run> {
         let (term, runs) = &self.named;
         let follows = *term == core.raft.term() && core.raft.leader().is_some();
@@ -114,7 +116,7 @@ impl ProcessInstances {
         }
     }
 
-    /// Whether any node refuses this run.
+    /// Whether any node refuses this process instance.
     pub fn is_refused(&self) -> bool {
         !self.refused_by.is_empty()
     }
@@ -125,7 +127,7 @@ impl ProcessInstances {
                 self.forget(node);
                 self.connected.extend((run != Run::default()).then_some((node, run)));
             }
-            RunEvent::Appeared(run) => self.ask_earlier_run(core, now, node, run),
+            RunEvent::Appeared(run) => self.ask_earlier_instance(core, now, node, run),
             RunEvent::Refuses => {
                 if self.refused_by.insert(node, now + REFUSAL_LIFETIME).is_none() {
                     log::error!("{}: {}", core.config.name, explain_refusal(core, node));
@@ -134,7 +136,7 @@ impl ProcessInstances {
         }
     }
 
-    fn ask_earlier_run(&mut self, core: &mut Core, now: Time, node: NodeId, newcomer: Run) {
+    fn ask_earlier_instance(&mut self, core: &mut Core, now: Time, node: NodeId, newcomer: Run) {
         let decides = self.named_by_leader(core, node).is_none();
         if decides && self.verdict(core, node, newcomer) == RunVerdict::Pending {
             let (deadline, is_answered) = (now + ANSWER_TIMEOUT, false);
@@ -173,7 +175,7 @@ impl ProcessInstances {
         }
     }
 
-    /// Closes the connections of runs that haven't answered in time.
+    /// Closes the connections of process instances that haven't answered in time.
     pub fn advance(&mut self, core: &mut Core, now: Time) {
         if self.questions.is_empty() && self.refused_by.is_empty() && self.doubled.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! Notices a node that can't be trusted: its state differs, its disk is old, or it is a clone.
+//! Notices a node that can't be trusted: its state differs, its disk is stale, or it is a clone.
 //!
 //! This folder compares what the nodes report. It may take this node out of service, but changes
 //! neither keys nor members.

@@ -1,16 +1,17 @@
-//! Notices a disk that is not the one that a node had: an old copy that was put back, or a clone.
+//! Notices a stale disk: one that was rolled back to an old copy, or is a clone.
 //!
 //! Raft relies on a node never forgetting what it has acknowledged. A node can't notice by itself
 //! that it has, so the others remember it:
 //!
-//! 1. The leader notes the last entry that each member has acknowledged, and from which run. It
-//!    sends this [`Evidence`] with its heartbeats, and every node keeps it on its disk.
-//! 2. A node that starts asks all members for their evidence. It doesn't vote until voters that are
-//!    a majority together with it have answered. Otherwise it could help to elect a leader that
-//!    lacks the lost entries.
-//! 3. If another run has acknowledged an entry that the disk lacked when this run began, the disk is
-//!    *stale*, or in the code *lost*. The node records that, and takes no part in Raft until it is
-//!    rebuilt.
+//! 1. The leader notes the last entry that each member has acknowledged, and from which process
+//!    instance. It sends these *acknowledged indexes* ([`Evidence`]) with its heartbeats, and every
+//!    node keeps them on its disk.
+//! 2. A node that starts asks all members for the acknowledged indexes that they know. It doesn't
+//!    vote until voters that are a majority together with it have answered. Otherwise it could help
+//!    to elect a leader that lacks the lost entries.
+//! 3. If another process instance has acknowledged an entry that the disk lacked when this instance
+//!    started, the disk is *stale* ([`Evidence::is_lost`]). The node records that, and takes no
+//!    part in Raft until it is rebuilt.
 //!
 //! | rule | reason |
 //! |---|---|
@@ -41,35 +42,37 @@ const LEADER_INTERVAL: Duration = Duration::from_millis(25);
 /// The time after which a leader repeats a report that hasn't changed, in case it was lost.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The time between two reports of a node that has no leader, or waits for evidence.
+/// The time between two reports of a node that has no leader, or waits for the acknowledged
+/// indexes.
 const ASKING_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time between two reports of a node whose disk is lost.
-const LOST_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two reports of a node whose disk is stale.
+const STALE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// For this long after a node's report, its receiver names it as a witness in its own reports.
 /// After all nodes have moved, each may reach only one other, and needs this for a majority.
 const WITNESS_LIFETIME: Duration = Duration::from_millis(300);
 
-/// After this time without enough evidence, the status has a warning.
+/// After this time without reports from enough voters, the status has a warning.
 const WAIT_WARNING_AFTER: Duration = Duration::from_secs(3);
 
 /// The check of this node's disk, and what it knows about the disks of the others.
 #[derive(Debug)]
 pub struct DiskCheck {
-    /// The term and the last entry on the disk when this run began.
+    /// The term and the last entry on the disk when this process started.
     at_start: (Term, EntryId),
     evidence: Evidence,
-    /// The nodes that have told this run what they know; `None` once they are enough.
+    /// The nodes that have reported their acknowledged indexes to this process instance; `None`
+    /// once they are enough.
     witnesses: Option<BTreeSet<NodeId>>,
-    /// The time of the last report of each member whose disk isn't lost.
-    heard_at: BTreeMap<NodeId, Time>,
-    /// The other nodes that have said that their disks are lost, and whether that was since they
+    /// The time of the last report of each member whose disk isn't stale.
+    last_report_at: BTreeMap<NodeId, Time>,
+    /// The other nodes that have said that their disks are stale, and whether that was since they
     /// last connected.
-    lost: BTreeMap<NodeId, bool>,
+    stale: BTreeMap<NodeId, bool>,
     /// The last entry that each other member has reported, and whether its log has diverged.
     logs: BTreeMap<NodeId, (EntryId, bool)>,
-    /// The advice in the log, while the voters that count are no majority.
+    /// The advice that was last logged, while too few usable voters are left for a majority.
     logged_advice: Option<String>,
     /// The times of the first and of the last report to all members.
     reported_at: Option<(Time, Time)>,
@@ -78,7 +81,7 @@ pub struct DiskCheck {
 }
 
 impl DiskCheck {
-    /// Starts with the evidence that was on the disk.
+    /// Starts with the acknowledged indexes that were on the disk.
     pub fn new(core: &mut Core) -> Self {
         let waits = core.latest_format().has(Feature::RollbackCheck);
         let waits = if mutants::on(Mutant::VoteBeforeEvidence) { false } else { waits };
@@ -86,14 +89,14 @@ impl DiskCheck {
             at_start: (core.raft.term(), core.raft.last()),
             evidence: std::mem::take(&mut core.config.evidence),
             witnesses: waits.then(BTreeSet::new),
-            heard_at: BTreeMap::new(),
-            lost: BTreeMap::new(),
+            last_report_at: BTreeMap::new(),
+            stale: BTreeMap::new(),
             logs: BTreeMap::new(),
             logged_advice: None,
             reported_at: None,
             reported: Report::default(),
         };
-        // The journal may have been put back without the file that holds the evidence.
+        // The journal may have been rolled back, but not the file with the acknowledged indexes.
         let own = check.evidence.acknowledged.get(&core.raft.id());
         check.evidence.is_lost |= own.is_some_and(|own| check.proves_loss(core, own));
         check.add_witness(core, core.raft.id());
@@ -104,9 +107,9 @@ impl DiskCheck {
         &self.evidence
     }
 
-    /// Whether Raft may get the messages of a node. Until the check is passed, that node's evidence
-    /// has to come first. Otherwise this run could acknowledge new entries, which would replace the
-    /// evidence against its disk.
+    /// Whether Raft may get the messages of a node. Until the check is passed, that node has to
+    /// report its acknowledged indexes first. Otherwise this process could acknowledge new entries.
+    /// That would overwrite the index which proves that its disk is stale.
     pub fn accepts_from(&self, node: NodeId) -> bool {
         !self.evidence.is_lost && self.witnesses.as_ref().is_none_or(|it| it.contains(&node))
     }
@@ -120,7 +123,8 @@ impl DiskCheck {
         own.run != core.config.run && own.is_missing_from(term, last)
     }
 
-    /// Counts a node as a witness without a report: this one, or one that has no evidence.
+    /// Counts a node as a witness without a report: this one, or one that keeps no acknowledged
+    /// indexes.
     pub fn add_witness(&mut self, core: &Core, node: NodeId) {
         self.add_witnesses(&[node], &core.raft.membership().voters().collect::<Vec<_>>());
     }
@@ -178,20 +182,20 @@ impl DiskCheck {
         }
         self.logs.insert(from, (report.last, !report.leads && report.silent.contains(&from)));
         self.logs.retain(|&node, _| members.contains(node));
-        // A report that was made before this run connected may be older than the loss.
-        let knows_this_run = report.runs.contains(&(id, core.config.run));
+        // A report that was made before this process connected may be older than the loss.
+        let knows_this_instance = report.runs.contains(&(id, core.config.run));
         if !report.evidence.is_lost {
-            self.heard_at.insert(from, now);
-            self.heard_at.retain(|&node, _| members.contains(node));
-            if knows_this_run && self.witnesses.is_some() {
+            self.last_report_at.insert(from, now);
+            self.last_report_at.retain(|&node, _| members.contains(node));
+            if knows_this_instance && self.witnesses.is_some() {
                 // This node's own configuration may be so old that most of its voters are gone.
                 let is_newer = report.last > core.raft.last();
                 let voters = if is_newer { report.voters } else { members.voters().collect() };
                 self.add_witnesses(&[&report.witnesses[..], &[from]].concat(), &voters);
             }
         } else if members.contains(from) {
-            self.lost.retain(|&node, _| members.contains(node));
-            if self.lost.insert(from, true).is_none() {
+            self.stale.retain(|&node, _| members.contains(node));
+            if self.stale.insert(from, true).is_none() {
                 log::error!(
                     "{}",
                     explain_loss(core, from, self.explain_no_majority(core).is_none())
@@ -200,17 +204,18 @@ impl DiskCheck {
             core.raft.set_rolled_back(from, true);
         }
         self.log_lost_majority(core);
-        // A run that still waits replies unasked: the leader may not be in its configuration.
-        if report.wants_reply || (self.witnesses.is_some() && !knows_this_run) {
+        // A node that still waits for reports replies without being asked, because the leader may
+        // not be in its configuration.
+        if report.wants_reply || (self.witnesses.is_some() && !knows_this_instance) {
             let reply = self.report(core, instances, now, Some(from));
             send_report(core, now, from, reply);
         }
     }
 
-    /// Notes that a node has connected anew, perhaps as another run with an intact disk. A loss
-    /// will show again.
+    /// Notes that a node has connected anew, perhaps as another process instance with an intact
+    /// disk. If the disk is still stale, that will be noticed again.
     pub fn on_connected(&mut self, core: &mut Core, node: NodeId) {
-        self.lost.entry(node).and_modify(|is_current| *is_current = false);
+        self.stale.entry(node).and_modify(|is_current| *is_current = false);
         if core.latest_format().has(Feature::RollbackCheck) {
             core.raft.set_rolled_back(node, false);
         }
@@ -224,12 +229,14 @@ impl DiskCheck {
         self.logged_advice = advice;
     }
 
-    /// Takes a node with a lost disk out of Raft, and lets one that waits for evidence abstain.
+    /// Takes a node with a stale disk out of Raft, and keeps one from voting while it waits for the
+    /// acknowledged indexes.
     pub fn restrain_raft(&mut self, core: &mut Core, instances: &ProcessInstances, now: Time) {
         if self.evidence.is_lost {
             core.raft.note_lost_entries(now);
         }
-        // If a leader has replaced the entry that raised the format, no node has any evidence.
+        // If a leader has replaced the entry that raised the format, no node keeps acknowledged
+        // indexes.
         self.witnesses.take_if(|_| !core.latest_format().has(Feature::RollbackCheck));
         core.raft.set_abstaining(now, self.witnesses.is_some() || instances.is_refused());
     }
@@ -279,13 +286,14 @@ impl DiskCheck {
         let nodes = members.iter().map(|(node, _)| node).chain(stranger);
         let mut evidence = self.evidence.clone();
         evidence.acknowledged.retain(|&node, acknowledged| {
-            // A machine that was restored with its memory continues a run that it has forgotten.
+            // A machine that was restored with its memory continues as the same process instance,
+            // but has forgotten what that instance did since.
             if core.raft.has_rolled_back(node) && instances.of(node) == Some(acknowledged.run) {
                 acknowledged.run = Run::default();
             }
             !core.raft.has_removed(node)
         });
-        let witnesses = self.heard_at.iter().filter(|&(_, &at)| now < at + WITNESS_LIFETIME);
+        let witnesses = self.last_report_at.iter().filter(|&(_, &at)| now < at + WITNESS_LIFETIME);
         Report {
             witnesses: witnesses.map(|(&node, _)| node).collect(),
             last: core.raft.last(),
@@ -308,13 +316,13 @@ impl DiskCheck {
         {
             return None;
         }
-        let interval = if self.evidence.is_lost { LOST_INTERVAL } else { ASKING_INTERVAL };
+        let interval = if self.evidence.is_lost { STALE_INTERVAL } else { ASKING_INTERVAL };
         Some(self.reported_at.map_or(Time::ZERO, |(_, last)| last + interval))
     }
 
-    fn is_lost(&self, core: &Core, node: NodeId) -> bool {
+    fn is_stale(&self, core: &Core, node: NodeId) -> bool {
         let is_own = node == core.raft.id() && self.evidence.is_lost;
-        is_own || self.lost.get(&node) == Some(&true) || core.raft.has_rolled_back(node)
+        is_own || self.stale.get(&node) == Some(&true) || core.raft.has_rolled_back(node)
     }
 
     /// The last entry of a member, and whether it has left consensus because its log has diverged.
@@ -326,22 +334,23 @@ impl DiskCheck {
             self.evidence.acknowledged.get(&node).map_or(EntryId::ZERO, |it| it.entry);
         let (last, has_diverged) = self.logs.get(&node).copied().unwrap_or((acknowledged, false));
         // A follower sends no reports while it has a leader, so its last one may be old.
-        (if self.is_lost(core, node) { last } else { last.max(acknowledged) }, has_diverged)
+        (if self.is_stale(core, node) { last } else { last.max(acknowledged) }, has_diverged)
     }
 
-    /// Tells the way on if too many voters have left consensus, for whatever reasons.
+    /// Tells the operator what to do if too many voters have left consensus, for whatever reasons.
     fn explain_no_majority(&self, core: &Core) -> Option<String> {
         let voters = || core.raft.membership().voters();
-        let counts = |voter| !self.is_lost(core, voter) && !self.log_of(core, voter).1;
+        let counts = |voter| !self.is_stale(core, voter) && !self.log_of(core, voter).1;
         if reached_by_majority(voters().map(counts))? {
             return None;
         }
-        let best = voters().max_by_key(|&it| (self.log_of(core, it).0, !self.is_lost(core, it)))?;
+        let best =
+            voters().max_by_key(|&it| (self.log_of(core, it).0, !self.is_stale(core, it)))?;
         Some(format!(
             "so many disks have lost entries or conflict that no majority is left, and no node can \
              be rebuilt: stop all nodes, keep their data directories, and run `cached recover`{} \
              on {}, which has the latest entry",
-            if self.is_lost(core, best) { " with --force" } else { "" },
+            if self.is_stale(core, best) { " with --force" } else { "" },
             core.raft.name_of(best)
         ))
     }
@@ -352,15 +361,17 @@ impl DiskCheck {
         for (node, member) in core.raft.membership().iter() {
             if self.log_of(core, node).1 {
                 let advice = match no_majority {
-                    Some(_) => "recover it to keep those in place of the others' later writes",
+                    Some(_) => {
+                        "recover it to keep these writes instead of the other nodes' later ones"
+                    }
                     None => "save a copy of its data directory before you rebuild it",
                 };
                 warnings.push(format!(
-                    "{} doesn't count, because it has confirmed writes that the other nodes have \
-                     lost: {advice}",
+                    "{} doesn't count, because it has acknowledged writes that the other nodes \
+                     have lost: {advice}",
                     member.name
                 ));
-            } else if node != core.raft.id() && self.is_lost(core, node) {
+            } else if node != core.raft.id() && self.is_stale(core, node) {
                 warnings.push(explain_loss(core, node, no_majority.is_none()));
             }
         }

@@ -171,7 +171,7 @@ impl Agreement {
         self.membership_hash = membership_hash(membership);
     }
 
-    /// Whether this node has no reason to doubt its state.
+    /// Whether this node has no reason to distrust its state.
     pub fn is_trusted(&self) -> bool {
         self.doubt.is_none()
     }

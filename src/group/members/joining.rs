@@ -207,7 +207,7 @@ impl Joining {
 /// member whose place it is to take.
 fn check_role(core: &Core, peer: &Peer, predecessor: Option<NodeId>) -> Option<String> {
     let Some(old) = predecessor else {
-        // The entry of the format must be committed. Otherwise an older program could still lead.
+        // The entry of the format must be committed. Otherwise an older version could still lead.
         let is_too_early = peer.read_replica && !core.fsm.format().has(Feature::ReadReplicas);
         return is_too_early.then(explain_read_replica_format);
     };
@@ -217,7 +217,7 @@ fn check_role(core: &Core, peer: &Peer, predecessor: Option<NodeId>) -> Option<S
     }
     let (role, advice) = match was_read_replica {
         true => ("a read replica", "with"),
-        false => ("no read replica", "without"),
+        false => ("not a read replica", "without"),
     };
     let name = core.raft.name_of(old);
     Some(format!(
@@ -238,7 +238,8 @@ pub fn explain_read_replica_format() -> String {
 /// Refuses to replace a member by the node at `address`, unless it has been silent for long enough.
 fn await_silence(core: &Core, now: Time, node: NodeId, address: &str) -> Option<Step> {
     let (name, lost_after) = (core.raft.name_of(node), core.config.lost_after);
-    // A member whose address leads to the new node has ended, however recently it was heard.
+    // A member whose address leads to the new node is no longer running, however recently it has
+    // responded.
     let known = &core.raft.membership().get(node)?.peer_address;
     let lost_after = if mutants::on(Mutant::NameTakenAtOnce) { Duration::ZERO } else { lost_after };
     if !core.raft.is_settled(now) {

@@ -174,7 +174,7 @@ impl Lag {
         }
     }
 
-    /// Forgets a member whose process may have ended. The next one begins at its snapshot.
+    /// Forgets a member whose process may have exited. The next process begins at its snapshot.
     pub fn forget(&mut self, node: NodeId) {
         self.others.remove(&node);
     }

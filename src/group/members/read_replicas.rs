@@ -1,6 +1,6 @@
 //! Read replicas: learners that the leader doesn't promote by itself.
 //!
-//! Raft counts no learner for a commit, a lease or an election, so most rules need no word about read
+//! Raft counts no learner for a commit, a lease or an election, so most rules needn't mention read
 //! replicas. The role is a part of the membership. `--read-replica` only asks for it when a node
 //! joins. These rules are their own:
 //!
@@ -43,7 +43,7 @@ pub fn promote(
         return finish_when_committed(core);
     }
     if !membership.is_read_replica(node) {
-        return refused(format!("{name} is no read replica: it votes once it has caught up"));
+        return refused(format!("{name} is not a read replica: it votes once it has caught up"));
     }
     // A new leader doesn't know yet which members respond.
     if !core.raft.is_settled(now) {
@@ -91,8 +91,8 @@ pub fn flag_warning(core: &Core) -> Option<&'static str> {
              first join: add the flag, or make it a voter with `cachecli promote`",
         ),
         (false, true) => Some(
-            "this node is no read replica although it has --read-replica, which counts only at the \
-             first join: remove the flag, and restart the node",
+            "this node is not a read replica although it has --read-replica, which counts only at \
+             the first join: remove the flag, and restart the node",
         ),
         _ => None,
     }

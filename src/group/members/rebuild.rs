@@ -1,8 +1,8 @@
 //! The leader's agreement that a node sets its data aside, to copy that of the others.
 //!
 //! The data is needed as long as the other voters can't store without the node. A node that still
-//! takes part is also removed before it is told. That puts such requests in a row: if two nodes ask
-//! at once, the second one is judged without the first, even by the next leader.
+//! takes part is also removed before it is told. That serialises such requests: if two nodes ask at
+//! once, the first no longer counts as a voter when the second is checked, even by the next leader.
 
 use super::joining::{finish_when_committed, no_member};
 use super::removal::Removal;

@@ -13,8 +13,8 @@ use crate::mutants::{self, Mutant};
 use crate::raft::{Change, ChangeError, InvalidChange, NodeId, Time};
 
 /// The reason why a leader can't hand over.
-pub const NO_SUCCESSOR: &str =
-    "no other voter can lead now: check that the others run, are in touch and have disk space";
+pub const NO_SUCCESSOR: &str = "no other voter can lead now: check that the other voters \
+    are running, are reachable and have disk space";
 
 /// The progress of a removal on the leader.
 #[derive(Debug, Clone, Default)]

@@ -77,10 +77,10 @@ fn take_step(
     removal: &mut Removal,
 ) -> Step {
     let is_learner = !core.raft.membership().is_voter(new);
-    let is_heard = core.raft.heard_lately(old, now);
+    let responds = core.raft.heard_lately(old, now);
     let is_requested =
         if mutants::on(Mutant::ReturnedMemberReplaced) { true } else { is_requested };
-    if is_learner && is_heard && !is_requested {
+    if is_learner && responds && !is_requested {
         // The old member wasn't lost after all, so two machines have got the same name.
         let name = core.raft.name_of(old);
         let step = removal.advance(core, now, new);
@@ -94,7 +94,7 @@ fn take_step(
     if !keeps_up {
         return Step::Wait;
     }
-    let lives = is_heard && core.raft.durable_at(old).is_some();
+    let lives = responds && core.raft.durable_at(old).is_some();
     let lives = if mutants::on(Mutant::ReplacedInWrongOrder) { !lives } else { lives };
     if is_learner && lives && !core.raft.membership().is_read_replica(new) {
         propose_change(core, now, &Change::Promote(new))

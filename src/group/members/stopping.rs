@@ -1,7 +1,7 @@
 //! Stopping a node: a leader first hands leadership to another voter.
 //!
 //! The node goes on serving clients meanwhile. It refuses writes only if no other voter can take
-//! over. Once another node leads and all pending requests have their replies, the process can end.
+//! over. Once another node leads and all pending requests have their replies, the process can exit.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::group::requests::pending::NO_LEADER;
 use crate::raft::Time;
 use crate::request::{ErrorKind, Reply};
 
-/// How long a former leader waits to hear from the new one before it stops.
+/// How long a former leader waits for a message from the new one before it stops.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a former leader redirects the clients of its cluster port before it stops.

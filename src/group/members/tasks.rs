@@ -31,8 +31,8 @@ const MAX_ADMIN_REQUESTS: usize = 32;
 
 const TIMED_OUT: &str = "timed out: check the members and the leader, then retry";
 
-const CANNOT_LEAD: &str =
-    "that member can't lead now: it has to be a voter that runs, is in touch and has disk space";
+const CANNOT_LEAD: &str = "that member can't lead now: it has to be a voter that \
+    is running, is reachable and has disk space";
 
 const GIVEN_UP: &str =
     "the transfer was given up, because the other voter didn't take over: retry later";

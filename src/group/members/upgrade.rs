@@ -1,6 +1,6 @@
 //! Nodes of different versions, and raising the [cluster format](crate::format).
 //!
-//! Each node names its program when it connects. That is remembered only while the connection
+//! Each node announces its version when it connects. That is remembered only while the connection
 //! lasts, because the node may come back with an older one. It is not a part of the membership,
 //! which is in the state hash: old and new nodes would disagree about it.
 //!
@@ -9,7 +9,7 @@
 //!   Each of them has to store the node key first.
 //! - Once that entry is in its log, the leader admits no node that can't read the format.
 //! - Once a node has applied the entry, it accepts the commands of the new format.
-//! - A member can still go back to an older program after the leader's check and before it has
+//! - A member can still go back to an older version after the leader's check and before it has
 //!   stored the entry. Nodes that have applied the entry exchange no messages with it, so it counts
 //!   as down.
 //! - While the entry isn't applied, a node doesn't try to lead such a member, but follows it. So if
@@ -38,12 +38,12 @@ pub(in crate::group) struct UpgradeProgress {
     proposed: Option<Upgrade>,
 }
 
-/// The program of a node; `None` if it isn't connected to this one.
+/// The version of a node; `None` if it isn't connected to this one.
 fn program_of(core: &Core, node: NodeId) -> Option<&Program> {
     if node == core.raft.id() { Some(&core.config.program) } else { core.programs.get(&node) }
 }
 
-/// Notes the program of a node that has connected, or `None` if it has disconnected.
+/// Notes the version of a node that has connected, or `None` if it has disconnected.
 pub fn note_program(core: &mut Core, node: NodeId, program: Option<Program>) {
     let format = core.latest_format();
     let was_too_old = cannot_read(core, node, format);
@@ -59,12 +59,12 @@ pub fn note_program(core: &mut Core, node: NodeId, program: Option<Program>) {
     }
 }
 
-/// Whether a node is connected with a program that doesn't read this format.
+/// Whether a node is connected and runs a version that doesn't read this format.
 pub fn cannot_read(core: &Core, node: NodeId, format: Format) -> bool {
     core.programs.get(&node).is_some_and(|program| program.reads < format)
 }
 
-/// Whether a message may be sent, given the program of its receiver. An old node would answer
+/// Whether a message may be sent, given the version of its receiver. An old node would answer
 /// heartbeats although it refuses the entries, so a leader that commits nothing would stay.
 pub fn may_send(core: &Core, to: NodeId, message: &PeerMessage) -> bool {
     use Message::{Append, Heartbeat, PreVote, RequestVote};
@@ -78,7 +78,7 @@ pub fn may_send(core: &Core, to: NodeId, message: &PeerMessage) -> bool {
     !cannot_read(core, to, needed)
 }
 
-/// Names a connected node if its program doesn't read a format.
+/// Names a connected node if its version doesn't read a format.
 pub fn explain_too_old(core: &Core, node: NodeId, format: Format) -> Option<String> {
     program_of(core, node)?.explain_too_old(&core.raft.name_of(node), format)
 }

@@ -27,8 +27,8 @@ use crate::request::tracking::Writer;
 use crate::request::{Command, ElectionTimeout, Expected, Reply};
 
 /// The limit of a turn grows to 1/32 of the log in memory, but at most by this factor: to about as
-/// much as may arrive in a turn. Otherwise a follower whose disk is faster than its processor would
-/// hold more and more entries in memory.
+/// much as may arrive in a turn. Otherwise a follower whose disk is faster than its CPU would hold
+/// more and more entries in memory.
 const CATCH_UP_FACTOR: usize = 8;
 
 /// The largest number of turns whose proposal time is kept until their entries are applied.
@@ -136,7 +136,7 @@ impl Applier {
             self.unfinished.take().or_else(|| begin(core, queues, now, id, command, listener))?;
         let first = core.fsm.finished_commands().unwrap_or_default();
         // A long list of keys enlarges the log by itself, which is no reason to catch up. Its keys
-        // are rarely in the processor's caches, so even the usual limit would make a long turn.
+        // are rarely in the CPU's caches, so even the usual limit would make a long turn.
         let max_bytes = match &proposal.action {
             Action::Run { batch, .. } if batch.many().is_some() => {
                 core.config.applied_bytes_per_turn / 4
@@ -190,8 +190,8 @@ impl Applier {
     }
 }
 
-/// Decodes an entry, and serves the reads that its stream sent before it. If it can't be decoded,
-/// this node stops serving.
+/// Decodes an entry, and serves the reads that its connection sent before it. If it can't be
+/// decoded, this node stops serving.
 fn begin(
     core: &mut Core,
     queues: &mut ConnectionQueues,

@@ -9,7 +9,7 @@ use crate::group::group::Group;
 use crate::raft::{Payload, Time};
 
 impl Group {
-    /// Whether this node leads, and hears from a majority of the voters.
+    /// Whether this node leads, and a majority of the voters responds to it.
     pub(crate) fn leads_with_majority(&self, now: Time) -> bool {
         leads_with_majority(&self.core, now)
     }

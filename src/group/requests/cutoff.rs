@@ -1,9 +1,9 @@
 //! The rule that a pipeline doesn't go on after one of its requests has failed for lack of time.
 //!
-//! Programs store something and then announce it, and rely on Redis to execute only a beginning of
-//! their pipeline. So after BUSY, CLUSTERDOWN or UNKNOWN, the writes that the node still holds for
-//! that connection are refused too, also those that its front end hasn't decoded yet. Requests that
-//! arrive later begin anew, because their client may have seen the error.
+//! Applications store something and then announce it, and rely on Redis to execute only a beginning
+//! of their pipeline. So after BUSY, CLUSTERDOWN or UNKNOWN, the writes that the node still holds
+//! for that connection are refused too, also those that its front end hasn't decoded yet. Requests
+//! that arrive later begin anew, because their client may have seen the error.
 //!
 //! The reads among them are served if there is a leader. Otherwise they fail at once, or each part of
 //! a pipeline would wait a whole timeout.

@@ -18,7 +18,7 @@ pub(crate) fn leader_busy() -> Reply {
     Reply::Error(ErrorKind::Busy, reason.to_owned())
 }
 
-/// Whether this node leads, and hears from a majority of the voters.
+/// Whether this node leads, and a majority of the voters responds to it.
 pub(super) fn leads_with_majority(core: &Core, now: Time) -> bool {
     core.leads && !core.raft.leads_without_majority(now)
 }

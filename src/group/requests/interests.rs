@@ -1,4 +1,4 @@
-//! The events that the router wants to hear of.
+//! The events that the router wants to be told about.
 
 /// The events that entries have to record.
 #[derive(Debug, Clone, Copy, Default)]

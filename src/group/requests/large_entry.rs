@@ -1,7 +1,7 @@
 //! Copies a long list of keys into the memory of its future entry, a piece in each turn.
 //!
 //! An entry is one byte string, and copying 20 MB into new memory takes 10 ms or more. So a request
-//! with such a list waits in the router's queue until the copy is complete. It is judged and
+//! with such a list waits in the router's queue until the copy is complete. It is admitted and
 //! stamped only then, and the few other bytes of its proposal are written around the list.
 
 use bytes::Bytes;

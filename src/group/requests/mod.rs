@@ -1,7 +1,8 @@
-//! The way of a request through the group: from `offer`, by `prepare` and `submit`, through its stream, to `apply`.
+//! The way of a request through the group: from `offer`, by `prepare` and `submit`, through the
+//! queue of its connection, to `apply`.
 //!
 //! This folder proposes the writes of clients, serves their reads, and applies committed entries to
-//! the state machine. It hands outcomes to the router, and knows no connection.
+//! the state machine. It hands outcomes to the router, and knows a connection only by its number.
 
 pub(super) mod apply;
 pub(crate) mod applying;

@@ -11,7 +11,7 @@ use crate::raft::{Index, Payload};
 use crate::request::{Batch, Command};
 
 impl Group {
-    /// Whether this node has applied all that a stream has written or seen.
+    /// Whether this node has applied all that a connection has written or seen.
     pub(crate) fn has_applied_all_of(&self, connection: u64) -> bool {
         let queue = self.queues.active.get(&connection);
         queue.is_none_or(|queue| queue.last_write <= self.core.applied)
@@ -51,9 +51,9 @@ impl Group {
         }
     }
 
-    /// Removes the reads that wait here at the end of a stream, and returns them in order. `numbers`
-    /// are those of the stream's requests without a reply, the newest first. A read before any other
-    /// request stays, because that may take effect at any time.
+    /// Removes the reads that wait here at the end of a connection's queue, and returns them in
+    /// order. `numbers` are those of the connection's requests without a reply, the newest first. A
+    /// read before any other request stays, because that may take effect at any time.
     pub(crate) fn take_back_last_reads(
         &mut self,
         connection: u64,

@@ -176,7 +176,7 @@ pub enum Route {
 /// The reason why the first request in the queue of a connection can't go on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Wait {
-    /// This node may have lost its disk, and listens for its old cluster.
+    /// This node may have lost its disk, and waits to see whether its old cluster contacts it.
     Bootstrap,
     /// No leader can be reached.
     #[default]

@@ -1,4 +1,5 @@
-//! Takes a write through the steps before its entry: estimate, admission, and the preview.
+//! Takes a write through the steps before its entry: estimate, admission, and scripts or a dry run
+//! on the speculative state.
 //!
 //! A write that can't enter the log yet stays in the router's queue, where it has had no effect. The
 //! router then asks again in each turn, until the write is prepared or has waited too long.
@@ -23,7 +24,7 @@ use crate::group::time::log_clock::Now;
 use crate::request::shards::{Change, Order};
 use crate::request::{Batch, ErrorKind, Reply, Request};
 
-/// With its first word, clients of Redis get this text in place of their usual one.
+/// This text begins with `OOM`, so clients of Redis get it in place of their usual one.
 const TOO_LONG_TO_TRY: &str = "OOM the result may not fit, and measuring it takes too long, \
     not applied: raise --max-memory-bytes or --request-timeout-ms";
 
@@ -67,7 +68,7 @@ pub enum Admission {
     Scripted { cost: Cost, proposal: Box<Proposal> },
 }
 
-/// Takes the next steps for a write, while no other one has the end of the log. The error says why
+/// Takes the next steps for a write, while no other request holds back writes. The error says why
 /// it has to wait. `script_reply` applies if it has scripts, and they change nothing.
 pub fn prepare(
     core: &mut Core,
@@ -78,7 +79,7 @@ pub fn prepare(
 ) -> Result<Prepared, Wait> {
     scripts.follow_term(core);
     if scripts.is_running() {
-        return continue_on_preview(core, scripts, now, pending, script_reply);
+        return continue_speculatively(core, scripts, now, pending, script_reply);
     }
     if let Some(reason) = refusal_for_import(core, &pending.request) {
         let denial = pending.claim.check(core.users(), &pending.request).err();
@@ -115,7 +116,7 @@ pub fn prepare(
                 return Err(Wait::Script);
             }
             scripts.begin_dry_run(core, pending.ticket, batch, cost);
-            return continue_on_preview(core, scripts, now, pending, script_reply);
+            return continue_speculatively(core, scripts, now, pending, script_reply);
         }
         cost.basis = Basis::Final;
         verdict = check_memory(core, cost);
@@ -131,7 +132,7 @@ pub fn prepare(
         if let Err(refusal) = scripts.begin_scripts(core, now, pending, batch, is_full) {
             return Ok(Prepared::Ended(refusal));
         }
-        return continue_on_preview(core, scripts, now, pending, script_reply);
+        return continue_speculatively(core, scripts, now, pending, script_reply);
     }
     conclude(core, pending, verdict, cost)
 }
@@ -153,8 +154,9 @@ fn refusal_for_import(core: &Core, request: &Request) -> Option<String> {
     (is_kept_out(core.fsm.import_mode(), batch) && !is_retry()).then(|| READ_ONLY.to_owned())
 }
 
-/// Continues the batch that has the end of the log, and judges it when it has finished.
-fn continue_on_preview(
+/// Continues the batch that holds back other writes, and decides on its admission when it has
+/// finished.
+fn continue_speculatively(
     core: &mut Core,
     scripts: &mut Scripts,
     now: Now,
@@ -179,7 +181,7 @@ fn continue_on_preview(
     }
 }
 
-/// What becomes of a batch that has finished on the preview.
+/// What becomes of a batch that has finished on the speculative state.
 enum Finished {
     Prepared(Prepared),
     Refused(Reply),
@@ -255,7 +257,7 @@ fn continue_scripts(
         Ok(proposed) => proposed,
         Err(refusal) => return Ok(Finished::Refused(refusal)),
     };
-    Ok(match judge_after_scripts(core, cost) {
+    Ok(match check_after_scripts(core, cost) {
         Verdict::Admit => Finished::Prepared(Prepared::Admitted(Admission::Scripted {
             cost,
             proposal: Box::new(proposal),
@@ -280,15 +282,16 @@ fn end_without_entry(
     Err(Wait::ReadIndex)
 }
 
-/// Judges a batch whose scripts have run. It began as a short write, and may have become a long one.
-fn judge_after_scripts(core: &Core, cost: Cost) -> Verdict {
+/// Decides whether to admit a batch whose scripts have run. It began as a short write, and may have
+/// become a long one.
+fn check_after_scripts(core: &Core, cost: Cost) -> Verdict {
     if core.backlog.is_long(cost.work_bytes) && core.backlog.is_full_for(cost.work_bytes) {
         return Verdict::WaitForWork;
     }
     check_memory(core, cost)
 }
 
-/// Carries out the last verdict on a write that doesn't have the end of the log.
+/// Carries out the last verdict on a write that doesn't hold back other writes.
 fn conclude(
     core: &mut Core,
     pending: &mut PendingRequest,
@@ -350,7 +353,7 @@ fn estimate(core: &mut Core, pending: &PendingRequest) -> Cost {
     }
 }
 
-/// The cost by which a batch is judged before its scripts run: a short write that adds a little.
+/// The cost by which a batch is admitted before its scripts run: a short write that adds a little.
 fn cost_before_scripts(batch: &Batch) -> Cost {
     let bytes = Cost::of_bytes(argument_bytes(batch).max(1));
     Cost {

@@ -1,8 +1,8 @@
-//! Streams: the writes and reads that wait in the group, and their order.
+//! The queues of the connections: the writes and reads that wait in the group, and their order.
 //!
-//! A stream is the sequence of one connection's requests. They take effect in that order. A read
-//! waits for the write before it. A write doesn't wait for the reads before it: they are served
-//! just before it is applied, at the latest.
+//! The requests of one connection take effect in the order in which they were sent. A read waits
+//! for the write before it. A write doesn't wait for the reads before it: they are served just
+//! before it is applied, at the latest.
 //!
 //! Such a read is still linearizable: when the write's entry is committed, this node still led
 //! after the read had arrived.
@@ -29,10 +29,10 @@ use crate::request::{Batch, Consistency, ErrorKind, Reply, Request};
 /// the same read index.
 const READ_COMMANDS_PER_TURN: usize = 8192;
 
-/// What the group has to remember about a stream to keep its requests in order.
+/// What the group has to remember about a connection to keep its requests in order.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ConnectionQueue {
-    /// The last write of the stream, or the last entry that the leader had applied when it
+    /// The last write of the connection, or the last entry that the leader had applied when it
     /// replied to a forwarded request. Later reads wait for this entry.
     pub last_write: EntryId,
     /// Equal to `last_write` if the outcome of that write will stay unknown, but pending reads
@@ -52,7 +52,7 @@ impl ConnectionQueue {
     }
 }
 
-/// All streams, with their waiting reads.
+/// The queues of all connections, with their waiting reads.
 #[derive(Debug, Default)]
 pub struct ConnectionQueues {
     pub reads: Reads,
@@ -65,22 +65,23 @@ pub struct ConnectionQueues {
     /// The last write that this node has appended as a leader, or has found in its log after
     /// forwarding it. All of them are settled once this entry or a later one is applied.
     pub last_appended: EntryId,
-    /// The streams by their numbers. A stream that is missing here is idle or closed.
+    /// The queues, by the numbers of their connections. A connection that is missing here is idle
+    /// or closed.
     pub active: HashMap<u64, ConnectionQueue, foldhash::fast::FixedState>,
 }
 
 impl ConnectionQueues {
-    /// The stream of a request, which becomes active.
+    /// Returns the queue of a request's connection, and makes it active.
     pub fn open(&mut self, ticket: Ticket) -> &mut ConnectionQueue {
         self.active.entry(ticket.connection).or_default()
     }
 
-    /// Number of waiting reads in the stream of a request.
+    /// Number of waiting reads on the connection of a request.
     pub fn pending_reads(&self, ticket: Ticket) -> u32 {
         self.active.get(&ticket.connection).map_or(0, |queue| queue.pending_reads)
     }
 
-    /// Queues a read until the last write of its stream is applied and, if the read is
+    /// Queues a read until the last write of its connection is applied and, if the read is
     /// linearizable, until its read index is applied.
     pub fn start_read(
         &mut self,
@@ -110,7 +111,7 @@ impl ConnectionQueues {
         }
     }
 
-    /// Serves the reads that a stream sent before one of its writes, just before that write is
+    /// Serves the reads that a connection sent before one of its writes, just before that write is
     /// applied. They don't need a read index: the write was proposed after they had arrived, and
     /// its commit proves that this node still led then. They are executed as of the write's stamp,
     /// which is not before their arrival.
@@ -205,8 +206,8 @@ impl ConnectionQueues {
         self.query(core, now, (read.ticket, read.deadline), &read.batch, &read.claim, at_ms);
     }
 
-    /// Executes a read as of a log time, if its client has the rights.
-    /// A long read also takes effect now, and only its reply comes later.
+    /// Executes a read as of a log time, if its client has the permissions. A long read also takes
+    /// effect now, and only its reply comes later.
     fn query(
         &mut self,
         core: &mut Core,
@@ -240,8 +241,8 @@ impl ConnectionQueues {
         self.reads.note_applied(core.applied);
     }
 
-    /// Handles a write whose entry was replaced. The router sends it to the next leader, and no later
-    /// write of its stream has left this node meanwhile.
+    /// Handles a write whose entry was replaced. The router sends it to the next leader, and no
+    /// later write of its connection has left this node meanwhile.
     fn give_back(&mut self, core: &mut Core, write: PendingWrite) {
         let ticket = write.ticket;
         let request = write.into_request();
@@ -249,7 +250,8 @@ impl ConnectionQueues {
         match request {
             Some(pending) => {
                 core.outputs.push_back(Output::Returned(Box::new(pending)));
-                // The reads of the stream have to keep their places before and behind the write.
+                // The reads of the connection have to keep their places before and behind the
+                // write.
                 if self.pending_reads(ticket) > 0 {
                     for read in self.reads.take(|read| read.ticket.connection == ticket.connection)
                     {
@@ -261,8 +263,8 @@ impl ConnectionQueues {
             None if self.pending_reads(ticket) == 0 => {
                 core.refuse(ticket, ErrorKind::NoLeader, NO_LEADER);
             }
-            // Later reads of the stream don't wait for this write any more, so they may be served
-            // before a retry of it.
+            // Later reads of the connection don't wait for this write any more, so they may be
+            // served before a retry of it.
             None => core.end_request(ticket, Outcome::Overtaken),
         }
         self.update(core, ticket, |_| ());
@@ -286,8 +288,8 @@ impl ConnectionQueues {
         while let Some((ticket, reply)) = self.long_calls.next_expired(now) {
             core.reply(ticket, reply);
         }
-        // The time behind a write of its own stream doesn't count for a read. That write is committed
-        // or has a deadline of its own.
+        // The time behind a write of its own connection doesn't count for a read. That write is
+        // committed or has a deadline of its own.
         let later = now + core.config.request_timeout;
         let follower_waits = core.fsm.format().has(Feature::PipelineTimeouts);
         let postponed = |read: &Read| {
@@ -316,7 +318,7 @@ impl ConnectionQueues {
         }
     }
 
-    /// Ends writes with an unknown outcome. Later reads of their streams don't wait for them,
+    /// Ends writes with an unknown outcome. Later reads of their connections don't wait for them,
     /// unless earlier reads still do.
     fn abandon(&mut self, core: &mut Core, writes: Vec<(EntryId, PendingWrite)>) {
         for (entry, write) in writes {
@@ -340,12 +342,12 @@ impl ConnectionQueues {
         self.forget_read(core, ticket);
     }
 
-    /// Notes that a read of a stream waits here no longer.
+    /// Notes that a read of a connection waits here no longer.
     pub fn forget_read(&mut self, core: &Core, ticket: Ticket) {
         self.update(core, ticket, |it| it.pending_reads = it.pending_reads.saturating_sub(1));
     }
 
-    /// Changes the stream of a request that has ended, and forgets the stream if it is idle then.
+    /// Changes the queue of a request that has ended, and forgets the queue if it is idle then.
     fn update(&mut self, core: &Core, ticket: Ticket, change: impl FnOnce(&mut ConnectionQueue)) {
         let Some(queue) = self.active.get_mut(&ticket.connection) else { return };
         change(queue);
@@ -356,7 +358,7 @@ impl ConnectionQueues {
     }
 }
 
-/// Checks the rights to a read, and notes the use of its keys.
+/// Checks the permissions for a read, and notes the use of its keys.
 fn admit_read(core: &mut Core, now: Now, batch: &Batch, claim: &Claim) -> Result<(), Reply> {
     claim.check_batch(core.users(), batch)?;
     core.note_read(now, batch);
@@ -368,7 +370,7 @@ fn admit_read(core: &mut Core, now: Now, batch: &Batch, claim: &Claim) -> Result
 fn read_time_ms(core: &Core, now: Now, read: &Read) -> u64 {
     match read.read_id {
         Some(_) if !core.leads => core.clock.leader_log_time.1,
-        // After a restart, this node has no estimate until it hears from a leader. By the
+        // After a restart, this node has no estimate until a leader has sent it log time. By the
         // stamps in its log, keys would still be there that expired while it was down.
         None if core.clock.estimate_ms(now).is_none() => core.clock_reading(now).wall_ms,
         _ => core.log_time_ms(now),

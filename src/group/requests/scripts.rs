@@ -1,6 +1,7 @@
 //! Runs a batch with scripts at the end of the leader's log, and makes an entry of its effects.
 //!
-//! The batch runs on the [preview](crate::fsm::costs::preview), at one stamp. No command is proposed from its
+//! The batch runs at one stamp on the speculative state ([`crate::fsm::costs::preview`]), which has
+//! the keys as they will be once the whole log is applied. No command is proposed from its
 //! beginning until its entry, so the entry is applied to exactly the state that the scripts saw. A
 //! batch that only reads gets an entry too if it may have seen uncommitted writes; otherwise it is
 //! answered [without one](super::without_entry).
@@ -8,12 +9,12 @@
 //! While a batch takes several turns, its request and all other writes wait in the router's queue. If
 //! the request leaves the queue in another way, as at its deadline, the batch ends without effect.
 //!
-//! A batch without scripts gets the end of the log in the same way for a [dry run](dry_run). A follower
-//! runs only [scripts that read](at_follower).
+//! A batch without scripts holds back other writes in the same way during its [dry run](dry_run). A
+//! follower runs only [scripts that read](at_follower).
 //!
 //! A script pauses after 4 ms, so that the node serves heartbeats and reads. Its entry holds SPOP
 //! itself, and a seed. Each random choice that changes a set advances the seed, so the script and
-//! the entry choose alike, although the entry lacks the commands without effect. Long runs of
+//! the entry choose alike, although the entry lacks the commands without effect. Long sequences of
 //! deletes are packed into lists. A script whose source nears its eviction renews it in its own
 //! entry.
 
@@ -55,7 +56,7 @@ use crate::request::{Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Reques
 /// Scripts get this many nanoseconds of a turn for each byte that it may apply: 4 ms by default.
 const NANOS_PER_BYTE: u64 = 8;
 
-/// The batch that has the end of the log.
+/// The batch that holds back other writes.
 struct Running {
     ticket: Ticket,
     is_full: bool,
@@ -93,17 +94,18 @@ impl Running {
 /// The scripts of a node.
 #[derive(Default)]
 pub struct Scripts {
-    /// Whether a batch has ever run here. Until then, a turn has nothing to do for the preview.
+    /// Whether a batch has ever run here. Until then, a turn has nothing to do for the speculative
+    /// state.
     is_in_use: bool,
     stack: Option<Stack>,
     preview: Preview,
     clock: Rc<ScriptClock>,
     /// The number of batches so far.
     count: u64,
-    /// The term whose entries the preview has.
+    /// The term whose entries the speculative state contains.
     term: Term,
     running: Option<Running>,
-    /// The work of trials in this turn, and whether it is all that they may do.
+    /// The work of dry runs in this turn, and whether it is all that they may do.
     tried_bytes: usize,
     has_tried_enough: bool,
     /// The job that waits for the worker, and whether the worker has one, perhaps of an ended batch.
@@ -120,17 +122,17 @@ pub struct Scripts {
 }
 
 impl Scripts {
-    /// Whether a write has to wait, because another request has the end of the log.
+    /// Whether a write has to wait, because another request holds back writes.
     pub fn blocks(&self, ticket: Ticket) -> bool {
         self.running.as_ref().is_some_and(|running| running.ticket != ticket)
     }
 
-    /// Whether a batch has the end of the log.
+    /// Whether a batch holds back other writes.
     pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
-    /// Whether scripts or trials have used up their time in this turn.
+    /// Whether scripts or dry runs have used up their time in this turn.
     pub fn is_turn_full(&self) -> bool {
         self.has_tried_enough
             || self.stack.as_ref().is_some_and(|stack| stack.slice.left.get().is_zero())
@@ -143,15 +145,16 @@ impl Scripts {
         }
     }
 
-    /// Whether a batch may get the end of the log now. If not, the next turn follows at once.
+    /// Whether a batch may begin to hold back other writes now. If not, the next turn follows at
+    /// once.
     pub fn may_begin(&mut self) -> bool {
         let has_to_wait = self.is_held || self.is_turn_full();
         self.wants_turn |= has_to_wait;
         !has_to_wait
     }
 
-    /// Gives a batch with scripts the end of the log. [`Self::may_begin`] has to allow that.
-    /// `is_full` says that there is no memory for writes that add data.
+    /// Begins a batch with scripts, which holds back other writes. [`Self::may_begin`] has to allow
+    /// that. `is_full` says that there is no memory for writes that add data.
     pub fn begin_scripts(
         &mut self,
         core: &mut Core,
@@ -164,7 +167,8 @@ impl Scripts {
         if matches!(pending.request, Request::Run { session: Some(_), .. }) {
             return invalid("a script can't be a write of a session");
         } else if batch.commands.len() > 1 && pending.claim.calls == Calls::Implied {
-            // The preview doesn't know the versions that the other commands would test and return.
+            // The speculative state doesn't have the versions that the other commands would test
+            // and return.
             return invalid("a script has to be alone in its batch");
         } else if batch.work() > MAX_PARTS {
             return invalid("too many keys for a transaction with a script");
@@ -173,8 +177,8 @@ impl Scripts {
             .map_err(|(kind, reason)| Reply::Error(kind, reason.to_owned()))?;
         self.open_stack(core, batch)?;
         self.count += 1;
-        let drawn = FixedState::with_seed(core.raft.seed()).hash_one(self.count);
-        let seed = if core.fsm.format().has(Feature::ScriptSeeds) { drawn.max(1) } else { 0 };
+        let random = FixedState::with_seed(core.raft.seed()).hash_one(self.count);
+        let seed = if core.fsm.format().has(Feature::ScriptSeeds) { random.max(1) } else { 0 };
         self.begin(core, Running { is_full, seed, ..Running::new(pending.ticket) });
         Ok(())
     }
@@ -192,7 +196,7 @@ impl Scripts {
         Ok(())
     }
 
-    /// Takes the end of the log, and brings the preview up to there.
+    /// Begins to hold back other writes, and brings the speculative state up to the last entry.
     fn begin(&mut self, core: &mut Core, running: Running) {
         self.is_in_use = true;
         self.running = Some(running);
@@ -236,7 +240,7 @@ impl Scripts {
         batch: &Batch,
         reply: &Reply,
     ) -> Result<(Proposal, Cost), Reply> {
-        let running = self.running.as_ref().expect("the batch has the end of the log");
+        let running = self.running.as_ref().expect("the batch holds back other writes");
         proposal_of(core, &mut self.preview, batch, running, reply).map_err(|it| refusal(batch, it))
     }
 
@@ -324,8 +328,9 @@ impl Scripts {
         }
     }
 
-    /// Ends the running batch, with its entry if it has one, and frees the end of the log.
-    /// `is_certain` says that the entry will have the effect that the batch had on the preview.
+    /// Ends the running batch, with its entry if it has one, and lets other writes go on.
+    /// `is_certain` says that the entry will have the effect that the batch had on the speculative
+    /// state.
     pub fn end(&mut self, core: &mut Core, entry: Option<EntryId>, is_certain: bool) {
         let Some(running) = self.running.take() else { return };
         if let Some(stack) = &mut self.stack

@@ -93,7 +93,7 @@ impl Group {
                 Err((ErrorKind::Invalid, "the name of the member to promote is missing".to_owned()))
             }
             Request::Found { .. } => {
-                let reason = "this node doesn't wait to found a cluster: name one that does";
+                let reason = "this node isn't waiting to bootstrap a cluster: name a node that is";
                 Err((ErrorKind::Refused, reason.to_owned()))
             }
             // Without a leader, a join request may come from a member whose address has changed.
@@ -107,7 +107,7 @@ impl Group {
         }
     }
 
-    /// Whether a stream's last write is in the log, but has no reply yet.
+    /// Whether a connection's last write is in the log, but has no reply yet.
     pub(crate) fn has_pending_write(&self, connection: u64) -> bool {
         self.pending_write_of(connection).is_some()
     }
@@ -118,8 +118,8 @@ impl Group {
         (write.ticket.connection == connection).then_some(entry)
     }
 
-    /// Whether this node has appended a stream's last write in a term in which it no longer leads,
-    /// and doesn't know yet whether another entry will replace it.
+    /// Whether this node has appended a connection's last write in a term in which it no longer
+    /// leads, and doesn't know yet whether another entry will replace it.
     pub(super) fn has_write_of_former_term(&self, ticket: Ticket) -> bool {
         let core = &self.core;
         // Applying the first entry of a term settles the writes of all earlier ones.
@@ -135,9 +135,9 @@ impl Group {
         })
     }
 
-    /// Whether a stream's pending reads can be forwarded ahead of its next request. They have to be
-    /// the newest reads on this node. No write may be pending, because a former leader can still
-    /// have one here that was sent after the reads.
+    /// Whether a connection's pending reads can be forwarded ahead of its next request. They have
+    /// to be the newest reads on this node. No write may be pending, because a former leader can
+    /// still have one here that was sent after the reads.
     pub(super) fn can_take_back_reads(&self, ticket: Ticket) -> bool {
         let (writes, reads) = (&self.core.writes, &self.queues.reads);
         let count = self.queues.pending_reads(ticket) as usize;
@@ -171,8 +171,8 @@ impl Group {
         self.core.raft.read();
     }
 
-    /// Notes that a request has seen this entry on the leader. Later reads of its stream wait for
-    /// the entry.
+    /// Notes that a request has seen this entry on the leader. Later reads of its connection wait
+    /// for the entry.
     pub(crate) fn note_seen(&mut self, ticket: Ticket, entry: EntryId) {
         if entry > self.core.applied {
             self.lag.on_leader_reply(&self.core, entry.index);
@@ -214,7 +214,7 @@ impl Group {
         can_always_evict || fsm.fits(2 * config.max_pending_bytes as u64, 0, config.memory.bytes)
     }
 
-    /// Whether a queued request has the end of the log, for its scripts or its trial.
+    /// Whether a queued request holds back other writes, for its scripts or its dry run.
     pub(crate) fn is_running(&self, ticket: Ticket) -> bool {
         self.scripts.is_running() && !self.scripts.blocks(ticket)
     }
@@ -271,8 +271,8 @@ impl Group {
         }
     }
 
-    /// Starts a request without scripts. A write has this cost, and gets `stamp_ms` if it was tried.
-    /// Returns the entry, if the request has one now.
+    /// Starts a request without scripts. A write has this cost, and gets `stamp_ms` if it has had a
+    /// dry run. Returns the entry, if the request has one now.
     fn start(
         &mut self,
         now: Now,
@@ -296,7 +296,7 @@ impl Group {
     fn start_unless_write(&mut self, now: Now, pending: PendingRequest) -> Option<Action> {
         let PendingRequest { ticket, deadline, .. } = pending;
         let user = pending.claim.login.user;
-        // A read is judged when it is served.
+        // The permissions for a read are checked when it is served.
         let is_read = reads_of(&pending.request).is_some();
         if !is_read && let Err(denial) = pending.claim.check(self.core.users(), &pending.request) {
             self.core.reply(ticket, denial.into());
@@ -315,7 +315,8 @@ impl Group {
             }
             Request::Run { session: Some(stamp), .. }
                 if !self.core.users().is_initial()
-                    // A book of receipts serves all users of a node. No client knows its random id.
+                    // A deduplication table serves all users of a node. No client knows its random
+                    // id.
                     && WriteId::of(stamp).is_none()
                     && self.core.fsm.owner_of_session(stamp.session) != Some(user) =>
             {
@@ -452,12 +453,12 @@ impl Group {
         leads && self.core.fault.is_none()
     }
 
-    /// Whether the messages of a node are ignored, because its program is too old.
+    /// Whether the messages of a node are ignored, because its version is too old.
     pub(crate) fn ignores(&self, node: NodeId) -> bool {
         upgrade::cannot_read(&self.core, node, self.core.fsm.format())
     }
 
-    /// Whether a message may be sent, given the program of its receiver.
+    /// Whether a message may be sent, given the version of its receiver.
     pub(crate) fn may_send(&self, to: NodeId, message: &PeerMessage) -> bool {
         upgrade::may_send(&self.core, to, message)
     }

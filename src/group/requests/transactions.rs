@@ -60,8 +60,8 @@ pub fn estimate(core: &mut Core, batch: &Batch, calls: &Calls) -> Cost {
     cost
 }
 
-/// Checks the reply that a transaction has got on the preview. Returns its refusal if it has exceeded
-/// a limit.
+/// Checks the reply that a transaction has got on the speculative state. Returns its refusal if it
+/// has exceeded a limit.
 pub fn check_reply(core: &Core, calls: &Calls, reply: &Reply) -> Result<(), Reply> {
     let limit_bytes = reply_limit_bytes(core, calls);
     // Without guards, a batch fails as a whole only because of the size of its answers.

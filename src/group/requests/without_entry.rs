@@ -1,9 +1,10 @@
 //! Writes that change nothing are answered like linearizable reads, without an entry.
 //!
 //! A lock that is taken, a pop of an empty list and a script that only reads would otherwise cost a
-//! sync on every node. Such a write waits in the router's queue until its *read index* is applied, as
-//! a read does, so the later requests of its connection stay behind it. With a lease it needn't wait.
-//! Then it is judged on the applied state. If it would change something by then, it takes the log.
+//! sync on every node. Such a write waits in the router's queue until its *read index* is applied,
+//! as a read does, so the later requests of its connection stay behind it. With a lease it needn't
+//! wait. Then it is checked against the applied state. If it would change something by then, it is
+//! appended to the log.
 //!
 //! A client may release a lock on one connection while its attempt to take the lock is in flight on
 //! another. So such a write also waits until the writes that this node had appended or forwarded
@@ -13,7 +14,7 @@
 //! its reply until it has confirmed that it still leads. If its term ends first, the script runs again.
 //! EVAL_RO and its relatives are known in advance, so a follower treats them like the other writes.
 //!
-//! | a write takes the log all the same if | because |
+//! | a write is appended to the log all the same if | because |
 //! |---|---|
 //! | an earlier request of its connection is in flight | it has to take effect after that one |
 //! | it has waited for 100 ms | a follower that lags would be slower than the leader |
@@ -47,7 +48,7 @@ pub enum Next {
     Reply(Reply),
     /// It waits in the queue.
     Wait(Wait),
-    /// It goes the way of all writes.
+    /// It is appended to the log, like any other write.
     Log,
 }
 
@@ -91,7 +92,7 @@ impl Group {
         if shortcut.kept.is_some() {
             return self.release_kept_reply(now, pending);
         }
-        // A script keeps its shortcut, because only its run shows whether it changes anything.
+        // A script keeps its shortcut, because only running it shows whether it changes anything.
         if batch.has_script() && self.core.leads {
             return Next::Log;
         }
@@ -157,7 +158,8 @@ impl Group {
     pub(super) fn script_reply(&self, now: Now, pending: &PendingRequest) -> ScriptReply {
         match &pending.shortcut {
             Some(shortcut) if self.is_next_in_queue(pending) => {
-                // The preview has all entries of the log, so they needn't be applied.
+                // The speculative state contains all entries of the log, so they needn't be
+                // applied.
                 if self.is_confirmed(shortcut.read_id) || self.core.raft.has_read_lease(now.time) {
                     ScriptReply::IsDue
                 } else {

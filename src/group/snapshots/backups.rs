@@ -25,7 +25,7 @@ const MAX_BACKUPS: usize = 4;
 const IDLE_LIMIT: Duration = Duration::from_secs(600);
 
 const NOT_BEGUN: &str =
-    "this connection has no backup, or it stood still for ten minutes: begin again";
+    "this connection has no backup, or it made no progress for ten minutes: begin again";
 const DISK_FULL: &str = "this node's disk has no room for a snapshot: back up from another node";
 
 #[derive(Debug, Clone, Copy)]
@@ -129,7 +129,8 @@ impl Backups {
                 && is_confirmed(read)
                 && let Some(PendingRequest { ticket, request, claim, .. }) = backup.pending.take()
             {
-                // Like a read, a backup is judged by the rights in the state that it copies.
+                // Like a read, a backup is checked against the permissions in the state that it
+                // copies.
                 let (stage, reply) = match claim.check(core.users(), &request) {
                     Ok(()) => (Stage::Preparing(core.applied.index), Reply::Done),
                     Err(denial) => (Stage::Failed(ErrorKind::Refused, NOT_BEGUN), denial.into()),

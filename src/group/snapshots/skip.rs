@@ -57,10 +57,14 @@ impl Skip {
         let is_quicker = waited >= SKIP_AFTER + loading_time(&core.fsm) * STEPS_OF_TRANSFER;
         // A former leader has writes of its own clients in the backlog. A snapshot would hide their
         // results, and with them the elements that they pop.
-        let owes_results = core.writes.has_own();
-        let owes_results =
-            if mutants::on(Mutant::PendingWritesSkipped) { false } else { owes_results };
-        if !is_quicker || owes_results || since <= core.applied.index || core.raft.is_loading() {
+        let has_pending_writes = core.writes.has_own();
+        let has_pending_writes =
+            if mutants::on(Mutant::PendingWritesSkipped) { false } else { has_pending_writes };
+        if !is_quicker
+            || has_pending_writes
+            || since <= core.applied.index
+            || core.raft.is_loading()
+        {
             return;
         }
         let is_behind = is_behind(lag);

@@ -34,7 +34,7 @@ struct OwnSnapshot {
     begun: Time,
     /// The node's replay time when the snapshot began.
     replay_time: Duration,
-    pieces_under_way: usize,
+    pieces_in_flight: usize,
     /// Whether the state machine has handed out all pieces.
     is_complete: bool,
     /// Whether the job to give the file its final name was submitted.
@@ -136,7 +136,7 @@ impl OwnSnapshots {
             last,
             begun: now,
             replay_time: core.replay_time.total(),
-            pieces_under_way: 0,
+            pieces_in_flight: 0,
             is_complete: false,
             is_finishing: false,
         });
@@ -153,17 +153,17 @@ impl OwnSnapshots {
             }
             return false;
         }
-        let max_under_way = core.config.snapshot_pieces_under_way;
-        while own.pieces_under_way < max_under_way {
+        let max_in_flight = core.config.snapshot_pieces_under_way;
+        while own.pieces_in_flight < max_in_flight {
             match core.fsm.next_snapshot_piece(core.config.snapshot_piece_keys) {
                 SnapshotProgress::Piece(piece) => {
-                    own.pieces_under_way += 1;
+                    own.pieces_in_flight += 1;
                     core.out.snapshots.push(SnapshotJob::Piece(piece));
                     // Writes may have filled more pieces. They are taken in the same turn.
                     // Otherwise they could pile up until this snapshot is given up, and each later
                     // one as well.
                     if !core.fsm.is_snapshot_piece_ready() {
-                        return own.pieces_under_way < max_under_way;
+                        return own.pieces_in_flight < max_in_flight;
                     }
                 }
                 SnapshotProgress::Complete => {
@@ -200,7 +200,7 @@ impl OwnSnapshots {
 
     pub fn on_piece_written(&mut self) {
         if let Some(own) = &mut self.current {
-            own.pieces_under_way = own.pieces_under_way.saturating_sub(1);
+            own.pieces_in_flight = own.pieces_in_flight.saturating_sub(1);
         }
     }
 

@@ -65,7 +65,7 @@ struct Sending {
     /// Whether the follower has requested the snapshot to replace a wrong state, or to skip its
     /// backlog. Its log doesn't need one.
     is_repair: bool,
-    heard_at: Time,
+    last_contact_at: Time,
     offered_at: Time,
 }
 
@@ -73,7 +73,7 @@ impl Sending {
     /// Creates a transfer. The snapshot is offered in this turn.
     fn new(what: SnapshotInfo, is_repair: bool, now: Time) -> Self {
         let (sent_bytes, has_arrived, offered_at) = (0, false, Time::ZERO);
-        Self { what, sent_bytes, has_arrived, is_repair, heard_at: now, offered_at }
+        Self { what, sent_bytes, has_arrived, is_repair, last_contact_at: now, offered_at }
     }
 }
 
@@ -85,7 +85,7 @@ struct Receiving {
     term: Term,
     last: EntryId,
     received_bytes: u64,
-    heard_at: Time,
+    last_contact_at: Time,
     asked_at: Time,
     /// When this node first requested the next chunk, and how long it waits before it does so
     /// again.
@@ -208,14 +208,14 @@ impl Snapshots {
                     core.out.snapshots.push(SnapshotJob::Close(node));
                 }
                 if core.raft.heard_lately(node, now) {
-                    sending.heard_at = now;
+                    sending.last_contact_at = now;
                 }
             }
             // The journal keeps the entries behind the snapshot until the follower needs none of
             // them. It falls behind while it loads the keys.
             let is_done =
                 has_snapshot && !core.raft.needs_journal(node) && core.raft.is_serving(node);
-            if is_done || now.since(sending.heard_at) >= TRANSFER_TIMEOUT {
+            if is_done || now.since(sending.last_contact_at) >= TRANSFER_TIMEOUT {
                 ended.push(node);
             } else if !has_snapshot && now.since(sending.offered_at) >= RESEND_DELAY {
                 sending.offered_at = now;
@@ -242,7 +242,7 @@ impl Snapshots {
 
     pub fn advance_receiving(&mut self, core: &mut Core, now: Time) {
         let Some(receiving) = &mut self.receiving else { return };
-        if now.since(receiving.heard_at) >= TRANSFER_TIMEOUT {
+        if now.since(receiving.last_contact_at) >= TRANSFER_TIMEOUT {
             let sender = receiving.from;
             self.receiving = None;
             log::warn!(
@@ -295,7 +295,7 @@ impl Snapshots {
                 if let Some(receiving) = &mut self.receiving
                     && (receiving.from, receiving.last) == (from, last)
                 {
-                    receiving.heard_at = now.time;
+                    receiving.last_contact_at = now.time;
                     core.out.snapshots.push(SnapshotJob::StoreChunk { last, offset, bytes });
                 }
             }
@@ -315,7 +315,7 @@ impl Snapshots {
         if sending.has_arrived && !sending.is_repair {
             return;
         }
-        sending.heard_at = now;
+        sending.last_contact_at = now;
         let is_same = sending.what.last == last;
         let newer = newest.filter(|&newest| newest != sending.what);
         if let Some(newer) = newer.filter(|_| is_same && offset == 0 && sending.sent_bytes > 0) {
@@ -342,12 +342,12 @@ impl Snapshots {
             term: Term(0),
             last,
             received_bytes: 0,
-            heard_at: now,
+            last_contact_at: now,
             asked_at: now,
             first_asked: now,
             resend_delay: RESEND_DELAY,
         }));
-        (receiving.heard_at, receiving.term) = (now, core.raft.term());
+        (receiving.last_contact_at, receiving.term) = (now, core.raft.term());
         if known.is_some() && now.since(receiving.asked_at) < receiving.resend_delay {
             // A requested chunk is still on its way, which can take long on a slow link. So the
             // repeated offer only shows that the leader is there.

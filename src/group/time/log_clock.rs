@@ -1,7 +1,7 @@
 //! Log time: the replicated clock by which keys expire.
 //!
 //! Each command in the log carries a stamp, the log time at which the leader proposed it. A key
-//! expires when an entry is applied whose stamp has reached the key's deadline. So it expires at
+//! expires when an entry is applied whose stamp has reached the key's expiry time. So it expires at
 //! the same point of the log on every replica, whatever their clocks show.
 //!
 //! The leader advances log time by its monotonic clock, so a jump of its wall clock doesn't change
@@ -41,7 +41,7 @@ pub struct Now {
 /// sends it to its followers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockReading {
-    /// The sender's estimate of log time in milliseconds; `None` if it has heard from no leader
+    /// The sender's estimate of log time in milliseconds; `None` if no leader has sent it log time
     /// since its start.
     pub estimate_ms: Option<u64>,
     /// The log time that the sender guesses from its wall clock.
@@ -53,7 +53,8 @@ pub struct ClockReading {
 pub struct WallReading {
     /// The wall clock minus log time, in milliseconds.
     pub offset_ms: i64,
-    /// Whether the clock has gone back since an earlier run of the node, or isn't synchronised.
+    /// Whether the clock is untrusted, because it has gone back since an earlier process instance
+    /// of the node, or isn't synchronised.
     pub is_doubted: bool,
 }
 
@@ -77,7 +78,7 @@ pub struct LogClock {
     pub undecided_until: Option<Time>,
     /// How far a majority says that this node's wall clock is ahead, if that is much.
     pub wall_error_ms: i64,
-    /// Whether this node's wall clock has no say, and no majority tells its error.
+    /// Whether this node's wall clock isn't trusted, and no majority tells how far off it is.
     pub ignores_wall: bool,
     /// The latest stamp that this leader has proposed.
     pub last_stamp_ms: u64,
@@ -105,7 +106,7 @@ impl LogClock {
         self.anchor.map(|anchor| anchor.read_us(now).max(self.floor_us))
     }
 
-    /// The estimate in milliseconds; `None` if this node has heard from no leader yet.
+    /// The estimate in milliseconds; `None` if no leader has sent log time to this node yet.
     pub fn estimate_ms(&self, now: Now) -> Option<u64> {
         self.estimate_us(now).map(|us| us / 1000)
     }

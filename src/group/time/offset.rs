@@ -1,10 +1,10 @@
 //! Keeps the cluster's offset right: the wall clock minus log time.
 //!
 //! Log time never jumps, so after a start with wrong clocks it can be days away from the true time.
-//! That does no harm to a TTL, but clients also name absolute deadlines. The offset translates
-//! those. Each voter tells the leader what its own wall clock makes of it, and the leader proposes
-//! a new offset if a majority agrees that the old one is far off. Until it is applied, the leader
-//! refuses absolute deadlines.
+//! That does no harm to a TTL, but clients also give absolute expiry times. The offset translates
+//! those. Each voter tells the leader the offset by its own wall clock, and the leader proposes a
+//! new offset if a majority agrees that the old one is far off. Until it is applied, the leader
+//! refuses absolute expiry times.
 //!
 //! The offset turns an absolute expiry time into log time once, when its entry is applied.
 //! EXPIRETIME and TIME add it. Stored expiry times are never moved.
@@ -40,7 +40,7 @@ const TOLERATED_MS: u64 = 10_000;
 /// A reading that differs by more from the last one is sent at once, because the clock was set.
 const STEP_MS: u64 = 1000;
 
-/// Doubted clocks count once a majority of all clocks has agreed for this long.
+/// Untrusted clocks become trusted once a majority of all clocks has agreed for this long.
 const PROBATION: Duration = Duration::from_secs(600);
 
 /// The wall clocks of the members, as far as this node knows them.
@@ -87,7 +87,7 @@ impl WallClocks {
         } else {
             voters
         };
-        // Each voter follows the agreement, so that the probation outlasts a change of the leader.
+        // Each voter follows the agreement, so that the probation survives a change of the leader.
         for &node in voters.iter().filter(|_| is_possible) {
             match node == core.raft.id() {
                 true => self.on_reading(core, now.time, node, own),
@@ -113,8 +113,8 @@ impl WallClocks {
         }
     }
 
-    /// Refuses a write with an absolute deadline while a majority's clocks agree that the offset is
-    /// far off. Doubted clocks count here: they may be right, and a refusal loses no data.
+    /// Refuses a write with an absolute expiry time while a majority's clocks agree that the offset
+    /// is far off. Untrusted clocks count here: they may be right, and a refusal loses no data.
     pub fn check_absolute_expiry(
         &self,
         core: &Core,
@@ -138,7 +138,8 @@ impl WallClocks {
         let Some(offset_ms) = agreed_far_off(core, offsets) else { return Ok(()) };
         Err(format!(
             "the cluster's time is {} s off its nodes' clocks, not applied: use a TTL instead of \
-             an absolute deadline, or retry when it is corrected, within ten minutes",
+             an absolute expiry time, or retry when the cluster's time is corrected, within ten \
+             minutes",
             offset_ms.abs_diff(core.fsm.wall_offset_ms()) / 1000
         ))
     }

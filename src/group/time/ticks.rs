@@ -3,7 +3,7 @@
 //! Keys expire by the stamps of applied entries (see [`log_clock`](super::log_clock)). If a key is
 //! due and no command carries a later stamp, the leader proposes a *tick*: an entry that only
 //! carries a stamp. An entry removes only a few expired keys, but one write can give thousands of
-//! keys a deadline. So while the applied entries leave expired keys behind, the leader proposes
+//! keys an expiry time. So while the applied entries leave expired keys behind, the leader proposes
 //! *rounds* of ticks, also between the writes of clients.
 //!
 //! A round comes every 10 ms and has up to 64 ticks, or more in proportion to the writes or if
@@ -37,8 +37,8 @@ const USUAL_TICKS: usize = 64;
 /// The largest number of ticks in a round.
 const MAX_TICKS: usize = 2048;
 
-/// A round may have one more tick for this much work of writes since the last one. Setting a
-/// deadline takes at least the work of a row, so expiry is at least twice as fast as any writer.
+/// A round may have one more tick for this much work of writes since the last one. Setting an
+/// expiry time takes at least the work of a row, so expiry is at least twice as fast as any writer.
 const WORK_PER_TICK_BYTES: u64 = (MAX_EXPIRED_PER_ENTRY * ROW_COST_BYTES / 2) as u64;
 
 /// How long a new leader waits for a third guess of log time.
@@ -154,7 +154,7 @@ fn unapplied_stamp_ms(core: &Core) -> u64 {
 }
 
 /// The log time at which the next key expires; `None` if the entries in the log will remove it, or
-/// no key has a deadline.
+/// no key has an expiry time.
 fn next_tick_ms(core: &Core) -> Option<u64> {
     let due_ms = core.fsm.next_deadline_ms()?;
     let needs_round = is_any_due(core) && core.clock.last_tick <= core.applied.index;

@@ -5,7 +5,7 @@
 //! knows who has waited longest. It holds an attempt back while the elements are due to older
 //! waiters whose attempts haven't come yet.
 //!
-//! The leader doesn't hear when such a waiter hangs up or its node dies. So it waits only briefly,
+//! The leader isn't told when such a waiter hangs up or its node dies. So it waits only briefly,
 //! and then forgets that waiter. It never pops for a waiter by itself, and a new leader begins
 //! without an order.
 //!
@@ -88,7 +88,8 @@ pub struct Seniority {
     idle: BTreeSet<(Time, u64)>,
     arrivals: u64,
     bytes: usize,
-    /// The held attempts that have to be refused now. Each is the first in its lane of the queue.
+    /// The held attempts that have to be refused now. Each is the first in the queue of its
+    /// connection.
     pub outdated: Vec<Ticket>,
     /// The earliest time at which an attempt that was held in this turn has to be asked for again.
     pub wake_at: Option<Time>,

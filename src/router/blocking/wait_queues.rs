@@ -12,7 +12,7 @@ use hashbrown::HashMap;
 use crate::group::Group;
 use crate::request::{Answer, Batch, Call, Command, Key, Reply, Value};
 
-/// The memory that a waiter takes for each of its keys, besides the words.
+/// The memory that a waiter takes for each of its keys, besides the arguments.
 const KEY_BYTES: usize = 1 << 10;
 
 /// A waiter's place in its queues. Older waiters have lower places.
@@ -51,7 +51,7 @@ pub fn count_in(reply: &Reply) -> usize {
     }
 }
 
-/// The queues of each key, by the words of their queries. No queue is empty.
+/// The queues of each key, by the arguments of their queries. No queue is empty.
 #[derive(Debug, Default)]
 pub struct WaitQueues(HashMap<Key, BTreeMap<Vec<Bytes>, Queue>, FixedState>);
 

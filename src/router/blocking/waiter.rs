@@ -19,7 +19,7 @@ pub struct Waiter {
     pub consistency: Consistency,
     pub claim: Claim,
     pub deadline: Time,
-    /// The time of its next attempt or of its end; `None` while an attempt is under way.
+    /// The time of its next attempt or of its end; `None` while an attempt is in flight.
     pub timer: Option<Time>,
     /// The way in which it ends at its deadline.
     pub ending: Unblock,

@@ -9,8 +9,8 @@
 //! An XREAD takes nothing, so it is answered right after the entry that it waits for. A later attempt
 //! would miss what the next entries delete.
 //!
-//! An attempt under way may take an element, so even a timeout waits for its outcome. It also waits
-//! until a busy leader has executed one attempt, because an error ends some workers.
+//! An attempt in flight may take an element, so even a timeout waits for its outcome. It also waits
+//! until a busy leader has executed one attempt, because some workers exit on an error.
 //!
 //! No attempt begins once the client has hung up. A pop waits for the earlier requests of its
 //! connection, so that it isn't in the log while these take long. No element is pushed back for a
@@ -56,8 +56,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// earlier requests have ended, and once this node has applied them. Without this, a client that
 /// pipelines a push and a pop would always take its own element, and starve the older waiters.
 ///
-/// So they do if earlier requests are under way. The client may hang up while these take long, and an
-/// attempt behind them in the log would still take an element.
+/// The two reads also come first if earlier requests are in flight. The client may hang up while
+/// these take long, and an attempt behind them in the log would still take an element.
 const DELAYED_START: u8 = 3;
 
 /// All waiters. A turn visits only those whose keys have changed or whose timers are due.
@@ -201,7 +201,7 @@ impl Waiters {
         }
         waiter.was_busy = matches!(reply, Reply::Error(ErrorKind::Busy, _));
         let ends_at = if waiter.outwaits_leader() { Time::MAX } else { waiter.deadline };
-        // If an empty read has timed out, the earlier requests may still be under way.
+        // If an empty read has timed out, the earlier requests may still be in flight.
         let starts_again = waiter.starts_in > 0 && self.now < ends_at;
         waiter.starts_in = if starts_again { DELAYED_START } else { 0 };
         let is_queued = !waiter.queries.is_empty();
@@ -263,7 +263,7 @@ impl Waiters {
         Some(waiter.ticket)
     }
 
-    /// Ends the command of a connection as soon as it has no attempt under way.
+    /// Ends the command of a connection as soon as it has no attempt in flight.
     pub fn unblock(&mut self, connection: u64, how: Unblock) {
         if let Some(waiter) = self.by_connection.get_mut(&connection) {
             waiter.deadline = Time::ZERO;
@@ -389,7 +389,7 @@ impl Waiters {
         self.to_check.first().is_some_and(|(seen, _)| *seen <= group.applied()) && is_whole(group)
     }
 
-    /// Wakes as many waiters as a key can serve, counting those that have an attempt under way.
+    /// Wakes as many waiters as a key can serve, counting those that have an attempt in flight.
     fn check_next_key(&mut self, group: &Group) -> Option<()> {
         let (_, key) = self.can_check(group).then(|| self.to_check.pop_first())??;
         for queue in self.queues.of_key(&key) {

@@ -68,7 +68,7 @@ pub struct Forwarding {
     pub highest_applied: Index,
     /// The highest id of a write whose deadline has passed.
     expired_id: u64,
-    /// The highest id that was sent in format 1. The leader has no receipts for such requests.
+    /// The highest id that was sent in format 1. The leader stores no replies for such requests.
     last_id_in_format_1: u64,
     /// The path at the last call of [`Self::inquire`].
     last_path: Option<Path>,

@@ -194,7 +194,7 @@ impl SentForwards {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sender {
     pub node: NodeId,
-    /// The run of that node; `None` in format 1.
+    /// The process instance of that node; `None` in format 1.
     pub run: Option<Run>,
     pub id: u64,
     /// The node that has passed the request on, and passes the reply back.

@@ -2,18 +2,19 @@
 //!
 //! A node that has lost its link to the leader doesn't know which of its requests have arrived. It
 //! may not simply send a write again, and without entries its own log can't tell. So it sends an
-//! [`Inquiry`], and the leader looks each request up:
+//! [`Inquiry`], and the leader looks each request up. It keeps a *record* of each request that has
+//! arrived, in which it later stores the reply:
 //!
-//! - *It has a receipt with a reply.* The leader repeats the reply.
-//! - *It has a receipt without one.* The reply will take the path of the inquiry. If the request is
-//!   a committed write whose deadline is near or past, the leader sends a [`COMMIT_NOTICE`].
-//! - *It has no receipt.* The leader refuses the request, and won't execute it if it still arrives.
+//! - *It has a record with a stored reply.* The leader repeats the reply.
+//! - *It has a record without a reply.* The reply will take the path of the inquiry. If the request
+//!   is a committed write whose deadline is near or past, the leader sends a [`COMMIT_NOTICE`].
+//! - *It has no record.* The leader refuses the request, and won't execute it if it still arrives.
 //!   So the node can send it again.
 //!
-//! The leader says nothing if it may have dropped the receipt, or has dropped the reply.
+//! The leader says nothing if it may have dropped the record, or has dropped the reply.
 //!
 //! Each forwarded request tells which earlier ones have ended, so there are usually only as many
-//! receipts as requests under way. They need format 2, and they end with the leadership.
+//! records as requests in flight. They need format 2, and are dropped when the leader steps down.
 //!
 //! The leader remembers up to 262,144 requests and 16 MiB of replies for each node. Beyond that the
 //! outcome stays unknown, because a wrong refusal would let a write take effect twice.
@@ -37,21 +38,22 @@ pub const COMMIT_NOTICE: Reply = Reply::Pong;
 /// least this long. Several inquiries fit into this time, so one of them may be lost.
 pub const NOTICE_SPAN: Duration = Duration::from_millis(1300);
 
-/// The most receipts for one run of a node. Beyond that, the oldest ones are dropped.
+/// The largest number of records for one process instance of a node. Beyond that, the oldest ones
+/// are dropped.
 const MAX_STORED_REPLIES: usize = 1 << 18;
 
-/// The memory for the replies to one run. Beyond it, the oldest replies are dropped.
+/// The memory for the replies to one process instance. Beyond it, the oldest replies are dropped.
 const MAX_REPLY_BYTES: usize = 16 << 20;
 
 /// The most that is repeated at a time for a node that wasn't cut off. If its link is only slow,
 /// copies make the next replies later still, and so cause more copies.
 const MAX_REPEATED_BYTES: usize = 64 << 10;
 
-/// Only this many runs get receipts during one leadership. None can give up its place: if it came
-/// back, the leader would deny requests that it has executed.
-const MAX_RUNS: usize = 1024;
+/// Only this many process instances get records during one leadership. None can give up its place:
+/// if it came back, the leader would deny requests that it has executed.
+const MAX_INSTANCES: usize = 1024;
 
-/// The receipts for one run of a node.
+/// The records and stored replies for one process instance of a node.
 #[derive(Debug, Default)]
 struct InstanceReplies {
     /// The ids of the requests that have arrived, and their replies as far as they are kept.
@@ -59,14 +61,14 @@ struct InstanceReplies {
     reply_bytes: usize,
     /// A lower bound for the ids of the kept replies.
     first_kept_id: u64,
-    /// The highest id whose receipt was dropped. Every later request that has arrived has one.
+    /// The highest id whose record was dropped. Every later request that has arrived has one.
     dropped_id: u64,
     /// The highest id that an inquiry has covered. No request up to it is admitted any more.
     closed_id: u64,
 }
 
 impl InstanceReplies {
-    /// Drops the receipts up to this id, and more if there are too many.
+    /// Drops the records up to this id, and more if there are too many.
     fn drop_through(&mut self, id: u64) {
         let is_full = self.stored_replies.len() > MAX_STORED_REPLIES;
         let id =
@@ -78,7 +80,7 @@ impl InstanceReplies {
         }
     }
 
-    /// Keeps the reply to a request that has a receipt, and drops older ones to make room.
+    /// Keeps the reply to a request that has a record, and drops older ones to make room.
     fn keep(&mut self, id: u64, answer: &LeaderReply) {
         let bytes @ ..=MAX_REPLY_BYTES = answer.reply.size_bytes() else { return };
         while self.reply_bytes + bytes > MAX_REPLY_BYTES {
@@ -96,43 +98,45 @@ impl InstanceReplies {
     }
 }
 
-/// The receipts since this node became the leader.
+/// The records and stored replies since this node became the leader.
 #[derive(Debug, Default)]
 pub struct StoredReplies {
-    runs: BTreeMap<(NodeId, Run), InstanceReplies>,
+    instances: BTreeMap<(NodeId, Run), InstanceReplies>,
 }
 
 impl StoredReplies {
-    /// The receipts for a run; `None` if there are too many runs. A new run frees the memory of the
-    /// node's other runs.
-    fn of_run(&mut self, node: NodeId, run: Run) -> Option<&mut InstanceReplies> {
-        if !self.runs.contains_key(&(node, run)) && self.runs.len() < MAX_RUNS {
-            let others = self.runs.range_mut((node, Run(0))..=(node, Run(u64::MAX)));
+    /// The records for a process instance; `None` if there are too many instances. A new instance
+    /// frees the memory of the node's other instances.
+    fn of_instance(&mut self, node: NodeId, run: Run) -> Option<&mut InstanceReplies> {
+        if !self.instances.contains_key(&(node, run)) && self.instances.len() < MAX_INSTANCES {
+            let others = self.instances.range_mut((node, Run(0))..=(node, Run(u64::MAX)));
             others.for_each(|(_, other)| other.drop_through(u64::MAX));
-            self.runs.insert((node, run), InstanceReplies::default());
+            self.instances.insert((node, run), InstanceReplies::default());
         }
-        self.runs.get_mut(&(node, run))
+        self.instances.get_mut(&(node, run))
     }
 
     /// Notes that a request has arrived. Returns false if an inquiry has come before it; then it
     /// must not be executed.
     pub fn admit(&mut self, from: NodeId, forward: &Forward) -> bool {
         let Some(author) = &forward.author else { return true };
-        let Some(run) = self.of_run(from, author.run) else { return true };
-        let is_closed = forward.id <= run.closed_id;
+        let Some(instance) = self.of_instance(from, author.run) else { return true };
+        let is_closed = forward.id <= instance.closed_id;
         let is_closed = if mutants::on(Mutant::ExecutedAfterRefusal) { false } else { is_closed };
         if is_closed {
             return false;
         }
-        run.stored_replies.add(forward.id, None);
-        run.drop_through(author.ended_id);
+        instance.stored_replies.add(forward.id, None);
+        instance.drop_through(author.ended_id);
         true
     }
 
     /// Keeps the reply to a request.
     pub fn note_reply(&mut self, sender: Sender, answer: &LeaderReply) {
-        if let Some(run) = sender.run.and_then(|run| self.runs.get_mut(&(sender.node, run))) {
-            run.keep(sender.id, answer);
+        if let Some(instance) =
+            sender.run.and_then(|run| self.instances.get_mut(&(sender.node, run)))
+        {
+            instance.keep(sender.id, answer);
         }
     }
 
@@ -144,12 +148,12 @@ impl StoredReplies {
         inquiry: &Inquiry,
         refusal: &LeaderReply,
     ) -> Vec<(u64, LeaderReply)> {
-        let Some(run) = self.of_run(from, inquiry.run) else { return Vec::new() };
-        run.closed_id = inquiry.ids.iter().copied().fold(run.closed_id, u64::max);
+        let Some(instance) = self.of_instance(from, inquiry.run) else { return Vec::new() };
+        instance.closed_id = inquiry.ids.iter().copied().fold(instance.closed_id, u64::max);
         let mut room = if inquiry.was_cut_off { usize::MAX } else { MAX_REPEATED_BYTES };
         let mut answer = |id| {
-            let Some(kept) = run.stored_replies.get(id) else {
-                return (id > run.dropped_id).then(|| refusal.clone());
+            let Some(kept) = instance.stored_replies.get(id) else {
+                return (id > instance.dropped_id).then(|| refusal.clone());
             };
             room = room.checked_sub(size_of_val(kept) + kept.as_ref()?.reply.size_bytes())?;
             kept.clone()
@@ -208,9 +212,10 @@ mod tests {
     }
 
     #[test]
-    fn a_request_whose_receipt_was_dropped_is_never_refused() {
+    fn a_request_whose_record_was_dropped_is_never_refused() {
         let last = MAX_STORED_REPLIES as u64 + 1;
-        // The request has ended, another run has begun, or there are too many receipts.
+        // The request has ended, another process instance has started, or there are too many
+        // records.
         for (run, ids, ended_id) in [(1, 2..=2, 1), (2, 1..=1, 0), (1, 2..=last, 0)] {
             let mut stored_replies = StoredReplies::default();
             admit(&mut stored_replies, 1, 1, 0);
@@ -247,10 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn a_run_beyond_the_limit_is_served_without_receipts() {
-        let (mut stored_replies, limit) = (StoredReplies::default(), MAX_RUNS as u64);
+    fn an_instance_beyond_the_limit_is_served_without_records() {
+        let (mut stored_replies, limit) = (StoredReplies::default(), MAX_INSTANCES as u64);
         assert!((0..=limit).all(|run| admit(&mut stored_replies, run, 1, 0)));
         assert_eq!(inquire(&mut stored_replies, limit, &[1]), []);
-        assert_eq!(stored_replies.runs.len(), MAX_RUNS);
+        assert_eq!(stored_replies.instances.len(), MAX_INSTANCES);
     }
 }

@@ -3,9 +3,10 @@
 //! A follower may lose only its link to the leader, while a third node reaches both. Pre-votes keep
 //! it from deposing the leader, so without a relay it could serve no client.
 //!
-//! A node that has no leader, or doubts that its messages reach it, asks all members. If the leader
-//! itself answers, the doubt ends. If only a follower answers, that one becomes the relay: it
-//! passes each request and each reply on once, and waits for none. This needs format 2.
+//! A node that has no leader, or suspects that its messages don't reach it, asks all members. If
+//! the leader itself answers, the node uses the direct path. If only a follower answers, that one
+//! becomes the relay: it passes each request and each reply on once, and waits for none. This needs
+//! format 2.
 //!
 //! Reads go to the leader by way of the relay too, because no read index arrives.
 

@@ -28,8 +28,8 @@ pub fn stalled(raft: &Raft, node: NodeId) -> Problem {
 }
 
 /// The problem of a member that doesn't answer.
-pub fn unheard(raft: &Raft, node: NodeId) -> Problem {
-    about(raft, node, Severity::Absent, "isn't heard by the leader")
+pub fn unresponsive(raft: &Raft, node: NodeId) -> Problem {
+    about(raft, node, Severity::Absent, "doesn't respond to the leader")
 }
 
 /// A problem of one member. The text continues its name.
@@ -89,7 +89,7 @@ impl Problems {
 
     fn seen(&self, group: &Group, now: Time) -> Vec<Problem> {
         let raft = group.raft();
-        let judge = |(&node, &(_, since)): (&NodeId, &(Index, Time))| {
+        let problem_of = |(&node, &(_, since)): (&NodeId, &(Index, Time))| {
             let since = if mutants::on(Mutant::HangingDiskCounts) { now } else { since };
             let is_own_fault = node == raft.id() && !group.serves();
             Some(if is_own_fault && raft.membership().is_read_replica(node) {
@@ -102,8 +102,7 @@ impl Problems {
             } else if now >= since + STALLED_AFTER && raft.membership().is_voter(node) {
                 stalled(raft, node)
             } else if node == raft.id() && group.is_behind_leader() {
-                let text =
-                    "lags behind the leader, so it isn't ready: check its processor and disk";
+                let text = "lags behind the leader, so it isn't ready: check its CPU and disk";
                 about(raft, node, Severity::Broken, text)
             } else if node == raft.id() && !self.is_ready {
                 about(raft, node, Severity::Absent, "hasn't caught up yet")
@@ -111,10 +110,10 @@ impl Problems {
                 return None;
             })
         };
-        let gone = self.gone.iter().map(|&node| unheard(raft, node));
+        let gone = self.gone.iter().map(|&node| unresponsive(raft, node));
         self.awaited
             .iter()
-            .filter_map(judge)
+            .filter_map(problem_of)
             .chain(gone)
             .chain(self.checked.iter().cloned())
             .collect()

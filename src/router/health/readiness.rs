@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::problems::{Problems, unheard};
+use super::problems::{Problems, unresponsive};
 use crate::group::{Group, PeerMessage};
 use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
@@ -74,8 +74,9 @@ impl Monitor {
         }
     }
 
-    /// The highest index that is known to be committed, given the node's `own`. `None` says that the
-    /// node has heard from no leader since its start, so that its own may be arbitrarily old.
+    /// The highest index that is known to be committed, given the node's `own`. `None` says that no
+    /// leader has sent the node a commit index since its start, so that its own may be arbitrarily
+    /// old.
     pub fn recent_commit(&self, own: Index) -> Option<Index> {
         if self.has_caught_up {
             return Some(own);
@@ -137,7 +138,7 @@ impl Monitor {
         }
     }
 
-    /// The members that aren't heard; `None` if the leader hasn't named them.
+    /// The members that don't respond; `None` if the leader hasn't named them.
     fn silent(&self, group: &Group, peers: &Peers, now: Time) -> Option<Vec<NodeId>> {
         match group.raft().leader() {
             None => Some(peers.unreachable().collect()),
@@ -162,7 +163,7 @@ impl Monitor {
         let mut all = self.problems.all(group, now);
         // What a node without a leader can't reach may work for all others.
         let silent = group.raft().leader().and_then(|_| self.silent(group, peers, now));
-        all.extend(silent.into_iter().flatten().map(|node| unheard(group.raft(), node)));
+        all.extend(silent.into_iter().flatten().map(|node| unresponsive(group.raft(), node)));
         all.sort();
         all.dedup();
         all
@@ -208,7 +209,7 @@ impl Monitor {
     }
 }
 
-/// The warning for a node without a leader, with a relay, or with members that aren't heard.
+/// The warning for a node without a leader, with a relay, or with members that don't respond.
 pub fn warning(raft: &Raft, path: Option<Path>, health: &Health) -> Option<String> {
     const NO_LEADER: &str = "no leader: a majority of the voters must be up and reach each other";
     if let Some(Path { leader, relay: Some(relay), .. }) = path {
@@ -242,6 +243,6 @@ pub fn warning(raft: &Raft, path: Option<Path>, health: &Health) -> Option<Strin
             "this node has not joined a cluster yet: its log shows the attempts".to_owned()
         }
         (None, true) => NO_LEADER.to_owned(),
-        (None, false) => format!("{NO_LEADER}, but this node doesn't hear {names}"),
+        (None, false) => format!("{NO_LEADER}, but this node can't reach {names}"),
     })
 }

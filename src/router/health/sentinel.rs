@@ -203,7 +203,7 @@ impl Sentinel {
             .map(|address| host_and_port(address))
             .map(|(host, port)| format!("{host} {port}"));
         let name = &group.config().sentinel_name;
-        // node-redis asks again after `+sdown`, and doesn't hear the second message.
+        // node-redis asks again after `+sdown`, and misses the second message.
         pushes.extend(encode(audiences, "+sdown", &format!("master {name} {old}")));
         let subscribers = encode(audiences, SWITCH_CHANNEL, "").flat_map(|push| push.to.to_vec());
         self.switches.push(Switch {

@@ -1,9 +1,10 @@
 //! Finds the entry from which on the node collects messages for a SUBSCRIBE.
 //!
-//! A read that follows the SUBSCRIBE sees the entries that were committed when the SUBSCRIBE arrived,
-//! but maybe no later one. So collecting begins after the highest commit index that the node knew
-//! then. A node that has just started has heard of none, and its own may be days old. It goes by the
-//! times of the entries instead, or the subscriber would get all messages of those days.
+//! A read that follows the SUBSCRIBE sees the entries that were committed when the SUBSCRIBE
+//! arrived, but maybe no later one. So collecting begins after the highest commit index that the
+//! node knew then. A node that has just started has been sent none, and its own may be days old. It
+//! goes by the times of the entries instead, or the subscriber would get all messages of those
+//! days.
 
 use std::collections::VecDeque;
 
@@ -16,7 +17,7 @@ const COMMIT_MARGIN_MS: u64 = 100;
 #[derive(Debug)]
 struct Start {
     sequence: u64,
-    /// The entry has a higher index than this; `None` until the node has heard of a commit index.
+    /// The entry has a higher index than this; `None` until the node has been sent a commit index.
     after: Option<Index>,
     /// The entry was proposed at this wall time or later; `None` if the index was known in time.
     since_ms: Option<u64>,
@@ -35,7 +36,8 @@ pub struct Starts {
 }
 
 impl Starts {
-    /// Begins a turn. `known_commit` is `None` if the node has heard from no leader since its start.
+    /// Begins a turn. `known_commit` is `None` if no leader has sent the node a commit index since
+    /// its start.
     pub fn begin_turn(&mut self, known_commit: Option<Index>, wall_ms: u64) {
         if self.known_commit.is_none() {
             self.waiting.iter_mut().for_each(|start| start.after = start.after.or(known_commit));
@@ -54,7 +56,8 @@ impl Starts {
     pub fn add(&mut self, sequence: u64) {
         let since_ms = match self.known_commit {
             Some(_) => None,
-            // The client may have got an earlier message already, from the node's previous run.
+            // The client may have got an earlier message already, from the node's previous process
+            // instance.
             None => self.started_ms.max(Some(self.wall_ms.saturating_sub(COMMIT_MARGIN_MS))),
         };
         self.waiting.push_back(Start { sequence, after: self.known_commit, since_ms });

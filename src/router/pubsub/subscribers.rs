@@ -1,8 +1,8 @@
 //! The subscribers of this node.
 //!
 //! A change of subscriptions goes through the log, and is confirmed when its event comes back. So a
-//! subscriber gets all messages whose PUBLISH has counted it. All changes of a node travel in one
-//! stream of its own, which keeps their order beyond the end of their connection.
+//! subscriber gets all messages whose PUBLISH has counted it. All changes of a node travel on one
+//! internal connection, which keeps their order even after a client's connection has closed.
 //!
 //! Clients send SUBSCRIBE, don't wait, and read on another connection whether they are too late for
 //! the message. So the node *collects* the messages that such a read may not have seen, and delivers
@@ -28,13 +28,14 @@ use crate::request::event::{Event, SubscriberCounts};
 use crate::request::{Answer, ErrorKind, Reply, Request, Value};
 use crate::router::requests::replies::Clients;
 
-/// The stream of the requests that change subscriptions.
-const STREAM: u64 = Ticket::SUBSCRIPTIONS;
+/// The internal connection of the requests that change subscriptions.
+const CONNECTION: u64 = Ticket::SUBSCRIPTIONS;
 
 /// How long UNSUBSCRIBE waits for its event.
 const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The time between two searches for passed deadlines or for ended runs, and before a retry.
+/// The time between two searches for passed deadlines or for process instances that have exited,
+/// and before a retry.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of topics in one removal, and of requests at which removals wait.
@@ -79,16 +80,16 @@ pub struct Subscribers {
     pub audiences: Audiences,
     held: HeldMessages,
     pub starts: Starts,
-    /// The number of the last request in [`STREAM`]. The next two maps go by these numbers.
+    /// The number of the last request in [`CONNECTION`]. The next two maps go by these numbers.
     sequence: u64,
     pending: BTreeMap<u64, Pending>,
     /// The requests without a reply, each with the part that is repeated if it fails.
     sent: BTreeMap<u64, Removal>,
     removals: Vec<Removal>,
-    /// The number of the last request that ends a run.
-    run_ending: u64,
+    /// The number of the last request that removes the subscriptions of a process instance.
+    instance_removal: u64,
     retry_at: Time,
-    runs_due_at: Time,
+    instances_due_at: Time,
     deadlines_due_at: Time,
     backlog: VecDeque<Step>,
     backlog_bytes: usize,
@@ -179,7 +180,7 @@ impl Subscribers {
     fn next_ticket(&mut self, repeated: Removal) -> Ticket {
         self.sequence += 1;
         self.sent.insert(self.sequence, repeated);
-        Ticket { connection: STREAM, number: self.sequence }
+        Ticket { connection: CONNECTION, number: self.sequence }
     }
 
     /// Begins to collect the messages on the topics that a request adds.
@@ -292,27 +293,28 @@ impl Subscribers {
         self.removals.extend(parts.map(|part| Removal { topics: part.to_vec(), ..removal }));
     }
 
-    /// Returns a request that removes subscriptions of this node or, on the leader, of an ended run.
+    /// Returns a request that removes subscriptions of this node or, on the leader, of a process
+    /// instance that has exited.
     pub fn next_removal(&mut self, group: &Group, now: Time) -> Option<(Ticket, Request)> {
         if now < self.retry_at || !group.is_current() || self.sent.len() >= AT_ONCE {
             return None;
         } else if let Some(Removal { connection, sequence, topics }) = self.removals.pop() {
             let changes = topics.into_iter().map(|topic| (topic, false)).collect();
             return Some(self.send_changes(group, connection, sequence, changes));
-        } else if now < self.runs_due_at || self.sent.contains_key(&self.run_ending) {
+        } else if now < self.instances_due_at || self.sent.contains_key(&self.instance_removal) {
             return None;
         }
         if mutants::on(Mutant::DeadRunSubscribes) {
             return None;
         }
-        self.runs_due_at = now + INTERVAL;
+        self.instances_due_at = now + INTERVAL;
         let request = request_to_end(group.ended_subscriber_instance(now)?);
-        self.run_ending = self.sequence + 1;
+        self.instance_removal = self.sequence + 1;
         Some((self.next_ticket(Removal::default()), request))
     }
 
-    /// Adds the events that only the router can notice: the leader has given this run up, or the
-    /// node can't follow the log.
+    /// Adds the events that only the router can notice: the leader has removed the subscriptions of
+    /// this process instance, or the node can't follow the log.
     pub fn find_gaps(&mut self, group: &Group, now: Time, events: &mut Vec<Event>) {
         let own = Event::RunEnded(group.config().run.0);
         events.iter_mut().filter(|event| **event == own).for_each(|event| *event = Event::Gap);
@@ -370,7 +372,7 @@ impl Subscribers {
         self.deliver(group, clients);
         if !self.sent.is_empty() {
             let own =
-                Vec::from_iter(clients.replies.extract_if(.., |it| it.0.connection == STREAM));
+                Vec::from_iter(clients.replies.extract_if(.., |it| it.0.connection == CONNECTION));
             own.into_iter().for_each(|(it, reply)| self.on_reply(clients, now, it.number, reply));
         }
         if now >= self.deadlines_due_at {

@@ -44,8 +44,9 @@ impl Router {
 
     fn pause(&mut self, pending: PendingRequest) {
         let Clients { waiters, connections, .. } = &mut self.clients;
-        // A front end decodes for one more turn before it hears of a pause. With very many clients,
-        // that adds up. UNSUBSCRIBE never fails, and a waiter would repeat its attempt out of order.
+        // A front end decodes for one more turn before it learns of a pause. With very many
+        // clients, that adds up. UNSUBSCRIBE never fails, and a waiter would repeat its attempt out
+        // of order.
         let limit_bytes = PAUSED_FACTOR.saturating_mul(self.group.config().max_pending_bytes);
         if connections.loads.paused.bytes >= limit_bytes
             && changes_of(&pending.request).is_none()

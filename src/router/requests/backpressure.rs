@@ -53,7 +53,7 @@ const SMALL_REPLIES_BYTES: usize = 16 << 10;
 const UNTAKEN_BYTES: usize = 1 << 20;
 
 /// The estimates of a turn may use the rows of this many long calls. Further reads count as large.
-const TRIALS_PER_TURN: usize = 8;
+const ESTIMATE_CALLS_PER_TURN: usize = 8;
 
 /// An idle connection keeps memory for this many requests.
 const KEPT_REQUESTS: usize = 16;
@@ -198,7 +198,7 @@ impl Window {
         // Trying a read doubles its work, which a client without a pipeline shouldn't pay.
         let tries = !is_first || self.announced.is_some();
         let granted =
-            group.config().short_rows().saturating_sub(totals.tried_rows / TRIALS_PER_TURN);
+            group.config().short_rows().saturating_sub(totals.tried_rows / ESTIMATE_CALLS_PER_TURN);
         let mut left = granted;
         let bytes =
             group.forecast_reply(batch, &mut self.written_bytes, tries.then_some(&mut left));

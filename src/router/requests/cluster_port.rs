@@ -1,9 +1,10 @@
 //! The rules of the cluster port within one shard: MOVED to the leader, and reads after READONLY.
 //!
-//! Most clients of Redis Cluster learn of a new master only from MOVED. If a follower forwarded their
-//! commands, they would stay with a former leader, and fail once that is stopped. So a follower
-//! redirects a command with a key, as long as it hears a leader that has a cluster port. Otherwise it
-//! serves the command as at the usual port, so an election causes only a pause.
+//! Most clients of Redis Cluster learn of a new master only from MOVED. If a follower forwarded
+//! their commands, they would stay with a former leader, and fail once that is stopped. So a
+//! follower redirects a command with a key, as long as it receives heartbeats from a leader that
+//! has a cluster port. Otherwise it serves the command as at the usual port, so an election causes
+//! only a pause.
 //!
 //! A client repeats a command after MOVED. Therefore only a request in the queue of its connection is
 //! redirected, which has had no effect, and only after the writes before it have ended. The requests
@@ -72,8 +73,8 @@ impl ClusterClients {
     }
 }
 
-/// The leader, if that is another node which this one has just heard.
-pub fn heard_leader(raft: &Raft, now: Time, path: Option<Path>) -> Option<NodeId> {
+/// The leader, if that is another node from which this one has just received a message.
+pub fn live_leader(raft: &Raft, now: Time, path: Option<Path>) -> Option<NodeId> {
     // If this node needs a relay, its clients may not reach the leader either.
     let Some(Path { leader, relay: None, .. }) = path else { return None };
     (leader != raft.id() && raft.hears_leader(now)).then_some(leader)

@@ -240,7 +240,8 @@ impl Connections {
         !self.due.is_empty()
     }
 
-    /// Ends a turn with these replies. Returns the pauses of which the front ends have to hear.
+    /// Ends a turn with these replies. Returns the pauses that the front ends have to be told
+    /// about.
     pub fn end_turn(&mut self, group: &mut Group, replies: &[(Ticket, Reply)]) -> Vec<Ticket> {
         self.totals.tried_rows = 0;
         for (ticket, reply) in replies {

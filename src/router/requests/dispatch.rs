@@ -71,7 +71,7 @@ fn try_to_redirect(
     view: &mut View,
 ) -> Option<Offer> {
     let ticket = pending.ticket;
-    let leader = cluster_port::heard_leader(group.raft(), now, view.path);
+    let leader = cluster_port::live_leader(group.raft(), now, view.path);
     let leads = group.raft().leader() == Some(group.raft().id());
     let since = if leads { pending.arrived_at } else { now };
     let recent = view.cluster_clients.redirection_at(since, ticket.connection);

@@ -1,5 +1,5 @@
-//! Turns outcomes into replies. The client of a request is a connection of this node, or another node that
-//! has forwarded it.
+//! Turns outcomes into replies. The client of a request is a connection of this node, or another
+//! node that has forwarded it.
 
 use std::sync::Arc;
 
@@ -117,7 +117,7 @@ impl Clients {
     }
 
     /// Tells a node the outcome of its requests, as far as that is known yet. Only the leader of
-    /// their term can have all their receipts.
+    /// their term can have a record of each one that has arrived.
     pub fn answer_inquiry(
         &mut self,
         group: &Group,

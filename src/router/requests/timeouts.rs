@@ -143,7 +143,7 @@ impl Timeouts {
         times.flatten().min()
     }
 
-    /// The time since which this node leads, if it also hears from a majority.
+    /// The time since which this node leads, if a majority also responds to it.
     fn serves_since(&self, group: &Group, now: Time) -> Option<Time> {
         self.leads_since.filter(|_| group.leads_with_majority(now))
     }

@@ -1,8 +1,8 @@
 //! Runs EVAL_RO, EVALSHA_RO and FCALL_RO on a follower, once their read index is applied.
 //!
-//! Such a script needs no preview, because it changes nothing. It runs on the applied state and within
-//! one turn, so all its commands see the same data. Its result is dropped, and the request goes to
-//! the leader, in these cases:
+//! Such a script needs no speculative state, because it changes nothing. It runs on the applied
+//! state and within one turn, so all its commands see the same data. Its result is dropped, and the
+//! request goes to the leader, in these cases:
 //!
 //! | the script | because |
 //! |---|---|

@@ -11,7 +11,7 @@ use crate::request::shards::Place;
 use crate::request::{Batch, Command, MAX_PARTS};
 
 /// The limits on the existing keys that a batch opens for writing, whether it changes them or not.
-/// They only bound the memory of the preview.
+/// They only bound the memory of the speculative state.
 const MAX_OPENED_KEYS: usize = 2 * MAX_KEYS;
 const MAX_OPENED_BYTES: usize = 64 << 20;
 
@@ -37,7 +37,7 @@ pub fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Resul
 }
 
 /// Whether the running batch has added more than memory can be found for. It then has to stop,
-/// because the preview itself takes that memory on the leader.
+/// because the speculative state itself takes that memory on the leader.
 pub fn is_too_large(core: &Core, preview: &Preview) -> bool {
     let used_bytes = core.fsm.memory_bytes() + core.backlog.growth().likely_bytes;
     preview.changes.peak_bytes > core.ceiling.room_for_speculation(&core.config, used_bytes)
