@@ -1,4 +1,4 @@
-//! Completes addresses whose host or port is left open, such as `:3001` or `0.0.0.0:3001`.
+//! Completes addresses whose host or port is unspecified, such as `:3001` or `0.0.0.0:3001`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 

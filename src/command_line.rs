@@ -1,4 +1,4 @@
-//! The rules by which both programs read their arguments and variables.
+//! The rules by which both binaries read their arguments and environment variables.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::address::has_password;
 /// shows one line per flag, and leaves variables, defaults and values to `--help`. Neither the help
 /// nor an error shows a URL with a password.
 ///
-/// With the arguments `--generate DIR`, it writes man pages and completions, and ends the process.
+/// With the arguments `--generate DIR`, it writes man pages and completions, and exits.
 pub fn parse<T: FromArgMatches>(command: Command, args: &[OsString]) -> Result<T, clap::Error> {
     if let [_, flag, dir] = args
         && flag == "--generate"
@@ -65,8 +65,9 @@ pub fn split_list(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| c == ',' || c.is_whitespace()).filter(|element| !element.is_empty())
 }
 
-/// Replaces the help by an error, if it was caused by a word that only begins with `-h`. clap reads
-/// `-hourly` as a row of short options, so a script would get the exit code 0 without any effect.
+/// Replaces the help by an error, if it was caused by an argument that only begins with `-h`. clap
+/// reads `-hourly` as a row of short options, so a script would get the exit code 0 without any
+/// effect.
 fn unless_false_help(error: clap::Error, options: &[OsString]) -> clap::Error {
     let has_help_option = options.iter().any(|word| word == "-h" || word == "--help");
     let ends_with_help = options.last().is_some_and(|word| word == "-help");
@@ -77,13 +78,13 @@ fn unless_false_help(error: clap::Error, options: &[OsString]) -> clap::Error {
     if !options.iter().any(|word| word.as_encoded_bytes().starts_with(b"-h")) {
         return error;
     }
-    // The word isn't shown, because it may be an address with a password.
-    let text = "a word that begins with -h is no option: write -h alone for help, or put -- before \
-                a key or a name that begins with a dash\n";
+    // The argument isn't shown, because it may be an address with a password.
+    let text = "an argument that only begins with -h isn't an option: write -h alone for help, or \
+                put -- before a key or a name that begins with a dash\n";
     clap::Error::raw(UnknownArgument, text)
 }
 
-/// Writes the man pages and completions of a program below `share`, where `man` and the shells look
+/// Writes the man pages and completions of a binary below `share`, where `man` and the shells look
 /// for them if that is a folder such as `/usr/share`.
 fn generate(command: Command, share: &Path) -> io::Result<()> {
     let name = command.get_name().to_owned();
@@ -100,8 +101,8 @@ fn generate(command: Command, share: &Path) -> io::Result<()> {
     clap_mangen::generate_to(command, folder("man/man1")?)
 }
 
-/// Hides the word that an error quotes, if it has a password or is a part of `secrets`. A comma in a
-/// password splits the URL like a list.
+/// Hides the argument that an error quotes, if it has a password or is a part of `secrets`. A comma
+/// in a password splits the URL like a list.
 fn without_secrets(error: clap::Error, secrets: &[String]) -> clap::Error {
     let parts = || secrets.iter().filter(|it| it.contains(',')).flat_map(|it| it.split(','));
     let is_part = |word: &str| !word.is_empty() && parts().any(|it| it.ends_with(word));

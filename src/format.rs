@@ -1,7 +1,7 @@
 //! The cluster format: one number that says what nodes may store and send to each other.
 //!
 //! This module has the values that all layers share, and the table of each format's [`Feature`]s.
-//! `group/members/upgrade.rs` raises the number, and `wal/identity.rs` keeps older programs away
+//! `group/members/upgrade.rs` raises the number, and `wal/identity.rs` keeps older versions away
 //! from newer files.
 //!
 //! Besides its features, a shard in format 4 stores `notify-all-shards`, and its nodes ask the
@@ -17,14 +17,14 @@ use bytes::BufMut;
 
 use crate::encoding::{Malformed, Reader, put_bytes};
 
-/// The version of this program.
+/// The version of this binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The version with its commit and the date of that commit, as `--version` prints it.
 pub const LONG_VERSION: &str =
     concat!(env!("CARGO_PKG_VERSION"), " (", env!("RAFTCACHE_SOURCE"), ")");
 
-/// The maximum length of a version that another program reports.
+/// The maximum length of a version that another node reports.
 const VERSION_LIMIT_BYTES: usize = 64;
 
 /// A cluster format. Each one includes all earlier ones.
@@ -44,7 +44,7 @@ impl Format {
     pub const V5: Self = Self(5);
     /// The lowest valid format.
     pub const OLDEST: Self = Self::V1;
-    /// The highest format that this program reads. New clusters start with it.
+    /// The highest format that this version reads. New clusters start with it.
     pub const NEWEST: Self = Self::V5;
 
     /// Whether this format has a feature.
@@ -69,7 +69,7 @@ impl Format {
         }
     }
 
-    /// Reads the format of stored data, which has to be one that this program knows.
+    /// Reads the format of stored data, which has to be one that this version knows.
     pub fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
         let format = Self(reader.u8()?);
         let is_known = (Self::OLDEST..=Self::NEWEST).contains(&format);
@@ -266,17 +266,17 @@ features! {
     ReadReplicas = V5,
 }
 
-/// The program that a node runs.
+/// The binary that a node runs: its version, and the formats that it reads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Program {
     /// The version, such as `0.2.0`. It is only shown to people.
     pub version: String,
-    /// The highest format that the program reads.
+    /// The highest format that this version reads.
     pub reads: Format,
 }
 
 impl Program {
-    /// This program.
+    /// The version of this binary.
     pub fn current() -> Self {
         Self { version: VERSION.to_owned(), reads: Format::NEWEST }
     }
@@ -286,7 +286,7 @@ impl Program {
         Self { version: "0.1.0".to_owned(), reads: Format::V1 }
     }
 
-    /// Tells the operator what to do with the node `name` if this program doesn't read a format.
+    /// Tells the operator what to do with the node `name` if this version doesn't read a format.
     pub fn explain_too_old(&self, name: &str, format: Format) -> Option<String> {
         let (version, readers) = (&self.version, format.readers());
         (self.reads < format).then(|| {
@@ -305,14 +305,15 @@ impl Program {
         let (reads, version) = (Format(reader.u8()?), reader.string()?);
         let is_printable = version.bytes().all(|byte| byte.is_ascii_graphic());
         if reads < Format::OLDEST || version.len() > VERSION_LIMIT_BYTES || !is_printable {
-            return Err(Malformed("invalid version of a program"));
+            return Err(Malformed("invalid version of a node"));
         }
         Ok(Self { version, reads })
     }
 }
 
-/// A random number that only the nodes of a cluster know. It is drawn when the cluster is founded,
-/// and is the key for hashing the names of keys. Clusters that began with format 1 have none.
+/// A random number that only the nodes of a cluster know. It is generated when the cluster is
+/// bootstrapped, and is the key for hashing the names of keys. Clusters that began with format 1
+/// have none.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Secret(pub u128);
 

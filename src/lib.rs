@@ -13,7 +13,7 @@
 //! variants. **Everything else is internal.** It is public for our tests, and may change.
 //!
 //! A program that only needs the client sets `default-features = false`. That leaves out the feature
-//! `server`: the node, its interpreter for Lua, and both programs.
+//! `server`: the node, its interpreter for Lua, and both binaries.
 //!
 //! # The map of the code
 //!
@@ -35,8 +35,8 @@
 //! | `slots` | the slot of a key, and the map that gives slots to shards | `encoding` |
 //! | `types` | what a call does to its keys: hashes, lists, sets, streams and the rest; each module that imports `request` may import it too | `collection` `slots` `encoding` |
 //! | [`request`] | what a client can ask, the replies, and their encoding | `types` `collection` `slots` `encoding` |
-//! | [`acl`] | users and their rights; `fsm` and the modules that handle requests import it | `request` `encoding` |
-//! | `commands` | the one table of Redis' commands, and the session that makes requests of a client's words | `acl` `request` `units` `encoding` |
+//! | [`acl`] | users and their permissions; `fsm` and the modules that handle requests import it | `request` `encoding` |
+//! | `commands` | the one table of Redis' commands, and the session that turns a client's arguments into requests | `acl` `request` `units` `encoding` |
 //! | `lua` | the interpreter for scripts, in a sandbox | `commands` `acl` `request` `encoding`; `json.rs` also `os` |
 //! | [`raft`] | consensus: elections, replication, commits, membership, leases | `encoding` |
 //! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
@@ -44,11 +44,11 @@
 //! | [`wal`] | the files: the write-ahead log, called the journal, and snapshots | `raft` `encoding`; `disk.rs` also `os` |
 //! | [`group`] | what the cluster decides: `raft`, `fsm`, log time, snapshots, admission and eviction | `raft` `fsm` `lua` `commands` `request` `encoding` |
 //! | `shards` | several clusters as one: routing by slot, tunnels, and the coordinator of moves | `group` `fsm` `raft` `commands` `request` `collection` `encoding` |
-//! | [`router`] | what a client hears, and when: queued and forwarded requests, deadlines | `shards` `group` `raft` `request` |
+//! | [`router`] | which reply a client gets, and when: queued and forwarded requests, timeouts | `shards` `group` `raft` `request` |
 //! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `commands` `request` `encoding`; `peer` also `raft` `group` |
 //! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at the start | `raft` `fsm` `wal` `group` `request` `encoding` |
-//! | [`address`] | completes addresses whose host or port is left open | – |
-//! | [`command_line`] | the rules by which both programs read their arguments and variables | `address` |
+//! | [`address`] | completes addresses whose host or port is unspecified | – |
+//! | [`command_line`] | the rules by which both binaries read their arguments and environment variables | `address` |
 //! | [`tls`] | certificates, their checks, and the encryption of a connection | – |
 //! | [`frontend`] | client connections and metrics | `protocol` `commands` `group` `request` `address` `tls` `os` |
 //! | [`server`] | the event loop, links between nodes, disk threads, flags | all |
@@ -76,14 +76,14 @@
 //! |---|---|
 //! | `frontend/net/connection.rs` | The bytes are read from the socket. |
 //! | `frontend/pipeline/pipeline.rs` | It has them decoded, and queues the request. |
-//! | `protocol/resp.rs`, `protocol/resp/parse.rs` | The bytes become words. |
-//! | `commands/session.rs`, `commands/strings.rs` | The words find their row, and become a request. |
+//! | `protocol/resp.rs`, `protocol/resp/parse.rs` | The bytes are parsed into arguments. |
+//! | `commands/session.rs`, `commands/strings.rs` | The command's row is looked up, and the arguments become a request. |
 //! | `server/event_loop/mod.rs` | A turn takes the queue. |
 //! | `router/requests/bundles.rs` | In a pipeline, the request joins the small writes around it. |
 //! | `router/requests/arrival.rs` | It is charged to the window of its connection, and gets its deadline. |
 //! | `router/requests/dispatch.rs` | It gets its route. |
 //! | `group/requests/prepare.rs` | Its cost is estimated, and it is admitted. |
-//! | `group/requests/submit.rs` | It gets its log time, and takes its place in its stream. |
+//! | `group/requests/submit.rs` | It gets its log time, and takes its place in the queue of its connection. |
 //! | `group/core.rs` | It is proposed to Raft. |
 //!
 //! # Where does it happen?
@@ -99,7 +99,7 @@
 //! | What does a node do with a damaged journal? | `wal/recovery.rs` finds the damage; `server/lifecycle/rebuild.rs` and `group/members/rebuild.rs` decide on a repair |
 //! | What does a command do? | on a collection, the file of its type in `types/`; otherwise `fsm/execution/execute.rs` |
 //! | How does a long command avoid an election? | `fsm/execution/call.rs`, `group/requests/long_calls.rs` |
-//! | How does a script run? | `group/requests/scripts.rs`, on `fsm/costs/preview.rs`; `lua/calls.rs` has its commands |
+//! | How does a script run? | `group/requests/scripts.rs`, on the speculative state of `fsm/costs/preview.rs`; `lua/calls.rs` has its commands |
 //! | How does a blocked client get its element? | `router/blocking/waiters.rs` |
 //! | How does a message reach its subscribers? | `types/hidden/subscriptions.rs`, `router/pubsub/subscribers.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
@@ -110,7 +110,7 @@
 //! | Where does the memory limit come from? | `group/capacity/settings.rs`, `fsm/entries/memory.rs` |
 //! | How do clients find their node? | `router/health/sentinel.rs` names a master; `router/requests/cluster_port.rs` redirects to the leader |
 //! | How is a write forwarded to the leader? | `router/forwarding/forward.rs`; `router/forwarding/relay.rs` finds a relay if the link is lost |
-//! | What happens when the leader's process ends? | `raft/failover.rs`, then `router/forwarding/forward.rs` |
+//! | What happens when the leader's process exits or crashes? | `raft/failover.rs`, then `router/forwarding/forward.rs` |
 //! | How does a follower serve reads? | `group/requests/reads.rs`, `raft/reads.rs` |
 //! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots/transfer.rs` sends a snapshot |
 //! | What happens to a node that applies entries too slowly? | `group/members/lag.rs`; `raft/follower.rs` bounds its memory, `group/snapshots/transfer.rs` lets it skip entries |
@@ -119,12 +119,12 @@
 //! | How is a backup made and restored? | `group/snapshots/backups.rs`; `server/offline/restore.rs`, `storage/backup.rs` |
 //! | How does a slot move to another shard? | `shards/duties/coordinator.rs`, `fsm/sharding/maps.rs`, `fsm/sharding/moves.rs` |
 //! | How does an import survive a failover? | `types/hidden/import.rs`, `fsm/execution/import.rs` |
-//! | How do nodes with the same list found one cluster? | [`server::lifecycle::bootstrap`] |
+//! | How do nodes with the same `--join` list bootstrap one cluster? | [`server::lifecycle::bootstrap`] |
 //! | How does a node join, move or leave? | `group/members/joining.rs`, `group/members/replacement.rs`, `group/members/removal.rs`, `raft/membership_change.rs`, `server/lifecycle/join.rs` |
-//! | How is an old copy of a disk noticed, or a clone? | `group/integrity/rollback_check.rs`, `group/integrity/clone_check.rs` |
-//! | How do two versions run together, and how is a cluster upgraded? | `group/members/upgrade.rs`; `wal/identity.rs` stops an older program |
+//! | How is a stale disk noticed, or a clone? | `group/integrity/rollback_check.rs`, `group/integrity/clone_check.rs` |
+//! | How do two versions run together, and how is a cluster upgraded? | `group/members/upgrade.rs`; `wal/identity.rs` stops an older version |
 //! | Which nodes may connect? | `server/peers/auth/accept.rs`; `group/auth/key_ring.rs` says how the node key changes |
-//! | Who may do what? | `commands/permissions.rs` judges a command, [`acl`] a request; `frontend/logins/gate.rs` handles logins |
+//! | Who may do what? | `commands/permissions.rs` authorises a command, [`acl`] a request; `frontend/logins/gate.rs` handles logins |
 //! | What does a Redis command become? | its row says so, such as that of SET in `commands/strings.rs`; `commands/mod.rs` shows the steps |
 
 #![cfg_attr(not(feature = "server"), expect(dead_code, reason = "the server uses the rest"))]

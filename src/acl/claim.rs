@@ -1,7 +1,8 @@
-//! The rights that a request needs.
+//! The permissions that a request needs.
 //!
-//! Rules name the commands of Redis. A request of another protocol needs the rights to the Redis
-//! commands with the same effect. The keys are always taken from the batch that will be executed.
+//! Rules name the commands of Redis. A request of another protocol needs permission to run the
+//! Redis commands with the same effect. The keys are always taken from the batch that will be
+//! executed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub enum Calls {
     One(&'static Declaration),
     /// The Redis commands of a transaction or a bundle, each with its number of commands in the batch.
     Many(Arc<Vec<(&'static Declaration, u32)>>),
-    /// The request needs neither a login nor a right.
+    /// The request needs neither a login nor a permission.
     Exempt,
 }
 
@@ -103,8 +104,9 @@ macro_rules! native_commands {
             summary: "",
         };)+
 
-        /// The names and categories by which the requests of the other protocols are judged, and
-        /// those that show whether a cluster is open. A test compares them with those for RESP.
+        /// The names and categories by which the requests of the other protocols are authorised,
+        /// and those that show whether a cluster runs without authentication. A test compares them
+        /// with those for RESP.
         pub const NATIVE_COMMANDS: &[&Declaration] = &[$($constant),+];
     };
 }
@@ -176,7 +178,7 @@ fn meaning_of(command: &Command) -> (&'static Declaration, KeyAccess) {
         Command::SetRange { .. } => (SETRANGE, KeyAccess::WRITE),
         Command::Rename { .. } => (RENAME, KeyAccess::ALL),
         Command::Copy { .. } => (COPY, KeyAccess::READ),
-        // Their steps are judged one by one.
+        // Their steps are authorised one by one.
         Command::When { .. } | Command::Chain { .. } => (EXISTS, KeyAccess::INSPECT),
         Command::Operation(operation) => (&operation.definition().declaration, KeyAccess::ALL),
         Command::Call(call) => (call.declaration(), KeyAccess::ALL),
@@ -223,7 +225,7 @@ impl User {
         self.commands().any(|it| writes(it) || publishes(it))
     }
 
-    /// Checks the rights to a request.
+    /// Checks that the user has the permissions that a request needs.
     pub fn check_request(&self, calls: &Calls, request: &Request) -> Result<(), Denial> {
         self.check_command(match (request, calls) {
             (Request::Run { batch, .. }, _) => return self.check_batch(calls, batch),
@@ -284,7 +286,8 @@ impl User {
         batch.guards.iter().try_for_each(|it| self.check_key(&it.key.name, KeyAccess::INSPECT))
     }
 
-    /// Checks the rights to the Redis commands that have the same effects as these commands.
+    /// Checks that the user may run the Redis commands that have the same effects as these
+    /// commands.
     fn check_effects(
         &self,
         commands: &[Command],

@@ -1,11 +1,12 @@
-//! Users and their rights.
+//! Users and their permissions.
 //!
-//! [`Users`] is a part of the replicated state. A request is judged twice:
+//! [`Users`] is a part of the replicated state. A request is authorised twice:
 //!
-//! 1. The front end judges it by the users that its node has applied (`frontend/logins/gate.rs`). Before
-//!    it refuses a request, or answers one itself, it makes sure that these users are current.
-//! 2. The request then travels with a [`Claim`], and the group judges it by the state that answers:
-//!    a read where it is served, anything else on the leader.
+//! 1. The front end checks it against the users that its node has applied
+//!    (`frontend/logins/gate.rs`). Before it refuses a request, or answers one itself, it makes
+//!    sure that these users are current.
+//! 2. The request then travels with a [`Claim`], and the group checks it against the state that
+//!    answers it: a read where it is served, anything else on the leader.
 //!
 //! Users are replicated, because a file of passwords on each node could silently disagree with the
 //! other nodes. The leader checks a write when it proposes it, so entries needn't name their users.
@@ -16,7 +17,7 @@
 //! |---|---|
 //! | `user` | one user: passwords, commands, patterns |
 //! | `users` | all users, their changes, and logins |
-//! | `claim` | the rights that a request needs |
+//! | `claim` | the permissions that a request needs |
 //!
 //! The rest of this page is the manual for users.
 //!

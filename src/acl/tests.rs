@@ -130,11 +130,11 @@ fn entries_and_users_keep_their_bytes() {
     let words = format!(
         "reset nopass resetpass #{hash} !{hash} resetkeys on %R~k resetchannels &c -@all +@read -get"
     );
-    let rights: &[u8] = b"\0\x01\x06\x01\0\x01\0\0\0k\x09\x08\x01\0\0\0c\x0a\0\0\
+    let permissions: &[u8] = b"\0\x01\x06\x01\0\x01\0\0\0k\x09\x08\x01\0\0\0c\x0a\0\0\
                           \x0a\x01\x01\x04\0\0\0read\x0a\0\x02\x03\0\0\0get";
     let hash: &[u8] = &[0x68; 32];
     let set_user =
-        [b"\0\x01\0\0\0u\x0d\0\0\0\x01\x02\x03\x04", hash, b"\x05", hash, b"\x07", rights];
+        [b"\0\x01\0\0\0u\x0d\0\0\0\x01\x02\x03\x04", hash, b"\x05", hash, b"\x07", permissions];
     let changes = [
         (set("u", &words), set_user.concat()),
         (SecurityChange::DeleteUsers(vec!["v".into()]), b"\x01\x01\0\0\0\x01\0\0\0v".into()),
@@ -158,7 +158,7 @@ fn entries_and_users_keep_their_bytes() {
         hash,
         b"\x06\x01\x01\x01\0\0\0*\x08\x01\0\0\0*\x0a\x01\0",
         b"\x01\0\0\0\0\0\0\0\x01\0\0\0u\x07\0\0\0",
-        rights,
+        permissions,
     ];
     assert_eq!(after(&changes.map(|(change, _)| change)).encoded(), expected.concat());
 }
@@ -206,7 +206,7 @@ fn users_have_limits() {
     for name in ["", "a b", "a\n", "a\x1b", "a\u{2028}"] {
         assert_eq!(accepted(&|_| set(name, "")), 0, "{name:?}");
     }
-    // The binary protocol brings rules that were never words.
+    // The binary protocol brings rules that were never parsed from text.
     let rules = vec![Rule::Channels(vec![b'c'; 4097].into())];
     assert_eq!(
         accepted(&|_| SecurityChange::SetUser { name: "u".into(), rules: rules.clone() }),
@@ -215,7 +215,7 @@ fn users_have_limits() {
 }
 
 #[test]
-fn a_cluster_counts_as_closed_only_if_strangers_can_do_no_more_than_check_its_health() {
+fn a_cluster_counts_as_requiring_login_only_if_anonymous_clients_can_only_check_its_health() {
     let mode = |words| after(&[set("default", words)]).login_mode();
     for words in [
         "off",
@@ -234,7 +234,7 @@ fn a_cluster_counts_as_closed_only_if_strangers_can_do_no_more_than_check_its_he
 }
 
 #[test]
-fn a_command_on_many_keys_needs_the_right_to_each_name() {
+fn a_command_on_many_keys_needs_permission_for_each_key() {
     let users = after(&[set("u", "on nopass +@all ~a* %R~r*")]);
     let is_allowed = |verb, last: &'static str| {
         let words = ["a"; 20].into_iter().chain([last, "another"]).map(str::as_bytes);

@@ -19,7 +19,8 @@ pub enum Denial {
     /// The login has failed.
     #[error("invalid username-password pair or user is disabled.")]
     WrongPassword,
-    /// The node can't judge yet, because its users are [provisional](super::Users::provisional).
+    /// The node can't authorise requests yet, because its users are
+    /// [provisional](super::Users::provisional).
     #[error(
         "LOADING this node doesn't know the cluster's users yet, only the password that it was \
          started with: try later, or use another node"
@@ -54,7 +55,7 @@ impl From<Denial> for Reply {
     }
 }
 
-/// A user. A new one is off, and has neither a password nor a right.
+/// A user. A new one is off, and has neither a password nor any permission.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct User {
     /// The index of the entry that created the user, or 0 for `default`. A later user of the same
@@ -179,7 +180,7 @@ impl User {
         self.permits_all && self.exceptions.is_empty() && self.has_all_keys()
     }
 
-    /// Whether the user may run a command, given the rights to its keys.
+    /// Whether the user may run a command, provided that it may access the command's keys.
     pub fn may_run(&self, command: &Declaration) -> bool {
         if mutants::on(Mutant::WriterSteersImport) && command.name == "import|step" {
             return self.may_run(super::claim::SET);
@@ -200,7 +201,7 @@ impl User {
         last.map_or_else(|| is_implied || (self.permits_all && is_in_all()), |it| it.0)
     }
 
-    /// Checks the right to a command.
+    /// Checks that the user may run a command.
     pub fn check_command(&self, command: &Declaration) -> Result<(), Denial> {
         let denial = || Denial::Command(self.name.clone(), command.name);
         self.may_run(command).then_some(()).ok_or_else(denial)
@@ -216,7 +217,7 @@ impl User {
     }
 
     /// Whether the user can read every key that another can. Two patterns are compared only by their
-    /// text or their prefix, so the answer may be a needless no.
+    /// text or their prefix, so this may return false although the user can.
     pub(crate) fn may_read_all_keys_of(&self, other: &Self) -> bool {
         other.keys.iter().filter(|(access, _)| access.read).all(|(_, pattern)| {
             let prefix = plain_prefix(pattern).unwrap_or_default();
@@ -225,7 +226,8 @@ impl User {
         })
     }
 
-    /// Checks the right to a key. As in Redis, a single pattern has to permit all that is needed.
+    /// Checks that the user may access a key. As in Redis, a single pattern has to permit all that
+    /// is needed.
     pub fn check_key(&self, name: &[u8], needed: KeyAccess) -> Result<(), Denial> {
         let permits = |(access, pattern): &(KeyAccess, Bytes)| {
             access.with(needed) == *access && matches(pattern, name)
@@ -236,7 +238,7 @@ impl User {
         Err(Denial::Key(self.name.clone(), shown(name)))
     }
 
-    /// Checks the right to read keys that a command doesn't name, as SORT does with a pattern.
+    /// Checks that the user may read keys that a command doesn't name, as SORT does with a pattern.
     pub(crate) fn check_reads_all_keys(&self) -> Result<(), Denial> {
         if self.has_keys_with_prefix(b"", KeyAccess::READ) {
             return Ok(());
@@ -244,7 +246,8 @@ impl User {
         Err(Denial::Key(self.name.clone(), "*".to_owned()))
     }
 
-    /// Checks the right to a channel or a pattern. As in Redis, a rule has to name a pattern exactly.
+    /// Checks that the user may use a channel or a pattern. As in Redis, a rule has to name a
+    /// pattern exactly.
     pub fn check_channel(&self, name: &[u8], is_pattern: bool) -> Result<(), Denial> {
         let permits = |rule: &Bytes| {
             if is_pattern { rule == "*" || rule == name } else { matches(rule, name) }
@@ -253,7 +256,7 @@ impl User {
         self.channels.iter().any(permits).then_some(()).ok_or_else(denial)
     }
 
-    /// Checks the rights to the channels among the arguments of a command.
+    /// Checks that the user may use the channels among the arguments of a command.
     pub fn check_channels<'a>(
         &self,
         command: &Declaration,

@@ -35,7 +35,7 @@ const HAS_TIMES_OFF: u8 = 2;
 pub struct Login {
     /// The [id](User::id) of the user.
     pub user: u64,
-    /// The fingerprint of a password that has to be valid whenever a request is judged. In a
+    /// The fingerprint of a password that has to be valid whenever a request is authorised. In a
     /// [lasting](Self::lasting) login, it is how often the user had been turned off before.
     pub password: Option<NonZeroU64>,
 }
@@ -47,8 +47,8 @@ impl Login {
     /// Stands for the password of a login that has ended for good.
     const ENDED: Option<NonZeroU64> = NonZeroU64::new(u64::MAX - 1);
 
-    /// The login of a client that has proved its password to current users. As in Redis, it
-    /// outlasts that password. It ends when the user is turned off.
+    /// The login of a client that has proved its password to current users. As in Redis, it stays
+    /// valid when that password is removed. It ends when the user is turned off.
     pub fn lasting(user: &User) -> Self {
         Self { user: user.id, password: NonZeroU64::new(user.times_off) }
     }
@@ -93,7 +93,7 @@ pub struct Users {
     size_bytes: usize,
 }
 
-/// The users before the first change: only `default`, with all rights and without a password.
+/// The users before the first change: only `default`, with all permissions and no password.
 impl Default for Users {
     fn default() -> Self {
         let mut user = User::new(0, DEFAULT_USER.to_owned());
@@ -253,7 +253,7 @@ impl Users {
                 Arc::make_mut(user).times_off = user.times_off.wrapping_add(1);
             }
         }
-        // Any stranger may have got the key while the cluster was open.
+        // Any client may have got the node key while authentication was off.
         if self.admits_any_node() && !new.admits_any_node() {
             new.key_epoch = index;
         }

@@ -44,7 +44,7 @@ mutants_of_replication_and! {
     EndedLoginReturns,
     /// A newcomer serves keys before it knows the cluster's users.
     KeysBeforeUsers,
-    /// A key past its deadline is served until it is removed.
+    /// A key past its expiry time is served until it is removed.
     ExpiredKeyServed,
     /// A chain goes on after it has met a collection, so GETDEL deletes a list.
     ChainPassesCollection,
@@ -56,7 +56,8 @@ mutants_of_replication_and! {
     WriterSteersImport,
     /// An import reads whichever node of a Redis Cluster answers at an address.
     ImportTrustsAddress,
-    /// An import that follows ends on the word of an old connection, although the address has moved.
+    /// An import that follows its source trusts an old connection's answer and finishes, although
+    /// the address leads to another server by now.
     FollowTrustsOldLink,
     /// An import splits a refused step within a transaction of its source.
     SourceTransactionSplit,
@@ -84,19 +85,20 @@ mutants_of_replication_and! {
     ScriptIgnoresPendingMap,
     /// A shard takes slots that a map gives it, although their keys never arrived.
     UnreceivedSlotsServed,
-    /// A shard goes on serving although another one has proved that it was replaced or put back.
+    /// A shard goes on serving although another one has proved that it was replaced or rolled back.
     ProofIgnored,
     /// A shard takes a map that knows of fewer moves than its own.
     OlderMapTaken,
     /// `relink` takes a cluster of another origin for a shard.
     ForeignShardRelinked,
-    /// A write that arrives after its book was sealed is executed, although it is also sent again.
+    /// A write that arrives after its deduplication table was sealed is executed, although it is
+    /// also sent again.
     SealedBookTakesWrites,
     /// The writes of a broken tunnel are sent again without asking which of them were executed.
     ReceiptsIgnored,
     /// A move begins although a backup holds the slots.
     HoldIgnored,
-    /// The time between the copy and the decision of a move is added to deadlines.
+    /// The time between the copy and the decision of a move is added to expiry times.
     OutageAddedToDeadlines,
     /// A message overtakes one that a script of the same client has left in an outbox.
     OutboxOvertaken,
@@ -120,9 +122,9 @@ mutants_of_replication_and! {
     NoThirdGuess,
     /// The offset between log time and the wall clocks is never corrected.
     OffsetNeverChanges,
-    /// A clock that has gone back, or isn't synchronised, counts at once.
+    /// A clock that has gone back, or isn't synchronised, is trusted at once.
     DoubtedClocksCount,
-    /// An absolute deadline is accepted although the cluster's time is known to be wrong.
+    /// An absolute expiry time is accepted although the cluster's time is known to be wrong.
     DeadlineByWrongTime,
     /// A snapshot gets its name although its items differ from the state hash.
     DamagedItemsWritten,
@@ -148,7 +150,7 @@ mutants_of_replication_and! {
     BoundMissesPendingWrites,
     /// A write is admitted as if the pending writes added nothing.
     PendingGrowthIgnored,
-    /// A stored result is admitted without a trial although its bound doesn't fit.
+    /// A stored result is admitted without a dry run although its bound doesn't fit.
     ResultNotTried,
     /// A transaction is proposed without a dry run although its bounds exceed a limit.
     TransactionNotBounded,
@@ -162,11 +164,11 @@ mutants_of_replication_and! {
     ReserveGrantedAnew,
     /// A victim is spared whenever it was written meanwhile.
     BusyKeyNeverEvicted,
-    /// A busy key is evicted although a pending write has taken its deadline away.
+    /// A busy key is evicted although a pending write has removed its expiry time.
     PersistedKeyEvicted,
     /// Live keys are evicted while expired ones still take memory.
     LiveKeysEvictedForDead,
-    /// No ticks are proposed while writes are under way.
+    /// No ticks are proposed while writes are in flight.
     NoTicksBetweenWrites,
     /// The leader proposes writes however much work waits to be applied.
     BacklogUnbounded,
@@ -202,7 +204,7 @@ mutants_of_replication_and! {
     WatchSurvivesSnapshot,
     /// The leader executes the attempts of blocked clients in the order in which they arrive.
     NearestWaiterWins,
-    /// The subscriptions of a process that has ended are never deleted.
+    /// The subscriptions of a process that has exited are never deleted.
     DeadRunSubscribes,
     /// A node that doesn't lead forwards a forwarded request again.
     ForwardedOn,
@@ -214,7 +216,7 @@ mutants_of_replication_and! {
     ResentAfterSnapshot,
     /// A blocking pop returns an element and leaves it in its key.
     WaiterOnlyPeeks,
-    /// A blocking command times out while an attempt is under way.
+    /// A blocking command times out while an attempt is in flight.
     TimeoutIgnoresAttempt,
     /// A committed write gets an unknown outcome at its deadline on the leader.
     CommittedWriteExpires,
@@ -251,7 +253,7 @@ mutants_of_replication_and! {
     /// A node that can't read the cluster's format becomes a member.
     OldNodeAdmitted,
 
-    // Clients: their replies, their pushes, and their end.
+    // Clients: their replies, their pushes, and the closing of their connections.
     /// All requests of a pipeline begin at once, however large their replies will be.
     WindowNeverFull,
     /// All writes of a pipeline begin at once, however large they are.
@@ -286,7 +288,7 @@ mutants_of_replication_and! {
     MonitorAheadOfUsers,
     /// A follower shows a monitor commands before it has caught up with the changes of users.
     MonitorAheadOfLog,
-    /// The target of a REDIRECT stays open when its tracker loses its right.
+    /// The target of a REDIRECT stays open when its tracker loses its permission.
     RedirectOutlivesTracker,
     /// The front end passes on the blocking command of a client that has hung up.
     BlockingAfterHangUp,

@@ -20,17 +20,19 @@ macro_rules! mutants_of_replication_and {
         /// A node that has lost a part of its log still counts with the entries that it had
         /// acknowledged.
         RolledBackDiskCounts,
-        /// A node takes part although an earlier run has acknowledged entries that its disk lacks.
+        /// A node takes part in consensus although its disk lacks entries that it has acknowledged
+        /// before a restart.
         LostDiskUnnoticed,
         /// A node votes after its start before a majority has told what it had acknowledged.
         VoteBeforeEvidence,
-        /// A disk counts as lost because a later leader has replaced its uncommitted entries.
+        /// A disk counts as stale because a later leader has replaced its uncommitted entries.
         ReplacedTailIsLoss,
         /// A second process with the identity of a member is admitted although the first one answers.
         SecondRunAdmitted,
 
-        // Founding.
-        /// The nodes of a list found a cluster although a member of another one calls them.
+        // Bootstrapping.
+        /// The nodes of a `--join` list bootstrap a cluster although a member of another one calls
+        /// them.
         FoundingIgnoresCalls,
         /// A node with an unused cluster serves before another cluster has had the time to call.
         UnusedNodeServesAtOnce,
@@ -38,13 +40,14 @@ macro_rules! mutants_of_replication_and {
         CalledNodeServes,
         /// An empty cluster serves keys although a shard expects another one at its address.
         ShardCallsIgnored,
-        /// A restored node founds a cluster although a member of another one answers.
+        /// A restored node bootstraps a cluster although a member of another one answers.
         RestoreIgnoresCluster,
         /// A restored node forgets that it has seen another cluster with a leader.
         RestoreForgetsLeader,
         /// A restored node doesn't wait for a silent address.
         RestoreIgnoresSilence,
-        /// A restored node founds a cluster before the others with its backup have chosen it.
+        /// A restored node bootstraps a cluster before the other nodes with its backup have chosen
+        /// it.
         RestoreWithoutAgreement,
         /// `cached recover` takes a directory that is known to be an old copy.
         OldCopyRecovered,
@@ -58,7 +61,7 @@ macro_rules! mutants_of_replication_and {
         ClosedLinkEndsPromise,
         /// In a failover, a node tries again without regard to how long disks need for a vote.
         RetryIgnoresDisk,
-        /// A voter grants a pre-vote, although it hears from a leader.
+        /// A voter grants a pre-vote, although it receives heartbeats from a leader.
         PreVoteAgainstPromise,
         /// A voter votes for a candidate whose log is less up to date.
         VoteForShorterLog,
@@ -176,8 +179,8 @@ macro_rules! mutants_of_replication_and {
         LeaseAfterTimeoutNow,
         /// A leader serves reads without a lease, even if no node has answered it for a while.
         LeaseFromNobody,
-        /// A node judges requests by the time of the previous turn, as if it had read the clock before
-        /// they arrived.
+        /// A node handles requests with the time of the previous turn, as if it had read the clock
+        /// before they arrived.
         StaleClock,
         /// A read is served before the entries that it must see are applied.
         ReadBeforeApply,
@@ -216,7 +219,8 @@ macro_rules! mutants_of_replication_and {
         HeldReadsWaitAgain,
         /// Windows limit only bytes, so many pipelines of tiny writes exceed the leader's limit.
         RequestCountUncounted,
-        /// A write without the right to its key joins a bundle, whose other commands then fail too.
+        /// A write without permission for its key joins a bundle, whose other commands then fail
+        /// too.
         DenialShared,
         /// A plain line such as `SET lock a NX` succeeds, and stores its options as a part of the value.
         OptionsStoredAsValue,
@@ -241,7 +245,7 @@ macro_rules! mutants_of_replication_and {
         // Snapshots.
         /// Only the size of the journal starts a snapshot, however long its entries take.
         WorkStartsNoSnapshot,
-        /// A snapshot lacks the deadlines of keys.
+        /// A snapshot lacks the expiry times of keys.
         SnapshotWithoutTtls,
         /// A snapshot lacks the members of the cluster.
         SnapshotWithoutMembership,

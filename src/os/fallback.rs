@@ -1,4 +1,4 @@
-//! What a system does that lacks a call, or that this program doesn't know.
+//! The fallbacks for an operating system that lacks a call, or that raftcache doesn't know.
 //!
 //! Each answer is the cautious one: the clock may stop, the wall clock may be wrong, and another
 //! process may have the file open.

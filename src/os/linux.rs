@@ -45,7 +45,7 @@ pub fn is_clock_synchronised() -> bool {
     means_synchronised(unsafe { libc::adjtimex(&mut std::mem::zeroed()) })
 }
 
-/// Judges the result of `adjtimex`, which is -1 if the call has failed.
+/// Whether the result of `adjtimex` means a synchronised clock. It is -1 if the call has failed.
 fn means_synchronised(state: i32) -> bool {
     (libc::TIME_OK..libc::TIME_ERROR).contains(&state)
 }
@@ -164,8 +164,8 @@ pub fn is_open_here_only(file: &File) -> bool {
     // The system grants a write lease only if nothing else has the file open.
     // SAFETY: the call takes a descriptor, open for as long as `file` is, and two numbers.
     let lease = |kind: i32| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) } == 0;
-    // If another process opens the file at this moment, the system sends a signal that would end
-    // this process by default.
+    // If another process opens the file at this moment, the system sends a signal that would
+    // terminate this process by default.
     // SAFETY: ignoring a signal runs no code of this program.
     unsafe { libc::signal(libc::SIGIO, libc::SIG_IGN) };
     lease(libc::F_WRLCK) && lease(libc::F_UNLCK)

@@ -173,7 +173,7 @@ pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
     let shared_with = (is_assigned && found.mode() & GROUP != 0).then_some(found.gid());
     if let Some(group) = shared_with {
         log::warn!(
-            "{} belongs to group {group}, which keeps its rights to the data; if that isn't \
+            "{} belongs to group {group}, which keeps its access to the data; if that isn't \
              intended, give the directory to this user with mode 0700",
             dir.display()
         );
@@ -244,7 +244,8 @@ pub fn string_from_bytes(bytes: Vec<u8>) -> Option<OsString> {
 /// The presses of Ctrl-C.
 pub type Interrupts = Signal;
 
-/// Keeps Ctrl-C from ending the process, and reports it instead. This needs a runtime of tokio.
+/// Keeps Ctrl-C from terminating the process, and reports it instead. This needs a runtime of
+/// tokio.
 pub fn interrupts() -> io::Result<Interrupts> {
     signal(SignalKind::interrupt())
 }
@@ -258,7 +259,8 @@ pub async fn stop_signal() -> io::Result<()> {
     }
 }
 
-/// Keeps SIGHUP, SIGUSR1 and SIGUSR2 from ending the process. Scripts that rotate logs send them.
+/// Keeps SIGHUP, SIGUSR1 and SIGUSR2 from terminating the process. Scripts that rotate logs send
+/// them.
 pub fn survive_signals() {
     extern "C" fn note_hangup(_: i32) {
         HANGUP.store(true, Ordering::Relaxed);

@@ -30,7 +30,7 @@ pub struct Config {
     /// The shortest election timeout: how long a node waits for a leader before it starts an
     /// election.
     pub election_timeout_min: Duration,
-    /// The longest election timeout. Each timeout is drawn at random between the two.
+    /// The longest election timeout. Each timeout is chosen at random between the two.
     pub election_timeout_max: Duration,
     /// How long this node, as a leader, asks its voters to vote for no other node after a
     /// heartbeat. Its lease is nine tenths of this.

@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(configurations.name_of(node), "n4");
     }
 
-    /// A node checks only its own name. Another program could send any text.
+    /// A node checks only its own name. Another implementation could send any text.
     #[test]
     fn a_name_cannot_add_lines_to_the_log() {
         let mut configurations = Configurations::new(Index(0), three());

@@ -40,7 +40,7 @@ pub struct Core {
     /// The time at which the election timeout expires. A promise can delay the election further.
     pub(super) election_deadline: Time,
     /// The time of the last message of a leader.
-    pub(super) leader_heard_at: Option<Time>,
+    pub(super) leader_contact_at: Option<Time>,
     pub(super) failover: Option<Failover>,
     /// The last term that had a leader, as far as this process knows.
     pub(super) last_led_term: Term,
@@ -94,7 +94,7 @@ impl Core {
             durability: Durability::default(),
             hard_state,
             election_deadline: now,
-            leader_heard_at: None,
+            leader_contact_at: None,
             failover: None,
             last_led_term: hard_state.term,
             rng,
@@ -118,7 +118,7 @@ impl Core {
             core.append_entry(entry);
         }
         let last = core.log.last().index;
-        assert!(hard_state.commit <= last, "the journal lacks committed entries");
+        assert!(hard_state.commit <= last, "the log lacks committed entries");
         core.hard_state.commit = hard_state.commit.max(base.index);
         core.durability = Durability::new(core.hard_state, last);
         if core.is_only_voter() {
@@ -205,16 +205,17 @@ impl Core {
     pub fn on_leader_message(&mut self, now: Time) {
         self.promise.renew(now);
         self.last_led_term = self.term();
-        (self.leader_heard_at, self.failover) = (Some(now), None);
+        (self.leader_contact_at, self.failover) = (Some(now), None);
         self.reset_election_timeout(now);
     }
 
-    /// Whether a leader was heard within this time, and its connection hasn't closed since.
+    /// Whether a message of a leader has arrived within this time, and its connection hasn't closed
+    /// since.
     pub fn hears_leader(&self, now: Time, within: Duration) -> bool {
-        self.failover.is_none() && self.leader_heard_at.is_some_and(|at| now < at + within)
+        self.failover.is_none() && self.leader_contact_at.is_some_and(|at| now < at + within)
     }
 
-    /// Draws a new election timeout.
+    /// Chooses a new election timeout at random.
     ///
     /// An election needs two fsyncs in a row: a candidate's and then a voter's. If the two together
     /// take longer than the timeout, no election can succeed. So after three terms without a leader
@@ -227,7 +228,7 @@ impl Core {
         self.election_deadline = now + self.draw(min, max) * factor;
     }
 
-    /// A random duration between two others.
+    /// Chooses a duration between `min` and `max` at random.
     pub fn draw(&mut self, min: Duration, max: Duration) -> Duration {
         self.rng.random_range(min..=max)
     }
@@ -444,7 +445,7 @@ impl Core {
     ///
     /// While all followers keep up, the tail is short: as long as what a leader has in flight to
     /// one follower, in case another node leads next. Memory that is reused soon is still in the
-    /// processor's caches.
+    /// CPU's caches.
     pub(super) fn trim(&mut self) {
         let removable = self.applied.index.min(self.durability.durable_index());
         self.log.trim(removable, self.config.log_tail_bytes);

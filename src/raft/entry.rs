@@ -39,7 +39,7 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// The id of a cluster: a random number chosen by the node that founded it.
+/// The id of a cluster: a random number chosen by the node that bootstrapped it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClusterId(pub u128);
 
@@ -164,7 +164,7 @@ pub enum Payload {
     Command(Bytes),
     /// A new configuration. A node uses it as soon as the entry is in its log.
     Membership(Membership),
-    /// Raises the cluster format. This is not a command, because an older program stores commands
+    /// Raises the cluster format. This is not a command, because an older version stores commands
     /// without looking into them, and would end up with a log that it can't apply.
     Format {
         /// The format of all later entries.

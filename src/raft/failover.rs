@@ -1,20 +1,21 @@
 //! A failover: the early elections after the connection to the leader has closed.
 //!
-//! If a leader's process ends, its connections close at once. Its followers then need not wait for
-//! an election timeout. They still keep their promises, because a firewall can close a connection
-//! while the leader lives and serves reads by its lease. Voters that still hear the leader refuse
-//! the pre-vote, so it stays as long as it is connected to a majority.
+//! If a leader's process exits or crashes, its connections close at once. Its followers then need
+//! not wait for an election timeout. They still keep their promises, because a firewall can close a
+//! connection while the leader lives and serves reads by its lease. Voters that still receive its
+//! heartbeats refuse the pre-vote, so it stays leader as long as it is connected to a majority.
 //!
-//! The voters stand one after the other, so that they seldom split the votes. A node that doesn't
-//! win tries again after a random wait, which doubles until it is an ordinary election timeout.
+//! The voters campaign one after the other, so that they seldom split the votes. A node that
+//! doesn't win tries again after a random wait, which doubles until it is an ordinary election
+//! timeout.
 //!
 //! With the default timing, the voters campaign 12 ms apart, and the first wait lasts 25 to 50 ms.
 //! Without these short waits, one split vote would cost half a second. A wait begins when the
 //! node's own vote is durable, and is at least twice as long as that took, up to 16 election
 //! timeouts.
 //!
-//! A link that has lasted connects again at once. So the heartbeats of a living leader arrive
-//! before the promises end.
+//! A link that has been up for a while reconnects at once. So the heartbeats of a living leader
+//! arrive before the promises end.
 
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ const SHORT_WAITS: u32 = 4;
 /// A wait that follows a slow sync lasts at most this many of the longest election timeouts.
 const LONGEST_WAIT: u32 = 8;
 
-/// The state of a node that has lost the connection to its leader, and has heard none since.
+/// The state of a node that has lost the connection to its leader, and has had no message from any
+/// leader since.
 #[derive(Debug, Clone, Copy)]
 pub struct Failover {
     /// Number of times that the node has asked for pre-votes.
@@ -41,7 +43,7 @@ pub struct Failover {
 }
 
 impl Core {
-    /// Counts an attempt to be elected, and draws the time of the next one.
+    /// Counts an attempt to be elected, and chooses a random time for the next one.
     pub(super) fn count_attempt(&mut self, now: Time) {
         if let Some(failover) = &mut self.failover {
             failover.attempts = failover.attempts.saturating_add(1);
@@ -81,7 +83,7 @@ impl Core {
 
 impl Raft {
     /// Notes that a connection from or to a node has closed, was refused or has lost messages. If
-    /// that node is the leader, this one stands for election as soon as its promise has ended.
+    /// that node is the leader, this one campaigns as soon as its promise has ended.
     pub fn connection_closed(&mut self, now: Time, node: NodeId) {
         let core = &mut self.core;
         let follows = matches!(&self.role, Role::Follower(it) if it.leader == Some(node));
@@ -99,7 +101,7 @@ impl Raft {
         core.failover = Some(Failover { attempts: 0, next_at, unsynced_since: None });
     }
 
-    /// Whether the connection to the leader has closed, and no leader was heard since.
+    /// Whether the connection to the leader has closed, and no leader's message has arrived since.
     pub fn is_in_failover(&self) -> bool {
         self.core.failover.is_some()
     }

@@ -202,8 +202,8 @@ impl Leader {
     /// true.
     pub fn heard_lately(&self, core: &Core, node: NodeId, now: Time) -> bool {
         let timeout = core.config.election_timeout_max;
-        let heard = self.progress.get(&node).and_then(|progress| progress.heard_at);
-        node == core.config.id || heard.is_some_and(|heard| now.since(heard) <= timeout)
+        let responded = self.progress.get(&node).and_then(|progress| progress.heard_at);
+        node == core.config.id || responded.is_some_and(|at| now.since(at) <= timeout)
     }
 
     /// Checks whether a command of this size can be appended now.
@@ -226,10 +226,10 @@ impl Leader {
     /// Checks the leader's deadlines. Returns false if it has to step down.
     pub fn can_keep_leading(&mut self, core: &mut Core, now: Time) -> bool {
         if now >= self.quorum_checked_at + core.config.election_timeout_max {
-            let heard = reached_by_majority(
+            let responded = reached_by_majority(
                 self.voter_values(core, Some(now), |progress| progress.heard_at),
             );
-            if heard.flatten().is_none_or(|heard| heard < self.quorum_checked_at) {
+            if responded.flatten().is_none_or(|at| at < self.quorum_checked_at) {
                 log::warn!(
                     "{} stops leading, because it can't reach a majority of the nodes. The others \
                      elect a new leader if they can reach each other",

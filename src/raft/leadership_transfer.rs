@@ -54,7 +54,7 @@ impl Leader {
     /// Why another node should lead instead of this one. `None` if this one should go on.
     ///
     /// A full disk is no reason if a majority's disks are full. Another leader couldn't store
-    /// writes either, but would accept them until it has heard that from its followers.
+    /// writes either, but would accept them until its followers have reported their full disks.
     ///
     /// A slow disk is a reason only if another voter's disk works. If more than `disk_lag_bytes`
     /// wait for it, the leader hands over at once, because it accepts no more commands. If a write

@@ -35,7 +35,7 @@ use std::time::Duration;
 use super::time::Time;
 use crate::mutants::{self, Mutant};
 
-/// A node's promise not to vote for another node. It outlasts changes of the term and the role.
+/// A node's promise not to vote for another node. It survives changes of the term and the role.
 #[derive(Debug, Clone, Copy)]
 pub struct Promise {
     length: Duration,

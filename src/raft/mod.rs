@@ -10,10 +10,10 @@
 //! leader commits it, applies it and answers the client. The followers learn the new commit index
 //! with the next message, and then apply the entry, too.
 //!
-//! **An election.** A follower that hears nothing from a leader for an election timeout first asks
-//! the others whether they would vote for it (pre-vote). If a majority would, it enters the next
-//! term as a candidate, votes for itself and requests their votes. A node votes once per term, and
-//! only for a candidate whose log is at least as up to date as its own. So the winner has all
+//! **An election.** A follower that receives no message from a leader for an election timeout first
+//! asks the others whether they would vote for it (pre-vote). If a majority would, it enters the
+//! next term as a candidate, votes for itself and requests their votes. A node votes once per term,
+//! and only for a candidate whose log is at least as up to date as its own. So the winner has all
 //! committed entries. It first commits a no-op, and with it all entries of earlier terms. Only then
 //! does it know the commit index.
 //!

@@ -208,7 +208,7 @@ impl Leader {
         let timeout = core.config.election_timeout_max * 10;
         self.progress.retain(|_, progress| match progress.removal {
             Some(removal) if core.commit() >= removal => {
-                let is_gone = progress.heard_at.is_none_or(|heard| now.since(heard) >= timeout);
+                let is_gone = progress.heard_at.is_none_or(|at| now.since(at) >= timeout);
                 progress.matched < removal && !is_gone
             }
             _ => true,

@@ -60,8 +60,8 @@ impl Raft {
         follower.leader_commit
     }
 
-    /// Whether a leader was heard within the length of a promise, and the connection to it hasn't
-    /// closed since.
+    /// Whether a message of a leader has arrived within the length of a promise, and the connection
+    /// to it hasn't closed since.
     pub fn hears_leader(&self, now: Time) -> bool {
         self.core.hears_leader(now, self.core.config.promise)
     }
@@ -164,7 +164,7 @@ impl Raft {
         self.core.configurations.at(self.core.applied().index)
     }
 
-    /// Whether this node has led for long enough to have heard from all live nodes.
+    /// Whether this node has led for long enough that all live nodes have had time to respond.
     pub fn is_settled(&self, now: Time) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.is_settled(&self.core, now))
     }

@@ -1,9 +1,9 @@
-//! Backups on the disk: checking one, and founding a new cluster from it.
+//! Backups on the disk: checking one, and bootstrapping a new cluster from it.
 //!
 //! A backup is a snapshot file. `cached restore` and `cached recover` leave such a file, the
-//! *seed*, in a data directory. They don't know the node's name and addresses, so the node founds
-//! the cluster itself, at its next start ([`found`]). A seed lists the old members for
-//! whose end the node has to wait.
+//! *seed*, in a data directory. They don't know the node's name and addresses, so the node
+//! bootstraps the cluster itself, at its next start ([`found`]). A seed lists the members of the
+//! old cluster, and the node has to wait until they have stopped.
 
 use std::io::Read;
 
@@ -107,7 +107,7 @@ pub fn first_index(highest: Index, written_ms: u64, now_ms: u64) -> Index {
     Index(entries_in(now_ms).max(highest.0.saturating_add(margin)))
 }
 
-/// The first member of a cluster that is founded from a seed.
+/// The initial member of a cluster that is bootstrapped from a seed.
 pub struct Founder {
     /// Its name and addresses.
     pub member: Member,
@@ -119,8 +119,8 @@ pub struct Founder {
     pub now_ms: u64,
 }
 
-/// Writes the snapshot and the journal of a new cluster into a directory that has only the seed.
-/// Returns the identity, which the caller has to save last, and the state at the first index.
+/// Bootstraps a new cluster: writes its snapshot and its journal into a directory that has only the
+/// seed. Returns the identity, which the caller has to save last, and the state at the first index.
 pub fn found<D: Disk>(
     disk: &D,
     seed: &mut SnapshotReader<D::File>,
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_requirement_of_tls_outlasts_the_users() {
+    fn the_requirement_of_tls_survives_the_removal_of_the_users() {
         let changes = [password("old"), vec![SecurityChange::RequireTls(true)]].concat();
         let backup = backup(Format::V2, changes);
         for (first, mode) in

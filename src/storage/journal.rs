@@ -6,7 +6,7 @@
 //!
 //! A full disk is not an error: the writes stay queued, and jobs that free space are still done.
 //! The newest term and vote are written ahead of the queue, so that no election waits for space.
-//! After any error that is returned, the disk can't be trusted, and the process has to end.
+//! After any error that is returned, the disk can't be trusted, and the process has to exit.
 
 use std::time::Duration;
 
@@ -172,7 +172,7 @@ impl<D: Disk> JournalWorker<D> {
         !self.wal.has_room()
     }
 
-    /// Syncs the mark before the process ends. Writes that don't fit on a full disk are dropped,
+    /// Syncs the mark before the process exits. Writes that don't fit on a full disk are dropped,
     /// because they were never acknowledged.
     pub fn close(&mut self) -> Result<()> {
         self.wal.do_idle_work().map(|_| ())
@@ -229,7 +229,7 @@ impl<D: Disk> JournalWorker<D> {
     }
 
     /// Marks the identity if a queued entry raises the cluster format. Without this, an older
-    /// program would take the entry for damage. Returns the number of writes that may be stored:
+    /// version would take the entry for damage. Returns the number of writes that may be stored:
     /// all of them or, if the mark doesn't fit on the disk, those before that entry.
     fn mark_identity(&mut self) -> Result<usize> {
         for (earlier, write) in self.writes.iter().enumerate() {

@@ -21,7 +21,7 @@
 //! | [`journal`] | making writes durable, and reading entries back |
 //! | [`gathering`] | how long to wait for further writes before a sync |
 //! | [`snapshots`] | encoding, writing, reading and checking snapshot files |
-//! | [`backup`] | checking a backup, and founding a new cluster from one |
+//! | [`backup`] | checking a backup, and bootstrapping a new cluster from one |
 //! | `replay` | applying entries outside of a node, and writing the result as a snapshot file |
 //! | [`history`] | listing old entries, rebuilding an earlier state, and choosing the files to keep for that |
 

@@ -10,7 +10,8 @@ use crate::raft::{
 use crate::request::SecurityChange;
 use crate::wal::{self, Disk, DiskFile, Identity, Result, SnapshotReader, Wal};
 
-/// The index of the entry that closes a cluster which is founded with a password.
+/// The index of the entry that enables authentication, if a cluster is bootstrapped with a
+/// password.
 pub const FIRST_USER_INDEX: u64 = 3;
 
 /// The opened data directory of a member.
@@ -25,9 +26,9 @@ pub struct Opened<D: Disk> {
     pub newest_snapshot: Option<SnapshotInfo>,
 }
 
-/// What a new cluster starts with.
+/// The data with which a new cluster is bootstrapped.
 pub struct Founding {
-    /// The first member.
+    /// The initial member.
     pub member: Member,
     /// The cluster format.
     pub format: Format,
@@ -37,8 +38,8 @@ pub struct Founding {
     pub users: Vec<SecurityChange>,
 }
 
-/// Opens the journal of a member. If the node founded the cluster and the journal is empty, it gets
-/// its first entries from `founding`.
+/// Opens the journal of a member. If the node bootstraps the cluster and the journal is empty, it
+/// gets its first entries from `founding`.
 ///
 /// `identity` must name a cluster. It says which node and cluster the journal belongs to, and
 /// whether it exists already; only the sizes are taken from `config`. When this returns, the
@@ -66,7 +67,7 @@ pub fn open_with_voters<D: Disk>(
     let (mut wal, mut recovered, state) = Wal::open_with(disk.clone(), config, restore)?;
     if identity.founder && recovered == Recovered::default() {
         recovered = bootstrap(identity, founding(), voters, &mut wal)?;
-        log::info!("{}: founded the new cluster {cluster}", identity.name);
+        log::info!("{}: bootstrapped the new cluster {cluster}", identity.name);
     }
     if !identity.has_journal {
         identity.has_journal = true;
@@ -156,7 +157,7 @@ mod tests {
         }
     }
 
-    fn founder() -> Identity {
+    fn initial_member() -> Identity {
         identity(Some(CLUSTER), true, false)
     }
 
@@ -176,8 +177,8 @@ mod tests {
     }
 
     #[test]
-    fn the_journal_of_a_founder_gets_its_first_entries_once() {
-        let (disk, mut identity) = (FaultyDisk::default(), founder());
+    fn the_journal_of_an_initial_member_gets_its_first_entries_once() {
+        let (disk, mut identity) = (FaultyDisk::default(), initial_member());
         let first = start(&disk, &mut identity).unwrap().recovered;
         let payload = Payload::Format { format: Format::V2, secret: Some(Secret(5)) };
         assert_eq!(first.entries[1..], [Entry { id: EntryId::new(1, 2), payload }]);
@@ -192,18 +193,18 @@ mod tests {
 
     #[test]
     fn a_missing_journal_is_not_created_again() {
-        let (disk, mut identity) = (FaultyDisk::default(), founder());
+        let (disk, mut identity) = (FaultyDisk::default(), initial_member());
         drop(start(&disk, &mut identity).unwrap());
         disk.remove("journal-0000000000000001").unwrap();
         let mut identity = Identity::load(&disk).unwrap().unwrap();
         let error = start(&disk, &mut identity).err().unwrap().to_string();
-        assert!(error.contains("the journal is missing"), "{error}");
+        assert!(error.contains("the write-ahead log is missing"), "{error}");
     }
 
     /// A node may be killed after it has joined a cluster, before its journal has an entry. If it
-    /// took itself for the founder then, there would be two clusters with the same id.
+    /// took itself for the initial member then, there would be two clusters with the same id.
     #[test]
-    fn a_node_that_has_joined_a_cluster_founds_none() {
+    fn a_node_that_has_joined_a_cluster_bootstraps_none() {
         for has_journal in [false, true] {
             let disk = FaultyDisk::default();
             let mut identity = identity(Some(CLUSTER), false, has_journal);
@@ -255,7 +256,7 @@ mod tests {
     #[test]
     fn a_snapshot_without_a_valid_state_is_skipped() {
         for (newest_snapshot, used) in [(Some(3), 3), (Some(4), 2), (None, 2)] {
-            let (disk, mut identity) = (FaultyDisk::default(), founder());
+            let (disk, mut identity) = (FaultyDisk::default(), initial_member());
             let mut wal = start(&disk, &mut identity).unwrap().wal;
             let hard_state = HardState { term: Term(1), vote: None, commit: Index(4) };
             let noop = |index| Entry { id: EntryId::new(1, index), payload: Payload::Noop };

@@ -111,7 +111,7 @@ impl<D: Disk> SnapshotWorker<D> {
     }
 
     /// Does one job, and reports the result. After an error that is returned, the disk can't be
-    /// trusted, and the process has to end.
+    /// trusted, and the process has to exit.
     pub fn run_job(&mut self, job: SnapshotJob, report: &mut Report) -> Result<()> {
         match job {
             SnapshotJob::Begin { meta, head } => {

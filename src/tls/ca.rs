@@ -1,4 +1,4 @@
-//! A certificate authority for one cluster.
+//! A certificate authority (CA) for one cluster.
 //!
 //! Strict verifiers, such as Python's, demand key identifiers and key usages, so all certificates
 //! have them.
@@ -14,7 +14,7 @@ use super::credentials::Files;
 use super::pem::{PemFile, parse};
 use super::{DAY_S, NODE_MARK, TlsError, now_s};
 
-const AUTHORITY_DAYS: u16 = 7300;
+const CA_DAYS: u16 = 7300;
 
 /// A new certificate and its key.
 pub struct Issued {
@@ -24,7 +24,7 @@ pub struct Issued {
     pub key: String,
 }
 
-/// An authority with its private key.
+/// A CA with its private key.
 pub struct Authority(pub(super) Issuer<'static, KeyPair>);
 
 impl From<rcgen::Error> for TlsError {
@@ -34,26 +34,28 @@ impl From<rcgen::Error> for TlsError {
 }
 
 impl Authority {
-    /// Makes the files of a new authority.
+    /// Makes the files of a new CA.
     pub fn create() -> Result<Issued, TlsError> {
         let key = KeyPair::generate()?;
-        // The number tells the authorities of two clusters apart.
+        // The number tells the CAs of two clusters apart.
         let name = format!("raftcache authority {:08x}", crc32fast::hash(key.public_key_raw()));
-        let mut params = params(&name, &[], AUTHORITY_DAYS)?;
+        let mut params = params(&name, &[], CA_DAYS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyCertSign, CrlSign];
         Ok(Issued { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
 
-    /// Reads an authority from its files.
+    /// Reads a CA from its files.
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         let (certificate, key) = (PemFile::read(certificate)?, PemFile::read(key)?);
-        let files = Files { certificate, key, authorities: None };
+        let files = Files { certificate, key, ca: None };
         let (certified, key) = files.certified_key()?;
         let own = &certified.cert[0];
         let end = parse(own).filter(|own| own.is_ca()).map(|own| own.validity().not_after);
         if end.is_none_or(|end| end.timestamp() < now_s()) {
-            return Err(files.certificate.error("has expired or is no authority: make a new one"));
+            return Err(files
+                .certificate
+                .error("has expired or isn't a CA certificate: make a new one"));
         }
         Ok(Self(Issuer::from_ca_cert_der(own, KeyPair::try_from(&key)?)?))
     }

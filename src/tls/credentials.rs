@@ -1,4 +1,4 @@
-//! Checks the certificate, the key and the authorities of a node, and makes settings of them.
+//! Checks the certificate, the key and the CAs of a node, and turns them into settings for rustls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const UNUSABLE_KEY: &str = "is unusable, or belongs to another certificate: use 
 pub struct Files {
     pub certificate: PemFile,
     pub key: PemFile,
-    pub authorities: Option<PemFile>,
+    pub ca: Option<PemFile>,
 }
 
 impl Files {
@@ -36,8 +36,8 @@ impl Files {
             return Err(TlsError("TLS needs both --tls-cert and --tls-key".to_owned()));
         };
         let (certificate, key) = (PemFile::read(certificate)?, PemFile::read(key)?);
-        let authorities = flags.tls_ca.as_deref().map(PemFile::read).transpose()?;
-        Ok(Self { certificate, key, authorities })
+        let ca = flags.tls_ca.as_deref().map(PemFile::read).transpose()?;
+        Ok(Self { certificate, key, ca })
     }
 
     /// Returns the key with its chain, and as PKCS#8. The key's own certificate is first, wherever
@@ -69,7 +69,7 @@ pub struct Credentials {
     read_at_s: i64,
     begins_at_s: i64,
     pub expires_at_s: i64,
-    /// The names of the certificate or authority that expires first.
+    /// The names of the certificate or CA that expires first.
     pub first_to_expire: String,
     /// The expiry and the issuer of each certificate, from the node's own upwards.
     path: Vec<(i64, String)>,
@@ -78,8 +78,8 @@ pub struct Credentials {
 impl Credentials {
     pub fn new(files: Files) -> Result<Self, TlsError> {
         let (key, _) = files.certified_key()?;
-        let authorities = files.authorities.as_ref().map(PemFile::certificates).transpose()?;
-        let all = key.cert.iter().chain(authorities.iter().flatten());
+        let ca_certificates = files.ca.as_ref().map(PemFile::certificates).transpose()?;
+        let all = key.cert.iter().chain(ca_certificates.iter().flatten());
         let all: Vec<_> = all.filter_map(parse).collect();
         let first = path(&all).min_by_key(|one| end_s(one)).expect("a chain isn't empty");
         let path = path(&all).map(|one| (end_s(one), one.issuer().to_string())).collect();
@@ -96,8 +96,8 @@ impl Credentials {
             config
         };
         let mut nodes = None;
-        if let Some(authorities) = &files.authorities {
-            let verifier = Arc::new(Verifier::new(authorities.authorities()?, Peer::Node)?);
+        if let Some(ca) = &files.ca {
+            let verifier = Arc::new(Verifier::new(ca.ca_certificates()?, Peer::Node)?);
             // Dates don't keep a node from starting. It warns, and waits for new files.
             let at_s = now_s().min(expires_at_s).max(begins_at_s).unsigned_abs();
             let at = UnixTime::since_unix_epoch(Duration::from_secs(at_s));
@@ -136,21 +136,21 @@ impl Credentials {
     }
 
     /// Whether the dates allow a renewal. A chain for clients may end with an expired
-    /// cross-signature, if its valid part leads to the authority that they have to trust already.
+    /// cross-signature, if its valid part leads to the CA that they have to trust already.
     pub fn can_replace(&self, old: &Self, now_s: i64) -> bool {
         let is_as_good = self.nodes.is_none() && self.last_issuer(now_s) == old.last_issuer(now_s);
         let end_s = if is_as_good { self.path[0].0 } else { self.expires_at_s };
         (self.begins_at_s..=end_s).contains(&now_s)
     }
 
-    /// When the certificate stops working. In a chain for clients, an authority that had expired
+    /// When the certificate stops working. In a chain for clients, a CA that had expired
     /// before the files were read counts as a cross-signature that clients ignore.
     pub fn usable_until_s(&self) -> i64 {
         let counts = |end_s: &i64| self.nodes.is_some() || *end_s >= self.read_at_s;
         self.path[1..].iter().map(|it| it.0).take_while(counts).fold(self.path[0].0, i64::min)
     }
 
-    /// The issuer at which the path ends, or reaches an expired authority.
+    /// The issuer at which the path ends, or reaches an expired CA.
     fn last_issuer(&self, now_s: i64) -> &str {
         &self.path[self.path[1..].iter().take_while(|(end_s, _)| now_s <= *end_s).count()].1
     }
@@ -160,7 +160,7 @@ fn end_s(certificate: &X509Certificate<'_>) -> i64 {
     certificate.validity().not_after.timestamp()
 }
 
-/// Follows the issuers from the first certificate upwards. Unrelated authorities don't count, and
+/// Follows the issuers from the first certificate upwards. Unrelated CAs don't count, and
 /// neither does the old certificate of a renewed one.
 fn path<'a>(all: &'a [X509Certificate<'a>]) -> impl Iterator<Item = &'a X509Certificate<'a>> {
     let path = std::iter::successors(all.first(), |below| {

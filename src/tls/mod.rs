@@ -5,7 +5,7 @@
 //! | `pem` | reads certificates and keys from files |
 //! | `verify` | checks the certificate of a server or a node, and explains refusals |
 //! | `session` | encrypts and decrypts the bytes of one connection |
-//! | `trust` | holds the authorities that a client trusts |
+//! | `trust` | holds the CAs that a client trusts |
 //! | `credentials` | turns the files of a node into settings for rustls |
 //! | `ca` | issues certificates, for `cachecli cert` |
 //! | this one | has the flags, and reads the files again when they change |
@@ -42,7 +42,7 @@ pub const FIRST_BYTE: u8 = 0x16;
 /// The log warns daily once a certificate has at most this many days left.
 pub const WARNING_DAYS: i64 = 30;
 
-/// Time between two looks at the files.
+/// Time between two checks of the files.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 const DAY_S: i64 = 24 * 60 * 60;
@@ -135,7 +135,7 @@ impl Tls {
         self.flags.tls_ca.is_some()
     }
 
-    /// Whole days until the certificate or a needed authority expires. Negative afterwards.
+    /// Whole days until the certificate or a needed CA expires. Negative afterwards.
     pub fn days_left(&self) -> i64 {
         (self.current().usable_until_s() - now_s()).div_euclid(DAY_S)
     }
@@ -175,7 +175,7 @@ impl Tls {
 /// The state of the thread that watches the files. Its methods return a warning if one is due.
 #[derive(Default)]
 struct Watch {
-    /// The result of the last look. Comparing contents also notices a link that was replaced.
+    /// The result of the last check. Comparing contents also notices a link that was replaced.
     seen: Option<Result<Files, TlsError>>,
     has_warned_of_files: bool,
     days_left: Option<i64>,
@@ -184,7 +184,7 @@ struct Watch {
 impl Watch {
     fn reload(&mut self, tls: &Tls) -> Option<String> {
         let files = Files::read(&tls.flags);
-        // Files count only if two looks find them the same, because they may be half written.
+        // Files count only if two checks find them the same, because they may be half written.
         if self.seen.as_ref() != Some(&files) {
             (self.seen, self.has_warned_of_files) = (Some(files), false);
             return None;

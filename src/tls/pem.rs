@@ -13,7 +13,7 @@ use yasna::{Tag, construct_der, parse_der};
 
 use super::TlsError;
 
-/// The largest file. All public authorities together take about a quarter of a megabyte.
+/// The largest file. All public CA certificates together take about a quarter of a megabyte.
 const MAX_FILE_BYTES: usize = 4 << 20;
 
 /// The content of a file, without indentation and byte order marks.
@@ -57,11 +57,13 @@ impl PemFile {
         }
     }
 
-    /// Returns the certificates, if rustls can use each of them as an authority.
-    pub fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    /// Returns the certificates, if rustls can use each of them as a CA.
+    pub fn ca_certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let all = self.certificates()?;
         let added = all.iter().try_for_each(|der| RootCertStore::empty().add(der.clone()));
-        added.map(|()| all).map_err(|why| self.error(format!("has an unusable authority: {why}")))
+        added
+            .map(|()| all)
+            .map_err(|why| self.error(format!("has an unusable CA certificate: {why}")))
     }
 
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {

@@ -10,7 +10,7 @@ use rustls::{ClientConnection, ServerConnection};
 use super::pem::{fields, sequence};
 use super::*;
 
-/// A directory with an authority, and the files of one node.
+/// A directory with a CA, and the files of one node.
 struct Site(tempfile::TempDir, Authority);
 
 impl Site {
@@ -73,7 +73,7 @@ fn talk(mut client: Session, server: Arc<ServerConfig>) -> String {
 }
 
 #[test]
-fn both_ends_of_a_link_check_authority_mark_and_key() {
+fn both_ends_of_a_link_check_ca_mark_and_key() {
     let site = Site::new();
     let (node, good, foreign) = (site.load(true).unwrap(), site.key(), Site::new().key());
     let ((dial, name), accept) = (node.dial_nodes().unwrap(), node.accept_nodes().unwrap());
@@ -85,7 +85,7 @@ fn both_ends_of_a_link_check_authority_mark_and_key() {
     });
     for (key, parts) in [
         (good, &["hello"][..]),
-        (foreign, &["trusted authority", "CN=node1", "DNS:far.example"]),
+        (foreign, &["trusted CA", "CN=node1", "DNS:far.example"]),
         (ordinary, &["lacks the mark", "DNS:shop.example"]),
         (expired, &["expired", "DNS:shop.example"]),
         (copied, &["signature"]),
@@ -123,7 +123,7 @@ fn untidy_files_are_read_and_wrong_ones_explained() {
     let all = format!("\u{feff}{}{certificate}A note\n{key}", ca.trim()).replace('\n', "\r\n  ");
     site.install(&Issued { certificate: all.clone(), key: all });
     let days = site.load(true).unwrap().days_left();
-    assert!((7299..=7300).contains(&days), "the authority expires first, not in {days} days");
+    assert!((7299..=7300).contains(&days), "the CA expires first, not in {days} days");
     for (certificate, key, problem) in [
         (&key[..], &key[..], "has no certificate"),
         (&certificate[..200], &key, "incomplete"),
@@ -158,8 +158,8 @@ fn bad_files_keep_the_old_certificate_and_each_warning_comes_once() {
     }
 }
 
-/// An authority that is also a node at `host`, as `openssl req -x509` makes it.
-fn authority_params(name: &str, last_year: i32) -> CertificateParams {
+/// A CA that is also a node at `host`, as `openssl req -x509` makes it.
+fn ca_params(name: &str, last_year: i32) -> CertificateParams {
     let mut params = CertificateParams::new(["host".to_owned()]).unwrap();
     params.subject_alt_names.push(rcgen::SanType::URI(NODE_MARK.try_into().unwrap()));
     params.distinguished_name.push(DnType::CommonName, name);
@@ -185,7 +185,7 @@ fn a_self_signed_certificate_needs_trust_dates_purpose_and_name() {
         talk(client, site.load(false).unwrap().accept_clients())
     };
     let check = |change: fn(&mut CertificateParams), is_trusted, expected: &str| {
-        let mut params = authority_params("own", 3000);
+        let mut params = ca_params("own", 3000);
         change(&mut params);
         let said = ask(params.self_signed(&key).unwrap().pem(), is_trusted);
         assert!(said.contains(expected), "{said}");
@@ -200,8 +200,8 @@ fn a_self_signed_certificate_needs_trust_dates_purpose_and_name() {
     check(|it| it.not_after = date_time_ymd(2000, 1, 1), true, "expired");
     check(|it| it.not_before = date_time_ymd(2999, 1, 1), true, "not valid yet");
     check(|it| it.subject_alt_names.clear(), true, "subjectAltName");
-    let namesake = Issuer::new(authority_params("own", 3000), KeyPair::generate().unwrap());
-    let issued = authority_params("own", 3000).signed_by(&key, &namesake).unwrap();
+    let namesake = Issuer::new(ca_params("own", 3000), KeyPair::generate().unwrap());
+    let issued = ca_params("own", 3000).signed_by(&key, &namesake).unwrap();
     assert!(ask(issued.pem(), true).contains("CA:FALSE"));
 }
 
@@ -210,7 +210,7 @@ fn a_key_needs_no_public_point_but_the_right_certificate() {
     let site = Site::new();
     for curve in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384] {
         let keys = [(); 2].map(|()| KeyPair::generate_for(curve).unwrap());
-        let params = authority_params("own", 3000);
+        let params = ca_params("own", 3000);
         let [own, other] = keys.each_ref().map(|key| params.self_signed(key).unwrap().pem());
         let outer = fields(keys[0].serialized_der()).unwrap();
         let inner = fields(&yasna::parse_der(&outer[2], |it| it.read_bytes()).unwrap()).unwrap();
@@ -245,13 +245,13 @@ fn other_formats_are_refused_with_the_command_that_converts_them() {
 }
 
 #[test]
-fn an_expired_authority_stops_a_renewal_only_if_clients_may_need_it() {
+fn an_expired_ca_stops_a_renewal_only_if_clients_may_need_it() {
     let (site, key) = (Site::new(), KeyPair::generate().unwrap());
-    let cross = |year| authority_params("new", year).signed_by(&key, &site.1.0).unwrap().pem();
+    let cross = |year| ca_params("new", year).signed_by(&key, &site.1.0).unwrap().pem();
     let (valid, expired) = (cross(3000), cross(2000));
-    let authority = Authority(Issuer::new(authority_params("new", 3000), key));
+    let ca = Authority(Issuer::new(ca_params("new", 3000), key));
     let install = |chain: &str| {
-        let Issued { certificate, key } = authority.issue("node1", &[], 90).unwrap();
+        let Issued { certificate, key } = ca.issue("node1", &[], 90).unwrap();
         site.install(&Issued { certificate: certificate + chain, key });
     };
     for (old_chain, is_renewed) in [("", true), (&expired, true), (&valid, false)] {
@@ -269,7 +269,7 @@ fn only_clients_resume_and_only_until_the_files_are_loaded_again() {
     let site = Site::new();
     let (tls, trust) = (site.load(true).unwrap(), Trust::authority(site.path("ca.crt")).unwrap());
     let ask = |config| talk(trust.begin("far.example:1").unwrap(), config);
-    for (next, expected) in [(&tls, "hello"), (&site.load(true).unwrap(), "trusted authority")] {
+    for (next, expected) in [(&tls, "hello"), (&site.load(true).unwrap(), "trusted CA")] {
         assert_eq!(ask(tls.accept_clients()), "hello");
         // Only a full handshake shows this certificate.
         let mut config = (*next.accept_clients()).clone();

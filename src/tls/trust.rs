@@ -1,4 +1,4 @@
-//! The authorities that a client trusts.
+//! The certificate authorities (CAs) that a client trusts.
 
 use std::io;
 use std::path::Path;
@@ -13,17 +13,17 @@ use super::pem::PemFile;
 use super::verify::{Peer, Verifier};
 use super::{Session, TlsError, provider};
 
-/// The authorities whose certificates a client accepts. Clones are cheap.
+/// The CAs whose certificates a client accepts. Clones are cheap.
 #[derive(Debug, Clone)]
 pub struct Trust(Arc<ClientConfig>);
 
 impl Trust {
-    /// Trusts only the authorities in a PEM file, such as the `ca.crt` of `cachecli cert`.
+    /// Trusts only the CAs in a PEM file, such as the `ca.crt` of `cachecli cert`.
     pub fn authority(file: impl AsRef<Path>) -> Result<Self, TlsError> {
-        PemFile::read(file.as_ref())?.authorities().and_then(Self::of)
+        PemFile::read(file.as_ref())?.ca_certificates().and_then(Self::of)
     }
 
-    /// Trusts the authorities that the operating system trusts.
+    /// Trusts the CAs that the operating system trusts.
     pub fn system() -> Result<Self, TlsError> {
         Self::of(rustls_native_certs::load_native_certs().certs)
     }
@@ -44,7 +44,7 @@ impl Trust {
     ) -> Result<Self, TlsError> {
         let (certificate, key) =
             (PemFile::read(certificate.as_ref())?, PemFile::read(key.as_ref())?);
-        let (key, _) = Files { certificate, key, authorities: None }.certified_key()?;
+        let (key, _) = Files { certificate, key, ca: None }.certified_key()?;
         let mut config = ClientConfig::clone(&self.0);
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
         Ok(Self(Arc::new(config)))

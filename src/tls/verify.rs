@@ -1,6 +1,6 @@
 //! Checks the certificate of a server or a node, and explains why a handshake was refused.
 //!
-//! A node's certificate comes from a trusted authority and carries [`NODE_MARK`]. Its addresses
+//! A node's certificate comes from a trusted CA and carries [`NODE_MARK`]. Its addresses
 //! aren't checked, because nodes move, and because proxies and NAT change what a peer sees.
 
 use std::io;
@@ -28,7 +28,7 @@ pub const NODE_MARK: &str = "urn:raftcache:node";
 /// Maximum length of the names of a certificate in a message.
 const MAX_NAMES_CHARS: usize = 400;
 
-const IS_AUTHORITY: &str = "the certificate is that of an authority: if it is self-signed and \
+const IS_CA: &str = "the certificate is a CA certificate: if it is self-signed and \
                             meant for servers, name it in --tls-ca; if that doesn't help, issue it \
                             again with `openssl req -sha256 -addext basicConstraints=CA:FALSE`";
 
@@ -36,8 +36,8 @@ const NO_HOST: &str = "the certificate has no alternative names: issue it again 
                        -addext subjectAltName=DNS:HOST` and `openssl x509 -req -copy_extensions \
                        copy`, or with `keytool -ext san=dns:HOST`";
 
-const UNSUPPORTED_SIGNATURE: &str = "a certificate has an unsupported kind of signature: let an \
-                                     authority with RSA, P-256, P-384 or Ed25519 sign it again, \
+const UNSUPPORTED_SIGNATURE: &str = "a certificate has an unsupported kind of signature: let a CA \
+                                     with RSA, P-256, P-384 or Ed25519 sign it again, \
                                      with `openssl x509 -x509toreq -copy_extensions copy -in OLD \
                                      -key KEY | openssl x509 -req -copy_extensions copy -CA CA.crt \
                                      -CAkey CA.key -sha256 -days 365 -out NEW`";
@@ -67,7 +67,7 @@ impl Verifier {
         let roots = Arc::new(roots);
         let standard = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
             .build()
-            .map_err(|_| TlsError("this system trusts no authority: name one (--tls-ca)".into()))?;
+            .map_err(|_| TlsError("this system trusts no CA: name one (--tls-ca)".into()))?;
         Ok(Self { peer, trusted, roots, standard })
     }
 
@@ -93,7 +93,7 @@ impl Verifier {
     }
 
     /// Whether a certificate is self-signed, in date and meant for this role. `openssl req -x509`
-    /// marks such a one as an authority, which rustls never accepts from a peer.
+    /// marks such a certificate as a CA, which rustls never accepts from a peer.
     fn is_valid_alone(&self, certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
         let is_server = self.peer == Peer::Server;
         let has_purpose = certificate.extensions().iter().all(|it| match it.parsed_extension() {
@@ -222,7 +222,7 @@ pub fn reason(error: &Error) -> String {
         }
         // rustls doesn't export the type of these errors.
         Error::InvalidCertificate(Bad::Other(error)) => match &*format!("{:?}", error.0) {
-            "CaUsedAsEndEntity" => IS_AUTHORITY.into(),
+            "CaUsedAsEndEntity" => IS_CA.into(),
             "UnsupportedCertVersion" => NO_HOST.into(),
             rule => format!("the certificate breaks a rule of X.509 ({rule}): issue a new one"),
         },
@@ -236,14 +236,14 @@ pub fn reason(error: &Error) -> String {
             | Bad::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
         ) => UNSUPPORTED_SIGNATURE.into(),
         Error::InvalidCertificate(Bad::UnknownIssuer) => {
-            "the certificate isn't from a trusted authority: name its authority (--tls-ca)".into()
+            "the certificate isn't from a trusted CA: name its CA (--tls-ca)".into()
         }
         Error::InvalidCertificate(Bad::BadSignature) => {
-            "a signature is wrong: the certificate belongs to another key or authority".into()
+            "a signature is wrong: the certificate belongs to another key or CA".into()
         }
         Error::NoCertificatesPresented => "the other side showed no certificate".into(),
         Error::AlertReceived(Alert::UnknownCA) => {
-            "the other side doesn't trust our authority: give it the authority's file".into()
+            "the other side doesn't trust our CA: give it the CA certificate".into()
         }
         Error::AlertReceived(
             alert @ (Alert::BadCertificate | Alert::CertificateUnknown | Alert::CertificateExpired),

@@ -53,7 +53,7 @@ pub trait Disk: Clone + Send + 'static {
     /// The path of a file, for messages.
     fn path(&self, name: &str) -> String;
     /// Runs both functions, in parallel if possible, because reading a lot of data also takes a lot
-    /// of processor time.
+    /// of CPU time.
     fn in_parallel<A: Send, B>(
         &self,
         aside: impl FnOnce() -> A + Send,
@@ -90,7 +90,7 @@ pub trait DiskFile: Send {
 }
 
 /// The largest write that bypasses the operating system's cache, which saves a tenth of its time
-/// and a fifth of its processor time. A larger one would need a large copy.
+/// and a fifth of its CPU time. A larger one would need a large copy.
 const DIRECT_BYTES: usize = 512 << 10;
 
 /// File operations that not every operating system offers. Without them the journal is slower, and
@@ -142,7 +142,7 @@ struct Shared {
     calls: SystemCalls,
     archive: OnceLock<Arc<dyn Archive>>,
     /// The operating system releases the lock when the last clone is dropped, or when the process
-    /// ends in any way.
+    /// exits or crashes.
     lock: File,
     /// Whether the lock is held. Windows refuses to take or release it twice.
     is_locked: Mutex<bool>,
@@ -216,7 +216,7 @@ impl StdDisk {
     }
 }
 
-/// Opens or creates a file for its owner alone, or also for a group with rights to the directory.
+/// Opens or creates a file for its owner alone, or also for a group that may access the directory.
 fn create_private(root: &Path, name: &str, truncate: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.truncate(truncate).read(true).write(true);

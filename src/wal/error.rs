@@ -1,5 +1,5 @@
-//! The errors of the journal and the snapshot files. Operators see their texts, so each names the
-//! file, the cause, and what to do.
+//! The errors of the journal and the snapshot files. Operators see their messages, so each names
+//! the file, the cause, and what to do.
 
 use std::io;
 
@@ -39,7 +39,7 @@ pub enum WalError {
         /// What is wrong with the file, for example that it belongs to another cluster.
         what: String,
     },
-    /// The directory is marked with a cluster format that this program doesn't read.
+    /// The directory is marked with a cluster format that this version doesn't read.
     #[error(
         "{file}: the data has {format}, which version {VERSION} can't read; it is intact, so start \
          this node with a later version"
@@ -57,7 +57,7 @@ pub enum WalError {
         /// The path of the file that could not grow.
         file: String,
     },
-    /// A sync has failed, so it is unknown what the disk holds. The process has to end. A second
+    /// A sync has failed, so it is unknown what the disk holds. The process has to exit. A second
     /// sync would report success, even for pages that are lost already.
     #[error(
         "{file}: sync failed, so the disk may have lost data: {source}; check the disk, then start \
@@ -80,16 +80,16 @@ pub enum WalError {
         source: io::Error,
     },
     /// The journal is unusable since an earlier error.
-    #[error("the journal has stopped after an earlier error; see the log")]
+    #[error("the write-ahead log has stopped after an earlier error; see the node's log")]
     Stopped,
     /// The requested entries were deleted by compaction. Their effects are in a snapshot.
-    #[error("the journal begins at index {first}; earlier entries are only in a snapshot")]
+    #[error("the write-ahead log begins at index {first}; earlier entries are only in a snapshot")]
     Compacted {
         /// The index of the first entry that can still be read.
         first: Index,
     },
     /// A snapshot can't be completed before the log is durable up to its last entry.
-    #[error("the snapshot at {last} is ahead of the journal, which is durable up to {durable}")]
+    #[error("the snapshot at {last} is ahead of the log, which is durable up to {durable}")]
     SnapshotTooEarly {
         /// The last entry of the snapshot.
         last: EntryId,

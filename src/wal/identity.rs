@@ -5,7 +5,7 @@
 //!  │ "RAFTNODE" │ format  │ crc u32 │ node u128 │ joined u8  │ journal   │ name │
 //!  │            │ u32     │         │           │ cluster    │ u8        │ u32… │
 //!  └────────────┴─────────┴─────────┴───────────┴─u128───────┴───────────┴──────┘
-//!   joined: 0 no cluster · 1 it founded the cluster · 2 it joined the cluster
+//!   joined: 0 no cluster · 1 it bootstrapped the cluster · 2 it joined the cluster
 //!   journal: 1 once the journal exists
 //! ```
 //!
@@ -14,18 +14,18 @@
 //!
 //! 1. It saves its id before it contacts other nodes. Without this, a node could join a cluster,
 //!    forget its id in a crash, and come back under the same name as another node.
-//! 2. It saves its cluster, and whether it founded it. Only the founder's empty journal gets a
-//!    first entry. If a node that has joined the cluster wrote one, too, there would be two
-//!    clusters with the same id.
+//! 2. It saves its cluster, and whether it bootstrapped that cluster. Only then does its empty
+//!    journal get a first entry. If a node that has joined the cluster wrote one, too, there would
+//!    be two clusters with the same id.
 //! 3. It creates the journal. [`Config::create`](super::Config::create) is set until step 4 is
 //!    done.
 //! 4. It saves that the journal exists. From now on, a missing journal is damage, not a first
 //!    start.
 //!
-//! # Keeping older programs out
+//! # Keeping older versions out
 //!
 //! Before a node stores anything of a higher cluster format, it marks its identity with that format
-//! ([`Identity::mark`]). A program that doesn't read the format then stops and changes nothing.
+//! ([`Identity::mark`]). A version that doesn't read the format then stops and changes nothing.
 //!
 //! Version 0.1 would call a file with another format damaged and advise a rebuild. An operator who
 //! did that on all machines would set all data aside. So `identity` always has format 1, and the
@@ -68,7 +68,7 @@ pub struct Identity {
     pub node: NodeId,
     /// The cluster that the node belongs to. `None` until it has joined one.
     pub cluster: Option<ClusterId>,
-    /// Whether the node founded its cluster. False while it belongs to none.
+    /// Whether the node bootstrapped its cluster. False while it belongs to none.
     pub founder: bool,
     /// Whether the journal was created.
     pub has_journal: bool,
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_joined_is_not_the_founder() {
+    fn a_node_that_joined_is_not_the_initial_member() {
         let disk = FaultyDisk::default();
         let joined_later = Identity { founder: false, ..identity(true) };
         joined_later.save(&disk).unwrap();

@@ -1,4 +1,4 @@
-//! The write-ahead log: the journal on disk, and the snapshot files beside it.
+//! The write-ahead log, which the source calls the *journal*, and the snapshot files beside it.
 //!
 //! A node may acknowledge only what its disk holds. Entries, terms and votes therefore go into the
 //! journal, one stream of records that is cut into files, the segments. A snapshot file holds the
@@ -67,7 +67,7 @@
 //! # Failures
 //!
 //! After a failed write or sync ([`WalError::Io`], [`WalError::Sync`]) it is unknown what the disk
-//! holds. The journal refuses all further calls, and the process has to end.
+//! holds. The journal refuses all further calls, and the process has to exit.
 //!
 //! A full disk is not such a failure. The journal takes new space only when it prepares a segment.
 //! If it can't, [`Wal::has_room`] returns false while `reserve_bytes` of the current one are still

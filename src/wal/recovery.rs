@@ -25,8 +25,8 @@
 //! It is also damage if both marks were written and neither can be read; see [`Mark`].
 //!
 //! A power cut can leave the sector that was being written unreadable. So one such sector in a
-//! segment is judged as if it held garbage. A second one is damage:
-//! a disk that fails all reads for a moment must not make the log look shorter.
+//! segment is treated as if it held garbage. A second one is damage: a disk that fails all reads
+//! for a moment must not make the log look shorter.
 //!
 //! So a killed process loses nothing. After a power cut, damage is mistaken for an interrupted
 //! write in two cases only: if it hit nothing but the very last batch, or if nothing is left of all
@@ -203,7 +203,7 @@ fn check_first_start<D: Disk>(disk: &D, config: &Config, names: &[String]) -> Re
     if config.create && !snapshots {
         return Ok(());
     }
-    Err(WalError::damaged(disk.path(&segment::name(1)), 0, "the journal is missing"))
+    Err(WalError::damaged(disk.path(&segment::name(1)), 0, "the write-ahead log is missing"))
 }
 
 /// Opens a segment, and checks that the file is as long as its header says.
@@ -423,7 +423,7 @@ fn choose_snapshot<D: Disk, S>(
     }
     Err(refusal.unwrap_or_else(|| {
         let file = disk.path(&kept.newest.map_or(segment::name(1), snapshot_file::name));
-        let what = "the journal doesn't continue any intact snapshot".to_owned();
+        let what = "the write-ahead log doesn't continue any intact snapshot".to_owned();
         WalError::Damaged { file, offset: 0, index: Some(first), what }
     }))
 }

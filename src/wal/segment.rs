@@ -142,14 +142,14 @@ impl Header {
         let crc = checksum(&sector);
         let mut reader = Reader::new(sector);
         if reader.u64()? != MAGIC {
-            return Err(Malformed("this is not a journal header"));
+            return Err(Malformed("this is not the header of a log segment"));
         }
         let version = reader.u32()?;
         if reader.u32()? != crc {
             return Err(Malformed("the header's checksum is wrong"));
         }
         if version != VERSION {
-            return Err(Malformed("the journal has an unknown version"));
+            return Err(Malformed("the write-ahead log has an unknown version"));
         }
         let (cluster, node) = (ClusterId(reader.u128()?), NodeId(reader.u128()?));
         let (number, size) = (reader.u64()?, reader.u64()?);

@@ -71,8 +71,7 @@ pub fn name(last: EntryId) -> String {
     format!("snapshot-{:016x}-{:016x}", last.index.0, last.term.0)
 }
 
-/// The last entry of a snapshot, taken from its file name. `None` if the name is not one of a
-/// snapshot.
+/// The last entry of a snapshot, taken from its file name. `None` for any other file.
 pub fn id(name: &str) -> Option<EntryId> {
     let (index, term) = name.strip_prefix("snapshot-")?.split_once('-')?;
     if index.len() != 16 || term.len() != 16 {
@@ -139,7 +138,7 @@ impl<D: Disk> SnapshotWriter<D> {
         }
     }
 
-    /// Compresses the blocks, if all programs that read this format can expand them.
+    /// Compresses the blocks, if all versions that read this format can decompress them.
     pub fn in_format(self, format: Format) -> Self {
         let may_compress = format.has(Feature::CompressedSnapshots);
         Self { compressor: Compressor::new(1).ok().filter(|_| may_compress), ..self }
@@ -187,8 +186,7 @@ impl<D: Disk> SnapshotWriter<D> {
     }
 
     /// Completes the file and gives it its name, durably. `durable` is the index up to which the
-    /// journal is durable. If the snapshot is ahead of it, this fails, and can be called again
-    /// later.
+    /// journal is durable. If the snapshot is ahead of it, this fails, and can be repeated later.
     pub fn finish(&mut self, durable: Index) -> Result<EntryId> {
         if durable < self.last.index {
             return Err(WalError::SnapshotTooEarly { last: self.last, durable });
@@ -414,8 +412,7 @@ fn decode_body(body: Bytes) -> Result<(ClusterId, SnapshotMeta, Bytes), Malforme
     Ok((cluster, meta, state))
 }
 
-/// Reads a whole snapshot and checks every byte of it. Returns what `restore` builds from its
-/// blocks.
+/// Reads a whole snapshot and checks every byte. Returns what `restore` builds from its blocks.
 pub fn read<D: Disk, S>(
     disk: &D,
     cluster: ClusterId,
@@ -446,8 +443,7 @@ impl<D: Disk> SnapshotReceiver<D> {
     }
 
     /// Stores the bytes at `offset`, and returns the new [`Self::received_bytes`]. After a lost
-    /// connection, chunks may come twice or too early. Only bytes that continue the file are
-    /// stored.
+    /// connection, chunks may come twice or too early. It stores only bytes that continue the file.
     pub fn chunk(&mut self, offset: u64, bytes: &[u8]) -> Result<u64> {
         let here = self.file.size;
         let end = offset.saturating_add(bytes.len() as u64);

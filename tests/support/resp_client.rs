@@ -89,19 +89,19 @@ impl RespClient {
         matches!(self.stream.read(&mut [0]), Ok(0) | Err(_))
     }
 
-    pub fn ask(&mut self, words: &[&str]) -> Reply {
-        let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-        self.send(&command(&words));
+    pub fn ask(&mut self, args: &[&str]) -> Reply {
+        let args: Vec<Vec<u8>> = args.iter().map(|arg| arg.as_bytes().to_vec()).collect();
+        self.send(&command(&args));
         self.receive()
     }
 }
 
 /// Encodes a command.
-pub fn command(words: &[Vec<u8>]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend(format!("${}\r\n", word.len()).into_bytes());
-        bytes.extend(word);
+pub fn command(args: &[Vec<u8>]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        bytes.extend(format!("${}\r\n", arg.len()).into_bytes());
+        bytes.extend(arg);
         bytes.extend(b"\r\n");
     }
     bytes

@@ -1,4 +1,5 @@
-//! Draws commands of all value types from the files in `tests/compatibility/differential/types`.
+//! Generates random commands of all value types from the files in
+//! `tests/compatibility/differential/types`.
 //!
 //! A line is a template, or defines a choice: `$name = a|b`.
 //!
@@ -61,7 +62,8 @@ pub fn keys() -> impl Iterator<Item = String> {
 }
 
 impl Template {
-    /// Draws a command. With the probability `odd`, one of its arguments is dropped or wrong.
+    /// Generates a random command. With the probability `odd`, one of its arguments is dropped or
+    /// wrong.
     pub fn draw(&self, rng: &mut SmallRng, odd: f64) -> Vec<String> {
         let mut words = Vec::new();
         self.expand(&self.words, rng, &mut words);

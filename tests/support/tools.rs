@@ -1,4 +1,4 @@
-//! What a test does if a program by others isn't installed.
+//! What a test does if a third-party tool isn't installed.
 
 use std::io::Write;
 

@@ -452,7 +452,7 @@ fn a_missing_journal_is_not_created_again() {
     make_snapshot(&disk, 3);
     disk.remove(&segment(1)).unwrap();
     assert!(
-        damage_error(&disk).contains("the journal is missing"),
+        damage_error(&disk).contains("the write-ahead log is missing"),
         "a snapshot shows that there was a journal"
     );
 }

@@ -134,7 +134,7 @@ impl Workload {
     }
 
     /// Adds entries to the model. Each has another effect than one that it replaces.
-    fn draw_entries(&mut self) -> Vec<Entry> {
+    fn generate_entries(&mut self) -> Vec<Entry> {
         let first = self.log.len();
         for index in first + 1..=first + self.rng.random_range(1..5) {
             let key = Key::new(format!("k{}", index % 7));
@@ -156,7 +156,7 @@ impl Workload {
 
     fn append(&mut self) {
         self.commit = self.rng.random_range(self.commit..=self.log.len());
-        let entries = self.draw_entries();
+        let entries = self.generate_entries();
         self.write(None, entries);
     }
 
@@ -177,7 +177,7 @@ impl Workload {
     fn receive_snapshot(&mut self) {
         self.term += 1;
         self.log.truncate(self.commit);
-        self.draw_entries();
+        self.generate_entries();
         self.skipped.extend(self.commit + 1..self.log.len());
         self.commit = self.log.len();
         let meta = self.write_snapshot();

@@ -54,7 +54,7 @@ pub(super) fn long_path(path: &Path) -> io::Result<Vec<u16>> {
         .collect())
 }
 
-/// Opens a file or a directory with these access rights.
+/// Opens a file or a directory with this access mask.
 pub(super) fn open_any(path: &Path, access: u32) -> io::Result<File> {
     File::options().access_mode(access).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)
 }

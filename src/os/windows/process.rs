@@ -41,7 +41,8 @@ pub fn string_from_bytes(bytes: Vec<u8>) -> Option<OsString> {
 /// The presses of Ctrl-C.
 pub type Interrupts = CtrlC;
 
-/// Keeps Ctrl-C from ending the process, and reports it instead. This needs a runtime of tokio.
+/// Keeps Ctrl-C from terminating the process, and reports it instead. This needs a runtime of
+/// tokio.
 pub fn interrupts() -> io::Result<Interrupts> {
     ctrl_c()
 }
@@ -57,7 +58,8 @@ pub async fn stop_signal() -> io::Result<()> {
         _ = closed.recv() => {}
         _ = shutdown.recv() => {}
     }
-    // Without a listener, a second Ctrl-C would end the process in the middle of its handover.
+    // Without a listener, a second Ctrl-C would terminate the process in the middle of its
+    // handover.
     std::mem::forget((interrupt, broken, closed, shutdown));
     Ok(())
 }
@@ -76,8 +78,8 @@ pub fn ask_to_stop(child: &Child) -> io::Result<()> {
     check(unsafe { GenerateConsoleCtrlEvent(CTRL_BREAK_EVENT, child.id()) })
 }
 
-/// Runs this program in children until one exits for good, and returns its exit code. In such a
-/// child, it returns `None`.
+/// Runs this binary in child processes until one exits for good, and returns its exit code. In such
+/// a child, it returns `None`.
 pub fn supervise() -> Option<io::Result<ExitCode>> {
     std::env::var_os(IS_CHILD).is_none().then(run_children)
 }
@@ -105,14 +107,14 @@ extern "system" fn leave_to_child(event: u32) -> BOOL {
     if matches!(event, CTRL_C_EVENT | CTRL_BREAK_EVENT) {
         return 1;
     }
-    // After any other event, Windows ends the process as soon as this function returns.
+    // After any other event, Windows terminates the process as soon as this function returns.
     loop {
         std::thread::park();
     }
 }
 
 /// Puts this process and its later children into a job that is killed when its handle is closed.
-/// The system closes that handle however this process ends.
+/// The system closes that handle however this process exits.
 fn kill_children_at_exit() -> io::Result<()> {
     let mut limits = JOBOBJECT_EXTENDED_LIMIT_INFORMATION::default();
     limits.BasicLimitInformation.LimitFlags = JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE;

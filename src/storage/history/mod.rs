@@ -198,7 +198,8 @@ fn open_snapshot<F: DiskFile>(cluster: ClusterId, file: F, path: &str) -> Result
     Ok(Snapshot { last: reader.meta().last, head: head_of(&reader)?, reader })
 }
 
-/// Describes an error for the operator. The usual texts would advise to rebuild or restart a node.
+/// Describes an error for the operator. The usual messages would advise to rebuild or restart a
+/// node.
 pub(crate) fn explain(error: &WalError) -> String {
     match error {
         WalError::Damaged { file, offset, what, .. } => {

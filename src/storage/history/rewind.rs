@@ -50,8 +50,8 @@ pub enum RewindError {
     NoSuchWrite(Index),
     /// The state needs entries beyond this stored commit index.
     #[error(
-        "the entries after {0} aren't marked as committed here, although clients may have had them \
-         confirmed: add --uncommitted to take them, or try again after a later write"
+        "the entries after {0} aren't marked as committed here, although they may be acknowledged \
+         writes: add --uncommitted to take them, or try again after a later write"
     )]
     Uncommitted(Index),
     /// This many more bytes of memory are needed, and aren't free.

@@ -5,7 +5,7 @@
 //! file system is an image on a loop device, which only root can mount.
 //!
 //! An idle process keeps the namespace, so the files survive when the node is killed. This process
-//! ends with the test, however the test ends.
+//! exits with the test, however the test ends.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Seek, SeekFrom, Write};
@@ -130,9 +130,9 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // `cat` ends when its input ends, and so does a shell that hasn't started it.
+        // `cat` exits when its input ends, and so does a shell that hasn't started it.
         drop(self.keeper.stdin.take());
-        self.keeper.wait().expect("the process has ended");
+        self.keeper.wait().expect("the process has exited");
     }
 }
 

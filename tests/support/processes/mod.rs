@@ -5,9 +5,9 @@
 //! each other. macOS has only `127.0.0.1`, so there each running cluster has its own ports instead.
 //!
 //! Only [`CLUSTERS_AT_ONCE`] clusters run at a time. Each locks one of as many files in the system's
-//! temporary directory, which all test programs share.
+//! temporary directory, which all test binaries share.
 //!
-//! No node outlives its test. Each has a pipe as its standard input and ends when the pipe is
+//! No node outlives its test. Each has a pipe as its standard input and exits when the pipe is
 //! closed. The system closes it however the test ends.
 //!
 //! No test sleeps for a fixed time and hopes that something has happened. It waits for an event,
@@ -40,7 +40,7 @@ pub mod churn;
 pub mod disk;
 pub mod load;
 
-/// The program under test.
+/// The binary under test.
 pub const CACHED: &str = env!("CARGO_BIN_EXE_cached");
 
 /// Maximum time to wait for an event. In a working cluster it takes about a second.
@@ -57,10 +57,10 @@ static CLUSTERS: AtomicU32 = AtomicU32::new(0);
 
 /// The path of `cached` or `cachecli`. `TESTED_PROGRAMS` may name a folder with those of another
 /// system, which the nodes then run.
-pub fn tested(program: &str) -> PathBuf {
+pub fn tested(binary: &str) -> PathBuf {
     match std::env::var_os("TESTED_PROGRAMS") {
-        Some(folder) => Path::new(&folder).join(program),
-        None if program == "cached" => CACHED.into(),
+        Some(folder) => Path::new(&folder).join(binary),
+        None if binary == "cached" => CACHED.into(),
         None => env!("CARGO_BIN_EXE_cachecli").into(),
     }
 }
@@ -121,7 +121,7 @@ pub struct Node {
     pub peer_address: String,
     pub data_dir: PathBuf,
     log: PathBuf,
-    /// The program for the next start.
+    /// The binary for the next start.
     pub program: PathBuf,
     /// Further flags, besides the name, the addresses and the directory.
     pub flags: Vec<String>,
@@ -136,7 +136,7 @@ impl Node {
     /// The command that starts the node.
     fn command(&self) -> Command {
         let mut command = command_for(&self.program);
-        // A node without --id is called by its address in a founding list.
+        // A node without --id is named after its address in the bootstrap list.
         if self.name != self.address {
             command.args(["--id", &self.name]);
         }
@@ -160,7 +160,8 @@ impl Node {
         std::env::var("IO_THREADS").unwrap_or_else(|_| (1 + sum % 2).to_string())
     }
 
-    /// Fills the directory as if an earlier release had founded an open cluster there.
+    /// Fills the directory as if an earlier release had bootstrapped a cluster without
+    /// authentication there.
     fn write_first_entries(&self, format: Format) {
         let (node, cluster, name) = (NodeId(1), ClusterId(1), self.name.clone());
         let (peer_address, client_address) = (self.peer_address.clone(), self.address.clone());
@@ -170,7 +171,7 @@ impl Node {
         let (cluster, has_journal) = (Some(cluster), false);
         let mut identity = Identity { node, cluster, founder: true, has_journal, name, format };
         let disk = StdDisk::open(&self.data_dir).expect("a data directory");
-        storage::open(&disk, &mut identity, config, founding).expect("a journal");
+        storage::open(&disk, &mut identity, config, founding).expect("a write-ahead log");
     }
 
     pub fn start(&mut self) {
@@ -189,8 +190,8 @@ impl Node {
     pub fn kill9(&mut self) {
         let (mut child, _stdin) = self.process.take().expect("the node is running");
         child.kill().expect("the process can be killed");
-        child.wait().expect("the process has ended");
-        // On Windows, the node is a child of the killed process, and ends a moment after it.
+        child.wait().expect("the process has exited");
+        // On Windows, the node is a child of the killed process, and exits a moment after it.
         if cfg!(windows) || std::env::var_os("TESTED_PROGRAMS").is_some() {
             eventually("the node's port is free", || {
                 TcpListener::bind(&self.address).map(drop).map_err(|error| error.to_string())
@@ -227,13 +228,13 @@ impl Node {
         self.signal("-CONT");
     }
 
-    /// Waits until the process has ended by itself.
+    /// Waits until the process has exited by itself.
     pub fn wait_for_end(&mut self) -> ExitStatus {
-        let what = format!("{} ends", self.name);
+        let what = format!("{} exits", self.name);
         eventually(&what, || self.has_ended().ok_or("it is still running".to_owned()))
     }
 
-    /// Returns the exit status if the process has ended by itself.
+    /// Returns the exit status if the process has exited by itself.
     pub fn has_ended(&mut self) -> Option<ExitStatus> {
         let (child, _) = self.process.as_mut().expect("the node is running");
         let status = child.try_wait().expect("the process is a child of this one")?;
@@ -307,8 +308,8 @@ pub fn cached() -> Command {
     command_for(Path::new(CACHED))
 }
 
-fn command_for(program: &Path) -> Command {
-    let mut command = Command::new(program);
+fn command_for(binary: &Path) -> Command {
+    let mut command = Command::new(binary);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CACHED_") {
             command.env_remove(name);
