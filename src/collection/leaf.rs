@@ -1,4 +1,4 @@
-//! Some sorted rows in one byte string. Equal rows give equal bytes.
+//! A leaf of the tree: a few sorted rows in one byte string. Equal rows give equal bytes.
 //!
 //! ```text
 //! leaf | offset of each row u16 … | row …
@@ -51,7 +51,7 @@ impl Leaf {
         Self(copy)
     }
 
-    /// Whether bytes from outside are a leaf.
+    /// Whether bytes that come from outside are a valid leaf.
     pub fn is_valid(&self) -> bool {
         let rows: Option<Vec<Row>> = (0..self.len()).map(|at| self.try_row(at)).collect();
         rows.is_some_and(|it| it.is_sorted_by(|a, b| a.name < b.name) && Self::of(&it).0 == self.0)
@@ -99,8 +99,8 @@ impl Leaf {
         })
     }
 
-    /// Loads the leaf into the processor's cache. Unlike the steps of a search, these loads don't wait
-    /// for each other.
+    /// Loads the leaf into the CPU cache. Unlike the steps of a search, these loads don't wait for
+    /// each other.
     #[inline]
     pub fn prefetch(&self) {
         let lines = self.0.iter().take(LEAF_BYTES).step_by(CACHE_LINE_BYTES);

@@ -1,8 +1,8 @@
 //! The one structure behind all value types: rows that are sorted by name.
 //!
 //! A row has a [`Name`] and a value. A type, such as a hash or a stream, is only a layout of rows,
-//! which its file in [`request::call`](crate::request::call) draws. So memory accounting, the state
-//! hash, snapshots and copies are written once for all types.
+//! and its file in [`request::call`](crate::request::call) has a diagram of that layout. So memory
+//! accounting, the state hash, snapshots and copies are written once for all types.
 //!
 //! Up to [`FLAT_BYTES`], the rows are a single byte string, which is stored like any value. Beyond
 //! that they become a B+ tree, and stay one. Its nodes are shared between clones and copied when

@@ -12,8 +12,8 @@ use crate::encoding::digest;
 /// The section of the members of a set or a sorted set, and of the fields of a hash.
 pub const MEMBERS: u8 = 0;
 
-/// The section of the deadlines of members. The number of a row is a log time, and its bytes are
-/// the member. At that time, the store removes the row and the member.
+/// The section that holds the expiry times of members. The number of a row is a log time, and its
+/// bytes are the member. At that time, the store removes the row and the member.
 pub const DEADLINES: u8 = 15;
 
 /// The most that a row with a short name takes in a leaf, besides its bytes and its value.

@@ -65,7 +65,7 @@ impl Rows {
         self.longest_row_bytes
     }
 
-    /// Whether bytes from outside are fit for [`Rows::from_flat`].
+    /// Whether bytes that come from outside are valid input for [`Rows::from_flat`].
     pub fn is_flat(bytes: &[u8]) -> bool {
         bytes.len() <= FLAT_BYTES && Leaf(bytes.to_vec()).is_valid()
     }
@@ -127,7 +127,7 @@ impl Rows {
 
     /// The ranks of the rows of a section.
     pub fn section(&self, section: u8) -> Range<usize> {
-        // Every write to a hash asks for its deadlines, and few hashes have any.
+        // Every write to a hash asks for the expiry times of its fields, and few hashes have any.
         if section == DEADLINES && self.root.last_row().is_none_or(|it| it.name.section < section) {
             return self.len..self.len;
         }

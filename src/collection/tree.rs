@@ -1,4 +1,4 @@
-//! A B+ tree of rows that counts them, and whose nodes are copied when written while shared.
+//! A copy-on-write B+ tree of rows. Each inner node knows the number of rows below each child.
 
 mod root;
 
@@ -99,7 +99,7 @@ impl Child {
         Self { low, rows: node.len(), node }
     }
 
-    /// Returns the node for a search. If it is a leaf, it is first loaded into the processor's cache.
+    /// Returns the node for a search. If it is a leaf, it is first loaded into the CPU cache.
     #[inline]
     fn load(&self) -> &Node {
         if let Node::Leaf(leaf) = &*self.node {
@@ -341,7 +341,7 @@ pub fn cut(root: &mut Root, ranks: Range<usize>) {
     shorten(root);
 }
 
-/// Does that below a node which keeps some of its rows.
+/// Removes the rows of these ranks below a node that keeps some of its rows.
 fn cut_below(node: &mut Node, ranks: Range<usize>) {
     let inner = match node {
         Node::Inner(inner) => inner,

@@ -8,8 +8,8 @@
 //!   was begun earlier goes on.
 //! - The applied index, the state hash, the number of keys and the memory stay as they were before
 //!   the entry, so they are still the same on all nodes.
-//! - Log time, the next deadline, [`Fsm::find`], [`Fsm::choose`] and the estimates for new writes
-//!   do follow the store. They decide only what a leader proposes, not what an entry does.
+//! - Log time, the next expiry time, [`Fsm::find`], [`Fsm::choose`] and the estimates for new
+//!   writes do follow the store. They decide only what a leader proposes, not what an entry does.
 
 use super::data::hasher::Hasher;
 use super::entries::command::{Action, Proposal};
@@ -113,7 +113,7 @@ impl Fsm {
                 self.advance_log_time(proposal.stamp_ms);
                 elsewhere()
             }
-            // A first shard that was put back would give out ids that other shards still know.
+            // A first shard that was rolled back would hand out ids that other shards still know.
             Action::OpenSession(_)
                 if self.standing().is_some_and(|it| it.marks.doubt.is_some()) =>
             {
@@ -146,7 +146,7 @@ impl Fsm {
         }
     }
 
-    /// Takes the job for which the entry that is applied in part has begun to wait.
+    /// Takes the job that the partly applied entry has begun to wait for.
     pub fn take_job(&mut self) -> Option<Box<Job>> {
         self.unfinished.as_mut()?.progress.long_call.as_mut()?.take_job()
     }
@@ -166,7 +166,7 @@ impl Fsm {
         }
     }
 
-    /// Starts or stops to record events.
+    /// Starts or stops recording events.
     pub fn listen(&mut self, listens: bool) {
         let events = &mut self.store.events.0;
         *events = listens.then(|| events.take().unwrap_or_default());

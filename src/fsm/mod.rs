@@ -22,14 +22,14 @@
 //!
 //! # Expiry
 //!
-//! A deadline is a log time. From then on, no command sees the key any more, but the key is removed
-//! later: each entry removes at most [`MAX_EXPIRED_PER_ENTRY`] keys, those with the earliest
-//! deadlines first. So a million keys that expire together don't delay a request. [`Fsm::keys`] and
-//! [`Fsm::memory_bytes`] include a key until it is removed.
+//! A key's expiry time, `deadline_ms` in the code, is a log time. From then on, no command sees the
+//! key any more, but the key is removed later: each entry removes at most [`MAX_EXPIRED_PER_ENTRY`]
+//! keys, those with the earliest expiry times first. So a million keys that expire together don't
+//! delay a request. [`Fsm::keys`] and [`Fsm::memory_bytes`] include a key until it is removed.
 //!
 //! Log time only advances when an entry is applied. A node may therefore answer a read for a later
 //! time than its own log time. [`Fsm::has_deadline_by`] tells when this is not safe, because an
-//! entry that is not applied yet may extend a deadline.
+//! entry that is not applied yet may extend an expiry time.
 //!
 //! # Memory and eviction
 //!
@@ -50,7 +50,7 @@
 //!
 //! | place | content |
 //! |---|---|
-//! | [`data`] | the keys and their values in memory: databases, hash tables, deadlines |
+//! | [`data`] | the keys and their values in memory: databases, hash tables, expiry times |
 //! | [`entries`] | what a log entry can contain, its encoding and its limits |
 //! | [`sessions`] | executing a repeated write only once, and the replies that are kept for this |
 //! | [`execution`] | what commands do to the data |
@@ -58,7 +58,7 @@
 //! | `sharding/` | the slots that a shard serves, and the data of those that move |
 //! | [`apply`], `query`, `without_effect` | applying an entry, at once or in parts; answering a read, and a write that would change nothing |
 //! | [`snapshot`] | encoding the state, restoring it, and exporting it as an RDB file |
-//! | [`costs`] | what a request will cost, and the preview on which scripts and dry runs work |
+//! | [`costs`] | what a request will cost, and the speculative state on which scripts and dry runs work |
 
 pub mod apply;
 pub mod costs;

@@ -48,7 +48,7 @@ impl Fsm {
 
     /// Whether a key that the batch reads or counts expires after the current log time, but not
     /// after `at_ms`. A read for `at_ms` should then wait until log time has reached it, because an
-    /// entry that is not applied yet may extend the deadline.
+    /// entry that is not applied yet may extend the expiry time.
     pub fn has_deadline_by(&self, batch: &Batch, at_ms: u64) -> bool {
         let in_reach = |deadline_ms| self.log_time_ms < deadline_ms && deadline_ms <= at_ms;
         let live = |db, now_ms| self.store.count_live(db, now_ms);
@@ -56,7 +56,7 @@ impl Fsm {
             |db| at_ms > self.log_time_ms && live(db, at_ms) < live(db, self.log_time_ms);
         let mut found = false;
         let mut see = |key: &Key| {
-            // Behind a member that is due already, another may be in reach.
+            // After a member that has expired already, another one may expire by `at_ms`.
             let next_ms = |item: Item| item.member_deadline_ms().max(self.log_time_ms + 1);
             found |= self
                 .store

@@ -13,7 +13,7 @@
 //!          | from format 2 on, if it was set: the byte 4, election timeout in ms u32 |
 //!          | from format 2 on, if they were ever changed: users, owners of sessions |
 //! piece    | number of items u32 | item …
-//! item     | database u8 | deadline_ms u64 | version u64 |
+//! item     | database u8 | expiry time in ms u64 | version u64 |
 //!          | length u32 | name … | length u32 | value … |
 //!          | for a tree: number of rows u32 | (length u32 | row …) … |
 //! ```
@@ -21,7 +21,7 @@
 //! The length of a name also has the [form](super::data::form) of its value. The item of a tree is
 //! repeated with further rows, until they add up to the totals in its value.
 //!
-//! The encoding of sessions is described at [`Sessions::encode`]. The deadline 2^64-1 means that
+//! The encoding of sessions is described at [`Sessions::encode`]. The expiry time 2^64-1 means that
 //! the key doesn't expire. The order of items has no meaning and differs between nodes.
 //!
 //! [`Restore`] stores the items as they arrive, and so computes their number, memory and hash
@@ -114,7 +114,8 @@ impl SnapshotHead {
         &self.users
     }
 
-    /// Leaves only the open user `default`. Sessions belong to users, so they end too.
+    /// Leaves only the user `default`, without a password. Sessions belong to users, so they end
+    /// too.
     pub fn remove_users(&mut self) {
         (self.users, self.sessions) = (self.without_users().into(), Sessions::default());
         self.update_hash();
@@ -125,7 +126,7 @@ impl SnapshotHead {
         self.users.hash() != self.without_users().hash()
     }
 
-    /// The requirement of TLS is stored with the users, but outlasts them.
+    /// The requirement of TLS is stored with the users, but survives their removal.
     fn without_users(&self) -> Users {
         let with_tls = Users::default().changed(0, &SecurityChange::RequireTls(true));
         with_tls.ok().filter(|_| self.users.requires_tls).unwrap_or_default()

@@ -124,12 +124,12 @@ impl Fsm {
         self.last_expired_members
     }
 
-    /// For each database, the number of collections that have a member with a deadline.
+    /// For each database, the number of collections that have a member with an expiry time.
     pub(crate) fn expiring_collections(&self) -> [u64; crate::request::DATABASES as usize] {
         std::array::from_fn(|db| self.store.count_expiring_collections(db as u8))
     }
 
-    /// Loads keys that will be used next into the processor's caches; see [`Expected`].
+    /// Loads keys that will be used next into the CPU caches; see [`Expected`].
     pub fn prefetch(&self, keys: &Expected) {
         self.store.prefetch(keys);
     }
@@ -164,14 +164,14 @@ impl Fsm {
         self.election_timeout
     }
 
-    /// The earliest deadline of all keys. If it is not after the current log time, expired keys are
-    /// left, and the next entry removes some of them.
+    /// The earliest expiry time of all keys. If it is not after the current log time, expired keys
+    /// are left, and the next entry removes some of them.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         self.store.next_deadline_ms().map(|ms| ms.saturating_add(self.store.grace_ms))
     }
 
     /// Returns a random key with its database, if both `numbers` are random. With `is_volatile`,
-    /// only keys with a deadline are considered. All keys are about equally likely.
+    /// only keys with an expiry time are considered. All keys are about equally likely.
     pub fn choose(&self, numbers: [u64; 2], is_volatile: bool) -> Option<(u8, item::Item<'_>)> {
         self.store.choose(numbers, is_volatile)
     }

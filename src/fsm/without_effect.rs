@@ -79,7 +79,8 @@ impl Fsm {
 }
 
 impl View<'_> {
-    /// Whether a call only reads by its words, or needs a first key that is absent.
+    /// Whether a call is likely to have no effect: either its arguments show that it only reads, or
+    /// it needs its first key to exist and that key is absent.
     fn is_worth_trying(&self, call: &Call) -> bool {
         let definition = call.definition();
         let [(first, _), ..] = call.named_keys() else { return false };

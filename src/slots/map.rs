@@ -43,7 +43,7 @@ pub enum Stage {
 pub struct Shard {
     /// The id of its cluster.
     pub id: ShardId,
-    /// Its name for people.
+    /// Its name, as operators see it.
     pub name: String,
     /// Its stage.
     pub stage: Stage,

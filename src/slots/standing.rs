@@ -31,12 +31,13 @@ pub struct Standing {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Marks {
-    /// The log time until which the map may come that `relink` has announced, or 0. Only that map
+    /// The log time until which the map that `relink` has announced may arrive, or 0. Only that map
     /// may give or take slots without a move.
     pub relinks_until_ms: u64,
     /// The ids that the first shard had before its last restores, the newest first.
     pub former_firsts: Vec<ShardId>,
-    /// The proof that the shard was replaced or put back, if there is one. Only `relink` ends it.
+    /// The fence, which is set once there is proof that the shard was replaced or rolled back. Only
+    /// `relink` lifts it.
     pub doubt: Option<Doubt>,
     /// Whether the operator has paused the moves. Only the first shard has this and the holds.
     pub is_paused: bool,
@@ -44,15 +45,16 @@ pub struct Marks {
     pub holds: Vec<Hold>,
 }
 
-/// The knowledge that a shard is older than the rest of its cluster.
+/// A fence: the record that a shard is older than the rest of its cluster, and of the slots that it
+/// therefore must not serve.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Doubt {
-    /// The name of the shard that has last shown it.
+    /// The name of the shard whose view has last proved this.
     pub witness: String,
-    /// The slots that it stores, and that another shard may own by now.
+    /// The fenced slots: this shard stores them, but another shard may own them by now.
     pub slots: Slots,
-    /// Whether the cluster no longer lists it at all.
+    /// Whether the cluster no longer lists this shard at all.
     pub is_dismissed: bool,
 }
 
@@ -66,8 +68,8 @@ pub struct Hold {
     pub until_ms: u64,
 }
 
-/// What the map of one shard, the *witness*, says about another shard. It counts only if it has
-/// come with the witness's signature.
+/// Another shard's view of a shard: what the map of that other shard, the *witness*, says about it.
+/// The view counts only if it has come with the witness's signature.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Testimony {
@@ -143,7 +145,7 @@ impl Standing {
             && self.marks.doubt.as_ref().is_none_or(|doubt| !doubt.slots.has(slot))
     }
 
-    /// All such slots.
+    /// All slots that the shard serves.
     pub fn served(&self) -> Slots {
         if !self.is_listed() {
             return Slots::default();
@@ -152,7 +154,7 @@ impl Standing {
         self.trusted().without(&moving)
     }
 
-    /// The slots whose keys it stores, without those in doubt.
+    /// The slots whose keys it stores, without the fenced ones.
     fn trusted(&self) -> Slots {
         match &self.marks.doubt {
             Some(doubt) => self.slots.without(&doubt.slots),
@@ -170,7 +172,7 @@ impl Standing {
         self.marks.is_paused || self.marks.holds.iter().any(|hold| hold.until_ms > now_ms)
     }
 
-    /// Returns what this shard knows about another one.
+    /// Returns this shard's view of another one.
     pub fn testimony_on(&self, other: ShardId) -> Testimony {
         Testimony {
             witness: self.id,
@@ -183,9 +185,10 @@ impl Standing {
         }
     }
 
-    /// Returns the doubt that this shard has after a testimony, if that proves anything new.
+    /// Returns the fence that this shard needs according to another shard's view, if that view
+    /// proves anything new.
     ///
-    /// The standing has to be newer than the testimony. Otherwise it could merely lag behind.
+    /// The standing has to be newer than the view. Otherwise it could merely lag behind.
     pub fn doubt_after(&self, testimony: &Testimony) -> Option<Doubt> {
         let witness = self.map.get(testimony.witness)?;
         if !self.is_listed() || self.map.revision == 0 {
@@ -198,8 +201,8 @@ impl Standing {
         }
         let knows_later_move = testimony.moved_at > self.map.moved_at;
         let Some(confirmed) = &testimony.slots else {
-            // A witness that merely lags may not have heard of a new shard, but then it hasn't
-            // heard of a later move or relink either.
+            // A witness that merely lags may not know a new shard yet, but then it doesn't know of
+            // a later move or relink either.
             let knows_later_relink = testimony.least_version > self.map.least_version;
             let witness = witness.name.clone();
             let dismissal = Doubt { witness, slots: self.slots.clone(), is_dismissed: true };
@@ -214,7 +217,7 @@ impl Standing {
             let kept = if testimony.is_balanced { confirmed } else { &Slots::default() };
             return self.doubt_with(&witness.name, &self.slots.without(kept));
         }
-        // Any other shard may lag. But it hears of each move that takes its slots before that move
+        // Any other shard may lag. But it learns of each move that takes its slots before that move
         // is decided, and stops serving them then.
         let taken = self.served().without(confirmed);
         if !knows_later_move || taken.is_empty() {
@@ -223,7 +226,7 @@ impl Standing {
         self.doubt_with(&witness.name, &taken)
     }
 
-    /// Returns the doubt with these further slots, unless the shard has it already.
+    /// Returns the fence extended by these slots, or `None` if they are all fenced already.
     pub fn doubt_with(&self, witness: &str, slots: &Slots) -> Option<Doubt> {
         let Some(known) = &self.marks.doubt else {
             let witness = witness.to_owned();
@@ -234,7 +237,7 @@ impl Standing {
     }
 }
 
-/// The form of format 3, which all programs with shards read.
+/// The form of format 3, which all versions that support shards can read.
 impl Wire for Standing {
     fn encode(&self, buffer: &mut Vec<u8>) {
         self.id.encode(buffer);
@@ -292,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_shard_that_is_behind_another_one_doubts_the_slots_that_it_may_have_lost() {
+    fn a_first_shard_that_is_behind_another_one_fences_the_slots_that_it_may_have_lost() {
         let old = standing(1, 10, &[8192, SLOTS]);
         let balanced = standing(2, 20, &[5462, 10_923, SLOTS]);
         assert_eq!(doubt(&old, &balanced).unwrap().slots, Slots::of(5462..8192));
@@ -302,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn another_shard_doubts_only_slots_that_were_taken_without_its_knowledge() {
+    fn another_shard_fences_only_slots_that_were_taken_without_its_knowledge() {
         let mut own = standing(2, 10, &[8000, SLOTS]);
         assert_eq!(doubt(&own, &standing(1, 12, &[7000, SLOTS])), None, "it gains slots");
         let witness = standing(1, 12, &[8192, SLOTS]);

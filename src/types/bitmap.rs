@@ -99,7 +99,7 @@ fn setbit(args: &Args, data: &mut Data) -> Outcome {
     bits.save(data, &args[1]).map(|()| count(old == 1))
 }
 
-/// Parses the optional word BYTE or BIT as a number of bits.
+/// Parses the optional argument BYTE or BIT as a number of bits.
 fn parse_unit(args: &Args, i: usize) -> Outcome<usize> {
     if i >= args.len() || args.is(i, "byte") {
         Ok(8)
@@ -258,7 +258,7 @@ mod tests {
     use crate::types::{Content, Object};
 
     #[test]
-    fn a_bitmap_becomes_chunks_with_the_same_deadline_and_grows_to_16_mib() {
+    fn a_bitmap_becomes_chunks_with_the_same_expiry_time_and_grows_to_16_mib() {
         let mut keys = Keys::default();
         keys.check("SETBIT b 32767 1 => 0");
         assert!(matches!(keys.find(b"b").unwrap().content, Content::String(_)));

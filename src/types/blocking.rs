@@ -92,7 +92,7 @@ pub(super) fn check_timeout(ms: i64, unix_ms: u64) -> Outcome<u64> {
     Ok(u64::try_from(ms).or(Err("ERR timeout is negative"))?)
 }
 
-/// Runs the command whose name lacks the B, on the words at these positions.
+/// Runs the command whose name lacks the B, on the arguments at these positions.
 fn run_plain(args: &Args, data: &mut Data, arguments: Range<usize>) -> Outcome {
     timeout_ms(args, data.unix_ms())?;
     let plain = Args::of([&args[0][1..]].into_iter().chain(arguments.map(|i| &args[i])));

@@ -1,4 +1,4 @@
-//! A call: a command with its words and its keys, as the log holds it.
+//! A call: a command with its arguments and its keys, as the log holds it.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::format::Format;
 /// The maximum number of keys of a call. A part of the log's format.
 const MAX_KEYS: usize = 10_000;
 
-/// A command with its words, such as `HSET user:1 name Ada`. A clone shares them.
+/// A command with its arguments, such as `HSET user:1 name Ada`. A clone shares them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call(Arc<Parts>);
 
@@ -53,12 +53,12 @@ impl Call {
         Self::new(0, true, Args::of(args.into_iter())).expect("the command is declared")
     }
 
-    /// Makes a call of these words.
+    /// Makes a call from these arguments.
     pub(crate) fn new(db: u8, resp3: bool, args: Args) -> Result<Self, CommandError> {
         Self::of(find(&args).ok_or("ERR unknown command")?, db, resp3, args)
     }
 
-    /// Makes a call of words whose command is known already.
+    /// Makes a call from arguments whose command has been looked up already.
     pub(crate) fn of(
         definition: &'static Definition,
         db: u8,
@@ -131,7 +131,7 @@ impl Call {
         self.0.definition.script().is_some()
     }
 
-    /// The first cluster format that has the command and the options in its words.
+    /// The first cluster format that has the command and the options in its arguments.
     pub(crate) fn format(&self) -> Format {
         self.0.definition.since.max((self.0.definition.options_since)(self.args()))
     }
@@ -142,7 +142,7 @@ impl Call {
         queries.into_iter().flat_map(|args| Self::new(self.db(), true, args)).collect()
     }
 
-    /// The memory that the call takes besides the bytes of its words.
+    /// The memory that the call takes besides the bytes of its arguments.
     pub(crate) fn overhead_bytes(&self) -> usize {
         let Parts { args, keys, .. } = &*self.0;
         let key_bytes =
@@ -155,7 +155,7 @@ impl Call {
         self.0.resp3
     }
 
-    /// The keys that the words name.
+    /// The keys that the arguments name.
     pub(crate) fn named_keys(&self) -> &[(Key, Access)] {
         if self.0.definition.hidden.is_empty() { self.keys() } else { &[] }
     }
@@ -168,13 +168,13 @@ impl Call {
         &self.0.args
     }
 
-    /// Whether the call also reads keys that its words don't name, as SORT does with a pattern.
+    /// Whether the call also reads keys that its arguments don't name, as SORT does with a pattern.
     pub(crate) fn reads_other_keys(&self) -> bool {
         (self.0.definition.reads_other_keys)(self.args())
     }
 
-    /// The most rows that the call visits besides its words; `usize::MAX` if only the size of its
-    /// keys limits that.
+    /// The most rows that the call visits besides its arguments; `usize::MAX` if only the size of
+    /// its keys limits that.
     pub(crate) fn visited_rows(&self) -> usize {
         let rows = (self.0.definition.visits)(self.args());
         let is_fast_query =
@@ -184,7 +184,7 @@ impl Call {
 
     /// The most rows that the call spends steps for, besides those that it returns or removes.
     pub(crate) fn most_rows_with_steps(&self) -> usize {
-        // A read whose words limit its reply finds those rows by their ranks.
+        // A read whose arguments limit its reply finds those rows by their ranks.
         let is_range = !self.is_write() && self.0.definition.returns.is_some();
         if is_range { 0 } else { self.visited_rows() }
     }
@@ -209,7 +209,7 @@ impl Call {
         if !is_number && accesses.any(Access::reads) { self.args().len() } else { 0 }
     }
 
-    /// Whether the call names a deadline by the wall clock.
+    /// Whether the call gives an expiry time by the wall clock.
     pub(crate) fn has_absolute_expiry(&self) -> bool {
         (self.0.definition.has_absolute_expiry)(self.args())
     }

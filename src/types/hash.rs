@@ -1,13 +1,13 @@
 //! Hashes. Each field is a row, and a field with a TTL has a second one.
 //!
 //! ```text
-//! MEMBERS   | digest, field   → 2 × serial + has a deadline, varint | deadline, varint | value …
-//! DEADLINES | deadline, field →
+//! MEMBERS   | digest, field      → 2 × serial + has a TTL, varint | expiry time, varint | value …
+//! DEADLINES | expiry time, field →
 //! ```
 //!
 //! A small hash replies in the order of the serials, in which its fields were added. A field is
-//! *due* from its deadline on, and *live* before. The store removes due fields a few at a time, so
-//! no result may depend on whether they still have rows.
+//! *due* from its expiry time on, and *live* before. The store removes due fields a few at a time,
+//! so no result may depend on whether they still have rows.
 
 mod expiry;
 mod field;
@@ -52,12 +52,12 @@ commands! {
     "HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
     "hexpire" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
         Change(|args, data| hexpire(args, data, EX)), uses_reserve: true;
-    /// Gives fields a deadline in seconds since 1970.
+    /// Sets the expiry time of fields, in seconds since 1970.
     "HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
     "hexpireat" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
         Change(|args, data| hexpire(args, data, EXAT)),
         has_absolute_expiry: |args| args.at_least(2, 1).is_some(), uses_reserve: true;
-    /// Returns the deadlines of fields in seconds since 1970.
+    /// Returns the expiry times of fields, in seconds since 1970.
     "HEXPIRETIME key FIELDS numfields field [field ...]"
     "hexpiretime" -5 [] [Read Hash Fast] [READ.at(1)] =>
         Query(|args, data| httl(args, data, EXAT));
@@ -105,12 +105,12 @@ commands! {
     "HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
     "hpexpire" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
         Change(|args, data| hexpire(args, data, PX)), uses_reserve: true;
-    /// Gives fields a deadline in milliseconds since 1970.
+    /// Sets the expiry time of fields, in milliseconds since 1970.
     "HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
     "hpexpireat" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
         Change(|args, data| hexpire(args, data, PXAT)),
         has_absolute_expiry: |args| args.at_least(2, 1).is_some(), uses_reserve: true;
-    /// Returns the deadlines of fields in milliseconds since 1970.
+    /// Returns the expiry times of fields, in milliseconds since 1970.
     "HPEXPIRETIME key FIELDS numfields field [field ...]"
     "hpexpiretime" -5 [] [Read Hash Fast] [READ.at(1)] =>
         Query(|args, data| httl(args, data, PXAT));
@@ -149,7 +149,7 @@ commands! {
         Query(|args, data| data.list(all_fields(args, data)?.map(|field| field.value)));
 }
 
-/// The value of the field that word 2 names.
+/// The value of the field that argument 2 names.
 fn named_value<'a>(args: &Args, data: &'a Data) -> Outcome<Option<&'a [u8]>> {
     Ok(value(data.get(&args[1], Hash)?, &args[2], data.now_ms))
 }
@@ -209,7 +209,7 @@ fn hincrbyfloat(args: &Args, data: &mut Data) -> Outcome {
     Ok(Value::Bytes(sum.to_string().into()))
 }
 
-/// Replaces the number in a field, which keeps its deadline. An absent field counts as 0.
+/// Replaces the number in a field, which keeps its expiry time. An absent field counts as 0.
 fn change_number<T: ToString>(
     args: &Args,
     data: &mut Data,
@@ -228,7 +228,7 @@ fn hrandfield(args: &Args, data: &Data) -> Outcome {
     let (wanted, has_values) =
         if has_count { random_count(args, "withvalues")? } else { (1, false) };
     let hash = data.get(&args[1], Hash)?;
-    // The draw is among the live fields. A hole is the number of live fields before a due one.
+    // Only live fields are chosen. A hole is the number of live fields before a due one.
     let mut holes = Vec::new();
     for due in hash.range(hash.due(data.now_ms)) {
         data.spend_row(due.name.bytes.len())?;
@@ -238,11 +238,11 @@ fn hrandfield(args: &Args, data: &Data) -> Outcome {
     holes.iter_mut().enumerate().for_each(|(i, hole)| *hole = hole.saturating_sub(i));
     let live_row = |position| hash.at(position + holes.partition_point(|&hole| hole <= position));
     let positions = random_positions(data, live_len(hash, data.now_ms), wanted)?;
-    let mut drawn = positions.into_iter().filter_map(live_row).map(Field::of);
+    let mut chosen = positions.into_iter().filter_map(live_row).map(Field::of);
     match (has_count, has_values) {
-        (false, _) => data.bulk(drawn.next().map(|field| field.name)),
-        (true, false) => data.list(drawn.map(|field| field.name)),
-        (true, true) => data.pairs(drawn.map(Field::pair)),
+        (false, _) => data.bulk(chosen.next().map(|field| field.name)),
+        (true, false) => data.list(chosen.map(|field| field.name)),
+        (true, true) => data.pairs(chosen.map(Field::pair)),
     }
 }
 

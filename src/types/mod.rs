@@ -1,9 +1,9 @@
 //! The value types: what a call does to its keys.
 //!
-//! A *call* is a command that travels as its words. The log holds them as the client sent them, and
-//! every node runs the same function on them. The file of each type begins with the rows that declare
-//! its commands, and goes on with their functions. `src/docs/contributing.md` shows how to add
-//! one.
+//! A *call* is a command that is replicated as its list of arguments. The log holds them as the
+//! client sent them, and every node runs the same function on them. The file of each type begins
+//! with the rows that declare its commands, and goes on with their functions.
+//! `src/docs/contributing.md` shows how to add one.
 //!
 //! | part | contents |
 //! |---|---|
@@ -12,7 +12,7 @@
 //! | `sort`, `blocking` | SORT, and the pops that wait |
 //! | `rdb` | DUMP, RESTORE, and the files of Redis |
 //! | `hidden` | what the hidden database holds: scripts, functions, subscriptions and more |
-//! | `base` | what all of them are made of: keys, values, words, and the form of a row |
+//! | `base` | what all of them are made of: keys, values, arguments, and the form of a row |
 //! | `call`, `encodings` | one call and its encoding; the reply to OBJECT ENCODING |
 //!
 //! The commands on strings and on whole keys are older than calls. They are planned in
@@ -88,7 +88,7 @@ pub fn all() -> impl Iterator<Item = &'static Definition> {
     .flatten()
 }
 
-/// Finds the command or the subcommand that these words call.
+/// Finds the command or the subcommand that these arguments name.
 fn find(args: &Args) -> Option<&'static Definition> {
     static BY_NAME: LazyLock<HashMap<&[u8], &Definition, FixedState>> =
         LazyLock::new(|| all().map(|it| (it.declaration.name.as_bytes(), it)).collect());

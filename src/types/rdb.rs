@@ -89,7 +89,7 @@ const VALKEY_9: u16 = 80;
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
-/// The latest deadline that Redis accepts for a field, as a Unix time.
+/// The latest expiry time that Redis accepts for a field, as a Unix time.
 const MAX_EXPIRY_MS: u64 = (1 << 48) - 1;
 
 /// The limits of a restored value: of each string, of its memory, and of its memory for each byte

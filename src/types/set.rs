@@ -157,11 +157,11 @@ fn spop(args: &Args, data: &mut Data) -> Outcome {
         3 => args.count(2)? as i64,
         _ => return Err(SYNTAX),
     };
-    let drawn = random_rows(data, data.get(&args[1], Set)?, wanted)?;
-    let drawn: Vec<_> = drawn.map(|row| row.name.bytes).collect();
-    let mut all = drawn.iter().copied();
+    let chosen = random_rows(data, data.get(&args[1], Set)?, wanted)?;
+    let chosen: Vec<_> = chosen.map(|row| row.name.bytes).collect();
+    let mut all = chosen.iter().copied();
     let reply = if args.len() == 2 { data.bulk(all.next()) } else { data.set(all) }?;
-    for member in drawn.into_iter().map(<[u8]>::to_vec).collect::<Vec<_>>() {
+    for member in chosen.into_iter().map(<[u8]>::to_vec).collect::<Vec<_>>() {
         data.edit(&args[1], Set).remove(Name::member(&member));
     }
     Ok(reply)
@@ -173,8 +173,8 @@ fn srandmember(args: &Args, data: &Data) -> Outcome {
         3 => signed_count(args, 2)?,
         _ => return Err(SYNTAX),
     };
-    let mut drawn = random_rows(data, data.get(&args[1], Set)?, wanted)?.map(|row| row.name.bytes);
-    if args.len() == 2 { data.bulk(drawn.next()) } else { data.list(drawn) }
+    let mut chosen = random_rows(data, data.get(&args[1], Set)?, wanted)?.map(|row| row.name.bytes);
+    if args.len() == 2 { data.bulk(chosen.next()) } else { data.list(chosen) }
 }
 
 fn sscan(args: &Args, data: &Data) -> Outcome {

@@ -45,7 +45,7 @@ enum Pattern<'a> {
     Element,
     /// `prefix*suffix` names a string, and `prefix*suffix->field` a field of a hash.
     Key { prefix: &'a [u8], suffix: &'a [u8], field: Option<&'a [u8]> },
-    /// Any other word finds nothing. After BY, it turns sorting off.
+    /// Any other argument finds nothing. After BY, it turns sorting off.
     Nothing,
 }
 

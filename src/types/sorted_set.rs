@@ -330,7 +330,7 @@ pub(super) struct Add {
 }
 
 impl Add {
-    /// Returns the options and the position of the word after them.
+    /// Returns the options and the position of the argument after them.
     pub fn parse(args: &Args, is_geo: bool) -> (Self, usize) {
         let (mut add, mut i) = (Self::default(), 2);
         loop {
@@ -463,8 +463,12 @@ fn zrandmember(args: &Args, data: &Data) -> Outcome {
     let is_single = args.len() == 2;
     let (wanted, with_scores) =
         if is_single { (1, false) } else { random_count(args, "withscores")? };
-    let mut drawn = random_rows(data, data.get(&args[1], SortedSet)?, wanted)?.map(entry);
-    if is_single { data.bulk(drawn.next().map(|it| it.0)) } else { reply(data, drawn, with_scores) }
+    let mut chosen = random_rows(data, data.get(&args[1], SortedSet)?, wanted)?.map(entry);
+    if is_single {
+        data.bulk(chosen.next().map(|it| it.0))
+    } else {
+        reply(data, chosen, with_scores)
+    }
 }
 
 fn zscan(args: &Args, data: &Data) -> Outcome {

@@ -167,7 +167,7 @@ fn existing<'a>(data: &'a Data, key: &[u8]) -> Outcome<&'a Rows> {
     Ok(Some(data.get(key, Stream)?).filter(|it| !it.is_empty()).ok_or("ERR no such key")?)
 }
 
-/// Word `i` as a number, with this error if it is negative.
+/// Argument `i` as a number, with this error if it is negative.
 fn unsigned(args: &Args, i: usize, error: &'static str) -> Outcome<usize> {
     Ok(usize::try_from(args.integer(i)?).or(Err(error))?)
 }
@@ -187,7 +187,7 @@ struct Options {
     limit: Option<usize>,
     policy: Option<Policy>,
     needs_stream: bool,
-    /// The position of the first word that is no option.
+    /// The position of the first argument that isn't an option.
     end: usize,
 }
 
@@ -374,7 +374,7 @@ fn most_in_range(args: &Args) -> usize {
     args.highest_after("count", 4, 1).unwrap_or(usize::MAX)
 }
 
-/// The words `low` and `high` are the ends of the range.
+/// The arguments `low` and `high` are the ends of the range.
 fn xrange(args: &Args, data: &Data, low: usize, high: usize) -> Outcome {
     let ids = Id::parse_start(&args[low])?..=Id::parse_end(&args[high])?;
     let mut limit = usize::MAX;

@@ -59,7 +59,7 @@ impl Keys {
         reply.unpacked().unwrap()
     }
 
-    /// Runs words that are separated by spaces, and shows the reply.
+    /// Runs a command whose arguments are separated by spaces, and shows the reply.
     pub fn run(&mut self, line: &str) -> String {
         let args: Vec<_> = line.split_whitespace().collect();
         Call::parse(0, &args).map_or_else(|error| error.to_string(), |call| show(&self.call(&call)))

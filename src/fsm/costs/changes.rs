@@ -1,4 +1,5 @@
-//! What a script or a dry run has done on the [preview](super::preview), and the commands for its entry.
+//! What a script or a dry run has done to the speculative state ([`super::preview`]), and the
+//! commands for its entry.
 
 use super::forecast::{Basis, Cost, Reserve};
 use super::growth::Growth;
@@ -98,7 +99,7 @@ impl Changes {
 
     fn end_list(&mut self) {
         if let Some((db, list)) = self.packed.take() {
-            let many = list.finish().expect("a deleted key has one word");
+            let many = list.finish().expect("a deleted key takes one argument");
             self.commands.push(Command::Many(many.in_db(db)));
         }
     }

@@ -206,7 +206,7 @@ impl<'a> Demand<'a> {
                 }
             }
             Command::Many(_) | Command::Clear { .. } => self.paid = HashMap::default(),
-            // Nothing tells how long the names are.
+            // The length of the names that a scan returns isn't known in advance.
             Command::Scan { .. } | Command::ScanKind { .. } => self.is_unbounded = true,
             Command::IncrementFloat { key, .. } => {
                 self.answer_bytes += DECIMAL_BYTES;

@@ -1,7 +1,8 @@
 //! Estimates what a write costs in memory and work, before the leader proposes it.
 //!
-//! For most writes, the cost follows from their words. But that of COPY or SUNIONSTORE follows from
-//! the [sizes](super::sizes) of their sources, which the writes before them in the log may still change.
+//! For most writes, the cost follows from their arguments. But that of COPY or SUNIONSTORE follows
+//! from the [sizes](super::sizes) of their sources, which the writes before them in the log may
+//! still change.
 //!
 //! [`Growth::max_bytes`] is a true upper bound, because the ceiling of memory rests on it. It takes
 //! no credit for what a write replaces or a pending write removes: that memory may be freed earlier,
@@ -23,13 +24,14 @@ use crate::fsm::state::Fsm;
 use crate::request::{Access, Batch, Call, Category, Command, DATABASES, Key, Verb};
 use crate::types::{Budget, Flags};
 
-/// A write counts as known by its words if its sources add at most this much to its bound.
+/// If the sources of a write add at most this much to its bound, its size counts as known from its
+/// arguments.
 const NEGLIGIBLE_BYTES: u64 = 32 << 10;
 
-/// The most that a word becomes in rows, besides two copies of its bytes.
+/// The most memory that an argument takes in rows, besides two copies of its bytes.
 const ARG_BYTES: u64 = 32;
 
-/// The most rows that a word becomes, as a member of a sorted set does.
+/// The most rows that an argument becomes, as a member of a sorted set does.
 const ARG_ROWS: u64 = 2;
 
 /// The most that the delivery of a stream's entry to a consumer adds.
@@ -55,18 +57,19 @@ pub enum Reserve {
     None,
     /// The write is that of a script which has begun, and which doesn't drain a queue.
     Half,
-    /// The write drains a queue, renames a key or sets a deadline.
+    /// The write drains a queue, renames a key or sets an expiry time.
     Whole,
 }
 
 /// The facts from which the growth of a write was derived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Basis {
-    /// The words tell the size, so the likely growth is about right.
+    /// The arguments determine the size, so the likely growth is about right.
     Args,
     /// The write stores a result. Only its bound is known, which may be far too high.
     Sources,
-    /// Nothing better can be had: the write has run on the preview, or that took too long.
+    /// No better estimate is possible: the write has had a dry run on the speculative state, or the
+    /// dry run took too long.
     Final,
 }
 
@@ -116,7 +119,7 @@ impl Measuring {
 /// The cost of the commands of a batch so far.
 struct Sum {
     cost: Cost,
-    /// The part of the bound that the words don't explain.
+    /// The part of the bound that the arguments don't explain.
     unsure_bytes: u64,
     /// The growth that is expected of that part.
     guessed_bytes: u64,
@@ -153,8 +156,8 @@ pub struct Forecast {
 }
 
 impl Forecast {
-    /// Estimates the cost of a batch that follows the pending writes. Later estimates count with
-    /// it after [`Self::on_proposed`].
+    /// Estimates the cost of a batch that follows the pending writes. Later estimates take it into
+    /// account after [`Self::on_proposed`].
     pub fn cost(&mut self, fsm: &Fsm, batch: &Batch, measuring: Measuring) -> Cost {
         self.follow_batch(fsm, batch, measuring, None)
     }
@@ -217,32 +220,30 @@ impl Forecast {
     /// Adds the cost of a command that contains no others.
     fn follow(&mut self, fsm: &Fsm, command: &Command, measuring: Measuring, sum: &mut Sum) {
         let likely_bytes = growth_of(command) - gap_bytes(command);
-        let by_words = Growth { likely_bytes, max_bytes: likely_bytes + DEADLINE_BYTES };
+        let by_args = Growth { likely_bytes, max_bytes: likely_bytes + DEADLINE_BYTES };
         sum.cost.work_bytes += likely_bytes;
         match command {
             Command::Set { key, condition, .. } => {
-                sum.add(by_words, Reserve::None);
+                sum.add(by_args, Reserve::None);
                 if condition.hashes() {
                     sum.cost.work_bytes += self.size(fsm, key).likely_string_bytes();
                 }
             }
             Command::Call(call) => self.follow_call(fsm, call, likely_bytes, measuring, sum),
             Command::Increment { .. } | Command::IncrementFloat { .. } => {
-                sum.add(by_words, Reserve::None);
+                sum.add(by_args, Reserve::None);
             }
             Command::Append { key, .. } | Command::SetRange { key, .. } => {
-                self.follow_part(fsm, key, by_words, gap_bytes(command), sum);
+                self.follow_part(fsm, key, by_args, gap_bytes(command), sum);
             }
-            Command::Expire { .. } | Command::ExpireOnly { .. } => {
-                sum.add(by_words, Reserve::Whole)
-            }
+            Command::Expire { .. } | Command::ExpireOnly { .. } => sum.add(by_args, Reserve::Whole),
             Command::Rename { from, .. } => {
                 sum.add(Growth::exactly(likely_bytes), Reserve::Whole);
                 sum.cost.work_bytes += self.size(fsm, from).likely_string_bytes();
             }
             Command::Copy { from, .. } => {
                 let Size { likely_bytes, most, .. } = self.size(fsm, from);
-                sum.add(by_words, Reserve::None);
+                sum.add(by_args, Reserve::None);
                 sum.add_unsure(Growth { likely_bytes, max_bytes: most.bytes });
                 // The copy of a tree shares its rows, but removing them again is work.
                 sum.cost.work_bytes += likely_bytes;
@@ -250,14 +251,14 @@ impl Forecast {
             Command::Operation(operation) if operation.is_write() => {
                 let reserve = if likely_bytes > 0 { Reserve::None } else { Reserve::Whole };
                 for key in operation.keys() {
-                    sum.add(by_words, reserve);
+                    sum.add(by_args, reserve);
                     sum.cost.work_bytes += self.size(fsm, key).likely_string_bytes();
                 }
             }
             Command::Many(many) => {
                 sum.cost.work_bytes += (many.count() * COMMAND_COST_BYTES) as u64;
                 if many.verb() == Verb::Set {
-                    sum.add(by_words, Reserve::None);
+                    sum.add(by_args, Reserve::None);
                 }
             }
             // There is no arm for all others, so that a new write has to state its cost.
@@ -279,7 +280,7 @@ impl Forecast {
     }
 
     /// Adds the cost of writing a part of a string, which may begin after `gap_bytes` of zeros.
-    fn follow_part(&self, fsm: &Fsm, key: &Key, by_words: Growth, gap_bytes: u64, sum: &mut Sum) {
+    fn follow_part(&self, fsm: &Fsm, key: &Key, by_args: Growth, gap_bytes: u64, sum: &mut Sum) {
         let size = self.size(fsm, key);
         let copied_bytes = if fsm.format.has(Feature::ChunkedStrings) {
             size.whole_string_bytes
@@ -289,9 +290,9 @@ impl Forecast {
         let likely_gap_bytes = gap_bytes.saturating_sub(size.likely_string_bytes());
         sum.cost.work_bytes += size.likely_bytes.min(copied_bytes) + likely_gap_bytes;
 
-        sum.add(Growth { max_bytes: in_chunks(by_words.max_bytes), ..by_words }, Reserve::None);
+        sum.add(Growth { max_bytes: in_chunks(by_args.max_bytes), ..by_args }, Reserve::None);
         // The bound counts the whole gap, because a pending write may delete the string.
-        let split_bytes = split_bytes(&size, fsm.format, gap_bytes + by_words.max_bytes);
+        let split_bytes = split_bytes(&size, fsm.format, gap_bytes + by_args.max_bytes);
         let max_bytes = in_chunks(gap_bytes) + split_bytes;
         sum.add_unsure(Growth { likely_bytes: likely_gap_bytes, max_bytes });
     }
@@ -319,12 +320,12 @@ impl Forecast {
         sum.add(Growth { likely_bytes, max_bytes: 0 }, reserve);
         let keys = call.named_keys();
         // These may each go through all arguments, so they aren't computed for each key.
-        let by_words = change_by_words(call);
+        let by_args = change_by_args(call);
         let result = self.result(fsm, call, named_bytes);
         let delivered_rows = if definition.uses_reserve { call.visited_rows() as u64 } else { 0 };
         for (place, (key, _)) in keys.iter().enumerate().filter(|(_, (_, access))| access.writes())
         {
-            let mut change = by_words;
+            let mut change = by_args;
             sum.cost.growth.max_bytes += change.added.bytes + SMALL_BYTES;
             change.added.likely_bytes = likely_bytes;
 
@@ -358,7 +359,7 @@ impl Forecast {
         // A message can enlarge only the outbox, which is its last key. Only a shard has one.
         let is_kept = if call.publishes() { fsm.standing().is_some() } else { call.is_write() };
         if let (true, Some((key, _))) = (is_kept, call.keys().last()) {
-            self.sizes.note(key, change_by_words(call));
+            self.sizes.note(key, change_by_args(call));
         }
     }
 
@@ -403,7 +404,8 @@ impl Forecast {
         named_bytes + (named_bytes + string_bytes) / 4
     }
 
-    /// The work of a call besides its words. `named_bytes` is the size that they name for its key.
+    /// The work of a call besides that for its arguments. `named_bytes` is the size that the
+    /// arguments specify for its key.
     fn visit_bytes(
         &mut self,
         fsm: &Fsm,
@@ -449,17 +451,17 @@ impl Forecast {
     }
 }
 
-/// The most that the words of a call add to a key.
-fn change_by_words(call: &Call) -> Change {
+/// The most that the arguments of a call add to a key.
+fn change_by_args(call: &Call) -> Change {
     let args = call.args();
     let (count, size_bytes) = (args.len() as u64, args.size_bytes() as u64);
     let bytes = size_bytes * 9 / 4 + count * ARG_BYTES;
-    // A row holds a field and its value, or all fields of a stream's entry. Only the words of a long
-    // call are worth measuring.
+    // A row holds a field and its value, or all fields of a stream's entry. Only the arguments of a
+    // long call are worth measuring.
     let mut longest_row_bytes = size_bytes;
     if size_bytes > SMALL_BYTES && !call.declaration().is_in(Category::Stream) {
-        let longest_word_bytes = args.from(1).map(<[u8]>::len).max().unwrap_or(0) as u64;
-        longest_row_bytes = size_bytes.min(2 * longest_word_bytes);
+        let longest_arg_bytes = args.from(1).map(<[u8]>::len).max().unwrap_or(0) as u64;
+        longest_row_bytes = size_bytes.min(2 * longest_arg_bytes);
     }
     Change {
         added: Addition { bytes, rows: count * ARG_ROWS, ..Addition::default() },

@@ -10,7 +10,7 @@ use crate::request::shards::Change;
 use crate::request::{Batch, Call, Command, Verb};
 use crate::types::Flags;
 
-/// The memory that a word is expected to take in a row, besides its bytes and its length.
+/// The memory that an argument is expected to take in a row, besides its bytes and its length.
 const ARG_BYTES: u64 = 16;
 
 /// By how much an action may increase the size of the data set.
@@ -61,8 +61,9 @@ impl Action {
 }
 
 /// Estimates how many bytes a batch adds to the data set, in the units of
-/// [`Fsm::memory_bytes`](crate::fsm::Fsm::memory_bytes), as if all of its keys were new. Reads, deletes
-/// and changes of a deadline count as 0, because they must be possible when memory is full.
+/// [`Fsm::memory_bytes`](crate::fsm::Fsm::memory_bytes), as if all of its keys were new. Reads,
+/// deletes and changes of an expiry time count as 0, because they must be possible when memory is
+/// full.
 pub fn growth_bytes(batch: &Batch) -> u64 {
     batch.commands.iter().flat_map(Command::steps).map(growth_of).sum()
 }
@@ -92,7 +93,7 @@ pub(super) fn growth_of(command: &Command) -> u64 {
         Command::IncrementFloat { key, .. } => {
             OVERHEAD_BYTES + key.name.len() as u64 + DECIMAL_BYTES
         }
-        Command::Call(call) => growth_by_words(call),
+        Command::Call(call) => growth_by_args(call),
         Command::Copy { to, .. } => OVERHEAD_BYTES + to.name.len() as u64,
         // The difference between the lengths of both names.
         Command::Rename { from, to, .. } => to.name.len().saturating_sub(from.name.len()) as u64,
@@ -107,8 +108,8 @@ pub(super) fn growth_of(command: &Command) -> u64 {
     }
 }
 
-/// The memory that a call adds by its words alone.
-fn growth_by_words(call: &Call) -> u64 {
+/// The memory that a call adds, estimated from its arguments alone.
+fn growth_by_args(call: &Call) -> u64 {
     let args = call.args();
     let bytes = args.size_bytes() as u64 * 9 / 8 + args.len() as u64 * ARG_BYTES;
     if call.definition().has(Flags::GROWS) { OVERHEAD_BYTES + bytes } else { 0 }

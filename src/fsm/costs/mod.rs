@@ -5,12 +5,12 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | [`growth`] | the memory that a write adds, judged by its words alone |
+//! | [`growth`] | the memory that a write adds, estimated from its arguments alone |
 //! | `sizes` | the sizes that keys have after the pending writes |
 //! | `demand` | how much of an entry's limits a transaction uses at most |
 //! | [`estimate`] | one of those bounds, kept for released versions |
 //! | `forecast` | the memory and the work that a write needs after the pending ones |
-//! | [`preview`] | the keys at the end of the leader's log, on which scripts and dry runs work |
+//! | [`preview`] | the speculative state: the keys as of the end of the leader's log, on which scripts and dry runs work |
 //! | `changes` | what a script or a dry run has done there |
 //! | `reply_forecast` | the likely size of a reply, by which a pipeline is paced |
 //! | `checks` | comparing these costs with the limits |

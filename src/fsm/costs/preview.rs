@@ -1,4 +1,5 @@
-//! The preview: the keys as they will be once the leader's whole log is applied.
+//! The speculative state, [`Preview`]: the keys as they will be once the leader's whole log is
+//! applied.
 //!
 //! A script has to see the writes before it, but waiting for their commit would cost each script a
 //! sync of its own. So the leader executes them in advance, on a scratch store into which their keys
@@ -34,11 +35,11 @@ use crate::mutants::{self, Mutant};
 use crate::request::{Batch, Command, Condition, Expected, Key, MAX_PARTS, Reply};
 use crate::types::base::key::HIDDEN;
 
-/// The preview starts anew after this many entries. Otherwise it would come to hold a second copy
-/// of a busy collection.
+/// The speculative state is rebuilt after this many entries. Otherwise it would come to hold a
+/// second copy of a busy collection.
 const MAX_AGE_ENTRIES: u64 = 4096;
 
-/// Stands for the entry of the running script, which has no index yet.
+/// The placeholder for the entry of the running script, which has no index yet.
 const RUNNING: u64 = u64::MAX;
 
 /// The reason why a batch has no reply yet. [`Preview::run`] has to be called again with it.
@@ -59,7 +60,7 @@ struct Garbage {
     uses: hash_map::IntoIter<Key, Use>,
 }
 
-/// See the [module](self).
+/// The leader's speculative state; see the [module](self).
 #[derive(Debug, Default)]
 pub struct Preview {
     store: Store,
@@ -186,8 +187,8 @@ impl Preview {
         self.unknown_until = self.seen;
     }
 
-    /// Begins a script behind `seen`, and returns its stamp, which is at least `now_ms`. Returns
-    /// `None` if entries have to be applied first.
+    /// Begins a script after the entry `seen`, and returns its stamp, which is at least `now_ms`.
+    /// Returns `None` if entries have to be applied first.
     pub fn begin(&mut self, fsm: &Fsm, now_ms: u64) -> Option<u64> {
         if self.seen - self.emptied_at > MAX_AGE_ENTRIES {
             self.unknown_until = self.seen;
@@ -200,7 +201,7 @@ impl Preview {
     }
 
     /// Ends a script, with the index of its entry if it has one. `is_certain` says that the entry
-    /// will have the previewed effect.
+    /// will have the same effect as the script had on the speculative state.
     pub fn end(&mut self, index: Option<u64>, is_certain: bool) {
         self.seen = index.unwrap_or(self.seen);
         let is_known = is_certain && index.is_some();
@@ -216,8 +217,8 @@ impl Preview {
         }
         let is_discarded = index.is_none() && !opened.is_empty();
         for key in opened {
-            // If an empty entry counted as a change, each try of a taken lock would need an entry
-            // because the try before it has one.
+            // If an empty entry counted as a change, each attempt to take a held lock would need an
+            // entry because the attempt before it has one.
             let earlier = self.keys.get(&key).filter(|_| has_empty_entry && is_known);
             let changed_at = earlier.map_or(self.seen, |earlier| earlier.changed_at);
             self.keys.insert(key, Use { index: self.seen, changed_at, is_known });
@@ -378,7 +379,7 @@ impl Preview {
 
     /// Notes that an entry uses a known key, and copies the key if it is the first to do so.
     fn open(&mut self, fsm: &Fsm, key: &Key, index: u64) {
-        // The name shares the memory of all words of its command.
+        // The name shares the memory of all arguments of its command.
         let copy = || Key { db: key.db, name: Bytes::copy_from_slice(&key.name) };
         let last = self.keys.get_mut(key);
         // Only the end of a script shows whether it changes the key.

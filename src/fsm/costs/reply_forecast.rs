@@ -195,7 +195,8 @@ impl Sizes<'_> {
         let bytes = self.of_keys(call.keys());
         let Some(view) = self.0 else { return bytes };
         let Some(rows) = rows else { return bytes.min(SMALL_BYTES) };
-        // Each word may name the same element again, and a draw may repeat one any number of times.
+        // Each argument may name the same element again, and a random choice may repeat one any
+        // number of times.
         let is_small = bytes.saturating_mul(call.args().len()) <= SMALL_BYTES;
         if is_small && !call.definition().repeats && !call.reads_other_keys() {
             return bytes;

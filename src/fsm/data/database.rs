@@ -1,8 +1,8 @@
-//! One database: its keys, their deadlines and its totals.
+//! One database: its keys, their expiry times and its totals.
 //!
-//! A [`Database`] has a hash table ([`Slots`]), an index of deadlines and three totals: the number
-//! of keys, their memory and their hash. Each write updates the totals, so reading them is cheap.
-//! They depend only on the stored items, so they are equal on all nodes.
+//! A [`Database`] has a hash table ([`Slots`]), an expiry index and three totals: the number of
+//! keys, their memory and their hash. Each write updates the totals, so reading them is cheap. They
+//! depend only on the stored items, so they are equal on all nodes.
 
 use super::expiry::{ExpiryEntry, ExpiryIndex};
 use super::hasher::Hasher;
@@ -61,7 +61,8 @@ struct Share {
 /// A database.
 ///
 /// Invariants: `expiry` has one entry for each item with an [end](Item::end_ms), `member_expiry`
-/// one for each item whose members have deadlines, and `totals` covers exactly the items in `slots`.
+/// one for each item whose members have expiry times, and `totals` covers exactly the items in
+/// `slots`.
 #[derive(Debug)]
 pub struct Database {
     pub(super) slots: Slots,
@@ -102,7 +103,7 @@ impl Database {
         }
     }
 
-    /// Adds an item to the totals and to the index of deadlines.
+    /// Adds an item to the totals and to the expiry index.
     pub(super) fn register(&mut self, db: u8, key_hash: KeyHash, found: ItemPosition) {
         let share = self.share_of(db, key_hash, found);
         self.totals.add(share.totals);

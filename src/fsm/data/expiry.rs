@@ -1,9 +1,9 @@
-//! The index of deadlines: the keys of a database that have one, ordered by deadline.
+//! The expiry index: the keys of a database that have an expiry time, ordered by that time.
 //!
-//! It is a sorted array, split into chunks of at most [`CHUNK_ENTRIES`], which form groups. It takes
-//! about 22 bytes per key. An entry holds the key's hash instead of its name. The hash leads to a leaf
-//! of the hash table, and the deadline identifies the key there. If several keys have the same hash
-//! and deadline, there are as many equal entries.
+//! It is a sorted array, split into chunks of at most [`CHUNK_ENTRIES`], which form groups. It
+//! takes about 22 bytes per key. An entry holds the key's hash instead of its name. The hash leads
+//! to a leaf of the hash table, and the expiry time identifies the key there. If several keys have
+//! the same hash and expiry time, there are as many equal entries.
 //!
 //! To count the expired keys, only the counts of groups and chunks are added. So this is fast even if
 //! many keys expire at the same time.
@@ -13,14 +13,14 @@ mod parts;
 use self::parts::{Chunk, Level, Part};
 use super::key_hash::KeyHash;
 
-/// How many times a random entry is drawn, because the drawn position may be beyond the end of its
-/// group or chunk.
-const MAX_DRAWS: usize = 32;
+/// The maximum number of attempts to choose a random entry. An attempt can fail, because its
+/// position may be beyond the end of its group or chunk.
+const MAX_ATTEMPTS: usize = 32;
 
 /// The maximum number of entries in a chunk.
 pub const CHUNK_ENTRIES: usize = 64;
 
-/// The deadline of a key. Keys are removed in the order of their entries.
+/// The expiry time of a key. Keys are removed in the order of their entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ExpiryEntry {
     /// The log time at which the key expires.
@@ -36,7 +36,7 @@ impl ExpiryEntry {
     }
 }
 
-/// The index of deadlines.
+/// The expiry index.
 #[derive(Debug, Default)]
 pub struct ExpiryIndex {
     groups: Level<Level<Chunk>>,
@@ -67,12 +67,12 @@ impl ExpiryIndex {
         self.groups.parts.iter().flat_map(|group| &group.parts)
     }
 
-    /// The number of keys with a deadline.
+    /// The number of keys with an expiry time.
     pub fn count(&self) -> usize {
         self.groups.count()
     }
 
-    /// The number of keys whose deadline is not after `now_ms`.
+    /// The number of keys whose expiry time is not after `now_ms`.
     pub fn count_due(&self, now_ms: u64) -> usize {
         self.groups.count_due(now_ms)
     }
@@ -80,17 +80,18 @@ impl ExpiryIndex {
     /// Returns a random entry if `number` is random. All entries are about equally likely.
     pub fn choose(&self, mut number: u64) -> Option<ExpiryEntry> {
         let groups = &self.groups.parts;
-        for _ in 0..MAX_DRAWS {
+        for _ in 0..MAX_ATTEMPTS {
             let [high, low] = [number >> 40, number >> 16].map(|part| part as usize & 0xff_ffff);
-            let drawn = match &groups[..] {
+            let chosen = match &groups[..] {
                 [] => return None,
-                // Nearly all positions of a small index are empty, so none of those is drawn.
+                // Nearly all positions of a small index are empty, so this chooses only among the
+                // occupied ones.
                 [only] if only.width() == 1 => return Some(only.parts[0].0[low % only.count()]),
-                [only] => only.parts[high % only.width()].draw(low),
-                _ => groups[high % groups.len()].draw(low),
+                [only] => only.parts[high % only.width()].try_choose(low),
+                _ => groups[high % groups.len()].try_choose(low),
             };
-            if drawn.is_some() {
-                return drawn;
+            if chosen.is_some() {
+                return chosen;
             }
             number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         }
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn rising_deadlines_leave_chunks_almost_full() {
+    fn rising_expiry_times_leave_chunks_almost_full() {
         let mut expiry = ExpiryIndex::default();
         for ms in 0..1000 * CHUNK_ENTRIES as u64 {
             expiry.insert(due(ms, ms));
@@ -173,8 +174,8 @@ mod tests {
             let middle = sorted[kept / 2].deadline_ms;
             let due = sorted.partition_point(|entry| entry.deadline_ms <= middle);
             assert_eq!((expiry.count(), expiry.count_due(middle)), (kept, due));
-            let draws = (0..10_000).map(|_| expiry.choose(rng.random()).unwrap());
-            let early = draws.filter(|entry| entry.deadline_ms <= middle).count();
+            let samples = (0..10_000).map(|_| expiry.choose(rng.random()).unwrap());
+            let early = samples.filter(|entry| entry.deadline_ms <= middle).count();
             assert!(early.abs_diff(10_000 * due / kept) < 300, "{early} for {due} of {kept}");
         }
         assert!(expiry.groups.parts.len() <= 3);

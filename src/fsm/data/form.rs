@@ -1,14 +1,14 @@
 //! The value of a record that holds a collection.
 //!
 //! ```text
-//! flat | the leaf with all rows …                 | deadlines |
-//! tree | hash of the rows u64 | their memory u64  | deadlines |
+//! flat | the leaf with all rows …                 | expiry |
+//! tree | hash of the rows u64 | their memory u64  | expiry |
 //!
-//! deadlines, only if a member has one | the first u64 | the time when no member is left u64 |
+//! expiry, only if a member expires | earliest expiry time u64 | time when no member is left u64 |
 //! ```
 //!
-//! So the record alone gives the hash, the memory and the deadlines of its key, also while a worker
-//! thread has the tree.
+//! So the record alone gives the hash, the memory and the expiry times of its key, also while a
+//! worker thread has the tree.
 
 use std::borrow::Cow;
 
@@ -67,12 +67,12 @@ impl Form {
         self.0 & Self::TREE != 0
     }
 
-    /// Whether a member has a deadline.
+    /// Whether a member has an expiry time.
     pub fn is_timed(self) -> bool {
         self.0 & Self::TIMED != 0
     }
 
-    /// A value without its deadlines.
+    /// A value without its expiry times.
     pub fn body(self, value: &[u8]) -> &[u8] {
         &value[..value.len().saturating_sub(if self.is_timed() { PAIR_BYTES } else { 0 })]
     }

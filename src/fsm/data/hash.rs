@@ -1,14 +1,15 @@
 //! The 64-bit hash function for the state hash and, in a cluster without a secret, for keys.
 //!
-//! It determines where a key is stored, which of two keys with the same deadline is removed first,
-//! and the hash by which nodes compare their states. So the results must be the same on all
+//! It determines where a key is stored, which of two keys with the same expiry time is removed
+//! first, and the hash by which nodes compare their states. So the results must be the same on all
 //! platforms and in all versions. A library could change its hash function, so this one is written
 //! out here. It is not cryptographic: it detects accidental differences, not attacks.
 //!
-//! The input is processed in chunks of 32 bytes. Each of two lanes takes 16 of them, as two
+//! The input is processed in chunks of 32 bytes. Each of two accumulators takes 16 of them, as two
 //! little-endian words. It multiplies them to 128 bits and combines both halves by XOR. The
-//! previous value of the lane is rotated and added, so that no information is lost if a factor is
-//! zero. The last chunk is padded with zeros, and the length of the input is added at the end.
+//! previous value of the accumulator is rotated and added, so that no information is lost if a
+//! factor is zero. The last chunk is padded with zeros, and the length of the input is added at the
+//! end.
 //!
 //! Any change here needs a new cluster format.
 
@@ -26,23 +27,23 @@ fn fold(a: u64, b: u64) -> u64 {
     (product as u64) ^ ((product >> 64) as u64)
 }
 
-fn absorb(lane: u64, first: u64, second: u64, key: u64) -> u64 {
-    fold(lane ^ first, second ^ key).wrapping_add(lane.rotate_left(32))
+fn absorb(accumulator: u64, first: u64, second: u64, key: u64) -> u64 {
+    fold(accumulator ^ first, second ^ key).wrapping_add(accumulator.rotate_left(32))
 }
 
 /// Hashes a byte string. Different seeds give unrelated hashes.
 pub fn bytes(seed: u64, input: &[u8]) -> u64 {
-    let mut lanes = [seed ^ K[0], seed ^ K[1]];
+    let mut accumulators = [seed ^ K[0], seed ^ K[1]];
     let mut chunks = input.chunks_exact(32);
     for chunk in &mut chunks {
-        absorb_words(&mut lanes, |i| LittleEndian::read_u64(&chunk[8 * i..8 * i + 8]));
+        absorb_words(&mut accumulators, |i| LittleEndian::read_u64(&chunk[8 * i..8 * i + 8]));
     }
     let tail = chunks.remainder();
     if !tail.is_empty() {
         let word = |i: usize| padded_word(tail.get(8 * i..).unwrap_or_default());
-        absorb_words(&mut lanes, word);
+        absorb_words(&mut accumulators, word);
     }
-    close(lanes, input.len() as u64)
+    close(accumulators, input.len() as u64)
 }
 
 /// The first eight bytes as a word, with zeros for the missing ones. Padding them in memory would
@@ -66,13 +67,13 @@ fn padded_word(bytes: &[u8]) -> u64 {
 }
 
 #[inline(always)]
-fn absorb_words(lanes: &mut [u64; 2], word: impl Fn(usize) -> u64) {
-    lanes[0] = absorb(lanes[0], word(0), word(1), K[2]);
-    lanes[1] = absorb(lanes[1], word(2), word(3), K[3]);
+fn absorb_words(accumulators: &mut [u64; 2], word: impl Fn(usize) -> u64) {
+    accumulators[0] = absorb(accumulators[0], word(0), word(1), K[2]);
+    accumulators[1] = absorb(accumulators[1], word(2), word(3), K[3]);
 }
 
-fn close(lanes: [u64; 2], length: u64) -> u64 {
-    fold(absorb(lanes[0], lanes[1], length, K[1]) ^ K[2], K[0])
+fn close(accumulators: [u64; 2], length: u64) -> u64 {
+    fold(absorb(accumulators[0], accumulators[1], length, K[1]) ^ K[2], K[0])
 }
 
 /// Hashes four numbers.
@@ -102,11 +103,15 @@ mod tests {
         for length in 0..input.len() {
             let mut padded = input[..length].to_vec();
             padded.resize(length.next_multiple_of(32), 0);
-            let mut lanes = [7 ^ K[0], 7 ^ K[1]];
+            let mut accumulators = [7 ^ K[0], 7 ^ K[1]];
             for chunk in padded.chunks(32) {
-                absorb_words(&mut lanes, |i| LittleEndian::read_u64(&chunk[8 * i..]));
+                absorb_words(&mut accumulators, |i| LittleEndian::read_u64(&chunk[8 * i..]));
             }
-            assert_eq!(bytes(7, &input[..length]), close(lanes, length as u64), "{length} bytes");
+            assert_eq!(
+                bytes(7, &input[..length]),
+                close(accumulators, length as u64),
+                "{length} bytes"
+            );
         }
     }
 

@@ -242,7 +242,7 @@ impl Heap {
         self.add(new_item)
     }
 
-    /// Changes the deadline and the version of an item.
+    /// Changes the expiry time and the version of an item.
     pub fn set_deadline(&mut self, at: Location, deadline_ms: u64, version: u64) {
         let record = match at.is_large() {
             true => Arc::make_mut(self.large_mut(at)),

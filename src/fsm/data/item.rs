@@ -1,7 +1,7 @@
 //! The layout of a key with its value in memory.
 //!
 //! ```text
-//! | deadline u64 | version u64 | length u32 | name … | length u32 | value … |
+//! | expiry time u64 | version u64 | length u32 | name … | length u32 | value … |
 //! | content hash u64, only if the value has at least HASHED_BYTES |
 //! ```
 //!
@@ -10,8 +10,8 @@
 //!
 //! The length of the name has 26 bits. The next five are the [`Form`] of the value.
 //!
-//! The content hash of a large value is stored, so that replacing the value or changing its
-//! deadline doesn't require reading all of it.
+//! The content hash of a large value is stored, so that replacing the value or changing its expiry
+//! time doesn't require reading all of it.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use super::hash;
 use crate::collection::{Kind, Rows, joined, joined_len};
 use crate::types::{Content, Object};
 
-/// The deadline of a key that doesn't expire. A key is absent when its deadline is not later than
-/// the current time, so this value needs no special case.
+/// The expiry time of a key that doesn't expire. A key is absent when its expiry time is not later
+/// than the current time, so this value needs no special case.
 pub const NEVER: u64 = u64::MAX;
 
 /// Records of this size or more have an allocation of their own, which replies and snapshots can
@@ -60,7 +60,7 @@ const NAME_SEED: u64 = 1;
 /// changing it means changing their format.
 pub const OVERHEAD_BYTES: u64 = 72;
 
-/// The memory that a deadline takes, for its entry in the index of deadlines.
+/// The memory that an expiry time takes, for its entry in the expiry index.
 pub const DEADLINE_BYTES: u64 = 24;
 
 /// The hash of a name without a secret.
@@ -120,7 +120,7 @@ impl NewItem<'_> {
     }
 }
 
-/// Changes the deadline and the version in a record.
+/// Changes the expiry time and the version in a record.
 pub fn set_deadline(record: &mut [u8], deadline_ms: u64, version: u64) {
     LittleEndian::write_u64(record, deadline_ms);
     LittleEndian::write_u64(&mut record[VERSION..], version);
@@ -131,7 +131,7 @@ pub fn mark_removed(record: &mut [u8]) {
     record[NAME - 1] |= (REMOVED_FLAG >> 24) as u8;
 }
 
-/// A stored key with its value, deadline and version. It refers to a record in the heap, which
+/// A stored key with its value, expiry time and version. It refers to a record in the heap, which
 /// other records may follow.
 #[derive(Debug, Clone, Copy)]
 pub struct Item<'a> {
@@ -222,13 +222,13 @@ impl<'a> Item<'a> {
         Object { content, expiry_ms: Some(self.deadline_ms()).filter(|&ms| ms != NEVER) }
     }
 
-    /// The earliest deadline of a member, or [`NEVER`].
+    /// The earliest expiry time of a member, or [`NEVER`].
     #[inline(always)]
     pub fn member_deadline_ms(self) -> u64 {
         if self.form().is_timed() { last_pair(self.value())[0] } else { NEVER }
     }
 
-    /// The log time from which the key is absent: its deadline, or that of its last member.
+    /// The log time from which the key is absent: its expiry time, or that of its last member.
     #[inline(always)]
     pub fn end_ms(self) -> u64 {
         let members_ms = if self.form().is_timed() { last_pair(self.value())[1] } else { NEVER };
@@ -284,10 +284,10 @@ impl<'a> Item<'a> {
     /// The memory that the item takes, by a formula that is the same on all nodes.
     #[inline(always)]
     pub fn memory_bytes(self) -> u64 {
-        let deadline = if self.deadline_ms() == NEVER { 0 } else { DEADLINE_BYTES };
+        let expiry_bytes = if self.deadline_ms() == NEVER { 0 } else { DEADLINE_BYTES };
         let rows = || TREE_BYTES + self.form().totals(self.value()).memory_bytes;
         let tree = if self.form().is_tree() { rows() } else { 0 };
-        OVERHEAD_BYTES + deadline + tree + (self.name_length() + self.value().len()) as u64
+        OVERHEAD_BYTES + expiry_bytes + tree + (self.name_length() + self.value().len()) as u64
     }
 
     /// The item's part of the state hash.
@@ -357,8 +357,8 @@ mod tests {
 
     #[test]
     fn the_hash_of_an_item_covers_all_fields() {
-        let hash = |name: &str, value: &str, deadline, version, db| {
-            Item::small(&record(name, value.as_bytes(), deadline, version)).state_hash(db)
+        let hash = |name: &str, value: &str, expiry_ms, version, db| {
+            Item::small(&record(name, value.as_bytes(), expiry_ms, version)).state_hash(db)
         };
         let base = hash("ab", "cd", 5, 7, 0);
         assert_ne!(base, hash("ab", "cd", 5, 7, 1));

@@ -1,4 +1,4 @@
-//! The keys and their values in memory: the databases, their hash tables and their deadlines.
+//! The keys and their values in memory: the databases, their hash tables and their expiry times.
 //!
 //! This folder knows no commands and no clock. It stores what it is given, and keeps the totals from
 //! which the memory and the state hash are computed.
@@ -8,8 +8,8 @@
 //! | [`hash`], [`hasher`], [`key_hash`] | the hash functions; the cluster's secret; the place of a key in the hash table |
 //! | [`form`], [`item`], [`heap`] | the layout of keys and values, and their memory |
 //! | [`slots`], `prefetched` | the hash table that finds keys; the hashes of the keys that are looked up next |
-//! | [`expiry`] | the index of deadlines |
-//! | [`database`] | one database: a hash table, its deadlines and its totals |
+//! | [`expiry`] | the expiry index |
+//! | [`database`] | one database: a hash table, its expiry times and its totals |
 //! | [`walk`] | reading all items for a snapshot while writes go on |
 //! | [`store`], `objects` | all databases; taking values out for a call, and storing them again |
 

@@ -75,7 +75,7 @@ impl Store {
         }
     }
 
-    /// Removes members whose deadline is not after `now_ms`, at most `limit`, and returns their
+    /// Removes members whose expiry time is not after `now_ms`, at most `limit`, and returns their
     /// number. Their keys get this version.
     pub(in crate::fsm) fn remove_due_members(
         &mut self,
@@ -88,7 +88,7 @@ impl Store {
             && let Some((due, db)) = self.first_due(|database| &database.member_expiry)
             && due.deadline_ms <= now_ms
         {
-            let slots = &self.database(db).expect("the deadline came from this database").slots;
+            let slots = &self.database(db).expect("the expiry time came from this database").slots;
             let item =
                 slots.find_due(due.key_hash, |it| it.member_deadline_ms() == due.deadline_ms);
             let name = item.expect("every entry belongs to a stored item").name().to_vec().into();

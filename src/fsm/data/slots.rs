@@ -62,7 +62,7 @@ fn starting_at<T>(all: &[T], number: usize) -> impl Iterator<Item = &T> {
     from.iter().chain(before)
 }
 
-/// Makes the processor load these words into its caches. None depends on another, so they are
+/// Makes the CPU load these machine words into its caches. None depends on another, so they are
 /// loaded in parallel.
 fn touch(words: impl Iterator<Item = u64>) {
     std::hint::black_box(words.fold(0, |sum, word| sum ^ word));
@@ -265,8 +265,8 @@ impl Slots {
         Some(ItemPosition { slot, leaf, position })
     }
 
-    /// Loads items that will be used next into the processor's caches. Each step is done for all
-    /// items before the next step begins.
+    /// Loads items that will be used next into the CPU caches. Each step is done for all items
+    /// before the next step begins.
     pub fn prefetch(&self, keys: &Expected) {
         // The names are hashed first, so that the next step does little else than load memory.
         let hashes = self.prefetched.borrow_mut().replace(&keys.names, &self.hasher);
@@ -352,13 +352,13 @@ impl Slots {
         self.compact(COMPACTION_STEPS_PER_WRITE);
     }
 
-    /// Changes the deadline and the version of an item.
+    /// Changes the expiry time and the version of an item.
     pub fn set_deadline(&mut self, found: ItemPosition, deadline_ms: u64, version: u64) {
         let item = self.leaf(found).entries[found.position].item();
         self.heap.set_deadline(item, deadline_ms, version);
     }
 
-    /// Takes the rows of a tree out, or puts them back.
+    /// Takes the rows of a tree out, or stores them again.
     pub fn set_tree(&mut self, found: ItemPosition, tree: Option<&Rows>) {
         self.heap.set_tree(self.leaf(found).entries[found.position].item(), tree);
     }
@@ -568,8 +568,8 @@ mod tests {
         assert_eq!(leaf.position(hash_of(b"others"), |_| true), None);
     }
 
-    /// If a slot were drawn first, a million keys with the same hash tag would have the same chance
-    /// as a single key in another slot.
+    /// If a slot were chosen first, a million keys with the same hash tag would have the same
+    /// chance as a single key in another slot.
     #[test]
     fn all_keys_are_equally_likely_to_be_chosen() {
         let mut slots = Slots::new(hasher());
@@ -590,7 +590,7 @@ mod tests {
         assert!(chosen.len() > 7400, "{} of 7500 keys", chosen.len());
         let tagged: u32 =
             chosen.iter().filter(|(name, _)| name[0] == b'{').map(|(_, count)| count).sum();
-        assert!((24_000..26_000).contains(&tagged), "{tagged} of 75,000 draws");
+        assert!((24_000..26_000).contains(&tagged), "{tagged} of 75,000 samples");
         assert!(chosen.values().all(|&count| count < 50), "{:?}", chosen.values().max());
     }
 

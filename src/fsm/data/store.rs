@@ -86,7 +86,8 @@ pub struct Store {
     pub(in crate::fsm) last_backup_ms: u64,
     /// The time of the last [`Store::remove_due`]. Only notifications depend on it.
     pub(super) due_ms: u64,
-    /// The time by which keys outlive their deadlines. It is 0 unless an import follows its source.
+    /// The time by which keys outlive their expiry times. It is 0 unless an import follows its
+    /// source.
     pub(in crate::fsm) grace_ms: u64,
     /// The mode of the import that has begun and not ended, if there is one.
     pub(in crate::fsm) import_mode: Option<Mode>,
@@ -124,7 +125,7 @@ impl Store {
         slots.find(slots.key_hash(&key.name), &key.name).map(|found| slots.get(found))
     }
 
-    /// Loads keys that will be used next into the processor's caches.
+    /// Loads keys that will be used next into the CPU caches.
     pub fn prefetch(&self, keys: &Expected) {
         // For a single key, there is nothing to load in parallel.
         if keys.count() > 1
@@ -204,7 +205,7 @@ impl Store {
         true
     }
 
-    /// Changes the deadline and the version of an existing key.
+    /// Changes the expiry time and the version of an existing key.
     pub fn set_deadline(&mut self, key: &Key, deadline_ms: u64, version: u64) {
         self.end_oversized_walk();
         let Some(Some(database)) = self.databases.get_mut(usize::from(key.db)) else { return };
@@ -270,11 +271,11 @@ impl Store {
             return true;
         }
         // Without these further steps, repeated long deletions would make holes faster than they go.
-        let owed =
+        let catch_up_steps =
             self.deferred_steps.min(budget_keys.saturating_mul(2 * COMPACTION_STEPS_PER_WRITE));
-        self.deferred_steps -= owed;
+        self.deferred_steps -= catch_up_steps;
         let (steps, mut needs_compaction) =
-            (budget_keys.saturating_sub(freed_keys).max(owed), false);
+            (budget_keys.saturating_sub(freed_keys).max(catch_up_steps), false);
         for database in self.databases.iter_mut().flatten() {
             needs_compaction |= database.slots.compact(steps);
             needs_compaction |= database.slots.heap.garbage.free_some(budget_keys);
@@ -282,15 +283,15 @@ impl Store {
         needs_compaction || !self.garbage.is_empty() || !self.garbage_pieces.is_empty()
     }
 
-    /// Removes keys whose deadline is not after `now_ms`, at most `limit`. The order is that of
-    /// deadline, database, key hash and name. Returns the number of removed keys.
+    /// Removes keys whose expiry time is not after `now_ms`, at most `limit`. The order is that of
+    /// expiry time, database, key hash and name. Returns the number of removed keys.
     pub fn remove_due(&mut self, now_ms: u64, limit: usize) -> usize {
         self.due_ms = now_ms;
         for removed in 0..limit {
             let first =
                 self.first_due(|it| &it.expiry).filter(|(due, _)| due.deadline_ms <= now_ms);
             let Some((due, db)) = first else { return removed };
-            let database = self.database(db).expect("the deadline came from this database");
+            let database = self.database(db).expect("the expiry time came from this database");
             let item = database.find_due(due);
             let name = item.expect("every entry belongs to a stored item").name().to_vec();
             self.remove(db, &name);
@@ -314,12 +315,12 @@ impl Store {
         first
     }
 
-    /// Whether a client's key has a deadline.
+    /// Whether a client's key has an expiry time.
     pub(in crate::fsm) fn has_volatile_keys(&self) -> bool {
         (0..DATABASES).filter_map(|db| self.database(db)).any(|it| it.expiry.count() > 0)
     }
 
-    /// The earliest deadline of all keys and members.
+    /// The earliest expiry time of all keys and members.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let first = |index: &ExpiryIndex| index.first().map_or(NEVER, |due| due.deadline_ms);
         let databases = self.databases.iter().flatten();
@@ -340,7 +341,7 @@ impl Store {
         self.database(0).map(|database| database.slots.size_of(slot)).unwrap_or_default()
     }
 
-    /// The number of keys in a database that have a deadline and have not expired at `now_ms`.
+    /// The number of keys in a database that have an expiry time and have not expired at `now_ms`.
     pub fn count_expiring(&self, db: u8, now_ms: u64) -> u64 {
         self.database(db).map_or(0, |database| {
             (database.expiry.count() - database.expiry.count_due(now_ms)) as u64
@@ -456,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_expire_in_the_order_of_deadline_then_database() {
+    fn keys_expire_in_the_order_of_expiry_time_then_database() {
         let mut store = Store::default();
         store.put(2, &item("x", 5));
         store.put(1, &item("y", 5));

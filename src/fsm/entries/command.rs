@@ -79,7 +79,7 @@ pub enum Action {
     UpdateMemory(MemorySettings),
     /// Changes the settings of the cluster, for CONFIG SET.
     Configure(SettingsChange),
-    /// Executes what a batch with scripts has changed in the leader's preview.
+    /// Executes what a batch with scripts has changed in the leader's speculative state.
     Scripted {
         /// The guards of that batch, and the commands that had an effect.
         batch: Batch,
@@ -134,11 +134,12 @@ impl Proposal {
         };
         match *batch {
             // Set, delete, expire or increment.
-            [4..=7, db, ref key @ ..] => Some((db, split_word(key)?.0)),
-            // The flag for RESP3 and the length of all words come before the name of the command.
+            [4..=7, db, ref key @ ..] => Some((db, split_string(key)?.0)),
+            // The flag for RESP3 and the length of all arguments come before the name of the
+            // command.
             [CALL, db, _, _, _, _, _, ref args @ ..] => {
-                let (_, arguments) = split_word(args)?;
-                Some((db, split_word(arguments)?.0))
+                let (_, arguments) = split_string(args)?;
+                Some((db, split_string(arguments)?.0))
             }
             _ => None,
         }
@@ -228,7 +229,7 @@ impl Proposal {
 }
 
 /// Splits off a byte string that begins with its length.
-fn split_word(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }
@@ -547,12 +548,12 @@ mod tests {
         assert_eq!(old, [0, 0, 0, 0, 74, 74, 74, 74, 74, 0, 0, 93, 0, 0]);
         let scans_and_reads = [0, 0, 0, 0];
         let edits = [74, 174, 113];
-        let deadlines = [0, 0, 0, 0, 0];
+        let expiries = [0, 0, 0, 0, 0];
         let names = [5, 0, 78];
         let conditions = [0, 74 + 74, 74 + 74];
         let later = [0];
         let expected: [&[u64]; 6] =
-            [&scans_and_reads, &edits, &deadlines, &names, &conditions, &later];
+            [&scans_and_reads, &edits, &expiries, &names, &conditions, &later];
         assert_eq!(new, expected.concat());
         assert_eq!(Action::OpenSession(0).growth_bytes(), SESSION_BYTES);
     }

@@ -15,8 +15,8 @@ pub(crate) fn step_of(command: &Command) -> Option<[&[u8]; 2]> {
     is_step(call.declaration()).then(|| [&call.args()[2], &call.args()[3]])
 }
 
-/// Whether an import in this mode keeps a batch out of the log. Messages and subscriptions pass, and
-/// so does a script, whose own commands are judged one by one.
+/// Whether an import in this mode keeps a batch out of the log. Messages and subscriptions pass,
+/// and so does a script, whose own commands are checked one by one.
 ///
 /// A step can't load functions, because that needs Lua. So the import marks its own changes of them
 /// by a transaction that begins with IMPORT STATE.
@@ -48,8 +48,8 @@ pub(crate) fn is_read_only_step(batch: &Batch) -> bool {
     step.is_some_and(|[_, new]| Mode::of(new) == Some(Mode::FollowReadOnly))
 }
 
-/// Checks the place of a step in its batch. One that changes the grace has to be alone, or the
-/// result of the other commands would depend on where a node pauses among them.
+/// Checks the place of a step in its batch. One that changes the grace period has to be alone, or
+/// the result of the other commands would depend on where a node pauses among them.
 pub(super) fn check(batch: &Batch) -> Result<(), String> {
     let mut steps = batch.commands.iter().enumerate().filter_map(|(i, it)| Some((i, step_of(it)?)));
     let is_wrong = |(place, [old, new]): (usize, [&[u8]; 2])| {

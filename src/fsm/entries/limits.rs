@@ -10,8 +10,8 @@ pub use crate::types::base::key::GROWN_VALUE_BYTES;
 pub const SCANNED_KEYS: u32 = 10_000;
 
 /// The maximum number of bytes of values that an entry may copy or change. A part of the log's
-/// format. The leader proposes no transaction that exceeds it. Without it, every node could need minutes to apply an entry, and
-/// again at each start.
+/// format. The leader proposes no transaction that exceeds it. Without this limit, every node could
+/// need minutes to apply an entry, and again at each start.
 pub const ENTRY_WORK_BYTES: usize = 64 << 20;
 
 /// The maximum number of keys that all scans of a batch may look at. It is checked before the batch

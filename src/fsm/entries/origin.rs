@@ -18,9 +18,9 @@ const LENGTH: usize = 1 + 16 + 8 + 8;
 pub struct Origin {
     /// The id of the node that has forwarded the write.
     pub node: u128,
-    /// The run of that node's process.
+    /// The process instance of that node, which changes with each restart.
     pub run: u64,
-    /// The number of the request in that run.
+    /// The number of the request in that process instance.
     pub number: u64,
 }
 
@@ -75,7 +75,7 @@ mod tests {
         }
     }
 
-    /// A node that starts judges its clients by the changes in its log.
+    /// A starting node authorises its clients by the security changes in its log.
     #[test]
     fn a_forwarded_change_of_security_is_found() {
         let change = SecurityChange::RequireTls(true);

@@ -1,8 +1,9 @@
 //! Finds out before a batch runs whether its answers can be sent.
 //!
 //! A transaction may take values out, as `GETDEL` does. If its reply then turned out to be too
-//! large, the values would be lost. In formats 2 to 4, the result of this check decides what an entry
-//! does, so it is a part of the log's format. From format 5 on, the leader decides before the log.
+//! large, the values would be lost. In formats 2 to 4, the result of this check decides what an
+//! entry does, so it is a part of the log's format. From format 5 on, the leader decides before it
+//! appends the entry.
 //!
 //! The size is an upper bound: every condition counts as met, and no value shrinks. Only a scan can
 //! answer more than is counted for it. It must not be measured, because the number of names in its

@@ -131,7 +131,8 @@ impl View<'_> {
 impl Execution<'_> {
     /// Executes a call within an entry. Returns `None` until its job is back, if it needs one.
     pub(super) fn run_call(&mut self, call: &Call) -> Option<Answer> {
-        // The only key of a write is looked up once. A job takes turns, in which the place may change.
+        // The only key of a write is looked up once. A job lasts for several turns, in which the
+        // place may change.
         let mut place = None;
         let (opened, answer) = match self.progress.long_call.take() {
             None => {
@@ -152,9 +153,9 @@ impl Execution<'_> {
             }
         };
         // Only a call with an effect moves the seed on, because a script's entry lacks the others.
-        let has_drawn =
+        let has_used_random =
             call.definition().uses_random && opened.slots.iter().any(|slot| slot.is_changed);
-        if has_drawn && self.progress.seed != 0 {
+        if has_used_random && self.progress.seed != 0 {
             self.progress.seed = hash::words([self.progress.seed, 0, 0, 0]).max(1);
         }
         for Slot { key, object, is_changed } in opened.slots {
@@ -174,8 +175,9 @@ impl Execution<'_> {
 
     /// Opens the keys of a call and runs it. `place` is that of its only key, if it is known.
     fn begin_call(&mut self, call: &Call, place: Option<Place>) -> Option<(Opened, Answer)> {
-        // The chance of a write follows from the stamp, the data and a script's seed. The preview
-        // doesn't know the index that its entry will get.
+        // The random choices of a write follow from the stamp, the data and a script's seed. They
+        // can't depend on the index, because the speculative state doesn't know which one the entry
+        // will get.
         let (mut contents, now_ms) = (0, self.now_ms);
         let mut opened = if call.is_write() {
             let slots = call.slots(|key| {

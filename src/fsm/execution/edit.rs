@@ -1,6 +1,6 @@
 //! Commands that change an existing value or move it: append, overwrite, add, rename and copy.
 //!
-//! All of them keep the key's deadline. If one fails, it changes nothing.
+//! All of them keep the key's expiry time. If one fails, it changes nothing.
 
 use std::borrow::Cow;
 
@@ -18,7 +18,7 @@ use crate::types::{Content, Object};
 pub(in crate::fsm) const WHOLE_STRING_BYTES: usize = 16 << 10;
 
 impl Execution<'_> {
-    /// The value and the deadline of a key. An absent key has an empty value and no deadline.
+    /// The value and the expiry time of a key. An absent key has an empty value and no expiry time.
     fn current(&self, key: &Key) -> (Cow<'_, [u8]>, u64) {
         let item = self.view().find_live(key);
         (item.and_then(Item::string).unwrap_or_default(), item.map_or(NEVER, Item::deadline_ms))
@@ -71,7 +71,7 @@ impl Execution<'_> {
         Ok(integer(length))
     }
 
-    /// Does that in the chunks of the string, into which a whole one is split first.
+    /// Writes bytes into the chunks of a string. A string that is stored whole is split first.
     fn write_chunks(&mut self, key: &Key, offset: usize, part: &[u8], event: &'static str) {
         let is_new = self.notified_kind(key).is_none();
         let old = self.store.lend(key, self.now_ms);
@@ -104,7 +104,7 @@ impl Execution<'_> {
         Ok(Answer::Item(Some(ItemAnswer { value: value.into(), version: self.index })))
     }
 
-    /// Whether a key exists and its current deadline allows the new one.
+    /// Whether a key exists and its current expiry time allows the new one.
     pub(super) fn allows_expiry(&self, key: &Key, deadline_ms: u64, only: Only) -> bool {
         let Some(old_ms) = self.view().find_live(key).map(Item::deadline_ms) else { return false };
         match only {

@@ -1,6 +1,6 @@
 //! Executes commands on the store, at one log index and one log time.
 //!
-//! The log time is passed in. If a key's deadline is not after it, the key is absent for every
+//! The log time is passed in. If a key's expiry time is not after it, the key is absent for every
 //! command, whether it has been removed already or not. So `Set` treats it as a new key, and
 //! neither `Expire` nor `Increment` can bring it back.
 //!
@@ -41,14 +41,15 @@ pub struct Progress {
     /// What the calls of the entry may still use.
     pub(in crate::fsm) budget: Budget,
     pub(in crate::fsm) long_call: Option<LongCall>,
-    /// Whether the commands are those of a script. They have succeeded in the leader's preview, so
-    /// no limit may stop them now.
-    is_previewed: bool,
+    /// Whether the commands are those of a script. They have succeeded on the leader's speculative
+    /// state, so no limit may stop them now.
+    is_script: bool,
     /// The seed of the next random choice in a script; 0 if the entry has none.
     pub(in crate::fsm) seed: u64,
     /// During an import, the hash of the clients' keys before the first command.
     pub(super) keys_hash_before: u64,
-    /// A bit for each database that the batch has flushed. A preview has to hide its real keys.
+    /// A bit for each database that the batch has flushed. The speculative state has to hide the
+    /// real keys of such a database.
     pub(in crate::fsm) cleared_dbs: u32,
 }
 
@@ -56,7 +57,7 @@ impl Progress {
     /// The beginning of a script's entry, whose answers are all dropped.
     pub(in crate::fsm) fn of_script(seed: u64) -> Self {
         let (budget, answered_bytes) = (Budget::UNLIMITED, usize::MAX);
-        Self { budget, answered_bytes, is_previewed: true, seed, ..Self::default() }
+        Self { budget, answered_bytes, is_script: true, seed, ..Self::default() }
     }
 }
 
@@ -64,11 +65,11 @@ impl Progress {
 pub struct Execution<'a> {
     /// All databases.
     pub store: &'a mut Store,
-    /// The log time minus the grace.
+    /// The log time minus the grace period of an import.
     pub now_ms: u64,
-    /// The time by which keys outlive their deadlines during an import.
+    /// The time by which keys outlive their expiry times during an import.
     pub(in crate::fsm) grace_ms: u64,
-    /// The wall clock minus log time. Clients name absolute deadlines by the wall clock.
+    /// The wall clock minus log time. Clients give absolute expiry times by the wall clock.
     pub offset_ms: i64,
     /// The version of the keys that are written: the index of the entry, plus a shard's offset.
     pub index: u64,
@@ -82,7 +83,7 @@ pub struct Execution<'a> {
     pub short_rows: usize,
     /// The cluster format, which limits the size of the answers and the options of calls.
     pub format: Format,
-    /// In a preview, the store that has all other keys.
+    /// In the speculative state, the real store, which has all other keys.
     pub(in crate::fsm) beneath: Option<Beneath<'a>>,
     /// Whether the current command is an eviction.
     pub(in crate::fsm) is_evicting: bool,
@@ -122,7 +123,7 @@ impl<'a> Execution<'a> {
 
     /// Counts bytes of values that are copied or changed, or fails if the entry has too many.
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), Failure> {
-        if !self.progress.is_previewed && bytes > ENTRY_WORK_BYTES - self.progress.spent_bytes {
+        if !self.progress.is_script && bytes > ENTRY_WORK_BYTES - self.progress.spent_bytes {
             return Err(Failure::TooMuch);
         }
         self.progress.spent_bytes += bytes;
@@ -158,7 +159,7 @@ impl<'a> Execution<'a> {
             // From format 5 on, the leader has checked this, and by no bound that may be too high.
             let is_checked_here = self.format.has(Feature::ReplyLimitOnApply)
                 && !self.format.has(Feature::ReplyLimitAtLeader);
-            let is_limited = is_checked_here && !self.progress.is_previewed;
+            let is_limited = is_checked_here && !self.progress.is_script;
             if is_limited && !answers_fit(batch, &self.view(), limit_bytes) {
                 return Some(Reply::too_large_to_answer(limit_bytes));
             }
@@ -170,7 +171,7 @@ impl<'a> Execution<'a> {
         if self.store.import_mode.is_some() {
             self.count_failures(batch, &answers);
         }
-        Some(match self.has_room_for_answers() || self.progress.is_previewed {
+        Some(match self.has_room_for_answers() || self.progress.is_script {
             true => Reply::Answers(answers),
             false if is_one_list() => Reply::too_large_to_answer(limit_bytes),
             false => Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned()),
@@ -323,8 +324,8 @@ impl<'a> Execution<'a> {
         Some(result.unwrap_or_else(Answer::Failed))
     }
 
-    /// Stores a value. If the deadline is not in the future, the key is deleted instead, because it
-    /// would have expired at once.
+    /// Stores a value. If the expiry time is not in the future, the key is deleted instead, because
+    /// it would have expired at once.
     fn set(
         &mut self,
         key: &Key,

@@ -1,8 +1,9 @@
 //! The rules for the transactions of an [import](crate::types::hidden::import).
 //!
-//! While an import follows its source, the source may have renewed a key whose deadline has passed
-//! here. So keys and fields get a *grace*: they outlive their deadlines, and only the source's own
-//! deletions remove them. The grace begins on an empty data set, so no expired key comes back.
+//! While an import follows its source, the source may have renewed a key whose expiry time has
+//! passed here. So keys and fields get a *grace period*: they outlive their expiry times, and only
+//! the source's own deletions remove them. The grace period begins on an empty data set, so no
+//! expired key comes back.
 //!
 //! Any other write then makes the data differ from the source. From format 4 on it is counted, or the
 //! leader keeps it out of the log.
@@ -17,7 +18,7 @@ use crate::types::base::key::HIDDEN;
 use crate::types::hidden::import::{KEY, State, follows};
 
 impl Execution<'_> {
-    /// Whether a batch is no step of an import, or is the one that comes next.
+    /// Whether a batch isn't a step of an import, or is the one that comes next.
     pub(super) fn allows_step(&self, batch: &Batch) -> bool {
         batch.commands.first().and_then(step_of).is_none_or(|[old, new]| {
             let begins_grace = follows(new) && !follows(old);

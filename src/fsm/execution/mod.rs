@@ -1,8 +1,9 @@
 //! What commands do to the store, at one log time.
 //!
 //! A [`View`](view::View) answers reads, and an [`Execution`](execute::Execution) runs writes. Both
-//! need only a store, so the same code applies entries and runs scripts on the leader's preview.
-//! [`execute`] picks the method for each command; the files after it in the table add such methods.
+//! need only a store, so the same code applies entries and runs scripts on the leader's speculative
+//! state. [`execute`] picks the method for each command; the files after it in the table add such
+//! methods.
 //!
 //! | file | content |
 //! |---|---|
@@ -14,7 +15,7 @@
 //! | [`operation`] | the commands that `request::operation` declares |
 //! | [`call`] | the commands of the value types |
 //! | `notify` | keyspace notifications |
-//! | `import` | the transactions of `cachecli import`, and the grace of the keys that it follows |
+//! | `import` | the transactions of `cachecli import`, and the grace period of the keys that it follows |
 
 pub mod answer_size;
 pub mod call;

@@ -1,4 +1,4 @@
-//! The keyspace notifications of the commands that are no calls.
+//! The keyspace notifications of the commands that aren't calls.
 //!
 //! Each node makes them for its own subscribers while it applies an entry. An eviction is
 //! recognised by its shape: a `Chain` that deletes the key whose version it tests.

@@ -1,4 +1,4 @@
-//! Answers reads at one log time. A key whose deadline is not after it is absent.
+//! Answers reads at one log time. A key whose expiry time is not after it is absent.
 
 mod beneath;
 
@@ -28,19 +28,20 @@ use crate::types::{Content, encoding_of};
 pub struct View<'a> {
     /// All databases.
     pub store: &'a Store,
-    /// The log time minus the grace.
+    /// The log time minus the grace period of an import.
     pub now_ms: u64,
-    /// The time by which keys outlive their deadlines during an import.
+    /// The time by which keys outlive their expiry times during an import.
     pub(in crate::fsm) grace_ms: u64,
-    /// The wall clock minus log time. Clients name absolute deadlines by the wall clock.
+    /// The wall clock minus log time. Clients give absolute expiry times by the wall clock.
     pub offset_ms: i64,
     /// The cluster format, which decides the options that calls know. A new view has the newest.
     pub(in crate::fsm) format: Format,
     /// The size of the strings in chunks that were read. Other large strings are shared, not copied.
     pub(in crate::fsm) joined_bytes: Cell<usize>,
-    /// In a preview, the store that has all other keys.
+    /// In the speculative state, the real store, which has all other keys.
     pub(in crate::fsm) beneath: Option<Beneath<'a>>,
-    /// Beyond this size, they are answered with [`Failure::TooMuch`].
+    /// The limit for `joined_bytes`. Beyond it, a read of a string in chunks is answered with
+    /// [`Failure::TooMuch`].
     pub(in crate::fsm) joinable_bytes: Cell<usize>,
 }
 
@@ -116,7 +117,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The text of a key that should hold a number, with its deadline. A large bitmap holds none.
+    /// The text of a key that should hold a number, with its expiry time. A large bitmap holds
+    /// none.
     pub(super) fn find_number(&self, key: &Key) -> Result<Option<(&'a [u8], u64)>, Failure> {
         let text = |item: Item<'a>| if item.form() == Form::PLAIN { item.value() } else { &[] };
         Ok(self.find_string(key)?.map(|item| (text(item), item.deadline_ms())))
@@ -200,7 +202,7 @@ impl<'a> View<'a> {
         Answer::Item(Some(ItemAnswer { value, version: item.version() }))
     }
 
-    /// Answers with the deadline of a key, which `show` converts from log time.
+    /// Answers with the expiry time of a key, which `show` converts from log time.
     fn ttl(&self, key: &Key, show: impl FnOnce(u64) -> u64) -> Answer {
         Answer::Ttl(match self.find_live(key).map(Item::deadline_ms) {
             None => Ttl::Absent,
@@ -234,7 +236,7 @@ impl<'a> View<'a> {
         Some(digest(&self.find_live(key)?.string()?))
     }
 
-    /// The absolute deadline that an expiry gives a key now.
+    /// The absolute expiry time that an [`Expiry`] gives a key now.
     pub(in crate::fsm) fn deadline_ms(&self, key: &Key, expiry: Expiry) -> Result<u64, Failure> {
         let deadline_ms = match expiry {
             Expiry::Never => return Ok(NEVER),

@@ -1,5 +1,5 @@
 //! The sessions that nodes of other shards use as their
-//! [books of receipts](crate::request::shards::dedup).
+//! [deduplication tables](crate::request::shards::dedup).
 
 use std::sync::Arc;
 
@@ -11,13 +11,14 @@ use crate::fsm::entries::limits::SessionLimits;
 use crate::mutants::{self, Mutant};
 use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, SealedTable, WriteId};
 
-/// All books count as the sessions of one user with this id, so they push out no client's session.
+/// All deduplication tables count as sessions of the user with this id, so they never evict a
+/// client's session.
 pub(super) const OWNER: u64 = u64::MAX;
 
-/// A sealed book has this as its highest number.
+/// A sealed table has this as its highest sequence number.
 const SEALED: u64 = u64::MAX;
 
-/// A book of this size keeps no further reply. This is a part of the log's format.
+/// A table of this size stores no further replies. This is a part of the log's format.
 const MAX_TABLE_BYTES: u64 = 4 << 20;
 
 impl Session {
@@ -47,7 +48,7 @@ impl Session {
 }
 
 impl Sessions {
-    /// Opens a book, unless the id is taken or isn't that of a book.
+    /// Opens a deduplication table, unless the id is taken or lies outside the range for tables.
     pub(crate) fn open_dedup_table(
         &mut self,
         id: u64,
@@ -61,7 +62,8 @@ impl Sessions {
         }
     }
 
-    /// Makes a book refuse all further writes, and returns its contents, unless it has ended.
+    /// Makes a deduplication table refuse all further writes, and returns its contents. Returns
+    /// `None` if the table no longer exists.
     pub(crate) fn seal_dedup_table(&mut self, table: u64) -> Option<SealedTable> {
         if table < FIRST_DEDUP_TABLE {
             return None;
@@ -84,7 +86,7 @@ mod tests {
     const TABLE: u64 = FIRST_DEDUP_TABLE + 5;
     const LIMITS: &SessionLimits = &SessionLimits::FORMAT;
 
-    /// Sends a write to the book, and returns whether it was executed.
+    /// Sends a write to the table, and returns whether it was executed.
     fn write(sessions: &mut Sessions, number: u64, oldest: u64) -> bool {
         let stamp = WriteId { table: TABLE, number }.stamp(oldest);
         let is_executed = sessions.decide(stamp, 2, 0, LIMITS) == SessionDecision::Execute;
@@ -96,9 +98,9 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_book_names_the_executed_writes_and_takes_no_further_one() {
+    fn a_sealed_table_lists_the_executed_writes_and_refuses_further_ones() {
         let mut sessions = Sessions::default();
-        assert!(!write(&mut sessions, 1, 1), "the book isn't open");
+        assert!(!write(&mut sessions, 1, 1), "the table isn't open");
         sessions.open_dedup_table(TABLE, 1, 0, LIMITS);
         for (number, oldest) in [(1, 1), (2, 1), (5, 2), (WINDOW + 1, 2), (3, 2)] {
             assert!(write(&mut sessions, number, oldest));
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_book_neither_moves_nor_raises_the_horizon() {
+    fn a_dedup_table_neither_moves_nor_raises_the_horizon() {
         let mut sessions = Sessions::default();
         sessions.open_dedup_table(TABLE, 1, 0, LIMITS);
         assert_eq!((sessions.summaries().count(), sessions.has_owners()), (0, false));

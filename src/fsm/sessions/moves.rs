@@ -21,7 +21,7 @@ pub(crate) struct Summary {
 wire_structs! { Summary { id, owner, floor, executed } }
 
 impl Sessions {
-    /// Returns all sessions but the books of receipts, in the order of their ids.
+    /// Returns all sessions except the deduplication tables, in the order of their ids.
     pub(crate) fn summaries(&self) -> impl Iterator<Item = Summary> {
         self.sessions.range(..FIRST_DEDUP_TABLE).map(|(&id, it)| {
             let executed = it.executed.keys().copied().collect();
@@ -29,7 +29,7 @@ impl Sessions {
         })
     }
 
-    /// Whether another user than `default` has a session.
+    /// Whether a user other than `default` has a session.
     pub(crate) fn has_owners(&self) -> bool {
         self.shares.keys().any(|&user| user != 0 && user != dedup_tables::OWNER)
     }

@@ -1,9 +1,9 @@
 //! How a cluster is linked as a shard, and which slots a new map gives it and takes away.
 //!
 //! From format 4 on, a shard doesn't trust a map with that. Its slots change only by a move that it
-//! has taken part in, or by the map that `relink` has announced. A map that asks for more shows that
-//! the shard was put back to an old copy. The shard then keeps its keys, and serves none of the slots
-//! in question.
+//! has taken part in, or by the map that `relink` has announced. A map that asks for more shows
+//! that the shard was rolled back to an old copy. The shard then keeps its keys, and serves none of
+//! the slots in question.
 
 use super::hidden::{HORIZON, hidden};
 use crate::collection::Kind;
@@ -47,7 +47,8 @@ impl Fsm {
         if is_new && !is_free {
             return Err("it is a shard already");
         }
-        // A removed shard may be the only one that can tell an old copy of the first about that.
+        // A removed shard may be the only one that can tell an old copy of the first shard about
+        // the removal.
         if !is_new && is_free && !(is_gone && is_relink) {
             return Err("it was never added");
         }
@@ -73,7 +74,7 @@ impl Fsm {
             let listed = &mut own.map.shards[0];
             *listed = Shard { slots: listed.slots.clone(), ..first.clone() };
             // The ids of sessions are indexes of the first shard, and a restore has lost writes. A
-            // shard that was put back has lost them too, and has kept its id.
+            // shard that was rolled back has lost them too, and has kept its id.
             if own.id != id || own.first != first.id || is_relink {
                 self.sessions = Sessions::default();
                 self.put_hidden_value(HORIZON, &if is_new { 0 } else { horizon });
@@ -93,13 +94,14 @@ impl Fsm {
     }
 
     fn prepare_relink(&mut self, own: &mut Standing, first: ShardId, is_new: bool) {
-        // Without an end, a copy from this moment would later take any map for that of `relink`.
+        // Without a time limit, a shard that is later rolled back to this moment would mistake any
+        // map for that of `relink`.
         own.marks.relinks_until_ms = self.log_time_ms + RELINK_MS;
         if !is_new && own.first != first {
             own.marks.former_firsts.insert(0, own.first);
             own.marks.former_firsts.truncate(MAX_FORMER_FIRSTS);
         }
-        // A shard that was put back gives its messages numbers that were published before.
+        // A shard that was rolled back reuses message numbers that were published before.
         self.store.remove(HIDDEN, RELAYED.as_bytes());
     }
 
@@ -114,13 +116,13 @@ impl Fsm {
             return Ok(false);
         }
         if !map.is_valid() || map.first() != own.first || map.get(own.id).is_none() {
-            return Err("the map is invalid, or is that of other shards");
+            return Err("the map is invalid, or belongs to another cluster");
         }
         let is_newer = map.revision > own.map.revision;
         if mutants::on(Mutant::MapReplacesAnyRevision) {
             return Ok(is_newer || own.is_first());
         }
-        // Otherwise an abort just behind the end of a move would return slots that are deleted.
+        // Otherwise an abort just after the end of a move would return slots that are deleted.
         if own.is_first() && (replaces != own.map.revision || !is_newer) {
             return Err("the map has changed meanwhile");
         }

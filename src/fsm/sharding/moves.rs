@@ -153,7 +153,7 @@ impl Departure {
     }
 }
 
-/// The sessions, the horizon and the version have to be of one moment.
+/// The sessions, the horizon and the version have to be read at the same moment.
 fn tail_of(fsm: &Fsm) -> VecDeque<Record> {
     let (horizon, mut all, mut records) =
         (fsm.horizon(), fsm.sessions.summaries(), VecDeque::new());
@@ -169,7 +169,7 @@ fn tail_of(fsm: &Fsm) -> VecDeque<Record> {
 }
 
 impl Fsm {
-    /// Shows some keys of these slots, and advances the cursor. Returns false behind the last slot.
+    /// Shows some keys of these slots, and advances the cursor. Returns false after the last slot.
     pub(crate) fn visit(&self, slots: &Slots, cursor: &mut u64, mut see: impl FnMut(Item)) -> bool {
         let ahead = slots.ranges().iter().find(|it| it.end > slot_at(*cursor));
         let Some(start) = ahead.map(|it| cursor_at(it.start).max(*cursor)) else { return false };
@@ -198,9 +198,11 @@ impl Fsm {
         if !is_open || has(number) || !number.checked_sub(1).is_none_or(has) {
             return Err("the piece isn't the next one of the open move");
         }
-        // It may still have old keys of these slots.
+        // A fenced shard may still have old keys of these slots.
         if own.marks.doubt.is_some() {
-            return Err("the target was put back: run `cachecli shards relink`");
+            return Err(
+                "the target shard was rolled back to an old copy: run `cachecli shards relink`",
+            );
         }
         let mut records = Vec::<Record>::decode_all(bytes.clone()).map_err(|error| error.0)?;
         if records.iter().any(|record| matches!(record, Record::Arrival(_))) {

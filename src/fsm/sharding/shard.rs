@@ -75,7 +75,7 @@ impl Fsm {
                 Ok(())
             }
             (Change::Link { id, name, first, horizon }, _) => self.link(*id, name, first, *horizon),
-            (_, None) => Err("this cluster is no shard"),
+            (_, None) => Err("this cluster is not a shard"),
             (Change::Map(replaces, map), Some(own)) => match self.check_map(&own, *replaces, map) {
                 Ok(true) => self.take_map(&own, map, max_bytes).map(Ok)?,
                 Ok(false) => Ok(()),
@@ -92,7 +92,7 @@ impl Fsm {
                 Ok(())
             }
             (Change::Doubt(testimony), Some(own)) => {
-                self.hear(&own, testimony);
+                self.fence_if_stale(&own, testimony);
                 Ok(())
             }
             (&Change::Pause(is_on), Some(own)) => self.pause(&own, is_on),
@@ -126,9 +126,10 @@ impl Fsm {
         }
     }
 
-    /// Stops serving the slots that a testimony puts in doubt. The node that has proposed it may have
-    /// lagged, so only the standing at this entry decides.
-    fn hear(&mut self, own: &Standing, testimony: &Testimony) {
+    /// Fences the slots that may have another owner according to another shard's view, so that this
+    /// shard stops serving them. The node that has proposed the view may have lagged, so only the
+    /// standing at this entry decides.
+    fn fence_if_stale(&mut self, own: &Standing, testimony: &Testimony) {
         if mutants::on(Mutant::ProofIgnored) {
             return;
         }
@@ -199,15 +200,17 @@ impl Fsm {
         let secret = Secret::decode(&mut reader)?;
         let users = Users::decode(&mut reader)?;
         if users.hash() != self.users.with_key_epoch(0).hash() {
-            // Any stranger may have got the node key while the shard was open.
-            let closes = self.users.admits_any_node() && !users.admits_any_node();
-            let epoch = if closes { self.applied + 1 } else { self.users.key_epoch };
+            // While the shard ran without authentication, any stranger may have obtained the node
+            // key.
+            let enables_auth = self.users.admits_any_node() && !users.admits_any_node();
+            let epoch = if enables_auth { self.applied + 1 } else { self.users.key_epoch };
             self.users = users.with_key_epoch(epoch).into();
         }
         let mut rows = Rows::default();
         moves::each_row(reader, |row| _ = rows.put(row.name, row.value));
         self.put_hidden(&hidden(FUNCTIONS), Content::Rows(Kind::Set, rows));
-        // With one secret, all shards have the same order of keys, so a scan outlasts a move.
+        // With one secret, all shards have the same order of keys, so the cursor of a scan survives
+        // a move.
         if secret != self.store.hasher().secret() && self.store.totals().keys == 0 {
             let mut all = Vec::new();
             self.store.scan(HIDDEN, 0, u32::MAX, |item| {

@@ -16,7 +16,7 @@ use crate::types::rdb::export::Writer;
 pub enum ExportError {
     /// The snapshot is damaged.
     Damaged(RestoreError),
-    /// A field of this hash has a deadline, which the dialect can't store.
+    /// A field of this hash has an expiry time, which the dialect can't store.
     TimedField(Key),
 }
 

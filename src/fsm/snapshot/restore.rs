@@ -210,9 +210,9 @@ impl Decoder {
             if db > HIDDEN {
                 return Err(Malformed("there is no such database").into());
             } else if deadline_ms > MAX_TIME_MS && deadline_ms != NEVER {
-                return Err(Malformed("a deadline is too large").into());
+                return Err(Malformed("an expiry time is too large").into());
             } else if !form.allows(&value) {
-                return Err(Malformed("a value doesn't have its form").into());
+                return Err(Malformed("a value doesn't match its declared type").into());
             } else if !form.is_tree() {
                 see(db, &item)?;
             } else if let Some(rows) = self.add_rows(db, &item, &mut reader)? {

@@ -1,4 +1,5 @@
-//! Calls and collections in the store: jobs, snapshots, deadlines of fields, and string commands.
+//! Calls and collections in the store: jobs, snapshots, expiry times of fields, and string
+//! commands.
 
 use std::collections::BTreeSet;
 
@@ -188,7 +189,7 @@ fn no_key_is_evicted_in_advance_for_a_bitmap_or_a_stored_result() {
 }
 
 #[test]
-fn sorts_by_other_keys_share_one_limit_and_wait_only_for_a_deadline() {
+fn sorts_by_other_keys_share_one_limit_and_wait_only_for_an_expiry_time() {
     let mut node = node();
     node.run(1, call(&format!("RPUSH l {}", many("#", 10_000))));
     let batch = Batch::all(vec![call("SORT_RO l BY w* LIMIT 0 1"); 20]);

@@ -8,10 +8,10 @@ use crate::request::{Failure, Only, Test, Ttl};
 const ALL_CONDITIONS: [Only; 5] =
     [Only::IfNone, Only::IfAny, Only::IfLater, Only::IfEarlier, Only::IfAnyAndEarlier];
 
-/// Each row is for one current deadline, with the expected answer for each condition. The new
-/// deadline is 60.
+/// Each row is for one current expiry time, with the expected answer for each condition. The new
+/// expiry time is 60.
 #[test]
-fn a_deadline_is_changed_only_under_its_condition() {
+fn an_expiry_time_is_changed_only_under_its_condition() {
     let table = [
         (None, [0, 0, 0, 0, 0]),
         (Some(Expiry::Never), [1, 0, 0, 1, 0]),
@@ -39,7 +39,7 @@ fn a_deadline_is_changed_only_under_its_condition() {
 }
 
 #[test]
-fn a_deadline_in_the_past_deletes_the_key_only_under_its_condition() {
+fn an_expiry_time_in_the_past_deletes_the_key_only_under_its_condition() {
     for past in [Expiry::AtMs(0), Expiry::AtMs(20), Expiry::AfterMs(0)] {
         for (only, expected) in ALL_CONDITIONS.into_iter().zip([0, 1, 0, 1, 1]) {
             let mut node = Node::new();
@@ -53,7 +53,7 @@ fn a_deadline_in_the_past_deletes_the_key_only_under_its_condition() {
 }
 
 #[test]
-fn a_deadline_that_is_too_large_fails_under_any_condition() {
+fn an_expiry_time_that_is_too_large_fails_under_any_condition() {
     let mut node = Node::new();
     node.run(1, set("a", "1", Expiry::Never));
     for only in ALL_CONDITIONS {
@@ -122,8 +122,8 @@ fn commands_run_only_if_all_tests_succeed() {
     );
 }
 
-/// A rate limiter increments a counter and then sets its deadline. If the increment fails because
-/// the value is not a number, the key must not get a deadline.
+/// A rate limiter increments a counter and then sets its expiry time. If the increment fails
+/// because the value is not a number, the key must not get an expiry time.
 #[test]
 fn a_chain_stops_at_the_first_failure() {
     let mut node = Node::new();

@@ -17,7 +17,7 @@ use crate::types::Budget;
 use crate::types::base::data::ROW_BYTES;
 use crate::types::base::limit_errors;
 
-/// Runs a batch on a preview of a state that has applied its whole log.
+/// Runs a batch on the speculative state of a node that has applied its whole log.
 fn dry_run(fsm: &Fsm, batch: &Batch, stamp_ms: u64, max_bytes: usize) -> (Reply, Preview) {
     let (mut preview, mut run) = (Preview::default(), DryRun::of(batch));
     preview.release(fsm);
@@ -35,7 +35,8 @@ fn dry_run(fsm: &Fsm, batch: &Batch, stamp_ms: u64, max_bytes: usize) -> (Reply,
     }
 }
 
-/// Draws the commands that the templates lack, and those that have many rows to visit or remove.
+/// Generates the commands that the templates lack, and those that have many rows to visit or
+/// remove.
 fn rare_command(rng: &mut SmallRng, fsm: &Fsm) -> Option<Command> {
     let keys: Vec<_> = templates::keys().collect();
     let name = keys.choose(rng).unwrap().as_str();
@@ -106,17 +107,17 @@ fn no_transaction_uses_more_than_its_bounds_and_its_dry_run_has_its_reply() {
             }
             // The slack in the bounds of some commands would hide the fault of another.
             let count = if rng.random_bool(0.5) { 1 } else { rng.random_range(2..8) };
-            let draw = |_| match rng.random_range(0..4) {
+            let generate = |_| match rng.random_range(0..4) {
                 0 => large_command(rng),
                 1 => rare_command(rng, &plain.fsm),
                 _ => any_command(rng),
             };
-            let batch = Batch::all((0..count).filter_map(draw).collect());
+            let batch = Batch::all((0..count).filter_map(generate).collect());
             let text = Shown(&batch);
             let mut demand = Demand::default();
             forecast.follow_batch(&leader, &batch, Measuring::NEVER, Some(&mut demand));
 
-            let (tried, preview) =
+            let (dry_reply, preview) =
                 dry_run(&plain.fsm, &batch, stamp_ms, rng.random_range(1..50_000));
             let is_reliable =
                 preview.is_reliable(&plain.fsm, &DryRun::of(&batch), plain.fsm.applied() + 1);
@@ -125,9 +126,10 @@ fn no_transaction_uses_more_than_its_bounds_and_its_dry_run_has_its_reply() {
             let Reply::Answers(answers) = &reply else {
                 panic!("seed {seed}: {reply:?} for {text}")
             };
-            // The entry removes expired fields first, which changes versions and the draws of reads.
+            // The entry removes expired fields first, which changes versions and the random choices
+            // of reads.
             if is_reliable && plain.fsm.last_expired_members() == 0 {
-                assert!(tried == reply, "seed {seed}: the dry run differs for {text}");
+                assert!(dry_reply == reply, "seed {seed}: the dry run differs for {text}");
             }
             if !demand.is_unbounded {
                 let used = preview.progress();

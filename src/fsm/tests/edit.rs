@@ -33,14 +33,14 @@ fn in_db(db: u8, name: &str) -> Key {
     Key { db, name: name.to_owned().into() }
 }
 
-/// A key's value, version and deadline.
+/// A key's value, version and expiry time.
 pub fn get_with_expiry(node: &Node, key: &Key) -> Option<(Bytes, u64, Ttl)> {
-    let deadline = match node.ask(0, Command::Deadline(key.clone())) {
-        Answer::Ttl(deadline) => deadline,
+    let expiry_time = match node.ask(0, Command::Deadline(key.clone())) {
+        Answer::Ttl(expiry_time) => expiry_time,
         answer => panic!("{answer:?}"),
     };
     match node.ask(0, Command::Get(key.clone())) {
-        Answer::Item(item) => item.map(|item| (item.value, item.version, deadline)),
+        Answer::Item(item) => item.map(|item| (item.value, item.version, expiry_time)),
         answer => panic!("{answer:?}"),
     }
 }
@@ -116,15 +116,15 @@ fn a_peek_has_a_part_and_the_length_of_a_whole_string_and_of_one_in_chunks() {
 }
 
 #[test]
-fn an_edit_keeps_the_deadline_and_sets_a_new_version() {
+fn an_edit_keeps_the_expiry_time_and_sets_a_new_version() {
     let edits: [fn() -> Command; 4] =
         [|| append("a", "1"), || set_range("a", 0, "2"), || add("a", "1.5"), || append("a", "")];
     for (i, edit) in edits.into_iter().enumerate() {
         let mut node = Node::new();
         node.run(1, set("a", "1", Expiry::AtMs(50)));
         node.run(2, edit());
-        let (_, version, deadline) = get_with_expiry(&node, &key("a")).unwrap();
-        assert_eq!((version, deadline), (2, Ttl::Ms(50)), "{i}");
+        let (_, version, expiry_time) = get_with_expiry(&node, &key("a")).unwrap();
+        assert_eq!((version, expiry_time), (2, Ttl::Ms(50)), "{i}");
         node.tick(50);
         assert_eq!((node.fsm.keys(), node.fsm.next_deadline_ms()), (0, None), "{i}");
     }
@@ -141,8 +141,8 @@ fn an_edit_of_an_expired_key_makes_a_new_key() {
     for (edit, expected) in edits {
         let (name, mut node) = with_expiring_key(0);
         node.run(50, edit(&name));
-        let (value, _, deadline) = get_with_expiry(&node, &key(&name)).unwrap();
-        assert_eq!((value, deadline), (expected.into(), Ttl::Never));
+        let (value, _, expiry_time) = get_with_expiry(&node, &key(&name)).unwrap();
+        assert_eq!((value, expiry_time), (expected.into(), Ttl::Never));
     }
 }
 
@@ -234,9 +234,9 @@ fn a_value_that_is_not_a_number_is_not_changed() {
     assert_eq!(node.value("absent"), None);
 }
 
-/// The new key has the value and the deadline of the old one, also in another database.
+/// The new key has the value and the expiry time of the old one, also in another database.
 #[test]
-fn a_key_is_renamed_or_copied_with_its_deadline() {
+fn a_key_is_renamed_or_copied_with_its_expiry_time() {
     for (from, to) in [(in_db(0, "a"), in_db(0, "b")), (in_db(0, "a"), in_db(3, "a"))] {
         for (command, stays) in [(rename as Move, false), (copy_to, true)] {
             for replace in [false, true] {
@@ -265,7 +265,11 @@ fn an_existing_key_is_replaced_only_if_allowed() {
         assert_eq!(node.run(1, command(&key("a"), &key("b"), true)), Answer::Integer(1));
         assert_eq!(get_with_expiry(&node, &key("b")), Some(("1".into(), 4, Ttl::Never)));
         assert_eq!(node.value("a").is_some(), stays);
-        assert_eq!(node.fsm.next_deadline_ms(), None, "the deadline of the replaced key is gone");
+        assert_eq!(
+            node.fsm.next_deadline_ms(),
+            None,
+            "the expiry time of the replaced key is gone"
+        );
     }
 }
 

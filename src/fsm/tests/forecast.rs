@@ -10,7 +10,7 @@ use crate::fsm::costs::forecast::{Basis, Cost, Forecast, Measuring, Reserve};
 use crate::request::{Call, Many, Verb};
 use crate::templates;
 
-/// Draws a command that adds far more than the constants in a bound can hide.
+/// Generates a command that adds far more than the constants in a bound can hide.
 pub fn large_command(rng: &mut SmallRng) -> Option<Command> {
     let keys: Vec<_> = templates::keys().collect();
     let [from, to] = [(); 2].map(|()| keys.choose(rng).unwrap().as_str());
@@ -58,8 +58,9 @@ fn no_write_adds_more_than_its_bound_whatever_is_pending() {
                 apply_some(&mut leader, &log, rng);
             }
             let count = rng.random_range(1..3);
-            let draw = |_| if rng.random_bool(0.5) { large_command(rng) } else { any_command(rng) };
-            let batch = Batch::all((0..count).filter_map(draw).collect());
+            let generate =
+                |_| if rng.random_bool(0.5) { large_command(rng) } else { any_command(rng) };
+            let batch = Batch::all((0..count).filter_map(generate).collect());
             forecast.end_turn();
             let cost = forecast.cost(&leader, &batch, Measuring { above_bytes: 0, rows: 100 });
             if rng.random_bool(0.1) {

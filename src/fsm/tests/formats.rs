@@ -108,7 +108,7 @@ fn memory_settings_are_in_the_state_hash_and_in_snapshots() {
     }
 }
 
-/// Version 0.3 has put these words into its log, and has given these replies.
+/// Version 0.3 has appended these commands to its log, and has given these replies.
 #[test]
 fn options_of_format_4_fail_as_they_did_in_the_entries_before_the_upgrade() {
     let syntax = "ERR syntax error";

@@ -1,4 +1,4 @@
-//! The steps of an import, and the grace of the keys that it follows.
+//! The steps of an import, and the grace period of the keys that it follows.
 
 use super::calls::{call, node, shown};
 use super::*;
@@ -32,7 +32,7 @@ fn a_step_runs_once_and_its_failures_are_counted() {
 }
 
 #[test]
-fn followed_keys_and_fields_outlive_their_deadlines_until_the_end() {
+fn followed_keys_and_fields_outlive_their_expiry_times_until_the_end() {
     let mut node = node();
     node.run(NOW, step("", "follow 1"));
     node.run(NOW, set("late", "v", Expiry::AtMs(NOW - 5)));

@@ -147,7 +147,7 @@ fn a_batch_may_hash_a_limited_number_of_bytes() {
     assert!(work_bytes > 16 << 20, "hashing counts as work: {work_bytes}");
 }
 
-/// If a batch reads a large value and then changes its deadline, the answer keeps a copy of the
+/// If a batch reads a large value and then changes its expiry time, the answer keeps a copy of the
 /// value. Without this limit, five thousand GETEX of 16 MiB in a transaction would exhaust the
 /// memory of every node.
 #[test]
@@ -212,8 +212,8 @@ fn the_estimate_covers_copies_of_copies() {
     assert!(may_exceed_limit(&node, &Batch::all(commands)), "a renamed value counts as well");
 }
 
-/// This limit also applies to what a leader of an older version has proposed. Without it, every node could need minutes
-/// for an entry, and again at each start.
+/// This limit also applies to what a leader of an older version has proposed. Without the limit,
+/// every node could need minutes for an entry, and again at each start.
 #[test]
 fn an_entry_may_do_a_limited_amount_of_work() {
     let mut node = Node::new();

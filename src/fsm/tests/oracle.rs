@@ -11,7 +11,7 @@ use crate::request::*;
 #[derive(Debug, Clone)]
 struct Stored {
     value: Vec<u8>,
-    deadline: Option<u64>,
+    expiry_ms: Option<u64>,
     version: u64,
 }
 
@@ -38,7 +38,7 @@ impl Oracle {
         self.index += 1;
         self.now = self.now.max(proposal.stamp_ms);
         let now = self.now;
-        self.items.retain(|_, item| item.deadline.is_none_or(|deadline| deadline > now));
+        self.items.retain(|_, item| item.expiry_ms.is_none_or(|expiry_ms| expiry_ms > now));
         match &proposal.action {
             Action::Tick => Reply::Done,
             Action::Secure { .. } => unreachable!("the oracle has no users"),
@@ -76,13 +76,13 @@ impl Oracle {
         let mut later = self.clone();
         later.now = later.now.max(at);
         let now = later.now;
-        later.items.retain(|_, item| item.deadline.is_none_or(|deadline| deadline > now));
+        later.items.retain(|_, item| item.expiry_ms.is_none_or(|expiry_ms| expiry_ms > now));
         later.run(batch)
     }
 
     /// The sorted names of a database's keys at `at`.
     pub fn names(&self, db: u8, at: u64) -> Vec<Bytes> {
-        let is_there = |item: &Stored| item.deadline.is_none_or(|deadline| deadline > at);
+        let is_there = |item: &Stored| item.expiry_ms.is_none_or(|expiry_ms| expiry_ms > at);
         let there = self.items.iter().filter(|((other, _), item)| *other == db && is_there(item));
         there.map(|((_, name), _)| name.clone().into()).collect()
     }
@@ -103,21 +103,21 @@ impl Oracle {
         Reply::Answers(batch.commands.iter().map(|command| self.command(command)).collect())
     }
 
-    fn deadline(&self, key: &Key, expiry: Expiry) -> Result<Option<u64>, Answer> {
-        let deadline = match expiry {
+    fn expiry_ms(&self, key: &Key, expiry: Expiry) -> Result<Option<u64>, Answer> {
+        let expiry_ms = match expiry {
             Expiry::Never => return Ok(None),
-            Expiry::Keep => return Ok(self.items.get(&path(key)).and_then(|item| item.deadline)),
+            Expiry::Keep => return Ok(self.items.get(&path(key)).and_then(|item| item.expiry_ms)),
             Expiry::AfterMs(ms) => u128::from(ms) + u128::from(self.now),
             Expiry::AtMs(ms) => u128::from(ms),
             Expiry::LaterMs(ms) => {
-                match self.items.get(&path(key)).and_then(|item| item.deadline) {
+                match self.items.get(&path(key)).and_then(|item| item.expiry_ms) {
                     None => return Ok(None),
                     Some(old) => (i128::from(old) + i128::from(ms)).max(0) as u128,
                 }
             }
         };
-        match i64::try_from(deadline) {
-            Ok(deadline) => Ok(Some(deadline as u64)),
+        match i64::try_from(expiry_ms) {
+            Ok(expiry_ms) => Ok(Some(expiry_ms as u64)),
             Err(_) => Err(Answer::Failed(Failure::InvalidExpiry)),
         }
     }
@@ -136,28 +136,28 @@ impl Oracle {
             }
             Command::Ttl(key) => Answer::Ttl(match self.items.get(&path(key)) {
                 None => Ttl::Absent,
-                Some(Stored { deadline: None, .. }) => Ttl::Never,
-                Some(Stored { deadline: Some(deadline), .. }) => Ttl::Ms(deadline - self.now),
+                Some(Stored { expiry_ms: None, .. }) => Ttl::Never,
+                Some(Stored { expiry_ms: Some(expiry_ms), .. }) => Ttl::Ms(expiry_ms - self.now),
             }),
             Command::CountExpiring { db } => {
                 let expires = |(path, item): &(&(u8, Vec<u8>), &Stored)| {
-                    path.0 == *db && item.deadline.is_some()
+                    path.0 == *db && item.expiry_ms.is_some()
                 };
                 Answer::Integer(self.items.iter().filter(expires).count() as i64)
             }
             Command::Count { db } => {
                 Answer::Integer(self.items.keys().filter(|(other, _)| other == db).count() as i64)
             }
-            Command::Set { key, value, expiry, condition } => match self.deadline(key, *expiry) {
+            Command::Set { key, value, expiry, condition } => match self.expiry_ms(key, *expiry) {
                 Err(failed) => failed,
-                Ok(deadline) => self.set(key, value, deadline, condition),
+                Ok(expiry_ms) => self.set(key, value, expiry_ms, condition),
             },
             Command::Delete(key) => {
                 Answer::Integer(i64::from(self.items.remove(&path(key)).is_some()))
             }
-            Command::Expire { key, expiry } => match self.deadline(key, *expiry) {
+            Command::Expire { key, expiry } => match self.expiry_ms(key, *expiry) {
                 Err(failed) => failed,
-                Ok(deadline) => Answer::Integer(self.expire(key, *expiry, deadline)),
+                Ok(expiry_ms) => Answer::Integer(self.expire(key, *expiry, expiry_ms)),
             },
             Command::Increment { key, by } => self.increment(key, *by),
             Command::Clear { db } => {
@@ -165,10 +165,10 @@ impl Oracle {
                 Answer::Done
             }
             Command::Deadline(key) => {
-                Answer::Ttl(match self.items.get(&path(key)).map(|item| item.deadline) {
+                Answer::Ttl(match self.items.get(&path(key)).map(|item| item.expiry_ms) {
                     None => Ttl::Absent,
                     Some(None) => Ttl::Never,
-                    Some(Some(deadline)) => Ttl::Ms(deadline),
+                    Some(Some(expiry_ms)) => Ttl::Ms(expiry_ms),
                 })
             }
             Command::Scan { .. } => {
@@ -183,10 +183,10 @@ impl Oracle {
             }
             Command::SetRange { key, offset, value } => self.write_at(key, *offset as usize, value),
             Command::IncrementFloat { key, by } => self.increment_float(key, by),
-            Command::ExpireOnly { key, expiry, only } => match self.deadline(key, *expiry) {
+            Command::ExpireOnly { key, expiry, only } => match self.expiry_ms(key, *expiry) {
                 Err(failed) => failed,
-                Ok(deadline) if self.allows(key, deadline, *only) => {
-                    Answer::Integer(self.expire(key, *expiry, deadline))
+                Ok(expiry_ms) if self.allows(key, expiry_ms, *only) => {
+                    Answer::Integer(self.expire(key, *expiry, expiry_ms))
                 }
                 Ok(_) => Answer::Integer(0),
             },
@@ -235,40 +235,40 @@ impl Oracle {
         &mut self,
         key: &Key,
         value: &[u8],
-        deadline: Option<u64>,
+        expiry_ms: Option<u64>,
         condition: &Condition,
     ) -> Answer {
         if !self.holds(key, condition) {
             return Answer::NotStored { version: self.version(key) };
         }
         let version = self.index;
-        self.items.insert(path(key), Stored { value: value.to_vec(), deadline, version });
+        self.items.insert(path(key), Stored { value: value.to_vec(), expiry_ms, version });
         self.drop_if_past(key);
         Answer::Stored { version }
     }
 
     fn drop_if_past(&mut self, key: &Key) {
-        let is_past = |item: &Stored| item.deadline.is_some_and(|deadline| deadline <= self.now);
+        let is_past = |item: &Stored| item.expiry_ms.is_some_and(|expiry_ms| expiry_ms <= self.now);
         if self.items.get(&path(key)).is_some_and(is_past) {
             self.items.remove(&path(key));
         }
     }
 
-    fn expire(&mut self, key: &Key, expiry: Expiry, deadline: Option<u64>) -> i64 {
+    fn expire(&mut self, key: &Key, expiry: Expiry, expiry_ms: Option<u64>) -> i64 {
         let Some(item) = self.items.get_mut(&path(key)) else { return 0 };
         if expiry == Expiry::Keep {
             return 1;
         }
-        if matches!(expiry, Expiry::Never | Expiry::LaterMs(_)) && item.deadline.is_none() {
+        if matches!(expiry, Expiry::Never | Expiry::LaterMs(_)) && item.expiry_ms.is_none() {
             return 0;
         }
-        (item.deadline, item.version) = (deadline, self.index);
+        (item.expiry_ms, item.version) = (expiry_ms, self.index);
         self.drop_if_past(key);
         1
     }
 
     fn increment(&mut self, key: &Key, by: i64) -> Answer {
-        let fresh = Stored { value: b"0".to_vec(), deadline: None, version: 0 };
+        let fresh = Stored { value: b"0".to_vec(), expiry_ms: None, version: 0 };
         let old = self.items.get(&path(key)).cloned().unwrap_or(fresh);
         let text = String::from_utf8_lossy(&old.value).into_owned();
         let number = match text.parse::<i64>() {
@@ -288,7 +288,7 @@ impl Oracle {
         if offset + part.len() > 16 * 1024 * 1024 {
             return Answer::Failed(Failure::TooLong);
         }
-        let fresh = Stored { value: Vec::new(), deadline: None, version: 0 };
+        let fresh = Stored { value: Vec::new(), expiry_ms: None, version: 0 };
         let item = self.items.entry(path(key)).or_insert(fresh);
         for (at, byte) in (offset..).zip(part) {
             while item.value.len() <= at {
@@ -301,7 +301,7 @@ impl Oracle {
     }
 
     fn increment_float(&mut self, key: &Key, by: &[u8]) -> Answer {
-        let fresh = Stored { value: b"0".to_vec(), deadline: None, version: 0 };
+        let fresh = Stored { value: b"0".to_vec(), expiry_ms: None, version: 0 };
         let old = self.items.get(&path(key)).cloned().unwrap_or(fresh);
         let sum = parse_fractions(&old.value).zip(parse_fractions(by)).map(|(old, by)| old + by);
         let Some(sum) = sum.filter(|sum| sum.abs() <= MAX_NUMBER) else {
@@ -315,15 +315,15 @@ impl Oracle {
 
     fn allows(&self, key: &Key, new: Option<u64>, only: Only) -> bool {
         let Some(item) = self.items.get(&path(key)) else { return false };
-        // A key without a deadline counts as one that expires later than any other.
-        let moment = |deadline: Option<u64>| deadline.map_or(u128::MAX, u128::from);
-        let (old, new) = (moment(item.deadline), moment(new));
+        // A key without an expiry time counts as one that expires later than any other.
+        let moment = |expiry_ms: Option<u64>| expiry_ms.map_or(u128::MAX, u128::from);
+        let (old, new) = (moment(item.expiry_ms), moment(new));
         match only {
-            Only::IfNone => item.deadline.is_none(),
-            Only::IfAny => item.deadline.is_some(),
+            Only::IfNone => item.expiry_ms.is_none(),
+            Only::IfAny => item.expiry_ms.is_some(),
             Only::IfLater => new > old,
             Only::IfEarlier => new < old,
-            Only::IfAnyAndEarlier => item.deadline.is_some() && new < old,
+            Only::IfAnyAndEarlier => item.expiry_ms.is_some() && new < old,
         }
     }
 

@@ -1,4 +1,5 @@
-//! Compares the preview of a lagging state machine with one that applies each entry at once.
+//! Compares the speculative state of a lagging state machine with one that applies each entry at
+//! once.
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
@@ -31,7 +32,7 @@ fn visible(command: &Command, answer: Answer) -> Answer {
 }
 
 #[test]
-fn each_previewed_command_has_the_answer_and_the_effect_that_it_has_when_applied() {
+fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_applied() {
     let mut ahead = 0;
     for seed in 0..std::env::var("SEEDS").map_or(12, |it| it.parse().unwrap()) {
         let (rng, mut plain, mut leader) = (&mut SmallRng::seed_from_u64(seed), node(), node().fsm);
@@ -40,7 +41,7 @@ fn each_previewed_command_has_the_answer_and_the_effect_that_it_has_when_applied
             while leader.applied() < plain.fsm.applied() && rng.random_bool(0.4) {
                 apply_some(&mut leader, &log, rng);
             }
-            let draw = |_| match rng.random_range(0..100) {
+            let generate = |_| match rng.random_range(0..100) {
                 0 => Some(Command::Count { db: 0 }),
                 1 => Some(Command::Scan {
                     db: 0,
@@ -50,7 +51,7 @@ fn each_previewed_command_has_the_answer_and_the_effect_that_it_has_when_applied
                 }),
                 _ => any_command(rng),
             };
-            let commands: Vec<_> = (0..3).filter_map(draw).collect();
+            let commands: Vec<_> = (0..3).filter_map(generate).collect();
             let action = Action::Run { batch: Batch::all(commands.clone()), session: None };
             if rng.random_bool(0.5) {
                 plain.apply(stamp_ms, action.clone());
@@ -78,7 +79,7 @@ fn each_previewed_command_has_the_answer_and_the_effect_that_it_has_when_applied
                     }
                 }
             };
-            let previewed: Vec<_> = commands.iter().map(run).collect();
+            let speculated: Vec<_> = commands.iter().map(run).collect();
             if rng.random_bool(0.1) {
                 preview.end(None, false);
                 continue;
@@ -86,7 +87,7 @@ fn each_previewed_command_has_the_answer_and_the_effect_that_it_has_when_applied
             ahead += usize::from(leader.applied() < plain.fsm.applied());
             let Reply::Answers(answers) = plain.apply(stamp_ms, action) else { panic!() };
             let answers = commands.iter().zip(answers).map(|(command, it)| visible(command, it));
-            assert_eq!(previewed, Vec::from_iter(answers), "seed {seed}: {commands:?}");
+            assert_eq!(speculated, Vec::from_iter(answers), "seed {seed}: {commands:?}");
             let batch = Batch::all(preview.changes.take_commands());
             log.push(Proposal {
                 stamp_ms,

@@ -123,7 +123,7 @@ impl Generator {
         }
     }
 
-    fn deadline(&mut self) -> Expiry {
+    fn expiry_time(&mut self) -> Expiry {
         loop {
             match self.expiry() {
                 Expiry::Never | Expiry::Keep => {}
@@ -182,9 +182,11 @@ impl Generator {
             },
             45..53 => Command::Delete(self.key()),
             53..62 => Command::Expire { key: self.key(), expiry: self.expiry() },
-            62..69 => {
-                Command::ExpireOnly { key: self.key(), expiry: self.deadline(), only: self.only() }
-            }
+            62..69 => Command::ExpireOnly {
+                key: self.key(),
+                expiry: self.expiry_time(),
+                only: self.only(),
+            },
             69..77 => Command::Increment { key: self.key(), by: self.rng.random_range(-5..5) },
             77..83 => Command::IncrementFloat { key: self.key(), by: self.decimal() },
             83..88 => Command::Append { key: self.key(), value: self.part() },

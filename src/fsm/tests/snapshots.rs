@@ -199,7 +199,7 @@ fn the_encoding_of_a_piece_does_not_change() {
     let pieces = rest_of_snapshot(&mut node.fsm, 1);
     let expected = [
         &[1, 0, 0, 0, 0][..],      // one item, of database 0
-        &[3, 2, 0, 0, 0, 0, 0, 0], // deadline
+        &[3, 2, 0, 0, 0, 0, 0, 0], // expiry time
         &[1, 0, 0, 0, 0, 0, 0, 0], // version
         &[3, 0, 0, 0, b'k', b'e', b'y', 1, 0, 0, 0, b'v'],
     ];

@@ -1,4 +1,4 @@
-//! Deadlines, including cases that other caches got wrong.
+//! Expiry times, including cases that other caches got wrong.
 
 use super::*;
 use crate::request::{Failure, Ttl};
@@ -21,7 +21,7 @@ fn log_time_never_goes_back() {
 }
 
 #[test]
-fn a_key_is_absent_from_its_deadline_on() {
+fn a_key_is_absent_from_its_expiry_time_on() {
     let mut node = Node::new();
     node.run(100, set("a", "1", Expiry::AfterMs(50)));
     assert_eq!(ttl(&node, "a", 0), Ttl::Ms(50));
@@ -111,7 +111,7 @@ fn a_write_to_an_expired_key_makes_a_new_key() {
         let mut execution = Execution::new(&mut node.fsm.store, 50, 0, node.fsm.applied);
         execution.run(&Batch::of(command));
         assert_eq!(node.value(&name), Some(expected.to_owned().into()));
-        assert_eq!(ttl(&node, &name, 0), Ttl::Never, "the old deadline is gone too");
+        assert_eq!(ttl(&node, &name, 0), Ttl::Never, "the old expiry time is gone too");
         for _ in 0..3 {
             node.tick(60);
         }
@@ -121,7 +121,7 @@ fn a_write_to_an_expired_key_makes_a_new_key() {
 }
 
 #[test]
-fn a_set_removes_the_deadline_unless_told_to_keep_it() {
+fn a_set_removes_the_expiry_time_unless_told_to_keep_it() {
     let mut node = Node::new();
     node.run(1, set("a", "1", Expiry::AfterMs(50)));
     node.run(2, set("a", "2", Expiry::Keep));
@@ -134,7 +134,7 @@ fn a_set_removes_the_deadline_unless_told_to_keep_it() {
 }
 
 #[test]
-fn a_deadline_that_is_not_in_the_future_deletes_the_key() {
+fn an_expiry_time_that_is_not_in_the_future_deletes_the_key() {
     let mut node = Node::new();
     for expiry in [Expiry::AfterMs(0), Expiry::AtMs(0), Expiry::AtMs(100)] {
         node.run(100, set("a", "1", Expiry::Never));
@@ -148,7 +148,7 @@ fn a_deadline_that_is_not_in_the_future_deletes_the_key() {
 }
 
 #[test]
-fn a_deadline_can_be_moved() {
+fn an_expiry_time_can_be_moved() {
     let mut node = Node::new();
     let later = |name, ms| expire(name, Expiry::LaterMs(ms));
     node.run(100, set("a", "1", Expiry::AtMs(150)));
@@ -167,7 +167,7 @@ fn a_deadline_can_be_moved() {
     }
     assert_eq!(ttl(&node, "a", 0), Ttl::Ms(140));
 
-    // A key without a deadline stays without one.
+    // A key without an expiry time stays without one.
     node.run(120, set("b", "1", Expiry::Never));
     let before = node.fsm.contents_hash();
     assert_eq!(node.run(120, later("b", 50)), Answer::Integer(0));
@@ -183,7 +183,7 @@ fn a_deadline_can_be_moved() {
 }
 
 #[test]
-fn deadlines_that_are_too_large_fail() {
+fn expiry_times_that_are_too_large_fail() {
     let mut node = Node::new();
     node.run(100, set("a", "1", Expiry::Never));
     let refused = Answer::Failed(Failure::InvalidExpiry);
@@ -206,7 +206,7 @@ fn deadlines_that_are_too_large_fail() {
         assert_eq!(ttl(&node, "a", 0), Ttl::Ms(MAX_TIME_MS - 100));
     }
     node.tick(MAX_TIME_MS);
-    assert_eq!(node.value("a"), None, "even the latest deadline is reached");
+    assert_eq!(node.value("a"), None, "even the latest expiry time is reached");
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn all_commands_of_a_batch_have_one_time_and_one_version() {
 }
 
 #[test]
-fn a_read_has_to_wait_for_a_deadline_after_log_time() {
+fn a_read_has_to_wait_for_an_expiry_time_after_log_time() {
     let mut node = Node::new();
     node.run(100, set("a", "1", Expiry::AtMs(150)));
     node.run(100, set("b", "1", Expiry::Never));
@@ -259,7 +259,7 @@ fn a_read_has_to_wait_for_a_deadline_after_log_time() {
     let guarded = Batch { guards: vec![guard], commands: Vec::new() };
     assert!(node.fsm.has_deadline_by(&guarded, 150));
     node.tick(150);
-    assert!(!waits(&node, Command::Get(key("a")), 200), "log time has reached the deadline");
+    assert!(!waits(&node, Command::Get(key("a")), 200), "log time has reached the expiry time");
     assert!(!waits(&node, Command::Count { db: 0 }, 200));
 }
 

@@ -1,4 +1,4 @@
-//! The words of a command, and the parsers for the arguments that several commands have.
+//! The arguments of a command, and the parsers for those that several commands have in common.
 
 use std::borrow::Cow;
 use std::ops::{Index, Range};
@@ -15,7 +15,7 @@ const LENGTH_BYTES: usize = 4;
 /// No name of a command or an option is this long.
 const KEYWORD_BYTES: usize = 24;
 
-/// The place of a word in a buffer.
+/// The place of an argument in a buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
     start: u32,
@@ -38,21 +38,22 @@ impl Span {
     }
 }
 
-/// The places of all words. Those of most commands need no allocation.
+/// The places of all arguments. Those of most commands need no allocation.
 pub type Spans = SmallVec<[Span; 6]>;
 
-/// The name of a command, which is word 0, and its arguments. A word beyond the last is empty.
+/// The arguments of a command. As in `argv` of Redis, argument 0 is the command's name. An argument
+/// beyond the last is empty.
 ///
-/// The words that a parser has found stay in the connection's input until they are encoded for the log
-/// or for another node. They keep all of that input in memory, so words that are kept for long are
-/// [compact](Self::compact).
+/// The arguments that a parser has found stay in the connection's input until they are encoded for
+/// the log or for another node. They keep all of that input in memory, so arguments that are kept
+/// for long are [compact](Self::compact).
 #[derive(Debug, Clone)]
 pub struct Args {
     buffer: Bytes,
     spans: Spans,
-    /// Whether the buffer has the layout of the log: each word after its length, a u32.
+    /// Whether the buffer has the layout of the log: each argument after its length, a u32.
     is_compact: bool,
-    /// The length that the words have in that layout.
+    /// The length that the arguments have in that layout.
     size_bytes: usize,
 }
 
@@ -65,7 +66,7 @@ impl PartialEq for Args {
 impl Eq for Args {}
 
 impl Args {
-    /// Copies words into a compact buffer.
+    /// Copies arguments into a compact buffer.
     pub fn of<'a>(args: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
         let mut buffer = Vec::with_capacity(args.clone().map(|it| LENGTH_BYTES + it.len()).sum());
         let mut spans = Spans::with_capacity(args.size_hint().0);
@@ -76,14 +77,14 @@ impl Args {
         Self { size_bytes: buffer.len(), buffer: buffer.into(), spans, is_compact: true }
     }
 
-    /// Returns the words at these places of a buffer, without a copy.
+    /// Returns the arguments at these places of a buffer, without a copy.
     #[inline]
     pub fn within(buffer: Bytes, spans: Spans) -> Self {
         let size_bytes = spans.iter().map(|span| LENGTH_BYTES + span.range().len()).sum();
         Self { buffer, spans, is_compact: false, size_bytes }
     }
 
-    /// Returns the same words in a buffer that holds nothing else.
+    /// Returns the same arguments in a buffer that holds nothing else.
     pub fn compact(&self) -> Self {
         if self.is_compact {
             return self.clone();
@@ -102,7 +103,7 @@ impl Args {
         self.size_bytes
     }
 
-    /// The approximate memory that the words take.
+    /// The approximate memory that the arguments take.
     pub fn memory_bytes(&self) -> usize {
         self.buffer.len() + size_of_val(&self.spans[..])
     }
@@ -112,41 +113,41 @@ impl Args {
         self.spans.get(i).map(|span| &self.buffer[span.range()])
     }
 
-    /// Word `i` as text, with a replacement character for each invalid sequence.
+    /// Argument `i` as text, with a replacement character for each invalid sequence.
     pub fn text(&self, i: usize) -> Cow<'_, str> {
         String::from_utf8_lossy(&self[i])
     }
 
-    /// Word `i`, sharing the memory of all words.
+    /// Argument `i`, sharing the memory of all arguments.
     #[inline]
     pub fn bytes(&self, i: usize) -> Bytes {
         self.spans.get(i).map_or_else(Bytes::new, |span| self.buffer.slice(span.range()))
     }
 
-    /// The words from `first` on.
+    /// The arguments from `first` on.
     pub fn from(&self, first: usize) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
         (first..self.len()).map(|i| &self[i])
     }
 
-    /// The words from `first` on, two at a time.
+    /// The arguments from `first` on, two at a time.
     pub fn pairs(&self, first: usize) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> + Clone {
         (first..self.len()).step_by(2).map(|i| (&self[i], &self[i + 1]))
     }
 
-    /// Whether word `i` is this one, ignoring case.
+    /// Whether argument `i` equals `arg`, ignoring case.
     #[inline]
     pub fn is(&self, i: usize, arg: &str) -> bool {
         self[i].eq_ignore_ascii_case(arg.as_bytes())
     }
 
-    /// The beginning of word `i` in lower case, to match it with the names of options.
+    /// The beginning of argument `i` in lower case, to match it with the names of options.
     pub fn keyword(&self, i: usize) -> SmallVec<[u8; KEYWORD_BYTES]> {
         let mut arg = SmallVec::from_slice(&self[i][..self[i].len().min(KEYWORD_BYTES)]);
         arg.make_ascii_lowercase();
         arg
     }
 
-    /// The beginning of word `i`, for the text of an error.
+    /// The beginning of argument `i`, for the text of an error.
     pub fn shown(&self, i: usize) -> String {
         String::from_utf8_lossy(&self[i][..self[i].len().min(128)]).into_owned()
     }
@@ -156,7 +157,7 @@ impl Args {
         self.shown(0).to_ascii_lowercase()
     }
 
-    /// The error for a subcommand with unknown options or too many words.
+    /// The error for a subcommand with unknown options or too many arguments.
     pub fn bad_options(&self) -> CommandError {
         let (command, name) = (self.name().to_ascii_uppercase(), self.shown(1));
         let what = "unknown subcommand or wrong number of arguments";
@@ -167,25 +168,25 @@ impl Args {
         parse_i64(&self[i]).ok_or(NOT_AN_INTEGER)
     }
 
-    /// Word `i` as a number, or `None` if it is none or is below `least`.
+    /// Argument `i` as a number, or `None` if it isn't a number or is below `least`.
     pub fn at_least(&self, i: usize, least: usize) -> Option<usize> {
         usize::try_from(parse_i64(&self[i])?).ok().filter(|&number| number >= least)
     }
 
-    /// Word `i` as the number of elements to pop.
+    /// Argument `i` as the number of elements to pop.
     pub fn count(&self, i: usize) -> Outcome<usize> {
         Ok(self.at_least(i, 0).ok_or("ERR value is out of range, must be positive")?)
     }
 
-    /// The highest number behind a keyword, from word `first` on and whether or not the other words
-    /// are valid. `distance` is 1 if the number follows the keyword at once. A word that is no count
-    /// stands for any number.
+    /// The highest number after a keyword, from argument `first` on and whether or not the other
+    /// arguments are valid. `distance` is 1 if the number follows the keyword at once. An argument
+    /// that isn't a count stands for any number.
     pub fn highest_after(&self, keyword: &str, first: usize, distance: usize) -> Option<usize> {
         let options = (first..self.len()).filter(|&i| self.is(i, keyword));
         options.map(|i| self.at_least(i + distance, 0).unwrap_or(usize::MAX)).max()
     }
 
-    /// The most elements between the positions in words 2 and 3, as LRANGE takes them.
+    /// The most elements between the positions in arguments 2 and 3, as LRANGE takes them.
     pub fn spanned(&self) -> usize {
         match (self.integer(2), self.integer(3)) {
             (Ok(start), Ok(stop)) => most_positions(start, stop),
@@ -275,9 +276,9 @@ impl Wire for Args {
 mod tests {
     use super::*;
 
-    /// Old entries would get other results if calls spent more or less for their words.
+    /// Old entries would get other results if calls spent more or less for their arguments.
     #[test]
-    fn the_size_is_that_of_format_3_wherever_the_words_lie() {
+    fn the_size_is_that_of_format_3_wherever_the_arguments_lie() {
         let spans = Spans::from_slice(&[Span::new(1, 5), Span::new(6, 7), Span::new(8, 8)]);
         let parsed = Args::within(Bytes::from_static(b" SADD k  and more"), spans);
         let compact = Args::of([&b"SADD"[..], b"k", b""].into_iter());

@@ -1,4 +1,4 @@
-//! What the function of a call works on: its keys, the time, chance, and a budget.
+//! What the function of a call works on: its keys, the time, random numbers, and a budget.
 //!
 //! The state machine opens the keys before the function runs, and stores the changed ones after it.
 //! So a function never sees the store, and runs on a worker thread just as it does in place.
@@ -82,12 +82,12 @@ pub struct Notices {
 /// Finds any key of the call's database by its name.
 pub type OtherKeys<'a> = &'a dyn Fn(&[u8]) -> Option<Object>;
 
-/// The inputs of a call besides its words and its keys.
+/// The inputs of a call besides its arguments and its keys.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Context {
-    /// The log time minus the grace.
+    /// The log time minus the grace period of an import.
     pub now_ms: u64,
-    /// The time by which keys and fields outlive their deadlines during an import.
+    /// The time by which keys and fields outlive their expiry times during an import.
     pub grace_ms: u64,
     /// The wall clock minus log time.
     pub offset_ms: i64,
@@ -143,7 +143,8 @@ pub struct Data<'a> {
     has_edited: bool,
     pub events: &'a mut Events,
     pub notices: Option<Notices>,
-    /// The log time up to which deadlines have passed. They are the only log times in the data.
+    /// The log time up to which keys and fields have expired. Expiry times are the only log times
+    /// in the data.
     pub now_ms: u64,
     /// The log time from which TTLs count. It differs only while an import follows its source.
     pub clock_ms: u64,
@@ -155,7 +156,7 @@ pub struct Data<'a> {
     /// Whether the reply has the shape of RESP3.
     pub resp3: bool,
     /// The cluster format in which the call runs. An old entry has to get its old reply and spend
-    /// as much as it did, so an option of a later format is an unknown word.
+    /// as much as it did, so an option of a later format counts as unknown.
     pub format: Format,
 }
 
@@ -211,8 +212,8 @@ impl<'a> Data<'a> {
         Some(reply)
     }
 
-    /// Counts rows that the function is about to visit, add or remove. Each word has counted as one
-    /// already. The function has to pass an error on. After an edit, this counts nothing.
+    /// Counts rows that the function is about to visit, add or remove. Each argument has counted as
+    /// one already. The function has to pass an error on. After an edit, this counts nothing.
     pub fn spend(&self, rows: usize) -> Outcome<()> {
         self.spend_bytes(rows.saturating_mul(ROW_BYTES))
     }
@@ -248,8 +249,9 @@ impl<'a> Data<'a> {
 
     /// A random number below `bound`, which is the same on all nodes.
     pub fn random(&self, bound: usize) -> usize {
-        let draw = digest(&self.chance.replace(self.chance.get().wrapping_add(1)).to_le_bytes());
-        ((u128::from(draw) * bound as u128) >> 64) as usize
+        let random_bits =
+            digest(&self.chance.replace(self.chance.get().wrapping_add(1)).to_le_bytes());
+        ((u128::from(random_bits) * bound as u128) >> 64) as usize
     }
 
     /// The time by the wall clock, in milliseconds since 1970. It can go back.
@@ -291,7 +293,7 @@ impl<'a> Data<'a> {
         Ok(self.slots[self.position(key).ok_or(SYNTAX)?].object.as_ref())
     }
 
-    /// What a key holds that the words need not name; see `Definition::reads_other_keys`.
+    /// The contents of a key that the arguments need not name; see `Definition::reads_other_keys`.
     pub fn other(&self, key: &[u8]) -> Option<Object> {
         self.object(key).map_or_else(|_| self.others?(key), Option::<&Object>::cloned)
     }
@@ -328,13 +330,13 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Replaces the value of a key, which keeps its deadline.
+    /// Replaces the value of a key, which keeps its expiry time.
     pub fn update(&mut self, key: &[u8], content: Content) {
         let object = self.object_mut(key);
         *object = Some(Object { content, expiry_ms: object.take().and_then(|it| it.expiry_ms) });
     }
 
-    /// Replaces a key of any type by the result of a command, without a deadline.
+    /// Replaces a key of any type by the result of a command, without an expiry time.
     pub fn store(&mut self, key: &[u8], kind: Kind, rows: Rows) {
         *self.object_mut(key) =
             Some(Object { content: Content::Rows(kind, rows), expiry_ms: None });

@@ -9,11 +9,11 @@
 pub struct Declaration {
     /// In lower case. The name of a subcommand begins with that of its command: `client|id`.
     pub name: &'static str,
-    /// Number of words, including the command's name. A negative number is a minimum.
+    /// The number of arguments, including the command's name. A negative number is a minimum.
     pub arity: i32,
     /// The ACL categories, without those that follow from others; see [`Declaration::is_in`].
     pub categories: &'static [Category],
-    /// The positions of the keys, in the order of the words.
+    /// The positions of the keys, in the order of the arguments.
     pub keys: &'static [KeySpec],
     /// One sentence for help texts.
     pub summary: &'static str,
@@ -29,7 +29,7 @@ impl PartialEq for Declaration {
 impl Eq for Declaration {}
 
 impl Declaration {
-    /// Whether a call can have this many words.
+    /// Whether a call can have this many arguments.
     pub fn fits(&self, args: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { args >= arity } else { args == arity }
@@ -44,8 +44,8 @@ impl Declaration {
         }
     }
 
-    /// Returns the position of each key in a call of `count` words, and what the call does to it.
-    /// The number of words has to [fit](Self::fits).
+    /// Returns the position of each key in a call of `count` arguments, and what the call does to
+    /// it. The number of arguments has to [fit](Self::fits).
     pub fn keys_of<'a>(
         &self,
         count: usize,
@@ -82,7 +82,8 @@ impl Declaration {
         })
     }
 
-    /// The same, if the command has one key whatever its words are. Most commands do.
+    /// Returns the position of the key and what the call does to it, if the command has one key
+    /// whatever its arguments are. Most commands do.
     #[inline]
     pub(crate) fn only_key(&self, count: usize) -> Option<(usize, Access)> {
         let [spec] = self.keys else { return None };
@@ -91,8 +92,8 @@ impl Declaration {
     }
 }
 
-/// Returns the position after each use of an option. The arguments of other options are skipped,
-/// because they can be any word.
+/// Returns the position after each use of an option. The values of other options are skipped,
+/// because they can be any text.
 fn find_options<'a>(
     option: &str,
     mut positions: std::ops::Range<usize>,
@@ -112,7 +113,7 @@ fn find_options<'a>(
     })
 }
 
-/// Parses the number at the start of a word as C's `atoi` does. Without a number it returns 0.
+/// Parses the number at the start of an argument as C's `atoi` does. Without a number it returns 0.
 fn leading_number(arg: &[u8]) -> usize {
     let text = arg.trim_ascii_start();
     let text = text.strip_prefix(b"+").unwrap_or(text);
@@ -212,7 +213,7 @@ pub struct Access(pub &'static [&'static str]);
 impl Access {
     /// Tells facts about a key, such as its length, but not its value.
     pub const INSPECT: Self = Self(&["RO"]);
-    /// Returns or copies the value or the deadline.
+    /// Returns or copies the value or the expiry time.
     pub const READ: Self = Self(&["RO", "access"]);
     /// Changes a key, and reveals its value.
     pub const MODIFY: Self = Self(&["RW", "access", "update"]);
@@ -245,37 +246,37 @@ impl Access {
         !self.0.contains(&"RO")
     }
 
-    /// Word `position` is a key.
+    /// Argument `position` is a key.
     pub const fn at(self, position: usize) -> KeySpec {
         self.several(position, 1)
     }
 
-    /// There are `count` keys, from word `first` on.
+    /// There are `count` keys, from argument `first` on.
     pub const fn several(self, first: usize, count: usize) -> KeySpec {
         KeySpec { first, extent: Extent::Fixed(count), access: self, without_options: None }
     }
 
-    /// There is a key every `step` words, from word `first` to the end.
+    /// There is a key every `step` arguments, from argument `first` to the end.
     pub const fn rest(self, first: usize, step: usize) -> KeySpec {
         KeySpec { extent: Extent::Rest { step }, ..self.at(first) }
     }
 
-    /// The words from `first` on are keys, except for the last.
+    /// The arguments from `first` on are keys, except for the last.
     pub const fn all_but_last(self, first: usize) -> KeySpec {
         KeySpec { extent: Extent::AllButLast, ..self.at(first) }
     }
 
-    /// Word `counter` is the number of keys. They follow it, one every `step` words.
+    /// Argument `counter` is the number of keys. They follow it, one every `step` arguments.
     pub const fn counted(self, counter: usize, step: usize) -> KeySpec {
         KeySpec { extent: Extent::Counted { step }, ..self.at(counter) }
     }
 
-    /// A key follows this option, if one of the words from `first` on is the option.
+    /// A key follows this option, if one of the arguments from `first` on is the option.
     pub const fn after(self, option: &'static str, first: usize) -> KeySpec {
         KeySpec { extent: Extent::After(option), ..self.at(first) }
     }
 
-    /// The keys follow STREAMS, which is word `first` or a later one.
+    /// The keys follow STREAMS, which is argument `first` or a later one.
     pub const fn streams(self, first: usize) -> KeySpec {
         KeySpec { extent: Extent::Streams, ..self.at(first) }
     }
@@ -284,7 +285,8 @@ impl Access {
 /// The positions of keys that a command treats alike. The methods of [`Access`] make one.
 #[derive(Debug, Clone, Copy)]
 pub struct KeySpec {
-    /// The position of the first key, or of the word with the number of keys. The name is word 0.
+    /// The position of the first key, or of the argument with the number of keys. The name is
+    /// argument 0.
     pub first: usize,
     /// The number of keys.
     pub extent: Extent,
@@ -309,22 +311,22 @@ impl KeySpec {
 /// The number of keys in a [`KeySpec`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extent {
-    /// This many adjacent words are keys.
+    /// This many adjacent arguments are keys.
     Fixed(usize),
-    /// The keys go on to the last word.
+    /// The keys go on to the last argument.
     Rest {
-        /// The distance between two keys, in words.
+        /// The distance between two keys, in arguments.
         step: usize,
     },
-    /// The word before the keys has their number.
+    /// The argument before the keys has their number.
     Counted {
-        /// The distance between two keys, in words.
+        /// The distance between two keys, in arguments.
         step: usize,
     },
     /// One key follows the last use of this option, such as STORE.
     After(&'static str),
-    /// The first half of the words after STREAMS are keys.
+    /// The first half of the arguments after STREAMS are keys.
     Streams,
-    /// The keys go on to the word before the last, which is a timeout.
+    /// The keys go on to the argument before the last, which is a timeout.
     AllButLast,
 }

@@ -16,12 +16,13 @@ pub const UNBOUNDED: fn(&Args) -> Reach = |_| Reach::Unbounded;
 /// How the sizes of a call's keys bound its steps and its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// It takes a few steps for each row that it visits, and returns a row at most once for each word.
+    /// It takes a few steps for each row that it visits, and returns a row at most once for each
+    /// argument.
     EachRow,
     /// It may look each row up in all its other keys.
     EachRowPerKey,
-    /// They don't, or its words may exceed a limit of their own. A transaction with writes and such
-    /// a call gets a dry run.
+    /// The sizes give no bound, or its arguments may exceed a limit of their own. A transaction
+    /// with writes and such a call gets a dry run.
     Unbounded,
 }
 
@@ -39,17 +40,17 @@ pub enum Code {
 /// The jobs for which a command needs Lua.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Script {
-    /// Runs the text in word 1, and stores it.
+    /// Runs the script source in argument 1, and stores it.
     Eval,
-    /// Runs the stored text whose digest is word 1.
+    /// Runs the stored script whose digest is argument 1.
     EvalSha,
-    /// Runs the function whose name is word 1.
+    /// Runs the function whose name is argument 1.
     Fcall,
-    /// Compiles the text in word 2, and stores it.
+    /// Compiles the script source in argument 2, and stores it.
     LoadSource,
-    /// Runs the text of a library to learn its functions, and stores them.
+    /// Runs the source of a library to learn its functions, and stores them.
     LoadLibrary,
-    /// Does that for each library in a payload of FUNCTION DUMP.
+    /// Loads each library in a payload of FUNCTION DUMP.
     RestoreLibraries,
 }
 
@@ -58,10 +59,10 @@ pub enum Script {
 pub struct Blocking {
     /// The timeout of a call, where 0 means for ever; `None` if it doesn't block.
     pub timeout_ms: fn(&Args) -> Option<u64>,
-    /// Returns the position of the timeout, and the word that stands for this many milliseconds.
+    /// Returns the position of the timeout, and the argument that expresses this many milliseconds.
     pub timeout_arg: fn(&Args, u64) -> Option<(usize, String)>,
-    /// For the words and the keys of a call: a query on each key that it waits for. The reply is
-    /// the number of such calls that would no longer reply nil.
+    /// Takes the arguments and the keys of a call, and returns a query on each key that it waits
+    /// for. The reply is the number of such calls that would no longer reply nil.
     pub queries: fn(&Args, &[&[u8]]) -> Vec<Args>,
 }
 
@@ -70,9 +71,9 @@ pub struct Blocking {
 pub struct Definition {
     pub facts: Facts,
     pub code: Code,
-    /// The first format that has the options in these words, if some are newer than the command.
-    /// A cluster in an earlier format refuses the call. Its log may hold such words all the same,
-    /// so the function has to treat them as unknown there; see [`Data::format`].
+    /// The first format that has the options in these arguments, if some are newer than the
+    /// command. A cluster in an earlier format refuses the call. Its log may hold such arguments
+    /// all the same, so the function has to treat them as unknown there; see [`Data::format`].
     pub options_since: fn(&Args) -> Format,
     pub blocking: Option<Blocking>,
     /// For a blocked call that time alone can serve: a query on each key. The reply is the number
@@ -80,22 +81,22 @@ pub struct Definition {
     pub due_queries: fn(&Args) -> Vec<Args>,
     /// The keys of the hidden database on which it works. It then has no other keys.
     pub hidden: &'static [&'static str],
-    /// The most that a key can hold afterwards, in bytes, if the words name that size.
+    /// The most that a key can hold afterwards, in bytes, if the arguments specify that size.
     pub size: fn(&Args) -> u64,
     /// Whether a write adds a little while it helps to empty a full cache. It may then use the
     /// reserve above the memory limit.
     pub uses_reserve: bool,
-    /// The most rows that a call visits besides its words, or [`ALL_ROWS`]. Rows that it removes
-    /// don't count, because each of them was added by a write that has paid for it.
+    /// The most rows that a call visits besides its arguments, or [`ALL_ROWS`]. Rows that it
+    /// removes don't count, because each of them was added by a write that has paid for it.
     pub visits: fn(&Args) -> usize,
     /// Whether a call uses [`Data::other`].
     pub reads_other_keys: fn(&Args) -> bool,
     /// Whether a write uses [`Data::random`], whose seed then depends on the data of its keys.
     pub uses_random: bool,
-    /// Whether a call names a deadline by the wall clock.
+    /// Whether a call gives an expiry time by the wall clock.
     pub has_absolute_expiry: fn(&Args) -> bool,
     /// The most elements that a call returns from one key. Without this function, a write or a fast
-    /// read returns one for each word, and any other read may return all.
+    /// read returns one for each argument, and any other read may return all.
     pub returns: Option<fn(&Args) -> usize>,
     /// The most rows that a write removes besides those that it names or returns, as a trim does, or
     /// [`ALL_ROWS`].

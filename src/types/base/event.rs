@@ -1,7 +1,7 @@
 //! What applied entries have done, for the clients that wait for it.
 //!
-//! Events are no part of the replicated state. A node records them only while it has a listener, and
-//! passes them on once their entry is finished.
+//! Events are not part of the replicated state. A node records them only while it has a listener,
+//! and passes them on once their entry is finished.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub enum Event {
         /// The time of its proposal by the leader's wall clock, in milliseconds since 1970.
         wall_ms: u64,
     },
-    /// A key was written, or has a new deadline.
+    /// A key was written, or has a new expiry time.
     Changed(Key),
     /// A key was deleted or evicted, or was removed after it had expired.
     Removed(Key),
@@ -42,15 +42,15 @@ pub enum Event {
     },
     /// The subscriptions of a connection have changed.
     Subscriptions {
-        /// The run that serves the connection.
+        /// The process instance that serves the connection.
         run: u64,
-        /// The number of the change in that run.
+        /// The number of the change in that process instance.
         sequence: u64,
     },
-    /// The leader has deleted the subscriptions of this run.
+    /// The leader has deleted the subscriptions of this process instance.
     RunEnded(u64),
-    /// A snapshot has replaced the state, so the events of some entries are missing. The end of the
-    /// node's own run counts as such a gap too.
+    /// A snapshot has replaced the state, so the events of some entries are missing. It also counts
+    /// as such a gap if the leader has deleted the subscriptions of this node's process instance.
     Gap,
     /// The node hasn't been able to follow the log for the request timeout.
     Stalled,

@@ -57,7 +57,7 @@ bitflags::bitflags! {
     /// has a name for.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct Flags: u16 {
-        /// It adds about as much memory as its words have, and is refused when memory is full.
+        /// It adds about as much memory as its arguments have, and is refused when memory is full.
         const GROWS = 1;
         /// It stores a result that may be as large as the keys that it reads.
         const STORES = 1 << 1;
@@ -71,11 +71,11 @@ bitflags::bitflags! {
         const AT_EXEC = 1 << 5;
         /// In a transaction, it runs at once instead of being queued.
         const IMMEDIATE = 1 << 6;
-        /// Every client may run it, without a login and whatever its rights are.
+        /// Every client may run it, without a login and whatever its permissions are.
         const NO_LOGIN = 1 << 7;
         /// It changes its connection, so HTTP and the binary protocol don't offer it.
         const NEEDS_RESP = 1 << 8;
-        /// Only nodes call it, so it needs no right. Its name begins with `_`.
+        /// Only nodes call it, so it needs no permission. Its name begins with `_`.
         const INTERNAL = 1 << 9;
         /// It sends a message, which counts as a write although no key changes.
         const PUBLISHES = 1 << 10;
@@ -92,7 +92,7 @@ bitflags::bitflags! {
     }
 }
 
-/// The way of a command in a cluster with shards.
+/// How a command is routed in a cluster with shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
     /// It goes to the shard of its keys, which have to be in one slot. If it works on a whole
@@ -131,7 +131,7 @@ pub struct Facts {
     pub route: Route,
     /// The positions of its shard channels, by which clients of Redis Cluster choose a shard.
     pub shard_channels: Option<KeySpec>,
-    /// The number of words that SLOWLOG and MONITOR may show, if the others can be passwords.
+    /// The number of arguments that SLOWLOG and MONITOR may show, if the others can be passwords.
     pub shown_args: Option<fn(&Args) -> usize>,
 }
 

@@ -6,9 +6,9 @@
 //!
 //! A matcher that goes back to every star takes exponential time for patterns such as `*a*a*a*b`.
 //! This one goes back only to the last star, which is sufficient. Usually that takes about one step
-//! for each byte, but it can take the product of both lengths. So after too many steps, it tracks all
-//! possible positions in the pattern at once, 64 of them in a word. Without this, a few long names and a long pattern could
-//! keep a node busy for seconds.
+//! for each byte, but it can take the product of both lengths. So after too many steps, it tracks
+//! all possible positions in the pattern at once, 64 of them in a machine word. Without this, a few
+//! long names and a long pattern could keep a node busy for seconds.
 
 /// The bitset is used after this many steps, and [`STEPS_PER_BYTE`] more for each byte of the pattern
 /// and the name.
@@ -240,7 +240,7 @@ mod tests {
         let mut matched = 0;
         for _ in 0..2000 {
             let name: Vec<u8> = (0..300).map(|_| rng.random_range(b'a'..=b'b')).collect();
-            // The name, with up to five bytes replaced. Its elements fill several words.
+            // The name, with up to five bytes replaced. Its elements fill several machine words.
             let mut pattern = name.clone();
             for _ in 0..rng.random_range(0..6) {
                 let at = rng.random_range(0..pattern.len());
@@ -303,13 +303,13 @@ mod tests {
     #[test]
     fn random_patterns_match_as_in_the_simple_matcher() {
         let mut rng = SmallRng::seed_from_u64(1);
-        let mut draw = |from: &[u8], most: usize| -> Vec<u8> {
+        let mut generate = |from: &[u8], most: usize| -> Vec<u8> {
             let length = rng.random_range(0..=most);
             (0..length).map(|_| from[rng.random_range(0..from.len())]).collect()
         };
         let mut matched = 0;
         for _ in 0..200_000 {
-            let (pattern, name) = (draw(b"ab**?[]^-\\", 8), draw(b"aab]-\\", 6));
+            let (pattern, name) = (generate(b"ab**?[]^-\\", 8), generate(b"aab]-\\", 6));
             let expected = matches_slowly(&pattern, &name);
             assert_eq!(Pattern::new(&pattern).matches(&name), expected, "{pattern:?} {name:?}");
             assert_eq!(

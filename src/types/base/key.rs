@@ -29,7 +29,7 @@ impl Key {
     }
 
     /// A hash that stands for this key in a table, because its name may be long. It is the same in
-    /// every run of one binary, and is never stored or sent.
+    /// every process of one binary, and is never stored or sent.
     pub(crate) fn fingerprint(&self) -> u64 {
         BuildHasherDefault::<DefaultHasher>::new().hash_one(self)
     }
@@ -38,7 +38,7 @@ impl Key {
 /// The time at which a key expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expiry {
-    /// Never. An existing deadline is removed.
+    /// Never. An existing expiry time is removed.
     Never,
     /// As before the command.
     Keep,
@@ -47,11 +47,11 @@ pub enum Expiry {
     /// At this log time, in milliseconds since 1970.
     AtMs(u64),
     /// This many milliseconds later than before, or earlier if the number is negative. A key
-    /// without a deadline stays without one.
+    /// without an expiry time stays without one.
     LaterMs(i64),
 }
 
-/// The latest possible log time and deadline. It is the largest number of a signed 64-bit clock.
+/// The latest possible log time and expiry time. It is the largest number of a signed 64-bit clock.
 pub const MAX_TIME_MS: u64 = i64::MAX as u64;
 
 /// Turns a log time into a time of the wall clock, by the cluster's offset.

@@ -11,8 +11,8 @@ use super::syntax::{SYNTAX, parse_cursor};
 use super::value::Value;
 use crate::collection::{Kind, MEMBERS, Name, Row, Rows};
 
-/// Up to this many members, Redis keeps a collection in a compact form. Programs rely on what
-/// follows from that: one scan returns all members, and they have an order.
+/// Up to this many members, Redis keeps a collection in a compact form. Users' programs rely on
+/// what follows from that: one scan returns all members, and they have an order.
 pub const SMALL: usize = 128;
 
 const MAX_PATTERN_BYTES: usize = 1024;
@@ -39,7 +39,7 @@ impl<'a> Page<'a> {
         Self::scan_live(args, data, kind, |_| true)
     }
 
-    /// Scans as if the members whose deadline has passed were removed.
+    /// Scans as if the members whose expiry time has passed were removed.
     pub fn scan_live(
         args: &Args,
         data: &'a Data,
@@ -106,7 +106,7 @@ pub fn reach_of_random_choice(args: &Args) -> Reach {
     if args[2].starts_with(b"-") { Reach::Unbounded } else { Reach::EachRow }
 }
 
-/// Parses `count [option]` from word 2 on, for HRANDFIELD and ZRANDMEMBER. Also returns whether
+/// Parses `count [option]` from argument 2 on, for HRANDFIELD and ZRANDMEMBER. Also returns whether
 /// the option is given.
 pub fn random_count(args: &Args, option: &str) -> Outcome<(i64, bool)> {
     let (count, has_option) = (signed_count(args, 2)?, args.len() > 3);
@@ -119,7 +119,7 @@ pub fn random_count(args: &Args, option: &str) -> Outcome<(i64, bool)> {
     }
 }
 
-/// Draws positions below `len`. They are distinct and sorted, unless `count` is negative.
+/// Chooses random positions below `len`. They are distinct and sorted, unless `count` is negative.
 pub fn random_positions(data: &Data, len: usize, count: i64) -> Outcome<Vec<usize>> {
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count < 0 && len > 0 {
@@ -128,7 +128,7 @@ pub fn random_positions(data: &Data, len: usize, count: i64) -> Outcome<Vec<usiz
         return Ok((0..wanted).map(|_| data.random(len)).collect());
     }
     data.spend(wanted.min(len))?;
-    // This is Floyd's algorithm, which needs one draw for each position.
+    // This is Floyd's algorithm, which needs one random number for each position.
     let mut chosen = BTreeSet::new();
     for highest in len.saturating_sub(wanted)..len {
         if !chosen.insert(data.random(highest + 1)) {
@@ -138,7 +138,7 @@ pub fn random_positions(data: &Data, len: usize, count: i64) -> Outcome<Vec<usiz
     Ok(chosen.into_iter().collect())
 }
 
-/// Draws members, as [`random_positions`] does.
+/// Chooses random members, as [`random_positions`] does.
 pub fn random_rows<'a>(
     data: &Data,
     rows: &'a Rows,

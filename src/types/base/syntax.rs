@@ -27,7 +27,7 @@ impl From<String> for CommandError {
 /// The error for an unknown option, or for options that contradict each other.
 pub const SYNTAX: CommandError = CommandError(Cow::Borrowed("ERR syntax error"));
 
-/// The error for a word or a value that isn't a 64-bit integer.
+/// The error for an argument or a value that isn't a 64-bit integer.
 pub const NOT_AN_INTEGER: CommandError =
     CommandError(Cow::Borrowed("ERR value is not an integer or out of range"));
 
@@ -50,7 +50,7 @@ pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
     Ok(cursor.ok_or("ERR invalid cursor")?)
 }
 
-/// Returns the error for a command with too few or too many words.
+/// Returns the error for a command with too few or too many arguments.
 pub fn wrong_arity(command: &str) -> CommandError {
     format!("ERR wrong number of arguments for '{command}' command").into()
 }
@@ -71,12 +71,12 @@ pub fn failed(command: &str, failure: Failure) -> CommandError {
 pub struct TimeUnit {
     /// The length of the unit: 1000 for seconds, 1 for milliseconds.
     pub unit_ms: i64,
-    /// Whether the number is a deadline instead of a TTL.
+    /// Whether the number is an expiry time instead of a TTL.
     pub absolute: bool,
 }
 
 impl TimeUnit {
-    /// Returns the unit of the option EX, PX, EXAT or PXAT, and `None` for any other word.
+    /// Returns the unit of the option EX, PX, EXAT or PXAT, and `None` for any other argument.
     pub fn of(arg: &[u8]) -> Option<Self> {
         let unit = |unit_ms, absolute| Some(Self { unit_ms, absolute });
         match &arg.to_ascii_uppercase()[..] {

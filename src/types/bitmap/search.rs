@@ -1,4 +1,4 @@
-//! Counts and finds bits in a piece of a string, a word at a time.
+//! Counts and finds bits in a piece of a string, a machine word at a time.
 
 use std::ops::Range;
 

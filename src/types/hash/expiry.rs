@@ -18,7 +18,7 @@ pub const PX: TimeUnit = TimeUnit { unit_ms: 1, absolute: false };
 pub const EXAT: TimeUnit = TimeUnit { absolute: true, ..EX };
 pub const PXAT: TimeUnit = TimeUnit { absolute: true, ..PX };
 
-/// The latest deadline that Redis allows for a field, in the year 4199.
+/// The latest expiry time that Redis allows for a field, in the year 4199.
 pub const MAX_UNIX_MS: u64 = (1 << 46) - 1;
 
 // These are the replies for one field.
@@ -42,10 +42,10 @@ pub fn httl(args: &Args, data: &Data, unit: TimeUnit) -> Outcome {
 
 pub fn hexpire(args: &Args, data: &mut Data, unit: TimeUnit) -> Outcome {
     data.get(&args[1], Hash)?;
-    let new_ms = deadline(data, parse_time(args, 2, unit, data.unix_ms())?);
+    let new_ms = expiry_time(data, parse_time(args, 2, unit, data.unix_ms())?);
     let Options { fields, condition, .. } = Options::parse(args, data.unix_ms())?;
     let condition = condition.map(|i| args.keyword(i));
-    set_deadlines(args, data, fields, new_ms, |old_ms| {
+    set_expiry_times(args, data, fields, new_ms, |old_ms| {
         let is_met = match condition.as_deref() {
             Some(b"nx") => old_ms.is_none(),
             Some(b"xx") => old_ms.is_some(),
@@ -59,7 +59,7 @@ pub fn hexpire(args: &Args, data: &mut Data, unit: TimeUnit) -> Outcome {
 
 pub fn hpersist(args: &Args, data: &mut Data) -> Outcome {
     data.get(&args[1], Hash)?;
-    set_deadlines(args, data, only_fields(args)?, None, |old| old.is_none().then_some(NO_TTL))
+    set_expiry_times(args, data, only_fields(args)?, None, |old| old.is_none().then_some(NO_TTL))
 }
 
 pub fn hgetdel(args: &Args, data: &mut Data) -> Outcome {
@@ -74,20 +74,22 @@ pub fn hgetex(args: &Args, data: &mut Data) -> Outcome {
 }
 
 fn get_and_expire(args: &Args, data: &mut Data, fields: Range<usize>, expiry: Expiry) -> Outcome {
-    let (hash, new_ms) = (data.get(&args[1], Hash)?, deadline(data, expiry));
+    let (hash, new_ms) = (data.get(&args[1], Hash)?, expiry_time(data, expiry));
     // A field that the call deletes is absent when it is named again.
     let (stays, mut deleted) = (new_ms.is_none_or(|ms| ms > data.now_ms), BTreeSet::new());
     let get = |name| value(hash, name, data.now_ms).filter(|_| stays || deleted.insert(name));
     let reply = data.list(fields.clone().map(|i| &args[i]).map(get))?;
     if expiry != Expiry::Keep {
-        set_deadlines(args, data, fields, new_ms, |old_ms| (old_ms == new_ms).then_some(REFUSED))?;
+        set_expiry_times(args, data, fields, new_ms, |old_ms| {
+            (old_ms == new_ms).then_some(REFUSED)
+        })?;
     }
     Ok(reply)
 }
 
-/// Gives the fields in these words a deadline, or deletes them if it has passed. `refusal` gets the
-/// old deadline, and returns a reply if the field is to keep it.
-fn set_deadlines(
+/// Sets the expiry time of the fields at these positions, or deletes them if it has passed.
+/// `refusal` gets the old expiry time, and returns a reply if the field is to keep it.
+fn set_expiry_times(
     args: &Args,
     data: &mut Data,
     fields: Range<usize>,
@@ -118,7 +120,7 @@ pub fn hsetex(args: &Args, data: &mut Data) -> Outcome {
     let Options { fields, condition, expiry } = Options::parse(args, data.unix_ms())?;
     let pairs = args.pairs(fields.start).take(fields.len() / 2);
     let live = spend_values(data, &args[1], pairs.clone().map(|(name, _)| name))?;
-    let (now_ms, new_ms) = (data.now_ms, expiry.and_then(|expiry| deadline(data, expiry)));
+    let (now_ms, new_ms) = (data.now_ms, expiry.and_then(|expiry| expiry_time(data, expiry)));
     if condition.is_some_and(|i| live != if args.is(i, "fxx") { pairs.len() } else { 0 }) {
         return Ok(count(false));
     } else if new_ms.is_none_or(|new_ms| new_ms > now_ms) {
@@ -144,7 +146,7 @@ pub fn has_absolute_option(args: &Args) -> bool {
 }
 
 /// The log time that an expiry names.
-fn deadline(data: &Data, expiry: Expiry) -> Option<u64> {
+fn expiry_time(data: &Data, expiry: Expiry) -> Option<u64> {
     match expiry {
         Expiry::AfterMs(0) => Some(data.now_ms),
         Expiry::AfterMs(ms) => Some(data.clock_ms.saturating_add(ms)),
@@ -179,7 +181,7 @@ fn only_fields(args: &Args) -> Outcome<Range<usize>> {
 struct Options {
     /// The positions of the fields, which alternate with values in HSETEX.
     fields: Range<usize>,
-    /// The position of a word such as NX or FXX.
+    /// The position of an option such as NX or FXX.
     condition: Option<usize>,
     expiry: Option<Expiry>,
 }

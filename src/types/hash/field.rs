@@ -110,7 +110,7 @@ pub fn put(hash: &mut Rows, field: Field, now_ms: u64) -> bool {
     serial.is_none()
 }
 
-/// Adds the row of a hash from another shard, whose deadlines `shift` turns into this log time.
+/// Adds the row of a hash from another shard, whose expiry times `shift` turns into this log time.
 pub fn put_shifted(hash: &mut Rows, row: Row, shift: impl Fn(u64) -> u64) {
     if row.name.section == MEMBERS {
         let field = Field::of(row);

@@ -4,7 +4,7 @@ use crate::types::Call;
 use crate::types::tests::Keys;
 
 #[test]
-fn a_field_expires_at_its_latest_deadline() {
+fn a_field_expires_at_its_latest_expiry_time() {
     let mut keys = Keys::default();
     keys.context.offset_ms = 5000;
     keys.check(
@@ -42,7 +42,7 @@ fn no_reply_depends_on_whether_due_fields_are_removed() {
 }
 
 #[test]
-fn only_an_option_is_an_absolute_deadline() {
+fn only_an_option_is_an_absolute_expiry_time() {
     let call = |line: &str| Call::parse(0, &line.split(' ').collect::<Vec<_>>()).unwrap();
     assert!(call("HSETEX h FIELDS 1 a b EXAT 5").has_absolute_expiry());
     assert!(!call("HSETEX h FIELDS 1 EXAT 5").has_absolute_expiry());

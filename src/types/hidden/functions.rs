@@ -1,13 +1,13 @@
 //! FCALL and FUNCTION, and the hidden collection of libraries.
 //!
-//! The leader runs the text of a library to learn its functions, and stores them beside the text.
-//! So the commands in this file need no Lua.
+//! The leader runs the source of a library to learn its functions, and stores them beside the
+//! source. So the commands in this file need no Lua.
 //!
 //! | section | name | value |
 //! |---|---|---|
-//! | `LIBRARIES` | library | text |
+//! | `LIBRARIES` | library | source |
 //! | `FUNCTIONS` | library, a space, function | flags u8, description |
-//! | `OWNERS` | function in lower case | SHA-1 of the text in hexadecimal, library |
+//! | `OWNERS` | function in lower case | SHA-1 of the source in hexadecimal, library |
 
 use super::scripts::{self, Digest, kill};
 use crate::collection::{Iter, Kind, Name, Row, Rows};
@@ -128,8 +128,8 @@ pub fn is_load(call: &Call) -> bool {
     call.declaration().name == "_putlibraries"
 }
 
-/// Word 1 is LOAD, APPEND, REPLACE or FLUSH. Each `LIBRARY name digest text` that follows has a
-/// `FUNCTION name flags description` for each of its functions.
+/// Argument 1 is LOAD, APPEND, REPLACE or FLUSH. Each `LIBRARY name digest source` that follows has
+/// a `FUNCTION name flags description` for each of its functions.
 fn put(args: &Args, data: &mut Data) -> Outcome {
     let mut rows =
         if args.is(1, "flush") { Rows::default() } else { data.get(KEY, Kind::Set)?.clone() };
@@ -169,11 +169,11 @@ fn get(args: &Args, data: &Data) -> Outcome {
     let owner = rows.get(Name::new(OWNERS, 0, &args[1]));
     let (digest, library): (&Digest, _) =
         owner.and_then(<[u8]>::split_first_chunk).ok_or(NOT_FOUND)?;
-    let text = || rows.get(Name::new(LIBRARIES, 0, library));
-    data.bulk(if args.is(2, "text") { text() } else { Some(digest) })
+    let source = || rows.get(Name::new(LIBRARIES, 0, library));
+    data.bulk(if args.is(2, "text") { source() } else { Some(digest) })
 }
 
-/// Finds the text of the library that has a function.
+/// Finds the source of the library that has a function.
 pub fn library_source_in<'a>(rows: &'a Rows, function: &[u8]) -> Option<&'a [u8]> {
     let owner = rows.get(Name::new(OWNERS, 0, &function.to_ascii_lowercase()))?;
     rows.get(Name::new(LIBRARIES, 0, owner.get(size_of::<Digest>()..)?))
@@ -182,17 +182,17 @@ pub fn library_source_in<'a>(rows: &'a Rows, function: &[u8]) -> Option<&'a [u8]
 fn dump(_: &Args, data: &Data) -> Outcome {
     let rows = data.get(KEY, Kind::Set)?;
     data.spend_all(rows)?;
-    Ok(Value::Bytes(to_payload(data, texts(rows))?.into()))
+    Ok(Value::Bytes(to_payload(data, sources(rows))?.into()))
 }
 
-fn texts(rows: &Rows) -> impl Iterator<Item = &[u8]> {
+fn sources(rows: &Rows) -> impl Iterator<Item = &[u8]> {
     rows.in_section(LIBRARIES).map(|row| row.value)
 }
 
-/// Returns the texts of the libraries that a key of the hidden database holds, if any.
+/// Returns the sources of the libraries that a key of the hidden database holds, if any.
 pub fn sources_in<'a>(name: &[u8], content: &'a Content) -> Vec<&'a [u8]> {
     match content {
-        Content::Rows(_, rows) if name == KEY => texts(rows).collect(),
+        Content::Rows(_, rows) if name == KEY => sources(rows).collect(),
         _ => Vec::new(),
     }
 }

@@ -1,6 +1,6 @@
 //! IMPORT, by which `cachecli import` keeps its position in the data that it writes.
 //!
-//! The position is a text in the hidden database, and is empty while no import is under way. Each
+//! The position is a text in the hidden database, and is empty while no import is in progress. Each
 //! transaction of an import begins with `IMPORT STEP old new`. It runs only if the position is
 //! `old`, so it can be sent again after a failover. `fsm/execution/import.rs` holds that rule.
 
@@ -76,7 +76,7 @@ pub fn follows(position: &[u8]) -> bool {
 /// The kind of an import, which the first words of its position name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// It makes one copy of another program's data, none of which may be evicted meanwhile.
+    /// It makes one copy of another server's data, none of which may be evicted meanwhile.
     Copy,
     /// It adds the keys of a backup to a cluster that is in use, so eviction goes on.
     Merge,
@@ -87,7 +87,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// The mode of a position; `None` if no import is under way.
+    /// The mode of a position; `None` if no import is in progress.
     pub fn of(position: &[u8]) -> Option<Self> {
         let is_named = |mode: &Self| position.starts_with(mode.prefix().as_bytes());
         let named = [Self::FollowReadOnly, Self::Follow, Self::Merge].into_iter().find(is_named);

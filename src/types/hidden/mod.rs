@@ -5,7 +5,7 @@
 //!
 //! | file | what is stored |
 //! |---|---|
-//! | `scripts`, `functions` | the texts of scripts, and the libraries of functions |
+//! | `scripts`, `functions` | the sources of scripts, and the libraries of functions |
 //! | `subscriptions` | the subscriptions of all nodes, by which PUBLISH counts its receivers |
 //! | `outbox` | the messages of a shard that the first shard has yet to publish |
 //! | `notifications` | the choice of keyspace notifications |

@@ -1,9 +1,9 @@
-//! EVAL and SCRIPT, and the hidden collection in which the texts of scripts survive a failover.
+//! EVAL and SCRIPT, and the hidden collection in which the sources of scripts survive a failover.
 //!
 //! | section | name | value |
 //! |---|---|---|
-//! | `TEXTS` | SHA-1 in hexadecimal | text |
-//! | `EVICTABLE` | serial, SHA-1 of a text that only EVAL has brought | its memory, varint |
+//! | `SOURCES` | SHA-1 in hexadecimal | source |
+//! | `EVICTABLE` | serial, SHA-1 of a source that only EVAL has stored | its memory, varint |
 
 use crate::collection::{Kind, Name, Row, Rows, put_varint, take_varint};
 use crate::format::Format;
@@ -51,23 +51,23 @@ commands! {
     /// Stores a script, and returns its digest.
     "SCRIPT LOAD script"
     "script|load" 3 [NO_SCRIPT] [Scripting], route: Route::AnyShard => Lua(Script::LoadSource);
-    /// Returns the text of a stored script.
+    /// Returns the source of a stored script.
     "SCRIPT SHOW sha1"
     "script|show" 3 [NO_SCRIPT] [Scripting], route: Route::AnyShard =>
         Query(|args, data| show(data, &args[2])), hidden: HIDDEN;
     /// Says whether a digest belongs to a stored script.
     "_HASSCRIPT sha1"
     "_hasscript" 2 [INTERNAL] [] => Query(|args, data| has(data, &args[1])), hidden: HIDDEN;
-    /// Returns nil for an unknown digest, and otherwise a number that changes with each new text.
+    /// Returns nil for an unknown digest, and otherwise a number that changes with each new script.
     "_FINDSCRIPT sha1"
     "_findscript" 2 [INTERNAL] [], since: Format::V4 => Query(find), hidden: HIDDEN;
-    /// Makes a text the newest one, if it is near its eviction.
+    /// Makes a script the newest one, if it is close to being evicted.
     "_RENEWSCRIPT sha1"
     "_renewscript" 2 [INTERNAL] [], since: Format::V4 => Change(renew), hidden: HIDDEN;
-    /// Returns the text for a digest.
+    /// Returns the script source for a digest.
     "_GETSCRIPT sha1"
     "_getscript" 2 [INTERNAL] [] => Query(|args, data| show(data, &args[1])), hidden: HIDDEN;
-    /// Stores a digest and a text, for EVAL or for LOAD.
+    /// Stores a digest and a script source, for EVAL or for LOAD.
     "_PUTSCRIPT sha1 script <EVAL | LOAD>"
     "_putscript" 4 [INTERNAL] [] => Change(put), hidden: HIDDEN;
 }
@@ -75,10 +75,10 @@ commands! {
 pub const HIDDEN: &[&str] = &["scripts"];
 const KEY: &[u8] = HIDDEN[0].as_bytes();
 
-const TEXTS: u8 = 0;
+const SOURCES: u8 = 0;
 const EVICTABLE: u8 = 1;
 
-/// The limits for the texts of EVAL and for those of SCRIPT LOAD. A part of the log's format.
+/// The limits for the scripts of EVAL and for those of SCRIPT LOAD. A part of the log's format.
 const MAX_EVICTABLE: usize = 500;
 const MAX_EVICTABLE_BYTES: u64 = 16 << 20;
 const MAX_LOADED_BYTES: u64 = 32 << 20;
@@ -88,7 +88,7 @@ pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 /// The version of Redis that clients and scripts see, and whose replies they get.
 pub const REDIS_VERSION: &str = "7.4.0";
 
-/// Checks the number of keys that an EVAL or an FCALL with this many words names.
+/// Checks the number of keys that an EVAL or an FCALL with this many arguments names.
 pub fn key_count(named: i64, args: usize) -> Outcome<usize> {
     match usize::try_from(named) {
         Ok(count) if count <= args - 3 => Ok(count),
@@ -97,7 +97,7 @@ pub fn key_count(named: i64, args: usize) -> Outcome<usize> {
     }
 }
 
-/// The SHA-1 of a text, in hexadecimal and lower case.
+/// The SHA-1 of a script source, in hexadecimal and lower case.
 pub type Digest = [u8; 40];
 
 pub fn parse_digest(arg: &[u8]) -> Option<Digest> {
@@ -109,15 +109,15 @@ pub fn number_text(number: f64) -> String {
     if number.is_nan() { "nan".to_owned() } else { Score(number).to_string() }
 }
 
-/// The text of a script that a call stores.
+/// The source of a script that a call stores.
 pub struct NewSource<'a> {
     pub text: &'a [u8],
-    /// Whether SCRIPT LOAD has brought it, so that it is never evicted.
+    /// Whether it comes from SCRIPT LOAD, so that it is never evicted.
     pub is_loaded: bool,
 }
 
 impl<'a> NewSource<'a> {
-    /// Returns the text in a call of EVAL or of SCRIPT LOAD.
+    /// Returns the script source in a call of EVAL or of SCRIPT LOAD.
     pub fn of(call: &'a Call) -> Option<Self> {
         match call.definition().script()? {
             Script::Eval => Some(Self { text: &call.args()[1], is_loaded: false }),
@@ -126,12 +126,12 @@ impl<'a> NewSource<'a> {
         }
     }
 
-    /// The SHA-1 of the text, in hexadecimal.
+    /// The SHA-1 of the source, in hexadecimal.
     pub fn digest(&self) -> String {
         sha1_smol::Sha1::from(self.text).digest().to_string()
     }
 
-    /// The call that stores the text in another shard.
+    /// The call that stores the source in another shard.
     pub fn copy(&self, digest: &[u8]) -> Call {
         let way = if self.is_loaded { b"load" } else { b"eval" };
         Call::internal([b"_putscript", digest, self.text, way])
@@ -140,27 +140,27 @@ impl<'a> NewSource<'a> {
 
 /// Returns the calls that store these scripts in another shard.
 pub fn copies(rows: &Rows) -> impl Iterator<Item = Call> {
-    rows.in_section(TEXTS).map(|Row { name, value }| {
+    rows.in_section(SOURCES).map(|Row { name, value }| {
         let is_evictable = rows.in_section(EVICTABLE).any(|it| it.name.bytes == name.bytes);
         NewSource { text: value, is_loaded: !is_evictable }.copy(name.bytes)
     })
 }
 
-fn text<'a>(data: &'a Data, digest: &[u8]) -> Outcome<Option<&'a [u8]>> {
+fn find_source<'a>(data: &'a Data, digest: &[u8]) -> Outcome<Option<&'a [u8]>> {
     Ok(source_in(data.get(KEY, Kind::Set)?, digest))
 }
 
-/// Finds the text with a digest among the stored scripts.
+/// Finds the source with this digest among the stored scripts.
 pub fn source_in<'a>(rows: &'a Rows, digest: &[u8]) -> Option<&'a [u8]> {
-    rows.get(Name::new(TEXTS, 0, &parse_digest(digest)?))
+    rows.get(Name::new(SOURCES, 0, &parse_digest(digest)?))
 }
 
 fn has(data: &Data, digest: &[u8]) -> Outcome {
-    Ok(count(text(data, digest)?.is_some()))
+    Ok(count(find_source(data, digest)?.is_some()))
 }
 
 fn find(args: &Args, data: &Data) -> Outcome {
-    if text(data, &args[1])?.is_none() {
+    if find_source(data, &args[1])?.is_none() {
         return Ok(Value::Null);
     }
     Ok(Value::Integer(next_serial(data.get(KEY, Kind::Set)?).cast_signed()))
@@ -170,12 +170,12 @@ fn next_serial(rows: &Rows) -> u64 {
     rows.in_section(EVICTABLE).next_back().map_or(0, |last| last.name.number + 1)
 }
 
-/// The memory that a text takes with its row in `EVICTABLE`.
+/// The memory that a source takes with its row in `EVICTABLE`.
 fn evictable_size(mut mark: Row) -> u64 {
     mark.memory_bytes() + take_varint(&mut mark.value)
 }
 
-/// A text is near its eviction once the newer ones take half of either limit.
+/// A script is close to being evicted once the newer ones take half of either limit.
 fn renew(args: &Args, data: &mut Data) -> Outcome {
     let old = data.get(KEY, Kind::Set)?;
     let newest_first = old.in_section(EVICTABLE).rev();
@@ -200,7 +200,7 @@ fn exists(args: &Args, data: &Data) -> Outcome {
 }
 
 fn show(data: &Data, digest: &[u8]) -> Outcome {
-    data.bulk(Some(text(data, digest)?.ok_or(NO_SCRIPT)?))
+    data.bulk(Some(find_source(data, digest)?.ok_or(NO_SCRIPT)?))
 }
 
 pub(super) fn kill(_: &Args, _: &Data) -> Outcome {
@@ -218,7 +218,7 @@ pub(super) fn flush(args: &Args, data: &mut Data, key: &[u8], usage: &'static st
 
 fn put(args: &Args, data: &mut Data) -> Outcome {
     let (digest, is_loaded) = (&args[1], args.is(3, "load"));
-    let new = Row { name: Name::new(TEXTS, 0, digest), value: &args[2] };
+    let new = Row { name: Name::new(SOURCES, 0, digest), value: &args[2] };
     let old = data.get(KEY, Kind::Set)?;
     let mut evictable = old.in_section(EVICTABLE);
     data.spend(evictable.len())?;
@@ -245,7 +245,7 @@ fn put(args: &Args, data: &mut Data) -> Outcome {
         {
             evictable_bytes -= evictable_size(oldest);
             rows.remove(oldest.name);
-            rows.remove(Name::new(TEXTS, 0, oldest.name.bytes));
+            rows.remove(Name::new(SOURCES, 0, oldest.name.bytes));
         }
     }
     data.store(KEY, Kind::Set, rows);

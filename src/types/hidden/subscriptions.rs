@@ -1,13 +1,14 @@
 //! Pub/sub: messages, and the subscriptions of the whole cluster.
 //!
 //! A message is only an [event](crate::types::base::event), which each router delivers to its own
-//! clients. The subscriptions are replicated so that PUBLISH and PUBSUB can count them. They are the
-//! rows of one hidden collection:
+//! clients. The subscriptions are replicated so that PUBLISH and PUBSUB can count them. They are
+//! the rows of one hidden collection. A subscription belongs to a process instance of a node, which
+//! the code calls `run`.
 //!
 //! ```text
-//! section      number  bytes                          value
-//! 0 to 2: kind 0       channel or pattern             number of subscribers u64
-//! 3            run     connection u64, kind u8, name  sequence u64, node u128
+//! section      number    bytes                          value
+//! 0 to 2: kind 0         channel or pattern             number of subscribers u64
+//! 3            instance  connection u64, kind u8, name  sequence u64, node u128
 //! ```
 
 use std::collections::BTreeMap;
@@ -71,7 +72,7 @@ commands! {
     /// Adds and removes subscriptions of a connection.
     "_SUBSCRIPTIONS owner [mark topic ...]"
     "_subscriptions" -2 [INTERNAL] [] => Change(change), hidden: KEYS;
-    /// Removes all subscriptions of a run.
+    /// Removes all subscriptions of a node's process instance.
     "_ENDRUN run"
     "_endrun" 2 [INTERNAL] [] => Change(end_run), hidden: KEYS;
 }
@@ -142,7 +143,8 @@ pub(crate) struct Owner {
     pub node: u128,
     pub run: u64,
     pub connection: u64,
-    /// Counts the changes of the run. A repeated removal spares the subscriptions of later changes.
+    /// Counts the changes of the process instance. A repeated removal spares the subscriptions of
+    /// later changes.
     pub sequence: u64,
 }
 
@@ -166,7 +168,7 @@ pub fn is_change(call: &Call) -> bool {
     call.declaration().name == "_subscriptions"
 }
 
-/// Reads the changes of such a call. They don't keep its words in memory.
+/// Reads the changes of such a call. They don't keep its arguments in memory.
 pub fn changes_in(call: &Call) -> Changes {
     let copy = |(kind, name, is_on)| ((kind, Bytes::copy_from_slice(name)), is_on);
     topics(call.args()).map(copy).collect()
@@ -179,12 +181,13 @@ fn topics(args: &Args) -> impl Iterator<Item = (TopicKind, &[u8], bool)> {
     })
 }
 
-/// The call that removes all subscriptions of a run.
+/// The call that removes all subscriptions of a process instance.
 pub fn call_to_end(run: u64) -> Call {
     Call::internal([&b"_endrun"[..], &run.to_le_bytes()])
 }
 
-/// Returns each run that has subscriptions, after its node. `find` opens a key.
+/// Returns each process instance that has subscriptions, as a pair of node and instance. `find`
+/// opens a key.
 pub(crate) fn runs(find: impl FnOnce(&Key) -> Option<Object>) -> Vec<(u128, u64)> {
     let content = find(&Key { db: HIDDEN, name: KEY.into() }).map(|it| it.content);
     let Some(Content::Rows(_, rows)) = content else { return Vec::new() };

@@ -4,7 +4,7 @@
 //! file    | magic and version, 9 bytes | key or library … | 255 | CRC-64 u64 |
 //! key     | if the database changes: 254, database | if it expires: 252, Unix time in ms u64 |
 //!         | type u8 | name | value |
-//! library | 245 | text |
+//! library | 245 | source |
 //! ```
 //!
 //! Redis and Valkey accept keys in any order, so a database can be selected many times.
@@ -20,10 +20,10 @@ use crate::types::hidden::functions;
 
 const UNLIMITED: &str = "no value in memory exceeds the unlimited budget";
 
-/// The servers that can load a file. They differ in how they store the deadlines of fields.
+/// The servers that can load a file. They differ in how they store the expiry times of fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
-    /// Redis from 7.0 on, and Valkey. Fields can't have deadlines.
+    /// Redis from 7.0 on, and Valkey. Fields can't have expiry times.
     Common,
     /// Redis from 7.4 on.
     Redis,
@@ -44,7 +44,7 @@ pub struct Counts {
     pub bytes: u64,
 }
 
-/// A hash has a field with a deadline, which [`Dialect::Common`] can't store.
+/// A hash has a field with an expiry time, which [`Dialect::Common`] can't store.
 #[derive(Debug)]
 pub(crate) struct TimedField;
 
@@ -91,8 +91,8 @@ impl Writer {
         let mut events = Events::default();
         let data = &Data::new(&mut [], None, self.context, Budget::UNLIMITED, false, &mut events);
         if db == HIDDEN {
-            for text in functions::sources_in(name, &object.content) {
-                self.pending.extend(libraries::encode(data, text).expect(UNLIMITED));
+            for source in functions::sources_in(name, &object.content) {
+                self.pending.extend(libraries::encode(data, source).expect(UNLIMITED));
                 self.counts.libraries += 1;
             }
             return Ok(());

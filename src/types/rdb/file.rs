@@ -1,8 +1,8 @@
-//! Reads an RDB file for `cachecli import`, and turns it into commands. It is no promised API.
+//! Reads an RDB file for `cachecli import`, and turns it into commands. It is not a stable API.
 //!
 //! ```text
 //! file | "REDIS" and 4 digits, or "VALKEY" and 3 | record … | 0xff | from version 5 on: CRC-64 |
-//! key  | optional records with its deadline and usage | type u8 | name | value |
+//! key  | optional records with its expiry time and usage | type u8 | name | value |
 //! ```
 //!
 //! A small collection becomes one RESTORE. A large one becomes many commands while it is read, so
@@ -35,7 +35,7 @@ const WHOLE_MEMORY_BYTES: usize = 1 << 20;
 /// The longest name that a node accepts.
 const KEY_BYTES: usize = 64 << 10;
 
-// These are the types that raftcache doesn't have, and the records that are no keys.
+// These are the types that raftcache doesn't have, and the records that aren't keys.
 const MODULE: u8 = 7;
 const ARRAY: u8 = 28;
 /// Valkey has the slots of an unfinished move under this code, and Redis a key's data of modules.
@@ -65,9 +65,9 @@ pub enum Record<'a> {
     /// A key, and a hash of its value that doesn't depend on the encoding. It is `None` if all its
     /// fields have expired.
     Digest(&'a Key<'a>, Option<u64>),
-    /// The words of a command, and the memory that it needs beyond them.
+    /// The name and the arguments of a command, and the memory that it needs beyond them.
     Command(&'a [&'a [u8]], usize),
-    /// The text of a library of functions.
+    /// The source of a library of functions.
     Library(&'a [u8]),
     /// A key that can't be imported, and the reason.
     LostKey(&'a Key<'a>, &'a str),
@@ -77,7 +77,7 @@ pub enum Record<'a> {
     Expired,
     /// A description of other data that can't be imported.
     Lost(String),
-    /// A description of something that isn't imported, and is no data.
+    /// A description of something that isn't imported, and isn't data.
     Notice(String),
     /// The reason why the file has only a part of its server's data.
     Partial(Partial),
@@ -344,8 +344,8 @@ impl Converter<'_> {
         code: u8,
         input: &mut Decoder<&mut dyn Read, Skip>,
     ) -> Outcome<()> {
-        let deadline = key.deadline_ms.map(|ms| ms.clamp(1, MAX_TIME_MS).to_string());
-        let (deadline, is_valkey) = (deadline.as_ref().map(String::as_bytes), input.is_valkey);
+        let expiry = key.deadline_ms.map(|ms| ms.clamp(1, MAX_TIME_MS).to_string());
+        let (expiry, is_valkey) = (expiry.as_ref().map(String::as_bytes), input.is_valkey);
         let replaces = match self.product {
             Product::Digests(now_ms) => {
                 let sink = Digester::new(now_ms);
@@ -357,28 +357,28 @@ impl Converter<'_> {
         };
         if code == code::STRING {
             let value = Some(input.string()?).filter(|_| !input.sink.0).ok_or(TOO_LARGE)?;
-            let mut words: Vec<&[u8]> = vec![b"SET", key.name, &value];
-            words.extend(deadline.into_iter().flat_map(|ms| [b"PXAT", ms]));
+            let mut args: Vec<&[u8]> = vec![b"SET", key.name, &value];
+            args.extend(expiry.into_iter().flat_map(|ms| [b"PXAT", ms]));
             if !replaces {
-                words.push(b"NX");
+                args.push(b"NX");
             }
-            return self.whole(key, &words, 0);
+            return self.whole(key, &args, 0);
         }
         let mut body = vec![code];
         let source = Tap(input.source.take(WHOLE_BYTES), |read: &io::Result<&[u8]>| {
             body.extend(*read.as_ref().unwrap_or(&&[][..]));
         });
-        let mut trial = Decoder { source, sink: Measure::default(), is_valkey };
-        let result = trial.value(code);
-        let Measure { memory_bytes, end_ms } = trial.sink;
+        let mut dry_run = Decoder { source, sink: Measure::default(), is_valkey };
+        let result = dry_run.value(code);
+        let Measure { memory_bytes, end_ms } = dry_run.sink;
         if result.is_ok() && memory_bytes <= memory_limit(&body) {
             let payload = seal(body, if is_valkey { VALKEY_9 } else { REDIS_8_8 });
-            let mut words = vec![b"RESTORE", key.name, deadline.unwrap_or(b"0"), &payload];
-            if deadline.is_some() {
-                words.push(b"ABSTTL");
+            let mut args = vec![b"RESTORE", key.name, expiry.unwrap_or(b"0"), &payload];
+            if expiry.is_some() {
+                args.push(b"ABSTTL");
             }
             if replaces {
-                words.push(b"REPLACE");
+                args.push(b"REPLACE");
             }
             // Old releases of Redis could save a collection without elements.
             if memory_bytes == 0 {
@@ -387,7 +387,7 @@ impl Converter<'_> {
             // A hash expires with its last field at the latest.
             let end_ms = end_ms.min(key.deadline_ms.unwrap_or(u64::MAX));
             let key = Key { deadline_ms: (end_ms < u64::MAX).then_some(end_ms), ..*key };
-            return self.whole(&key, &words, memory_bytes);
+            return self.whole(&key, &args, memory_bytes);
         }
         let temporary = temporary_name(key.name);
         (self.take)(Record::LargeKey(key, &temporary))?;
@@ -398,9 +398,9 @@ impl Converter<'_> {
         large.sink.finish()
     }
 
-    fn whole(&mut self, key: &Key, words: &[&[u8]], memory_bytes: usize) -> Outcome<()> {
+    fn whole(&mut self, key: &Key, args: &[&[u8]], memory_bytes: usize) -> Outcome<()> {
         (self.take)(Record::Key(key))?;
-        (self.take)(Record::Command(words, memory_bytes))
+        (self.take)(Record::Command(args, memory_bytes))
     }
 }
 

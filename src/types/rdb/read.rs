@@ -141,7 +141,7 @@ impl<R: Read, S: Sink> Decoder<R, S> {
         self.sink.take(part)
     }
 
-    /// Redis puts a deadline before its field, as 1 for the earliest. Valkey puts it after.
+    /// Redis puts an expiry time before its field, as 1 for the earliest. Valkey puts it after.
     fn field(&mut self, code: u8, earliest_ms: u64) -> Outcome<()> {
         let later_ms = if code == HASH || self.is_valkey { 0 } else { self.number()? };
         let (name, value) = (self.string()?, self.string()?);

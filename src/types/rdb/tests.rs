@@ -119,17 +119,17 @@ const WRITES: [&str; 5] = [
 /// A generator that names its seed when a test fails.
 struct Chance {
     seed: u64,
-    draws: u64,
+    generated: u64,
 }
 
 impl Chance {
     fn from(first: u64) -> impl Iterator<Item = Self> {
-        (first..).map(|seed| Self { seed, draws: 0 })
+        (first..).map(|seed| Self { seed, generated: 0 })
     }
 
     fn below(&mut self, bound: usize) -> usize {
-        self.draws += 1;
-        digest([self.seed, self.draws].map(u64::to_le_bytes).as_flattened()) as usize % bound
+        self.generated += 1;
+        digest([self.seed, self.generated].map(u64::to_le_bytes).as_flattened()) as usize % bound
     }
 
     fn write(&mut self, keys: &mut Keys, commands: &str) {
@@ -253,7 +253,7 @@ fn inconsistent_and_oversized_payloads_change_nothing() {
 }
 
 #[test]
-fn deadlines_in_a_payload_are_unix_times_and_expired_fields_are_dropped() {
+fn expiry_times_in_a_payload_are_unix_times_and_expired_fields_are_dropped() {
     let hash = payload(HASH_TTL_LISTPACK_1, &[&listpack("a x 150 b y 110")]);
     let keys = &mut Keys::default();
     (keys.context.now_ms, keys.context.offset_ms) = (10, 100);

@@ -1,4 +1,5 @@
-//! Encodes a value in the simplest form that Redis 7.0 reads. Deadlines of fields need Redis 7.4.
+//! Encodes a value in the simplest form that Redis 7.0 reads. Hash fields with expiry times
+//! need Redis 7.4.
 
 use bytes::BufMut;
 
@@ -10,7 +11,7 @@ use crate::types::stream::{BLOCK_BYTES, BLOCK_ENTRIES, Counters, Entry, Group, I
 use crate::types::{Content, hash, set, sorted_set};
 
 /// Returns the code of a value, followed by its encoding. Only [`Dialect::Valkey`] differs, and
-/// only for a hash with deadlines.
+/// only for a hash with expiry times.
 pub fn value(dialect: Dialect, data: &Data, content: &Content) -> Outcome<Vec<u8>> {
     match content {
         Content::String(bytes) => data.spend_bytes(2 * bytes.len())?,

@@ -59,8 +59,8 @@ fn or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// The format that the options of a union or an intersection need. Word `counter` is the number of
-/// its keys.
+/// The format that the options of a union or an intersection need. Argument `counter` is the number
+/// of its keys.
 pub fn format(args: &Args, counter: usize) -> Format {
     let keys = args.at_least(counter, 1).unwrap_or(usize::MAX);
     let mut options = keys.saturating_add(counter + 1)..args.len();

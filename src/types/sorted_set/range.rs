@@ -72,7 +72,7 @@ fn bisect(set: &Rows, is_before: impl Fn(&[u8]) -> bool) -> usize {
     ranks.start
 }
 
-/// The ranks in the set at word `key` that lie between the next two words.
+/// The ranks in the set at argument `key` that lie between the next two arguments.
 fn find(args: &Args, data: &Data, key: usize, by: By, order: Order) -> Outcome<Range<usize>> {
     if by == By::Rank {
         let (start, stop) = (args.integer(key + 1)?, args.integer(key + 2)?);

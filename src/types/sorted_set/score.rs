@@ -124,7 +124,7 @@ static POWERS: LazyLock<Vec<Power>> = LazyLock::new(|| {
 /// Returns the digits of a positive, finite number, and the power of ten of the last digit.
 ///
 /// This is Loitsch's algorithm Grisu2, which Redis uses. Rust's own digits are sometimes fewer or
-/// closer, as for 1e23, and a program that compares scores as text would notice.
+/// closer, as for 1e23, and a user's program that compares scores as text would notice.
 fn decimal(number: f64) -> (u128, i32) {
     let (biased, fraction) = ((number.to_bits() >> 52) as i32, number.to_bits() % (1 << 52));
     let mantissa = fraction | u64::from(biased > 0) << 52;

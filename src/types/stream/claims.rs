@@ -10,7 +10,7 @@ const DEFAULT_CLAIMS: usize = 100;
 /// XAUTOCLAIM visits this many pending entries for each that it may claim.
 const VISITS_PER_CLAIM: usize = 10;
 
-/// The most pending entries that XAUTOCLAIM visits, whichever of its words is the count.
+/// The most pending entries that XAUTOCLAIM visits, whichever of its arguments is the count.
 pub fn most_visited_to_claim(args: &Args) -> usize {
     let counts = (7..args.len()).filter_map(|i| args.at_least(i, 1));
     counts.fold(DEFAULT_CLAIMS, usize::max).saturating_mul(VISITS_PER_CLAIM)

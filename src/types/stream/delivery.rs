@@ -29,7 +29,7 @@ struct Read {
 }
 
 impl Read {
-    /// Parses the words of a call that doesn't run yet.
+    /// Parses the arguments of a call that doesn't run yet.
     fn of(args: &Args) -> Option<Self> {
         Self::parse(args, 0, Format::NEWEST).ok()
     }
@@ -91,7 +91,7 @@ impl Read {
     }
 }
 
-/// The error of XREAD for the option in word `i`.
+/// The error of XREAD for the option in argument `i`.
 fn only_for_groups(args: &Args, i: usize) -> CommandError {
     let option = args.shown(i).to_ascii_uppercase();
     let rule = "is only supported by XREADGROUP. You called XREAD instead.";

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Finds the stream and the group that the words at these positions name.
+/// Finds the stream and the group that the arguments at these positions name.
 pub fn find<'d, 'w>(
     args: &'w Args,
     data: &'d Data,

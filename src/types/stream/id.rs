@@ -1,4 +1,4 @@
-//! The id of an entry, and its forms in the words of a command.
+//! The id of an entry, and its forms in the arguments of a command.
 
 use std::io::Write;
 use std::ops::Bound;
@@ -53,7 +53,7 @@ impl Id {
         Ok(id.ok_or("ERR Invalid stream ID specified as stream command argument")?)
     }
 
-    /// Returns the lowest and the highest id that a word of XADD, such as `5-*`, allows.
+    /// Returns the lowest and the highest id that an argument of XADD, such as `5-*`, allows.
     pub fn parse_new(arg: &[u8]) -> Outcome<(Self, Self)> {
         match arg.strip_suffix(b"-*").filter(|ms| !ms.contains(&b'-')) {
             Some(ms) => Self::parse(ms).map(|id| (id, Self::new(id.ms(), u64::MAX))),

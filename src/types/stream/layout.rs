@@ -61,7 +61,7 @@ fn big_endian(bytes: &[u8]) -> u128 {
     bytes.iter().fold(0, |number, &byte| number << 8 | u128::from(byte))
 }
 
-/// The facts about a stream that outlast its entries.
+/// The facts about a stream that survive the removal of its entries.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counters {
     /// The id that a new entry has to exceed.
@@ -149,7 +149,7 @@ impl<'a> Entry<'a> {
         })
     }
 
-    /// Spends for the words of the entry, which can be very many.
+    /// Spends for the fields and values of the entry, which can be very many.
     pub fn reply(self, data: &Data) -> Outcome<Self> {
         data.spend_bytes(self.elements().len() * ELEMENT_BYTES).map(|()| self)
     }
@@ -181,7 +181,7 @@ impl<'a> Entry<'a> {
         are_adjacent
     }
 
-    /// Appends the id and the list of the words, as two elements of a reply.
+    /// Appends the id and the list of the fields and values, as two elements of a reply.
     pub fn put_parts(self, buffer: &mut Vec<u8>) -> Outcome<()> {
         self.id.with_text(|id| id.put(buffer))?;
         Token::List(self.elements().len()).encode(buffer);

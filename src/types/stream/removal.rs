@@ -26,7 +26,7 @@ pub enum Policy {
 }
 
 impl Policy {
-    /// Returns the policy that a word in lower case names.
+    /// Returns the policy that an argument in lower case names.
     pub fn named(keyword: &[u8]) -> Option<Self> {
         match keyword {
             b"keepref" => Some(Self::KeepReferences),
@@ -169,7 +169,7 @@ impl Removal {
     }
 
     fn add(&mut self, data: &Data, entry: Entry) -> Outcome<()> {
-        // An entry without a body is the one that XADD adds. Its words have paid for it.
+        // An entry without a body is the one that XADD adds. Its arguments have paid for it.
         if !entry.body.is_empty() {
             data.spend_row(entry.body.len())?;
         }
@@ -246,7 +246,7 @@ impl Selection {
     }
 }
 
-/// The most rows that XDELEX or XACKDEL visits, whose options begin at word `first`.
+/// The most rows that XDELEX or XACKDEL visits, whose options begin at argument `first`.
 pub fn most_visited(args: &Args, first: usize) -> usize {
     Selection::parse(args, first).map_or(0, |selection| selection.policy.most_visited(args))
 }

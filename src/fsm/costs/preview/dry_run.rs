@@ -1,4 +1,5 @@
-//! Runs a batch without scripts on the preview, as its entry would run at the end of the log.
+//! Runs a batch without scripts on the speculative state, as its entry would run at the end of the
+//! log.
 //!
 //! The dry run has the limits of an entry, so its answers show whether the entry would exceed one.
 //! It ignores guards and the step of an import, which decide only whether the commands run at all.
@@ -20,8 +21,8 @@ pub struct DryRun {
     /// The commands without the step of an import, which would change the rules of the scratch store.
     batch: Batch,
     has_step: bool,
-    /// Whether the result depends on more than the values of the named keys. The preview doesn't
-    /// predict that, so all earlier entries have to be applied first.
+    /// Whether the result depends on more than the values of the named keys. The speculative state
+    /// doesn't predict that, so all earlier entries have to be applied first.
     needs_applied_log: bool,
     /// The command whose keys are opened next, and the offset in its list if it is a `Many`.
     next_command: usize,

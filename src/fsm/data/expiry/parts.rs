@@ -1,7 +1,7 @@
-//! The parts of the index of deadlines: chunks of entries, and levels above them.
+//! The parts of the expiry index: chunks of entries, and levels above them.
 //!
-//! Each part is small enough that a search loads few lines of the processor's cache, and that an
-//! insertion moves few bytes.
+//! Each part is small enough that a search loads few lines of the CPU cache, and that an insertion
+//! moves few bytes.
 
 use super::{CHUNK_ENTRIES, ExpiryEntry};
 
@@ -21,14 +21,14 @@ pub trait Part: Default {
     /// The number of entries.
     fn count(&self) -> usize;
 
-    /// The number of entries whose deadline is not after `now_ms`.
+    /// The number of entries whose expiry time is not after `now_ms`.
     fn count_due(&self, now_ms: u64) -> usize;
 
     fn first(&self) -> ExpiryEntry;
 
     /// Takes the entry that the lowest digits of a random number select, if its position is occupied.
     /// So a part that is half full gives an entry half as often.
-    fn draw(&self, number: usize) -> Option<ExpiryEntry>;
+    fn try_choose(&self, number: usize) -> Option<ExpiryEntry>;
 
     fn insert(&mut self, entry: ExpiryEntry);
 
@@ -76,7 +76,7 @@ impl Part for Chunk {
         self.0[0]
     }
 
-    fn draw(&self, number: usize) -> Option<ExpiryEntry> {
+    fn try_choose(&self, number: usize) -> Option<ExpiryEntry> {
         self.0.get(number % Self::MAX_WIDTH).copied()
     }
 
@@ -90,7 +90,11 @@ impl Part for Chunk {
 
     fn remove(&mut self, entry: ExpiryEntry) {
         let position = self.position(entry);
-        assert_eq!(self.0.get(position), Some(&entry), "every key with a deadline has an entry");
+        assert_eq!(
+            self.0.get(position),
+            Some(&entry),
+            "every key with an expiry time has an entry"
+        );
         self.0.remove(position);
     }
 
@@ -127,8 +131,9 @@ impl<P: Part> Level<P> {
         self.firsts.partition_point(|first| first.order() <= entry.order()).saturating_sub(1)
     }
 
-    /// Splits a full part. Deadlines often arrive in rising order, because many keys get the same TTL.
-    /// They fill the last part, so that one is split near its end, which leaves the rest almost full.
+    /// Splits a full part. Expiry times often arrive in rising order, because many keys get the
+    /// same TTL. They fill the last part, so that one is split near its end, which leaves the rest
+    /// almost full.
     fn split(&mut self, at: usize) {
         let is_last = at + 1 == self.parts.len();
         let kept = if is_last { P::MAX_WIDTH * 7 / 8 } else { P::MAX_WIDTH / 2 };
@@ -169,8 +174,8 @@ impl<P: Part> Part for Level<P> {
         self.firsts[0]
     }
 
-    fn draw(&self, number: usize) -> Option<ExpiryEntry> {
-        self.parts.get(number % Self::MAX_WIDTH)?.draw(number / Self::MAX_WIDTH)
+    fn try_choose(&self, number: usize) -> Option<ExpiryEntry> {
+        self.parts.get(number % Self::MAX_WIDTH)?.try_choose(number / Self::MAX_WIDTH)
     }
 
     fn insert(&mut self, entry: ExpiryEntry) {

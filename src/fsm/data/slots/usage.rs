@@ -5,9 +5,9 @@
 
 use super::{GROUP_SLOTS, Item, ItemPosition, KeyHash, Leaf, Slots, starting_at};
 
-/// One draw takes neighbouring leaves until it has this many keys. Finding the first leaf takes as
-/// long as looking at them.
-const KEYS_PER_DRAW: usize = 32;
+/// One sample takes neighbouring leaves until it has this many keys. Finding the first leaf takes
+/// as long as looking at them.
+const KEYS_PER_SAMPLE: usize = 32;
 
 /// A key of a sample. Writes may have changed or removed it since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,8 +77,9 @@ impl Slots {
         }
     }
 
-    /// Shows the keys of a few neighbouring leaves. As in [`Self::choose`], `rank` and `number` select
-    /// the first leaf, so a hash tag with many keys is drawn as often as its keys deserve.
+    /// Shows the keys of a few neighbouring leaves. As in [`Self::choose`], `rank` and `number`
+    /// select the first leaf, so a hash tag with many keys is sampled in proportion to their
+    /// number.
     pub(in crate::fsm) fn sample_leaves(
         &self,
         rank: u64,
@@ -98,7 +99,7 @@ impl Slots {
                     show(leaf.sampled(slot, at % leaves.len(), position));
                 }
                 shown += leaf.entries.len();
-                if shown >= KEYS_PER_DRAW {
+                if shown >= KEYS_PER_SAMPLE {
                     return;
                 }
             }

@@ -16,7 +16,7 @@ impl Store {
         self.databases.iter().flatten().map(|database| database.expiry.count_due(now_ms)).sum()
     }
 
-    /// The number of collections in a database that have a member with a deadline.
+    /// The number of collections in a database that have a member with an expiry time.
     pub(in crate::fsm) fn count_expiring_collections(&self, db: u8) -> u64 {
         self.database(db).map_or(0, |database| database.member_expiry.count() as u64)
     }

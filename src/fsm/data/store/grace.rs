@@ -1,4 +1,5 @@
-//! The state of an import, and the grace by which keys outlive their deadlines during one.
+//! The state of an import, and the grace period by which keys outlive their expiry times during
+//! one.
 //!
 //! `fsm/execution/import.rs` has the reason and the rules.
 
@@ -8,7 +9,7 @@ use crate::request::Key;
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::import::{KEY, Mode, State, follows};
 
-/// The grace is a year. A part of the log's format.
+/// The grace period is a year. A part of the log's format.
 const GRACE_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 
 impl Store {
@@ -17,7 +18,7 @@ impl Store {
         item.map(|item| State::decode(item.value())).unwrap_or_default()
     }
 
-    /// Sets the grace after a key of the hidden database has changed.
+    /// Sets the grace period after a key of the hidden database has changed.
     #[cold]
     pub(super) fn update_grace(&mut self, name: &[u8]) {
         if mutants::on(Mutant::FollowedKeysExpire) {

@@ -43,7 +43,7 @@ impl Store {
     }
 
     /// Returns a random key with its database, if both numbers are random. With `is_volatile`, only
-    /// keys with a deadline are considered. All keys are about equally likely.
+    /// keys with an expiry time are considered. All keys are about equally likely.
     pub fn choose(&self, [rank, number]: [u64; 2], is_volatile: bool) -> Option<(u8, Item<'_>)> {
         let (db, database, rank) = self.database_at(rank, is_volatile)?;
         let item = match is_volatile {
@@ -53,8 +53,9 @@ impl Store {
         Some((db, item?))
     }
 
-    /// Draws keys in the same way, but reads no item. `show` gets each key with its database, and with
-    /// its deadline if `is_volatile` is set. Such a draw shows one key, and any other a few dozen.
+    /// Samples keys at random like [`Self::choose`], but reads no item. `show` gets each key with
+    /// its database, and with its expiry time if `is_volatile` is set. In that case the sample has
+    /// one key, and otherwise a few dozen.
     pub(crate) fn sample(
         &self,
         [rank, number]: [u64; 2],

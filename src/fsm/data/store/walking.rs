@@ -84,8 +84,8 @@ impl Store {
             let items = database.slots.next_unseen_leaf(cursor, *number)?;
             let keys = items.len();
             let old = items.filter(|&item| is_old(db, item, *applied, arrived));
-            // The items are scattered in memory. Reading all lengths first lets the processor load
-            // the items in parallel.
+            // The items are scattered in memory. Reading all lengths first lets the CPU load the
+            // items in parallel.
             let small = old.clone().filter(|item| item.allocation().is_none());
             pieces.filling.encoded.reserve(small.map(|item| 1 + item.encoded().len()).sum());
             old.for_each(|item| pieces.push(db, item));

@@ -1,4 +1,5 @@
-//! The real store beneath a preview, whose scratch store has only the keys that were opened.
+//! The real store beneath the speculative state, whose scratch store has only the keys that were
+//! opened.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use crate::fsm::data::slots::{LEAF_KEYS, extra_weight};
 use crate::fsm::data::store::Store;
 use crate::request::{Answer, Command, Key};
 
-/// In a preview, the last entry that uses a key.
+/// In the speculative state, the last entry that uses a key.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::fsm) struct Use {
     pub(in crate::fsm) index: u64,

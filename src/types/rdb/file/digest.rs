@@ -17,7 +17,7 @@ const CACHED_COUNT: std::ops::Range<usize> = 8..16;
 /// stream entries are given as text.
 #[derive(Debug, Default)]
 pub struct Digester {
-    /// Fields whose deadline is not after this Unix time count as absent.
+    /// Fields whose expiry time is not after this Unix time count as absent.
     now_ms: u64,
     sum: u64,
     parts: u64,
@@ -76,8 +76,8 @@ impl Digester {
     }
 
     /// Takes an entry of a stream, with each field followed by its value.
-    pub fn entry(&mut self, id: &[u8], words: &[&[u8]]) {
-        self.add(hash(6, &[&[id], words].concat()));
+    pub fn entry(&mut self, id: &[u8], elements: &[&[u8]]) {
+        self.add(hash(6, &[&[id], elements].concat()));
     }
 
     /// Takes the last id that a stream has generated.
@@ -97,8 +97,8 @@ impl Digester {
     }
 }
 
-fn hash(kind: u8, words: &[&[u8]]) -> u64 {
-    words.iter().fold(kind.into(), |seed, word| xxh3_64_with_seed(word, seed))
+fn hash(kind: u8, strings: &[&[u8]]) -> u64 {
+    strings.iter().fold(kind.into(), |seed, string| xxh3_64_with_seed(string, seed))
 }
 
 fn text(id: Id) -> Vec<u8> {
@@ -122,7 +122,7 @@ impl Sink for Digester {
             Part::Member(member) => self.member(member),
             Part::Scored(member, score) => self.scored(member, score),
             Part::Field { name, value, expiry_ms } => self.field(name, value, expiry_ms),
-            Part::Entry(id, words) => self.entry(&text(id), words),
+            Part::Entry(id, elements) => self.entry(&text(id), elements),
             Part::Counters(counters) => self.last_id(&text(counters.last)),
             Part::Group { name, last, .. } => self.group(name, &text(last)),
             Part::Consumer { name, .. } => self.consumer = name.to_vec(),

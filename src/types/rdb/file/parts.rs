@@ -12,9 +12,9 @@ const COMMAND_BYTES: usize = 64 << 10;
 pub struct Parts<'a> {
     key: &'a [u8],
     take: &'a mut dyn FnMut(Record) -> Outcome<()>,
-    /// The name of the unfinished command, its words after the key, and their size.
+    /// The name of the unfinished command, its arguments after the key, and their size.
     name: &'static str,
-    words: Vec<Vec<u8>>,
+    args: Vec<Vec<u8>>,
     bytes: usize,
     has_lost: bool,
     has_entries: bool,
@@ -35,9 +35,9 @@ fn digits(number: impl ToString) -> Vec<u8> {
 
 impl<'a> Parts<'a> {
     pub fn new(key: &'a [u8], take: &'a mut dyn FnMut(Record) -> Outcome<()>) -> Self {
-        let (name, words, bytes, has_lost, has_entries, group, consumer, pending) =
+        let (name, args, bytes, has_lost, has_entries, group, consumer, pending) =
             Default::default();
-        Self { key, take, name, words, bytes, has_lost, has_entries, group, consumer, pending }
+        Self { key, take, name, args, bytes, has_lost, has_entries, group, consumer, pending }
     }
 
     /// Ends the value, unless it has turned out too large.
@@ -49,23 +49,22 @@ impl<'a> Parts<'a> {
         (self.take)(Record::LargeKeyEnd)
     }
 
-    fn send(&mut self, words: &[&[u8]]) -> Outcome<()> {
-        (self.take)(Record::Command(words, 0))
+    fn send(&mut self, args: &[&[u8]]) -> Outcome<()> {
+        (self.take)(Record::Command(args, 0))
     }
 
-    fn add(&mut self, name: &'static str, words: &[&[u8]]) -> Outcome<()> {
+    fn add(&mut self, name: &'static str, args: &[&[u8]]) -> Outcome<()> {
         self.name = name;
-        self.words.extend(words.iter().map(|word| word.to_vec()));
-        self.bytes += words.iter().map(|word| 16 + word.len()).sum::<usize>();
+        self.args.extend(args.iter().map(|arg| arg.to_vec()));
+        self.bytes += args.iter().map(|arg| 16 + arg.len()).sum::<usize>();
         if self.bytes < COMMAND_BYTES { Ok(()) } else { self.flush() }
     }
 
     fn flush(&mut self) -> Outcome<()> {
-        let words = std::mem::take(&mut self.words);
-        let all =
-            [self.name.as_bytes(), self.key].into_iter().chain(words.iter().map(|it| &it[..]));
+        let args = std::mem::take(&mut self.args);
+        let all = [self.name.as_bytes(), self.key].into_iter().chain(args.iter().map(|it| &it[..]));
         self.bytes = 0;
-        if words.is_empty() { Ok(()) } else { self.send(&all.collect::<Vec<_>>()) }
+        if args.is_empty() { Ok(()) } else { self.send(&all.collect::<Vec<_>>()) }
     }
 
     fn claim(&mut self, id: Id) -> Outcome<()> {
@@ -103,9 +102,9 @@ impl Sink for Parts<'_> {
                 let ms = &digits(ms.min(MAX_UNIX_MS));
                 self.send(&[b"HSETEX", key, b"PXAT", ms, b"FIELDS", b"1", name, value])
             }
-            Part::Entry(id, words) => {
+            Part::Entry(id, elements) => {
                 self.has_entries = true;
-                self.send(&[&[b"XADD", key, &text(id)][..], words].concat())
+                self.send(&[&[b"XADD", key, &text(id)][..], elements].concat())
             }
             Part::Counters(it) => {
                 if !self.has_entries {
