@@ -1,7 +1,7 @@
 //! A small async client for the [binary protocol](crate::protocol::binary).
 //!
 //! A [`Client`] has a list of addresses and a connection to one of them. Any node answers any
-//! request, so one connection is enough. The other addresses are for the case that it fails.
+//! request, so one connection is enough. The other addresses are used if that connection fails.
 //!
 //! **A request is sent to the next address only if it can't be executed twice.** That is the case
 //! if it was never sent, if it is a read, or if it is a write with a stamp: the number of a session
@@ -10,11 +10,11 @@
 //! with [`Error::Unknown`]. No session covers a script that may write or a blocking pop, so they
 //! are never sent again.
 //!
-//! **Requests take effect in their order.** So a request isn't sent again if a later one may have
-//! taken effect; see [`Client::call_many`].
+//! **Requests take effect in order.** So a request isn't sent again if a later one may have taken
+//! effect; see [`Client::call_many`].
 //!
-//! [`Error`] tells a caller whether the request surely had no effect, whether it may have had one,
-//! or whether the node refused it.
+//! [`Error`] tells a caller whether the request certainly had no effect, whether it may have had
+//! one, or whether the node refused it.
 //!
 //! The client has no pool of connections, and doesn't wait between attempts. A caller that wants to
 //! wait for a new leader repeats the request itself.
@@ -40,11 +40,12 @@ use crate::request::shards::UNREACHABLE;
 use crate::request::{ErrorKind, Failure, Reply, Request, SessionStamp};
 pub use crate::tls::{TlsError, Trust};
 
-/// The default time for a connection and for each reply.
+/// The default timeout for connecting, and for each reply.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// By default, a write that can't be sent again gets up to this many further timeouts. The limit is
-/// for a connection that has broken without a sign, while its node still answers others.
+/// By default, a write that can't be sent again gets up to this many further timeouts. The limit
+/// matters if the connection has broken silently, while its node still answers on other
+/// connections.
 const DEFAULT_EXTENSIONS: u32 = 11;
 
 /// The time in which a node has to answer a ping for such a write to wait longer.
@@ -62,7 +63,7 @@ pub enum Error {
     /// A node refused the request, which had no effect. The kind is never `ErrorKind::Unknown`.
     #[error("{1}")]
     Refused(ErrorKind, String),
-    /// The command had no effect because of the data, for example because a value is no number.
+    /// The command had no effect because of the data, for example because a value isn't a number.
     #[error(transparent)]
     Failed(#[from] Failure),
 }
@@ -121,12 +122,12 @@ impl Client {
         Ok(client)
     }
 
-    /// Sets the maximum time for a connection and for each reply. The default is 5 seconds, which
-    /// is longer than a node needs to reply that it can't execute a request. The lookup of a host
-    /// name has 30 seconds of its own, and a blocking command has its own timeout in addition.
+    /// Sets the timeout for connecting, and for each reply. The default is 5 seconds, which is
+    /// longer than a node needs to reply that it can't execute a request. The lookup of a host name
+    /// has 30 seconds of its own, and a blocking command has its own timeout in addition.
     ///
-    /// A busy node lets a committed write wait for its result. So without this setting, a write that
-    /// can't be sent again waits for up to a minute, as long as its node answers pings.
+    /// On a busy node, the result of a committed write can be delayed. So without this setting, a
+    /// write that can't be sent again waits for up to a minute, as long as its node answers pings.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self.extensions = 0;
@@ -139,14 +140,14 @@ impl Client {
         self
     }
 
-    /// Makes the client use TLS, and closes a connection that it has. A node's certificate has to
-    /// come from a trusted authority, and has to name the host in the node's address.
+    /// Makes the client use TLS, and closes its current connection. A node's certificate has to be
+    /// signed by a trusted CA, and has to name the host in the node's address.
     pub fn with_tls(mut self, trust: Trust) -> Self {
         (self.trust, self.connection) = (Some(trust), None);
         self
     }
 
-    /// Makes the client log in on each new connection, and closes a connection that it has. The
+    /// Makes the client log in on each new connection, and closes its current connection. The
     /// password of a cluster belongs to the user `default`. If a node refuses the login, the call
     /// fails with `ErrorKind::WrongPassword`, and no other address is tried.
     pub fn with_login(mut self, user: impl Into<String>, password: impl AsRef<[u8]>) -> Self {
@@ -333,7 +334,8 @@ impl Client {
             }
             call.note_lost(failure.as_deref().unwrap_or_default());
         }
-        // A login ends with its user. The next call logs in again, on a new connection.
+        // A login is valid only as long as its user is. The next call logs in again, on a new
+        // connection.
         failure.is_none() && !needs_login
     }
 
@@ -391,8 +393,8 @@ impl Client {
         }
     }
 
-    /// Waits for the reply to the login before any request is sent. Behind a failed login, a
-    /// request would run with the rights of the user `default`.
+    /// Waits for the reply to the login before any request is sent. After a failed login, a request
+    /// would run with the permissions of the user `default`.
     async fn log_in(&self, connection: &mut Connection) -> Result<(), Error> {
         let Some(login @ Request::Login { user, .. }) = &self.login else { return Ok(()) };
         let sent = connection.send(login, &self.limits);

@@ -178,8 +178,8 @@ impl Client {
         self.integer(Command::Increment { key, by }).await
     }
 
-    /// Executes an operation such as INCREX, which [`Operation::parse`] makes of its words. An
-    /// error reply becomes [`Error::Refused`].
+    /// Executes an operation such as INCREX, which [`Operation::parse`] builds from the command's
+    /// arguments. An error reply becomes [`Error::Refused`].
     pub async fn run_operation(&mut self, operation: Operation) -> Result<Value, Error> {
         value_of(self.call(Request::run(Command::Operation(operation))).await?)
     }
@@ -187,7 +187,7 @@ impl Client {
     /// Executes any command of Redis in database `db`, such as `["HSET", "user:1", "name", "Ada"]`.
     /// The reply has the shape of RESP3, and an error reply becomes [`Error::Refused`].
     ///
-    /// A script or a blocking pop whose reply is lost is never sent again, and ends with
+    /// A script or a blocking pop whose reply is lost is never sent again, and fails with
     /// [`Error::Unknown`]. A script that raises an error keeps its earlier writes.
     pub async fn run_call(&mut self, db: u8, args: &[impl AsRef<[u8]>]) -> Result<Value, Error> {
         self.run_call_with(db, args, Consistency::Linearizable).await
@@ -225,12 +225,12 @@ impl Client {
         self.done(Request::Join { name, peer_address }).await
     }
 
-    /// Removes a member from the cluster for good. `name` is its name or one of its addresses.
+    /// Removes a member from the cluster permanently. `name` is its name or one of its addresses.
     pub async fn leave(&mut self, name: String) -> Result<(), Error> {
         self.done(Request::Leave { name }).await
     }
 
-    /// Puts the waiting node at `peer_address` in the place of the member `old`.
+    /// Replaces the member `old` with the waiting node at `peer_address`.
     pub async fn replace(&mut self, old: String, peer_address: String) -> Result<(), Error> {
         self.done(Request::Replace { old, peer_address }).await
     }
@@ -240,8 +240,8 @@ impl Client {
         self.done(Request::Promote { name }).await
     }
 
-    /// Lets a waiting node found its cluster without the nodes at these addresses of its `--join`
-    /// list. They must never have held data.
+    /// Lets a waiting node bootstrap its cluster without the nodes at these addresses of its
+    /// `--join` list. They must never have held data.
     pub async fn found(&mut self, without: Vec<String>) -> Result<(), Error> {
         self.done(Request::Found { without }).await
     }
@@ -272,7 +272,7 @@ impl Client {
         expect!(self.call(Request::Version).await?, Reply::Version(version) => *version)
     }
 
-    /// Returns whether clients have to log in, and the counts of the node that replies.
+    /// Returns whether clients have to log in, and the security counters of the node that replies.
     pub async fn security(&mut self) -> Result<Security, Error> {
         expect!(self.call(Request::Security).await?, Reply::Security(security) => *security)
     }

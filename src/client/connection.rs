@@ -67,8 +67,8 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Completes the handshake before any request is sent, so that a failure leaves no doubt about
-    /// the outcome of a write.
+    /// Completes the handshake before any request is sent, so that a failed handshake can't leave
+    /// the outcome of a write unknown.
     async fn shake_hands(&mut self) -> Result<()> {
         while self.tls.as_ref().is_some_and(|(session, _)| session.is_handshaking()) {
             let result = self.exchange().await;
@@ -105,7 +105,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Does the same for a command in words.
+    /// Queues a Redis command, given as its arguments. It is written by `receive`.
     pub(super) fn send_call(
         &mut self,
         call: &Standalone,
@@ -119,7 +119,7 @@ impl Connection {
     pub(super) async fn receive(&mut self, limits: &Limits) -> Result<Reply> {
         loop {
             let Some(awaited) = self.awaited.front() else {
-                return Err(Error::other("no reply is awaited"));
+                return Err(Error::other("no request is waiting for a reply"));
             };
             let reply = decode_reply(awaited, limits, &mut self.input)
                 .map_err(|error| invalid_reply(error, &self.input))?;
@@ -140,7 +140,7 @@ impl Connection {
         }
     }
 
-    /// Returns its next reply or message. If the future is dropped, no data is lost.
+    /// Returns the next reply or message in RESP. If the future is dropped, no data is lost.
     pub(super) async fn receive_resp(&mut self, limits: &Limits) -> Result<Strings> {
         loop {
             let mut rest = &self.input[..];
@@ -210,8 +210,8 @@ fn take_strings(resp: &mut &[u8]) -> Option<Strings> {
     Some(Ok(strings))
 }
 
-/// Explains an input that is no reply. A port for nodes and a Redis server both send an error line,
-/// which says more than the error of the decoder.
+/// Explains an input that isn't a reply. A port for nodes and a Redis server both send an error
+/// line, which says more than the error of the decoder.
 fn invalid_reply(error: ProtocolError, input: &[u8]) -> Error {
     const SHOWN_BYTES: usize = 200;
     let line = input[..input.len().min(SHOWN_BYTES)].split(|&byte| byte == b'\r').next();

@@ -61,7 +61,7 @@ impl PendingCall {
         }
     }
 
-    /// The time for which a node may hold it back, because it is a blocking command.
+    /// The time for which the request may block on a node, if it is a blocking command.
     pub fn wait(&self) -> Duration {
         let Frame::Call(call) = &self.frame else { return Duration::ZERO };
         wait_of(&call.args).unwrap_or_default()
@@ -144,8 +144,8 @@ impl PendingCall {
         });
     }
 
-    /// Records that a node couldn't be reached. The refusal of another node says more, so it is
-    /// kept.
+    /// Records that a node couldn't be reached. If another node has refused the request, that error
+    /// is more informative, so it is kept.
     pub fn note_unreachable(&mut self, reason: &str) {
         if !matches!(self.result, Err(Error::Refused(..))) {
             self.note_error(Error::Unreachable(reason.to_owned()));

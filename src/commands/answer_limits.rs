@@ -1,4 +1,4 @@
-//! The limits that a command meets only when its reply is made of its answers, as LCS does.
+//! The limits that a command such as LCS can hit only when its reply is built from its answers.
 //!
 //! By then, the other commands of its transaction have taken effect. So the leader checks these limits
 //! beforehand, on the answers of a dry run.

@@ -179,7 +179,7 @@ fn write_key_spec(keys: &KeySpec, out: &mut Writer<'_>) {
     }
 }
 
-/// COMMAND GETKEYS. `spec` is the command that begins at word 2.
+/// COMMAND GETKEYS. `spec` is the command that begins at argument 2.
 pub fn keys(call: &Invocation<'_>, spec: Option<&Spec>, with_flags: bool) -> PlanResult {
     let spec = spec.ok_or("ERR Invalid command specified")?;
     if !spec.fits(call.len() - 2) {

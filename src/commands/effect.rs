@@ -8,8 +8,8 @@ use super::table::{self, Unknown};
 use crate::request::{Call, Category};
 use crate::types::{Facts, Flags};
 
-/// Finds the command or the subcommand that these words call. For an unknown subcommand, that is
-/// its command.
+/// Finds the command or the subcommand that these arguments name. For an unknown subcommand, that
+/// is its command.
 pub fn facts_of_args(args: &[Bytes]) -> Option<&'static Facts> {
     match table::resolve(args.first()?, args.get(1).map(Bytes::as_ref)) {
         Ok(spec) | Err(Unknown::Subcommand(spec)) => Some(spec),
@@ -17,7 +17,7 @@ pub fn facts_of_args(args: &[Bytes]) -> Option<&'static Facts> {
     }
 }
 
-/// The time for which these words may block, if they block at all.
+/// The time for which the command with these arguments may block, if it blocks at all.
 pub fn wait_of(args: &[Bytes]) -> Option<Duration> {
     facts_of_args(args).filter(|command| command.is_in(Category::Blocking))?;
     Call::parse(0, args).ok()?.timeout()
@@ -36,7 +36,7 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// The effect of the command that these words call, if it is known.
+    /// The effect of the command that these arguments name, if it is known.
     pub fn of(args: &[Bytes]) -> Option<Self> {
         let command = facts_of_args(args)?;
         let runs_writing_script = command.has(Flags::RUNS_SCRIPT) && !command.has(Flags::READ_ONLY);

@@ -40,10 +40,10 @@ commands! {
     /// Sets a TTL in seconds.
     "EXPIRE key seconds [NX | XX | GT | LT]"
     "expire" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1000, false);
-    /// Sets a deadline in seconds since 1970.
+    /// Sets a key's expiry time as a Unix time in seconds.
     "EXPIREAT key unix-time-seconds [NX | XX | GT | LT]"
     "expireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1000, true);
-    /// Returns the deadline in seconds since 1970.
+    /// Returns a key's expiry time as a Unix time in seconds.
     "EXPIRETIME key"
     "expiretime" 2 [] [Keyspace Read Fast] [READ.at(1)] =>
         |call| time(call, Command::Deadline, 1000);
@@ -85,11 +85,11 @@ commands! {
             _ => out.null(),
         })
     };
-    /// Says how often a key is used, if the node has an LFU policy.
+    /// Returns a key's access frequency, if the node has an LFU policy.
     "OBJECT FREQ key"
     "object|freq" 3 [LOCAL NO_MULTI NO_SCRIPT] [Keyspace Read] [INSPECT.at(2)] =>
         |call| usage(call, true);
-    /// Says how long a key hasn't been used, unless the node has an LFU policy.
+    /// Returns a key's idle time, unless the node has an LFU policy.
     "OBJECT IDLETIME key"
     "object|idletime" 3 [LOCAL NO_MULTI NO_SCRIPT] [Keyspace Read] [INSPECT.at(2)] =>
         |call| usage(call, false);
@@ -109,13 +109,13 @@ commands! {
     /// Sets a TTL in milliseconds.
     "PEXPIRE key milliseconds [NX | XX | GT | LT]"
     "pexpire" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1, false);
-    /// Sets a deadline in milliseconds since 1970.
+    /// Sets a key's expiry time as a Unix time in milliseconds.
     "PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]"
     "pexpireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1, true);
-    /// Returns the deadline in milliseconds since 1970.
+    /// Returns a key's expiry time as a Unix time in milliseconds.
     "PEXPIRETIME key"
     "pexpiretime" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Deadline, 1);
-    /// Returns the remaining time in milliseconds.
+    /// Returns a key's remaining TTL in milliseconds.
     "PTTL key"
     "pttl" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1);
     /// Returns a random key.
@@ -142,14 +142,14 @@ commands! {
         let (from, to) = (call.key(1), call.key(2));
         execute(Command::Rename { from, to, replace: false }, ReplyShape::Integer)
     };
-    /// Returns the keys of a database in several steps.
+    /// Iterates over the keys of a database with a cursor.
     "SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]"
     "scan" -2 [] [Keyspace Read] => scan;
     /// Counts how many of the keys exist.
     "TOUCH key [key ...]"
     "touch" -2 [] [Keyspace Read Fast] [INSPECT.rest(1, 1)], route: Route::Split =>
         |call| call.for_each_key(), verb: Some(Verb::Exists);
-    /// Returns the remaining time in seconds.
+    /// Returns a key's remaining TTL in seconds.
     "TTL key"
     "ttl" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1000);
     /// Returns the type of a value.
@@ -200,7 +200,7 @@ const ITEM_BYTES: usize = 72;
 
 const SAME_OBJECT: &str = "ERR source and destination objects are the same";
 
-/// Replies with the remaining time or the deadline of a key, whichever `command` reads.
+/// Replies with the remaining time or the expiry time of a key, whichever `command` reads.
 fn time(call: &Invocation<'_>, command: fn(Key) -> Command, unit_ms: u64) -> PlanResult {
     execute(command(call.key(1)), ReplyShape::Time { unit_ms })
 }

@@ -1,16 +1,16 @@
-//! The commands of Redis: their one table, and what a client's words become.
+//! The commands of Redis: their single table, and how a client's arguments become a plan.
 //!
 //! ```text
-//! words --table--> row --rights--> planner --+--> Plan::Reply    the reply is known already
-//!                                            +--> Plan::Execute  commands for the state machine,
-//!                                            |                   and the shape of the reply
-//!                                            +--> Plan::Request  any other request, and how to
-//!                                                                continue with its reply
+//! args --table--> row --permissions--> planner --+--> Plan::Reply    the reply is known already
+//!                                                +--> Plan::Execute  state machine commands,
+//!                                                |                   and the shape of the reply
+//!                                                +--> Plan::Request  any other request, and how to
+//!                                                                    continue with its reply
 //! ```
 //!
 //! A [`Session`] takes a client through these steps, whichever protocol it speaks. Scripts take the
 //! same steps in `lua/calls.rs`. The rows of the calls are in `types`; the table has them too, and
-//! plans each as one command with its words.
+//! plans each as one command with its arguments.
 //!
 //! Each part imports only those before it in this table.
 //!
@@ -24,9 +24,9 @@
 //! | `peek` | reading only a part of a value, or its type and length |
 //! | `known_scripts` | the scripts of common libraries, which run without Lua; skip it on a first reading |
 //! | `strings`, `keys`, `transaction` | the commands on strings and on whole keys; `MULTI` |
-//! | `permissions` | the one function that judges a user's rights to a command |
+//! | `permissions` | the one function that checks a user's permissions for a command |
 //! | `connection`, `node` | the commands about connections, and about the node |
-//! | `describe`, `table` | `COMMAND`; the table, which finds commands by their words |
+//! | `describe`, `table` | `COMMAND`; the table, which finds commands by their names |
 //! | `answer_limits` | the limits of `LCS` and `KEYS`, which the leader checks for a transaction |
 //! | `effect` | what a command may do, for clients that want to send it again |
 //! | `exec`, `continuation` | the reply to `EXEC`; what follows the reply to a request |
@@ -69,12 +69,13 @@ pub use unknown::advice_for_command;
 use crate::request::Declaration;
 use crate::types::Facts;
 
-/// Returns the other facts of a declared command. Rights such as `backup` have none.
+/// Returns the other facts of a declared command. Permissions such as `backup`, which aren't Redis
+/// commands, have none.
 pub fn facts_of(command: &Declaration) -> Option<&'static Facts> {
     table::find(command.name.as_bytes()).map(|spec| &spec.facts)
 }
 
-/// Whether a word is a command of Redis, be it one that raftcache has or not.
+/// Whether an argument is the name of a Redis command, even of one that raftcache doesn't have.
 pub fn is_command(arg: &[u8]) -> bool {
     let name = str::from_utf8(arg).unwrap_or_default().to_ascii_lowercase();
     table::find(arg).is_some() || unknown::is_only_in_redis(&name)

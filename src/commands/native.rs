@@ -40,7 +40,7 @@ fn failure_in(answers: &[Answer]) -> Option<&Answer> {
         .find(|answer| matches!(answer, Answer::Failed(_) | Answer::Value(Value::Error(_))))
 }
 
-/// Counts the error in a reply, if there is one, with the code word that RESP has for it.
+/// Counts the error in a reply, if there is one, with the error code that RESP has for it.
 #[inline]
 pub fn count_error(name: &'static str, reply: &Reply, node: &mut dyn NodeContext) {
     let written = match reply {

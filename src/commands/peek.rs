@@ -50,7 +50,7 @@ impl Part {
     }
 }
 
-/// Reads a part of the key in word `i`. `write` makes the reply.
+/// Reads a part of the key in argument `i`. `write` makes the reply.
 pub fn peek(
     call: &Invocation<'_>,
     i: usize,

@@ -1,23 +1,23 @@
 //! The commands that have no reply yet, shortened as SLOWLOG shows them.
 //!
 //! All commands are in one buffer, so adding one costs a copy and no allocation. Keeping slices of
-//! the words instead would keep whole input buffers in memory.
+//! the arguments instead would keep whole input buffers in memory.
 
 use crate::types::{Args, Facts};
 
-/// The maximum number of words that SLOWLOG shows, and of bytes per word, as in Redis.
+/// The maximum number of arguments that SLOWLOG shows, and of bytes per argument, as in Redis.
 const MAX_ARGS: usize = 32;
-const MAX_WORD_BYTES: usize = 128;
+const MAX_ARG_BYTES: usize = 128;
 
 /// An empty buffer keeps at most this much memory.
 const MAX_IDLE_BYTES: usize = 4 << 10;
 
 /// A queue of commands, the oldest first. Every command is added, but hardly any is ever shown. So
-/// the words are stored in a compact form, and [`shown_args`] formats them.
+/// the arguments are stored in a compact form, and [`shown_args`] formats them.
 ///
 /// ```text
-/// command | word …
-/// word    | number of omitted bytes u32 | length u8 | bytes … |
+/// command  | argument …
+/// argument | number of omitted bytes u32 | length u8 | bytes … |
 /// ```
 #[derive(Debug, Default)]
 pub struct PendingCommands {
@@ -30,19 +30,19 @@ pub struct PendingCommands {
 pub type Length = u32;
 
 impl PendingCommands {
-    /// Adds a command and returns its size. The words that may be passwords are left out.
+    /// Adds a command and returns its size. The arguments that may be passwords are left out.
     pub fn push(&mut self, command: &Facts, args: &Args) -> Length {
         let before = self.bytes.len();
         let public = command.shown_args.map_or(args.len(), |shown_args| shown_args(args));
         let fitting = if args.len() > MAX_ARGS { MAX_ARGS - 1 } else { args.len() };
         for i in 0..public.min(fitting) {
-            self.push_word(&args[i]);
+            self.push_arg(&args[i]);
         }
         if public < args.len() {
-            self.push_word(b"(redacted)");
+            self.push_arg(b"(redacted)");
         } else if fitting < args.len() {
             let more = format!("... ({} more arguments)", args.len() - fitting);
-            self.push_word(more.as_bytes());
+            self.push_arg(more.as_bytes());
         }
         (self.bytes.len() - before) as Length
     }
@@ -54,16 +54,16 @@ impl PendingCommands {
         single.bytes.into()
     }
 
-    /// Returns these words in the form that [`shown_args`] reads.
+    /// Returns these arguments in the form that [`shown_args`] reads.
     pub fn of_args(args: &[&str]) -> Box<[u8]> {
         let mut single = Self::default();
-        args.iter().for_each(|arg| single.push_word(arg.as_bytes()));
+        args.iter().for_each(|arg| single.push_arg(arg.as_bytes()));
         single.bytes.into()
     }
 
     #[inline(always)]
-    fn push_word(&mut self, arg: &[u8]) {
-        let (start, rest) = arg.split_at(arg.len().min(MAX_WORD_BYTES));
+    fn push_arg(&mut self, arg: &[u8]) {
+        let (start, rest) = arg.split_at(arg.len().min(MAX_ARG_BYTES));
         let [a, b, c, d] = u32::try_from(rest.len()).unwrap_or(u32::MAX).to_le_bytes();
         self.bytes.extend_from_slice(&[a, b, c, d, start.len() as u8]);
         self.bytes.extend_from_slice(start);
@@ -93,7 +93,7 @@ impl PendingCommands {
     }
 }
 
-/// Returns the words of a command as SLOWLOG shows them.
+/// Returns the arguments of a command as SLOWLOG shows them.
 pub fn shown_args(mut command: &[u8]) -> Vec<Vec<u8>> {
     let mut args = Vec::new();
     while let [a, b, c, d, length, after @ ..] = command {

@@ -1,8 +1,8 @@
-//! Judges whether a user may run a command with these words.
+//! Checks whether a user may run a command with the given arguments.
 //!
-//! [`check`] is the one judge for clients, for the commands of scripts, for ACL DRYRUN and for
-//! `redis.acl_check_cmd`. The group then checks the request again, because the node's users may be
-//! out of date; see `acl/claim.rs`.
+//! [`check`] is the only authorisation check for clients, for the commands of scripts, for ACL
+//! DRYRUN and for `redis.acl_check_cmd`. The group then checks the request again, because the
+//! node's users may be out of date; see `acl/claim.rs`.
 
 use std::task::Poll;
 
@@ -14,8 +14,8 @@ use crate::acl::{Denial, User};
 use crate::request::{Category, Many};
 use crate::types::{Args, Flags};
 
-/// Checks the rights to a command, to its channels and to its keys. The number of words has to fit
-/// the command. `packed` has the same keys, and only saves time.
+/// Checks the user's permissions for a command, its channels and its keys. The number of arguments
+/// has to fit the command. `packed` has the same keys, and only saves time.
 pub fn check(user: &User, spec: &Spec, args: &Args, packed: Option<&Many>) -> Result<(), Denial> {
     if spec.has(Flags::NO_LOGIN) {
         return Ok(());
@@ -68,7 +68,7 @@ fn judgement_of(spec: &Spec, is_in_transaction: bool) -> Judgement {
     if spec.is_in(Category::PubSub) {
         return Judgement::Final;
     }
-    // EXEC has the whole transaction judged.
+    // The whole transaction is authorised again at EXEC.
     if is_in_transaction || transaction::is_multi(spec) {
         return Judgement::Repeated;
     }

@@ -40,9 +40,9 @@ pub struct Spec {
     /// Checks the limits of such a command while it is queued, because it runs too late to cancel
     /// its transaction.
     pub check_limits: fn(&Invocation<'_>) -> Result<(), CommandError>,
-    /// The limit that a read meets only when its reply is made.
+    /// The limit that a read can hit only when its reply is built.
     pub answer_limit: Option<AnswerLimit>,
-    /// The reply in a script, if that is another than for a client.
+    /// The reply in a script, if it differs from the reply to a client.
     pub in_script: Option<fn(&ShownToScript) -> Value>,
     pub subcommands: &'static [Spec],
 }
@@ -80,17 +80,17 @@ pub enum Plan {
     Reply(Bytes),
     /// The same, but the reply is sent after a delay.
     DelayedReply(Duration, Bytes),
-    /// The state machine executes these commands, and the shape makes a reply of their answers.
+    /// The state machine executes these commands, and the shape builds a reply from their answers.
     Execute(Vec<Command>, ReplyShape),
     /// The command needs another kind of request, or several requests.
     Request(Step),
-    /// The verdict on the command is pending. It had no effect, and is planned again later.
+    /// The command's authorisation is pending. It had no effect, and is planned again later.
     Pending,
 }
 
 /// What to do with the reply to a request.
 pub enum Continuation {
-    /// The shape makes the command's reply of the state machine's answers.
+    /// The shape builds the command's reply from the state machine's answers.
     Write(ReplyShape),
     /// The function continues a command of several requests. It holds this many bytes meanwhile.
     Then(usize, Box<Resume>),
@@ -104,7 +104,8 @@ pub enum Continuation {
     Configure(Box<Configure>),
     /// INFO needs the node's status, and then the number of keys.
     Info(Box<WriteInfo>, Option<Box<Status>>),
-    /// TIME, ROLE and LEADER need only the node's status, of which this function makes the reply.
+    /// TIME, ROLE and LEADER need only the node's status, from which this function builds the
+    /// reply.
     Status(WriteStatus),
     /// The router changes the connection's subscriptions.
     Confirm(Box<Confirmation>),
@@ -152,7 +153,7 @@ type WriteInfo = dyn Fn(&Status, &[Answer], &mut Writer<'_>) + Send;
 
 pub type PlanResult = Result<Plan, CommandError>;
 
-/// A command with its words, and the connection that sent it. It derefs to the words.
+/// A command with its arguments, and the connection that sent it. It derefs to the arguments.
 pub struct Invocation<'a> {
     pub spec: &'static Spec,
     pub args: &'a Args,
@@ -186,19 +187,19 @@ impl Invocation<'_> {
         plan
     }
 
-    /// Limits the number of words of a command that does a lot of work for each word.
+    /// Limits the number of arguments of a command that does a lot of work for each argument.
     pub fn check_arg_limit(&self) -> Result<(), CommandError> {
         const MAX_ARGS: usize = 128;
         if self.len() <= MAX_ARGS { Ok(()) } else { Err(SYNTAX) }
     }
 
-    /// Returns word `i` as a key of the selected database.
+    /// Returns argument `i` as a key of the selected database.
     #[inline(always)]
     pub fn key(&self, i: usize) -> Key {
         Key { db: self.state.settings.db, name: self.bytes(i) }
     }
 
-    /// Parses word `i` as the number of a database.
+    /// Parses argument `i` as the number of a database.
     pub fn db(&self, i: usize) -> Result<u8, CommandError> {
         let db = u8::try_from(self.integer(i)?).ok().filter(|&db| db < DATABASES);
         Ok(db.ok_or("ERR DB index is out of range")?)
@@ -242,7 +243,7 @@ impl Invocation<'_> {
         Ok(Plan::Execute(commands, shape))
     }
 
-    /// Makes one command of all words, which the state machine parses.
+    /// Wraps all arguments in one command, which the state machine parses.
     pub fn as_command(&self) -> Result<Command, CommandError> {
         let definition = self.spec.call.expect("the command is a call");
         let resp3 = self.state.dialect.has_resp3_shapes();

@@ -1,4 +1,4 @@
-//! A client's session: it takes the words of commands, and later the replies to their requests.
+//! A client's session: it takes the arguments of commands, and later the replies to their requests.
 //!
 //! A session knows no wire format for commands. RESP, HTTP and the binary protocol each hold one.
 
@@ -79,7 +79,7 @@ pub struct Session {
     awaits_reply: bool,
     /// The last command. Most often the next one is the same, which saves a search.
     last_spec: Option<&'static Spec>,
-    /// The command that waits for its verdict, or for the replies to earlier commands.
+    /// The command that waits for its authorisation, or for the replies to earlier commands.
     held: Option<Input>,
 }
 
@@ -103,7 +103,7 @@ impl Session {
     }
 
     /// Executes a command that needs no request, or returns its request. Returns `None` if the
-    /// command has to wait, as for its verdict. The session then holds it.
+    /// command has to wait, for example for its authorisation. The session then holds it.
     #[inline(always)]
     pub fn begin(&mut self, input: Input, node: &mut dyn NodeContext) -> Option<Action> {
         let action = self.try_command(&input, node);
@@ -150,7 +150,7 @@ impl Session {
         let spec = match found {
             Ok(spec) => spec,
             Err(error) => {
-                // A command with the wrong number of words still counts under its name.
+                // A command with the wrong number of arguments still counts under its name.
                 let name = table::resolve(&args[0], args.get(1)).map_or("", |spec| spec.name);
                 node.note_command(name);
                 return Some(self.refuse(name, args, error, node));
@@ -197,7 +197,8 @@ impl Session {
         Some(self.send(spec, args, step, read))
     }
 
-    /// Returns the command that these words call, if it exists and takes this number of words.
+    /// Returns the command that these arguments name, if it exists and takes this number of
+    /// arguments.
     fn look_up(&mut self, args: &Args) -> Result<&'static Spec, CommandError> {
         let count = args.len();
         let spec = match self.last_spec {
@@ -207,21 +208,22 @@ impl Session {
                 if self.state.port == Port::Sentinel {
                     sentinel::check_offered(spec)?;
                 }
-                let is_one_word = spec.subcommands.is_empty() && spec.name.len() == args[0].len();
-                self.last_spec = is_one_word.then_some(spec);
+                let is_single_name =
+                    spec.subcommands.is_empty() && spec.name.len() == args[0].len();
+                self.last_spec = is_single_name.then_some(spec);
                 spec
             }
         };
-        // Each word may become a command of the state machine, which is larger than the word.
+        // Each argument may become a command of the state machine, which takes more memory.
         let usual = 2 * self.limits.batch_commands + 16;
         if count > usual && spec.verb.is_none() && spec.call.is_none() {
-            return Err(format!("ERR {count} words exceed the limit of {usual}").into());
+            return Err(format!("ERR {count} arguments exceed the limit of {usual}").into());
         }
         Ok(spec)
     }
 
     /// Whether a command has to wait for an earlier change of subscriptions. Such changes share a
-    /// commit, but take another way than other commands.
+    /// commit, but take a different path from other commands.
     fn has_to_follow_subscriptions(&self, spec: Option<&Spec>) -> bool {
         let last = self.pending.back().map(|pending| &pending.continuation);
         matches!(last, Some(Continuation::Confirm(_)))
@@ -363,7 +365,8 @@ impl Session {
         }
     }
 
-    /// Whether a user may have all subscriptions of the session. `None` is an ended login.
+    /// Whether a user may have all subscriptions of the session. `None` means that the login is no
+    /// longer valid.
     pub fn may_listen(&self, user: Option<&User>) -> bool {
         // A topic gets messages before its confirmation, even if a later command has removed it.
         let unconfirmed = self.pending.iter().filter_map(|pending| match &pending.continuation {

@@ -29,7 +29,7 @@ pub enum ReplyMode {
     SkipNext,
 }
 
-/// The port to which a client of Redis has come. The node plays another part at each.
+/// The port to which a Redis client has connected. The node plays a different role at each port.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Port {
     /// The port of `--listen`, at which every node is a master, and also a sentinel.
@@ -77,7 +77,7 @@ pub struct Transaction {
     pub topics: usize,
     /// Whether a command was refused, so that EXEC fails.
     pub failed: bool,
-    /// The settings before MULTI. They return if EXEC fails.
+    /// The settings before MULTI. They are restored if EXEC fails.
     pub previous_settings: ConnectionSettings,
 }
 
@@ -186,7 +186,7 @@ impl State {
         }
     }
 
-    /// Whether the client has come to the port for Redis Cluster.
+    /// Whether the client has connected to the port for Redis Cluster.
     pub fn knows_slots(&self) -> bool {
         self.port == Port::Cluster
     }

@@ -146,7 +146,7 @@ const COMPARISONS: &[&str] = &["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
 /// The maximum length of a string in Redis.
 const REDIS_STRING_BYTES: u64 = 512 << 20;
 
-/// Reads the key in word `i`. The shape makes the reply of its value.
+/// Reads the key in argument `i`. The shape makes the reply of its value.
 fn get(call: &Invocation<'_>, i: usize, shape: ReplyShape) -> PlanResult {
     execute(Command::Get(call.key(i)), shape)
 }
@@ -168,15 +168,15 @@ fn conditional_set(key: Key, value: Bytes, expiry: Expiry, condition: Condition)
 #[derive(Default)]
 struct Options {
     expiry: Option<Expiry>,
-    /// The unit of the TTL or deadline, and the word that has the number.
+    /// The unit of the TTL or expiry time, and the position of the argument with the number.
     time: Option<(TimeUnit, usize)>,
     condition: Option<Condition>,
     get: bool,
 }
 
 impl Options {
-    /// Parses the options from word `from` on. An option may be repeated, but two that contradict
-    /// each other are a syntax error.
+    /// Parses the options from argument `from` on. An option may be repeated, but two that
+    /// contradict each other are a syntax error.
     fn of(call: &Invocation<'_>, from: usize, is_set: bool) -> Result<Self, CommandError> {
         let (mut options, mut args) = (Self::default(), from..call.len());
         let Self { expiry, time, condition, get } = &mut options;
@@ -210,8 +210,8 @@ impl Options {
     }
 }
 
-/// Parses word `i` and the next one as a comparison, such as `IFEQ value` in Redis 8.4. Returns
-/// `None` if word `i` is another option.
+/// Parses argument `i` and the next one as a comparison, such as `IFEQ value` in Redis 8.4. Returns
+/// `None` if argument `i` is another option.
 fn compare(call: &Invocation<'_>, i: usize) -> Result<Option<Condition>, CommandError> {
     let digest = || {
         let text = std::str::from_utf8(&call[i + 1]).ok();
@@ -353,7 +353,8 @@ fn increment_float(call: &mut Invocation<'_>) -> PlanResult {
             ReplyShape::Bulk,
         );
     }
-    // The command fails in any case, but as in Redis, a value that is no number is the first reason.
+    // The command fails in any case, but as in Redis, the error for a non-numeric value takes
+    // precedence.
     let write = |answer: &Answer, out: &mut Writer<'_>| match answer {
         Answer::Item(Some(item)) if Decimal::parse(&item.value).is_none() => {
             out.error("ERR value is not a valid float")

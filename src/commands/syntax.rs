@@ -2,12 +2,12 @@
 //!
 //! | notation | meaning |
 //! |---|---|
-//! | `key` | any word |
-//! | `NX`, `$` | this very word |
-//! | `[a b]` | optional words |
+//! | `key` | any value |
+//! | `NX`, `$` | this literal keyword |
+//! | `[a b]` | optional arguments |
 //! | `[a \| b]`, `<a \| b>` | at most one, or exactly one, of several choices |
-//! | `a b [a b ...]` | words that may be repeated |
-//! | `[a b ...]`, without `a b` before it | words that may be repeated or left out |
+//! | `a b [a b ...]` | arguments that may be repeated |
+//! | `[a b ...]`, without `a b` before it | arguments that may be repeated or left out |
 //!
 //! The lines are our own, and a test reads all of them. So a wrong one may panic here.
 
@@ -26,9 +26,9 @@ pub struct Argument {
 /// The kinds of arguments that COMMAND DOCS knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Form {
-    /// Any word, with the name that stands for it.
+    /// Any value, with the name of its placeholder.
     Value(&'static str),
-    /// This very word.
+    /// This literal keyword.
     Token(&'static str),
     /// All of these arguments, in their order.
     Block(Vec<Argument>),
@@ -161,12 +161,12 @@ mod tests {
         }
     }
 
-    fn fewest_words(argument: &Argument) -> usize {
+    fn fewest_args(argument: &Argument) -> usize {
         match &argument.form {
             _ if argument.is_optional => 0,
             Form::Value(_) | Form::Token(_) => 1,
-            Form::Block(inner) => inner.iter().map(fewest_words).sum(),
-            Form::OneOf(inner) => inner.iter().map(fewest_words).min().unwrap(),
+            Form::Block(inner) => inner.iter().map(fewest_args).sum(),
+            Form::OneOf(inner) => inner.iter().map(fewest_args).min().unwrap(),
         }
     }
 
@@ -176,8 +176,7 @@ mod tests {
             let name = spec.name.to_uppercase().replace('|', " ");
             assert!(format!("{} ", spec.syntax).starts_with(&format!("{name} ")), "{name}");
             let arguments = arguments_of(spec);
-            let fewest =
-                name.split(' ').count() + arguments.iter().map(fewest_words).sum::<usize>();
+            let fewest = name.split(' ').count() + arguments.iter().map(fewest_args).sum::<usize>();
             assert!(spec.fits(fewest), "{}", spec.syntax);
             let varies = |it: &Argument| it.is_optional || it.is_repeated;
             assert!(spec.arity < 0 || !arguments.iter().any(varies), "{}", spec.syntax);

@@ -123,7 +123,7 @@ fn of_operation(definition: &operation::Definition) -> Spec {
     })
 }
 
-/// Makes one command of those with the same first word. If they are subcommands, it adds HELP.
+/// Makes one command of those with the same first argument. If they are subcommands, it adds HELP.
 fn with_subcommands(family: &[Spec]) -> Spec {
     assert!(family.is_sorted_by(|a, b| a.name < b.name), "{} is declared twice", family[0].name);
     let last = family[family.len() - 1];
@@ -162,16 +162,16 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
     BY_NAME.get(&*lower).copied()
 }
 
-/// The reason why words call no command.
+/// The reason why arguments don't name a command.
 #[derive(Clone, Copy)]
 pub enum Unknown {
-    /// The first word is no command.
+    /// The first argument isn't a command.
     Command,
-    /// The second word is no subcommand of this command.
+    /// The second argument isn't a subcommand of this command.
     Subcommand(&'static Spec),
 }
 
-/// Returns the command or the subcommand that begins with these two words.
+/// Returns the command or the subcommand that begins with these two arguments.
 pub fn resolve(first: &[u8], second: Option<&[u8]>) -> Result<&'static Spec, Unknown> {
     let command = find(first).filter(|_| !first.contains(&b'|')).ok_or(Unknown::Command)?;
     let Some(second) = second.filter(|_| !command.subcommands.is_empty()) else {
@@ -182,7 +182,8 @@ pub fn resolve(first: &[u8], second: Option<&[u8]>) -> Result<&'static Spec, Unk
     command.subcommands.iter().find(is_named).ok_or(Unknown::Subcommand(command))
 }
 
-/// Returns the command that a client's words call, if it exists and takes this number of words.
+/// Returns the command that a client's arguments name, if it exists and takes this number of
+/// arguments.
 pub fn look_up(args: &Args) -> Result<&'static Spec, CommandError> {
     match resolve(&args[0], args.get(1)) {
         Ok(spec) if spec.fits(args.len()) => Ok(spec),
@@ -192,9 +193,9 @@ pub fn look_up(args: &Args) -> Result<&'static Spec, CommandError> {
     }
 }
 
-/// Returns the command that begins at word `first` of another, such as ACL DRYRUN.
+/// Returns the command that begins at argument `first` of another, such as ACL DRYRUN.
 fn named_at(args: &Args, first: usize) -> Option<&'static Spec> {
-    // As in Redis, these commands also take a subcommand as one word, like `client|id`.
+    // As in Redis, these commands also take a subcommand as one argument, like `client|id`.
     let subcommand = || find(&args[first]).filter(|spec| spec.subcommands.is_empty());
     resolve(&args[first], args.get(first + 1)).ok().or_else(subcommand)
 }
@@ -212,7 +213,8 @@ fn help(call: &mut Invocation<'_>) -> PlanResult {
     })
 }
 
-/// Returns the commands that the words name, `None` for an unknown one, or all if there is no name.
+/// Returns the commands that the arguments name, `None` for an unknown one, or all if there is no
+/// name.
 fn named_or_all(call: &Invocation<'_>) -> Result<Vec<Option<&'static Spec>>, CommandError> {
     const MAX_ARGS: usize = 1024;
     match call.len() {

@@ -58,7 +58,7 @@ fn a_planned_command_is_no_call() {
 }
 
 #[test]
-fn a_command_is_split_among_shards_exactly_if_all_its_words_are_keys_or_values() {
+fn a_command_is_split_among_shards_exactly_if_all_its_arguments_are_keys_or_values() {
     for spec in table::each() {
         assert_eq!(spec.route == types::Route::Split, spec.verb.is_some(), "{}", spec.name);
     }

@@ -50,8 +50,8 @@ commands! {
         watch;
 }
 
-/// The words of a queued command are copied up to this size. Otherwise a short command would keep
-/// the whole input buffer in memory until EXEC.
+/// The arguments of a queued command are copied up to this size. Otherwise a short command would
+/// keep the whole input buffer in memory until EXEC.
 const MAX_COPIED_BYTES: usize = 64 << 10;
 
 /// The maximum number of commands in a transaction that take long while the reply to EXEC is
@@ -103,7 +103,8 @@ fn watch(call: &mut Invocation<'_>) -> PlanResult {
 }
 
 fn exec(call: &mut Invocation<'_>) -> PlanResult {
-    // After READONLY, a lagging node would judge an administrator's commands by old rights.
+    // After READONLY, a lagging node would check an administrator's commands against outdated
+    // permissions.
     let administers = |it: &Transaction| {
         it.previous_settings.consistency == Consistency::Stale
             && it.calls.iter().any(|(command, _)| command.is_in(Category::Admin))
@@ -124,7 +125,7 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
     if transaction.failed {
         return Err("EXECABORT Transaction discarded because of previous errors.".into());
     }
-    // The group checks the rights to MULTI and EXEC too.
+    // The group checks the permissions for MULTI and EXEC too.
     let own = COMMANDS.iter().filter(|spec| matches!(spec.name, "multi" | "exec"));
     let calls = own.map(|spec| (&spec.declaration, 0)).chain(transaction.calls);
     call.state.calls = Calls::Many(calls.collect::<Vec<_>>().into());
@@ -199,7 +200,8 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
         ));
     }
     let batch = Batch::all(commands);
-    // A key or a value shares its memory with all words, also with an option that is overridden.
+    // A key or a value shares its memory with all arguments, also with an option that is
+    // overridden.
     let shared_bytes = if batch.commands.is_empty() { 0 } else { call.args.size_bytes() };
     transaction.request_bytes += batch.size_bytes().max(shared_bytes) + bytes + size_of::<Queued>();
     transaction.heap_bytes += shared_bytes + bytes + BLOCKS_PER_COMMAND * BLOCK_BYTES;

@@ -15,7 +15,7 @@ const MISSING_COMMANDS: [(&str, &str); 17] = [
         "replicaof slaveof",
         "start a node with --join to add it, or copy and follow a Redis with `cachecli import`",
     ),
-    ("failover cluster|failover", "`cachecli transfer` hands leadership to another node"),
+    ("failover cluster|failover", "`cachecli transfer` transfers leadership to another node"),
     ("shutdown", "send the process SIGTERM; `cachecli can-stop` tells whether that is safe"),
     ("migrate restore-asking", "use DUMP and RESTORE, or `cachecli import` and `cachecli export`"),
     ("swapdb", "use RENAME or MOVE in a transaction"),
@@ -78,7 +78,7 @@ pub fn unknown_subcommand(command: &str, args: &Args) -> CommandError {
     with_advice(error, advice_for(&format!("{command}|{}", arg.to_ascii_lowercase())))
 }
 
-/// The words of Redis come first, because clients look for them.
+/// Redis' own error text comes first, because clients search for it.
 fn with_advice(error: String, advice: Option<&str>) -> CommandError {
     match advice {
         Some(advice) => format!("{} ({advice})", error.trim_end()).into(),

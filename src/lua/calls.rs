@@ -1,4 +1,5 @@
-//! The commands that a script calls. They are planned like those of a client, and run on the preview.
+//! The commands that a script calls. They are planned like those of a client, and run on the
+//! leader's speculative state.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -40,7 +41,7 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Sto
     let (state, has_written) = (state.into(), false.into());
     let caller = Rc::new(Caller { run: run.clone(), state, shown, has_written });
     let value = engine.run(call, &(caller.clone() as Rc<dyn Host>))?;
-    // A client may have got the digest of a known script before the cluster stored texts.
+    // A client may have got the digest of a known script before the cluster stored script sources.
     if matches!(&value, Value::Error(text) if text == NO_SCRIPT)
         && call.definition().script() == Some(Script::EvalSha)
         && let Ok(spec) = look_up(call.args())
@@ -50,7 +51,7 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Sto
     Ok(value)
 }
 
-/// The connection that a script seems to have.
+/// The virtual connection on which a script runs its commands.
 struct Caller {
     run: Rc<Run>,
     state: RefCell<State>,
@@ -103,8 +104,8 @@ fn look_up(args: &Args) -> Result<&'static Spec, &'static str> {
 }
 
 impl Caller {
-    /// Checks the rights of the script's client to a command.
-    fn check_rights(&self, spec: &Spec, args: &Args) -> Result<(), Denial> {
+    /// Checks whether the script's client has the permissions for a command.
+    fn check_permissions(&self, spec: &Spec, args: &Args) -> Result<(), Denial> {
         let users = &self.run.setting.users;
         if users.is_initial() {
             return Ok(());
@@ -119,7 +120,8 @@ impl Caller {
         planner(&mut Invocation { spec, args, packed: None, state, node, limits })
     }
 
-    /// Runs a batch on the preview. The rights to it are checked as the group does for a client.
+    /// Runs a batch on the speculative state. Its permissions are checked in the same way as the
+    /// group checks those of a client's batch.
     fn submit(&self, spec: &'static Spec, batch: Batch) -> Result<Result<Reply, Value>, Stop> {
         match self.run.check(&spec.facts.declaration, &batch) {
             Ok(()) if batch.commands.is_empty() => Ok(Ok(Reply::Answers(Vec::new()))),
@@ -195,7 +197,7 @@ impl Host for Caller {
         if self.lacks_memory(spec, mode) {
             return error(OUT_OF_MEMORY);
         }
-        if let Err(denial) = self.check_rights(spec, &args) {
+        if let Err(denial) = self.check_permissions(spec, &args) {
             return Ok(denied(&denial));
         }
         self.has_written.update(|has_written| has_written || writes);
@@ -224,7 +226,7 @@ impl Host for Caller {
         let Ok(spec) = look_up(&args) else {
             return error("ERR Invalid command passed to redis.acl_check_cmd()");
         };
-        Ok(Value::Integer(self.check_rights(spec, &args).is_ok().into()))
+        Ok(Value::Integer(self.check_permissions(spec, &args).is_ok().into()))
     }
 
     fn format(&self) -> Format {

@@ -1,7 +1,7 @@
 //! The commands that need Lua. The text of a `RuntimeError` is their error reply.
 //!
-//! The hidden collections say which texts exist. Compiled functions are only a cache by digest,
-//! because the entry of a run may never be committed.
+//! The hidden collections say which script sources exist. Compiled functions are only a cache by
+//! digest, because the entry of a script's execution may never be committed.
 
 use std::rc::Rc;
 
@@ -22,7 +22,8 @@ use crate::types::hidden::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT
 use crate::types::hidden::scripts::{Digest, NO_SCRIPT, key_count, parse_digest};
 use crate::types::{Args, Flags, Script};
 
-/// The maximum length of a text. It also keeps the lexer from overflowing (CVE-2025-46819).
+/// The maximum length of a script source. It also keeps the lexer from overflowing
+/// (CVE-2025-46819).
 const MAX_SOURCE_BYTES: usize = 1 << 20;
 
 /// The digests of recent sources are kept until the sources take this much memory.
@@ -56,7 +57,7 @@ struct Compiled {
     /// `None` for a script without a shebang.
     flags: Option<u8>,
     /// The reply of `_FINDSCRIPT` at the script's last run.
-    seen_texts: Option<Value>,
+    seen_sources: Option<Value>,
 }
 
 /// Scripts by their digest, and functions by that of their library and their name in lower case.
@@ -66,20 +67,20 @@ type Cache = HashMap<Vec<u8>, Compiled, FixedState>;
 #[derive(Default)]
 struct Loaded {
     cache: Cache,
-    /// The words for `_putlibraries`, and their total length.
+    /// The arguments for `_putlibraries`, and their total length.
     args: Vec<Vec<u8>>,
     size_bytes: usize,
 }
 
-/// A sandbox with the texts that it has compiled.
+/// A sandbox with the sources that it has compiled.
 pub struct Interpreter {
     cache: Cache,
     digests: Digests,
     pub sandbox: Sandbox,
 }
 
-fn refuse<T>(text: impl std::fmt::Display) -> Result<T> {
-    Err(Error::runtime(text))
+fn refuse<T>(message: impl std::fmt::Display) -> Result<T> {
+    Err(Error::runtime(message))
 }
 
 fn count_keys(args: &Args, not_a_number: &str) -> Result<usize> {
@@ -114,7 +115,7 @@ impl Interpreter {
     /// Runs an internal call on the hidden collections.
     fn own(&self, args: &[&[u8]]) -> Result<Value> {
         match self.sandbox.guard().ask(|host| host.own(Args::of(args.iter().copied())))? {
-            Value::Error(text) => refuse(text),
+            Value::Error(message) => refuse(message),
             reply => Ok(reply),
         }
     }
@@ -126,63 +127,63 @@ impl Interpreter {
         Ok(())
     }
 
-    fn digest(&self, text: &[u8]) -> Result<Digest> {
-        if text.len() > MAX_SOURCE_BYTES {
+    fn digest(&self, source: &[u8]) -> Result<Digest> {
+        if source.len() > MAX_SOURCE_BYTES {
             return refuse(SOURCE_TOO_LONG);
         }
-        sha1(self.sandbox.guard(), text).as_bytes().try_into().or_else(refuse)
+        sha1(self.sandbox.guard(), source).as_bytes().try_into().or_else(refuse)
     }
 
-    fn recent_digest(&mut self, text: &[u8]) -> Result<Digest> {
-        if let Some(&digest) = self.digests.by_source.get(text) {
+    fn recent_digest(&mut self, source: &[u8]) -> Result<Digest> {
+        if let Some(&digest) = self.digests.by_source.get(source) {
             return Ok(digest);
         }
-        let digest = self.digest(text)?;
-        self.digests.insert(text, digest);
+        let digest = self.digest(source)?;
+        self.digests.insert(source, digest);
         Ok(digest)
     }
 
-    fn eval(&mut self, call: &Call, text: Option<&[u8]>) -> Result<Value> {
+    fn eval(&mut self, call: &Call, source: Option<&[u8]>) -> Result<Value> {
         let keys = count_keys(call.args(), &NOT_AN_INTEGER.0)?;
-        let digest = match text {
-            Some(text) => self.recent_digest(text)?,
+        let digest = match source {
+            Some(source) => self.recent_digest(source)?,
             None => parse_digest(&call.args()[1]).map_or_else(|| refuse(NO_SCRIPT), Ok)?,
         };
-        self.compile_script(&digest, text)?;
+        self.compile_script(&digest, source)?;
         if !self.keep_stored(&digest)? {
-            let Some(text) = text else { return refuse(NO_SCRIPT) };
-            self.own(&[b"_putscript", &digest, text, b"eval"])?;
+            let Some(source) = source else { return refuse(NO_SCRIPT) };
+            self.own(&[b"_putscript", &digest, source, b"eval"])?;
         }
         self.invoke(call, &digest, (Source::Script, &digest), keys)
     }
 
-    /// Returns whether the text of a compiled script is stored, and keeps it from being evicted. Its
-    /// age needs a check only if other texts have been stored since the last one.
+    /// Returns whether the source of a compiled script is stored, and keeps it from being evicted.
+    /// Its age needs a check only if other sources have been stored since the last one.
     fn keep_stored(&mut self, digest: &Digest) -> Result<bool> {
         if !self.sandbox.guard().ask(|host| Ok(host.format()))?.has(Feature::ScriptRenewal) {
             return Ok(self.own(&[b"_hasscript", digest])? != Value::Integer(0));
         }
-        let texts = self.own(&[b"_findscript", digest])?;
-        if texts == Value::Null {
+        let sources = self.own(&[b"_findscript", digest])?;
+        if sources == Value::Null {
             return Ok(false);
         }
         let compiled = self.cache.get_mut(&digest[..]).expect("the script is compiled");
-        if compiled.seen_texts.replace(texts.clone()) != Some(texts) {
+        if compiled.seen_sources.replace(sources.clone()) != Some(sources) {
             self.own(&[b"_renewscript", digest])?;
         }
         Ok(true)
     }
 
-    /// Brings a script into the cache. Without a text, it takes the stored one.
-    fn compile_script(&mut self, digest: &[u8], text: Option<&[u8]>) -> Result<()> {
+    /// Brings a script into the cache. Without a source, it takes the stored one.
+    fn compile_script(&mut self, digest: &[u8], source: Option<&[u8]>) -> Result<()> {
         if !self.cache.contains_key(digest) {
             let stored =
-                if text.is_none() { self.own(&[b"_getscript", digest])? } else { Value::Null };
-            let text = text.or(stored.text()).unwrap_or_default();
-            let (flags, code) = shebang::of_script(text).or_else(refuse)?;
+                if source.is_none() { self.own(&[b"_getscript", digest])? } else { Value::Null };
+            let source = source.or(stored.text()).unwrap_or_default();
+            let (flags, code) = shebang::of_script(source).or_else(refuse)?;
             let function = self.sandbox.compile(code, Source::Script)?;
             let function = self.sandbox.state.lua.create_registry_value(function)?;
-            self.cache.insert(digest.to_vec(), Compiled { function, flags, seen_texts: None });
+            self.cache.insert(digest.to_vec(), Compiled { function, flags, seen_sources: None });
         }
         Ok(())
     }
@@ -193,9 +194,9 @@ impl Interpreter {
         let keys = count_keys(call.args(), "ERR Bad number of keys provided")?;
         let id = [digest.text().unwrap_or_default(), &name].concat();
         if !self.cache.contains_key(&id) {
-            let (text, mut loaded) =
+            let (source, mut loaded) =
                 (self.own(&[b"_getlibrary", &name, b"text"])?, Loaded::default());
-            self.compile_library(text.text().unwrap_or_default(), &mut loaded)?;
+            self.compile_library(source.text().unwrap_or_default(), &mut loaded)?;
             self.cache.extend(loaded.cache);
         }
         self.invoke(call, &id, (Source::Library, &call.args()[1]), keys)
@@ -219,10 +220,10 @@ impl Interpreter {
         self.sandbox.call(function, name, call.args(), keys)
     }
 
-    /// Runs the text of a library, and returns its name.
-    fn compile_library(&self, text: &[u8], loaded: &mut Loaded) -> Result<String> {
-        let digest = self.digest(text)?;
-        let (library, code) = shebang::of_library(text).or_else(refuse)?;
+    /// Runs the source of a library, and returns its name.
+    fn compile_library(&self, source: &[u8], loaded: &mut Loaded) -> Result<String> {
+        let digest = self.digest(source)?;
+        let (library, code) = shebang::of_library(source).or_else(refuse)?;
         let registered = self.sandbox.load_library(code)?;
         if registered.is_empty() {
             return refuse("ERR No functions registered");
@@ -231,7 +232,7 @@ impl Interpreter {
             loaded.args.extend(args.map(<[u8]>::to_vec));
             loaded.size_bytes += args.iter().map(|arg| arg.len()).sum::<usize>();
         };
-        add([b"library", library.as_bytes(), &digest, text]);
+        add([b"library", library.as_bytes(), &digest, source]);
         for fields in registered.sequence_values() {
             let fields: Table = fields?;
             let name: BString = fields.get("function_name")?;
@@ -241,7 +242,7 @@ impl Interpreter {
             let compiled = Compiled {
                 function: fields.get("callback")?,
                 flags: Some(flags),
-                seen_texts: None,
+                seen_sources: None,
             };
             loaded.cache.insert([&digest[..], &name.to_ascii_lowercase()].concat(), compiled);
         }
@@ -277,8 +278,8 @@ impl Interpreter {
             );
         }
         let mut loaded = Loaded::default();
-        for text in functions::from_payload(&args[2]).or_else(refuse)? {
-            self.compile_library(&text.or_else(refuse)?, &mut loaded)?;
+        for source in functions::from_payload(&args[2]).or_else(refuse)? {
+            self.compile_library(&source.or_else(refuse)?, &mut loaded)?;
         }
         self.store(args.get(3).unwrap_or(b"append"), loaded)
     }

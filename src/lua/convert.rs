@@ -1,4 +1,4 @@
-//! Converts between the values of Lua and the words and replies of commands, as Redis does.
+//! Converts between the values of Lua and the arguments and replies of commands, as Redis does.
 //!
 //! This uses the C API, because `mlua` can't hold the 8,000 arguments that a command may get.
 //!
@@ -59,7 +59,7 @@ pub unsafe fn push_field(state: *mut lua_State, name: &CStr, kind: c_int) -> boo
     }
 }
 
-/// Pushes a list of words.
+/// Pushes a list of arguments.
 pub unsafe fn push_args(state: *mut lua_State, args: &Args, positions: Range<usize>) {
     // SAFETY: The caller follows the rules of this module. An error passes no value with a
     // destructor.

@@ -1,4 +1,5 @@
-//! Keeps Lua within its time and memory, with an allocator, a count hook and a reader of texts.
+//! Keeps Lua within its time and memory, with an allocator, a count hook and a reader of script
+//! sources.
 //!
 //! Once a script is stopped, every further instruction raises an error, so `pcall` can't save it.
 //! Lua raises errors by `longjmp`. No Rust frame that it passes may own a value with a destructor.
@@ -106,9 +107,9 @@ impl Guarded {
         unsafe { set_interval(self.guard.main, self.guard.interval()) }
     }
 
-    /// Returns the function for a text, or the message of the compiler.
+    /// Returns the function for a script source, or the message of the compiler.
     pub fn compile(&self, mut text: &[u8], name: &CStr) -> Result<Either<Function, LuaString>> {
-        // Lua would take the text for bytecode, which it doesn't check.
+        // Lua would take the source for bytecode, which it doesn't check.
         if text.starts_with(b"\x1b") {
             return self.lua.create_string("bytecode is not allowed").map(Either::Right);
         }
@@ -251,7 +252,8 @@ unsafe extern "C" fn allocate(
     }
 }
 
-/// Hands a text to the compiler in small pieces, because a long chain of `or` takes quadratic time.
+/// Hands a source to the compiler in small pieces, because a long chain of `or` takes quadratic
+/// time.
 unsafe extern "C-unwind" fn read(
     state: *mut lua_State,
     rest: *mut c_void,

@@ -30,13 +30,14 @@ pub enum Oom {
 
 /// The node. Each method may suspend the script's stack. Replies may be packed.
 pub trait Host {
-    /// Runs a command with the rights of the script's caller.
+    /// Runs a command with the permissions of the script's caller.
     fn call(&self, args: Args, mode: Mode) -> Result<Value, Stop>;
 
-    /// Runs an internal call, which needs no right.
+    /// Runs an internal call, which needs no permission.
     fn own(&self, args: Args) -> Result<Value, Stop>;
 
-    /// Returns 1 if the caller may run a command and 0 if not, or an error if there is no such one.
+    /// Returns 1 if the caller may run a command and 0 if not, or an error if there is no such
+    /// command.
     fn may_run(&self, args: Args) -> Result<Value, Stop>;
 
     /// The cluster format.

@@ -8,10 +8,10 @@
 //! | `stack.rs` | the stack on which a batch with scripts pauses |
 //! | `calls.rs` | the commands that a script calls |
 //! | `clock.rs` | the time that scripts see |
-//! | `commands.rs`, `shebang.rs` | EVAL, FCALL and loading; the cache of compiled texts |
+//! | `commands.rs`, `shebang.rs` | EVAL, FCALL and loading; the cache of compiled scripts |
 //! | `sandbox.rs`, `sandbox.lua`, `natives.rs` | the read-only globals, and the table `redis` |
 //! | `libraries.rs` | `cjson`, `cmsgpack`, `bit`, `struct`, and stock functions that have to tick |
-//! | `convert.rs` | Lua's values to words and replies, and back |
+//! | `convert.rs` | Lua's values to arguments and replies, and back |
 //! | `guard.rs` | the limits on time and memory |
 //!
 //! # The sandbox
@@ -57,7 +57,7 @@ use crate::request::{Call, Value};
 /// all garbage, so it is made only at half as much again.
 const MAX_KEPT_BYTES: usize = 16 << 20;
 
-/// A Lua state with the texts that it has compiled. It is made at first use.
+/// A Lua state with the script sources that it has compiled. It is made at first use.
 #[derive(Default)]
 pub struct Engine(Option<Interpreter>);
 

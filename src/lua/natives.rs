@@ -162,7 +162,7 @@ unsafe extern "C-unwind" fn exhaust(state: *mut lua_State) -> c_int {
     0
 }
 
-/// The handler for uncaught errors. It notes the innermost line of the script's own text.
+/// The handler for uncaught errors. It notes the innermost line of the script's own source.
 pub unsafe extern "C-unwind" fn note_line(state: *mut lua_State) -> c_int {
     // SAFETY: Lua passes a thread of a guarded state. Zeros are a valid `lua_Debug`, and `source`
     // is read only after `lua_getinfo` has set it.

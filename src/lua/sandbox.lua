@@ -130,15 +130,15 @@ end
 
 math.randomseed = framed(function(seed) native.random(integer(seed, 1, 'randomseed')) end)
 math.random = framed(function(...)
-  local count, draw = select('#', ...), native.random()
-  if count == 0 then return draw elseif count > 2 then error('wrong number of arguments', 3) end
+  local count, fraction = select('#', ...), native.random()
+  if count == 0 then return fraction elseif count > 2 then error('wrong number of arguments', 3) end
   local low = count == 2 and integer(..., 1, 'random') or 1
   local high = integer(select(count, ...), count, 'random')
   check(low <= high, count, 'random', 'interval is empty')
-  return math.floor(draw * (high - low + 1)) + low
+  return math.floor(fraction * (high - low + 1)) + low
 end)
 
--- The text of a library gets only this part of `redis`.
+-- The source of a library gets only this part of `redis`.
 local major, minor, patch = version:match('(%d+)%.(%d+)%.(%d+)')
 local basics = {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
@@ -268,7 +268,7 @@ end)
 local library_globals = strict { redis = freeze(strict(basics)) }
 library_globals.server = library_globals.redis
 
--- Runs the text of a library. Returns its functions, or the message of an error.
+-- Runs the source of a library. Returns its functions, or the message of an error.
 local function load_library(chunk)
   local functions = {}
   environment_meta.__index, registered, registered_bytes = library_globals, functions, 0

@@ -20,7 +20,7 @@ use crate::types::Args;
 use crate::types::hidden::functions::FLAGS;
 use crate::types::hidden::scripts::REDIS_VERSION;
 
-/// What a text is. A script gets its keys and arguments as globals, a function as parameters.
+/// The kind of a source. A script gets its keys and arguments as globals, a function as parameters.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     Script,
@@ -72,13 +72,13 @@ impl Sandbox {
         Ok(function)
     }
 
-    /// Runs the text of a library, and returns the named arguments of each `register_function`.
+    /// Runs the source of a library, and returns the named arguments of each `register_function`.
     pub fn load_library(&self, text: &[u8]) -> Result<Table> {
         let chunk = self.compile(text, Source::Library)?;
         or_error(self.load_library.call(chunk)?, "ERR Error registering functions")
     }
 
-    /// Calls a function with the words of an EVAL or an FCALL. `name` appears in errors.
+    /// Calls a function with the arguments of an EVAL or an FCALL. `name` appears in errors.
     pub fn call(
         &self,
         function: &RegistryKey,

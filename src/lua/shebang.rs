@@ -1,26 +1,26 @@
-//! Reads the first line of a text, such as `#!lua flags=no-writes` or `#!lua name=jobs`.
+//! Reads the first line of a script source, such as `#!lua flags=no-writes` or `#!lua name=jobs`.
 //!
-//! The rest of the text keeps the line break, so that errors name the right lines.
+//! The rest of the source keeps the line break, so that errors name the right lines.
 
 use crate::types::hidden::functions::FLAGS;
 
 pub const BAD_NAME: &str = "ERR Library names can only contain letters, numbers, or \
                             underscores(_) and must be at least one character long";
 
-/// Returns the engine, the options and the rest of a text that begins with `#!`.
-fn split(text: &[u8]) -> Option<(String, Vec<String>, &[u8])> {
-    let (line, rest) = text.split_at(memchr::memchr(b'\n', text)?);
+/// Returns the engine, the options and the rest of a source that begins with `#!`.
+fn split(source: &[u8]) -> Option<(String, Vec<String>, &[u8])> {
+    let (line, rest) = source.split_at(memchr::memchr(b'\n', source)?);
     let line = String::from_utf8_lossy(line).replace(['"', '\''], "");
     let mut words = line.split_ascii_whitespace().map(str::to_owned);
     Some((words.next()?.split_off(2), words.collect(), rest))
 }
 
 /// Returns the flags of a script, if it has a shebang, and its code.
-pub fn of_script(text: &[u8]) -> Result<(Option<u8>, &[u8]), String> {
-    if !text.starts_with(b"#!") {
-        return Ok((None, text));
+pub fn of_script(source: &[u8]) -> Result<(Option<u8>, &[u8]), String> {
+    if !source.starts_with(b"#!") {
+        return Ok((None, source));
     }
-    let (engine, options, code) = split(text).ok_or("ERR Invalid script shebang")?;
+    let (engine, options, code) = split(source).ok_or("ERR Invalid script shebang")?;
     if engine != "lua" {
         return Err(format!("ERR Unexpected engine in script shebang: #!{engine}"));
     }
@@ -36,11 +36,11 @@ pub fn of_script(text: &[u8]) -> Result<(Option<u8>, &[u8]), String> {
 }
 
 /// Returns the name of a library, and its code.
-pub fn of_library(text: &[u8]) -> Result<(String, &[u8]), String> {
-    if !text.starts_with(b"#!") {
+pub fn of_library(source: &[u8]) -> Result<(String, &[u8]), String> {
+    if !source.starts_with(b"#!") {
         return Err("ERR Missing library metadata".into());
     }
-    let (engine, options, code) = split(text).ok_or("ERR Invalid library metadata")?;
+    let (engine, options, code) = split(source).ok_or("ERR Invalid library metadata")?;
     let mut name = None;
     for mut option in options {
         if !option.to_ascii_lowercase().starts_with("name=") {

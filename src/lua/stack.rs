@@ -46,7 +46,7 @@ pub struct Setting {
     /// The stamp of the batch, by the wall clock.
     pub unix_ms: u64,
     pub clock: Rc<ScriptClock>,
-    /// The leader's node and its run.
+    /// The ids of the leader's node and of its process instance.
     pub run: (u128, u64),
     /// The cluster format.
     pub format: Format,
@@ -111,12 +111,12 @@ impl Run {
         }
     }
 
-    /// Executes commands on the preview.
+    /// Executes commands on the speculative state.
     pub fn execute(&self, batch: Batch) -> Result<Reply, Stop> {
         self.suspend(Need::Reply(batch))
     }
 
-    /// Checks the caller's rights to a command, and to the batch that was made of it.
+    /// Checks the caller's permissions for a command, and for the batch that was built from it.
     pub fn check(&self, command: &'static Declaration, batch: &Batch) -> Result<(), Denial> {
         let claim = Claim { login: self.setting.login, calls: Calls::One(command) };
         claim.check_batch(&self.setting.users, batch)

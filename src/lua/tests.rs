@@ -76,8 +76,8 @@ impl Leader {
         show(&self.reply(args))
     }
 
-    /// Runs lines of the form `script => reply` or `WORD | word => reply`. A `¶` is a line break,
-    /// and a `…` in a reply is any text.
+    /// Runs lines of the form `script => reply` or `COMMAND | argument => reply`. A `¶` is a line
+    /// break, and a `…` in a reply is any text.
     #[track_caller]
     fn check(&mut self, lines: &str) {
         for line in lines.lines().map(|line| line.trim().replace('¶', "\n")) {
@@ -197,7 +197,7 @@ fn memory_and_depth_are_limited_but_garbage_does_not_count() {
 }
 
 #[test]
-fn the_stored_texts_decide_and_a_cached_one_costs_one_look_up() {
+fn the_stored_sources_decide_and_a_cached_one_costs_one_look_up() {
     let mut leader = Leader::default();
     let digest = leader.run(&["SCRIPT", "LOAD", "return 5"]).to_uppercase();
     leader.engine = Engine::default();
@@ -213,7 +213,7 @@ fn the_stored_texts_decide_and_a_cached_one_costs_one_look_up() {
 }
 
 #[test]
-fn the_oldest_texts_of_eval_go_and_loaded_ones_have_a_limit() {
+fn the_oldest_sources_of_eval_are_evicted_and_loaded_ones_have_a_limit() {
     let mut leader = Leader::default();
     leader.check("return 0 => 0\nSCRIPT | LOAD | return 0 => …");
     (1..=501).for_each(|i| leader.check(&format!("return {i} => {i}")));

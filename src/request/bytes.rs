@@ -23,7 +23,7 @@
 //! guard     | key | version u64 |
 //! key       | database u8 | length u32 | name … |
 //! operation | value type u8 | number u8 | number of keys u32 | key … | length u32 | arguments …
-//! call      | database u8 | RESP3 u8 | length u32 | (length u32 | word …) …
+//! call      | database u8 | RESP3 u8 | length u32 | (length u32 | argument …) …
 //! many      | verb u8 (0 get, 1 exists, 2 delete, 3 set) | database u8 | number of keys u32
 //!           | longest name u32 | longest value u32 | common prefix u32 | length u32 | list …
 //! reply     | kind u8 | …
@@ -341,7 +341,7 @@ fn decode_steps(reader: &mut Reader) -> Result<Vec<Command>, Malformed> {
     })
 }
 
-wire_enum! { Only, "unknown condition on a deadline";
+wire_enum! { Only, "unknown condition on an expiry time";
     0 (Only::IfNone);
     1 (Only::IfAny);
     2 (Only::IfLater);

@@ -1,7 +1,8 @@
-//! Calls: commands that travel as their words, as all those on collections do.
+//! Calls: commands that are sent and stored as their unparsed arguments, like all commands on
+//! collections.
 //!
-//! The log holds the words as the client sent them, and every node runs the same function on them.
-//! [`Call::parse`] makes a call. The reference for users is `src/docs/commands.md`.
+//! The log holds the arguments as the client sent them, and every node runs the same function on
+//! them. [`Call::parse`] makes a call. The reference for users is `src/docs/commands.md`.
 
 pub mod pubsub;
 

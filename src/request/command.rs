@@ -50,18 +50,18 @@ pub enum Command {
     /// Deletes a key. The answer is [`Answer::Integer`], the number of deleted keys.
     Delete(Key),
     /// Changes when an existing key expires. A time that is not in the future deletes the key.
-    /// `Never` removes its deadline, and `Keep` changes nothing.
+    /// `Never` removes its expiry time, and `Keep` changes nothing.
     ///
     /// The answer is [`Answer::Integer`]: 1 if the key existed, else 0. With `Never` and `LaterMs`
-    /// it is 1 only if the key had a deadline.
+    /// it is 1 only if the key had an expiry time.
     Expire {
         /// The key to change.
         key: Key,
         /// The time at which the key expires.
         expiry: Expiry,
     },
-    /// Adds to a decimal integer. An absent key counts as 0, and a deadline stays. The answer is
-    /// [`Answer::Integer`], the new value, or [`Answer::Failed`].
+    /// Adds to a decimal integer. An absent key counts as 0, and an existing key keeps its expiry
+    /// time. The answer is [`Answer::Integer`], the new value, or [`Answer::Failed`].
     Increment {
         /// The key to change.
         key: Key,
@@ -73,7 +73,7 @@ pub enum Command {
         /// The database, or `None` for all.
         db: Option<u8>,
     },
-    /// Reads when a key expires. The answer is [`Answer::Ttl`], which holds the time in
+    /// Reads a key's expiry time. The answer is [`Answer::Ttl`], which holds the time in
     /// milliseconds since 1970 instead of the time that is left.
     Deadline(Key),
     /// Lists some keys of a database. A key that exists from the first to the last call of a scan
@@ -89,8 +89,8 @@ pub enum Command {
         /// A glob pattern that the names must match, or `None` for all names.
         pattern: Option<Bytes>,
     },
-    /// Appends to a value. An absent key counts as empty, and a deadline stays. The answer is
-    /// [`Answer::Integer`], the new length, or [`Answer::Failed`].
+    /// Appends to a value. An absent key counts as empty, and an existing key keeps its expiry
+    /// time. The answer is [`Answer::Integer`], the new length, or [`Answer::Failed`].
     Append {
         /// The key to change.
         key: Key,
@@ -98,8 +98,8 @@ pub enum Command {
         value: Bytes,
     },
     /// Overwrites a part of a value. If the part begins after the end of the value, zeros fill the
-    /// gap. A deadline stays. Writing no bytes changes nothing, so it doesn't create a key. The
-    /// answer is that of `Append`.
+    /// gap. The key keeps its expiry time. Writing no bytes changes nothing, so it doesn't create a
+    /// key. The answer is that of `Append`.
     SetRange {
         /// The key to change.
         key: Key,
@@ -108,25 +108,25 @@ pub enum Command {
         /// The bytes to write.
         value: Bytes,
     },
-    /// Adds to a decimal number. An absent key counts as 0, and a deadline stays. The answer is
-    /// [`Answer::Item`], the new value, or [`Answer::Failed`].
+    /// Adds to a decimal number. An absent key counts as 0, and an existing key keeps its expiry
+    /// time. The answer is [`Answer::Item`], the new value, or [`Answer::Failed`].
     IncrementFloat {
         /// The key to change.
         key: Key,
         /// The number to add, in decimal notation.
         by: Bytes,
     },
-    /// Does the same as `Expire`, but only if the key's current deadline allows it.
+    /// Does the same as `Expire`, but only if the key's current expiry time allows it.
     ExpireOnly {
         /// The key to change.
         key: Key,
         /// The time at which the key expires. `Never` and `Keep` are not used here.
         expiry: Expiry,
-        /// What must be true of the current deadline.
+        /// What must be true of the current expiry time.
         only: Only,
     },
-    /// Renames a key. Its deadline stays. The answer is [`Answer::Integer`]: 1, or 0 if `to` exists
-    /// and may not be replaced. If `from` is absent, it is [`Answer::Failed`].
+    /// Renames a key. It keeps its expiry time. The answer is [`Answer::Integer`]: 1, or 0 if `to`
+    /// exists and may not be replaced. If `from` is absent, it is [`Answer::Failed`].
     Rename {
         /// The old name.
         from: Key,
@@ -135,7 +135,7 @@ pub enum Command {
         /// Whether an existing key `to` is replaced.
         replace: bool,
     },
-    /// Copies a key, with its deadline. The answer is that of `Rename`.
+    /// Copies a key, with its expiry time. The answer is that of `Rename`.
     Copy {
         /// The key to copy.
         from: Key,
@@ -283,8 +283,8 @@ impl Command {
         }
     }
 
-    /// Whether the command names a deadline by the wall clock. The time 0 doesn't count, because it
-    /// has passed by every clock, and also stands for a negative TTL.
+    /// Whether the command has an absolute expiry time, by the wall clock. The time 0 doesn't
+    /// count, because it has passed by every clock, and also stands for a negative TTL.
     pub(crate) fn has_absolute_expiry(&self) -> bool {
         let expiry = |step: &Self| match step {
             Self::Set { expiry, .. }

@@ -40,19 +40,19 @@ impl Condition {
     }
 }
 
-/// What must be true of a key's current deadline for an `ExpireOnly` to change it. A key without a
-/// deadline counts as one that expires later than any other.
+/// What must be true of a key's current expiry time for an `ExpireOnly` to change it. A key without
+/// an expiry time counts as one that expires later than any other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Only {
-    /// The key has no deadline (NX).
+    /// The key has no expiry time (NX).
     IfNone,
-    /// The key has a deadline (XX).
+    /// The key has an expiry time (XX).
     IfAny,
-    /// The new deadline is later (GT).
+    /// The new expiry time is later (GT).
     IfLater,
-    /// The new deadline is earlier (LT).
+    /// The new expiry time is earlier (LT).
     IfEarlier,
-    /// The key has a deadline, and the new one is earlier (XX LT).
+    /// The key has an expiry time, and the new one is earlier (XX LT).
     IfAnyAndEarlier,
 }
 

@@ -26,7 +26,7 @@ pub enum ErrorKind {
     NoAuth,
     /// The user or the password of a login is wrong, or the user is off.
     WrongPassword,
-    /// The user lacks the right to the command or to a key. The request had no effect.
+    /// The user lacks the permission for the command or for a key. The request had no effect.
     NoPermission,
 }
 
@@ -65,7 +65,7 @@ impl ErrorKind {
         }
     }
 
-    /// The word by which Redis clients recognise a denial; `None` for other errors.
+    /// The error code by which Redis clients recognise a denial; `None` for other errors.
     pub fn denial_word(self) -> Option<&'static str> {
         match self {
             Self::NoAuth => Some("NOAUTH"),
@@ -75,7 +75,7 @@ impl ErrorKind {
         }
     }
 
-    /// Puts the word of a denial before a reason.
+    /// Prefixes a reason with the error code of a denial.
     pub fn with_word(self, reason: &str) -> String {
         self.denial_word().map_or_else(|| reason.to_owned(), |word| format!("{word} {reason}"))
     }

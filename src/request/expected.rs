@@ -1,10 +1,9 @@
-//! Keys that the next requests will use, and which can be loaded into the processor's caches in
-//! advance.
+//! Keys that the next requests will use, and which can be loaded into the CPU caches in advance.
 //!
-//! On the way to an item the processor waits for memory several times, each time for as long as it
-//! takes to execute a hundred instructions or more. If several keys are known in advance, their
-//! items can be loaded in parallel, which takes hardly longer than loading one. This is only a
-//! hint: a wrong key costs a little time.
+//! On the way to an item the CPU waits for memory several times, each time for as long as it takes
+//! to execute a hundred instructions or more. If several keys are known in advance, their items can
+//! be loaded in parallel, which takes hardly longer than loading one. This is only a hint: a wrong
+//! key costs a little time.
 
 use smallvec::SmallVec;
 

@@ -1,4 +1,4 @@
-//! Whether a node can serve clients, and how well its cluster is.
+//! Whether a node can serve clients, and how healthy its cluster is.
 
 use crate::encoding::{Malformed, Reader, wire_enum, wire_structs};
 
@@ -43,10 +43,10 @@ impl Availability {
 /// What a node knows about the other members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Health {
-    /// The names of the members that the leader doesn't hear. Without a leader, they are those that
-    /// this node can't reach.
+    /// The names of the members from which the leader receives no heartbeat responses. Without a
+    /// leader, they are those that this node can't reach.
     pub silent_members: Vec<String>,
-    /// The other members that the leader hears.
+    /// The other members that respond to the leader's heartbeats.
     pub replicas: Vec<Replica>,
     /// The number of further voters that may fail before writes stop. `None` on a follower whose
     /// leader hasn't told it, as in cluster format 1.
@@ -116,7 +116,7 @@ wire_enum! { Severity, "unknown severity";
 wire_structs! { Problem { severity, node, peer, text = decode_text } }
 
 /// The number of voters beyond a majority that work, and can all connect to each other. `None` if
-/// they are no majority.
+/// they aren't a majority.
 pub fn spare_voters(voters: &[u128], problems: &[Problem]) -> Option<usize> {
     // A cluster has at most 31 members, so a set of voters fits into the bits of a number.
     let known = &voters[..voters.len().min(31)];

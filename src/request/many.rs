@@ -11,9 +11,10 @@
 //! In the list of a `Set`, each name is followed by its value, in the same form.
 //!
 //! Even a walk through the list takes milliseconds. So the [`Packer`] notes all that the checks of
-//! limits and rights need, and this summary is encoded with the list. Decoding doesn't read the
-//! list, so the number of keys and the prefix are trusted, as the node that sent them is. A list
-//! ends at the first word that is incomplete or too long, which is the same word on every node.
+//! limits and permissions need, and this summary is encoded with the list. Decoding doesn't read
+//! the list, so the number of keys and the prefix are trusted, as the node that sent them is. A
+//! list ends at the first argument that is incomplete or too long, which is the same argument on
+//! every node.
 
 use bytes::Bytes;
 
@@ -33,12 +34,12 @@ pub enum Verb {
     Exists,
     /// Deletes the keys. The answer is an `Integer`, the number of deleted keys.
     Delete,
-    /// Stores values without a deadline. The answer is `Done`.
+    /// Stores values without an expiry time. The answer is `Done`.
     Set,
 }
 
 impl Verb {
-    /// The number of words for each key: its name, and for `Set` its value.
+    /// The number of arguments for each key: its name, and for `Set` its value.
     pub fn words_per_key(self) -> usize {
         if self == Self::Set { 2 } else { 1 }
     }
@@ -63,24 +64,24 @@ struct Summary {
 
 wire_structs! { Summary { keys, longest_name, longest_value, prefix_bytes } }
 
-/// Makes a [`Many`] word by word, so that the work can be spread over several turns.
+/// Makes a [`Many`] argument by argument, so that the work can be spread over several turns.
 #[derive(Debug)]
 pub struct Packer {
     verb: Verb,
     list: Vec<u8>,
-    words: usize,
+    args: usize,
     summary: Summary,
 }
 
 impl Packer {
     /// Begins an empty list with room for this many bytes.
     pub fn new(verb: Verb, capacity: usize) -> Self {
-        Self { verb, list: Vec::with_capacity(capacity), words: 0, summary: Summary::default() }
+        Self { verb, list: Vec::with_capacity(capacity), args: 0, summary: Summary::default() }
     }
 
-    /// The number of words in the list.
+    /// The number of arguments in the list.
     pub fn words(&self) -> usize {
-        self.words
+        self.args
     }
 
     /// The length of the list.
@@ -89,28 +90,28 @@ impl Packer {
     }
 
     /// Appends a name or, after a name of a `Set`, its value.
-    pub fn push(&mut self, word: &[u8]) {
-        put_bytes(&mut self.list, word);
-        let (summary, length) = (&mut self.summary, word.len() as u32);
-        if self.verb == Verb::Set && self.words % 2 == 1 {
+    pub fn push(&mut self, arg: &[u8]) {
+        put_bytes(&mut self.list, arg);
+        let (summary, length) = (&mut self.summary, arg.len() as u32);
+        if self.verb == Verb::Set && self.args % 2 == 1 {
             summary.longest_value = summary.longest_value.max(length);
         } else {
-            let known = if self.words == 0 { length } else { summary.prefix_bytes };
+            let known = if self.args == 0 { length } else { summary.prefix_bytes };
             let prefix = &self.list[LENGTH_BYTES..][..known as usize];
             summary.prefix_bytes =
-                prefix.iter().zip(word).take_while(|(a, b)| a == b).count() as u32;
+                prefix.iter().zip(arg).take_while(|(a, b)| a == b).count() as u32;
             summary.longest_name = summary.longest_name.max(length);
         }
-        self.words += 1;
+        self.args += 1;
     }
 
     /// Returns the command for database 0, or an error if the last name lacks its value.
     pub fn finish(self) -> Result<Many, Malformed> {
-        let Self { verb, list, words, summary } = self;
-        if !words.is_multiple_of(verb.words_per_key()) {
+        let Self { verb, list, args, summary } = self;
+        if !args.is_multiple_of(verb.words_per_key()) {
             return Err(Malformed("a list of keys ends early"));
         }
-        let summary = Summary { keys: (words / verb.words_per_key()) as u32, ..summary };
+        let summary = Summary { keys: (args / verb.words_per_key()) as u32, ..summary };
         Ok(Many { verb, db: 0, list: list.into(), summary })
     }
 }
@@ -129,10 +130,10 @@ impl Many {
     pub fn new<'a>(
         verb: Verb,
         db: u8,
-        words: impl Iterator<Item = &'a [u8]>,
+        args: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Self, Malformed> {
         let mut packer = Packer::new(verb, 0);
-        words.for_each(|word| packer.push(word));
+        args.for_each(|arg| packer.push(arg));
         Ok(packer.finish()?.in_db(db))
     }
 
@@ -188,16 +189,16 @@ impl Many {
     #[inline]
     pub fn next_key(&self, at: &mut usize) -> Option<(&[u8], &[u8])> {
         let mut rest = self.list.get(*at..)?;
-        let mut next_word = |longest: u32| {
+        let mut next_arg = |longest: u32| {
             let (length, after) = rest.split_first_chunk()?;
             let length = Some(u32::from_le_bytes(*length)).filter(|&it| it <= longest)?;
-            let word;
-            (word, rest) = after.split_at_checked(length as usize)?;
-            Some(word)
+            let arg;
+            (arg, rest) = after.split_at_checked(length as usize)?;
+            Some(arg)
         };
-        let name = next_word(self.summary.longest_name)?;
+        let name = next_arg(self.summary.longest_name)?;
         let value =
-            if self.verb == Verb::Set { next_word(self.summary.longest_value)? } else { &[] };
+            if self.verb == Verb::Set { next_arg(self.summary.longest_value)? } else { &[] };
         *at = self.list.len() - rest.len();
         Some((name, value))
     }
@@ -225,8 +226,8 @@ impl Wire for Many {
 mod tests {
     use super::*;
 
-    fn pack(verb: Verb, words: &str) -> Many {
-        Many::new(verb, 1, words.split(' ').map(str::as_bytes)).unwrap()
+    fn pack(verb: Verb, args: &str) -> Many {
+        Many::new(verb, 1, args.split(' ').map(str::as_bytes)).unwrap()
     }
 
     fn decode(many: &Many) -> Result<Many, Malformed> {
@@ -248,18 +249,18 @@ mod tests {
 
     #[test]
     fn the_common_prefix_is_that_of_all_names() {
-        for (verb, words, prefix) in [
+        for (verb, args, prefix) in [
             (Verb::Delete, "app:1", "app:1"),
             (Verb::Delete, "app:12 app:1 app:13", "app:1"),
             (Verb::Delete, "app:1 other app:2", ""),
             (Verb::Delete, " app", ""),
             (Verb::Set, "app:1 other app:2 app:1", "app:"),
         ] {
-            assert_eq!(pack(verb, words).common_prefix(), prefix.as_bytes(), "{words}");
+            assert_eq!(pack(verb, args).common_prefix(), prefix.as_bytes(), "{args}");
         }
     }
 
-    /// The limits are checked against the summary, so no word may exceed it.
+    /// The limits are checked against the summary, so no argument may exceed it.
     #[test]
     fn a_list_ends_where_it_contradicts_its_summary() {
         let many = pack(Verb::Set, "a v b long cc v");

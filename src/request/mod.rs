@@ -27,15 +27,15 @@
 //! | [`notification`], [`tracking`] | keyspace notifications; the notes of CLIENT TRACKING |
 //! | [`client_list`] | the named connections that nodes report to each other |
 //! | [`operation`] | INCREX, whose arguments are parsed before they enter the log |
-//! | [`declaration`], [`syntax`] | a command's name, keys and categories; parsing its words |
-//! | [`security`] | passwords, and the rules that give users their rights |
+//! | [`declaration`], [`syntax`] | a command's name, keys and categories; parsing its arguments |
+//! | [`security`] | passwords, and the rules that give users their permissions |
 //! | [`decimal`] | exact arithmetic for INCRBYFLOAT and INCREX |
 //! | [`bytes`](mod@bytes) | how requests and replies are encoded in the log and between nodes |
 //! | [`eviction`] | the memory limit, and which keys are evicted when it is reached |
 //! | [`settings`] | a change of the cluster's settings |
 //! | `shards` | slots, the map of the shards, and the requests about it |
 //! | [`glob`] | the patterns of KEYS and SCAN |
-//! | [`expected`] | keys to load into the processor's caches in advance |
+//! | [`expected`] | keys to load into the CPU caches in advance |
 
 mod backup;
 mod batch;
@@ -132,7 +132,7 @@ pub enum Request {
         /// (`0.0.0.0`), it is the host that the request came from.
         peer_address: String,
     },
-    /// Removes a member for good. The reply is [`Reply::Done`].
+    /// Removes a member permanently. The reply is [`Reply::Done`].
     Leave {
         /// The member's name, or one of its addresses.
         name: String,
@@ -184,15 +184,15 @@ pub enum Request {
     /// Changes users or the security between nodes. The answer is an [`Answer::Integer`]: the
     /// number of users that were deleted.
     Secure(SecurityChange),
-    /// Puts a waiting node in the place of a member. The reply is [`Reply::Done`].
+    /// Replaces a member with a waiting node. The reply is [`Reply::Done`].
     Replace {
         /// The member's name, or one of its addresses.
         old: String,
         /// The address at which the other nodes reach the new node.
         peer_address: String,
     },
-    /// Lets a node that waits for the nodes of its `--join` list found a cluster without some of
-    /// them. The reply is [`Reply::Done`].
+    /// Lets a node bootstrap a cluster without some of the nodes in its `--join` list, for which it
+    /// is waiting. The reply is [`Reply::Done`].
     Found {
         /// The addresses in that list whose nodes never held data.
         without: Vec<String>,

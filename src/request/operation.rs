@@ -1,8 +1,9 @@
 //! Operations: commands that are declared once, and that every protocol then offers.
 //!
-//! A [`Definition`] has all there is to know about such a command. Its parser runs where the words
-//! arrive, and makes an [`Operation`]: the command's number, its keys and its parsed arguments. The
-//! log holds that record, and every node calls the same pure function when it applies it.
+//! A [`Definition`] has all there is to know about such a command. Its parser runs where the
+//! command arrives, and makes an [`Operation`]: the command's number, its keys and its parsed
+//! arguments. The log holds that record, and every node calls the same pure function when it
+//! applies it.
 //!
 //! Only INCREX is an operation. A new command is a [call](super::call).
 
@@ -50,7 +51,7 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Parses the words of a command, such as `INCREX hits EX 60`, for keys in database `db`.
+    /// Parses the arguments of a command, such as `INCREX hits EX 60`, for keys in database `db`.
     pub fn parse(db: u8, args: &[Bytes]) -> Result<Self, CommandError> {
         let definition = args.first().and_then(|name| find(name)).ok_or("ERR unknown command")?;
         let declaration = &definition.declaration;
@@ -89,7 +90,7 @@ impl Operation {
         self.definition
     }
 
-    /// The keys, in the order of the command's words.
+    /// The keys, in the order of the command's arguments.
     pub fn keys(&self) -> &[Key] {
         &self.keys
     }

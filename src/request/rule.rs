@@ -69,7 +69,7 @@ impl Target {
 pub enum Rule {
     /// `on` or `off`: sets whether the user can be used.
     Enable(bool),
-    /// `reset`: turns the user off, and removes all passwords and rights.
+    /// `reset`: turns the user off, and removes all passwords and permissions.
     Reset,
     /// `nopass`: removes all passwords, and accepts any.
     NoPassword,
@@ -137,15 +137,15 @@ impl Rule {
     pub const FULL_ACCESS: [Self; 4] =
         [Self::Enable(true), Self::ALL_KEYS, Self::ALL_CHANNELS, Self::Commands(true, Target::All)];
 
-    /// Parses a word. Returns `None` for a rule of Redis that has no effect here. It doesn't check
-    /// that a command exists.
-    pub fn parse(word: &[u8]) -> Result<Option<Self>, &'static str> {
-        if word.len() > 1 + MAX_PASSWORD_BYTES {
+    /// Parses an argument of ACL SETUSER. Returns `None` for a rule of Redis that has no effect
+    /// here. It doesn't check that a command exists.
+    pub fn parse(arg: &[u8]) -> Result<Option<Self>, &'static str> {
+        if arg.len() > 1 + MAX_PASSWORD_BYTES {
             return Err(TOO_LONG);
         }
-        let rest = word.get(1..).unwrap_or_default();
+        let rest = arg.get(1..).unwrap_or_default();
         let hash = || PasswordHash::from_hex(rest).ok_or("A hash needs 64 lowercase hex digits");
-        let rule = match &word.to_ascii_lowercase()[..] {
+        let rule = match &arg.to_ascii_lowercase()[..] {
             b""
             | b"sanitize-payload"
             | b"skip-sanitize-payload"
@@ -189,7 +189,7 @@ impl Rule {
         rule.check().map(|()| Some(rule))
     }
 
-    /// Checks that the rule can be written as one word that means the same.
+    /// Checks that the rule can be written as one argument that means the same.
     pub fn check(&self) -> Result<(), &'static str> {
         let is_in_name = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'|' | b'-' | b'_');
         let is_blank = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0b);
@@ -206,7 +206,7 @@ impl Rule {
         }
     }
 
-    /// The word that [`Rule::parse`] reads as this rule.
+    /// The argument that [`Rule::parse`] reads as this rule.
     pub fn to_word(&self) -> Vec<u8> {
         match self {
             Self::Enable(true) => "on".into(),

@@ -107,12 +107,12 @@ pub enum SecurityChange {
     },
     /// Deletes the users with these names.
     DeleteUsers(Vec<String>),
-    /// The first step of closing an open cluster: `default` gets this password, but clients without
-    /// it are still served.
+    /// The first step of enabling authentication in a cluster: `default` gets this password, but
+    /// clients without it are still served.
     OfferPassword(PasswordHash),
     /// The second step: clients without the password are refused.
     RequirePassword,
-    /// Makes the leader draw a new node key.
+    /// Makes the leader generate a new node key.
     NewNodeKey,
     /// Sets whether nodes must use TLS with each other.
     RequireTls(bool),
@@ -128,7 +128,7 @@ wire_enum! { SecurityChange, "unknown change of security";
 }
 
 impl SecurityChange {
-    /// The change after which a user is on, and has all rights and only this password.
+    /// The change after which a user is on, and has all permissions and only this password.
     pub fn administrator(name: &str, password: PasswordHash) -> Self {
         let rules = [Rule::Reset, Rule::AddPassword(password)].into_iter().chain(Rule::FULL_ACCESS);
         Self::SetUser { name: name.to_owned(), rules: rules.collect() }
@@ -161,7 +161,7 @@ impl fmt::Display for SecurityChange {
 /// Whether clients have to log in.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum LoginMode {
-    /// Clients can read, write or administer without a password.
+    /// There is no authentication: clients can read, write or administer without a password.
     #[default]
     Open,
     /// There is a password, but clients without it are still served and counted.
@@ -201,7 +201,7 @@ pub struct Security {
     pub failed_logins: u64,
     /// Whether nodes must use TLS with each other.
     pub requires_tls: bool,
-    /// Days until the node's certificate or its authority expires; `None` without a certificate.
+    /// Days until the node's certificate or that of its CA expires; `None` without a certificate.
     pub certificate_days_left: Option<i64>,
 }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::MemoryChange;
 use crate::encoding::{Malformed, Reader, Wire, wire_options, wire_structs};
 
-/// How long a follower waits at least for a silent leader. All nodes of a cluster use the same.
+/// The minimum time for which a follower waits for a silent leader. All nodes of a cluster use the
+/// same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ElectionTimeout(u32);
 

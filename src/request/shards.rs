@@ -1,4 +1,4 @@
-//! What shards and `cachecli shards` ask of a node. It is no promised API.
+//! What shards and `cachecli shards` ask of a node. This is not a stable API.
 
 #[cfg(feature = "server")]
 pub(crate) mod dedup;
@@ -116,13 +116,14 @@ pub enum Change {
     Session(u64, u64),
     /// Stores a node's port for clients of Redis Cluster.
     Port(u128, u32),
-    /// Makes the shard stop serving the slots that a testimony puts in doubt, if there are any.
+    /// Fences the shard: it stops serving any slots that it may no longer own, according to another
+    /// shard's view of it.
     Doubt(Testimony),
     /// Pauses the moves, or resumes them.
     Pause(bool),
     /// Begins or renews the hold of the tool with this number, or ends it.
     Hold(u64, bool),
-    /// Opens the book of receipts with this id, and seals those with these ids.
+    /// Opens the deduplication table with the first id, and seals the tables with the other ids.
     Receipts(u64, Vec<u64>),
 }
 
@@ -141,7 +142,7 @@ pub struct Report {
     pub memory_bytes: u64,
     /// The limit of that size.
     pub limit_bytes: u64,
-    /// The settings that all shards need alike, in words.
+    /// The settings that have to be equal in all shards, as text.
     pub settings: String,
     /// The hash of its users, functions and hash secret.
     pub common_hash: u64,

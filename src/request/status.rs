@@ -54,7 +54,7 @@ impl RoleName {
 /// The version of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
-    /// The program that the node runs.
+    /// The version of the binary that the node runs.
     pub program: Program,
     /// The cluster format at the last entry that the node has applied.
     pub format: Format,
@@ -92,7 +92,7 @@ pub struct Status {
     pub commit: u64,
     /// The index of the last applied entry.
     pub applied: u64,
-    /// The size of the journal since the last snapshot, in bytes.
+    /// The size of the write-ahead log since the last snapshot, in bytes.
     pub log_bytes: u64,
     /// The number of stored keys, including expired keys that are not removed yet.
     pub keys: u64,

@@ -1,8 +1,8 @@
 //! Keeps the requests of a client in order, and repeats those that a shard has refused.
 //!
-//! Requests with a slot go to their shards side by side, or a pipeline would take a commit for each.
-//! So effects keep their order within a slot. Any other request waits for those, and they for it.
-//! After a refusal or a new map, nothing is sent until all requests under way have ended.
+//! Requests with a slot go to their shards side by side, or a pipeline would take a commit for
+//! each. So effects keep their order within a slot. Any other request waits for those, and they for
+//! it. After a refusal or a new map, nothing is sent until all requests in flight have ended.
 //!
 //! A node that is new or lags learns of shards late, and its router takes requests directly until then.
 //! Such a request may wait there until its slot has moved to this shard. So the later requests of its
@@ -46,7 +46,7 @@ const UNTAKEN_BYTES: usize = 4 << 20;
 /// The front end stops decoding after requests of this size, until they have their replies.
 const REQUEST_WINDOW_BYTES: usize = 4 << 20;
 
-/// The requests that may be under way together.
+/// The requests that may be in flight together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Queue {
     /// Those with a slot that were routed since this revision last changed an owner.
@@ -100,7 +100,7 @@ impl Sent {
 enum Step {
     /// It was sent, or has a task.
     Started,
-    /// It goes on when the stream is woken.
+    /// It continues when the connection is woken.
     Waits(PendingRequest),
     /// It can't be sent now. It waits until its deadline, and then gets this error.
     Delayed(PendingRequest, Reply),
@@ -113,14 +113,15 @@ enum Step {
 pub struct Connection {
     pub client: Client,
     /// Whether a request has ever passed this layer. All later ones have to, because the router
-    /// orders a stream's requests by their numbers, and those of this layer are higher.
+    /// orders a connection's requests by their numbers, and those of this layer are higher.
     pub is_routed: bool,
     pub is_closed: bool,
     waiting: VecDeque<PendingRequest>,
-    /// The requests from the oldest that hasn't ended on, and the number of those under way.
+    /// The sent requests, starting at the oldest one that hasn't ended, and the number of those in
+    /// flight.
     sent: VecDeque<Sent>,
     in_flight: usize,
-    /// The lane of `sent`; `None` after a refusal.
+    /// The queue that the requests in `sent` belong to; `None` after a refusal.
     queue: Option<Queue>,
     task: Option<(PendingRequest, Task<Outcome<Finish>>)>,
     block: Option<Block>,
@@ -210,12 +211,12 @@ impl Connection {
         self.sent.binary_search_by_key(&number, |sent| sent.number).ok()
     }
 
-    /// The client's own number for a request that is under way.
+    /// The client's own number for a request that is in flight.
     pub fn number_of(&self, number: u64) -> Option<u64> {
         self.sent[self.place_of(number)?].ticket().map(|ticket| ticket.number)
     }
 
-    /// Notes that a shard has paused a request. Returns false if that isn't under way here.
+    /// Notes that a shard has paused a request. Returns false if that request isn't in flight here.
     pub fn on_paused(&mut self, ledger: &mut Ledger, number: u64) -> bool {
         let Some(place) = self.place_of(number) else { return false };
         if mutants::on(Mutant::TunnelResumesAtOnce) {

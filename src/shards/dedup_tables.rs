@@ -1,4 +1,5 @@
-//! The guest's side of its [books of receipts](crate::request::shards::dedup) in one shard.
+//! The sending node's side of its [deduplication tables](crate::request::shards::dedup) in one
+//! shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,10 +12,10 @@ use crate::raft::Time;
 use crate::request::shards::dedup::{SealedTable, WINDOW, WriteId};
 use crate::request::{Reply, SessionStamp};
 
-/// A book that had no write for this long is replaced, well before its shard would let it expire.
+/// A table that had no write for this long is replaced, well before its shard would let it expire.
 const MAX_IDLE: Duration = Duration::from_secs(20 * 60);
 
-/// The book in which new writes get their receipts.
+/// The table in which new writes get their ids.
 #[derive(Debug)]
 struct OpenTable {
     id: u64,
@@ -30,18 +31,18 @@ struct LostWrite {
     deadline: Time,
 }
 
-/// The books of this node in one shard.
+/// The deduplication tables of this node in one shard.
 #[derive(Debug, Default)]
 pub struct DedupTables {
     open: Option<OpenTable>,
-    /// The receipts of the writes whose replies are awaited.
+    /// The ids of the writes whose replies are awaited.
     awaited: BTreeSet<WriteId>,
     lost: BTreeMap<Ticket, LostWrite>,
 }
 
 impl DedupTables {
-    /// Returns the receipt and the stamp for a write. Without a book that has room, the write has to
-    /// go without: waiting would make the book a new reason for failures.
+    /// Returns the id and the stamp for a write. If no table has room, the write is sent without
+    /// them: waiting would make deduplication a new cause of failures.
     pub fn issue(&mut self, now: Time) -> Option<(WriteId, SessionStamp)> {
         let oldest = self.oldest_awaited()?;
         let table = self.open.as_mut()?;
@@ -55,7 +56,8 @@ impl DedupTables {
         Some((write_id, write_id.stamp(oldest)))
     }
 
-    /// The number of the oldest write in the open book that has no reply, or else of the next write.
+    /// The number of the oldest write in the open table that has no reply, or else of the next
+    /// write.
     fn oldest_awaited(&self) -> Option<u64> {
         let table = self.open.as_ref()?;
         let from_start = self.awaited.range(WriteId { table: table.id, number: 0 }..).next();
@@ -68,7 +70,7 @@ impl DedupTables {
         self.awaited.remove(&write_id);
     }
 
-    /// Notes that the shard has refused a write, because its book is sealed or has expired.
+    /// Notes that the shard has refused a write, because its table is sealed or has expired.
     pub fn abandon(&mut self, table: u64) {
         self.open.take_if(|open| open.id == table);
     }
@@ -78,12 +80,12 @@ impl DedupTables {
         self.lost.insert(ticket, LostWrite { write_id, deadline });
     }
 
-    /// Whether a write waits until its book is sealed.
+    /// Whether a write waits until its table is sealed.
     pub fn has_lost_writes(&self) -> bool {
         !self.lost.is_empty()
     }
 
-    /// Returns the books to seal, if a new book has to be opened now.
+    /// Returns the tables to seal, if a new table has to be opened now.
     pub fn due_renewal(&self, now: Time) -> Option<Vec<u64>> {
         let is_usable =
             self.open.as_ref().zip(self.oldest_awaited()).is_some_and(|(table, oldest)| {
@@ -97,7 +99,7 @@ impl DedupTables {
         Some(tables.into_iter().collect())
     }
 
-    /// Takes the result of a renewal that has asked to seal the books `asked`. Returns the replies
+    /// Takes the result of a renewal that has asked to seal the tables `asked`. Returns the replies
     /// to their lost writes.
     pub fn renew(
         &mut self,
@@ -110,7 +112,7 @@ impl DedupTables {
         self.end_lost(|write| {
             let WriteId { table, number } = write.write_id;
             let contents = sealed.iter().find(|contents| contents.table == table);
-            // A book that has expired has forgotten its writes.
+            // A table that has expired has forgotten its writes.
             let reply = || contents.map_or_else(unknown, |contents| reply_in(contents, number));
             asked.contains(&table).then(reply)
         })
@@ -138,7 +140,7 @@ impl DedupTables {
     }
 }
 
-/// The reply to a write, by the contents of its sealed book.
+/// The reply to a write, according to its sealed table.
 fn reply_in(table: &SealedTable, number: u64) -> Reply {
     if mutants::on(Mutant::ReceiptsIgnored) {
         return interrupted();
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_without_a_reply_asks_for_a_new_book_before_it_fills_the_window() {
+    fn a_write_without_a_reply_asks_for_a_new_table_before_it_fills_the_window() {
         let mut tables = with_table();
         tables.issue(Time::ZERO).unwrap();
         for count in 2..=WINDOW {

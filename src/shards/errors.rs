@@ -19,9 +19,10 @@ pub fn interrupted() -> Reply {
     Reply::Error(ErrorKind::NoLeader, INTERRUPTED.to_owned())
 }
 
-/// The error for a request that had no effect, because a shard that it needs was put back.
+/// The error for a request that had no effect, because a shard that it needs was rolled back.
 pub fn withheld() -> Reply {
-    let reason = "a shard was put back to an old copy, not applied: run `cachecli shards relink`";
+    let reason =
+        "a shard was rolled back to an old copy, not applied: run `cachecli shards relink`";
     Reply::Error(ErrorKind::NotServing, reason.to_owned())
 }
 

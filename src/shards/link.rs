@@ -1,4 +1,4 @@
-//! The guest's end of the tunnels to one other shard.
+//! The sending node's end of the tunnels to one other shard.
 //!
 //! A node has at most one tunnel to each other shard. If that breaks, the next one goes to another
 //! node of the shard.
@@ -25,11 +25,11 @@ enum Phase {
     /// There is none.
     #[default]
     Closed,
-    /// The host hasn't said yet that it serves.
+    /// The receiving node hasn't said yet that it serves.
     Dialling,
     /// It takes requests.
     Ready,
-    /// The host has asked the guest to go, and the last requests are under way.
+    /// The receiving node has asked the sending node to leave, and the last requests are in flight.
     Leaving,
 }
 
@@ -55,14 +55,14 @@ pub struct Traffic {
     pub closed: Vec<u64>,
 }
 
-/// The way to another shard.
+/// The link to another shard.
 #[derive(Debug, Default)]
 pub struct Link {
     /// The number of the present tunnel.
     tunnel: u64,
     phase: Phase,
     pulse: Pulse,
-    /// The highest format that the host's program reads.
+    /// The highest format that the receiving node's version reads.
     pub receiver_reads: Format,
     has_tls: bool,
     /// The number of tunnels so far, which selects the next node.
@@ -71,8 +71,9 @@ pub struct Link {
     dial_at: Option<Time>,
     /// The requests without a reply.
     requests: BTreeMap<Ticket, Loss>,
-    /// The streams that the host knows, each with whether it has subscribed there.
-    streams: BTreeMap<u64, bool>,
+    /// The client and task connections that the receiving node knows, each with whether it has
+    /// subscribed there.
+    connections: BTreeMap<u64, bool>,
     pub dedup_tables: DedupTables,
 }
 
@@ -98,12 +99,12 @@ impl Link {
         self.phase == Phase::Ready && !is_held
     }
 
-    /// Whether a stream has ever subscribed through the present tunnel.
+    /// Whether a connection has ever subscribed through the present tunnel.
     pub fn has_subscriber(&self, connection_id: u64) -> bool {
-        self.streams.get(&connection_id) == Some(&true)
+        self.connections.get(&connection_id) == Some(&true)
     }
 
-    /// Whether a request is under way in the present tunnel.
+    /// Whether a request is in flight in the present tunnel.
     pub fn has_request(&self, ticket: Ticket) -> bool {
         self.requests.contains_key(&ticket)
     }
@@ -130,7 +131,7 @@ impl Link {
         self.tunnel = TunnelEnd::Guest.number(serial);
         self.phase = Phase::Dialling;
         self.pulse = pulse;
-        // A host of version 0.3 doesn't name its program.
+        // A receiving node of version 0.3 doesn't report its version.
         self.receiver_reads = Format::V3;
         self.emit(Tunnel::Open(shard.id, shard.nodes[place].peer_address.clone()), out);
     }
@@ -149,18 +150,18 @@ impl Link {
         claim: Claim,
         out: &mut Traffic,
     ) {
-        // The host would close the tunnel, with the requests of all other clients.
+        // The receiving node would close the tunnel, with the requests of all other clients.
         if request.format() > self.receiver_reads {
             let needed = request.format();
             let reason = format!("this needs {needed} in all shards: run `cachecli upgrade`");
             return out.replies.push((ticket, refused(reason)));
         }
         let subscribes = changes_of(&request).is_some();
-        *self.streams.entry(ticket.connection).or_default() |= subscribes;
+        *self.connections.entry(ticket.connection).or_default() |= subscribes;
         let mut loss = if is_harmless(&request) { Loss::Harmless } else { Loss::Unknown };
         let wants_write_id = !subscribes && takes_write_id(&request, &claim);
         if let Request::Run { consistency, session, .. } = &mut request {
-            // The client's earlier writes may have gone through another host.
+            // The client's earlier writes may have gone through another receiving node.
             *consistency = Consistency::Linearizable;
             if wants_write_id && let Some((write_id, stamp)) = self.dedup_tables.issue(now) {
                 *session = Some(stamp);
@@ -171,9 +172,9 @@ impl Link {
         self.emit(Tunnel::Request(ticket, request, claim), out);
     }
 
-    /// Ends a stream, and forgets its requests.
+    /// Ends a connection, and forgets its requests.
     pub fn end(&mut self, connection_id: u64, out: &mut Traffic) {
-        if self.streams.remove(&connection_id).is_none() {
+        if self.connections.remove(&connection_id).is_none() {
             return;
         }
         let ticket = |number| Ticket { connection: connection_id, number };
@@ -185,23 +186,23 @@ impl Link {
         self.emit(Tunnel::End(connection_id), out);
     }
 
-    /// Notes that an event has come from the host.
+    /// Notes that an event has come from the receiving node.
     pub fn note_life(&mut self, now: Time, event: &Tunnel) {
         // No new tunnel opens while this one leaves, so it must not linger. It waits only for
-        // writes, whose outcome could be lost, and only while the host repeats `Leaving`. A host
-        // does that as long as it reaches a leader.
+        // writes, whose outcome could be lost, and only while the receiving node repeats `Leaving`.
+        // A receiving node does that as long as it reaches a leader.
         let has_writes = || self.requests.values().any(|&loss| loss != Loss::Harmless);
         if self.phase != Phase::Leaving || (*event == Tunnel::Leaving && has_writes()) {
             self.pulse.heard_at = now;
         }
     }
 
-    /// Notes that the connection stands, and whether it is encrypted.
+    /// Notes that the tunnel's connection is established, and whether it is encrypted.
     pub fn on_connected(&mut self, has_tls: bool) {
         self.has_tls = has_tls;
     }
 
-    /// Notes that the host serves. Returns whether that is news.
+    /// Notes that the receiving node serves. Returns whether that is news.
     pub fn on_alive(&mut self) -> bool {
         let is_first = self.phase == Phase::Dialling;
         if is_first {
@@ -210,7 +211,7 @@ impl Link {
         is_first
     }
 
-    /// Stops sending, as the host has asked, and tells it that nothing follows.
+    /// Stops sending, as the receiving node has asked, and tells it that nothing follows.
     pub fn on_leaving(&mut self, out: &mut Traffic) {
         if self.phase != Phase::Leaving {
             self.phase = Phase::Leaving;
@@ -218,12 +219,12 @@ impl Link {
         }
     }
 
-    /// Passes on a reply, unless its stream has ended.
+    /// Passes on a reply, unless its connection has ended.
     pub fn on_reply(&mut self, ticket: Ticket, mut reply: Reply, out: &mut Traffic) {
         let Some(loss) = self.requests.remove(&ticket) else { return };
         if let Loss::Traceable(write_id) = loss {
             self.dedup_tables.forget(write_id);
-            // The client knows nothing of the book.
+            // The client knows nothing of the deduplication table.
             if matches!(reply, Reply::Error(ErrorKind::SessionExpired, _)) {
                 self.dedup_tables.abandon(write_id.table);
                 reply = interrupted();
@@ -232,7 +233,7 @@ impl Link {
         out.replies.push((ticket, reply));
     }
 
-    /// Ends the requests of a tunnel that has closed. Those with a receipt wait until `deadline`.
+    /// Ends the requests of a tunnel that has closed. Those with a write id wait until `deadline`.
     pub fn on_closed(&mut self, deadline: Time, out: &mut Traffic) {
         self.phase = Phase::Closed;
         self.has_tls = false;
@@ -243,14 +244,15 @@ impl Link {
                 Loss::Unknown => out.replies.push((ticket, unknown())),
             }
         }
-        for (connection_id, has_subscribed) in std::mem::take(&mut self.streams) {
+        for (connection_id, has_subscribed) in std::mem::take(&mut self.connections) {
             if has_subscribed {
                 out.closed.push(connection_id);
             }
         }
     }
 
-    /// Does what is due. Returns whether a stream that waits for this link may be able to go on.
+    /// Does what is due. Returns whether a connection that waits for this link may be able to go
+    /// on.
     pub fn advance(&mut self, now: Time, timeout: Duration, out: &mut Traffic) -> bool {
         let mut has_changed = self.dial_at.take_if(|at| *at <= now).is_some();
         if self.dedup_tables.has_lost_writes() {

@@ -9,7 +9,8 @@ use crate::mutants::{self, Mutant};
 use crate::request::shards::ShardId;
 use crate::request::{Batch, Command};
 
-/// The shard whose messages have to be published before a stream may send a batch to the shard `to`.
+/// The shard whose messages have to be published before a connection may send a batch to the shard
+/// `to`.
 ///
 /// Without this, a later message of the client could overtake one that is still on its way. If either
 /// that shard or the first is down, that message is stuck, and must not stop the client.

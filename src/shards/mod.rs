@@ -1,8 +1,8 @@
 //! Shards: several clusters that divide database 0 by its slots, and look like one.
 //!
-//! Each shard is a whole cluster with its own log. The first one also decides the *map*, which gives
-//! each slot to a shard. This layer stands before the router of each node, and does nothing in a
-//! cluster without other shards.
+//! Each shard is a whole cluster with its own log. The first one also decides the *map*, which
+//! gives each slot to a shard. This layer sits in front of the router of each node, and does
+//! nothing in a cluster without other shards.
 //!
 //! ```text
 //!  clients --> connections --+--> net --> this node's router <-- receiver <-- other shards' tunnels
@@ -12,14 +12,15 @@
 //! # A request
 //!
 //! Towards every shard, its own included, this layer is a client. `route` finds the shard that owns
-//! the slot of a request, and `net` sends it there. Another shard is reached through a *tunnel* to any
-//! of its nodes. That node is the *host*, and this one is its *guest*. The host's router treats the
-//! requests like those of its own connections, so failovers, blocking commands, subscriptions and
-//! scripts need no second implementation.
+//! the slot of a request, and `net` sends it there. Another shard is reached through a *tunnel* to
+//! any of its nodes. That node is the *receiving node*, and this one is the *sending node*. The
+//! receiving node's router treats the requests like those of its own connections, so failovers,
+//! blocking commands, subscriptions and scripts need no second implementation.
 //!
 //! Nothing depends on the map being current. A shard refuses a slot that it doesn't serve, without
-//! effect, and `connection` then sends the request again. If a tunnel breaks, the guest learns from
-//! its *book of receipts* which writes were executed, and the others count as refused too.
+//! effect, and `connection` then sends the request again. If a tunnel breaks, the sending node
+//! learns from its *deduplication table* in that shard which writes were executed, and the others
+//! count as refused too.
 //!
 //! Whatever takes several requests is a *task*: an `async fn` that this layer polls itself, so it is
 //! as pure as the rest of a replica. The tasks of clients are in `compound`.
@@ -31,24 +32,25 @@
 //!
 //! # A failure, and a mistake
 //!
-//! Every node probes every shard. The answers tell it which shards serve, so that it can report that
-//! and refuse the requests for a dead shard at once. Each answer also has the other shard's
-//! *testimony* on this one. If that proves that this shard was replaced or put back to an old copy, the
-//! shard stops serving the slots in doubt; `slots/standing.rs` has the rules.
+//! Every node probes every shard. The answers tell it which shards serve, so that it can report
+//! that and refuse the requests for a dead shard at once. Each answer also contains the other
+//! shard's view of this one. If that view proves that this shard was replaced or rolled back to an
+//! old copy, the shard is *fenced*: it stops serving the slots that it may no longer own.
+//! `slots/standing.rs` has the rules.
 //!
 //! | file | content |
 //! |---|---|
 //! | `errors` | the replies with which this layer refuses a request, and what those of a shard mean |
-//! | `pulse`, `dedup_tables`, `link` | the guest's end of a tunnel: signs of life, receipts, requests |
+//! | `pulse`, `dedup_tables`, `link` | a tunnel's sending end: heartbeats, deduplication, requests |
 //! | `health` | what the probes have found |
 //! | `script_sources` | whether a script may send a message |
-//! | `net` | sending a request to any shard, and waking the streams that wait |
+//! | `net` | sending a request to any shard, and waking the connections that wait |
 //! | `messages` | the order of messages and subscriptions across shards |
-//! | `receiver` | the host's end of tunnels |
+//! | `receiver` | the receiving end of tunnels |
 //! | `task` | what a task can wait for |
 //! | `compound` | the requests of clients that take several steps or shards |
 //! | `client_lists` | the named connections of other shards |
-//! | `route` | the way of a request |
+//! | `route` | the route of a request |
 //! | `ledger`, `connection` | the order of a client's requests, and their repetition |
 //! | `orders` | what a node answers to other shards and to `cachecli` |
 //! | `duties` | the node's own tasks: coordinating, probing, relaying messages |

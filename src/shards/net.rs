@@ -1,7 +1,7 @@
-//! Sends requests to any shard, and wakes the streams that wait for something.
+//! Sends requests to any shard, and wakes the connections that wait for something.
 //!
-//! A *stream* is a client's connection or a task of this node. Its requests to one shard keep their
-//! order.
+//! A *connection* here belongs to a client or to a task of this node: each task has a connection id
+//! of its own. The requests of a connection to one shard keep their order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,7 +75,7 @@ pub struct Net {
     pub own: OwnShard,
     links: BTreeMap<ShardId, Link>,
     pub probes: BTreeMap<ShardId, Probes>,
-    /// The testimonies on this shard that are not examined yet, by their witnesses.
+    /// The other shards' views of this shard that aren't examined yet, by the shard that sent each.
     pub shard_views: BTreeMap<ShardId, Testimony>,
     /// The revision of a map that is proved to be out of date, in a format that can't store that.
     pub outdated_revision: Option<u64>,
@@ -84,18 +84,18 @@ pub struct Net {
 
     /// The inputs for this node's router.
     pub local: Vec<Input>,
-    /// The events for tunnels, and the replies for streams, wherever they come from.
+    /// The events for tunnels, and the replies for connections, wherever they come from.
     pub traffic: Traffic,
     pub pushes: Vec<SharedPush>,
     pub paused: Vec<Paused>,
     /// The replies that tasks wait for.
     pub mail: BTreeMap<Ticket, Option<Reply>>,
 
-    /// The streams that wait for a time, for any change, and for a look at the group.
+    /// The connections that wait for a time, for any change, and for a look at the group.
     timers: BTreeSet<(Time, u64)>,
     watchers: BTreeSet<u64>,
     pub looks: Vec<(u64, Look)>,
-    /// The streams that can go on.
+    /// The connections that can go on.
     pub woken: BTreeSet<u64>,
 
     /// The clients that may still have a request in the router which hasn't passed this layer.
@@ -111,7 +111,7 @@ pub struct Net {
 }
 
 impl Net {
-    /// Returns a number for a request, a stream or a tunnel.
+    /// Returns a number for a request, a connection or a tunnel.
     pub fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         Ticket::FIRST_OF_SHARDS + self.last_number
@@ -140,7 +140,7 @@ impl Net {
         shard != self.own.id && self.probes.get(&shard).is_some_and(Probes::is_down)
     }
 
-    /// Whether any shard has said that it was put back.
+    /// Whether any shard has reported that it is fenced, because it was rolled back.
     pub fn is_any_fenced(&self) -> bool {
         let mut surveys = self.probes.values().filter_map(|probes| probes.survey.as_ref());
         surveys.any(|survey| survey.is_in_doubt)
@@ -170,17 +170,17 @@ impl Net {
         self.probes.iter().map(health).collect()
     }
 
-    /// Wakes the streams that wait for any change.
+    /// Wakes the connections that wait for any change.
     pub fn notify(&mut self) {
         self.woken.append(&mut self.watchers);
     }
 
-    /// Wakes a stream at this time.
+    /// Wakes a connection at this time.
     pub fn wake_at_time(&mut self, connection_id: u64, at: Time) {
         self.timers.insert((at, connection_id));
     }
 
-    /// Wakes a stream after the next change, or at this time.
+    /// Wakes a connection after the next change, or at this time.
     pub fn watch(&mut self, connection_id: u64, until: Time) {
         self.watchers.insert(connection_id);
         self.wake_at_time(connection_id, until);
@@ -194,7 +194,7 @@ impl Net {
         self.links.get_mut(&shard)
     }
 
-    /// Returns the books to seal, if this node has to open a new book of receipts in a shard.
+    /// Returns the tables to seal, if this node has to open a new deduplication table in a shard.
     pub fn due_renewal(&self, shard: ShardId) -> Option<Vec<u64>> {
         let survey = self.probes.get(&shard)?.survey.as_ref()?;
         if !survey.format.has(Feature::TunnelRetries) {
@@ -245,7 +245,7 @@ impl Net {
         ticket
     }
 
-    /// Ends the blocking command of a stream.
+    /// Ends the blocking command of a connection.
     pub fn unblock(&mut self, connection_id: u64, shard: ShardId, how: Unblock) {
         match self.links.get(&shard) {
             Some(link) => link.emit(Tunnel::Unblock(connection_id, how), &mut self.traffic),
@@ -256,14 +256,14 @@ impl Net {
     /// Lets a shard go on with a request that it has paused.
     pub fn resume(&mut self, Paused { shard, ticket }: Paused) {
         match self.links.get(&shard) {
-            // A new tunnel may lead to an older program, which knows no pauses.
+            // A new tunnel may lead to a node of an older version, which doesn't support pauses.
             Some(link) if !link.has_request(ticket) => {}
             Some(link) => link.emit(Tunnel::Resume(ticket), &mut self.traffic),
             None => self.local.push(Input::Resume(ticket)),
         }
     }
 
-    /// Ends a stream in all shards.
+    /// Ends a connection in all shards.
     pub fn end(&mut self, connection_id: u64) {
         for link in self.links.values_mut() {
             link.end(connection_id, &mut self.traffic);

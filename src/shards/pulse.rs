@@ -1,4 +1,4 @@
-//! The signs of life at one end of a tunnel.
+//! The heartbeats at one end of a tunnel.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use crate::raft::Time;
 /// What one end of a tunnel has to do at a beat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Beat {
-    /// It sends a sign of life.
+    /// It sends a heartbeat.
     Alive,
     /// It closes the tunnel, because the other end has been silent for half the request timeout.
     Silence,
 }
 
-/// The time of the other end's last sign of life, and that of this end's next beat.
+/// The time of the other end's last sign of life, and that of this end's next heartbeat.
 #[derive(Debug, Default)]
 pub struct Pulse {
     pub heard_at: Time,

@@ -1,5 +1,5 @@
-//! Serves the tunnels that nodes of other shards have opened. To the router, each of their streams is
-//! a connection of this node.
+//! Serves the tunnels that nodes of other shards have opened. To the router, each connection that a
+//! tunnel carries looks like a connection of this node.
 
 use std::collections::BTreeMap;
 
@@ -17,30 +17,30 @@ use crate::types::Unblock;
 #[derive(Debug, Default)]
 struct SendingNode {
     pulse: Pulse,
-    /// Whether its program reads format 4, and so knows of pauses.
+    /// Whether its version reads format 4, and so knows of pauses.
     is_current: bool,
     is_leaving: bool,
-    /// The connection of each of its streams.
+    /// The local connection for each of its remote connections.
     connections: BTreeMap<u64, u64>,
-    /// The request at which each of its streams was last paused.
+    /// The request at which each of its remote connections was last paused.
     pauses: BTreeMap<u64, Ticket>,
 }
 
-/// The stream of a guest that a connection stands for.
+/// The sending node's remote connection that a local connection represents.
 #[derive(Debug, Clone, Copy)]
 struct Origin {
     tunnel: u64,
     remote_id: u64,
 }
 
-/// All guests.
+/// All sending nodes.
 #[derive(Debug, Default)]
 pub struct ReceivingNode {
-    /// Whether this node can serve guests.
+    /// Whether this node can serve sending nodes.
     pub serves: bool,
-    /// The highest format that its program reads.
+    /// The highest format that its version reads.
     pub reads: Format,
-    /// The guests, by the numbers of their tunnels.
+    /// The sending nodes, by the numbers of their tunnels.
     senders: BTreeMap<u64, SendingNode>,
     /// The origin of each connection.
     origins: BTreeMap<u64, Origin>,
@@ -73,7 +73,7 @@ impl ReceivingNode {
                 self.origins.insert(connection, Origin { tunnel, remote_id });
                 let ticket = Ticket { connection, number };
                 net.local.push(Input::Request { ticket, request, claim });
-                // The guest has sent this before it heard that it has to leave.
+                // The sending node sent this before it learned that it has to leave.
                 if sender.is_leaving {
                     net.local.push(Input::Unblock(connection, Unblock::Close));
                 }
@@ -100,7 +100,7 @@ impl ReceivingNode {
         }
     }
 
-    /// Asks a guest to leave, and lets none of its requests wait any longer.
+    /// Asks a sending node to leave, and lets none of its requests wait any longer.
     fn send_away(&mut self, net: &mut Net, tunnel: u64) {
         let Some(sender) = self.senders.get_mut(&tunnel).filter(|sender| !sender.is_leaving) else {
             return;
@@ -125,7 +125,7 @@ impl ReceivingNode {
         net.local.push(Input::ConnectionClosed { connection });
     }
 
-    /// Sends signs of life, and sends the guests away if this node can't serve them.
+    /// Sends heartbeats, and asks the sending nodes to leave if this node can't serve them.
     pub fn advance(&mut self, net: &mut Net) {
         self.pushed_bytes.clear();
         let mut silent = Vec::new();
@@ -136,7 +136,8 @@ impl ReceivingNode {
                     silent.push(tunnel);
                     Tunnel::Closed
                 }
-                // This asks the guest to wait for its last writes, which a leader can still answer.
+                // This asks the sending node to wait for its last writes, which a leader can still
+                // answer.
                 Some(Beat::Alive) if sender.is_leaving && net.own.has_leader => Tunnel::Leaving,
                 Some(Beat::Alive) => Tunnel::Alive,
             };
@@ -156,7 +157,8 @@ impl ReceivingNode {
         self.senders.values().map(|sender| sender.pulse.due_at).min()
     }
 
-    /// Sends a reply to its guest, or returns it if it isn't for one.
+    /// Sends a reply to the node that sent its request, or returns it if the request didn't come
+    /// through a tunnel.
     pub fn reply(&self, net: &mut Net, ticket: Ticket, reply: Reply) -> Option<Reply> {
         let Some(&Origin { tunnel, remote_id }) = self.origins.get(&ticket.connection) else {
             return Some(reply);
@@ -166,10 +168,12 @@ impl ReceivingNode {
         None
     }
 
-    /// Tells a guest that a request is paused. Returns false if the request isn't of a guest.
+    /// Tells a sending node that a request is paused. Returns false if the request didn't come
+    /// through a tunnel.
     ///
-    /// A guest that leaves opens no other tunnel before its writes have ended. So its requests go on
-    /// at once, or one slow client would cut all others of that node off from this shard.
+    /// A sending node that leaves opens no other tunnel before its writes have ended. So its
+    /// requests go on at once, or one slow client would cut all others of that node off from this
+    /// shard.
     pub fn pause(&mut self, net: &mut Net, ticket: Ticket) -> bool {
         let Some(&Origin { tunnel, remote_id }) = self.origins.get(&ticket.connection) else {
             return false;
@@ -185,8 +189,8 @@ impl ReceivingNode {
         true
     }
 
-    /// Sends messages once to each guest that has a receiver. A tunnel carries copies, so a receiver
-    /// that gets more at once than its node would keep for it is closed here already.
+    /// Sends messages once to each sending node that has a subscriber. A tunnel carries copies, so
+    /// a subscriber that gets more at once than its node would keep for it is closed here already.
     pub fn push(&mut self, net: &mut Net, push: &SharedPush) {
         let mut receivers = BTreeMap::<u64, Vec<u64>>::new();
         for connection in push.to.iter() {
@@ -205,13 +209,13 @@ impl ReceivingNode {
                 net.traffic.events.push((tunnel, Tunnel::End(remote_id)));
             }
         }
-        for (tunnel, streams) in receivers {
-            let push = SharedPush { to: streams.into(), ..push.clone() };
+        for (tunnel, remote_ids) in receivers {
+            let push = SharedPush { to: remote_ids.into(), ..push.clone() };
             net.traffic.events.push((tunnel, Tunnel::Push(push)));
         }
     }
 
-    /// Tells a guest that the router has closed one of its streams.
+    /// Tells a sending node that the router has closed one of its connections.
     pub fn close(&self, net: &mut Net, connection: u64) {
         if let Some(&Origin { tunnel, remote_id }) = self.origins.get(&connection) {
             net.traffic.events.push((tunnel, Tunnel::End(remote_id)));
@@ -228,7 +232,8 @@ mod tests {
     use crate::request::shards::{Node, Shard, Standing};
     use crate::request::{Command, Key, Request};
 
-    /// Returns a host whose guest reads this format, and the ticket of the guest's one request.
+    /// Returns a receiving node with one sending node, which reads this format, and the ticket of
+    /// that node's only request.
     fn with_sender(reads: Format) -> (ReceivingNode, Net, Ticket) {
         let mut receiver =
             ReceivingNode { serves: true, reads: Format::NEWEST, ..ReceivingNode::default() };
@@ -246,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn the_requests_of_a_guest_that_leaves_wait_for_no_client() {
+    fn the_requests_of_a_sending_node_that_leaves_wait_for_no_client() {
         let (mut receiver, mut net, ticket) = with_sender(Format::V4);
         receiver.pause(&mut net, ticket);
         assert_eq!(resumes(&net), 0);
@@ -257,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_of_version_0_3_gets_nothing_that_it_cannot_read() {
+    fn a_sending_node_of_version_0_3_gets_nothing_that_it_cannot_read() {
         let (mut receiver, mut net, ticket) = with_sender(Format::V3);
         receiver.pause(&mut net, ticket);
         assert_eq!(net.traffic.events, []);
@@ -274,8 +279,8 @@ mod tests {
         assert!(net.traffic.events[3] == (1, Tunnel::End(7)));
     }
 
-    /// Sends a request through a tunnel whose host then stops serving, and never replies. Returns
-    /// whether the guest still waits after three timeouts.
+    /// Sends a request through a tunnel whose receiving node then stops serving, and never replies.
+    /// Returns whether the sending node still waits after three timeouts.
     fn still_waits(command: Command, has_leader: bool) -> bool {
         const SHARD: u128 = 1;
         let [mut sender, mut of_receiver] = [Net::default(), Net::default()];
@@ -312,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tunnel_that_leaves_waits_only_for_writes_at_a_host_with_a_leader() {
+    fn a_tunnel_that_leaves_waits_only_for_writes_at_a_receiving_node_with_a_leader() {
         assert!(still_waits(Command::Delete(Key::new("k")), true));
         assert!(!still_waits(Command::Delete(Key::new("k")), false));
         assert!(!still_waits(Command::Get(Key::new("k")), true));

@@ -1,4 +1,4 @@
-//! Finds the way of a client's request: to one shard, through a task, or to an error.
+//! Routes a client's request: to one shard, through a task, or to an error.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
-//! Tells from the texts of scripts whether a request may send a message.
+//! Tells from the script sources whether a request may send a message.
 //!
-//! This has to be known before the request runs, or all scripts of a pipeline would have to take turns
-//! among the shards. So a script counts if its text or one of its arguments names the command.
+//! This has to be known before the request runs, or all scripts of a pipeline would have to take
+//! turns among the shards. So a script counts if its source or one of its arguments names the
+//! command.
 
 use memchr::memmem;
 

@@ -1,4 +1,4 @@
-//! Tasks: what they can send, and what they can wait for. A task is woken by the number of its stream.
+//! Tasks: what they can send, and what they can wait for. A task is woken by its connection id.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::poll_fn;
@@ -64,7 +64,7 @@ pub fn answers_of(reply: Reply) -> Outcome<Vec<Answer>> {
     if let Reply::Answers(answers) = reply { Ok(answers) } else { Err(reply) }
 }
 
-/// The one for whom a task works.
+/// The party on whose behalf a task runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Principal {
     /// A client, which shouldn't wait for a shard that is known to be down.
@@ -79,7 +79,7 @@ pub struct TaskContext {
     pub shared: Rc<RefCell<Net>>,
     pub connection_id: u64,
     pub principal: Principal,
-    /// The rights with which it sends requests.
+    /// The permissions with which it sends requests.
     pub claim: Claim,
     /// The time after which no request is sent. `None` gives each request its own timeout.
     pub deadline: Option<Time>,
@@ -125,7 +125,7 @@ impl TaskContext {
         self.deadline.unwrap_or_else(|| self.now() + self.timeout())
     }
 
-    /// The same task with the rights of a node.
+    /// The same task with the permissions of a node.
     pub fn as_node(&self) -> Self {
         Self { claim: Claim::OF_NODE, ..self.clone() }
     }
@@ -192,7 +192,7 @@ impl TaskContext {
         Ok(())
     }
 
-    /// Checks the limits and the rights for a whole batch, before parts of it take effect.
+    /// Checks the limits and the permissions for a whole batch, before parts of it take effect.
     pub async fn checked(&self, batch: Batch) -> Outcome<Batch> {
         let claim = self.claim.clone();
         let check = move |group: &Group| {

@@ -316,7 +316,7 @@ impl Shards {
         std::mem::take(&mut self.inputs)
     }
 
-    /// Goes on with all streams, until each of them waits.
+    /// Advances all connections, until each of them waits.
     fn run(&mut self, group: &Group) {
         self.observe(group);
         self.net.borrow_mut().advance();
@@ -425,7 +425,8 @@ impl Shards {
                 *mail = Some(reply);
                 net.woken.insert(ticket.connection);
             } else if !ticket.is_numbered_by_shards() || !ticket.source().is_own_client() {
-                // This request hasn't passed this layer. Any other reply is for a stream that has ended.
+                // This request hasn't passed this layer. Any other reply is for a connection that
+                // has ended.
                 self.ledger.replies.push((ticket, reply));
             }
         }

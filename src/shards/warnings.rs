@@ -11,8 +11,8 @@ const CALLED: &str = "another cluster calls this node, which may have lost its d
 const RESTORED: &str = "this shard was restored: run `cachecli shards relink`";
 const DISMISSED: &str = "the other shards have replaced or dropped this one: stop its nodes, or run \
     `cachecli shards relink` with it in place of its successor";
-const OUTDATED: &str = "another shard shows that this one was replaced or put back, so both may serve \
-    the same slots: stop its nodes, or run `cachecli shards relink`";
+const OUTDATED: &str = "another shard shows that this one was replaced or rolled back, so both \
+    may serve the same slots: stop its nodes, or run `cachecli shards relink`";
 
 /// The reason why a node serves no keys, if its cluster should be a shard and isn't.
 pub fn unlisted(group: &Group) -> Option<&'static str> {
@@ -54,9 +54,9 @@ pub fn all(group: &Group, net: &Net) -> Vec<String> {
     let Some(own) = group.fsm().standing() else { return Vec::new() };
     let mut warnings = Vec::new();
     if let Some(doubt) = &own.marks.doubt {
-        let (witness, harm) = (&doubt.witness, harm_of_doubt(&own.withheld()));
+        let (witness, effect) = (&doubt.witness, effect_of_fencing(&own.withheld()));
         warnings.push(format!(
-            "shard {witness} has proved that this shard was put back to an old copy, {harm}"
+            "shard {witness} has proved that this shard was rolled back to an old copy, {effect}"
         ));
     } else if net.outdated_revision == Some(own.map.revision) {
         warnings.push(OUTDATED.to_owned());
@@ -71,13 +71,13 @@ pub fn all(group: &Group, net: &Net) -> Vec<String> {
     warnings
 }
 
-/// The end of a warning about a shard that was put back, and doesn't serve these slots.
-fn harm_of_doubt(withheld: &Slots) -> String {
-    let harm = match withheld.count() {
+/// The end of a warning about a shard that was rolled back, and doesn't serve these slots.
+fn effect_of_fencing(withheld: &Slots) -> String {
+    let effect = match withheld.count() {
         0 => "moves, counts and backups fail".to_owned(),
         count => format!("it doesn't serve {count} of its slots"),
     };
-    format!("so {harm}: run `cachecli shards relink`")
+    format!("so {effect}: run `cachecli shards relink`")
 }
 
 /// The gravest warning about another shard.
@@ -93,8 +93,8 @@ fn of_other(net: &Net, shard: &Shard, own: &Settings) -> Option<String> {
     }
     let survey = probes.survey.as_ref()?;
     if survey.is_in_doubt {
-        let harm = harm_of_doubt(&survey.withheld);
-        return Some(format!("shard {name} was put back to an old copy, {harm}"));
+        let effect = effect_of_fencing(&survey.withheld);
+        return Some(format!("shard {name} was rolled back to an old copy, {effect}"));
     }
     let theirs = survey.settings.as_ref()?;
     let differences = [

@@ -48,7 +48,7 @@ commands! {
         call.node.pause(Some(Pause { length, writes_only }));
         call.ok()
     };
-    /// Ends the blocking command of a client.
+    /// Unblocks a client that waits in a blocking command.
     "CLIENT UNBLOCK client-id [TIMEOUT | ERROR]"
     "client|unblock" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => |call| {
         let how = match call.len() {
@@ -70,7 +70,7 @@ commands! {
     };
 }
 
-/// Whether the node has a client with this number that hasn't asked to close its connection.
+/// Whether the node has a client with this id that hasn't asked to close its connection.
 pub fn exists(call: &mut Invocation<'_>, id: u64) -> bool {
     call.node.clients().iter().any(|client| client.id == id && client.command != "quit")
 }
@@ -130,7 +130,7 @@ pub fn client_line(client: &ClientInfo) -> String {
     )
 }
 
-/// Returns the test for the type of clients that word `i` names. It takes whether a client is a
+/// Returns the test for the type of clients that argument `i` names. It takes whether a client is a
 /// subscriber.
 fn has_type(call: &Invocation<'_>, i: usize) -> Result<fn(bool) -> bool, CommandError> {
     match &call[i].to_ascii_lowercase()[..] {
@@ -201,7 +201,7 @@ fn disconnect(call: &mut Invocation<'_>, clients: &[ClientInfo]) {
     call.node.kill(&others);
 }
 
-/// Parses word `i` as a timeout in milliseconds.
+/// Parses argument `i` as a timeout in milliseconds.
 pub fn parse_timeout(call: &Invocation<'_>, i: usize) -> Result<Duration, CommandError> {
     let ms = parse_i64(&call[i]).ok_or("ERR timeout is not an integer or out of range")?;
     let ms = u64::try_from(ms).map_err(|_| "ERR timeout is negative")?;

@@ -30,7 +30,7 @@ commands! {
             name => out.bulk(name),
         })
     };
-    /// Returns the connection's number.
+    /// Returns the connection's id.
     "CLIENT ID"
     "client|id" 2 [LOCAL NO_SCRIPT] [Connection] =>
         |call| call.reply(|out| out.integer(call.state.id.cast_signed()));
@@ -84,7 +84,7 @@ commands! {
     /// Chooses the version of the protocol, and logs in.
     "HELLO [protover [AUTH username password] [SETNAME clientname]]"
     "hello" -1 [LOCAL NO_MULTI NO_SCRIPT NO_LOGIN NEEDS_RESP] [Fast Connection],
-        shown_args: Some(words_before_login) => hello;
+        shown_args: Some(args_before_login) => hello;
     /// Returns PONG if the node can serve clients.
     "PING [message]"
     "ping" -1 [LOCAL FOR_SUBSCRIBERS] [Fast Connection] => |call| {
@@ -170,8 +170,8 @@ fn check_name(name: &[u8], what: &str) -> Result<(), CommandError> {
     Err(format!("ERR {what} cannot contain spaces, newlines or special characters.").into())
 }
 
-/// The number of words of HELLO before any that may be a password.
-fn words_before_login(args: &Args) -> usize {
+/// The number of arguments of HELLO that precede the first one which may be a password.
+fn args_before_login(args: &Args) -> usize {
     if args.get(1).and_then(parse_i64).is_none() {
         return 1;
     }

@@ -68,7 +68,7 @@ fn check_limits(call: &Invocation<'_>, kind: TopicKind) -> Result<(), CommandErr
 }
 
 fn change(call: &mut Invocation<'_>, kind: TopicKind, is_on: bool) -> PlanResult {
-    // In a transaction, the user may have lost a right since the command was judged.
+    // In a transaction, the user may have lost a permission since the command was authorised.
     if let (true, Some(client)) = (is_on, call.node.own_client())
         && let Some(user) = call.node.users().find(client.user.as_bytes())
     {
@@ -112,7 +112,7 @@ fn change(call: &mut Invocation<'_>, kind: TopicKind, is_on: bool) -> PlanResult
     Ok(Plan::Request(Confirmation::new(reply, changes, call.state.dialect).step()))
 }
 
-/// Plans a command that ends all subscriptions without a word about them.
+/// Plans a command that ends all subscriptions without confirming that to the client.
 pub fn end_all(state: &mut State, reply: Bytes) -> Plan {
     if state.subscriptions.is_empty() {
         return Plan::Reply(reply);
@@ -131,7 +131,7 @@ pub fn leaving(state: &State, slots: &Slots) -> Option<(&'static Spec, Args)> {
     (args.len() > 1).then_some((spec, args))
 }
 
-/// Writes the error of a SUBSCRIBE, and takes its topics back.
+/// Writes the error of a SUBSCRIBE, and removes its topics again.
 pub fn fail(changes: &Changes, reply: &Reply, state: &mut State, out: &mut Writer<'_>) {
     for topic in changes.keys().filter(|topic| state.subscriptions.remove(*topic)) {
         state.subscription_counts[topic.0 as usize] -= 1;
@@ -150,8 +150,8 @@ pub fn is_confirmed_by_log(call: &mut Invocation<'_>) -> bool {
     !call.state.is_in_transaction() && !(1..call.len()).any(is_local)
 }
 
-/// Checks the rights to the topics that the log has just confirmed. If one is missing, the change of
-/// the users has also ended the connection.
+/// Checks the user's permissions for the topics whose subscriptions the log has just confirmed. If
+/// a permission is missing, the change that revoked it has also closed the connection.
 pub fn check_confirmed(changes: &Changes, node: &dyn NodeContext) -> Result<(), Denial> {
     let Some(client) = node.own_client() else { return Ok(()) };
     let users = node.users();
@@ -160,7 +160,8 @@ pub fn check_confirmed(changes: &Changes, node: &dyn NodeContext) -> Result<(), 
     added.try_for_each(|(topic, _)| check_topic(user.ok_or(Denial::NoLogin)?, topic))
 }
 
-/// Whether a user may get messages on all these topics. `None` is an ended login.
+/// Whether a user may get messages on all these topics. `None` means that the login is no longer
+/// valid.
 pub fn may_listen<'a>(mut topics: impl Iterator<Item = &'a Topic>, user: Option<&User>) -> bool {
     topics.all(|topic| user.is_some_and(|user| check_topic(user, topic).is_ok()))
 }

@@ -15,14 +15,14 @@ commands! {
     static COMMANDS: [Spec];
 
     group "connection"
-    /// Says whether the keys of the next command are tracked.
+    /// Sets whether the keys of the next command are tracked.
     "CLIENT CACHING <YES | NO>"
     "client|caching" 3 [LOCAL NO_SCRIPT NEEDS_RESP] [Connection] => caching;
     /// Returns the connection that gets the invalidations of this one.
     "CLIENT GETREDIR"
     "client|getredir" 2 [LOCAL NO_SCRIPT] [Connection] =>
         |call| call.reply(|out| out.integer(redirect_of(call)));
-    /// Starts or stops to tell the client when keys change that it may have cached.
+    /// Turns the invalidation messages for client-side caching on or off.
     "CLIENT TRACKING <ON | OFF> [REDIRECT client-id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] \
      [NOLOOP]"
     "client|tracking" -3 [LOCAL NO_SCRIPT NEEDS_RESP] [Connection] => tracking;
@@ -177,8 +177,8 @@ fn trackinginfo(call: &mut Invocation<'_>) -> PlanResult {
     })
 }
 
-/// Follows each command of a tracking connection. If it announces a read, it returns the number,
-/// because the node has to hear of the reply too.
+/// Runs after each command of a tracking connection. If it announces a read to the node, it returns
+/// the read's number, because the node has to be notified of the reply too.
 pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
     let spec = call.spec;
     // CLIENT CACHING applies to the next command that isn't a subcommand of CLIENT.

@@ -46,7 +46,7 @@ pub struct NodeInfo {
     pub notified: Classes,
     /// Whether a subscriber gets those of all shards.
     pub notifies_all_shards: bool,
-    /// The time from which on the history has every state, in milliseconds since 1970, or 0.
+    /// The time since which the history has every state, in milliseconds since 1970, or 0.
     pub history_since_ms: u64,
     /// Whether the node refuses clients without TLS.
     pub is_tls_only: bool,
@@ -76,7 +76,7 @@ pub struct NodeInfo {
     pub expired: u64,
     /// Number of expired fields of hashes that were removed.
     pub expired_members: u64,
-    /// For each database, the number of hashes that have a field with a deadline.
+    /// For each database, the number of hashes that have a field with an expiry time.
     pub expiring_collections: [u64; DATABASES as usize],
     /// The counts about the subscribers of this node.
     pub subscribers: SubscriberCounts,
@@ -145,9 +145,9 @@ pub struct ProcessUsage {
     pub resident_bytes: u64,
     /// The memory of its machine or container, in bytes.
     pub system_bytes: u64,
-    /// Processor time in its own code.
+    /// CPU time in user mode.
     pub user_time: Duration,
-    /// Processor time in the kernel.
+    /// CPU time in the kernel.
     pub system_time: Duration,
     /// Number of log lines that it could not write.
     pub dropped_log_lines: u64,
@@ -177,15 +177,17 @@ pub struct Pause {
 /// asks again when it is next called.
 pub type Verdict = Poll<Result<(), Denial>>;
 
-/// Checks the rights of a user to a request.
+/// Checks whether a user has the permissions for a request.
 pub type Check<'a> = &'a dyn Fn(&User) -> Result<(), Denial>;
 
-/// How much depends on the front end's check of a request.
+/// The kind of authorisation check that the front end makes, which says whether it is repeated
+/// later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Judgement {
     /// The group checks the request again.
     Repeated,
-    /// The same for a message, which even a user with all commands and keys may be denied.
+    /// The group checks the request again. It sends a message, which may be denied even to a user
+    /// who is permitted all commands and keys.
     Message,
     /// The session checks a subscription again when the log has confirmed it.
     Subscription,
@@ -256,7 +258,7 @@ pub trait NodeContext {
         Vec::new()
     }
 
-    /// The number of error replies since then for each code word, ordered by that word.
+    /// The number of error replies since then for each error code, ordered by that code.
     fn error_counts(&mut self) -> Vec<(String, u64)> {
         Vec::new()
     }

@@ -27,7 +27,7 @@ pub struct CommandStatistics {
     pub name: &'static str,
     /// Number of calls that weren't rejected.
     pub calls: u64,
-    /// Number of calls that weren't executed, for a reason such as rights or memory.
+    /// Number of calls that weren't executed, for example for lack of a permission or of memory.
     pub rejected_calls: u64,
     /// Number of the executed calls whose reply was an error.
     pub failed_calls: u64,

@@ -15,7 +15,7 @@ pub fn without_lua(call: &mut Invocation<'_>) -> Option<PlanResult> {
     if call.spec.name == "script|flush" && is_sync(call) {
         call.state.scripts = LoadedSources::default();
     }
-    // Only this connection knows a text that it has loaded before the upgrade.
+    // Only this connection knows a script source that it loaded before the upgrade.
     let by_digest = call.spec.name.starts_with("evalsha");
     if call.node.format().has(Feature::Lua) && !(by_digest && call.state.scripts.has(&call[1])) {
         return (call.spec.name == "script|exists").then(|| stored_or_known(call));
@@ -32,8 +32,8 @@ pub fn without_lua(call: &mut Invocation<'_>) -> Option<PlanResult> {
             eval(call, digest.as_bytes())
         }
         "script|load" => {
-            let text = call.state.scripts.load(&call.args[2])?;
-            call.reply(|out| out.bulk(&text.digest))
+            let source = call.state.scripts.load(&call.args[2])?;
+            call.reply(|out| out.bulk(&source.digest))
         }
         "script|exists" => call.check_arg_limit().and_then(|()| {
             call.reply(|out| {
@@ -54,7 +54,7 @@ pub fn without_lua(call: &mut Invocation<'_>) -> Option<PlanResult> {
     })
 }
 
-/// SCRIPT EXISTS in format 3, which also counts the digests that work without a stored text.
+/// SCRIPT EXISTS in format 3, which also counts the digests that work without a stored source.
 fn stored_or_known(call: &Invocation<'_>) -> PlanResult {
     let known =
         Vec::from_iter((2..call.len()).map(|i| call.state.scripts.find(&call[i]).is_some()));
@@ -71,7 +71,7 @@ fn stored_or_known(call: &Invocation<'_>) -> PlanResult {
 
 pub const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 
-/// Executes the known script whose digest is word 1.
+/// Executes the known script whose digest is argument 1.
 pub fn known_by_digest(call: &mut Invocation<'_>) -> PlanResult {
     eval(call, &call[1])
 }
@@ -81,9 +81,10 @@ fn eval(call: &Invocation<'_>, digest: &[u8]) -> PlanResult {
         return Err(NO_SCRIPT.into());
     }
     let keys = key_count(call.integer(2)?, call.len())?;
-    let text = call.state.scripts.find(digest).ok_or(NO_SCRIPT)?;
+    let source = call.state.scripts.find(digest).ok_or(NO_SCRIPT)?;
     let values = (3 + keys..call.len()).map(|i| call.bytes(i)).collect();
-    let (commands, shape) = text.translate((3..3 + keys).map(|i| call.key(i)).collect(), values)?;
+    let (commands, shape) =
+        source.translate((3..3 + keys).map(|i| call.key(i)).collect(), values)?;
     // EVAL_RO and EVALSHA_RO don't execute scripts that write.
     if call.spec.name.ends_with("_ro") && commands.iter().any(Command::is_write) {
         return Err(READ_ONLY.into());

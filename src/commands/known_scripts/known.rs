@@ -19,11 +19,11 @@ pub type Translation = Result<(Vec<Command>, ReplyRule), CommandError>;
 pub struct Script {
     /// Its name in error messages and tests.
     pub name: &'static str,
-    /// The SHA-1 of its text as the library sends it, in hexadecimal digits.
+    /// The SHA-1 of its source as the library sends it, in hexadecimal digits.
     pub digest: &'static str,
-    /// The SHA-1 of the tokens of its text, as [`normalize`](super::lua::normalize) returns them.
+    /// The SHA-1 of the tokens of its source, as [`normalize`](super::lua::normalize) returns them.
     pub token_digest: &'static str,
-    /// The lines of its text that call commands, in the order of the text.
+    /// The lines of its source that call commands, in the order of the source.
     pub call_lines: &'static [usize],
     /// The minimum number of keys.
     pub keys: usize,

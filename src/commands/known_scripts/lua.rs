@@ -1,4 +1,4 @@
-//! Compares Lua texts by their tokens, so that two layouts of the same script are equal.
+//! Compares Lua sources by their tokens, so that two layouts of the same script are equal.
 //!
 //! Comments and white space are left out, strings get the same kind of quotes, and the names of
 //! commands become lower case, because Redis ignores their case.
@@ -11,18 +11,18 @@
 pub struct Normalized {
     /// The tokens, each followed by a space.
     pub tokens: Vec<u8>,
-    /// The lines that call commands, in the order of the text.
+    /// The lines that call commands, in the order of the source.
     pub call_lines: Vec<usize>,
 }
 
 /// Splits a script into tokens.
-pub fn normalize(text: &[u8]) -> Normalized {
+pub fn normalize(source: &[u8]) -> Normalized {
     let mut normalized =
-        Normalized { tokens: Vec::with_capacity(text.len()), call_lines: Vec::new() };
+        Normalized { tokens: Vec::with_capacity(source.len()), call_lines: Vec::new() };
     let (mut at, mut line) = (0, 1);
-    while at < text.len() {
-        let length = length_of_token(&text[at..]);
-        let token = &text[at..at + length];
+    while at < source.len() {
+        let length = length_of_token(&source[at..]);
+        let token = &source[at..at + length];
         if !is_blank(token) {
             normalized.push(token, line);
         }
@@ -70,15 +70,15 @@ fn is_blank(token: &[u8]) -> bool {
 }
 
 /// Returns the length of the first token. Comments and white space count as tokens here.
-fn length_of_token(text: &[u8]) -> usize {
-    let run = |is_in: fn(&u8) -> bool| text.iter().take_while(|byte| is_in(byte)).count();
-    match text[0] {
-        _ if text.starts_with(b"--[[") => until(text, b"]]"),
-        // Its end depends on the level, which isn't parsed, so the rest of the text is one token.
-        _ if text.starts_with(b"--[") => text.len(),
+fn length_of_token(source: &[u8]) -> usize {
+    let run = |is_in: fn(&u8) -> bool| source.iter().take_while(|byte| is_in(byte)).count();
+    match source[0] {
+        _ if source.starts_with(b"--[[") => until(source, b"]]"),
+        // Its end depends on the level, which isn't parsed, so the rest of the source is one token.
+        _ if source.starts_with(b"--[") => source.len(),
         // In Lua, a carriage return ends the line as well.
-        _ if text.starts_with(b"--") => run(|&byte| !matches!(byte, b'\n' | b'\r')),
-        quote @ (b'"' | b'\'') => length_of_string(text, quote),
+        _ if source.starts_with(b"--") => run(|&byte| !matches!(byte, b'\n' | b'\r')),
+        quote @ (b'"' | b'\'') => length_of_string(source, quote),
         byte if byte.is_ascii_whitespace() => run(u8::is_ascii_whitespace),
         byte if is_in_name(&byte) => run(is_in_name),
         byte if is_in_operator(&byte) => run(is_in_operator),
@@ -94,25 +94,25 @@ fn is_in_operator(byte: &u8) -> bool {
     b"=~<>.".contains(byte)
 }
 
-fn until(text: &[u8], end: &[u8]) -> usize {
-    let found = text.windows(end.len()).position(|window| window == end);
-    found.map_or(text.len(), |at| at + end.len())
+fn until(source: &[u8], end: &[u8]) -> usize {
+    let found = source.windows(end.len()).position(|window| window == end);
+    found.map_or(source.len(), |at| at + end.len())
 }
 
-fn length_of_string(text: &[u8], quote: u8) -> usize {
+fn length_of_string(source: &[u8], quote: u8) -> usize {
     let mut at = 1;
-    while at < text.len() && text[at] != quote {
-        at += if text[at] == b'\\' { 2 } else { 1 };
+    while at < source.len() && source[at] != quote {
+        at += if source[at] == b'\\' { 2 } else { 1 };
     }
-    (at + 1).min(text.len())
+    (at + 1).min(source.len())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn tokens(text: &str) -> String {
-        String::from_utf8(normalize(text.as_bytes()).tokens).unwrap()
+    fn tokens(source: &str) -> String {
+        String::from_utf8(normalize(source.as_bytes()).tokens).unwrap()
     }
 
     #[test]
@@ -130,11 +130,11 @@ mod tests {
     /// The table of scripts holds digests of this output. If it changes, EVAL recognizes none of them.
     #[test]
     fn the_output_format_does_not_change() {
-        let text = "local n, s = #ARGV, 'a\\'b' -- count\nif n ~= 2 or redis.pcall('TTL', KEYS[1])<1 \
+        let source = "local n, s = #ARGV, 'a\\'b' -- count\nif n ~= 2 or redis.pcall('TTL', KEYS[1])<1 \
                     then return {1, \"x Y\"} end";
         let expected = "local n , s = # ARGV , 'a\\'b' if n ~= 2 or redis . pcall ( \"ttl\" , KEYS [ 1 ] \
                       ) < 1 then return { 1 , \"x Y\" } end ";
-        assert_eq!(tokens(text), expected);
+        assert_eq!(tokens(source), expected);
     }
 
     /// Otherwise a script that deletes a key in any case could be taken for one that compares
@@ -165,8 +165,8 @@ mod tests {
 
     #[test]
     fn the_lines_of_calls_are_found() {
-        let text = b"redis.call('a')\n--[[\n]] local x = redis.pcall('b')\n\nredis.call('c')";
-        assert_eq!(normalize(text).call_lines, [1, 3, 5]);
+        let source = b"redis.call('a')\n--[[\n]] local x = redis.pcall('b')\n\nredis.call('c')";
+        assert_eq!(normalize(source).call_lines, [1, 3, 5]);
         assert_eq!(normalize(b"xredis.call('a')").call_lines, [0; 0]);
     }
 }

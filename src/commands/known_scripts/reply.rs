@@ -36,7 +36,7 @@ pub struct Part {
     pub refusal: Option<CommandError>,
 }
 
-/// A call in a script: the command's name, and the number of calls before it in the text.
+/// A call in a script: the command's name, and the number of calls before it in the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Call(pub &'static str, pub usize);
 

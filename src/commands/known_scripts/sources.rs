@@ -1,4 +1,5 @@
-//! Finds a known script by its text or its digest, and remembers the texts that a client has sent.
+//! Finds a known script by its source or its digest, and remembers the sources that a client has
+//! sent.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, LazyLock};
@@ -12,70 +13,73 @@ use crate::commands::reply::shape::ReplyShape;
 use crate::request::syntax::CommandError;
 use crate::request::{Command, Key};
 
-/// Longer texts aren't compared with the known scripts.
+/// Longer script sources aren't compared with the known scripts.
 pub const MAX_SOURCE_BYTES: usize = 4 << 10;
 
-/// The maximum number of texts that a connection remembers, in addition to those of the libraries.
+/// The maximum number of sources that a connection remembers, in addition to those of the
+/// libraries.
 pub const MAX_LOADED_SOURCES: usize = 128;
 
-/// One of the texts of a known script.
+/// One of the sources of a known script.
 #[derive(Debug)]
-pub struct Text {
+pub struct KnownSource {
     script: &'static Script,
-    /// The SHA-1 of the text, in hexadecimal digits. Clients name the script by it.
+    /// The SHA-1 of the source, in hexadecimal digits. Clients name the script by it.
     pub digest: String,
-    /// The lines of the text that call commands. Errors name them, as in Redis.
+    /// The lines of the source that call commands. Errors name them, as in Redis.
     call_lines: Vec<usize>,
 }
 
-/// The texts that the libraries send.
-static LIBRARY_TEXTS: LazyLock<Vec<Arc<Text>>> = LazyLock::new(|| {
-    let text_of = |script: &'static Script| {
+/// The sources that the libraries send.
+static LIBRARY_SOURCES: LazyLock<Vec<Arc<KnownSource>>> = LazyLock::new(|| {
+    let source_of = |script: &'static Script| {
         let (digest, call_lines) = (script.digest.to_owned(), script.call_lines.to_vec());
-        Arc::new(Text { script, digest, call_lines })
+        Arc::new(KnownSource { script, digest, call_lines })
     };
-    SCRIPTS.iter().map(text_of).collect()
+    SCRIPTS.iter().map(source_of).collect()
 });
 
 pub fn sha1_hex(bytes: &[u8]) -> String {
     sha1_smol::Sha1::from(bytes).digest().to_string()
 }
 
-/// Other texts of known scripts that a connection has sent, the newest first.
+/// Other sources of known scripts that a connection has sent, the newest first.
 #[derive(Debug, Default)]
-pub struct LoadedSources(VecDeque<Arc<Text>>);
+pub struct LoadedSources(VecDeque<Arc<KnownSource>>);
 
 impl LoadedSources {
-    pub fn find(&self, digest: &[u8]) -> Option<Arc<Text>> {
-        let has_digest = |text: &&Arc<Text>| digest.eq_ignore_ascii_case(text.digest.as_bytes());
-        LIBRARY_TEXTS.iter().chain(&self.0).find(has_digest).cloned()
+    pub fn find(&self, digest: &[u8]) -> Option<Arc<KnownSource>> {
+        let has_digest =
+            |source: &&Arc<KnownSource>| digest.eq_ignore_ascii_case(source.digest.as_bytes());
+        LIBRARY_SOURCES.iter().chain(&self.0).find(has_digest).cloned()
     }
 
-    /// Whether the connection has loaded a text that no library sends.
+    /// Whether the connection has loaded a source that no library sends.
     pub fn has(&self, digest: &[u8]) -> bool {
-        self.0.iter().any(|text| digest.eq_ignore_ascii_case(text.digest.as_bytes()))
+        self.0.iter().any(|source| digest.eq_ignore_ascii_case(source.digest.as_bytes()))
     }
 
-    /// Recognizes the text of a known script. From then on, the connection finds it by its digest.
-    pub fn load(&mut self, text: &[u8]) -> Option<Arc<Text>> {
-        if text.len() > MAX_SOURCE_BYTES {
+    /// Recognizes the source of a known script. From then on, the connection finds it by its
+    /// digest.
+    pub fn load(&mut self, source: &[u8]) -> Option<Arc<KnownSource>> {
+        if source.len() > MAX_SOURCE_BYTES {
             return None;
         }
-        let digest = sha1_hex(text);
-        if let Some(text) = self.find(digest.as_bytes()) {
-            return Some(text);
+        let digest = sha1_hex(source);
+        if let Some(source) = self.find(digest.as_bytes()) {
+            return Some(source);
         }
-        let lua::Normalized { tokens, call_lines } = lua::normalize(text);
+        let lua::Normalized { tokens, call_lines } = lua::normalize(source);
         let token_digest = sha1_hex(&tokens);
         let script = SCRIPTS.iter().find(|script| script.token_digest == token_digest)?;
-        let text = Arc::new(Text { script, digest, call_lines });
+        let source = Arc::new(KnownSource { script, digest, call_lines });
         self.0.truncate(MAX_LOADED_SOURCES - 1);
-        self.0.push_front(text.clone());
-        Some(text)
+        self.0.push_front(source.clone());
+        Some(source)
     }
 }
 
-impl Text {
+impl KnownSource {
     /// Returns the commands that replace a call of the script, and the shape of its reply.
     pub fn translate(
         self: Arc<Self>,

@@ -56,7 +56,7 @@ impl Client {
     }
 }
 
-/// A text of our own that has the same tokens as the script `django_redis_incr`.
+/// A source of our own that has the same tokens as the script `django_redis_incr`.
 const INCREMENT: &str = "return redis.call('incrby', KEYS[1], ARGV[1])";
 
 fn digest_of(name: &str) -> &'static str {

@@ -42,7 +42,9 @@ commands! {
     /// Lists all users with their rules.
     "ACL LIST"
     "acl|list" 2 [LOCAL AT_EXEC NO_SCRIPT] [Admin] => |call| {
-        list(call, |user| [b"user ", user.name.as_bytes(), b" ", &words(user, |_| true)].concat())
+        list(call, |user| {
+            [b"user ", user.name.as_bytes(), b" ", &rule_list(user, |_| true)].concat()
+        })
     };
     /// Fails, because there is no file of users.
     "ACL LOAD"
@@ -65,7 +67,7 @@ commands! {
     };
 }
 
-/// ACL DRYRUN. `spec` is the command that begins at word 3.
+/// ACL DRYRUN. `spec` is the command that begins at argument 3.
 pub fn dry_run(call: &Invocation<'_>, spec: Option<&Spec>) -> PlanResult {
     let users = call.node.users();
     let missing = |what, i| format!("ERR {what} '{}' not found", call.text(i));
@@ -90,7 +92,7 @@ pub fn categories(call: &Invocation<'_>, all: impl Iterator<Item = &'static Spec
         3 => {
             let unknown = || format!("ERR Unknown category '{}'", call.text(2));
             let category = Category::find(&call[2]).ok_or_else(unknown)?;
-            // Rights such as `join` and `backup` have no command in this protocol.
+            // Permissions such as `join` and `backup` have no command in this protocol.
             let commands = all.map(|spec| &spec.declaration).chain(NATIVE_COMMANDS.iter().copied());
             let names = commands.filter(|it| it.is_in(category)).map(|it| it.name);
             names.collect::<BTreeSet<_>>().into_iter().collect()
@@ -123,7 +125,8 @@ pub fn set_user(call: &Invocation<'_>, is_declared: fn(&str) -> bool) -> PlanRes
     change(SecurityChange::SetUser { name, rules }, ReplyShape::Encoded(call.state.dialect.ok()))
 }
 
-/// The connection's next command waits for the reply, so that it is judged by the new rights.
+/// The connection's next command waits for the reply, so that it is checked against the new
+/// permissions.
 fn change(change: SecurityChange, shape: ReplyShape) -> PlanResult {
     let write = Continuation::Then(
         0,
@@ -159,7 +162,7 @@ fn list(call: &Invocation<'_>, describe: fn(&User) -> Vec<u8>) -> PlanResult {
 }
 
 /// Some of a user's rules, separated by spaces.
-fn words(user: &User, is_shown: fn(&&Rule) -> bool) -> Vec<u8> {
+fn rule_list(user: &User, is_shown: fn(&&Rule) -> bool) -> Vec<u8> {
     user.rules().iter().filter(is_shown).map(Rule::to_word).collect::<Vec<_>>().join(&b' ')
 }
 
@@ -172,11 +175,11 @@ fn write_user(user: &User, out: &mut Writer<'_>) {
     out.bulk("passwords");
     out.list(&user.passwords.iter().map(|hash| hash.to_hex()).collect::<Vec<_>>());
     out.bulk("commands");
-    out.bulk(words(user, |rule| matches!(rule, Rule::Commands(..))));
+    out.bulk(rule_list(user, |rule| matches!(rule, Rule::Commands(..))));
     out.bulk("keys");
-    out.bulk(words(user, |rule| matches!(rule, Rule::Keys(..))));
+    out.bulk(rule_list(user, |rule| matches!(rule, Rule::Keys(..))));
     out.bulk("channels");
-    out.bulk(words(user, |rule| matches!(rule, Rule::Channels(_))));
+    out.bulk(rule_list(user, |rule| matches!(rule, Rule::Channels(_))));
     out.bulk("selectors");
     out.array(0);
 }

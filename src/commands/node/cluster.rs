@@ -26,7 +26,7 @@ commands! {
     /// Lists some keys that this node's shard has in a slot.
     "CLUSTER GETKEYSINSLOT slot count"
     "cluster|getkeysinslot" 4 [LOCAL] [] => keys_in_slot;
-    /// Sums up the shards.
+    /// Returns a summary of the state of the shards.
     "CLUSTER INFO"
     "cluster|info" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, info);
     /// Returns the slot of a key.
@@ -48,7 +48,7 @@ commands! {
     /// Lists the ranges of slots with their nodes.
     "CLUSTER SLOTS"
     "cluster|slots" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, slots);
-    /// Keeps slots from moving for some seconds, or ends that, for `cachecli backup`.
+    /// Pauses slot moves for some seconds, or resumes them, for `cachecli backup`.
     "SHARDS HOLD holder <ON | OFF>"
     "shards|hold" 4 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: Format::V4 => |call| {
         if !call.is(3, "on") && !call.is(3, "off") {
@@ -56,17 +56,17 @@ commands! {
         }
         give(Order::Hold(call.integer(2)?.cast_unsigned(), call.is(3, "on")))
     };
-    /// Returns the encoded map, for `cachecli`.
+    /// Returns the encoded shard map, for `cachecli`.
     "SHARDS MAP"
     "shards|map" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: Format::V3 =>
         |_| give(Order::Layout);
-    /// Executes an encoded order of `cachecli shards`.
+    /// Executes an encoded request from `cachecli shards`.
     "SHARDS ORDER order"
     "shards|order" 3 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: Format::V3 => |call| {
         let order = Order::decode_all(call.bytes(2)).ok().filter(Order::is_for_operators);
         give(order.ok_or(SYNTAX)?)
     };
-    /// Returns the encoded map and what this node knows about the health of the shards, for `cachecli`.
+    /// Returns the encoded shard map and this node's view of the shards' health, for `cachecli`.
     "SHARDS OVERVIEW"
     "shards|overview" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: Format::V3 =>
         |_| give(Order::Overview);
@@ -82,7 +82,7 @@ fn keys_in_slot(call: &mut Invocation<'_>) -> PlanResult {
     ask_about_slot(call, |slot| Order::Keys(slot, count))
 }
 
-/// Plans the order for the slot in word 2.
+/// Plans the order for the slot in argument 2.
 fn ask_about_slot(call: &mut Invocation<'_>, order_for: impl Fn(u32) -> Order) -> PlanResult {
     if !call.state.knows_slots() || call.state.is_in_transaction() {
         return unsupported(call);
@@ -98,7 +98,7 @@ fn unsupported(call: &mut Invocation<'_>) -> PlanResult {
     })
 }
 
-/// Gets the node's overview, of which `write` makes the reply.
+/// Gets the node's overview, from which `write` builds the reply.
 fn describe(call: &mut Invocation<'_>, write: fn(&Overview, &mut Writer<'_>)) -> PlanResult {
     if !call.state.knows_slots() || call.state.is_in_transaction() {
         return unsupported(call);

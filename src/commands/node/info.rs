@@ -25,7 +25,7 @@ commands! {
         in_script: Some(info_in_script);
 }
 
-/// The maximum number of words of INFO.
+/// The maximum number of arguments of INFO.
 const MAX_SECTIONS: usize = 64;
 
 /// Everything that INFO shows.
@@ -217,7 +217,7 @@ fn persistence(Facts { availability, status, .. }: &Facts<'_>, text: &mut String
         ("rdb_last_bgsave_status", &"ok"),
         ("aof_enabled", &1),
         ("aof_last_bgrewrite_status", &"ok"),
-        // A node ends if a write to its journal fails.
+        // A node exits if a write to its write-ahead log fails.
         ("aof_last_write_status", &"ok"),
         ("aof_current_size", &status.log_bytes),
     ];

@@ -1,4 +1,4 @@
-//! The settings of Redis that stand for nothing here, each with the value that CONFIG GET shows.
+//! The settings of Redis that have no counterpart here, each with the value that CONFIG GET shows.
 //!
 //! Charts, frameworks and consoles read and set them, and some give up if a name is unknown.
 

@@ -22,10 +22,10 @@ commands! {
     /// Returns the address of a node that serves.
     "SENTINEL GET-MASTER-ADDR-BY-NAME master-name"
     "sentinel|get-master-addr-by-name" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
-    /// Describes that node.
+    /// Describes the node that clients should use as their master.
     "SENTINEL MASTER master-name"
     "sentinel|master" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
-    /// Returns a list of that one description.
+    /// Returns a list whose only element is the reply to SENTINEL MASTER.
     "SENTINEL MASTERS"
     "sentinel|masters" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
     /// Describes the read replicas.
@@ -34,7 +34,7 @@ commands! {
     /// Describes all voters but the one that answers.
     "SENTINEL SENTINELS master-name"
     "sentinel|sentinels" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
-    /// Is the older name of SENTINEL REPLICAS.
+    /// Describes the read replicas. It is the older name of SENTINEL REPLICAS.
     "SENTINEL SLAVES master-name"
     "sentinel|slaves" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
 }

@@ -18,7 +18,7 @@ commands! {
     static COMMANDS: [Spec];
 
     group "server"
-    /// Has no effect, because the journal is compacted by itself.
+    /// Has no effect, because the write-ahead log is compacted automatically.
     "BGREWRITEAOF"
     "bgrewriteaof" 1 [LOCAL NO_SCRIPT] [Admin] =>
         |call| call.reply(|out| out.simple("Background append only file rewriting started"));
@@ -93,7 +93,7 @@ commands! {
 /// The count of WAIT in a script. No node has the script's writes before it ends.
 const NO_FOLLOWERS: Value = Value::Integer(0);
 
-/// Requests the node's status, of which `write` makes the reply.
+/// Requests the node's status, from which `write` builds the reply.
 fn about_node(write: WriteStatus) -> PlanResult {
     Ok(Plan::Request((Request::Status, Continuation::Status(write))))
 }
@@ -173,7 +173,7 @@ fn wait_step(others: u32, own: Option<bool>, remaining: Option<Duration>) -> Ste
     (request, Continuation::Then(0, Box::new(resume)))
 }
 
-/// Parses word `i` as a timeout, where 0 means no limit.
+/// Parses argument `i` as a timeout, where 0 means no limit.
 fn parse_remaining(call: &Invocation<'_>, i: usize) -> Result<Option<Duration>, CommandError> {
     Ok(Some(clients::parse_timeout(call, i)?).filter(|remaining| !remaining.is_zero()))
 }

@@ -29,7 +29,7 @@ pub enum ReplyShape {
     OldValueIfPresent,
     /// An array of this many values.
     Bulks(usize),
-    /// A remaining time or a deadline.
+    /// A remaining time or an expiry time.
     Time {
         /// The unit of the reply, in milliseconds.
         unit_ms: u64,
@@ -151,7 +151,7 @@ pub fn write_item(answer: &Answer, out: &mut Writer<'_>) {
 pub fn time(answer: &Answer, unit_ms: u64) -> i64 {
     match answer {
         Answer::Ttl(Ttl::Ms(ms)) => {
-            i64::try_from((ms + unit_ms / 2) / unit_ms).expect("deadlines are within an i64")
+            i64::try_from((ms + unit_ms / 2) / unit_ms).expect("expiry times fit into an i64")
         }
         Answer::Ttl(Ttl::Never) => -1,
         _ => -2,
@@ -162,10 +162,10 @@ pub fn time(answer: &Answer, unit_ms: u64) -> i64 {
 /// the client would wait forever.
 pub const NO_VALID_REPLY: &str = "UNKNOWN the node lost the answer";
 
-/// The code words with which a reason may begin already.
+/// The error codes with which a reason may begin already.
 const OWN_WORDS: [&str; 4] = ["MOVED ", "CROSSSLOT ", "TRYAGAIN ", "READONLY "];
 
-/// Writes the error of a request that failed as a whole. `UNKNOWN` isn't a code word of Redis, so
+/// Writes the error of a request that failed as a whole. `UNKNOWN` isn't an error code of Redis, so
 /// no client library repeats the command on its own. Any other reply becomes [`NO_VALID_REPLY`].
 pub fn write_error(reply: &Reply, out: &mut Writer<'_>) {
     let Reply::Error(kind, reason) = reply else { return out.error(NO_VALID_REPLY) };

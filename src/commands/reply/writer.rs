@@ -84,7 +84,7 @@ impl Writer<'_> {
         self.text(b'+', |line| Token::Status(line), text);
     }
 
-    /// Writes an error, which begins with a code word.
+    /// Writes an error, which begins with an error code.
     pub fn error(&mut self, text: &str) {
         self.text(b'-', |line| Token::Error(line), text);
     }
@@ -180,7 +180,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Begins a message that is no reply in RESP3. Its elements have to follow.
+    /// Begins a pushed message, which RESP3 distinguishes from a reply. Its elements have to
+    /// follow.
     pub fn push(&mut self, length: usize) {
         match self.dialect {
             Dialect::Resp3 => self.head(b'>', length),

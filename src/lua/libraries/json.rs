@@ -14,7 +14,7 @@ use super::call::{
     Buffer, Call, Context, MAX_DEPTH, Result, VALUE_STEPS, as_number, bad_argument, fail, type_name,
 };
 
-/// The values of the settings, by the indexes below. A switch holds the index of its word.
+/// The values of the settings, by the indexes below. A switch holds the index of its keyword.
 pub type Settings = [i64; 10];
 pub const DEFAULTS: Settings = [0, 2, 10, MAX_DEPTH, MAX_DEPTH, 14, 1, 0, 1, 0];
 

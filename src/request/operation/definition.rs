@@ -32,7 +32,7 @@ impl ValueType {
 pub struct Definition {
     /// Name, arity, categories, keys and summary. The category `Write` sends it through the log.
     pub declaration: Declaration,
-    /// The words after the name, for help texts.
+    /// The arguments after the name, for help texts.
     pub usage: &'static str,
     /// The value type, and the number among the operations of that type.
     pub id: (ValueType, u8),
@@ -68,7 +68,7 @@ impl fmt::Debug for Definition {
 
 /// The code of a command whose parsed arguments have the type `A`.
 pub struct Functions<A> {
-    /// Parses the words of a call. Word 0 is the name, and their number fits the arity.
+    /// Parses the arguments of a call. Argument 0 is the name, and their number fits the arity.
     pub parse: fn(&[Bytes]) -> Result<A, CommandError>,
     /// Returns the most bytes that a call adds to values. `None` if the command neither creates
     /// keys nor makes values longer. It is then allowed when memory is full.
@@ -80,7 +80,7 @@ pub struct Functions<A> {
 
 /// [`Functions`] on encoded arguments, so that one list can hold commands with different ones.
 pub trait Code: Sync {
-    /// Parses the words of a call, and encodes its arguments.
+    /// Parses the raw arguments of a call, and encodes the result.
     fn parse(&self, args: &[Bytes]) -> Result<Bytes, CommandError>;
 
     /// Whether the command can need more memory.
@@ -143,12 +143,12 @@ impl<'a> Scope<'a> {
         Some(self.keys[key]?.value)
     }
 
-    /// The deadline of a key, or `None` if it is absent or never expires.
+    /// The expiry time of a key, or `None` if it is absent or never expires.
     pub fn deadline_ms(&self, key: usize) -> Option<u64> {
         self.keys[key]?.deadline_ms
     }
 
-    /// Returns the deadline that an expiry would give a key now.
+    /// Returns the absolute expiry time that an [`Expiry`] would give a key now.
     pub fn new_deadline_ms(&self, key: usize, expiry: Expiry) -> Result<Option<u64>, Failure> {
         let deadline_ms = match expiry {
             Expiry::Never => None,
@@ -161,7 +161,7 @@ impl<'a> Scope<'a> {
         if is_valid { Ok(deadline_ms) } else { Err(Failure::InvalidExpiry) }
     }
 
-    /// Stores a value. A deadline that is not in the future deletes the key instead.
+    /// Stores a value. An expiry time that is not in the future deletes the key instead.
     pub fn set(&mut self, key: usize, value: impl Into<Bytes>, deadline_ms: Option<u64>) {
         let is_live = deadline_ms.is_none_or(|ms| ms > self.now_ms);
         self.writes.push((key, is_live.then(|| Stored { value: value.into(), deadline_ms })));

@@ -54,15 +54,15 @@ struct Increx {
     /// Whether a sum beyond a bound becomes that bound. Otherwise it leaves the key as it is.
     saturates: bool,
     expiry: Expiry,
-    /// Whether a key that has a deadline keeps it (ENX).
-    keeps_deadline: bool,
+    /// Whether a key that has an expiry time keeps it (ENX).
+    keeps_expiry: bool,
 }
 
 impl Increx {
     /// Checks the options in the same order as Redis, so that the same error comes first.
     fn parse(args: &[Bytes]) -> Result<Self, CommandError> {
         let (mut by, mut lower, mut upper, mut time) = (None, None, None, None);
-        let (mut saturates, mut persists, mut keeps_deadline) = (false, false, false);
+        let (mut saturates, mut persists, mut keeps_expiry) = (false, false, false);
         let mut args = args[2..].iter();
         while let Some(option) = args.next() {
             let mut next = || args.next().ok_or(SYNTAX);
@@ -72,8 +72,8 @@ impl Increx {
                 b"LBOUND" if lower.is_none() => lower = Some(next()?),
                 b"UBOUND" if upper.is_none() => upper = Some(next()?),
                 b"SATURATE" if !saturates => saturates = true,
-                b"ENX" if !keeps_deadline && !persists => keeps_deadline = true,
-                b"PERSIST" if !keeps_deadline && !persists && time.is_none() => persists = true,
+                b"ENX" if !keeps_expiry && !persists => keeps_expiry = true,
+                b"PERSIST" if !keeps_expiry && !persists && time.is_none() => persists = true,
                 _ if persists || time.is_some() => return Err(SYNTAX),
                 unit => time = Some((TimeUnit::of(unit).ok_or(SYNTAX)?, next()?)),
             }
@@ -87,16 +87,16 @@ impl Increx {
         }
         let expiry = match time {
             Some((unit, number)) => unit.positive(number, "increx")?,
-            None if keeps_deadline => return Err("ERR ENX flag requires an expiration".into()),
+            None if keeps_expiry => return Err("ERR ENX flag requires an expiration".into()),
             None if persists => Expiry::Never,
             None => Expiry::Keep,
         };
-        Ok(Self { kind, by, lower, upper, saturates, expiry, keeps_deadline })
+        Ok(Self { kind, by, lower, upper, saturates, expiry, keeps_expiry })
     }
 
     /// Replies with the number that the key now has, and the amount that was really added.
     fn apply(self, scope: &mut Scope<'_>) -> Result<Value, CommandError> {
-        let Self { kind, by, lower, upper, saturates, expiry, keeps_deadline } = self;
+        let Self { kind, by, lower, upper, saturates, expiry, keeps_expiry } = self;
         let reply = |new, added| Ok(Value::List(vec![kind.value(new), kind.value(added)]));
         let deadline_ms = scope.new_deadline_ms(0, expiry).map_err(|why| failed("increx", why))?;
         let old = scope.value(0).map_or(Ok(0), |text| kind.stored(text))?;
@@ -108,7 +108,7 @@ impl Increx {
         if !kind.range().contains(&(new - old)) {
             return Err("ERR applied increment would overflow".into());
         }
-        let kept_ms = scope.deadline_ms(0).filter(|_| keeps_deadline);
+        let kept_ms = scope.deadline_ms(0).filter(|_| keeps_expiry);
         scope.set(0, kind.text(new), kept_ms.or(deadline_ms));
         reply(new, new - old)
     }
@@ -118,18 +118,18 @@ impl Wire for Increx {
     fn encode(&self, buffer: &mut Vec<u8>) {
         self.kind.encode(buffer);
         (self.by, self.lower, self.upper).encode(buffer);
-        (self.saturates, self.expiry, self.keeps_deadline).encode(buffer);
+        (self.saturates, self.expiry, self.keeps_expiry).encode(buffer);
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
         let kind = NumberKind::decode(reader)?;
         let (by, lower, upper) = Wire::decode(reader)?;
-        let (saturates, expiry, keeps_deadline) = Wire::decode(reader)?;
+        let (saturates, expiry, keeps_expiry) = Wire::decode(reader)?;
         let are_in_range = [by, lower, upper].iter().all(|number| kind.range().contains(number));
         if !are_in_range || lower > upper || matches!(expiry, Expiry::LaterMs(_)) {
             return Err(Malformed("an argument of INCREX is out of range"));
         }
-        Ok(Self { kind, by, lower, upper, saturates, expiry, keeps_deadline })
+        Ok(Self { kind, by, lower, upper, saturates, expiry, keeps_expiry })
     }
 }
 

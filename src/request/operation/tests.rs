@@ -41,7 +41,7 @@ fn definitions_are_consistent() {
         assert!(is_lower_case, "RESP finds {definition:?} only if it is declared in lower case");
         let args = 1..declaration.arity.unsigned_abs() as usize;
         let has_keys = declaration.keys.iter().all(|spec| args.contains(&spec.first));
-        assert!(has_keys, "a key of {definition:?} is outside its arity; the name is word 0");
+        assert!(has_keys, "a key of {definition:?} is outside its arity; the name is argument 0");
         let writes = declaration.keys.iter().any(|spec| spec.access.writes());
         assert_eq!(declaration.is_in(Category::Write), writes, "{definition:?}");
         let open = declaration.keys.iter().filter(|spec| spec.count().is_none());

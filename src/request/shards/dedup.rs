@@ -1,28 +1,30 @@
 //! How a node learns the outcome of its writes to another shard, after their tunnel has broken.
 //!
-//! A *book of receipts* is a session that belongs to a node of another shard. That node stamps the
-//! writes of all its clients with it, and the shard keeps their replies. If the tunnel breaks, the
-//! node *seals* the book: the shard then refuses its writes for good, and returns the replies that it
-//! has kept. So each write has either its reply, or the certainty that it had no effect.
+//! A *deduplication table* is a session that belongs to a node of another shard. That node stamps
+//! the writes of all its clients with it, and the shard keeps their replies. If the tunnel breaks,
+//! the node *seals* the table: the shard then refuses its writes permanently, and returns the
+//! replies that it has kept. So for each write, the node either gets its stored reply, or knows
+//! that it had no effect.
 //!
-//! Unlike other sessions, a book stays in its shard when slots move, and no write is sent twice with
-//! the same stamp.
+//! Unlike other sessions, a table stays in its shard when slots move, and no write is sent twice
+//! with the same stamp.
 
 use bytes::Bytes;
 
 use crate::encoding::{Malformed, Reader, wire_structs};
 use crate::request::SessionStamp;
 
-/// The ids of books begin here. Those of other sessions are indexes of a log, which stay far below.
+/// The ids of deduplication tables begin here. Those of other sessions are indexes of a log, which
+/// stay far below.
 pub const FIRST_DEDUP_TABLE: u64 = 1 << 63;
 
-/// The numbers of the writes of a book that have no reply yet differ by less than this.
+/// Within one table, the numbers of the writes that have no reply yet differ by less than this.
 pub const WINDOW: u64 = 1 << 15;
 
-/// The place of a write in a book.
+/// The id of a write in a deduplication table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId {
-    /// The id of the book.
+    /// The id of the table.
     pub table: u64,
     /// The number of the write, from 1.
     pub number: u64,
@@ -30,14 +32,14 @@ pub struct WriteId {
 
 impl WriteId {
     /// Returns the stamp of the write. It also tells the shard that the node has the replies to all
-    /// writes before the number `oldest`, so that the book can forget them.
+    /// writes before the number `oldest`, so that the table can forget them.
     pub fn stamp(self, oldest: u64) -> SessionStamp {
         let lag = self.number - oldest;
-        assert!(lag < WINDOW, "a full book takes no further write");
+        assert!(lag < WINDOW, "a full deduplication table accepts no further write");
         SessionStamp { session: self.table, sequence: self.number * WINDOW + lag }
     }
 
-    /// Reads a stamp, unless it is one of an ordinary session. Returns the receipt and `oldest`.
+    /// Reads a stamp, unless it is one of an ordinary session. Returns the write's id and `oldest`.
     pub fn of(stamp: SessionStamp) -> Option<(Self, u64)> {
         if stamp.session < FIRST_DEDUP_TABLE {
             return None;
@@ -48,7 +50,7 @@ impl WriteId {
     }
 }
 
-/// The contents of a book that is sealed.
+/// The contents of a sealed deduplication table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SealedTable {
     /// Its id.
@@ -67,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_has_the_receipt_and_the_oldest_write_without_a_reply() {
+    fn a_stamp_has_the_write_id_and_the_oldest_write_without_a_reply() {
         for (number, oldest) in [(1, 1), (WINDOW, 1), (1 << 40, (1 << 40) - 5)] {
             let write_id = WriteId { table: FIRST_DEDUP_TABLE + 9, number };
             assert_eq!(WriteId::of(write_id.stamp(oldest)), Some((write_id, oldest)));

@@ -25,7 +25,7 @@ pub struct Details {
     pub received: Slots,
     /// The size of each slot.
     pub sizes: Vec<SlotSize>,
-    /// Whether the shard has proof that it was replaced or put back.
+    /// Whether the shard is fenced, because it has proof that it was replaced or rolled back.
     pub is_in_doubt: bool,
     /// Whether the operator has paused the moves.
     pub is_paused: bool,
@@ -71,11 +71,11 @@ pub struct Survey {
     pub limit_bytes: u64,
     /// Its settings; `None` from a node of version 0.3.
     pub settings: Option<Settings>,
-    /// Whether it has proof that it was put back.
+    /// Whether it is fenced, because it has proof that it was rolled back.
     pub is_in_doubt: bool,
     /// The slots that it should serve, and won't before `relink`.
     pub withheld: Slots,
-    /// What its map says about the shard that has asked.
+    /// Its view of the shard that sent the probe, according to its map.
     pub testimony: Testimony,
     /// Its nodes that have a list of named connections.
     pub listing_nodes: Vec<u128>,
@@ -129,7 +129,7 @@ impl Overview {
 }
 
 impl Health {
-    /// Whether the shard has proof that it was put back.
+    /// Whether the shard is fenced, because it has proof that it was rolled back.
     pub fn is_in_doubt(&self) -> bool {
         self.survey.as_ref().is_some_and(|survey| survey.is_in_doubt)
     }
@@ -147,7 +147,7 @@ impl Health {
     }
 }
 
-/// Any number is valid, because the other shard may have a newer format than this program reads.
+/// Any number is valid, because the other shard may have a newer format than this version reads.
 impl Wire for Format {
     fn encode(&self, buffer: &mut Vec<u8>) {
         self.0.encode(buffer);

@@ -159,7 +159,7 @@ pub fn find_strangers(all: &[Candidate]) -> Option<(&Candidate, &Candidate, Kins
 /// move. `current` is the first shard's map. The caller still has to raise the revision by one.
 pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map, String> {
     let maps: Vec<Map> = all.iter().map(Candidate::map).chain([current.clone()]).collect();
-    // A first shard that was put back may have made further revisions, without knowing of moves.
+    // A first shard that was rolled back may have made further revisions, without knowing of moves.
     let newest = maps.iter().max_by_key(|map| (map.moved_at, map.revision));
     let mut map = newest.cloned().unwrap_or_default();
     map.moving = None;
@@ -168,7 +168,8 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
 
     let find = |name: &str| all.iter().find(|candidate| candidate.name() == name);
     map.shards.retain(|shard| {
-        // A shard without slots in this map may have got some by a decision that only it has heard.
+        // A shard without slots in this map may have got some by a decision that only it has
+        // received.
         let may_be_left_out = shard.stage == Stage::Gone || (is_forced && shard.slots.is_empty());
         !may_be_left_out || find(&shard.name).is_some()
     });
@@ -186,7 +187,8 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
                 "shard {name} lacks {lacking} of its slots: with --force, they begin empty"
             ));
         }
-        // A slot may return to a source that never heard of the versions of its lost target.
+        // A slot may return to a source that never learned which versions its lost target has
+        // assigned.
         let version = candidate.report.index + candidate.standing().version_offset;
         map.least_version = map.least_version.max(version + VERSION_MARGIN);
         *shard = Shard { slots: shard.slots.clone(), stage: shard.stage, ..candidate.shard() };

@@ -22,7 +22,7 @@ pub async fn change(cx: &TaskContext, request: Request, is_cluster_client: bool)
     let fetch = async || cx.order::<Change>(first, Order::Common).await.or(Err(unknown()));
     let mut reply = cx.send(first, request.clone()).await?;
     let mut common = fetch().await?;
-    // A cluster client loads a library on every master, so the same text may come again.
+    // A cluster client loads a library on every master, so the same source may come again.
     if is_cluster_client
         && !has_succeeded(&reply)
         && let Some(again) = reload_of(&request, &common)
@@ -38,7 +38,7 @@ pub async fn change(cx: &TaskContext, request: Request, is_cluster_client: bool)
     if copies.iter().all(Result::is_ok) { Ok(reply) } else { Err(unknown()) }
 }
 
-/// Returns FUNCTION LOAD REPLACE for a plain FUNCTION LOAD whose very text is loaded already.
+/// Returns FUNCTION LOAD REPLACE for a plain FUNCTION LOAD whose exact source is loaded already.
 fn reload_of(request: &Request, common: &Change) -> Option<Call> {
     let Request::Run { batch, .. } = request else { return None };
     let [Command::Call(call)] = &batch.commands[..] else { return None };
@@ -46,9 +46,9 @@ fn reload_of(request: &Request, common: &Change) -> Option<Call> {
     if call.definition().script() != Some(Script::LoadLibrary) || call.args().len() != 3 {
         return None;
     }
-    let text = &call.args()[2];
-    memchr::memmem::find(loaded, text)?;
-    Some(Call::internal([&b"function"[..], b"load", b"replace", text]))
+    let script = &call.args()[2];
+    memchr::memmem::find(loaded, script)?;
+    Some(Call::internal([&b"function"[..], b"load", b"replace", script]))
 }
 
 /// Stops requiring TLS. That very requirement may be what keeps this shard from reaching the first,
@@ -61,9 +61,9 @@ pub async fn allow_plain(cx: &TaskContext, request: Request) -> Outcome {
     change(&cx.without_deadline(), request, false).await.or(Err(unknown()))
 }
 
-/// Runs a batch with texts of scripts or with SCRIPT FLUSH, which are its `calls`. Then it does the
-/// same to the scripts of the other shards, because the client may name a digest there next. A shard
-/// that misses this says NOSCRIPT.
+/// Runs a batch with script sources or with SCRIPT FLUSH, which are its `calls`. Then it does the
+/// same to the scripts of the other shards, because the client may name a digest there next. A
+/// shard that misses this says NOSCRIPT.
 pub async fn spread_scripts(
     cx: &TaskContext,
     request: Request,
@@ -78,7 +78,7 @@ pub async fn spread_scripts(
     let cx = cx.as_node().within(cx.timeout() / 5);
     for call in calls {
         match NewSource::of(&call) {
-            Some(text) => spread_text(&cx, source, text).await,
+            Some(script) => spread_script(&cx, source, script).await,
             None => {
                 cx.net().scripts.clear();
                 send_to_others(&cx, source, &call).await;
@@ -88,15 +88,15 @@ pub async fn spread_scripts(
     Ok(reply)
 }
 
-async fn spread_text(cx: &TaskContext, source: ShardId, text: NewSource<'_>) {
-    let digest = text.digest();
-    // A text that doesn't compile isn't stored.
+async fn spread_script(cx: &TaskContext, source: ShardId, script: NewSource<'_>) {
+    let digest = script.digest();
+    // A source that doesn't compile isn't stored.
     let query = Call::internal([b"_hasscript", digest.as_bytes()]);
     let is_stored = Reply::Answers(vec![Answer::Value(Value::Integer(1))]);
     if cx.send(source, run_call(query)).await != Ok(is_stored) {
         return;
     }
-    send_to_others(cx, source, &text.copy(digest.as_bytes())).await;
+    send_to_others(cx, source, &script.copy(digest.as_bytes())).await;
     let scripts = &mut cx.net().scripts;
     if scripts.len() >= MAX_SCRIPTS {
         scripts.clear();

@@ -1,5 +1,5 @@
-//! The requests of clients that take several steps, or several shards. Each is a task that runs alone
-//! in its client's stream.
+//! The requests of clients that take several steps, or several shards. Each is a task that runs
+//! alone on its client's connection.
 //!
 //! | file | content |
 //! |---|---|

@@ -17,7 +17,7 @@ use crate::shards::task::{TaskContext, side_by_side};
 /// The changes that each shard has to make.
 pub type Parts = BTreeMap<ShardId, Changes>;
 
-/// Divides the changes of a stream. `receives_from_all` says that it gets the notifications of
+/// Divides the changes of a connection. `receives_from_all` says that it gets the notifications of
 /// all shards.
 pub fn divide(net: &Net, connection_id: u64, changes: Changes, receives_from_all: bool) -> Parts {
     let mut parts = Parts::new();
@@ -51,8 +51,8 @@ fn home_of(net: &Net, topic: &Topic) -> ShardId {
 
 /// Makes the changes in their shards.
 ///
-/// The front end checks the rights once a subscription is confirmed, and needs current users for
-/// that. If another shard confirms it, only `catches_up` gives this node those users.
+/// The front end checks the permissions once a subscription is confirmed, and needs current users
+/// for that. If another shard confirms it, only `catches_up` gives this node those users.
 pub async fn change(cx: &TaskContext, parts: Parts, catches_up: bool) -> Outcome {
     if catches_up {
         cx.catch_up().await?;

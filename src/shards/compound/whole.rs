@@ -78,7 +78,8 @@ pub async fn scan(cx: &TaskContext, request: Request, cursor: u64) -> Outcome {
             return Err(unknown());
         };
         names.retain(|name| slot_of(name) < end_slot);
-        // The next step goes to the owner of the following slot. Behind the last, the scan ends.
+        // The next step goes to the owner of the following slot. After the last slot, the scan
+        // ends.
         if next == 0 || next >= cursor_at(end_slot) {
             next = cursor_at(end_slot % SLOTS);
         }

@@ -16,7 +16,7 @@ use crate::shards::net::{Net, RETRY_AFTER};
 use crate::types::hidden::scripts::NO_SCRIPT;
 
 impl Connection {
-    /// Takes the reply to a request that is under way.
+    /// Takes the reply to a request that is in flight.
     pub fn on_reply(&mut self, ledger: &mut Ledger, net: &mut Net, number: u64, reply: Reply) {
         self.count_reply(&reply);
         let Some(place) = self.place_of(number) else { return };
@@ -24,7 +24,7 @@ impl Connection {
         let shard = sent.shard;
         let Progress::InFlight(pending) = std::mem::replace(&mut sent.progress, Progress::Ended)
         else {
-            unreachable!("the caller has found the request under way")
+            unreachable!("the caller has checked that the request is in flight")
         };
         self.in_flight -= 1;
         // This node's own router has already waited for a leader.
@@ -51,7 +51,7 @@ impl Connection {
     ) {
         let connection_id = pending.ticket.connection;
         let was_blocked = self.block.take_if(|block| block.ticket == pending.ticket).is_some();
-        // Workers reconnect by themselves, whereas an error ends some of them.
+        // Workers reconnect by themselves, whereas some of them exit on an error.
         if was_blocked
             && shard != net.own.id
             && matches!(reply, Reply::Error(ErrorKind::Unknown, _))
@@ -71,7 +71,7 @@ impl Connection {
         ledger.reply(net, pending, reply);
     }
 
-    /// Queues the refused requests again, once no other is under way.
+    /// Queues the refused requests again, once no other request is in flight.
     fn repeat_refused(&mut self, ledger: &mut Ledger, net: &mut Net) {
         // The targets for which a later request has ended. An earlier one must not run after that.
         let mut overtaken = BTreeSet::new();

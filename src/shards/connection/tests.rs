@@ -14,7 +14,7 @@ fn request(number: u64) -> PendingRequest {
     PendingRequest::new(ticket(number), Request::OpenSession, Claim::default(), Time::MAX)
 }
 
-/// Returns a connection of a node that is in no shard yet, with this many requests under way.
+/// Returns a connection of a node that is in no shard yet, with this many requests in flight.
 fn with_requests(count: u64) -> (Connection, Ledger, Rc<RefCell<Net>>) {
     let (mut connection, mut ledger, mut net) = <(Connection, Ledger, Net)>::default();
     net.own.is_sharded = true;

@@ -2,10 +2,11 @@
 //!
 //! A move takes three revisions of the map:
 //!
-//! 1. The first *opens* it. From that entry on, the source refuses the slots, reads included, because
-//!    the target may take writes before the source hears of the decision. It copies them to the target.
-//! 2. The second *decides* it. If the whole copy was confirmed, the target owns the slots. After any
-//!    failure, or under a new coordinator, they stay. Nothing is resumed, and no timer decides.
+//! 1. The first *opens* it. From that entry on, the source refuses the slots, reads included,
+//!    because the target may take writes before the source learns of the decision. It copies them
+//!    to the target.
+//! 2. The second *decides* it. If the whole copy was acknowledged, the target owns the slots. After
+//!    any failure, or under a new coordinator, they stay. Nothing is resumed, and no timer decides.
 //! 3. Once the owner has the decision, the third *closes* it, and nodes send what they have held.
 //!
 //! Each revision names the one that it replaces, so a deposed coordinator changes nothing.
@@ -180,7 +181,7 @@ fn updated(old: &Map, reports: &Reports, problem: &str) -> Map {
     let mut map = old.clone();
     let has_map = |shard: &Shard| reports.has(shard.id, old.revision);
     let is_spread = old.shards.iter().all(has_map);
-    // A shard that is gone stays in the map until it has heard that.
+    // A shard that is gone stays in the map until it has learned that it is gone.
     map.shards.retain(|shard| shard.stage != Stage::Gone || !has_map(shard));
     for shard in &mut map.shards {
         reports.read(shard.id, |report| update_shard(shard, report, old, is_spread));
@@ -188,7 +189,7 @@ fn updated(old: &Map, reports: &Reports, problem: &str) -> Map {
     if let Some(moving) = &mut map.moving {
         let owner = moving.slots.iter().next().and_then(|slot| old.owner(slot));
         if moving.decided_at == 0 {
-            // No copy is under way, so this decides for the source.
+            // No copy is in progress, so this decides for the source.
             moving.decided_at = old.revision + 1;
         } else if owner.is_none_or(|owner| reports.has(owner.id, moving.decided_at)) {
             map.moving = None;

@@ -4,8 +4,8 @@
 //! |---|---|
 //! | `reports` | the coordinator asks each shard how it is, and sends it what it lacks |
 //! | `coordinator` | the coordinator keeps the map up to date, and evens out the slots |
-//! | `probes` | every node asks each shard whether it serves, and examines its testimony |
-//! | `upkeep` | books of receipts, the outbox, and the node's port for cluster clients |
+//! | `probes` | every node asks each shard whether it serves, and checks its view of this shard |
+//! | `upkeep` | deduplication tables, the outbox, and the node's port for cluster clients |
 
 mod coordinator;
 mod probes;
@@ -43,9 +43,9 @@ enum Duty {
 /// The tasks of this node.
 #[derive(Default)]
 pub struct Duties {
-    /// The tasks by their streams, and the stream of each duty.
+    /// The tasks by their connection ids, and the connection id of each duty.
     tasks: BTreeMap<u64, (Duty, Task<()>)>,
-    streams: BTreeMap<Duty, u64>,
+    connection_ids: BTreeMap<Duty, u64>,
     reports: Reports,
     /// The standing for which the probes were last assigned.
     probed_by: Option<Arc<Standing>>,
@@ -59,7 +59,7 @@ impl Duties {
         !self.tasks.is_empty() || !self.has_named_port
     }
 
-    /// Lets the task of a stream go on.
+    /// Resumes the task with this connection id.
     pub fn wake(&mut self, net: &Rc<RefCell<Net>>, connection_id: u64) {
         let Some((duty, task)) = self.tasks.get_mut(&connection_id) else { return };
         let duty = *duty;
@@ -75,7 +75,7 @@ impl Duties {
         duty: Duty,
         work: impl AsyncFnOnce(&TaskContext) + 'static,
     ) {
-        if self.streams.contains_key(&duty) {
+        if self.connection_ids.contains_key(&duty) {
             return;
         }
         let connection_id = net.borrow_mut().next_number();
@@ -87,12 +87,12 @@ impl Duties {
             deadline: None,
         };
         self.tasks.insert(connection_id, (duty, Box::pin(async move { work(&cx).await })));
-        self.streams.insert(duty, connection_id);
+        self.connection_ids.insert(duty, connection_id);
         net.borrow_mut().woken.insert(connection_id);
     }
 
     fn end(&mut self, net: &Rc<RefCell<Net>>, duty: Duty) {
-        if let Some(connection_id) = self.streams.remove(&duty) {
+        if let Some(connection_id) = self.connection_ids.remove(&duty) {
             self.tasks.remove(&connection_id);
             net.borrow_mut().end(connection_id);
         }
@@ -100,7 +100,9 @@ impl Duties {
 
     /// Ends the tasks of the duties that `is_over` accepts.
     fn end_all(&mut self, net: &Rc<RefCell<Net>>, is_over: impl Fn(Duty) -> bool) {
-        for duty in Vec::from_iter(self.streams.keys().copied().filter(|&duty| is_over(duty))) {
+        for duty in
+            Vec::from_iter(self.connection_ids.keys().copied().filter(|&duty| is_over(duty)))
+        {
             self.end(net, duty);
         }
     }
@@ -123,7 +125,7 @@ impl Duties {
             self.name_port(net, group);
         }
         self.assign_probes(net, group);
-        self.examine_testimonies(net, group);
+        self.examine_shard_views(net, group);
         self.fetch_clients(net);
         let leads = group.raft().leader() == Some(group.raft().id());
         let leads_shard = leads && group.is_current() && group.serves() && net.borrow().is_listed();
@@ -160,7 +162,7 @@ impl Duties {
             _ => false,
         });
         net.borrow_mut().probes.retain(|&shard, _| is_probed(shard));
-        // No two processes may choose the same ids for their books.
+        // No two processes may choose the same ids for their deduplication tables.
         let seed = group.raft().seed() ^ group.config().run.0;
         for shard in standing.map.shards.iter().map(|listed| listed.id).filter(|&id| is_probed(id))
         {
@@ -173,10 +175,11 @@ impl Duties {
         }
     }
 
-    fn examine_testimonies(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
+    fn examine_shard_views(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
         let shard_views = std::mem::take(&mut net.borrow_mut().shard_views);
         for (witness, testimony) in shard_views {
-            // A restored copy has the standing of its original, about which it may hear anything.
+            // A restored copy has the standing of its original, and other shards may report
+            // anything about that original.
             if net.borrow().is_listed() && probes::is_proof(group, &testimony) {
                 let examine = async |cx: &TaskContext| probes::examine(cx, testimony).await;
                 self.start(net, Duty::Examine(witness), examine);
@@ -193,13 +196,13 @@ impl Duties {
     }
 
     fn assign_coordinator(&mut self, net: &Rc<RefCell<Net>>, group: &Group, leads_shard: bool) {
-        // Until the first map, `cachecli shards add` may link this cluster again. A first shard that
-        // was put back would move slots by a map that is wrong.
+        // Until the first map, `cachecli shards add` may link this cluster again. A first shard
+        // that was rolled back would move slots by a map that is wrong.
         let own = group.fsm().standing().filter(|own| {
             leads_shard && own.is_first() && own.map.revision > 0 && own.marks.doubt.is_none()
         });
         let Some(own) = own else {
-            if self.streams.contains_key(&Duty::Coordinate) {
+            if self.connection_ids.contains_key(&Duty::Coordinate) {
                 self.end_all(net, |duty| matches!(duty, Duty::Coordinate | Duty::Watch(_)));
                 self.reports.clear();
             }

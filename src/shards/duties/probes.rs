@@ -28,7 +28,7 @@ pub async fn probe(cx: &TaskContext, shard: ShardId) {
     }
 }
 
-/// Stores the result of a probe, and wakes the streams for which it is news.
+/// Stores the result of a probe, and wakes the waiting connections if it is news.
 fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, Vec<Node>)>) {
     let probes = net.probes.entry(shard).or_default();
     let was_down = probes.is_down();
@@ -74,14 +74,15 @@ async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Vec<Node>)> {
     Ok((survey, Vec::new()))
 }
 
-/// Whether a testimony puts slots in doubt, as far as this node has applied its log.
+/// Whether another shard's view of this one means that slots have to be fenced, according to the
+/// entries that this node has applied.
 pub fn is_proof(group: &Group, testimony: &Testimony) -> bool {
     let own = group.fsm().standing();
     own.is_some_and(|own| own.doubt_after(testimony).is_some())
 }
 
-/// Makes this shard stop serving the slots that a testimony puts in doubt. If that fails, the next
-/// probe brings the testimony again.
+/// Fences this shard: it stops serving the slots that it may no longer own, according to another
+/// shard's view of it. If that fails, the next probe brings that view again.
 pub async fn examine(cx: &TaskContext, testimony: Testimony) {
     // Most often this node merely lags behind its own shard.
     if cx.catch_up().await.is_err() {
@@ -98,7 +99,7 @@ pub async fn examine(cx: &TaskContext, testimony: Testimony) {
     }
     if cx.order::<()>(cx.own(), Change::Doubt(testimony)).await.is_ok() {
         log::error!(
-            "another shard has proved that this one was replaced or put back: see its status"
+            "another shard has proved that this one was replaced or rolled back: see its status"
         );
     }
 }

@@ -1,4 +1,5 @@
-//! The small duties: keeping a book of receipts, emptying the outbox, and naming the cluster port.
+//! The small duties: maintaining a deduplication table, emptying the outbox, and naming the cluster
+//! port.
 
 use std::time::Duration;
 
@@ -16,12 +17,12 @@ const RELAYED_AT_ONCE: usize = 1000;
 /// The pause after a duty has failed.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Keeps a book of receipts open in another shard, and seals the books of lost writes.
+/// Keeps a deduplication table open in another shard, and seals the tables of lost writes.
 pub async fn keep_dedup_tables(cx: &TaskContext, shard: ShardId, seed: u64) {
     loop {
         let end = cx.now() + cx.timeout();
         let Some(asked) = cx.until(end, |net| net.due_renewal(shard)).await else { continue };
-        // Each attempt has a new id. A late one could otherwise open a book again that has ended.
+        // Each attempt has a new id. A late one could otherwise reopen a table that has ended.
         let opened = FIRST_DEDUP_TABLE | digest(&(seed, cx.net().next_number()).encoded());
         let renewal = Change::Receipts(opened, asked.clone());
         let Ok(sealed) = cx.order::<Vec<SealedTable>>(shard, renewal).await else {

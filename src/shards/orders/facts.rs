@@ -68,7 +68,7 @@ pub fn report(group: &Group) -> Report {
         keys: group.public_keys(),
         ..Shard::default()
     };
-    // The tool of version 0.3 compares these very words.
+    // The tool of version 0.3 compares this exact text.
     let password = if users.admits_any_node() { "no" } else { "a" };
     let tls = if users.requires_tls { "required" } else { "not required" };
     let (format, policy) = (fsm.format(), memory.eviction.name());
@@ -110,15 +110,15 @@ pub fn settings(group: &Group) -> Settings {
 pub fn survey(group: &Group, asker: ShardId, listing_nodes: Vec<u128>) -> Survey {
     let fsm = group.fsm();
     let own = fsm.standing();
-    let doubted = own.filter(|own| own.marks.doubt.is_some());
+    let fenced = own.filter(|own| own.marks.doubt.is_some());
     Survey {
         format: fsm.format(),
         keys: fsm.keys(),
         memory_bytes: fsm.memory_bytes(),
         limit_bytes: group.memory_limit().bytes,
         settings: Some(settings(group)),
-        is_in_doubt: doubted.is_some(),
-        withheld: doubted.map(|own| own.withheld()).unwrap_or_default(),
+        is_in_doubt: fenced.is_some(),
+        withheld: fenced.map(|own| own.withheld()).unwrap_or_default(),
         testimony: own.map(|own| own.testimony_on(asker)).unwrap_or_default(),
         listing_nodes,
         last_backup_ms: fsm.last_backup_ms(),

@@ -22,7 +22,7 @@ const MAX_LISTED_BYTES: usize = 16 << 20;
 const STEPS_PER_TURN: usize = 16;
 
 const IMPORTING: &str = "an import is unfinished";
-const IN_DOUBT: &str = "the source was put back: run `cachecli shards relink`";
+const FENCED: &str = "the source was rolled back: run `cachecli shards relink`";
 
 /// Chooses at most `count` slots, from the highest one downwards. Returns them with their size.
 pub fn pick(group: &Group, count: u32) -> Outcome<(Slots, u64)> {
@@ -32,7 +32,7 @@ pub fn pick(group: &Group, count: u32) -> Outcome<(Slots, u64)> {
         return Err(refused(IMPORTING));
     }
     if own.marks.doubt.is_some() {
-        return Err(refused(IN_DOUBT));
+        return Err(refused(FENCED));
     }
     let is_forced = own.map.get(own.id).is_some_and(|listed| listed.stage == Stage::Forced);
     let mut chosen = Slots::default();
@@ -67,13 +67,13 @@ fn open_move(group: &Group, id: u64) -> Outcome<Move> {
     }
     // It may lack the keys of these slots, or have old ones.
     if own.marks.doubt.is_some() {
-        return Err(refused(IN_DOUBT));
+        return Err(refused(FENCED));
     }
     Ok(open.clone())
 }
 
 /// Writes the slots of a move, which have this size, to the log of its target. Any failure ends the
-/// move for good.
+/// move permanently.
 pub async fn copy(cx: &TaskContext, id: u64, bytes: u64) -> Outcome<()> {
     let target = cx.look(move |group| open_move(group, id)).await?.target;
     // A shard gets the stored scripts with its first slots. Later ones reach all shards as they arrive.
