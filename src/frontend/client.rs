@@ -20,15 +20,15 @@ pub struct Client {
     pub last_active_at: Instant,
     /// The name of its last command, if it speaks RESP.
     pub command: &'static str,
-    /// Whether it has a blocking command that wasn't told to end yet.
+    /// Whether it waits in a blocking command, and the router hasn't been told to unblock it yet.
     pub is_blocked: bool,
-    /// The memory that its connection took at the end of its last round.
+    /// The memory that its connection used at the end of its last round.
     pub buffers: Buffers,
     /// The name, library and state of the client.
     pub description: ClientDescription,
     /// Whether it has sent MONITOR.
     pub is_monitor: bool,
-    /// Whether lines for it as a monitor wait until the node has caught up.
+    /// Whether its MONITOR output is held back until the node has caught up.
     pub awaits_catch_up: bool,
     /// The login of the client.
     pub gate: Gate,

@@ -57,7 +57,7 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     /// Calls `visit` for each front end, this one included, and wakes those that have work
-    /// afterwards. Meanwhile, others may visit this one.
+    /// afterwards. Meanwhile, other front ends may visit this one.
     pub fn visit_all(&mut self, mut visit: impl FnMut(&mut Common)) {
         let [_, _, ..] = self.shared.members[..] else { return visit(&mut self.common) };
         MutexGuard::unlocked(&mut self.common, || {
@@ -86,7 +86,7 @@ impl Context<'_> {
         self.common.buffered_bytes + elsewhere
     }
 
-    /// Reads the clock anew.
+    /// Reads the clock again.
     pub fn read_clock(&mut self) -> Instant {
         self.now = self.host.now();
         self.now
@@ -102,7 +102,7 @@ impl Context<'_> {
         self.common.budget > 0
     }
 
-    /// Whether this connection is paused, because it holds most of the buffers.
+    /// Whether this connection is paused, because it uses the most buffer memory.
     pub fn is_paused(&self) -> bool {
         self.common.paused == Some(self.id)
     }
@@ -440,7 +440,7 @@ impl NodeContext for Context<'_> {
                 0 => most_bytes,
                 bytes => bytes.min(most_bytes),
             };
-            // Each connection sets its timer anew.
+            // Each connection sets its timer again.
             woken.extend(clients.keys());
             *budget = budget.saturating_sub(clients.len());
         });

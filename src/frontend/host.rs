@@ -17,10 +17,10 @@ pub trait Host {
         Instant::now()
     }
 
-    /// Returns a random number that is fit for secrets.
+    /// Returns a random number that is suitable for secrets.
     fn seed(&self) -> u64;
 
-    /// What the process uses of its machine.
+    /// The resource usage of the process.
     fn usage(&self) -> ProcessUsage {
         ProcessUsage::default()
     }
@@ -73,6 +73,6 @@ pub trait Host {
         false
     }
 
-    /// Loads keys into the processor's caches, because the next requests will use them.
+    /// Loads keys into the CPU caches, because the next requests will use them.
     fn prefetch<'a>(&self, _find_keys: &dyn Fn() -> Expected<'a>) {}
 }

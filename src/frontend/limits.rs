@@ -24,7 +24,7 @@ pub struct ClientLimits {
     /// Bytes of unread replies at which a connection is closed.
     pub output_limit_bytes: usize,
     /// Bytes of incomplete requests and unread replies of all connections together. Beyond this
-    /// total, the connection that holds most is paused, and then closed.
+    /// total, the connection with the largest buffers is paused, and then closed.
     pub buffers_total_bytes: usize,
     /// Work for clients between two turns, in decoded commands. A kilobyte read or written counts
     /// as much as a command, and so does a microsecond of encoding. Each front end gets a part.
@@ -35,16 +35,18 @@ pub struct ClientLimits {
     pub partial_request_timeout: Duration,
     /// The time after which a connection without requests is closed; zero for never.
     pub idle_timeout: Duration,
-    /// The silence after which the system checks that a client is still there; zero for never.
+    /// The idle time after which TCP keepalive checks that a client is still connected; zero for
+    /// never.
     pub keepalive: Duration,
-    /// The protocol of a connection whose plain lines don't tell.
+    /// The protocol of a connection whose plain lines are valid both in the text protocol and as
+    /// inline commands of Redis.
     pub plain_lines: PlainLines,
     /// For how long such a connection has to be silent before its first write is executed.
     pub plain_lines_wait: Duration,
 }
 
 impl ClientLimits {
-    /// The limits for one protocol. The clients of RESP take larger replies than the others.
+    /// The limits for one protocol. RESP allows larger replies than the other protocols.
     pub fn of(&self, protocol: Protocol) -> protocol::Limits {
         match protocol {
             Protocol::Resp => {

@@ -44,7 +44,7 @@
 //! | `host` | says what the front end needs of its thread |
 //! | `worker` | runs slow jobs of connections on another thread |
 //!
-//! The files import each other in no circle; `tests/repository/tidy.rs` has their order.
+//! The files have no cyclic imports; `tests/repository/tidy.rs` has their order.
 
 mod client;
 mod context;
@@ -105,8 +105,9 @@ pub enum Output {
     /// Encoded messages. They follow the replies to all requests that are decoded by now, except
     /// for one that blocks or unsubscribes. A connection that is closed or closing ignores them.
     Push(SharedPush),
-    /// This request waits until the client has taken the replies before it. The front end then says so
-    /// with [`Input::Resume`], and decodes nothing of that client until the request has its reply.
+    /// This request waits until the client has read the replies before it. The front end then says
+    /// so with [`Input::Resume`], and decodes nothing of that client until the request has its
+    /// reply.
     Paused(Ticket),
     /// The order to close the connection with this number at once, as CLIENT KILL does.
     Kill(u64),

@@ -57,7 +57,7 @@ pub struct Shared {
     pub(crate) named: NamedClients,
     /// The durations that `/metrics` shows.
     pub durations: Durations,
-    /// Asks the system for the room on the disk.
+    /// Asks the system for the free disk space.
     pub(crate) disk_space: OnceLock<Box<dyn Fn() -> Option<DiskSpace> + Send + Sync>>,
     /// Whether a client has sent MEMORY PURGE, and the node hasn't begun to return memory since.
     pub(crate) is_purge_due: AtomicBool,
@@ -107,7 +107,7 @@ impl Shared {
         self.accepted.store(first / self.members.len() as u64, Relaxed);
     }
 
-    /// Draws the number of a new connection of a front end. The numbers increase, as in Redis.
+    /// Allocates the number of a new connection of a front end. The numbers increase, as in Redis.
     pub(super) fn next_connection(&self, front_end: usize) -> u64 {
         (self.accepted.fetch_add(1, Relaxed) + 1) * self.members.len() as u64 + front_end as u64
     }
@@ -148,7 +148,7 @@ impl Shared {
         self.open.load(Relaxed)
     }
 
-    /// Records the duration and the processor time of a turn of the event loop.
+    /// Records the duration and the CPU time of a turn of the event loop.
     pub fn note_turn(&self, took: Duration, on_cpu: Duration) {
         self.durations.longest_turn_ns.fetch_max(took.as_nanos() as u64, Relaxed);
         self.note_event("event-loop", took);

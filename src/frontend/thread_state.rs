@@ -36,7 +36,8 @@ pub struct Common {
     pub budget: usize,
     /// Bytes in the buffers of all connections.
     pub buffered_bytes: usize,
-    /// The connection that isn't read or decoded, because it holds most while the buffers are full.
+    /// The connection that isn't read or decoded, because the total limit on buffers is exceeded
+    /// and its own are the largest.
     pub paused: Option<u64>,
     /// Connections for which something has happened since the last round.
     pub woken: Vec<u64>,
@@ -82,7 +83,7 @@ pub struct Common {
     pub tls: Option<Arc<Tls>>,
     /// The address for nodes, which a joining node asks for.
     pub peer_address: String,
-    /// The random number from which codecs get their seeds. It is drawn for the first of them.
+    /// The random number from which codecs get their seeds. It is generated for the first codec.
     pub seed: Option<u64>,
 }
 
@@ -98,7 +99,7 @@ impl Common {
         self.info.connections += 1;
     }
 
-    /// Calculates the requests per second anew, if a second has passed.
+    /// Calculates the requests per second again, if a second has passed.
     pub fn sample_rate(&mut self, now: Instant) {
         let (at, requests) = *self.rate_sample.get_or_insert((now, 0));
         if now >= at + Duration::from_secs(1) {

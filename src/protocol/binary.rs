@@ -72,6 +72,7 @@ mod op {
     pub const SECURITY: u8 = 0x0b;
     pub const SECURE: u8 = 0x0c;
     pub const REPLACE: u8 = 0x0d;
+    /// Bootstraps a cluster without the nodes that don't answer.
     pub const FOUND: u8 = 0x0e;
     pub const BACKUP: u8 = 0x0f;
     pub const PROBLEMS: u8 = 0x10;
@@ -107,10 +108,10 @@ mod status {
 /// The maximum size of the fields of SECURE. They take up to forty times as much once decoded.
 const MAX_CHANGE_BYTES: usize = 16 << 10;
 
-/// The maximum number of addresses in FOUND. A cluster has at most 31 members.
+/// The maximum number of addresses in `FOUND`. A cluster has at most 31 members.
 const MAX_LEFT_OUT: usize = 30;
 
-/// The maximum number of words in the calls of a request. They are all decoded in one turn.
+/// The maximum number of arguments in the calls of a request. They are all decoded in one turn.
 const MAX_ARGS: usize = 250_000;
 
 /// The database number with which CLEAR clears all databases.
@@ -157,7 +158,7 @@ pub struct BinaryCodec {
     /// The formats of the replies that are not encoded yet, the oldest first.
     reply_formats: VecDeque<ReplyFormat>,
     caller: Caller,
-    /// Whether the verdict on a CALL is pending.
+    /// Whether the authorisation of a CALL is pending.
     holds_call: bool,
 }
 
@@ -171,7 +172,7 @@ impl BinaryCodec {
         Self { caller, ..self }
     }
 
-    /// Decodes a CALL, or goes on with the one whose verdict was pending.
+    /// Decodes a CALL, or goes on with the one whose authorisation was pending.
     fn decode_call(
         &mut self,
         input: &mut BytesMut,
@@ -325,7 +326,7 @@ fn classic_set(input: &mut BytesMut, limits: &Limits) -> FrameResult {
     let command = Command::Set {
         key: Key::new(take_field(input, key)),
         value: take_field(input, value),
-        // Without a TTL, the key has no deadline, even if it had one before.
+        // Without a TTL, the key has no expiry time, even if it had one before.
         expiry: match u64::try_from(ttl_s) {
             Ok(ttl_s @ 1..) => Expiry::AfterMs(ttl_s * 1000),
             _ => Expiry::Never,

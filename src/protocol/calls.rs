@@ -1,7 +1,7 @@
-//! Any command of Redis as a list of words, for the binary protocol and HTTP.
+//! Any Redis command as a list of arguments, for the binary protocol and HTTP.
 //!
-//! The words go to a session of `commands`, which checks the rights and plans the command. Its reply
-//! becomes a [`Value`]. So a new command needs no code here.
+//! The arguments go to a session of `commands`, which checks the permissions and plans the command.
+//! Its reply becomes a [`Value`]. So a new command needs no code here.
 
 use std::borrow::Cow;
 
@@ -24,7 +24,7 @@ use crate::request::{
 };
 use crate::types::{Args, Flags};
 
-/// Finds the command or the subcommand that these words call.
+/// Finds the command or the subcommand that these arguments name.
 pub fn declaration_of(args: &[Bytes]) -> Option<&'static Declaration> {
     facts_of_args(args).map(|facts| &facts.declaration)
 }
@@ -39,7 +39,7 @@ fn is_scripting(command: &Declaration) -> bool {
     command.is_in(Category::Scripting)
 }
 
-/// A command that brings the settings that RESP would take from the connection.
+/// A command, together with the settings that RESP would take from the connection.
 #[derive(Debug)]
 pub(crate) struct Standalone {
     pub db: u8,
@@ -114,8 +114,8 @@ impl Caller {
         Ok(())
     }
 
-    /// Returns the request for the command, or a reply that `encode` has written. While the verdict
-    /// is pending, it returns `None` and has to be called again.
+    /// Returns the request for the command, or a reply that `encode` has written. While the
+    /// authorisation is pending, it returns `None` and has to be called again.
     pub fn plan(
         &mut self,
         node: &mut dyn NodeContext,
@@ -179,7 +179,7 @@ impl Caller {
     }
 }
 
-/// Makes the reply to a request of the reply to a command.
+/// Converts the reply of a command into the reply to its request.
 fn reply_of(value: Value) -> Reply {
     let one = |value| Reply::Answers(vec![Answer::Value(value)]);
     let text = match value {

@@ -7,7 +7,7 @@
 //! | `query` | decodes paths and parameters |
 //! | `conditions` | reads `If-Match` and `If-None-Match` |
 //! | `routes` | finds the request that a method and a path stand for |
-//! | `access` | checks the credentials, and the name under which a browser has come |
+//! | `access` | checks the credentials, and the host name that a browser has used |
 //! | `reply` | turns the reply of the node into a response |
 //! | `response` | writes a response |
 //! | `json` | reads and writes JSON |
@@ -85,7 +85,7 @@ GET    /v1/keys/{k}   the value; ?consistency=stale
 DELETE /v1/keys/{k}   delete the key; ?version=7
 
 GET    /v1/commands   the commands for the next route
-POST   /v1/commands/{name}/{word}/...
+POST   /v1/commands/{name}/{arg}/...
 
 POST   /key           store all pairs of {\"k\":\"v\", ...}
 GET    /key/{k}       {\"k\":\"v\"}
@@ -135,7 +135,7 @@ pub struct HttpCodec {
     scanned_bytes: usize,
     partial: Option<PartialRequest>,
     caller: Caller,
-    /// How to write the response to the command whose verdict is pending.
+    /// How to write the response to the command whose authorisation is pending.
     held: Option<ResponseOptions>,
     /// Whether the last decoded request ends the connection.
     is_closing: bool,

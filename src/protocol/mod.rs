@@ -12,8 +12,8 @@
 //! | [`text`] | a command per line | `src/docs/other-programs.md` |
 //! | [`peer`] | what nodes send to each other, on a port of its own | the module |
 //!
-//! The commands of Redis are in `commands`. The codec for RESP passes their words to a session of
-//! that module, and through [`calls`] so do the binary protocol and HTTP.
+//! The commands of Redis are in `commands`. The codec for RESP passes their arguments to a session
+//! of that module, and through [`calls`] so do the binary protocol and HTTP.
 //!
 //! A [`Codec`] is the server's side of one connection. It turns bytes into [`Request`]s, and
 //! [`Reply`]s into bytes. Replies come in the order of the requests. How a reply is written can
@@ -75,7 +75,7 @@ pub enum ProtocolError {
         /// The largest size that is allowed.
         limit: usize,
     },
-    /// An invalid RESP request, in the words of Redis.
+    /// An invalid RESP request, with the error text of Redis.
     #[error("{0}")]
     Resp(&'static str),
     /// A RESP argument begins with this byte instead of `$`.
@@ -120,8 +120,8 @@ impl From<Action> for Decoded {
 /// The server's side of one connection.
 pub trait Codec {
     /// Takes one request off the front of `input`, or returns `None` if it is incomplete or its
-    /// [verdict](node_context::Verdict) is pending. Keys and values share the memory of `input`.
-    /// Copy a small one that you keep for long, or it keeps the whole buffer alive.
+    /// [authorisation](node_context::Verdict) is pending. Keys and values share the memory of
+    /// `input`. Copy a small one that you keep for long, or it keeps the whole buffer alive.
     ///
     /// After an error, the connection still answers the earlier requests. Then it sends what
     /// [`Codec::farewell`] writes, and closes.
@@ -173,7 +173,8 @@ pub trait Codec {
         self.encode_with(reply, output, &mut NoNode::default())
     }
 
-    /// The commands of which the last request was made. Their rights are checked.
+    /// The commands of which the last request was made. The user needs the permission for each of
+    /// them.
     fn calls(&self) -> Calls {
         Calls::Implied
     }

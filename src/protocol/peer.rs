@@ -16,12 +16,12 @@
 //!             | name | client address | peer address
 //!             class: 0 urgent  1 entries  2 snapshot
 //!  welcome    0 | options u8 | cluster u128 | node u128 | name | client address
-//!             in version 2, both end with: highest format it reads u8 | version of the program
-//!             | run u64 | limit of the machine: 0, or 1 and bytes u64
+//!             in version 2, both end with: highest format it reads u8 | version of the binary
+//!             | instance u64 | limit of the machine: 0, or 1 and bytes u64
 //!  refused    1 foreign cluster, theirs u128    3 unknown version
 //!             2 wrong addressee, theirs u128    4 too many connections
-//!             7 another run answers             5 the hello names no cluster
-//!             8 no verdict on the run yet
+//!             7 another instance answers        5 the hello names no cluster
+//!             8 no verdict on the instance yet
 //!  challenge  6 | X25519 key, 32 bytes
 //!  options    1 has a cluster   2 rebuild   4 has an addressee (ids that are absent are 0)
 //!             8 a committed entry has made the node a member
@@ -33,7 +33,7 @@
 //! version 1. Later cluster formats keep this handshake and only name a higher number in it.
 //!
 //! A hello of version 2 is first answered with a challenge. The nodes then prove the node key in
-//! encrypted [`Step`]s, which `peer/channel.rs` draws, and one of these has the welcome. Nodes with
+//! encrypted [`Step`]s, which `peer/channel.rs` lists, and one of these has the welcome. Nodes with
 //! certificates do all of this inside TLS.
 //!
 //! After a welcome, only frames follow:
@@ -58,21 +58,22 @@
 //!         9 read index          id u64
 //!        10 read index response id u64, index u64
 //!        11 timeout now        12 outdated
-//!        31 inquiry (format 2)  term u64, run u64, was cut off u8, count u32, ascending id u64 …
+//!        31 inquiry (format 2)  term u64, instance u64, was cut off u8,
+//!                               count u32, ascending id u64 …
 //!        32 forward             id u64, term u64, timeout in µs u64, connection u64, request
 //!        33 reply to 32         id u64, applied id, reply
 //!        34 forward (format 2)  as 32, then user u64, fingerprint of the password u64, calls,
-//!                               run u64, ended id u64
+//!                               instance u64, ended id u64
 //!        35 password tag        tag u64 (format 2)
 //!        36 key proofs          count u32, 32 bytes … (only after a challenge)
 //!        37 you were removed    (format 2)
 //!        38 relay question      (format 2)
 //!        39 answer to 38        leader u128, term u64
-//!        40 wall clock          offset in ms i64, is doubted u8 (format 2)
-//!        41 report (format 2)   term u64, leads u8, wants reply u8, evidence,
+//!        40 wall clock          offset in ms i64, is untrusted u8 (format 2)
+//!        41 report (format 2)   term u64, leads u8, wants reply u8, acknowledged,
 //!                               count u32, witness u128 …, last id, count u32, voter u128 …,
-//!                               count u32, (node u128, run u64) …, count u32, silent u128 …
-//!        42 question to a run   number u64 (format 2)
+//!                               count u32, (node u128, instance u64) …, count u32, silent u128 …
+//!        42 instance question   number u64 (format 2)
 //!        43 answer to 42        number u64
 //!        44 keys that were read count u32, hash u64 … (format 2)
 //!        45 memory (format 2)   --max-memory-bytes: 0 | 1, bytes u64; policy u8,
@@ -90,14 +91,17 @@
 //!        65 state hash          index u64, 0 | 1, hash u64
 //!        66 hash of majority    index u64, 0 | 1, hash u64
 //!  calls  0 implied | 1, name | 2, count u32, (name, commands u32) … | 3 exempt
-//!  evidence  is lost u8, count u32, (node u128, id, run u64) …
+//!  acknowledged  is lost u8, count u32, (node u128, id, instance u64) …
 //!  clock  0 | 1, wall ms u64 | 2, estimate ms u64, wall ms u64
 //!  id     term u64 | index u64
 //! ```
 //!
-//! Entries are encoded as in the journal ([`Entry`](crate::raft::Entry)), requests and replies as
-//! in [`request::bytes`](crate::request::bytes). The checksum covers kind and payload. It also
-//! depends on the cluster, the sender, the addressee and the Raft group of the connection
+//! `instance` identifies a process instance of a node, and `acknowledged` holds the acknowledged
+//! indexes that the sender knows.
+//!
+//! Entries are encoded as in the write-ahead log ([`Entry`](crate::raft::Entry)), requests and
+//! replies as in [`request::bytes`](crate::request::bytes). The checksum covers kind and payload.
+//! It also depends on the cluster, the sender, the addressee and the Raft group of the connection
 //! ([`Endpoints`]), though no frame carries them. So a frame that reaches another connection by
 //! mistake is refused.
 //!

@@ -1,4 +1,4 @@
-//! Tells whose plain lines a connection sends: those of the text protocol, or Redis' inline commands.
+//! Decides whether the plain lines of a connection are the text protocol or Redis' inline commands.
 //!
 //! Some lines are valid in both, with other replies and even other effects: to the text protocol,
 //! `SET k v EX 60` stores `v EX 60`. So the lines that have arrived are searched for one that only
@@ -123,8 +123,8 @@ pub(crate) fn is_word_with_options(value: &[u8]) -> bool {
 pub(crate) fn ends_in_option(value: &[u8]) -> bool {
     let mut words = value.rsplit(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     let (Some(last), Some(before)) = (words.next(), words.next()) else { return false };
-    let is_deadline = is_among(before, &TIME_OPTIONS) && last.iter().all(u8::is_ascii_digit);
-    let has_argument = is_deadline || is_among(before, &COMPARISONS);
+    let is_expiry = is_among(before, &TIME_OPTIONS) && last.iter().all(u8::is_ascii_digit);
+    let has_argument = is_expiry || is_among(before, &COMPARISONS);
     is_among(last, &SINGLE_OPTIONS) || (has_argument && words.next().is_some())
 }
 

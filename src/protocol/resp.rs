@@ -1,7 +1,7 @@
 //! RESP, the protocol of Redis: the server's side of one connection.
 //!
-//! The codec is a parser, which finds the words of each command, and a session of `commands`, which
-//! does everything else. The rest of this page is the reference for users.
+//! The codec is a parser, which finds the arguments of each command, and a session of `commands`,
+//! which does everything else. The rest of this page is the reference for users.
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/redis.md"))]
 
@@ -43,7 +43,7 @@ impl RespCodec {
         Self { parser: Parser::default(), session: Session::new(limits, id, seed) }
     }
 
-    /// Sets the port to which the client has come.
+    /// Sets the port to which the client has connected.
     pub(crate) fn at_port(mut self, port: crate::commands::state::Port) -> Self {
         self.session.state.port = port;
         self
@@ -67,7 +67,7 @@ impl Codec for RespCodec {
             }
             return Ok(None);
         };
-        // An empty line and `*0` have no words.
+        // An empty line and `*0` have no arguments.
         if command.args.len() == 0 {
             return Ok(Some(Decoded::NoReply));
         }

@@ -32,7 +32,7 @@ const HELP: &str = "\
 SET key value       store a value, which is the rest of the line
 GET key             show the value, or an empty line if there is none
 DEL key             delete the key
-TTL key             show the seconds left; -1: no deadline, -2: no such key
+TTL key             show the seconds left; -1: no expiry, -2: no such key
 EXPIRE key seconds  delete the key after this time
 JOIN name address   add a node, by its address for other nodes
 LEAVE name          remove a node for good

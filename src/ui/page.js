@@ -10,7 +10,7 @@
  *   login: string, version: string, cluster: string, cluster_format: number, term: number}} Status
  * @typedef {{name: string, own: boolean, leaving: boolean, slots: number, leader: string | null, health: string, keys: number | null, memory_bytes: number | null, memory_limit_bytes: number | null}} Shard
  * @typedef {{shards: Shard[], slots_to_move: number, move: {from: string, to: string} | null, problem: string}} Layout
- * @typedef {[id: number, atSeconds: number, micros: number, words: (string | {hex: string})[],
+ * @typedef {[id: number, atSeconds: number, micros: number, args: (string | {hex: string})[],
  *   address: string, name: string]} SlowRequest
  * @typedef {{at: number, node: string, values: Map<string, number>}} Metrics
  * @typedef {{at: number, requests: number, latency: number, memory: number}} Point NaN is a gap.
@@ -22,7 +22,7 @@ const HISTORY_MS = 120_000;
 /** The first format of a cluster that can have shards. */
 const SHARDS_FORMAT = 3;
 /** How the health of a shard is shown. @type {Record<string, [tone: string, text: string] | undefined>} */
-const SHARD_STATES = { serving: ["good", "Serving"], down: ["bad", "Doesn't answer"], "in doubt": ["bad", "Put back to an old copy"] };
+const SHARD_STATES = { serving: ["good", "Serving"], down: ["bad", "Doesn't answer"], "in doubt": ["bad", "Rolled back to an old copy"] };
 /** The free share of the disk, and the age of a backup, from which the alert rules warn. */
 const LOW_DISK = 0.15;
 const OLD_BACKUP_S = 26 * 3600;
@@ -61,7 +61,7 @@ function element(tag, className, ...children) {
 }
 
 /**
- * Replaces only the children that differ, so that a selection or the focus outlasts a refresh.
+ * Replaces only the children that differ, so that a selection or the focus survives a refresh.
  * @param {string} id @param {(Node | string)[]} children
  */
 function fill(id, ...children) {
@@ -129,8 +129,8 @@ function verdict(status, layout) {
   if (isRelayed(status)) return ["warn", `${me.id} is cut off from the leader`, "Another member passes its requests on."];
   const voters = membersOf(status).filter((member) => member.voter);
   if (!leader) {
-    const heard = voters.filter(({ id }) => !status.silent_members.includes(id));
-    const cause = 2 * heard.length > voters.length ? "An election is under way." : "It is cut off, or a majority is down.";
+    const responding = voters.filter(({ id }) => !status.silent_members.includes(id));
+    const cause = 2 * responding.length > voters.length ? "An election is in progress." : "It is cut off, or a majority is down.";
     return ["bad", `${me.id} has no leader`, `${cause} Until that ends, it serves only stale reads.`];
   }
   const own = layout?.shards.find((shard) => shard.own && (shard.slots > 0 || !shard.leaving));
@@ -141,7 +141,7 @@ function verdict(status, layout) {
     return ["bad", `${subject} serve`, "Requests for those slots are refused. The other shards go on."];
   }
   const margin = spare === null ? "It hasn't reported how many nodes may fail."
-    : spare === 0 ? "No voter is to spare: the next failure may stop writes."
+    : spare === 0 ? "There is no spare voter: the next failure may stop writes."
     : `${spare} of ${voters.length} voters may fail, and writes go on.`;
   const headline = warnings.length > 0 ? "The cluster needs attention"
     : spare === 0 ? "The cluster works, but no node may fail" : "The cluster is healthy";
@@ -163,9 +163,9 @@ const newestIndex = (status) => Math.max(0, ...membersOf(status).map((member) =>
 
 /** @param {Member} member @param {Status} status @returns {[tone: string, text: string]} */
 function stateOf({ id, durable_index: index }, status) {
-  if (status.silent_members.includes(id)) return ["bad", `Not heard by ${status.leader ? "the leader" : "this node"}`];
+  if (status.silent_members.includes(id)) return ["bad", `Not responding to ${status.leader ? "the leader" : "this node"}`];
   if (typeof index !== "number" || !status.leader || isRelayed(status)) return ["", "Progress unknown"];
-  // Under load some entries are always on their way, so only those of the last refresh are due.
+  // Under load some entries are always in flight, so only those of the last refresh are due.
   const newest = newestIndex(status);
   if (index >= Math.min(newest, newestIndex(lastStatus ?? status))) return ["good", "Up to date"];
   return ["warn", `${count(newest - index, "entry", "entries")} behind`];
@@ -318,7 +318,7 @@ function showStorage({ at, values }) {
 function showMetrics(now) {
   /** @param {string} name */
   const gauge = (name, metrics = now) => metrics.values.get(name) ?? 0;
-  // Counters begin anew at a restart, and a load balancer may have chosen another node.
+  // Counters are reset at a restart, and a load balancer may have chosen another node.
   const before = lastMetrics?.node === now.node && gauge("uptime_seconds", lastMetrics) <= gauge("uptime_seconds") && lastMetrics;
   const rates = before ? traffic(before, now) : { requests: NaN, latency: NaN };
   points = points.filter(({ at }) => at > now.at - HISTORY_MS);
@@ -331,9 +331,9 @@ function showMetrics(now) {
 }
 
 /** @param {SlowRequest} request */
-function slowRow([, atSeconds, micros, words, address, name]) {
-  const shown = words.map((word) => (typeof word !== "string" ? `0x${word.hex}` : /^[^\s"]+$/.test(word) ? word : JSON.stringify(word)));
-  // The slow log has the words of Redis commands, and of other requests only the protocol.
+function slowRow([, atSeconds, micros, args, address, name]) {
+  const shown = args.map((arg) => (typeof arg !== "string" ? `0x${arg.hex}` : /^[^\s"]+$/.test(arg) ? arg : JSON.stringify(arg)));
+  // The slow log has the arguments of Redis commands, and of other requests only the protocol.
   const text = shown.join(" ").replace(/^(binary|http|text)$/, "(a request in the $1 protocol)");
   const request = text.length > SLOW_REQUEST_CHARS ? `${text.slice(0, SLOW_REQUEST_CHARS)}…` : text;
   const at = new Date(atSeconds * 1000);
@@ -387,7 +387,7 @@ async function refresh() {
     if (mayReadSlowLog) await showSlowLog();
     find("main").className = "";
   } catch (error) {
-    // The user may have logged in while the request was under way.
+    // The user may have logged in while the request was in flight.
     if (used !== authorization) return;
     if (error instanceof Refusal && [401, 403].includes(error.status)) return askForLogin(used && error.message);
     showFailure(error);

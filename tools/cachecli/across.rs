@@ -50,13 +50,13 @@ fn crosses_slots(error: &Error) -> bool {
 /// Runs a command of Redis. A node splits a write by slots only if it comes without a session.
 pub async fn run_call(
     Session { client, options, .. }: &mut Session,
-    words: &[Bytes],
+    args: &[Bytes],
     consistency: Consistency,
 ) -> Result<Value, Error> {
-    let is_split = matches!(&words[0].to_ascii_lowercase()[..], b"mset" | b"del" | b"unlink");
-    match client.run_call_with(options.db, words, consistency).await {
+    let is_split = matches!(&args[0].to_ascii_lowercase()[..], b"mset" | b"del" | b"unlink");
+    match client.run_call_with(options.db, args, consistency).await {
         Err(error) if is_split && crosses_slots(&error) => {
-            options.client(&[client.address()]).run_call(options.db, words).await
+            options.client(&[client.address()]).run_call(options.db, args).await
         }
         result => result,
     }

@@ -162,7 +162,7 @@ pub struct Options {
     /// Use TLS, and trust only the CAs in this PEM file
     #[arg(long, global = true, env = "CACHECLI_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// The authorities that the options above ask for. `None` without TLS.
+    /// The CAs that the options above say to trust. `None` without TLS.
     #[arg(skip)]
     pub trust: Option<Trust>,
     #[command(flatten)]
@@ -321,10 +321,10 @@ pub enum Command {
     Status,
     /// List the members
     Members,
-    /// Tell whether the cluster would go on without a node
+    /// Tell whether the cluster stays available without a node
     ///
-    /// It would if a majority of the voters is left that store entries and can connect to each
-    /// other. Then the exit code is 0, and otherwise 4. Nothing is stopped.
+    /// It does if the remaining voters that store entries and can connect to each other are a
+    /// majority. Then the exit code is 0, and otherwise 4. Nothing is stopped.
     CanStop {
         /// The member's name, one of its addresses, or its identity
         #[arg(value_parser = node)]
@@ -488,7 +488,7 @@ impl FromArgMatches for Words {
 pub struct Channels {
     #[arg(required = true, value_parser = raw_bytes())]
     pub names: Vec<Bytes>,
-    /// End after this number of messages
+    /// Exit after this number of messages
     #[arg(long)]
     pub count: Option<u64>,
 }
@@ -561,8 +561,8 @@ fn share(text: &str) -> Result<f64, String> {
     }
 }
 
-/// Adds a tip to some errors. Most arguments too many come from values with spaces, or are written
-/// as Redis' commands have them.
+/// Adds a tip to some errors. Most surplus arguments come from values with spaces, or are options
+/// in the syntax of Redis.
 pub fn with_tip(mut error: clap::Error) -> clap::Error {
     if let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand)
         && let Some(advice) = raftcache::protocol::calls::advice_for_command(name.as_bytes())

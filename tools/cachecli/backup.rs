@@ -29,7 +29,7 @@ use hold::Hold;
 use parts::{Part, describe, file_name, next_shard};
 use upload::Upload;
 
-/// The seconds before each new beginning, after slots have moved.
+/// The pauses in seconds before each retry, after slots have moved.
 const PAUSES_S: [u64; 3] = [1, 4, 16];
 
 /// The form in which the state is written.
@@ -85,7 +85,7 @@ pub fn run(
 
 /// Runs work that blocks, and that may start a runtime of its own.
 pub fn on_own_thread(work: impl FnOnce() -> Outcome + Send) -> Outcome {
-    std::thread::scope(|scope| scope.spawn(work).join().expect("a panic ends the process"))
+    std::thread::scope(|scope| scope.spawn(work).join().expect("a panic aborts the process"))
 }
 
 /// Downloads the state of the cluster into a file, or for `-` to standard output.
@@ -105,7 +105,7 @@ fn save_in_files(
     for seconds in PAUSES_S {
         match to_files(options, file, product, upload) {
             Err(moved @ Failure::Moved) => {
-                eprintln!("cachecli: warning: {moved}; beginning anew in {seconds} s");
+                eprintln!("cachecli: warning: {moved}; starting over in {seconds} s");
                 std::thread::sleep(Duration::from_secs(seconds));
             }
             outcome => return outcome,
@@ -270,8 +270,8 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
     })
 }
 
-/// Returns the file that a path leads to, which need not exist yet. The system reports a circle of
-/// links as an error.
+/// Returns the file that a path leads to, which need not exist yet. The system reports a loop of
+/// symbolic links as an error.
 fn follow_links(path: &Path) -> io::Result<PathBuf> {
     let Ok(next) = path.read_link() else { return Ok(path.to_owned()) };
     if path.try_exists()? { path.canonicalize() } else { follow_links(&path.with_file_name(next)) }

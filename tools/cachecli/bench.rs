@@ -1,5 +1,5 @@
-//! `bench`: plans a load, shows how it goes on, and reports what was measured.
-//! The generator itself is [`load`].
+//! `bench`: plans a load, shows its progress, and reports what was measured. The generator itself
+//! is [`load`].
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -205,7 +205,7 @@ impl Cipher for Session {
     }
 }
 
-/// Writes every key once, in the words of the server that is measured.
+/// Writes every key once, in the protocol of the server that is measured.
 fn write_each_key(load: &Plan<'_>) -> Result<(), Failure> {
     let keys = load.work.keys.clone();
     let work = Work { prefix: PREFIX, ..load::filling(keys.clone(), load.work.value_bytes) };
@@ -255,7 +255,7 @@ fn report(plan: &Bench, tally: &Tally) -> Shown {
         row
     };
     let rows: Vec<_> = kinds.clone().map(row).collect();
-    let picture = |(name, latencies)| format!("\n{name} latency\n{}", histogram::draw(latencies));
+    let picture = |(name, latencies)| format!("\n{name} latency\n{}", histogram::render(latencies));
     let pictures: String = kinds.map(picture).collect();
     let header = [&["", "ops/s"][..], &histogram::titles()[..]].concat();
     let note = format!("{}{pictures}", faults(plan, tally));
@@ -263,7 +263,7 @@ fn report(plan: &Bench, tally: &Tally) -> Shown {
     Shown::rows(&header, &rows, report_json(plan, tally, seconds)).with_note(&note).exiting(exit)
 }
 
-/// What ran, and whatever was not as it should be.
+/// Describes the settings of the run, and any anomalies.
 fn faults(plan: &Bench, tally: &Tally) -> String {
     let mut lines = format!(
         "{} clients, pipeline {}, {} B values, {} keys\n",
@@ -310,7 +310,7 @@ mod tests {
 
     use super::*;
 
-    /// What a node makes of a request.
+    /// The command that a node decodes from a request.
     fn taken(codec: &mut dyn Codec, request: &[u8]) -> Command {
         let mut input = BytesMut::from(request);
         match codec.decode(&mut input).unwrap().unwrap() {

@@ -1,4 +1,4 @@
-//! `can-stop`: whether the cluster would go on without a node.
+//! `can-stop`: whether the cluster would stay available without a node.
 //!
 //! Every member is asked, because a node's knowledge of the others may be a second old. The rule is
 //! that of `tolerated_failures`. Older versions report no problems, so only their status counts.
@@ -52,7 +52,7 @@ struct Survey {
 }
 
 impl Survey {
-    /// Asks the members until the result is good enough, or the grace is over.
+    /// Asks the members until the result is good enough, or the grace period is over.
     async fn take(
         options: &Options,
         members: Vec<MemberInfo>,
@@ -124,7 +124,7 @@ impl Survey {
     }
 
     /// Checks that the cluster survives the stop of a node. An error tells whether waiting may help.
-    fn judge(&self, name: &str) -> Result<(), (String, bool)> {
+    fn check_can_stop(&self, name: &str) -> Result<(), (String, bool)> {
         let is_meant = |it: &&MemberInfo| is_called(it, name);
         let member = match self.members.iter().filter(is_meant).collect::<Vec<_>>()[..] {
             [member] => member,
@@ -235,10 +235,10 @@ async fn survey_until(
     loop {
         let failure = match members_around(session, name).await {
             Ok(members) => {
-                let ends = |it: &Survey| !matches!(it.judge(name), Err((_, true)));
+                let ends = |it: &Survey| !matches!(it.check_can_stop(name), Err((_, true)));
                 let survey = Survey::take(&session.options, members, ends).await;
                 *warnings = survey.warnings();
-                match survey.judge(name) {
+                match survey.check_can_stop(name) {
                     Ok(()) => return Ok(done(&format!("the cluster goes on without {name}"))),
                     Err((reason, true)) => Failure::Condition(reason),
                     Err((reason, false)) => return Err(Failure::Condition(reason)),

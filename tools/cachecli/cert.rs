@@ -1,4 +1,4 @@
-//! `cert`: makes an authority and the certificates of nodes. It talks to no cluster.
+//! `cert`: creates a CA and the certificates of nodes. It talks to no cluster.
 
 use std::fs;
 use std::io::{self, Write};
@@ -66,7 +66,7 @@ pub fn run(Cert { nodes, dir, days }: &Cert) -> Outcome {
     }
     let authority = Authority::load(&own[0], &own[1])?;
     let ([ca, ca_key], verb) = (shown("ca"), if is_new { "Made" } else { "Used" });
-    let mut text = format!("{verb} the authority {ca}. Keep {ca_key} secret; no node needs it.\n");
+    let mut text = format!("{verb} the CA {ca}. Keep {ca_key} secret; no node needs it.\n");
     let mut listed = Vec::new();
     for Node { name, hosts } in nodes {
         replace(&paths(name), &authority.issue(name, hosts, *days)?).map_err(failed)?;

@@ -143,7 +143,7 @@ impl Session {
         names.iter().map(|name| self.key(name)).collect()
     }
 
-    /// Applies `--key-hex` to the keys among the words of a command.
+    /// Applies `--key-hex` to the keys among the arguments of a command.
     fn with_keys(&self, words: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
         let mut decoded = words.clone();
         if let Some(command) = declaration_of(&words).filter(|it| it.fits(words.len())) {
@@ -154,7 +154,7 @@ impl Session {
         Ok(decoded)
     }
 
-    /// Goes on with another member, if one is known that answers. Returns whether there is one.
+    /// Switches to another member, if one is known that answers. Returns whether there is one.
     async fn change_node(&mut self) -> bool {
         let current = self.client.address().to_owned();
         let Some(address) = self.known.find_living(&self.options, &current).await else {
@@ -280,7 +280,9 @@ impl Session {
             Command::Tls { policy } => security::set_tls(self, policy == TlsPolicy::Require).await,
             Command::NodeKey => {
                 self.client.secure(SecurityChange::NewNodeKey).await?;
-                Ok(done("the leader draws a new key; `cachecli status` names members that lack it"))
+                Ok(done(
+                    "the leader generates a new key; `cachecli status` names members that lack it",
+                ))
             }
             Command::Status => status::show(self).await,
             Command::CanStop { node, wait } => {
@@ -294,7 +296,7 @@ impl Session {
             }
             Command::Promote { name } => self.promote(name).await,
             Command::Leave { name } => {
-                // A user may have the right to remove members, but not to list them.
+                // A user may have the permission to remove members, but not to list them.
                 let before = self.client.members().await.unwrap_or_default();
                 self.client.leave(name.clone()).await?;
                 can_stop::warn_of_no_spare_voter(&self.options, before).await;
@@ -304,7 +306,7 @@ impl Session {
                 self.client.replace(old.clone(), peer_address.clone()).await?;
                 Ok(done(&format!("the node at {peer_address} takes the place of {old}")))
             }
-            Command::Found { without, yes } => self.found(without.concat(), yes).await,
+            Command::Found { without, yes } => self.bootstrap(without.concat(), yes).await,
             Command::Transfer { to } => {
                 self.client.transfer(to).await?;
                 Ok(done("leadership is handed over"))
@@ -339,16 +341,17 @@ impl Session {
         Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
     }
 
-    /// Asks back first: a node that is left out may be the last one that knows an earlier cluster.
-    async fn found(&mut self, without: Vec<String>, is_confirmed: bool) -> Outcome {
+    /// Asks for confirmation first: a node that is left out may be the last one that knows an
+    /// earlier cluster.
+    async fn bootstrap(&mut self, without: Vec<String>, is_confirmed: bool) -> Outcome {
         const WARNING: &str = "Only if that node never held data.";
         let names = without.join(", ");
-        let question = format!("Found the cluster without {names}?");
+        let question = format!("Bootstrap the cluster without {names}?");
         if !is_confirmed && !self.agrees(WARNING, &question)? {
-            return Err(Failure::Condition("no cluster was founded".to_owned()));
+            return Err(Failure::Condition("no cluster was bootstrapped".to_owned()));
         }
         self.client.found(without).await?;
-        Ok(done(&format!("the cluster is founded without {names}")))
+        Ok(done(&format!("the cluster is bootstrapped without {names}")))
     }
 
     async fn set(
@@ -433,7 +436,7 @@ impl Session {
     async fn ttl(&mut self, name: Bytes) -> Outcome {
         match self.client.ttl(self.key(&name)?).await? {
             Ttl::Absent => Err(missing(&name)),
-            Ttl::Never => Ok(Shown::text("no deadline", json!({ "ttl_ms": null }))),
+            Ttl::Never => Ok(Shown::text("no expiry", json!({ "ttl_ms": null }))),
             Ttl::Ms(ms) => Ok(Shown::text(format!("{ms} ms"), json!({ "ttl_ms": ms }))),
         }
     }
@@ -443,7 +446,7 @@ impl Session {
             return Ok(done("OK"));
         }
         match self.client.exists(self.key(&name)?).await? {
-            true => Ok(done("it had no deadline")),
+            true => Ok(done("it had no expiry")),
             false => Err(missing(&name)),
         }
     }
@@ -454,7 +457,7 @@ impl Options {
         Duration::from_millis(self.timeout_ms)
     }
 
-    /// Loads the login, and the authorities if an option or the scheme of an address asks for TLS.
+    /// Loads the login, and the CAs if an option or the scheme of an address asks for TLS.
     pub fn prepare(&mut self) -> Result<(), Failure> {
         for address in &mut self.addr {
             if let Some(rest) = without_tls_scheme(address) {
@@ -486,7 +489,7 @@ impl Options {
     }
 }
 
-/// Whether these words are a SCAN with nothing but options.
+/// Whether these arguments are a SCAN with nothing but options.
 fn lacks_cursor(words: &[Bytes]) -> bool {
     words[0].eq_ignore_ascii_case(b"scan")
         && words.get(1).is_none_or(|word| word.iter().all(u8::is_ascii_alphabetic))

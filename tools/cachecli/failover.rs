@@ -1,5 +1,5 @@
-//! Remembers the members of a cluster, so that a prompt or a long command outlives the node that
-//! `--addr` names.
+//! Remembers the members of a cluster, so that a prompt or a long command survives the failure of
+//! the node that `--addr` names.
 
 use std::time::{Duration, Instant};
 

@@ -65,7 +65,7 @@ use source::{Kind, Source, Stop};
 use target::Target;
 use writer::{KeyCounts, Writer};
 
-/// The time for which a silent source, or a cluster without a leader, is waited for.
+/// How long to wait for a silent source, or for a cluster without a leader.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The time between two attempts.
@@ -78,7 +78,7 @@ const MAX_NAMED: u64 = 1000;
 pub const SOURCE_PASSWORD: &str = "CACHECLI_SOURCE_PASSWORD";
 
 const NOTHING_CHOSEN: &str =
-    "the source has no living key that fits the options: check their spelling";
+    "the source has no unexpired key that matches the options: check their spelling";
 
 const EXISTS: &str = "it exists already, and --replace isn't given";
 
@@ -217,7 +217,7 @@ async fn has_format_5(session: &mut Session, shards: &[Shard]) -> bool {
 /// The error for an import with `--follow` that can't go on.
 fn ended(reason: impl std::fmt::Display) -> Failure {
     Failure::Condition(format!(
-        "{reason}. To begin anew, run `cachecli import --finish` and `cachecli flushall`"
+        "{reason}. To start over, run `cachecli import --finish` and `cachecli flushall`"
     ))
 }
 
@@ -268,10 +268,10 @@ impl Job<'_> {
         let Some(path) = &plan.source else {
             self.writer.target.restart()?;
             if self.writer.target.position.is_empty() {
-                return Ok(done("no import was unfinished, and no import is under way now"));
+                return Ok(done("no import was unfinished, and no import is in progress now"));
             }
             self.writer.finish()?;
-            return Ok(done("the import has ended as it is; no import is under way now"));
+            return Ok(done("the import has ended as it is; no import is in progress now"));
         };
         let selection = plan.selection(self.options, &self.shards)?;
         let mut source = Source::open(path, plan, selection, &self.writer.progress)?;
@@ -308,7 +308,7 @@ impl Job<'_> {
         if stored_mode.is_some_and(ImportMode::follows) {
             let reason = "an earlier import with --follow is unfinished, and this one can't \
                           continue it: end it with `cachecli import --finish`";
-            // Leaving the flag out must not open the cluster before the import is finished.
+            // Leaving the flag out must not let clients write before the import is finished.
             if stored_mode == Some(ImportMode::FollowReadOnly) {
                 self.writer.next.mode = ImportMode::FollowReadOnly;
             }

@@ -1,4 +1,4 @@
-//! `passwd`: closes an open cluster in two steps, and changes a password without downtime.
+//! `passwd`: turns on authentication in two steps, and changes a password without downtime.
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -39,14 +39,18 @@ pub struct Passwd {
 
 /// Executes `passwd`.
 pub async fn run(session: &mut Session, plan: &Passwd) -> Outcome {
-    // The login of an older connection may have outlasted its password.
+    // An older connection may still be logged in with a password that has since been removed.
     session.client.disconnect();
     let report = security::ask(&mut session.client).await?;
     match report.security.login {
-        LoginMode::Required if plan.require => Ok(closed("clients have to log in already", false)),
+        LoginMode::Required if plan.require => {
+            Ok(login_required("clients have to log in already", false))
+        }
         LoginMode::Required if plan.retire => retire(session).await,
         LoginMode::Required => add(session, plan).await,
-        _ if plan.retire => refuse("the cluster isn't closed, so it has no password to retire"),
+        _ if plan.retire => {
+            refuse("the cluster doesn't require a password, so it has none to retire")
+        }
         LoginMode::Open if plan.require => {
             refuse("the cluster has no password yet: run `cachecli passwd` first")
         }
@@ -84,7 +88,7 @@ async fn require(session: &mut Session, plan: &Passwd) -> Outcome {
     if !security::ask(&mut session.client).await?.has_password {
         return refuse(
             "the password that you gave isn't the cluster's, so you would be locked out: give the \
-             right one, or replace it with `cachecli passwd --new-password-file FILE`",
+             correct one, or replace it with `cachecli passwd --new-password-file FILE`",
         );
     }
     let nodes = if plan.force { Vec::new() } else { watch_all(session, plan).await? };
@@ -102,10 +106,10 @@ async fn require(session: &mut Session, plan: &Passwd) -> Outcome {
         ));
     }
     session.client.secure(SecurityChange::RequirePassword).await?;
-    Ok(closed("clients have to log in now", true))
+    Ok(login_required("clients have to log in now", true))
 }
 
-/// Gives the user of a closed cluster another password.
+/// Gives the user another password, in a cluster that requires authentication.
 async fn add(session: &mut Session, plan: &Passwd) -> Outcome {
     let (name, password) = (user(session), new_password(session, plan)?);
     let text = format!(
@@ -115,7 +119,7 @@ async fn add(session: &mut Session, plan: &Passwd) -> Outcome {
     let rules = vec![Rule::AddPassword(PasswordHash::of(&password.0))];
     session.client.secure(SecurityChange::SetUser { name, rules }).await?;
     log_in_with(session, password);
-    Ok(closed(&text, true))
+    Ok(login_required(&text, true))
 }
 
 /// Removes all passwords of the user but the one of the login.
@@ -128,7 +132,7 @@ async fn retire(session: &mut Session) -> Outcome {
     // The first rule makes the change fail if the user doesn't have this password.
     let rules = vec![Rule::RemovePassword(hash), Rule::ResetPasswords, Rule::AddPassword(hash)];
     session.client.secure(SecurityChange::SetUser { name, rules }).await?;
-    Ok(closed(&text, true))
+    Ok(login_required(&text, true))
 }
 
 /// The name of a member, and the result of [`security::watch`].
@@ -179,7 +183,7 @@ async fn show_clients(session: &mut Session, plan: &Passwd, is_changed: bool) ->
         .with_note(&note))
 }
 
-fn closed(text: &str, is_changed: bool) -> Shown {
+fn login_required(text: &str, is_changed: bool) -> Shown {
     Shown::text(text, json!({ "login": "required", "changed": is_changed }))
 }
 

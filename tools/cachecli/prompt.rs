@@ -52,7 +52,7 @@ fn run_list(runtime: &Runtime, session: &mut Session) -> u8 {
         }
         let exit = execute(runtime, session, &line);
         if exit != 0 {
-            eprintln!("cachecli: line {number} has ended with exit code {exit}");
+            eprintln!("cachecli: line {number} has failed with exit code {exit}");
         }
         worst = worst.max(exit);
     }

@@ -51,7 +51,7 @@ pub async fn watch(mut client: Client, time: Duration) -> Result<(u64, u64), Err
     let before = ask(&mut client).await?.security.anonymous_requests;
     tokio::time::sleep(time).await;
     let Report { security, has_password } = ask(&mut client).await?;
-    // The count begins anew if the node has restarted.
+    // The count is reset if the node has restarted.
     let requests = security.anonymous_requests;
     let requests = requests.checked_sub(before).unwrap_or(requests);
     let own = if has_password { 0 } else { SAMPLES as u64 };
@@ -141,7 +141,7 @@ async fn check_shards(options: &Options, shards: &[Shard]) -> Result<(), Failure
     for (name, client) in &mut nodes {
         if let Some(other) = shard_without_tls(client).await? {
             let problem =
-                format!("doesn't reach shard {other} with TLS: give all nodes the same authority");
+                format!("doesn't reach shard {other} with TLS: give all nodes the same CA");
             return Err(refusal(name, &problem));
         }
     }

@@ -37,7 +37,7 @@ pub const PATIENCE: Duration = Duration::from_secs(1);
 /// refused write.
 const UNHEALTHY: u8 = 4;
 
-/// The words by which a node of any version warns that another cluster takes it for its member.
+/// The text by which a node of any version warns that another cluster takes it for its member.
 const IS_CALLED: &str = "calls this node, which belongs to another cluster";
 
 const HEADER: [&str; 11] =
@@ -62,7 +62,7 @@ pub struct Node {
     pub security: Option<Security>,
     /// The eviction policy, if the node has its own and has told it.
     pub policy: Option<EvictionPolicy>,
-    /// The time from which on its history has every state, if it has one and has told it.
+    /// The time since which its history has every state, if it has one and has told it.
     history_since: Option<Timestamp>,
     /// Whether it has a certificate, and has told that it also serves clients without TLS.
     is_tls_optional: bool,
@@ -225,7 +225,7 @@ async fn ask_each(options: &Options, members: Vec<MemberInfo>) -> Vec<Node> {
 }
 
 /// Asks the node of the session, which knows no members because it hasn't joined a cluster.
-async fn ask_newcomer(session: &mut Session) -> Result<Node, Error> {
+async fn ask_joining_node(session: &mut Session) -> Result<Node, Error> {
     let Status { name, node, .. } = session.client.status().await?;
     let (client_address, peer_address) = (session.client.address().to_owned(), "-".to_owned());
     let (voter, leader, durable) = (false, false, None);
@@ -238,7 +238,7 @@ async fn ask_newcomer(session: &mut Session) -> Result<Node, Error> {
 pub async fn show(session: &mut Session) -> Outcome {
     let mut nodes = ask_all(session).await?;
     let (own, shards) = if nodes.is_empty() {
-        nodes.push(ask_newcomer(session).await?);
+        nodes.push(ask_joining_node(session).await?);
         Default::default()
     } else {
         across::shards(session).await?

@@ -67,7 +67,7 @@ async fn refuse_first_version(session: &mut Session) -> Result<(), Error> {
     let is_first = |version: &Option<Version>| {
         version.as_ref().is_some_and(|it| it.program == Program::first())
     };
-    // An administrator may lack the right to PING.
+    // An administrator may lack the permission for PING.
     if let Err(error @ Error::Unreachable(_)) = session.client.ping().await {
         return Err(error);
     }

@@ -1,9 +1,9 @@
-//! Logins, and the front end's check of rights.
+//! Logins, and the front end's permission checks.
 //!
-//! A node may lag behind the cluster, so its users may be out of date. That does no harm if it lets
-//! a request pass which the group judges again. Before any other decision, the connection waits
-//! until the node has *caught up*, as for a linearizable read. One such wait serves all requests
-//! that had arrived by then. If no leader answers in time, the node's own users decide.
+//! A node may lag behind the cluster, so its users may be out of date. That does no harm if it
+//! admits a request that the group authorises again. Before any other decision, the connection
+//! waits until the node has *caught up*, as for a linearizable read. One such wait serves all
+//! requests that had arrived by then. If no leader answers in time, the node's own users decide.
 //!
 //! A call that has to wait returns `Poll::Pending`. It is repeated when [`Gate::wait`] is over.
 
@@ -27,7 +27,8 @@ pub const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub struct Logins {
     users: Arc<Users>,
-    /// Number of changes of the users so far. All front ends get the same changes, each in its time.
+    /// Number of changes of the users so far. All front ends get the same changes, but not at the
+    /// same moment.
     pub changes: u64,
     /// The thread that hashes passwords.
     pub worker: Worker,
@@ -84,9 +85,9 @@ pub struct Gate {
     pub wait: Option<Wait>,
     /// The tag and the hash of the client's last password.
     hashed: Option<(u128, PasswordHash)>,
-    /// Whether the current login has had its delay.
+    /// Whether the delay for a failed login has already been applied to the current attempt.
     was_delayed: bool,
-    /// The hash of the users by which the login was last found to have all rights.
+    /// The hash of the users by which the login was last found to have all permissions.
     unrestricted_by: Option<u64>,
 }
 
@@ -115,7 +116,7 @@ impl Gate {
         });
     }
 
-    /// The short way for most requests: admits one that needs neither a check nor a wait.
+    /// The fast path for most requests: admits one that needs neither a check nor a wait.
     #[inline]
     pub fn admits_at_once(&self, logins: &mut Logins, judgement: Judgement) -> bool {
         let admits = self.unrestricted_by == Some(logins.users.hash())
@@ -175,7 +176,8 @@ impl Authorizer<'_> {
         }
         if verdict.is_err() || needs_current_users(users, judgement) {
             let is_sure = ready!(self.catch_up());
-            // The user may have got the right meanwhile. The state that answers will know.
+            // The user may have been granted the permission meanwhile. The state that serves the
+            // request will show that.
             if !is_sure && is_repeated && verdict != Err(Denial::NoLogin) {
                 verdict = Ok(());
             }
@@ -194,7 +196,8 @@ impl Authorizer<'_> {
         let is_lasting = scope == LoginScope::Connection && !users.is_initial();
         let is_sure = (is_lasting || result.is_err()) && ready!(self.catch_up());
         let was_delayed = std::mem::take(&mut self.gate.was_delayed);
-        // A proxy in front of an open cluster may pass on credentials that are meant for itself.
+        // A proxy in front of a cluster without authentication may pass on credentials that are
+        // meant for itself.
         let is_foreign = scope == LoginScope::Request && user.is_none();
         let login = match result {
             Ok(login) if user.is_some_and(|user| user.passwords.contains(&hash)) => {

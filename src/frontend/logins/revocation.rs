@@ -1,8 +1,9 @@
 //! Finds the connections that may no longer get pushes after a change of the users.
 //!
-//! A request is judged when it is made. But a subscriber, a monitor and a tracker go on getting data
-//! without a further request, so each change judges them again. The target of a REDIRECT gets the
-//! invalidations of its tracker, and so depends on the rights of that tracker too.
+//! A request is authorised when it is made. But a subscriber, a monitor and a tracker keep
+//! receiving data without a further request, so their permissions are checked again after each
+//! change. The target of a REDIRECT gets the invalidations of its tracker, and so depends on the
+//! permissions of that tracker too.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,7 @@ impl<'a> Change<'a> {
         self.new.user_of(client.gate.login.after_change(self.old, self.new)).ok()
     }
 
-    /// Whether a client gets pushes to which it has no right after the change.
+    /// Whether a client gets pushes that it is no longer permitted to receive after the change.
     pub fn revokes(self, client: &Client, codec: &dyn Codec) -> bool {
         let user = self.user_of(client);
         if mutants::on(Mutant::PushesOutliveLogin) {
@@ -38,8 +39,8 @@ impl<'a> Change<'a> {
             || self.revokes_tracking(client)
     }
 
-    /// Whether a client tracks keys, and has lost the right to that. Only the router knows its keys,
-    /// so the loss of any readable key counts.
+    /// Whether a client tracks keys, and has lost the permission to do so. Only the router knows
+    /// its keys, so the loss of any readable key counts.
     fn revokes_tracking(self, client: &Client) -> bool {
         if client.description.redirect.is_none() {
             return false;
@@ -50,17 +51,18 @@ impl<'a> Change<'a> {
             || before.is_some_and(|before| !user.may_read_all_keys_of(before))
     }
 
-    /// Closes the targets of REDIRECT whose tracker has lost its right, or whose own login has ended.
+    /// Closes the targets of REDIRECT whose tracker has lost its permission, or whose own login has
+    /// ended.
     ///
     /// A target may belong to another front end than its tracker. Each front end does this for the
-    /// whole node, before it takes over the new users. So whichever hears of the change first closes
-    /// the target, before a later invalidation can reach it.
+    /// whole node, before it adopts the new users. So the first front end that learns of the change
+    /// closes the target, before a later invalidation can reach it.
     pub fn close_targets(self, cx: &mut Context) {
         if mutants::on(Mutant::RedirectOutlivesTracker) {
             return;
         }
         let own_changes = cx.common.logins.changes;
-        // Each target comes with whether one of its trackers has lost its right.
+        // Each target has a flag that says whether one of its trackers has lost its permission.
         let mut targets = BTreeMap::<u64, bool>::new();
         cx.visit_all(|common| {
             // A front end that is ahead has done the same for this change.

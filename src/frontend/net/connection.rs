@@ -110,7 +110,7 @@ struct Waits {
     stalled: Option<Instant>,
     /// For the next request.
     idle: Option<Instant>,
-    /// For a line that shows whose the first plain lines are.
+    /// For a line that shows which protocol the first plain lines belong to.
     lines: Option<Instant>,
     /// For the first login.
     login: Option<Instant>,
@@ -241,8 +241,8 @@ impl Connection {
         !self.pipeline.is_closing
             && !cx.is_paused()
             && self.pipeline.waiting_bytes() < cx.common.limits.buffers_per_client_bytes()
-            // The node is catching up to judge the requests that have arrived. Later ones must not
-            // be judged by that, because rights may have changed in between.
+            // The node is catching up to authorise the requests that have arrived. Later requests
+            // need a catch-up of their own, because permissions may have changed in between.
             && !self.pipeline.awaits_verdict()
             && cx.has_login()
     }
@@ -291,7 +291,8 @@ impl Connection {
     }
 
     /// Reads the rest of a pipeline before the client can see that one of its requests has failed.
-    /// Otherwise each part of it would wait a whole timeout, or be executed behind the hole.
+    /// Otherwise each part of it would wait a whole timeout, or be executed although an earlier
+    /// request has failed.
     #[cold]
     fn read_before_error(&mut self, cx: &mut Context) -> io::Result<()> {
         // Many such clients together must not reach the limit at which connections are closed.
@@ -449,7 +450,7 @@ impl Connection {
             && !has_unsent
             && !cx.common.clients[&cx.id].is_monitor
             && !cx.common.clients[&cx.id].description.is_subscriber();
-        // While the connection waits for a new budget, the client isn't to blame.
+        // While the connection waits for a new budget, the delay isn't the client's fault.
         let is_served = cx.has_budget() || !self.has_work(cx);
         let mut deadline = self.lingering.map(|(until, _)| until);
         let mut wait = |since: &mut Option<Instant>, is_waiting: bool, timeout: Duration| {

@@ -104,7 +104,7 @@ impl Encryption {
             State::Unknown if input.starts_with(&[FIRST_BYTE]) => self.acceptor.begin()?,
             State::Unknown => {
                 if self.acceptor.tls.is_only() && !input.starts_with(JOIN_QUESTION.as_bytes()) {
-                    self.acceptor.log_refusal("it doesn't use TLS, which --tls only demands", cx);
+                    self.acceptor.log_refusal("it doesn't use TLS, which --tls only requires", cx);
                     pipeline.output.buffer = refusal(&std::mem::take(input), 400, ONLY_TLS);
                     pipeline.is_closing = true;
                 }
@@ -121,7 +121,10 @@ impl Encryption {
         }
         self.handshake_bytes += count;
         let Some(job) = self.acceptor.submit(cx.id, session, received) else {
-            self.acceptor.log_refusal("too many handshakes wait; clients should use pools", cx);
+            self.acceptor.log_refusal(
+                "too many handshakes are queued; clients should use connection pools",
+                cx,
+            );
             return Err(io::ErrorKind::ResourceBusy.into());
         };
         self.state = State::AtWorker(job);
@@ -185,7 +188,8 @@ impl Encryption {
         matches!(&self.state, State::Open(session) if session.has_partial_record())
     }
 
-    /// Whether the client has announced the end of its input. The socket may stay open.
+    /// Whether the client has announced the end of its input (close_notify). The socket may stay
+    /// open.
     pub fn has_client_closed(&self) -> bool {
         matches!(&self.state, State::Open(session) if session.has_peer_closed())
     }

@@ -12,7 +12,7 @@ use super::refusal::refusal;
 use super::sockets::{Socket, unless_blocked};
 use crate::tls::{FIRST_BYTE, Session};
 
-/// The words of Redis, which client libraries look for.
+/// Redis' error text, which client libraries look for.
 const TOO_MANY_CLIENTS: &str = "max number of clients reached";
 
 /// How long a client beyond the limit has to show its protocol. After that it gets Redis' error.
@@ -21,8 +21,8 @@ pub const REFUSAL_WAIT: Duration = Duration::from_millis(100);
 /// The same for a client that has begun a TLS handshake.
 pub const TLS_REFUSAL_WAIT: Duration = Duration::from_secs(3);
 
-/// Maximum number of such clients at all front ends. They take descriptors that the limit on
-/// clients has left over.
+/// Maximum number of such clients at all front ends. They use the file descriptors that remain
+/// beyond the limit on clients.
 const MAX_WAITING: usize = 64;
 
 /// The bytes that are read of such a client. Unread ones would make the system reset the connection.
@@ -80,7 +80,8 @@ impl Excess {
         Ok(unless_blocked(self.socket.receive(&mut input, READ_BYTES))?.map(|_| input.to_vec()))
     }
 
-    /// Continues the handshake, or refuses the first request. Returns whether the client waits on.
+    /// Continues the handshake, or refuses the first request. Returns whether the client keeps
+    /// waiting.
     fn advance(&mut self, acceptor: Option<&Acceptor>) -> io::Result<bool> {
         let request = loop {
             if let Some(step) = &mut self.step {

@@ -67,7 +67,8 @@ impl Drop for Accepted {
     }
 }
 
-/// The new clients of one front end. Dropping those of all closes the listening sockets.
+/// The new clients of one front end. Dropping the listeners of all front ends closes the listening
+/// sockets.
 pub struct Listener {
     /// The queue is dropped first, because the thread may wait for room in it.
     accepted: Receiver<Accepted>,
@@ -188,6 +189,6 @@ mod tests {
         let _waiting = connect();
         assert_eq!(woken.iter().take(MAX_QUEUED).count(), MAX_QUEUED);
         drop(listener);
-        assert!(woken.recv().is_err(), "the thread has ended");
+        assert!(woken.recv().is_err(), "the thread has exited");
     }
 }

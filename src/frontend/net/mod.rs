@@ -8,7 +8,7 @@
 //! | [`listener`] | accepts clients and closes their sockets, on another thread |
 //! | [`sockets`] | reports ready sockets, receives and sends |
 //! | [`output`] | queues encoded replies, without copying large values |
-//! | [`refusal`] | tells a client that isn't served why |
+//! | [`refusal`] | tells a refused client the reason |
 //! | [`encryption`] | recognises TLS, decrypts requests and encrypts replies |
 //! | [`excess`] | keeps clients beyond the limit until they can be refused |
 //! | [`connection`] | reads and writes one socket, and enforces timeouts and limits on memory |

@@ -1,4 +1,4 @@
-//! Tells clients that aren't served why, each in its own protocol.
+//! Tells a refused client the reason, in its own protocol.
 
 use bytes::BytesMut;
 

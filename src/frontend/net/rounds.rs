@@ -26,7 +26,8 @@ pub const CLOSES_PER_ROUND: usize = 128;
 /// even if it has sent only one byte or has disconnected.
 pub const CONNECTIONS_PER_ROUND: usize = 1024;
 
-/// For how long the buffers may exceed their total, while the connection that holds most is paused.
+/// For how long the buffers may exceed their total, while the connection with the largest buffers
+/// is paused.
 pub const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The name by which StackExchange.Redis introduces itself. It asks for a node's role only once a
@@ -60,8 +61,8 @@ impl Connections {
         earlier(self.timers.first().map(|&(at, _)| at), self.pause_ends_at)
     }
 
-    /// Ends the logins that are no longer valid. Closes the connections of deleted users, and
-    /// those that have lost the right to their pushes, after their last replies.
+    /// Ends the logins that are no longer valid. Closes the connections of deleted users, and those
+    /// that are no longer permitted to receive their pushes, after their last replies.
     pub fn set_users(&mut self, users: Arc<Users>, cx: &mut Context) {
         let old = Arc::clone(cx.common.logins.users());
         let change = Change { old: &old, new: &users };
@@ -84,7 +85,7 @@ impl Connections {
                 common.woken.push(*id);
             }
             client.gate.set_users(&old, &users);
-            // The time for a login begins if the cluster was open until now.
+            // The login timeout starts now if the cluster had no authentication until now.
             if users.user_of(client.gate.login).is_err() {
                 common.woken.push(*id);
             }
@@ -195,8 +196,8 @@ impl Connections {
         }
     }
 
-    /// Pauses the connection that holds most while all buffers together exceed their total. Closes
-    /// it if that lasts, or if the others grow by a further share meanwhile.
+    /// Pauses the connection with the largest buffers while all buffers together exceed their
+    /// total. Closes it if that lasts, or if the others grow by a further share meanwhile.
     fn limit_buffers(&mut self, cx: &mut Context) {
         let limits = &cx.common.limits;
         let (total, share) = (limits.buffers_total_bytes, limits.buffers_per_client_bytes());
@@ -223,8 +224,8 @@ impl Connections {
             }
             self.visit(id, cx, |connection, cx| {
                 log::warn!(
-                    "closing the connection of {cx}: it holds most while the requests and replies \
-                     of all clients together exceed {} MiB",
+                    "closing the connection of {cx}: it has the largest buffers, and the \
+                     requests and replies of all clients together exceed {} MiB",
                     total >> 20
                 );
                 cx.common.info.evicted_clients += 1;

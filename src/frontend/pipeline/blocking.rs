@@ -57,7 +57,7 @@ impl Pipeline {
     }
 
     /// Notes the reply to a blocking command. If this node can't serve it, a Redis client loses its
-    /// connection instead: workers then reconnect, whereas an error ends some of them.
+    /// connection instead: workers then reconnect, whereas some of them exit after an error.
     #[inline]
     pub(super) fn end_blocking(
         &mut self,

@@ -1,4 +1,4 @@
-//! Creates the codec of a connection, and checks the rights to the requests that it decodes.
+//! Creates the codec of a connection, and checks the permissions for the requests that it decodes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ fn is_at(local: SocketAddr, bound: &[SocketAddr]) -> bool {
         .any(|it| it.port() == local.port() && (it.ip() == local.ip() || it.ip().is_unspecified()))
 }
 
-/// The port to which the client has come.
+/// The port to which the client has connected.
 pub fn port_of(cx: &mut Context) -> Port {
     let local = cx.client().local_address;
     if is_at(local, &cx.common.cluster_addresses) {
@@ -72,7 +72,8 @@ pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> 
     }
 }
 
-/// Checks the rights to a request. Returns its reply if it is denied, or is for the front end.
+/// Checks the permissions for a request. Returns its reply if it is denied, or is for the front
+/// end.
 pub fn authorize_request(
     request: &Request,
     calls: &Calls,
@@ -80,7 +81,7 @@ pub fn authorize_request(
 ) -> Poll<Option<Reply>> {
     let check = &|user: &User| user.check_request(calls, request);
     let verdict = match request {
-        // A command of Redis was judged when it was planned.
+        // A Redis command was authorised when it was planned.
         _ if matches!(calls, Calls::Exempt | Calls::One(_)) => return Poll::Ready(None),
         Request::Run { .. } | Request::OpenSession => cx.authorize(Judgement::Repeated, check),
         Request::Login { user, password } => {

@@ -16,7 +16,7 @@ use crate::request::Request;
 pub(super) enum Delayed {
     /// A request that waits for the end of a CLIENT PAUSE.
     Request(Request, Claim),
-    /// A request whose verdict is pending. It has no slot yet.
+    /// A request whose authorisation is pending. It has no slot yet.
     Verdict,
     /// The reply to DEBUG SLEEP, which is sent at this time.
     Reply(Bytes, Instant),

@@ -1,4 +1,4 @@
-//! The requests that were still in the input when an earlier one failed for lack of time.
+//! The requests that were still in the input when an earlier one timed out.
 //!
 //! The router [cuts a pipeline off](crate::group::requests::cutoff) behind such a failure, but it knows
 //! only the requests that were decoded. The client has sent the others without having seen the error

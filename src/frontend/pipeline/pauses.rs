@@ -1,4 +1,4 @@
-//! A connection whose requests the router holds back until the client has taken earlier replies.
+//! A connection whose requests the router holds back until the client has read earlier replies.
 
 use bytes::Buf;
 

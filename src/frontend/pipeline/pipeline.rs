@@ -58,11 +58,11 @@ pub struct Pipeline {
     pub(super) replies: ReplyQueue,
     pub(super) delayed: Option<Delayed>,
     pub(super) pauses: Vec<pauses::Pause>,
-    /// The last failure for lack of time, and the requests that were held behind it.
+    /// The last request that timed out, and the requests that were held behind it.
     pub failure: Failure,
     /// The number of the blocking command that the router has.
     pub(super) blocking: Option<u64>,
-    /// The request whose verdict is pending, unless the codec keeps it.
+    /// The request whose authorisation is pending, unless the codec keeps it.
     pub(super) held: Option<Box<Request>>,
     /// The slots that have left this shard, and whose shard channels the client may still have.
     lost_slots: Slots,
@@ -138,7 +138,7 @@ impl Pipeline {
         }
     }
 
-    /// Waits for a verdict, or for the rest of a request.
+    /// Waits for an authorisation, or for the rest of a request.
     fn wait_for_more(&mut self, cx: &mut Context) {
         let size = self.input.len();
         if cx.client().gate.wait.is_some() {
@@ -151,14 +151,14 @@ impl Pipeline {
     }
 
     /// Takes one request off the input. Returns `None` if it is incomplete or invalid, or if its
-    /// verdict is pending.
+    /// authorisation is pending.
     fn decode_one(&mut self, cx: &mut Context) -> Option<Decoded> {
         let (protocol, codec) = self.codec.as_mut()?;
         let before = self.input.len();
         let mut decoded = match self.held.take() {
             Some(request) => Decoded::Request(*request),
             None => {
-                // The command of another client may have had to wait for its verdict.
+                // The command of another client may have had to wait for its authorisation.
                 cx.common.decoded_command = None;
                 let decoded = codec.decode_with(&mut self.input, cx).unwrap_or_else(|error| {
                     log::info!("closing the connection of {cx}: {error}");
@@ -172,7 +172,7 @@ impl Pipeline {
                 decoded
             }
         };
-        // The codec of RESP asks for the verdict itself, because it executes many commands.
+        // The codec of RESP asks for the authorisation itself, because it executes many commands.
         if *protocol != Protocol::Resp
             && let Decoded::Request(request) = &mut decoded
         {
@@ -231,7 +231,8 @@ impl Pipeline {
             Request::Join { peer_address, .. } => {
                 *peer_address = address::with_host(peer_address, cx.client().address.ip());
             }
-            // The next request has to be judged by the changed rights, and to show the new settings.
+            // The next request has to be checked against the changed permissions, and to show the
+            // new settings.
             Request::Secure(_) | Request::Configure(_) => cx.client().gate.is_caught_up = None,
             _ => {}
         }
@@ -320,7 +321,8 @@ impl Pipeline {
         self.encode_since_reading(cx);
     }
 
-    /// Encodes replies, and takes the last reading of the clock for the time at which they ended.
+    /// Encodes replies, and uses the last reading of the clock as the time at which their requests
+    /// ended.
     fn encode_since_reading(&mut self, cx: &mut Context) {
         // One call encodes only a part, because it doesn't look at the budget.
         let part_end = self.output.remaining() + cx.common.limits.output_pause_bytes;
@@ -395,7 +397,7 @@ impl Pipeline {
         limits.output_pause_bytes.max(self.input.len())
     }
 
-    /// Whether the last request waits for its verdict.
+    /// Whether the last request waits for its authorisation.
     pub fn awaits_verdict(&self) -> bool {
         matches!(self.delayed, Some(Delayed::Verdict))
     }

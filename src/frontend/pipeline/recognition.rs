@@ -81,7 +81,8 @@ impl Pipeline {
         true
     }
 
-    /// Whether complete lines wait, because what follows them may show that they are Redis'.
+    /// Whether complete lines wait, because what follows them may show that they are inline
+    /// commands of Redis.
     pub fn is_looking_ahead(&self) -> bool {
         !self.has_requests && self.lines.as_ref().is_some_and(|lines| lines.scanned_bytes > 0)
     }

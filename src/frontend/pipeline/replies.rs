@@ -6,8 +6,8 @@
 //! The size of a reply is known only after the request was executed. So the queue expects each
 //! value to be about as large as the last ones, and the connection executes only as many reads at a
 //! time as fit into its limit. A client that requests 16 MiB a thousand times is therefore served
-//! as fast as it reads. If the values grow suddenly, the router notices that, and pauses the requests
-//! that it has got too early.
+//! as fast as it reads. If the values grow suddenly, the router notices that, and pauses the
+//! requests that it has received too early.
 //!
 //! The router has an estimate of its own, which goes by the data and not by earlier replies. That one
 //! can't replace this one. It doesn't foresee the reply of a script, or of a pop whose element is far

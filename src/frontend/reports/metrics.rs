@@ -68,7 +68,7 @@ pub struct Durations {
     pub apply: Histogram,
     /// Duration of the longest turn of the event loop, in nanoseconds.
     pub longest_turn_ns: Arc<AtomicU64>,
-    /// Time to write and fsync a batch of the journal. The disk thread records it.
+    /// Time to write and fsync a batch of the write-ahead log. The disk thread records it.
     pub sync: Histogram,
 }
 
@@ -132,7 +132,7 @@ impl Default for Durations {
 }
 
 impl Metrics {
-    /// Counts a request. The names are constants of this program, so their number is bounded.
+    /// Counts a request. The names are compile-time constants, so their number is bounded.
     pub fn count_request(&mut self, protocol: Protocol, command: &'static str) {
         if self.streak.0 != (protocol, command) {
             let (kind, count) = std::mem::replace(&mut self.streak, ((protocol, command), 0));
@@ -225,7 +225,7 @@ impl Metrics {
         let entries = "Time from the proposal of an entry on this node until it is applied, for \
                        the slowest entry of each turn";
         let turns = "Time that the replica took for each turn in which it applied entries";
-        let syncs = "Time to write and fsync a batch of the journal";
+        let syncs = "Time to write and fsync a batch of the write-ahead log";
         for (name, help, histogram) in [
             ("commit_duration", entries, &of_node.commit),
             ("apply_duration", turns, &of_node.apply),
@@ -294,7 +294,7 @@ fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
         ("raft_commit_index", "Index of the last entry known to be committed", status.commit),
         ("raft_applied_index", "Index of the last applied entry", status.applied),
         ("members", "Members of the cluster", status.members.len() as u64),
-        ("log_bytes", "Size of the journal since the last snapshot", status.log_bytes),
+        ("log_bytes", "Size of the write-ahead log since the last snapshot", status.log_bytes),
         ("keys", "Keys stored", status.keys),
         ("memory_bytes", "Memory of the data set, as the limit counts it", status.memory_bytes),
         ("memory_limit_bytes", "Limit on the memory of the data set", status.memory_limit_bytes),
@@ -346,7 +346,7 @@ fn register_security(registry: &mut Registry, security: &Security) {
     let help = "Requests that were served without a valid password";
     registry.register("anonymous_requests", help, ConstCounter::new(security.anonymous_requests));
     if let Some(days) = security.certificate_days_left {
-        let help = "Days until this node's certificate or its authority expires";
+        let help = "Days until this node's certificate or its CA expires";
         registry.register("certificate_days_left", help, ConstGauge::new(days));
     }
 }
@@ -375,7 +375,7 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     gauge(registry, "shards", "Shards in this node's map", counts.shards.max(1) as u64);
     let help = "Shards that haven't answered this node for the request timeout";
     gauge(registry, "shards_down", help, counts.shards_down);
-    let help = "Slots that this node's clients can't use, because their shard is down or in doubt";
+    let help = "Slots that this node's clients can't use, because their shard is down or fenced";
     gauge(registry, "slots_unavailable", help, counts.slots_unavailable);
     let help = "1 if this node's shard waits for `cachecli shards add` or `relink`";
     gauge(registry, "shard_unlisted", help, counts.is_unlisted.into());
@@ -386,13 +386,13 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     let help = "Unix time of the last complete backup that this node knows of; 0 if there was none";
     let last_backup_ms = counts.last_backup_ms.max(counts.noted_backup_ms);
     seconds(registry, "last_backup_timestamp", help, last_backup_ms as f64 / 1000.0);
-    let help = "Unix time from which on this node's history has every state; 0 without --history";
+    let help = "Unix time since which this node's history has every state; 0 without --history";
     seconds(registry, "history_since_timestamp", help, counts.history_since_ms as f64 / 1000.0);
     let help = "0 if this node refuses requests because its state may be wrong, or is too large for it; see /status";
     gauge(registry, "serving", help, u64::from(counts.serves));
 }
 
-/// Registers which members are heard, and how many entries each follower is behind.
+/// Registers which members respond to the leader, and how many entries each follower is behind.
 fn register_peers(registry: &mut Registry, status: &Status, health: &Health) {
     let (lag, silent) = (Family::<_, Gauge>::default(), Family::<_, Gauge>::default());
     for member in &status.members {
@@ -410,7 +410,11 @@ fn register_peers(registry: &mut Registry, status: &Status, health: &Health) {
         "Entries that are missing on the disk of that member; only the leader knows",
         lag,
     );
-    registry.register("member_silent", "1 if the leader doesn't hear that member", silent);
+    registry.register(
+        "member_silent",
+        "1 if the leader receives no heartbeat responses from that member",
+        silent,
+    );
     if let Some(count) = health.tolerated_failures {
         let help = "Further voters that may fail before writes stop";
         gauge(registry, "tolerated_failures", help, count as u64);

@@ -49,7 +49,7 @@ pub struct Monitors {
     are_any: AtomicBool,
     /// The lines of each monitor, by its connection.
     lines: Mutex<BTreeMap<u64, Lines>>,
-    /// The highest number of changes of the users that any front end has taken over.
+    /// The highest number of changes of the users that any front end has adopted.
     changes_of_users: AtomicU64,
 }
 
@@ -98,7 +98,7 @@ impl Monitors {
         line.len() * all.len()
     }
 
-    /// Notes that a front end has taken over this many changes of the users.
+    /// Notes that a front end has adopted this many changes of the users.
     pub fn note_users(&self, changes: u64) {
         if mutants::on(Mutant::MonitorAheadOfUsers) {
             return;
@@ -145,7 +145,7 @@ impl Monitors {
     }
 }
 
-/// Shows commands that didn't arrive as words by their names, keys and values.
+/// Shows the names, keys and values of commands that didn't arrive as a list of arguments.
 #[cold]
 pub fn show_batch(batch: &Batch, node: &mut dyn NodeContext) {
     for command in batch.commands.iter().flat_map(Command::steps) {
@@ -163,7 +163,7 @@ pub fn show_batch(batch: &Batch, node: &mut dyn NodeContext) {
     }
 }
 
-/// Appends a space, and a word with the quotes and escapes of Redis.
+/// Appends a space, and an argument with the quotes and escapes of Redis.
 fn quote(arg: &[u8], line: &mut Vec<u8>) {
     line.extend(b" \"");
     for &byte in arg {

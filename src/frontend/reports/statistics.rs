@@ -147,7 +147,7 @@ impl Command {
 /// The figures of a front end, since the start or the last CONFIG RESETSTAT.
 #[derive(Default)]
 pub struct Statistics {
-    /// The names are constants of this program, so their number is bounded.
+    /// The names are compile-time constants, so their number is bounded.
     commands: Vec<Command>,
     places: HashMap<&'static str, usize, FixedState>,
     /// The place of the last command. Most often the next one is the same, which saves a lookup.

@@ -147,7 +147,7 @@ fn begin_echo(server: &mut Server, bytes: usize) -> End {
 }
 
 #[test]
-fn the_client_that_holds_most_is_paused_while_the_buffers_are_used_up() {
+fn the_client_with_the_largest_buffers_is_paused_while_the_buffers_are_used_up() {
     let (mut server, greedy) = nearly_full();
     let modest = begin_echo(&mut server, 200_000);
     assert_eq!(server.ask(&greedy, ""), "");
@@ -157,7 +157,7 @@ fn the_client_that_holds_most_is_paused_while_the_buffers_are_used_up() {
 }
 
 #[test]
-fn the_client_that_holds_most_is_closed_if_the_buffers_stay_used_up_or_grow() {
+fn the_client_with_the_largest_buffers_is_closed_if_the_buffers_stay_used_up_or_grow() {
     let (mut server, greedy) = nearly_full();
     let modest = begin_echo(&mut server, 200_000);
     server.assert_closes_after(&greedy, OVERFLOW_TIMEOUT);
@@ -239,7 +239,7 @@ fn a_request_that_was_completed_during_a_long_turn_does_not_time_out() {
 }
 
 #[test]
-fn only_a_login_or_health_checks_keep_a_connection_to_a_closed_cluster() {
+fn only_a_login_or_health_checks_keep_a_connection_to_a_cluster_with_auth() {
     let mut server = Server::start();
     let [earlier, known] = [(); 2].map(|()| server.connect_resp());
     server.wait(2 * LOGIN_TIMEOUT);

@@ -68,7 +68,7 @@ fn stalled_handshakes_and_slow_readers_time_out() {
 }
 
 /// Returns the data that is left for a closed client, if the node has announced the end.
-fn last_words((client, mut session): (End, Session)) -> std::io::Result<String> {
+fn remaining_data((client, mut session): (End, Session)) -> std::io::Result<String> {
     let mut data = Vec::new();
     session.decrypt(&client.read_bytes(), &mut data)?;
     assert!(client.is_closed() && session.has_peer_closed());
@@ -85,13 +85,13 @@ fn half_a_record_times_out_and_every_end_has_an_alert() {
         (0..2).for_each(|_| session.encrypt(b"PING\r\n", &mut records).unwrap());
         client.write(&records[..records.len() / 2 + sent]);
         server.assert_closes_after(&client, timeout);
-        assert_eq!(last_words((client, session)).unwrap(), "+PONG\r\n+PONG\r\n");
+        assert_eq!(remaining_data((client, session)).unwrap(), "+PONG\r\n+PONG\r\n");
     }
     let damaged = connect(&mut server, &trust, "");
     server.settle();
     damaged.0.write([&[0x17, 3, 3, 0, 32][..], &[0; 32]].concat());
     server.assert_all_closed();
-    assert!(last_words(damaged).unwrap_err().to_string().contains("BadRecordMac"));
+    assert!(remaining_data(damaged).unwrap_err().to_string().contains("BadRecordMac"));
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_client_beyond_the_limit_learns_the_reason_through_tls() {
     server.frontend.common().limits.connections = 0;
     let (stalled, refused) = (server.connect([0x16, 3, 1]), connect(&mut server, &trust, ""));
     server.settle();
-    assert_eq!(last_words(refused).unwrap(), "-ERR max number of clients reached\r\n");
+    assert_eq!(remaining_data(refused).unwrap(), "-ERR max number of clients reached\r\n");
     server.assert_closes_after(&stalled, TLS_REFUSAL_WAIT);
     server.assert_all_closed();
 }

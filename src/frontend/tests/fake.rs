@@ -60,7 +60,7 @@ impl End {
         self.change().requests.extend_from_slice(bytes.as_ref());
     }
 
-    /// Takes the replies that have arrived. The node hears of it only if the socket was full.
+    /// Takes the replies that have arrived. The node is notified only if the socket was full.
     pub fn read(&self) -> String {
         String::from_utf8(self.read_bytes()).unwrap()
     }
@@ -363,7 +363,7 @@ impl Server {
         while self.frontend.needs_turn() {
             self.turn();
             turns += 1;
-            assert!(turns < 100_000, "the front end never comes to rest");
+            assert!(turns < 100_000, "the front end never becomes idle");
         }
         turns
     }

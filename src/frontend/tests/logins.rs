@@ -40,7 +40,7 @@ fn an_ended_login_stays_ended() {
 }
 
 #[test]
-fn a_newcomer_admits_its_operator_and_tells_other_clients_to_try_later() {
+fn a_joining_node_admits_its_operator_and_tells_other_clients_to_try_later() {
     let mut server = Server::start();
     let [operator, client, silent] = [(); 3].map(|()| server.connect_resp());
     set_users(&mut server, users(Format::V3, &[">old"]).provisional());
@@ -90,7 +90,7 @@ fn is_pushed(server: &mut Server, client: &End, id: u64) -> bool {
 }
 
 #[test]
-fn pushes_end_with_the_login_or_the_right() {
+fn pushes_end_with_the_login_or_the_permission() {
     let cases = [
         ("MONITOR", "-monitor", "-get"),
         ("CLIENT TRACKING ON BCAST", "-client|tracking", "-get"),
@@ -118,7 +118,7 @@ fn pushes_end_with_the_login_or_the_right() {
 }
 
 #[test]
-fn a_subscription_that_is_not_confirmed_yet_ends_with_the_right_too() {
+fn a_subscription_that_is_not_confirmed_yet_ends_with_the_permission_too() {
     for ending in ["resetchannels", "off"] {
         let mut server = Server::start();
         let client = server.connect_resp();
@@ -152,7 +152,7 @@ fn a_monitor_gets_no_lines_from_a_front_end_with_newer_users() {
 }
 
 #[test]
-fn the_target_of_a_redirect_is_closed_by_the_first_front_end_that_hears_of_the_change() {
+fn the_target_of_a_redirect_is_closed_by_the_first_front_end_that_learns_of_the_change() {
     for ending in ["-client|tracking", ">password"] {
         for first in 0..2 {
             let mut servers: [Server; 2] = Server::several(ClientLimits::default());

@@ -16,7 +16,7 @@ fn patient() -> (Server, Duration) {
 }
 
 #[test]
-fn a_word_of_redis_behind_a_ping_shows_a_redis_client() {
+fn a_redis_command_behind_a_ping_shows_a_redis_client() {
     let (mut server, _) = patient();
     let (checker, hasty) = (server.connect(""), server.connect(""));
     assert_eq!(server.ask(&checker, "PING"), "+PONG\r\n");

@@ -62,7 +62,7 @@ fn the_limit_of_connections_counts_those_of_all_front_ends() {
 }
 
 #[test]
-fn the_client_that_holds_most_is_closed_although_another_front_end_fills_the_buffers() {
+fn the_client_with_the_largest_buffers_is_closed_although_another_front_end_fills_the_buffers() {
     let limits = ClientLimits { buffers_total_bytes: 1 << 20, ..Default::default() };
     let [mut a, mut b] = Server::several(limits);
     let largest = b.connect(upload(700));

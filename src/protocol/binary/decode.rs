@@ -171,7 +171,7 @@ pub(super) fn check_databases(request: Request) -> Decoded {
 struct Fields<'a> {
     reader: Reader,
     limits: &'a Limits,
-    /// The number of words that were read.
+    /// The number of arguments that were read.
     arg_count: usize,
 }
 

@@ -90,7 +90,7 @@ fn opcode_of(command: &Command) -> Result<u8, ProtocolError> {
 struct Writer<'a> {
     output: &'a mut BytesMut,
     limits: &'a Limits,
-    /// The number of words that were written.
+    /// The number of arguments that were written.
     arg_count: usize,
 }
 

@@ -1,4 +1,4 @@
-//! The payloads of MEMBERS, STATUS and VERSION, which the reference draws.
+//! The payloads of MEMBERS, STATUS and VERSION, whose layouts are in the reference.
 //!
 //! Later versions may append fields, so a reader skips what follows those that it knows. They change
 //! the version byte only if a field gets another meaning.

@@ -15,8 +15,8 @@ use crate::request::{
     Upgrade, Value,
 };
 
-/// The reply to TTL for a key without a deadline.
-const NO_DEADLINE: i64 = -1;
+/// The reply to TTL for a key without an expiry time.
+const NO_EXPIRY: i64 = -1;
 
 /// Size of the status and the length with which a reply begins. Only the classic replies to SET and
 /// JOIN have no length.
@@ -129,7 +129,7 @@ fn put_answer(output: &mut BytesMut, answer: &Answer, wrong_type_status: u8) {
             put_reply(output, status::NOT_FOUND, |_| ());
         }
         Answer::Integer(number) => put_number(output, status::OK, *number as u64),
-        Answer::Ttl(Ttl::Never) => put_number(output, status::OK, NO_DEADLINE as u64),
+        Answer::Ttl(Ttl::Never) => put_number(output, status::OK, NO_EXPIRY as u64),
         Answer::Ttl(Ttl::Ms(ms)) => put_number(output, status::OK, (*ms).min(i64::MAX as u64)),
         Answer::Value(value) => put_reply(output, status::OK, |output| {
             value.each_token(&mut |token| match token {
@@ -417,7 +417,7 @@ fn answer(form: Form, status: u8, payload: Bytes) -> Result<Option<Answer>, Malf
         (status::OK, Form::Version) => Answer::Stored { version: reader.u64()? },
         (status::OK, Form::Integer) => Answer::Integer(reader.i64()?),
         (status::OK, Form::Ttl) => Answer::Ttl(match reader.i64()? {
-            NO_DEADLINE => Ttl::Never,
+            NO_EXPIRY => Ttl::Never,
             ms => Ttl::Ms(u64::try_from(ms).map_err(|_| Malformed("a negative TTL"))?),
         }),
         (status::OK, Form::Item) => {

@@ -55,7 +55,7 @@ pub enum ReplyFormat {
     Health,
     /// `OK` for `/ready`, or 503.
     Ready,
-    /// The same for `/ready?reached`, and also 503 until all living voters have reached the node.
+    /// The same for `/ready?reached`, and also 503 until all running voters have reached the node.
     Reached,
 }
 
@@ -107,7 +107,9 @@ impl ReplyFormat {
                 if node_context.availability() == Availability::Serving
                     && !node_context.node_info().was_reached =>
             {
-                Response::unavailable("a living voter and this node haven't reached each other yet")
+                Response::unavailable(
+                    "a running voter and this node haven't reached each other yet",
+                )
             }
             (Self::Reached, _) => Self::Ready.response(reply, limits, node_context),
             (Self::Ready, Reply::Error(kind, why)) if kind.denial_word().is_none() => {

@@ -46,7 +46,7 @@ pub(super) enum Route {
     Join { id: &'static str, is_id_required: bool },
     /// Remove the node that the body names.
     Leave,
-    /// Execute this command. A body that isn't empty is one more word.
+    /// Execute this command. A body that isn't empty is one more argument.
     Call(Standalone),
 }
 
@@ -95,8 +95,8 @@ impl Route {
             [""] => allow("GET, HEAD").and(Err(Response::text(INDEX))),
             ["health"] => check(Request::Ping, ReplyFormat::Health),
             ["ready"] => {
-                // The read only checks the client's rights, and waits for no leader. The node's
-                // availability decides the status.
+                // The read only checks the client's permissions, and waits for no leader. The
+                // node's availability decides the status.
                 let (batch, consistency) =
                     (Batch::of(Command::Count { db: 0 }), Consistency::Stale);
                 // Balancers add parameters of their own, so unknown ones are no error here.

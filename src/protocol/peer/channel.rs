@@ -15,12 +15,12 @@
 //!             <- Role and -> Done, for a running member of format 5     <- Done
 //!  inspection <- LastEntry, if the hello names the cluster of the node
 //!  question   a login, unless a key was proved      <- Standing
-//!  founding   a login      <- Done      -> Offer    <- Done
+//!  bootstrap  a login      <- Done      -> Offer    <- Done
 //!  invitation a login      <- Done      -> Invitation     <- Done; nothing if a key was proved
 //!  tunnel     -> Signatures      <- Signatures, or Dismissal
 //!  login      an admission without its last step
 //!  admission  newcomer: Apply   member: Answers   newcomer: Chosen, Password   member: Ring
-//!             An open cluster answers Apply with Ring.
+//!             A cluster without authentication answers Apply with Ring.
 //! ```
 //!
 //! `Failed` can take the place of any step, and ends the connection.
@@ -49,11 +49,12 @@ pub enum Intent {
     Link,
     /// It asks to be a member, at the address in its hello.
     Join,
-    /// It leads, and hands over its ring.
+    /// It is the leader, and delivers its key ring.
     Deliver,
-    /// It has this node in its `--join` list, and asks for its standing.
+    /// It has this node in its `--join` list, and asks who this node is and whether it has a
+    /// cluster.
     Ask,
-    /// It wants to found a cluster with this node.
+    /// It wants to bootstrap a cluster with this node.
     Found,
     /// It asks whether a node of the cluster in its hello is there. It needs no key for that.
     Inspect,
@@ -86,11 +87,12 @@ pub enum Step {
     Proofs(Vec<Proof>),
     /// An encoded [`Welcome`](super::Welcome).
     Welcome(Bytes),
-    /// A user, whether the sender would trust an open cluster, and its SPAKE2 messages.
+    /// A user, whether the sender would trust a cluster without authentication, and its SPAKE2
+    /// messages.
     Apply(String, bool, Vec<Bytes>),
     /// For each of these messages, the member's own, and a proof of the resulting key.
     Answers(Vec<(Bytes, Proof)>),
-    /// The position of the answer with the right proof. Its key encrypts all further steps.
+    /// The position of the answer with the correct proof. Its key encrypts all further steps.
     Chosen(u8),
     /// The password itself.
     Password(Bytes),
@@ -106,7 +108,7 @@ pub enum Step {
     Done,
     /// The sender gives up, for this reason.
     Failed(String),
-    /// The answer to the question who is there.
+    /// The sender's identity, and whether it belongs to a cluster.
     Standing(Standing),
     /// The voters of a new cluster in ascending order, and its node key.
     Offer(Vec<u128>, KeyRing),
@@ -114,8 +116,9 @@ pub enum Step {
     Invitation(String),
     /// A signature of the binding by each key of the sender's shard.
     Signatures(Vec<Bytes>),
-    /// The sender's map lacks the shard that opens a tunnel. This has an encoded testimony, and a
-    /// signature of it and of the binding by each key of the sender's shard. It needs format 4.
+    /// The sender's map lacks the shard that opens a tunnel. This has the sender's encoded view of
+    /// that shard, and a signature of this view and of the binding by each key of the sender's
+    /// shard. It needs format 4.
     Dismissal(Bytes, Vec<Bytes>),
     /// Whether the member that asks for a rebuild is a read replica. This needs format 5.
     Role(bool),
@@ -139,7 +142,7 @@ wire_enum! { Step, "unknown step of a handshake";
     14 (Step::Rebuild(reason)) reason;
     15 (Step::Invitation(name)) name;
     16 (Step::Signatures(all)) all;
-    17 (Step::Dismissal(testimony, signatures)) testimony, signatures;
+    17 (Step::Dismissal(view, signatures)) view, signatures;
     18 (Step::Role(is_read_replica)) is_read_replica;
 }
 
@@ -181,7 +184,7 @@ impl Binding {
 
     /// Whether that side has proved any key of a ring.
     pub fn verify(&self, side: Side, ring: &KeyRing, proofs: &[Proof]) -> bool {
-        let is_given = |right: &Proof| proofs.iter().take(2).any(|it| it.ct_eq(right).into());
+        let is_given = |expected: &Proof| proofs.iter().take(2).any(|it| it.ct_eq(expected).into());
         self.prove(side, ring).iter().any(is_given)
     }
 
@@ -260,7 +263,7 @@ pub fn trusts_unproved(
         _ if has_joined => !ring.is_demanded,
         // The leader has to find a waiting node that an administrator adds.
         None => true,
-        // With a password, a newcomer goes only to the cluster that it has found by `--join`.
+        // With a password, a joining node accepts only the cluster that it has found by `--join`.
         Some(_) => {
             let is_expected = hello.sender.cluster.is_some_and(|it| it.0 == ring.cluster);
             !ring.is_demanded && (!has_password || (is_expected && ring.cluster != 0))

@@ -232,7 +232,7 @@ pub(super) fn encode_claim(Claim { login, calls }: &Claim, buffer: &mut Vec<u8>)
     }
 }
 
-/// If only the sender's version knows a command, the request is judged by its effects.
+/// If only the sender's version knows a command, the request is authorised by its effects.
 pub(super) fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
     let login = Login { user: reader.u64()?, password: reader.u64()?.try_into().ok() };
     let calls = match reader.u8()? {

@@ -16,7 +16,7 @@ const WELCOME: &[u8; 8] = b"RAFTHERE";
 /// Size of magic, version, length and checksum.
 const HEAD_BYTES: usize = 8 + 2 + 2 + 4;
 
-/// The largest body of a hello or a welcome. A hello has four texts and eight numbers.
+/// The largest body of a hello or a welcome. A hello has four strings and eight numbers.
 const BODY_LIMIT_BYTES: usize = 1024;
 
 const HAS_CLUSTER: u8 = 1;
@@ -44,7 +44,7 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// Encodes the hello as the [module](super) draws it.
+    /// Encodes the hello in the layout that the [module](super) shows.
     pub fn encode(&self) -> Vec<u8> {
         let class = match self.class {
             LinkClass::Urgent => 0,
@@ -138,14 +138,14 @@ impl fmt::Display for Refusal {
             }
             Self::TooMany => f.write_str("it has as many connections as its limit allows"),
             Self::NoCluster => f.write_str("it needs to know to which cluster this node belongs"),
-            Self::OtherRun => f.write_str("another process with the same identity runs"),
+            Self::OtherRun => f.write_str("another process with the same identity is running"),
             Self::NoVerdict => f.write_str("its leader still counts another process of this node"),
         }
     }
 }
 
 impl Welcome {
-    /// Encodes the answer as the [module](super) draws it.
+    /// Encodes the answer in the layout that the [module](super) shows.
     pub fn encode(&self) -> Vec<u8> {
         let (mut body, mut version) = (Vec::new(), 1);
         match self {
@@ -197,8 +197,8 @@ impl Welcome {
     }
 }
 
-/// Appends the program, the run and the machine's limit, except for the first release. Returns the
-/// version of the handshake.
+/// Appends the node's version, its process instance and the machine's limit, except for the first
+/// release. Returns the version of the handshake.
 fn put_process(body: &mut Vec<u8>, peer: &Peer) -> u16 {
     if !peer.program.reads.has(Feature::VersionInHandshake) {
         return 1;

@@ -5,7 +5,8 @@
 //!  stage     0 unwilling
 //!            1 waiting: count u32, node u128 … | is forced u8
 //!            2 joined:  cluster u128 | has a log u8 | has a leader u8
-//!            3 restored: backup u64 | index u64 | founder u128 (only to readers of format 3)
+//!            3 restored: backup u64 | index u64 | bootstrapping node u128
+//!                         (only to readers of format 3)
 //!            4 read replica (only to readers of format 5)
 //! ```
 
@@ -30,20 +31,20 @@ pub struct Standing {
 }
 
 impl Standing {
-    /// The longest text in a standing.
+    /// The maximum length of a string in a [`Standing`].
     pub const TEXT_LIMIT_BYTES: usize = Membership::TEXT_LIMIT_BYTES;
 }
 
 /// How far a node is on its way into a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// It has no cluster, and takes part in no founding.
+    /// It has no cluster, and won't take part in bootstrapping one.
     #[default]
     Unwilling,
-    /// It has no cluster, and would take part in a founding.
+    /// It has no cluster, and is willing to take part in bootstrapping one.
     Waiting {
-        /// The nodes with which it would found one, in ascending order, itself included. Empty as
-        /// long as something keeps it from that.
+        /// The nodes with which it would bootstrap a cluster, in ascending order, itself included.
+        /// Empty as long as something prevents the bootstrap.
         voters: Vec<u128>,
         /// Whether an operator has told this node to leave out those that don't answer.
         is_forced: bool,
@@ -63,14 +64,15 @@ pub enum Stage {
         backup: u64,
         /// The log index at which the data ends. This is only for the log.
         index: u64,
-        /// The node that it has chosen to found the cluster; 0 while something forbids a founding.
+        /// The node that it has chosen to bootstrap the cluster; 0 while something prevents the
+        /// bootstrap.
         founder: u128,
     },
     /// It has no cluster, and waits to join one as a read replica. The others bootstrap without it.
     ReadReplica,
 }
 
-/// Texts end up in the log, where a line break could forge a line.
+/// These strings are logged, where a line break could forge a line.
 fn text(reader: &mut Reader) -> Result<String, Malformed> {
     let text = reader.string()?;
     if text.len() > Standing::TEXT_LIMIT_BYTES || text.contains(char::is_control) {

@@ -304,7 +304,7 @@ fn the_bytes_of_format_2_do_not_change() {
 }
 
 #[test]
-fn the_second_version_of_the_handshake_ends_with_the_program_the_run_and_the_limit() {
+fn the_second_version_of_the_handshake_ends_with_the_version_the_instance_and_the_limit() {
     let with_version = |version: &str| {
         let mut hello = hello(Some(TO));
         hello.sender.program = Program { version: version.to_owned(), reads: Format(7) };

@@ -30,7 +30,7 @@ wire_enum! { Tunnel, "unknown event of a tunnel";
     10 (Tunnel::Resume(ticket)) ticket;
     11 (Tunnel::Reads(format)) format;
     12 (Tunnel::Connected { has_tls }) has_tls;
-    13 (Tunnel::Dismissed(testimony)) testimony;
+    13 (Tunnel::Dismissed(view)) view;
 }
 
 wire_enum! { Unblock, "unknown end of a blocking command";

@@ -28,7 +28,7 @@ const MAX_ARGUMENTS: usize = 1 << 21;
 /// and packed in one turn.
 const PACK_FROM_BYTES: usize = 128 << 10;
 
-/// Applies the parser's limits to the words of a command that has come by another protocol.
+/// Applies the parser's limits to the arguments of a command that has come by another protocol.
 pub fn check_limits(args: &[Bytes], limits: &Limits) -> Result<(), ProtocolError> {
     if args.len() > MAX_ARGUMENTS {
         return Err(BAD_COUNT);
@@ -36,15 +36,15 @@ pub fn check_limits(args: &[Bytes], limits: &Limits) -> Result<(), ProtocolError
     let mut end = 0;
     for arg in args {
         end += size_of::<u32>() + arg.len();
-        check_word(arg.len(), end, limits)?;
+        check_arg(arg.len(), end, limits)?;
     }
     Ok(())
 }
 
-/// Checks the length of a word, and the size of its command up to the word's end.
+/// Checks the length of an argument, and the size of its command up to the end of that argument.
 #[inline(always)]
-fn check_word(length: usize, end: usize, limits: &Limits) -> Result<(), ProtocolError> {
-    // The error begins with the words of Redis, which clients may look for.
+fn check_arg(length: usize, end: usize, limits: &Limits) -> Result<(), ProtocolError> {
+    // The error begins with Redis' error text, which clients may look for.
     Limits::check("invalid bulk length: a size", length, limits.value_bytes)?;
     Limits::check("request", end, limits.request_bytes.min(Span::MAX_OFFSET))
 }
@@ -145,7 +145,7 @@ impl Parser {
         let Some((length, start)) = self.number(input, b'$')? else { return Ok(false) };
         let length = usize::try_from(length).map_err(|_| BAD_LENGTH)?;
         let end = start.saturating_add(length);
-        check_word(length, end, limits)?;
+        check_arg(length, end, limits)?;
         if input.len() < end + 2 {
             self.announced_bytes = end + 2;
             return Ok(false);
@@ -210,8 +210,8 @@ impl Parser {
     }
 }
 
-/// Returns the second word of each command at the start of `input`, which is usually its key. It
-/// stops at the first command that isn't a complete array of two or more bulk strings.
+/// Returns the second argument of each command at the start of `input`, which is usually its key.
+/// It stops at the first command that isn't a complete array of two or more bulk strings.
 pub(super) fn second_args(input: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = input;
     std::iter::from_fn(move || {
@@ -257,7 +257,7 @@ const TOO_LONG_COUNT: ProtocolError = ProtocolError::Resp("too big mbulk count s
 const TOO_LONG_LENGTH: ProtocolError = ProtocolError::Resp("too big bulk count string");
 const UNBALANCED: ProtocolError = ProtocolError::Resp("unbalanced quotes in request");
 
-/// Splits a line into words like a shell. Between double quotes, the escapes of C are allowed.
+/// Splits a line into arguments like a shell. Between double quotes, the escapes of C are allowed.
 pub(in crate::protocol) fn split_args(line: &[u8]) -> Result<Args, ProtocolError> {
     let (mut bytes, mut spans, mut at) = (Vec::with_capacity(line.len()), Spans::new(), 0);
     loop {
@@ -267,7 +267,7 @@ pub(in crate::protocol) fn split_args(line: &[u8]) -> Result<Args, ProtocolError
             return Ok(Args::within(bytes.into_boxed_slice().into(), spans));
         }
         let start = bytes.len();
-        at += take_word(&line[at..], &mut bytes)?;
+        at += take_arg(&line[at..], &mut bytes)?;
         spans.push(Span::new(start, bytes.len()));
     }
 }
@@ -277,15 +277,15 @@ fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r')
 }
 
-/// Appends one word and returns its length in the line.
-fn take_word(line: &[u8], arg: &mut Vec<u8>) -> Result<usize, ProtocolError> {
+/// Appends one argument and returns its length in the line.
+fn take_arg(line: &[u8], arg: &mut Vec<u8>) -> Result<usize, ProtocolError> {
     let is_plain = |byte: &&u8| !is_space(**byte) && !matches!(byte, b'"' | b'\'');
     let mut at = line.iter().take_while(is_plain).count();
     arg.extend_from_slice(&line[..at]);
     if let Some(&quote @ (b'"' | b'\'')) = line.get(at) {
         at += 1 + take_quoted(quote, &line[at + 1..], arg)?;
     }
-    // A closing quote has to end the word.
+    // A closing quote has to end the argument.
     if line.get(at).is_none_or(|&byte| is_space(byte)) { Ok(at) } else { Err(UNBALANCED) }
 }
 

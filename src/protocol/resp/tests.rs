@@ -581,7 +581,7 @@ fn large_values_can_be_watched() {
 
 /// Otherwise one command could check half a million conditions for every client.
 #[test]
-fn commands_with_much_work_per_word_accept_few_words() {
+fn commands_with_much_work_per_argument_accept_few_arguments() {
     let mut codec = codec();
     for args in [["CLIENT", "KILL"], ["CONFIG", "GET"], ["CONFIG", "SET"], ["SCRIPT", "EXISTS"]] {
         let args = [&args[..], &["LADDR"; 128]].concat();
@@ -652,7 +652,7 @@ fn the_longest_transaction_fits_and_counts_its_allocations() {
 }
 
 #[test]
-fn a_transaction_counts_the_words_that_its_keys_keep_in_memory() {
+fn a_transaction_counts_the_arguments_that_its_keys_keep_in_memory() {
     let limits = Limits { request_bytes: 10_000, ..Limits::default() };
     let mut codec = RespCodec::new(limits, 1, 1);
     decode_all(&mut codec, &command_bytes(&["MULTI"]));
@@ -781,7 +781,7 @@ fn an_idle_connection_releases_the_memory_of_its_pipeline() {
 }
 
 #[test]
-fn too_many_words_are_refused_before_they_become_commands() {
+fn too_many_arguments_are_refused_before_they_become_commands() {
     let args = [&["WATCH"][..], &["k"; 30_000]].concat();
     assert_eq!(reply_of(&mut codec(), &args), "-ERR 30001 words exceed the limit of 20016\r\n");
 }

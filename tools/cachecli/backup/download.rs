@@ -97,7 +97,7 @@ pub fn run<'a>(
             Err(Stop::Target(error)) => return Err(not_written(error)),
             Err(Stop::Data(failure)) => return Err(failure),
             Err(Stop::Stalled) => {
-                // Without this, slow nodes could take turns at beginning anew for ever.
+                // Without this, slow nodes could take turns restarting the download for ever.
                 if attempt.offset > 0 {
                     patience = patience.saturating_mul(2);
                 }
@@ -125,7 +125,7 @@ pub fn run<'a>(
     }
 }
 
-/// Whether the login or the right is missing. All nodes have the same users.
+/// Whether the login or the permission is missing. All nodes have the same users.
 fn is_denial(failure: &Failure) -> bool {
     matches!(failure, Failure::Client(Error::Refused(kind, _)) if kind.denial_word().is_some())
 }
@@ -228,7 +228,8 @@ impl<'a> Attempt<'a> {
     }
 
     /// Reads the empty chunk at the end of the backup again and again while `work` runs. The node
-    /// would otherwise close the connection as idle, or end the backup because it stands still.
+    /// would otherwise close the connection as idle, or end the backup because it makes no
+    /// progress.
     fn keep_alive_during<T: Send>(&mut self, work: impl FnOnce() -> T + Send) -> T {
         let (sender, result) = mpsc::channel();
         std::thread::scope(|scope| {
@@ -239,7 +240,7 @@ impl<'a> Attempt<'a> {
                     Err(RecvTimeoutError::Timeout) => {
                         _ = self.step(BackupStep::Read(self.size_bytes))
                     }
-                    result => return result.expect("a panic ends the process"),
+                    result => return result.expect("a panic aborts the process"),
                 }
             }
         })
@@ -285,7 +286,7 @@ struct Shared<'a, 'b>(Mutex<&'b mut Attempt<'a>>);
 
 impl<'a, 'b> Shared<'a, 'b> {
     fn lock(&self) -> MutexGuard<'_, &'b mut Attempt<'a>> {
-        self.0.lock().expect("a panic ends the process")
+        self.0.lock().expect("a panic aborts the process")
     }
 }
 

@@ -18,7 +18,7 @@ use crate::status::PATIENCE;
 
 const RENEW_AFTER: Duration = Duration::from_millis(HOLD_MS / 5);
 
-/// The time for which the end of a move is waited for.
+/// How long to wait for a slot move to finish.
 const LONGEST_MOVE: Duration = Duration::from_secs(30);
 
 /// A hold that lasts until it is dropped.
@@ -43,7 +43,7 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        // The thread has ended already if there is nothing to hold.
+        // The thread has already exited if there is nothing to hold.
         let _ = self.end.send(());
         self.thread.take().map(JoinHandle::join);
     }

@@ -1,7 +1,8 @@
 //! The snapshots that together have all data: that of a cluster, or one of each shard.
 //!
 //! A shard's snapshot has the map, and names the slots whose keys it stores. So the first snapshot
-//! leads to the others with no right but `backup`, and the files themselves show that they fit.
+//! leads to the others with no permission but `backup`, and the files themselves show that they
+//! fit.
 
 use jiff::Timestamp;
 use raftcache::request::call::export::Writer;
@@ -90,7 +91,8 @@ pub fn next_shard(parts: &[Part]) -> Result<Option<Shard>, Failure> {
                     if let Some(old) = [it, own].into_iter().find(|it| it.marks.doubt.is_some()) {
                         let name = &old.name;
                         return Err(Failure::Condition(format!(
-                            "shard {name} was put back to an old copy: run `cachecli shards relink`"
+                            "shard {name} was rolled back to an old copy: run \
+                             `cachecli shards relink`"
                         )));
                     }
                     return Err(Failure::Moved);

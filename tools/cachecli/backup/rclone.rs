@@ -53,7 +53,7 @@ fn check(output: &Output) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    Err(io::Error::other(format!("rclone has ended with {}", output.status)))
+    Err(io::Error::other(format!("rclone has failed with {}", output.status)))
 }
 
 /// Explains why rclone didn't start.

@@ -56,13 +56,17 @@ impl Masters {
         }
         let missing = SLOTS - served.count();
         if missing > 0 {
-            plan.doubt(&format!("{missing} slots of the Redis Cluster have no working master"))?;
+            plan.refuse_unless_accepted(&format!(
+                "{missing} slots of the Redis Cluster have no working master"
+            ))?;
         }
         if doubled > 0 {
-            plan.doubt(&format!("{doubled} slots of the Redis Cluster have several masters"))?;
+            plan.refuse_unless_accepted(&format!(
+                "{doubled} slots of the Redis Cluster have several masters"
+            ))?;
         }
         if self.0.iter().any(|master| master.claim.is_migrating) {
-            plan.doubt(
+            plan.refuse_unless_accepted(
                 "the Redis Cluster is moving slots, so keys can be missed: wait for its end",
             )?;
         }
@@ -77,7 +81,7 @@ impl Masters {
                 Ok(_) => "slots of the Redis Cluster have moved meanwhile".to_owned(),
                 Err(error) => format!("{} no longer confirms its slots ({error})", server.address),
             };
-            return plan.doubt(&format!(
+            return plan.refuse_unless_accepted(&format!(
                 "{change}, so keys may be missing: import it again with --replace"
             ));
         }

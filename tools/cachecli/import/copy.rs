@@ -41,9 +41,9 @@ pub fn copy(
 ) -> io::Result<()> {
     let mut link = server.connect_as_replica()?;
     link.ask(&[b"REPLCONF", b"rdb-only", b"1"])?;
-    // A user for replicas has only the right to PSYNC, and Redis 2.6 knows only SYNC.
+    // A user for replicas has only the permission for PSYNC, and Redis 2.6 knows only SYNC.
     if let Reply::Error(text) = link.ask(&[b"PSYNC", b"?", b"-1"])? {
-        doubt_if_cut_off(&text, converter)?;
+        report_if_cut_off(&text, converter)?;
         link.send(&[b"SYNC"])?;
     }
     let header = line(&mut link)?;
@@ -51,7 +51,7 @@ pub fn copy(
         return read_rdb(&mut link, &header, converter, progress);
     };
     let refusal = String::from_utf8_lossy(refusal);
-    doubt_if_cut_off(&refusal, converter)?;
+    report_if_cut_off(&refusal, converter)?;
     let mut link = server.connect(PATIENCE)?;
     if let Reply::Error(text) = link.ask(&[b"SCAN", b"0"])? {
         return Err(io::Error::other(format!(
@@ -62,8 +62,8 @@ pub fn copy(
     scan(&mut link, scope, converter, progress)
 }
 
-/// Passes on that the data is stale, if a refusal of a replica shows that.
-fn doubt_if_cut_off(refusal: &str, converter: &mut Converter) -> io::Result<()> {
+/// Reports that the data is stale, if the source's reason for refusing a replica shows that.
+fn report_if_cut_off(refusal: &str, converter: &mut Converter) -> io::Result<()> {
     if !refusal.starts_with("NOMASTERLINK") {
         return Ok(());
     }
@@ -176,7 +176,7 @@ impl Scan<'_, '_> {
                 return Err(io::Error::other("SCAN failed"));
             };
             let mut wanted = Vec::new();
-            for name in names.words().into_iter().filter(|name| seen.is_new(name)) {
+            for name in names.strings().into_iter().filter(|name| seen.is_new(name)) {
                 let key = Key { db, name, deadline_ms: None };
                 if (self.converter.selects)(&key) {
                     wanted.push(name);

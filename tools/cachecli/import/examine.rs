@@ -1,7 +1,8 @@
 //! Examines a source before anything is written.
 //!
-//! Data that is known to be stale, or only a part, is a *doubt*. It ends the import, unless the user
-//! accepts it. What a source doesn't tell, and what may merely surprise, is a warning.
+//! If the data is known to be stale or incomplete, the import fails, unless the user accepts that
+//! with `--accept-stale`. Facts that a source doesn't report, and those that may merely surprise,
+//! cause a warning.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -31,8 +32,9 @@ pub fn warn(text: impl std::fmt::Display) {
 }
 
 impl Import {
-    /// Ends the import for this reason, or warns of it with `--accept-stale`.
-    pub fn doubt(&self, reason: &str) -> Result<(), Failure> {
+    /// Fails the import because its data is stale or incomplete, or only warns with
+    /// `--accept-stale`.
+    pub fn refuse_unless_accepted(&self, reason: &str) -> Result<(), Failure> {
         if !self.accept_stale {
             return Err(Failure::Condition(format!(
                 "{reason}. To take it as it is, add --accept-stale"
@@ -88,7 +90,7 @@ impl Examined {
         }
         let master = joined(info.text("master_host"), info.text("master_port"));
         if info.is_cut_off() {
-            return plan.doubt(&format!(
+            return plan.refuse_unless_accepted(&format!(
                 "{address} is a replica without a link to its master, so its data is stale: name the \
                  master, {master}"
             ));
@@ -176,7 +178,7 @@ pub fn explain(partial: Partial) -> &'static str {
         }
         Partial::ClusterNode => {
             "this is the data of only one node of a Redis Cluster: name a running node, by a user \
-             with the rights +info and +cluster|nodes, and without --follow"
+             with the permissions +info and +cluster|nodes, and without --follow"
         }
     }
 }
@@ -212,13 +214,15 @@ pub fn check_endings<'a>(
     if missing > 0 || (wanted.is_first && !found.is_first) {
         let what =
             if missing > 0 { format!("{missing} slots") } else { "the databases 1 to 15".into() };
-        plan.doubt(&format!(
+        plan.refuse_unless_accepted(&format!(
             "the backup lacks {what}, which another shard had: name a directory with the backups of \
              all shards, or choose one shard with --shard"
         ))?;
     }
     if doubled > 0 {
-        plan.doubt(&format!("{doubled} slots are in several backups: leave the older files out"))?;
+        plan.refuse_unless_accepted(&format!(
+            "{doubled} slots are in several backups: leave the older files out"
+        ))?;
     }
     Ok(())
 }

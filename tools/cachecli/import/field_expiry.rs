@@ -36,20 +36,20 @@ struct WithFields<'a> {
 }
 
 impl<'a> WithFields<'a> {
-    fn parse(words: &'a [&'a [u8]]) -> Option<Self> {
-        let at = (2..words.len()).find(|&at| words[at].eq_ignore_ascii_case(b"fields"))?;
-        Some(Self { options: &words[2..at], arguments: words.get(at + 2..)? })
+    fn parse(args: &'a [&'a [u8]]) -> Option<Self> {
+        let at = (2..args.len()).find(|&at| args[at].eq_ignore_ascii_case(b"fields"))?;
+        Some(Self { options: &args[2..at], arguments: args.get(at + 2..)? })
     }
 
     /// Parses a command that has XX and a comparison. Valkey replicates the whole family under this
     /// name, with the time as the first option.
-    fn with_two_conditions(words: &'a [&'a [u8]]) -> Option<Self> {
-        words.first().filter(|name| name.eq_ignore_ascii_case(b"hpexpireat"))?;
-        Self::parse(words).filter(|it| it.has("xx") && (it.has("gt") || it.has("lt")))
+    fn with_two_conditions(args: &'a [&'a [u8]]) -> Option<Self> {
+        args.first().filter(|name| name.eq_ignore_ascii_case(b"hpexpireat"))?;
+        Self::parse(args).filter(|it| it.has("xx") && (it.has("gt") || it.has("lt")))
     }
 
     fn has(&self, option: &str) -> bool {
-        self.options.iter().any(|word| word.eq_ignore_ascii_case(option.as_bytes()))
+        self.options.iter().any(|arg| arg.eq_ignore_ascii_case(option.as_bytes()))
     }
 
     /// Whether XX may have spared a field. A command is replicated only if it has changed one.
@@ -59,8 +59,8 @@ impl<'a> WithFields<'a> {
 }
 
 /// Whether [`translate`] asks the cluster, which then has to have all earlier transactions.
-pub fn needs_lookup(words: &[&[u8]]) -> bool {
-    WithFields::with_two_conditions(words).is_some_and(|command| command.needs_lookup())
+pub fn needs_lookup(args: &[&[u8]]) -> bool {
+    WithFields::with_two_conditions(args).is_some_and(|command| command.needs_lookup())
 }
 
 /// Rewrites the commands of a transaction that begins in the database `db`.
@@ -68,23 +68,23 @@ pub fn translate(commands: &mut [Reply], db: u64, ask: Ask) -> Result<(), Failur
     let mut hashes = Hashes::default();
     let mut selected = db;
     for command in &*commands {
-        let words = command.words();
-        selected = selected_by(&words).unwrap_or(selected);
-        if let Some(expire) = WithFields::with_two_conditions(&words)
+        let args = command.strings();
+        selected = selected_by(&args).unwrap_or(selected);
+        if let Some(expire) = WithFields::with_two_conditions(&args)
             && expire.needs_lookup()
         {
-            hashes.look_up(selected, words[1], expire.arguments, ask)?;
+            hashes.look_up(selected, args[1], expire.arguments, ask)?;
         }
     }
     let mut selected = db;
     for command in commands {
-        let words = command.words();
-        selected = selected_by(&words).unwrap_or(selected);
-        let Some(expire) = WithFields::with_two_conditions(&words) else {
-            hashes.trace(selected, &words);
+        let args = command.strings();
+        selected = selected_by(&args).unwrap_or(selected);
+        let Some(expire) = WithFields::with_two_conditions(&args) else {
+            hashes.trace(selected, &args);
             continue;
         };
-        let state_of = |field: &[u8]| hashes.state(selected, words[1], field);
+        let state_of = |field: &[u8]| hashes.state(selected, args[1], field);
         let mut fields = expire.arguments.to_vec();
         if expire.needs_lookup() {
             if fields.iter().any(|field| state_of(field) == Some(State::Unknown)) {
@@ -100,15 +100,15 @@ pub fn translate(commands: &mut [Reply], db: u64, ask: Ask) -> Result<(), Failur
         }
         let comparison = if expire.has("lt") { b"LT" } else { b"GT" };
         let count = fields.len().to_string();
-        let head = [words[0], words[1], words[2], comparison, b"FIELDS", count.as_bytes()];
+        let head = [args[0], args[1], args[2], comparison, b"FIELDS", count.as_bytes()];
         let all = head.iter().chain(&fields);
-        *command = Reply::List(all.map(|word| Reply::Text(word.to_vec())).collect());
+        *command = Reply::List(all.map(|arg| Reply::Text(arg.to_vec())).collect());
     }
     Ok(())
 }
 
-fn selected_by(words: &[&[u8]]) -> Option<u64> {
-    let [name, db] = words else { return None };
+fn selected_by(args: &[&[u8]]) -> Option<u64> {
+    let [name, db] = args else { return None };
     name.eq_ignore_ascii_case(b"select").then(|| str::from_utf8(db).ok()?.parse().ok())?
 }
 
@@ -138,11 +138,11 @@ impl Hashes {
     }
 
     /// Notes what a command in this database does to the fields.
-    fn trace(&mut self, db: u64, words: &[&[u8]]) {
+    fn trace(&mut self, db: u64, args: &[&[u8]]) {
         if self.0.is_empty() {
             return;
         }
-        let Some((name, arguments)) = words.split_first() else { return };
+        let Some((name, arguments)) = args.split_first() else { return };
         let name = name.to_ascii_lowercase();
         let is_named = |key: &[u8]| arguments.contains(&key);
         match &name[..] {
@@ -159,7 +159,7 @@ impl Hashes {
             b"copy" | b"move" | b"rename" | b"renamenx" | b"restore" => {
                 self.reset(|_, key| is_named(key), State::Unknown);
             }
-            _ => self.trace_fields(db, &name, words),
+            _ => self.trace_fields(db, &name, args),
         }
     }
 
@@ -170,14 +170,15 @@ impl Hashes {
         }
     }
 
-    fn trace_fields(&mut self, db: u64, name: &[u8], words: &[&[u8]]) {
+    fn trace_fields(&mut self, db: u64, name: &[u8], args: &[&[u8]]) {
         use State::{Absent, Expiring, Lasting};
 
-        let [_, key, rest @ ..] = words else { return };
+        let [_, key, rest @ ..] = args else { return };
         let Some(hash) = self.0.get_mut(&(db, key.to_vec())) else { return };
-        // The fields among these words get the state `new`, if they have the state `old` or none is given.
-        let mut set = |words: &[&[u8]], words_per_field: usize, old: Option<State>, new: State| {
-            for field in words.iter().step_by(words_per_field) {
+        // The fields among these arguments get the state `new`, if they have the state `old` or
+        // none is given.
+        let mut set = |args: &[&[u8]], args_per_field: usize, old: Option<State>, new: State| {
+            for field in args.iter().step_by(args_per_field) {
                 if let Some(state) = hash.get_mut(*field)
                     && old.is_none_or(|old| old == *state)
                 {
@@ -185,7 +186,7 @@ impl Hashes {
                 }
             }
         };
-        match (name, WithFields::parse(words)) {
+        match (name, WithFields::parse(args)) {
             (b"hset" | b"hmset", _) => set(rest, 2, None, Lasting),
             (b"hsetnx" | b"hincrby", _) => set(rest, 2, Some(Absent), Lasting),
             (b"hdel", _) => set(rest, 1, None, Absent),

@@ -31,7 +31,7 @@ pub struct Opened {
 /// What the end of a file has shown.
 #[derive(Default)]
 pub struct Ending {
-    /// The standing of the shard whose backup it is.
+    /// The shard's place in its cluster, if this is the backup of a shard.
     pub standing: Option<Standing>,
     /// The number of bytes behind an RDB file, such as the commands of an append-only file.
     pub further_bytes: u64,

@@ -42,7 +42,7 @@ const SMALL_LAG: Duration = Duration::from_secs(1);
 const STILL_WRITTEN: &str = "the source is still written";
 const UNCONFIRMED: &str = "no new connection to the source shows the stream that was followed";
 
-/// The presses of Ctrl-C, which no longer end the process.
+/// The presses of Ctrl-C, which no longer terminate the process.
 struct Interrupts {
     signal: os::Interrupts,
     runtime: Runtime,
@@ -180,22 +180,22 @@ impl<'a, 'b> Follower<'a, 'b> {
         };
         stream.store(self.writer)?;
         let mut interrupts = Interrupts::new();
-        let (mut heard_at, mut tick_at) = (Instant::now(), Instant::now());
+        let (mut received_at, mut tick_at) = (Instant::now(), Instant::now());
         loop {
             let offset_before = stream.place.offset;
             let mut is_linked = self.advance(&mut stream)?.is_ok();
             let is_idle = stream.place.offset == offset_before;
             if !is_idle {
-                heard_at = Instant::now();
+                received_at = Instant::now();
             }
             let is_due = Instant::now() >= tick_at || self.writer.target.has_failed;
             if is_due && self.server.follow_failover() {
                 is_linked = false;
             }
-            if !is_linked || heard_at.elapsed() > PATIENCE {
+            if !is_linked || received_at.elapsed() > PATIENCE {
                 let reason = "the link to the source has ended";
                 stream = self.reconnect(stream, reason, &mut interrupts)?;
-                heard_at = Instant::now();
+                received_at = Instant::now();
             } else if is_due {
                 self.watch.look(self.writer)?;
                 let answer = self.ask_source();
@@ -205,7 +205,7 @@ impl<'a, 'b> Follower<'a, 'b> {
                 if answer.has_other_stream(&stream.place) {
                     let reason = "the address of the source leads to another replication stream";
                     stream = self.reconnect(stream, reason, &mut interrupts)?;
-                    heard_at = Instant::now();
+                    received_at = Instant::now();
                 } else {
                     self.show_lag(&answer, is_idle);
                 }
@@ -226,7 +226,7 @@ impl<'a, 'b> Follower<'a, 'b> {
         if !matches!(has_more, Ok(true)) {
             self.writer.target.settle()?;
         }
-        // WAIT at the source counts this replica, so it confirms only what the cluster has.
+        // WAIT at the source counts this replica, so it acknowledges only what the cluster has.
         let stored = self.stored_offset();
         Ok(has_more
             .and_then(|_| stream.link.send(&[b"REPLCONF", b"ACK", stored.to_string().as_bytes()])))
@@ -269,7 +269,7 @@ impl<'a, 'b> Follower<'a, 'b> {
         });
         let mut stream = self.resume(old.place, Some(interrupts))?;
         stream.store(self.writer)?;
-        // Writes may have been missed, so the time of quiet begins anew.
+        // Writes may have been missed, so the quiet period starts again.
         if let Some(ending) = &mut self.ending {
             ending.quiet_since = Instant::now();
             ending.goal = None;
@@ -294,7 +294,7 @@ impl<'a, 'b> Follower<'a, 'b> {
             });
             match attempt {
                 Ok((reply, link)) if reply.text().starts_with("CONTINUE") => {
-                    // A source that was promoted has a new name for its history.
+                    // A source that was promoted has a new replication id.
                     let id = reply.text().strip_prefix("CONTINUE ").map_or(place.id, str::to_owned);
                     return Ok(Stream::new(link, Place { id, ..place }));
                 }
@@ -336,9 +336,12 @@ impl<'a, 'b> Follower<'a, 'b> {
         let is_successor = !is_same && former_id == place.id && self.server.has_sentinels();
         self.watch.look(self.writer)?;
         let has_only_copies = self.writer.has_format_4 && self.watch.foreign_writes == 0;
-        // A failover can lose writes that the cluster has got. Like any replica, it then begins anew.
+        // A failover can lose writes that the cluster has got. Like any replica, it then starts
+        // over with a full copy.
         if is_successor && was_running && has_only_copies {
-            warn("the new master can't continue where the old one has ended, so it is copied anew");
+            warn(
+                "the new master can't continue where the old one has ended, so it is copied again",
+            );
             self.writer.next.progress = Progress::Copying;
             self.writer.target.push(0, &[b"FLUSHALL"], 0);
             self.writer.flush()?;
@@ -469,8 +472,9 @@ impl<'a, 'b> Follower<'a, 'b> {
             (Answer::Info(info), Some(end)) if quiet >= QUIET => {
                 let is_reached = stream.place.offset >= *ending.goal.get_or_insert(end);
                 if is_reached && info.is_cut_off() {
-                    self.plan
-                        .doubt("the source is a replica that has lost the link to its master")?;
+                    self.plan.refuse_unless_accepted(
+                        "the source is a replica that has lost the link to its master",
+                    )?;
                 }
                 Ok(is_reached)
             }

@@ -16,16 +16,14 @@ const CHEAP: &str = "decr decrby del exec expire expireat flushall flushdb funct
     xsetid zadd zincrby zrem";
 
 /// The shares that a command can need at most.
-pub fn shares_of(words: &[&[u8]]) -> usize {
-    let name = words.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
-    match (&name[..], words) {
+pub fn shares_of(args: &[&[u8]]) -> usize {
+    let name = args.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
+    match (&name[..], args) {
         (b"append" | b"copy" | b"getset" | b"move" | b"rename" | b"renamenx" | b"setrange", _)
         | (b"lmove" | b"rpoplpush", _)
         | (b"lpop" | b"rpop" | b"zpopmax" | b"zpopmin", [_, _]) => 1,
         // A delivery to a consumer is replicated in this form, whose reply has only ids.
-        (b"xclaim", _) if words.iter().skip(6).any(|word| word.eq_ignore_ascii_case(b"justid")) => {
-            0
-        }
+        (b"xclaim", _) if args.iter().skip(6).any(|arg| arg.eq_ignore_ascii_case(b"justid")) => 0,
         _ if CHEAP.split(' ').any(|cheap| cheap.as_bytes() == name) => 0,
         // It may visit or return a whole collection.
         _ => STEP_SHARES,

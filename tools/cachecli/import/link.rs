@@ -42,7 +42,7 @@ impl Reply {
         if let Self::List(elements) = self { elements } else { &[] }
     }
 
-    pub fn words(&self) -> Vec<&[u8]> {
+    pub fn strings(&self) -> Vec<&[u8]> {
         self.elements().iter().map(Self::bytes).collect()
     }
 
@@ -95,12 +95,12 @@ pub fn joined(host: &str, port: &str) -> String {
 }
 
 /// Appends a command.
-pub fn encode(words: &[&[u8]], output: &mut Vec<u8>) {
+pub fn encode(args: &[&[u8]], output: &mut Vec<u8>) {
     // Writing to memory can't fail.
-    let _ = write!(output, "*{}\r\n", words.len());
-    for word in words {
-        let _ = write!(output, "${}\r\n", word.len());
-        output.extend(*word);
+    let _ = write!(output, "*{}\r\n", args.len());
+    for arg in args {
+        let _ = write!(output, "${}\r\n", arg.len());
+        output.extend(*arg);
         output.extend(b"\r\n");
     }
 }
@@ -217,9 +217,9 @@ impl Link {
         }
     }
 
-    pub fn send(&mut self, words: &[&[u8]]) -> io::Result<()> {
+    pub fn send(&mut self, args: &[&[u8]]) -> io::Result<()> {
         let mut bytes = Vec::new();
-        encode(words, &mut bytes);
+        encode(args, &mut bytes);
         self.write(&bytes)
     }
 
@@ -227,8 +227,8 @@ impl Link {
         Reply::read(self, 0)
     }
 
-    pub fn ask(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
-        self.send(words).and_then(|()| self.receive())
+    pub fn ask(&mut self, args: &[&[u8]]) -> io::Result<Reply> {
+        self.send(args).and_then(|()| self.receive())
     }
 
     /// Whether input has arrived, or arrives within this time.

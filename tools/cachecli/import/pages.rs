@@ -50,8 +50,8 @@ struct Pages<'a> {
 }
 
 impl Pages<'_> {
-    fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, Error> {
-        match self.link.ask(words).map_err(Error::Link)? {
+    fn ask(&mut self, args: &[&[u8]]) -> Result<Reply, Error> {
+        match self.link.ask(args).map_err(Error::Link)? {
             Reply::Error(text) => Err(Error::Refused(text)),
             reply => Ok(reply),
         }
@@ -95,8 +95,8 @@ impl Pages<'_> {
         let mut cursor = b"0".to_vec();
         loop {
             let page = self.page(&[command, self.key, &cursor, b"COUNT"], |count| count, &[])?;
-            let [next, words] = page.elements() else { return Err(invalid()) };
-            take(self, &words.words())?;
+            let [next, elements] = page.elements() else { return Err(invalid()) };
+            take(self, &elements.strings())?;
             if next.bytes() == b"0" {
                 return Ok(());
             }
@@ -168,8 +168,9 @@ impl Pages<'_> {
 
     fn hash(&mut self) -> Result<(), Error> {
         let mut seen = Seen::default();
-        self.scan(b"HSCAN", |pages, words| {
-            let pairs = Vec::from_iter(words.chunks_exact(2).filter(|pair| seen.is_new(pair[0])));
+        self.scan(b"HSCAN", |pages, elements| {
+            let pairs =
+                Vec::from_iter(elements.chunks_exact(2).filter(|pair| seen.is_new(pair[0])));
             if pairs.is_empty() {
                 return Ok(());
             }
@@ -195,7 +196,7 @@ impl Pages<'_> {
     fn stream(&mut self) -> Result<(), Error> {
         let key = self.key;
         self.by_id(&[b"XRANGE", key], &[b"+", b"COUNT"], |digester, id, fields| {
-            digester.entry(id, &fields.words());
+            digester.entry(id, &fields.strings());
         })?;
         let facts = self.ask(&[b"XINFO", b"STREAM", key])?;
         self.digester.last_id(facts.field("last-generated-id").bytes());

@@ -15,7 +15,7 @@ use raftcache::request::call::ImportMode;
 /// A place in the replication stream of the source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// The source's name for its history.
+    /// The source's replication id.
     pub id: String,
     pub offset: u64,
     /// The database that is selected there.

@@ -57,7 +57,8 @@ impl Selection {
         self.source_db.is_none_or(|only| only == db)
     }
 
-    /// Whether the functions are taken. One who names keys or a shard wants nothing else changed.
+    /// Whether the functions are taken. A user who names keys or a shard wants nothing else
+    /// changed.
     pub fn selects_libraries(&self) -> bool {
         self.matched.is_empty() && self.share.is_none()
     }

@@ -34,7 +34,8 @@ const ATTEMPTS_PER_NODE: usize = 20;
 pub struct Info(BTreeMap<String, String>);
 
 impl Info {
-    /// Reads the reply. There is none if the user lacks the right, or the server the command.
+    /// Reads the reply. There is none if the user lacks the permission, or if the server lacks the
+    /// command.
     pub fn of(reply: &Reply) -> Option<Self> {
         let Reply::Text(bytes) = reply else { return None };
         let text = String::from_utf8_lossy(bytes);
@@ -289,8 +290,8 @@ impl Server {
         let Sentinels { addresses, master_name } = self.sentinels.as_ref()?;
         let ask = |address: &str| {
             let (mut link, _) = self.open(address, SHORT_PATIENCE).ok()?;
-            let words = [b"SENTINEL", &b"GET-MASTER-ADDR-BY-NAME"[..], master_name.as_bytes()];
-            let reply = link.ask(&words).ok()?;
+            let args = [b"SENTINEL", &b"GET-MASTER-ADDR-BY-NAME"[..], master_name.as_bytes()];
+            let reply = link.ask(&args).ok()?;
             let [host, port] = reply.elements() else { return None };
             Some(joined(host.text(), port.text()))
         };

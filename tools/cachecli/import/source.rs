@@ -46,7 +46,7 @@ pub struct Source<'a> {
     pub kind: Kind,
     pub selection: Selection,
     progress: ProgressBar,
-    /// Whether it needs no further word that it is only a part of its server's data.
+    /// Whether it needs no further error or warning for holding only a part of its server's data.
     is_part_accepted: Cell<bool>,
 }
 
@@ -106,7 +106,7 @@ impl<'a> Source<'a> {
         if servers[0].is_in_cluster() {
             let nodes = server.connect(PATIENCE).and_then(|mut link| Node::all(&mut link));
             match nodes.ok().filter(|_| !self.plan.follow) {
-                None => self.doubt_part(Partial::ClusterNode)?,
+                None => self.refuse_partial(Partial::ClusterNode)?,
                 Some(nodes) => {
                     let masters = Masters::find(&server, &nodes, self.plan)?;
                     servers = masters.servers().map(examine).collect::<Result<_, _>>()?;
@@ -170,7 +170,7 @@ impl<'a> Source<'a> {
                     .is_none_or(|own| own.is_first() || is_listed(&own.name))
             });
         }
-        files.iter().filter_map(|file| file.partial).try_for_each(|it| self.doubt_part(it))?;
+        files.iter().filter_map(|file| file.partial).try_for_each(|it| self.refuse_partial(it))?;
         let used_dbs = files.iter().flat_map(|file| &file.used_dbs).copied().collect();
         self.selection.choose_source_db(Some(&used_dbs))?;
         check_endings(self.plan, &self.selection, files.iter().map(|file| &file.ending))?;
@@ -178,8 +178,12 @@ impl<'a> Source<'a> {
         Ok(())
     }
 
-    fn doubt_part(&self, partial: Partial) -> Result<(), Failure> {
-        if self.is_part_accepted.replace(true) { Ok(()) } else { self.plan.doubt(explain(partial)) }
+    fn refuse_partial(&self, partial: Partial) -> Result<(), Failure> {
+        if self.is_part_accepted.replace(true) {
+            Ok(())
+        } else {
+            self.plan.refuse_unless_accepted(explain(partial))
+        }
     }
 
     /// Hands all selected data to `take`.
@@ -235,7 +239,7 @@ impl<'a> Source<'a> {
         let mut failure = None;
         let take = &mut |record: Record| {
             let result = match record {
-                Record::Partial(partial) => self.doubt_part(partial),
+                Record::Partial(partial) => self.refuse_partial(partial),
                 Record::Library(_) if !self.selection.selects_libraries() => Ok(()),
                 // A shard's backup may have copies of keys that belong to another shard.
                 Record::Filtered(key) if !is_own(key) => Ok(()),

@@ -14,14 +14,14 @@ pub struct Batch {
 }
 
 impl Batch {
-    pub fn push(&mut self, words: &[&[u8]]) {
-        encode(words, &mut self.bytes);
+    pub fn push(&mut self, args: &[&[u8]]) {
+        encode(args, &mut self.bytes);
         self.count += 1;
     }
 
-    pub fn push_in(&mut self, db: u64, words: &[&[u8]]) {
+    pub fn push_in(&mut self, db: u64, args: &[&[u8]]) {
         self.select(db);
-        self.push(words);
+        self.push(args);
     }
 
     fn select(&mut self, db: u64) {
@@ -58,19 +58,19 @@ pub struct Step {
 }
 
 impl Step {
-    /// Adds a command that needs `memory_bytes` beyond its words.
-    pub fn push(&mut self, db: u64, words: &[&[u8]], memory_bytes: usize) {
-        self.add(db, words, false);
+    /// Adds a command that needs `memory_bytes` beyond its arguments.
+    pub fn push(&mut self, db: u64, args: &[&[u8]], memory_bytes: usize) {
+        self.add(db, args, false);
         self.weight_bytes += memory_bytes / 4;
     }
 
-    pub fn push_probe(&mut self, db: u64, words: &[&[u8]]) {
-        self.add(db, words, true);
+    pub fn push_probe(&mut self, db: u64, args: &[&[u8]]) {
+        self.add(db, args, true);
     }
 
-    fn add(&mut self, db: u64, words: &[&[u8]], is_probe: bool) {
-        let mut encoded = Vec::with_capacity(words.iter().map(|word| word.len() + 16).sum());
-        encode(words, &mut encoded);
+    fn add(&mut self, db: u64, args: &[&[u8]], is_probe: bool) {
+        let mut encoded = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
+        encode(args, &mut encoded);
         self.weight_bytes += encoded.len();
         self.commands.push(Command { db, encoded, is_probe });
     }

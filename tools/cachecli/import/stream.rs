@@ -32,7 +32,7 @@ pub struct Stream {
     /// The last write, until it is taken. Pings, messages and the deletions of expired keys don't
     /// count.
     pub last_write: Option<Write>,
-    /// The offset from which on a deletion is checked for being an expiry, which takes a further
+    /// The offset from which a deletion is checked for being an expiry, which takes a further
     /// command. Without one, each deletion counts as a write.
     pub probes_from: Option<u64>,
     /// The [shares](super::limits) that the commands of the next step may need.
@@ -95,12 +95,12 @@ impl Stream {
         let mut shares = 0;
         let mut needs_earlier_ones = false;
         for command in &commands {
-            let words = command.words();
+            let args = command.strings();
             if !writer.is_refused_whole {
-                shares += shares_of(&words);
+                shares += shares_of(&args);
             }
             // Functions can't be loaded in a step, and a lookup has to see the earlier writes.
-            needs_earlier_ones |= is(command, "function") || field_expiry::needs_lookup(&words);
+            needs_earlier_ones |= is(command, "function") || field_expiry::needs_lookup(&args);
         }
         let may_exceed_limit = shares > 0 && self.shares > 0 && self.shares + shares > STEP_SHARES;
         if may_exceed_limit || needs_earlier_ones {
@@ -109,13 +109,13 @@ impl Stream {
         self.shares += shares;
 
         let Writer { selection, target, .. } = &mut *writer;
-        let ask = &mut |db: u64, words: &[&[u8]]| match selection.selects_db(db) {
-            true => target.ask(selection.db_here(db), words).map(Some),
+        let ask = &mut |db: u64, args: &[&[u8]]| match selection.selects_db(db) {
+            true => target.ask(selection.db_here(db), args).map(Some),
             false => Ok(None),
         };
         field_expiry::translate(&mut commands, self.place.db, ask)?;
         for (number, command) in (1..).zip(&commands) {
-            self.apply(writer, command.words())?;
+            self.apply(writer, command.strings())?;
             if mutants::on(Mutant::SourceTransactionSplit) {
                 let offset = self.place.offset + number;
                 self.allow_split(writer, Place { offset, ..self.place.clone() });
@@ -124,28 +124,28 @@ impl Stream {
         Ok(())
     }
 
-    fn apply(&mut self, writer: &mut Writer, words: Vec<&[u8]>) -> Result<(), Failure> {
-        let name = words.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
-        match (&name[..], &words[..]) {
+    fn apply(&mut self, writer: &mut Writer, args: Vec<&[u8]>) -> Result<(), Failure> {
+        let name = args.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
+        match (&name[..], &args[..]) {
             (b"multi" | b"exec" | b"ping" | b"replconf" | b"script", _) => Ok(()),
             (b"select", [_, db]) => {
                 self.place.db =
                     number(db).ok_or_else(|| ended("the source selects no database"))?;
                 Ok(())
             }
-            (b"eval" | b"evalsha", _) => {
-                Err(ended("the source replicates scripts as texts, as before Redis 5"))
-            }
+            (b"eval" | b"evalsha", _) => Err(ended(
+                "the source replicates whole scripts instead of their effects, as before Redis 5",
+            )),
             (b"function", _) => {
                 self.note_write(b"function");
-                change_functions(writer, &words)
+                change_functions(writer, &args)
             }
             (b"publish" | b"spublish", _) => {
                 writer.counts.commands += 1;
-                writer.target.push(0, &words, 0);
+                writer.target.push(0, &args, 0);
                 Ok(())
             }
-            _ => self.change_keys(writer, &name, words),
+            _ => self.change_keys(writer, &name, args),
         }
     }
 
@@ -158,13 +158,13 @@ impl Stream {
         &mut self,
         writer: &mut Writer,
         name: &[u8],
-        words: Vec<&[u8]>,
+        args: Vec<&[u8]>,
     ) -> Result<(), Failure> {
-        let words = match writer.selection.source_db {
-            Some(chosen) => within_database(chosen, self.place.db, name, words)?,
-            None => Some(words),
+        let args = match writer.selection.source_db {
+            Some(chosen) => within_database(chosen, self.place.db, name, args)?,
+            None => Some(args),
         };
-        let Some(words) = words else {
+        let Some(args) = args else {
             if writer.selection.is_source_db_guessed {
                 return Err(ended(
                     "the source now has keys in a second database: name the one for --db with \
@@ -175,7 +175,7 @@ impl Stream {
         };
         let db = writer.selection.db_here(writer.selection.source_db.unwrap_or(self.place.db));
         let probes_deletions = self.probes_from.is_some_and(|from| self.place.offset >= from);
-        match (name, &words[..]) {
+        match (name, &args[..]) {
             (b"del" | b"unlink", [_, key]) if probes_deletions => {
                 writer.target.push_probe(db, &[b"PTTL", key]);
             }
@@ -189,20 +189,20 @@ impl Stream {
             _ => self.note_write(name),
         }
         writer.counts.commands += 1;
-        match (name, &words[..]) {
-            (b"xadd" | b"xtrim", _) => writer.target.push(db, &exact_trim(words), 0),
+        match (name, &args[..]) {
+            (b"xadd" | b"xtrim", _) => writer.target.push(db, &exact_trim(args), 0),
             (b"restore", [_, key, _, payload, options @ ..]) => {
                 let payload = restorable(self.place.db, key, payload).map_err(ended)?;
-                writer.target.push(db, &[&words[..3], &[&payload], options].concat(), 0);
+                writer.target.push(db, &[&args[..3], &[&payload], options].concat(), 0);
             }
-            _ => writer.target.push(db, &words, 0),
+            _ => writer.target.push(db, &args, 0),
         }
         Ok(())
     }
 }
 
-fn number(word: &[u8]) -> Option<u64> {
-    str::from_utf8(word).ok()?.parse().ok()
+fn number(arg: &[u8]) -> Option<u64> {
+    str::from_utf8(arg).ok()?.parse().ok()
 }
 
 /// Returns the command that has the same effect on the only chosen database, or `None` if it has none
@@ -211,22 +211,22 @@ fn within_database<'a>(
     chosen: u64,
     db: u64,
     name: &[u8],
-    mut words: Vec<&'a [u8]>,
+    mut args: Vec<&'a [u8]>,
 ) -> Result<Option<Vec<&'a [u8]>>, Failure> {
-    let (from, to) = match (name, &words[..]) {
+    let (from, to) = match (name, &args[..]) {
         (b"flushall", _) => return Ok(Some(vec![b"FLUSHDB"])),
         (b"swapdb", [_, one, other]) => (number(one), number(other)),
         (b"move", [_, _, other]) => (Some(db), number(other)),
         (b"copy", _) => {
-            match (3..words.len() - 1).find(|&at| words[at].eq_ignore_ascii_case(b"db")) {
-                Some(at) => (Some(db), words.drain(at..at + 2).next_back().and_then(number)),
+            match (3..args.len() - 1).find(|&at| args[at].eq_ignore_ascii_case(b"db")) {
+                Some(at) => (Some(db), args.drain(at..at + 2).next_back().and_then(number)),
                 None => (Some(db), Some(db)),
             }
         }
         _ => (Some(db), Some(db)),
     };
     match (from == Some(chosen), to == Some(chosen)) {
-        (true, true) if name != b"swapdb" => Ok(Some(words)),
+        (true, true) if name != b"swapdb" => Ok(Some(args)),
         (true, true) | (false, false) => Ok(None),
         _ => Err(ended(format!(
             "the source has run {} between database {chosen} and another, which isn't followed",
@@ -236,17 +236,17 @@ fn within_database<'a>(
 }
 
 /// Repeats a change of the functions, in a form that does no harm if it is sent twice.
-fn change_functions(writer: &mut Writer, words: &[&[u8]]) -> Result<(), Failure> {
-    let keyword = |i| words.get(i).map(|it: &&[u8]| it.to_ascii_lowercase()).unwrap_or_default();
+fn change_functions(writer: &mut Writer, args: &[&[u8]]) -> Result<(), Failure> {
+    let keyword = |i| args.get(i).map(|it: &&[u8]| it.to_ascii_lowercase()).unwrap_or_default();
     let accepted;
-    let repeatable: &[&[u8]] = match words {
+    let repeatable: &[&[u8]] = match args {
         [_, _, .., text] if keyword(1) == b"load" => &[b"FUNCTION", b"LOAD", b"REPLACE", text],
         [_, _, payload, ..] if keyword(1) == b"restore" => {
             let policy: &[u8] = if keyword(3) == b"flush" { b"FLUSH" } else { b"REPLACE" };
             accepted = downgraded(payload).map_err(ended)?;
             &[b"FUNCTION", b"RESTORE", &accepted, policy]
         }
-        _ => words,
+        _ => args,
     };
     writer.counts.commands += 1;
     match writer.change_libraries(repeatable)? {

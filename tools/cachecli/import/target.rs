@@ -2,8 +2,8 @@
 //!
 //! Commands travel in transactions that begin with `IMPORT STEP old new`, which the cluster runs
 //! only at the position `old`. So a transaction without a reply is simply sent again, to any node.
-//! Several are under way at once. If one isn't run, the later ones aren't either.
-//! A step that is refused is [split](Step::split), and its parts are sent before the later ones.
+//! Several are in flight at once. If one isn't run, the later ones aren't either. A step that is
+//! refused is [split](Step::split), and its parts are sent before the later ones.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,7 +21,7 @@ use crate::commands::Failure;
 /// A transaction is full at this size.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// The limits on the transactions that are under way.
+/// The limits on the transactions that are in flight.
 const MAX_SENT_STEPS: usize = 128;
 const MAX_SENT_BYTES: usize = 4 * BATCH_BYTES;
 
@@ -103,13 +103,13 @@ impl<'a> Target<'a> {
     }
 
     /// Adds PTTL or HPTTL to the next step. Its reply counts for [`Self::has_probed_living`].
-    pub fn push_probe(&mut self, db: u64, words: &[&[u8]]) {
-        self.filling.push_probe(db, words);
+    pub fn push_probe(&mut self, db: u64, args: &[&[u8]]) {
+        self.filling.push_probe(db, args);
     }
 
     /// Adds a command to the next step.
-    pub fn push(&mut self, db: u64, words: &[&[u8]], memory_bytes: usize) {
-        self.filling.push(db, words, memory_bytes);
+    pub fn push(&mut self, db: u64, args: &[&[u8]], memory_bytes: usize) {
+        self.filling.push(db, args, memory_bytes);
     }
 
     /// Allows the next step to be split behind the commands so far, which lead to this position.
@@ -214,15 +214,15 @@ impl<'a> Target<'a> {
         let (mut rest, mut db) = (&batch.bytes[..], String::new());
         let commands = std::iter::from_fn(|| Reply::read(&mut rest, 0).ok());
         for (command, reply) in commands.skip(1).zip(replies) {
-            let words = command.words();
-            let (name, key) = (words[0].escape_ascii(), words.get(1).unwrap_or(&words[0]));
+            let args = command.strings();
+            let (name, key) = (args[0].escape_ascii(), args.get(1).unwrap_or(&args[0]));
             let key = key[..key.len().min(200)].escape_ascii();
             let reason = match reply {
-                _ if words[0] == b"SELECT" => {
+                _ if args[0] == b"SELECT" => {
                     db = key.to_string();
                     continue;
                 }
-                Reply::Nil if words[0] == b"SET" && words.ends_with(&[b"NX"]) => super::EXISTS,
+                Reply::Nil if args[0] == b"SET" && args.ends_with(&[b"NX"]) => super::EXISTS,
                 Reply::Error(text) if text.starts_with("BUSYKEY") => super::EXISTS,
                 Reply::Error(text) => &format!("{name} has failed: {text}"),
                 _ => continue,
@@ -254,23 +254,23 @@ impl<'a> Target<'a> {
 
     pub fn has_library(&mut self, text: &[u8]) -> Result<bool, Failure> {
         let all = self.ask(0, &[b"FUNCTION", b"LIST", b"WITHCODE"])?;
-        Ok(all.elements().iter().any(|library| library.words().contains(&text)))
+        Ok(all.elements().iter().any(|library| library.strings().contains(&text)))
     }
 
     /// Runs a command that does no harm if it is repeated, after all steps that were sent.
-    pub fn ask(&mut self, db: u64, words: &[&[u8]]) -> Result<Reply, Failure> {
+    pub fn ask(&mut self, db: u64, args: &[&[u8]]) -> Result<Reply, Failure> {
         let mut batch = Batch::default();
-        batch.push_in(db, words);
+        batch.push_in(db, args);
         self.ask_batch(&batch)
     }
 
     /// Like [`Self::ask`], for a command that changes the functions. IMPORT STATE marks it as the
     /// import's own, which `--read-only` lets through.
-    pub fn change_functions(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
+    pub fn change_functions(&mut self, args: &[&[u8]]) -> Result<Reply, Failure> {
         let mut batch = Batch::default();
         batch.push(&[b"MULTI"]);
         batch.push(&[b"IMPORT", b"STATE"]);
-        batch.push(words);
+        batch.push(args);
         batch.push(&[b"EXEC"]);
         match self.ask_batch(&batch)? {
             Reply::List(mut replies) => Ok(replies.pop().unwrap_or(Reply::Nil)),
@@ -355,7 +355,7 @@ fn is_final(error: &str) -> bool {
     FINAL.iter().any(|word| error.starts_with(word))
 }
 
-/// Whether the reply to PTTL or HPTTL shows only what is absent or past its deadline.
+/// Whether the reply to PTTL or HPTTL shows only what is absent or past its expiry time.
 fn has_expired(reply: &Reply) -> bool {
     match reply {
         Reply::List(ttls) => ttls.iter().all(has_expired),

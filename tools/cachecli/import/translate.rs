@@ -9,19 +9,19 @@ use raftcache::request::call::rdb::{Key, downgraded};
 
 /// Removes the options without effect from XADD or XTRIM. Redis replicates `~` as `=`, but leaves a
 /// LIMIT behind it, which it accepts only from a master.
-pub fn exact_trim(mut words: Vec<&[u8]>) -> Vec<&[u8]> {
+pub fn exact_trim(mut args: Vec<&[u8]>) -> Vec<&[u8]> {
     let mut at = 2;
-    while let Some(word) = words.get(at) {
-        match &word.to_ascii_lowercase()[..] {
-            b"maxlen" | b"minid" if words.get(at + 1).is_some_and(|it| it == b"=") => at += 3,
+    while let Some(arg) = args.get(at) {
+        match &arg.to_ascii_lowercase()[..] {
+            b"maxlen" | b"minid" if args.get(at + 1).is_some_and(|it| it == b"=") => at += 3,
             b"maxlen" | b"minid" => at += 2,
             b"nomkstream" => at += 1,
-            b"keepref" => _ = words.remove(at),
-            b"limit" if at + 1 < words.len() => drop(words.drain(at..at + 2)),
+            b"keepref" => _ = args.remove(at),
+            b"limit" if at + 1 < args.len() => drop(args.drain(at..at + 2)),
             _ => break,
         }
     }
-    words
+    args
 }
 
 /// Returns the payload of a RESTORE in a version that nodes accept, or says which key has none.

@@ -18,8 +18,9 @@ use super::{MAX_NAMED, NOTHING_CHOSEN, PATIENCE, copy, now_ms};
 use crate::commands::{Failure, Outcome};
 use crate::output::Shown;
 
-/// Deadlines count as equal if they differ by at most this, because a scan computes them from TTLs.
-const DEADLINE_MARGIN_MS: u64 = 2000;
+/// Expiry times count as equal if they differ by at most this, because a scan computes them from
+/// TTLs.
+const EXPIRY_MARGIN_MS: u64 = 2000;
 
 /// Fields that expire within this time from the start aren't compared, because one side is read later.
 const FIELD_MARGIN_MS: u64 = 60_000;
@@ -36,19 +37,19 @@ struct Value {
 impl Value {
     /// Whether the key may have expired on the other side before it was read there.
     fn is_expiring(&self) -> bool {
-        self.deadline_ms.is_some_and(|ms| ms <= now_ms() + DEADLINE_MARGIN_MS)
+        self.deadline_ms.is_some_and(|ms| ms <= now_ms() + EXPIRY_MARGIN_MS)
     }
 
     fn difference_from(&self, other: &Self) -> Option<&'static str> {
-        let have_same_deadline = match (self.deadline_ms, other.deadline_ms) {
-            (Some(one), Some(another)) => one.abs_diff(another) <= DEADLINE_MARGIN_MS,
+        let have_same_expiry = match (self.deadline_ms, other.deadline_ms) {
+            (Some(one), Some(another)) => one.abs_diff(another) <= EXPIRY_MARGIN_MS,
             (one, another) => one == another,
         };
         if self.digest != other.digest {
             return Some("its value differs");
         }
         let are_expiring = self.is_expiring() && other.is_expiring();
-        (!have_same_deadline && !are_expiring).then_some("its TTL differs")
+        (!have_same_expiry && !are_expiring).then_some("its TTL differs")
     }
 }
 

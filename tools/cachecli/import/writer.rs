@@ -37,7 +37,7 @@ pub struct KeyCounts {
 #[derive(Default)]
 pub struct Counts {
     pub keys: KeyCounts,
-    /// The texts of the libraries that the cluster has now.
+    /// The sources of the libraries that the cluster has now.
     pub libraries: BTreeSet<Vec<u8>>,
     /// The commands of the replication stream.
     pub commands: u64,
@@ -51,7 +51,7 @@ pub struct Counts {
 
 /// A large key that is being built.
 struct Large {
-    /// Its database in the source, its name, and its deadline.
+    /// Its database in the source, its name, and its expiry time.
     source_db: u64,
     name: Vec<u8>,
     deadline_ms: Option<u64>,
@@ -154,7 +154,7 @@ impl<'a> Writer<'a> {
                 }
             }
             Record::LargeKey(key, temporary) => self.begin_large(key, temporary)?,
-            Record::Command(words, memory_bytes) => self.add(words, memory_bytes)?,
+            Record::Command(args, memory_bytes) => self.add(args, memory_bytes)?,
             Record::LargeKeyEnd => self.end_large()?,
             Record::Library(text) => self.load_library(text)?,
             Record::LostKey(key, reason) => self.lose_current(key, reason)?,
@@ -195,7 +195,7 @@ impl<'a> Writer<'a> {
 
     /// Returns the database here for a key that is to be written. Any other key is counted.
     fn admit(&mut self, key: &Key) -> Option<u64> {
-        // Writing a key that has expired would delete a living one of its name.
+        // Writing a key that has expired would delete an unexpired key with the same name.
         if self.has_passed(key.deadline_ms) {
             self.counts.keys.expired += 1;
             return None;
@@ -208,27 +208,27 @@ impl<'a> Writer<'a> {
         Some(db)
     }
 
-    /// Whether a deadline has passed. While a source is followed, only the source decides that.
+    /// Whether an expiry time has passed. While a source is followed, only the source decides that.
     fn has_passed(&self, deadline_ms: Option<u64>) -> bool {
         !self.next.mode.follows() && deadline_ms.is_some_and(|ms| ms <= now_ms())
     }
 
-    fn add(&mut self, words: &[&[u8]], memory_bytes: usize) -> Result<(), Failure> {
-        let words = match words {
-            [b"XCLAIM", .., b"KEEPREF"] if !self.has_format_4 => &words[..words.len() - 1],
-            _ => words,
+    fn add(&mut self, args: &[&[u8]], memory_bytes: usize) -> Result<(), Failure> {
+        let args = match args {
+            [b"XCLAIM", .., b"KEEPREF"] if !self.has_format_4 => &args[..args.len() - 1],
+            _ => args,
         };
-        let has_expired = match words {
+        let has_expired = match args {
             [b"HSETEX", _, b"PXAT", ms, ..] => {
                 self.has_passed(str::from_utf8(ms).ok().and_then(|ms| ms.parse().ok()))
             }
             _ => false,
         };
         match &mut self.current {
-            Current::Small(db) => self.target.push(*db, words, memory_bytes),
+            Current::Small(db) => self.target.push(*db, args, memory_bytes),
             // An expired field would create no key, and so no TTL.
             Current::Large(Large { temporary, has_begun, .. }) if !has_expired => {
-                self.target.push(temporary.db, words, memory_bytes);
+                self.target.push(temporary.db, args, memory_bytes);
                 let renewal = [b"PEXPIRE", temporary.name.as_bytes(), TEMPORARY_TTL_MS, b"XX"];
                 if !std::mem::replace(has_begun, true) {
                     self.target.push(temporary.db, &renewal[..3], 0);
@@ -303,7 +303,8 @@ impl<'a> Writer<'a> {
         Ok(failures)
     }
 
-    /// Gives a large key its name and its deadline, if it is whole. Returns the reason if it isn't.
+    /// Gives a large key its name and its expiry time, if it is whole. Returns the reason if it
+    /// isn't.
     fn rename(&mut self, large: &Large, failures: u64) -> Result<Option<&'static str>, Failure> {
         let (db, temporary) = (large.temporary.db, large.temporary.name.as_bytes());
         if self.target.ask(db, &[b"PTTL", temporary])?.number().is_none_or(|ttl_ms| ttl_ms <= 0) {
@@ -337,17 +338,17 @@ impl<'a> Writer<'a> {
     }
 
     /// Runs a command that changes the functions.
-    pub fn change_libraries(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
+    pub fn change_libraries(&mut self, args: &[&[u8]]) -> Result<Reply, Failure> {
         self.check_libraries()?;
-        let reply = self.target.change_functions(words)?;
+        let reply = self.target.change_functions(args)?;
         self.libraries = None;
         self.check_libraries().map(|()| reply)
     }
 
     fn load_library(&mut self, text: &[u8]) -> Result<(), Failure> {
-        let mut words = vec![&b"FUNCTION"[..], b"LOAD", b"REPLACE", text];
-        words.retain(|it| self.replaces || it != b"REPLACE");
-        match self.change_libraries(&words)? {
+        let mut args = vec![&b"FUNCTION"[..], b"LOAD", b"REPLACE", text];
+        args.retain(|it| self.replaces || it != b"REPLACE");
+        match self.change_libraries(&args)? {
             // An earlier attempt may have loaded it, or another master of a Redis Cluster.
             Reply::Error(error) if !self.target.has_library(text)? => {
                 self.lose(&format!("a library: {error}"));

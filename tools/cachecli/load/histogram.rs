@@ -1,4 +1,4 @@
-//! Latency histograms: their percentiles, and a drawing for terminals.
+//! Latency histograms: their percentiles, and a bar chart for terminals.
 
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
@@ -37,8 +37,8 @@ fn time(ns: u64) -> String {
     }
 }
 
-/// Draws one line per doubling of the latency. The length of the bar shows the share of requests.
-pub fn draw(of: &Histogram<u64>) -> String {
+/// Renders one line per doubling of the latency. The length of the bar shows the share of requests.
+pub fn render(of: &Histogram<u64>) -> String {
     const WIDTH: u64 = 50;
     let mut counts = [0u64; 64];
     for step in of.iter_recorded() {
@@ -65,11 +65,11 @@ mod tests {
         let mut latencies = new();
         latencies.record_n(100_000, 100).unwrap();
         latencies.record_n(1_000_000, 1).unwrap();
-        let picture = draw(&latencies);
+        let picture = render(&latencies);
         let lines: Vec<_> = picture.lines().collect();
         assert_eq!(lines.len(), 4, "{picture}");
         assert!(lines[0].contains("< 131 µs        100 █"), "{picture}");
         assert!(lines[3].ends_with("1 █"), "{picture}");
-        assert_eq!(draw(&new()), "");
+        assert_eq!(render(&new()), "");
     }
 }

@@ -100,7 +100,7 @@ impl<'a> Requests<'a> {
         Some(Operation::Set(number))
     }
 
-    /// The key of the request that was made up last.
+    /// The key of the request that was generated last.
     pub fn key(&self) -> &[u8] {
         &self.key
     }

@@ -26,7 +26,7 @@ impl Deref for Contact {
     }
 }
 
-/// The parts of [`Report::settings`], which has the same words in all versions.
+/// The parts of [`Report::settings`], which has the same wording in all versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Terms<'a> {
     pub format: &'a str,
@@ -82,7 +82,7 @@ impl Contact {
             return Err(refused("the first shard was restored: run `cachecli shards relink`"));
         }
         if found.details().is_some_and(|details| details.is_in_doubt) {
-            return Err(refused("the first shard was put back: run `cachecli shards relink`"));
+            return Err(refused("the first shard was rolled back: run `cachecli shards relink`"));
         }
         Ok(found)
     }

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::args::Options;
 
-/// The time for which a shard without a leader, or slots that can't move, are waited for.
+/// How long to wait for a shard without a leader, or for slots that can't move.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The time between two attempts, and two looks at the map.

@@ -1,7 +1,8 @@
-//! `shards relink`: gives shards that were restored, replaced or put back one map again.
+//! `shards relink`: gives shards that were restored, replaced or rolled back one map again.
 //!
-//! That can delete keys, and gives all shards the users of the first. So most of this file checks that
-//! the operator has named the right clusters. `raftcache::request::shards::relink` makes the map.
+//! That can delete keys, and gives all shards the users of the first. So most of this file checks
+//! that the operator has named the correct clusters. `raftcache::request::shards::relink` makes the
+//! map.
 
 use std::time::Instant;
 
@@ -29,7 +30,7 @@ pub struct Relink {
     /// Only check the shards, and say what would be deleted
     #[arg(long)]
     dry_run: bool,
-    /// Don't ask back
+    /// Don't ask for confirmation
     #[arg(long)]
     yes: bool,
 }
@@ -89,8 +90,8 @@ fn check_descent(all: &[Contact]) -> Result<Option<String>, Failure> {
     Ok(Some(format!("Nothing shows that {one} and {other} descend from the same cluster.")))
 }
 
-/// A copy must not take the place of a living shard, and no shard be taken from a living cluster.
-/// Copies of all shards are listed nowhere, and make a new cluster.
+/// A copy must not take the place of a running shard, and no shard may be taken from a running
+/// cluster. Copies of all shards are listed nowhere, and make a new cluster.
 async fn check_replaced(options: &Options, all: &[Contact]) -> Result<(), Failure> {
     let mut asked = Vec::from_iter(all.iter().map(|contact| contact.id()));
     for contact in all {
@@ -127,7 +128,7 @@ async fn is_serving(options: &Options, shard: &Shard) -> bool {
 async fn check_security(all: &mut [Contact]) -> Result<(), Failure> {
     let mut logins = Vec::new();
     for contact in all.iter_mut() {
-        // An administrator may lack the right to ask. The report still shows most passwords.
+        // An administrator may lack the permission to ask. The report still shows most passwords.
         let login = contact.client.security().await.map(|security| security.login);
         logins.push(login.ok());
     }

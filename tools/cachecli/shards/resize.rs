@@ -68,7 +68,7 @@ pub async fn add(
     if map.revision == 0 {
         first.link(first.shard(), 0, true).await?;
     }
-    if hears_one_shard(&mut first).await {
+    if notifies_per_shard(&mut first).await {
         eprintln!("cachecli: {NOTIFICATIONS}");
     }
     let edit = |map: &mut Map| {
@@ -88,7 +88,9 @@ fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> 
     }
     if let Some(listed) = map.get(new.id()) {
         if !listed.slots.is_empty() && new.map().revision == 0 {
-            return Some("it was put back to an old copy: run `cachecli shards relink`".to_owned());
+            return Some(
+                "it was rolled back to an old copy: run `cachecli shards relink`".to_owned(),
+            );
         }
         return (listed.stage == Stage::Gone).then(|| "it is being dropped: try again".to_owned());
     }
@@ -133,7 +135,7 @@ async fn inherit(new: &mut Contact, cluster: Terms<'_>) -> Result<(), Failure> {
 }
 
 /// Whether keyspace notifications are on, and `notify-all-shards` is off.
-async fn hears_one_shard(first: &mut Contact) -> bool {
+async fn notifies_per_shard(first: &mut Contact) -> bool {
     let mut setting = async |name: &str| match first
         .client
         .run_call(0, &["CONFIG", "GET", name])

@@ -1,4 +1,4 @@
-//! `shards` without a further word: the table of shards.
+//! `shards` without a subcommand: the table of shards.
 
 use raftcache::client::{Client, Error};
 use raftcache::request::ErrorKind;
@@ -60,7 +60,8 @@ impl<'a> Row<'a> {
         Ok(Self { shard, report, details, is_cut_off, survey: None })
     }
 
-    /// The reason why the shard doesn't serve all its slots.
+    /// The reason why the shard doesn't serve all its slots. The state `in doubt` means that the
+    /// shard is fenced. It is a value of the JSON output.
     fn fault(&self) -> Option<&'static str> {
         if let Some(survey) = self.survey {
             return survey.is_in_doubt.then_some("in doubt");
@@ -180,9 +181,9 @@ pub async fn run(session: &mut Session) -> Outcome {
     Ok(Shown::rows(&HEADER, &cells, json).with_note(&lines).exiting(exit))
 }
 
-/// Completes the rows behind a forwarded port, which shows when the session has reached the `own`
-/// shard, but that doesn't answer at its addresses. Returns whether a row now rests on the word of the
-/// session's node, which probes the other shards even without a leader.
+/// Completes the rows behind a forwarded port, which is detected when the session has reached the
+/// `own` shard, but that shard doesn't answer at its addresses. Returns whether a row now relies on
+/// the report of the session's node, which probes the other shards even without a leader.
 async fn complete_from_outside<'a>(
     session: &Session,
     own: ShardId,

@@ -13,8 +13,8 @@ use crate::args::Options;
 use crate::commands::Session;
 use crate::shards::overview_at;
 
-/// Asks members at the addresses of `--addr` if they haven't answered at their own, and takes the word
-/// of the first such member for the others. Returns a line that says so, if it has.
+/// Asks members at the addresses of `--addr` if they haven't answered at their own, and uses what
+/// the first such member reports about the others. Returns a line that says so, if it has.
 pub async fn complete(
     options: &Options,
     nodes: &mut [Node],
@@ -75,7 +75,7 @@ pub async fn is_outside(session: &Session) -> Result<bool, Error> {
     Ok(status_at(&session.options, &member.client_address).await.is_err())
 }
 
-/// The role of a member, if the leader of the witness hears it.
+/// The role of a member, if the leader of the `witness` node receives heartbeat responses from it.
 fn role_by(witness: &Status, problems: &[Problem], node: u128) -> Option<&'static str> {
     let is_absent =
         |it: &Problem| [it.node, it.peer] == [node; 2] && it.severity == Severity::Absent;
