@@ -1,5 +1,5 @@
-//! The build script. It finds the commit and its date for `--version`, and a time that every
-//! right clock has passed. On Windows, it also sets the size of the main thread's stack.
+//! The build script. It finds the commit and its date for `--version`, and a lower bound for the
+//! time on any correct clock. On Windows, it also sets the size of the main thread's stack.
 
 use std::path::Path;
 use std::process::Command;
@@ -24,7 +24,8 @@ fn enlarge_stack() {
     }
 }
 
-/// The time of the commit keeps the build reproducible. A day less allows for a clock that was ahead.
+/// The time of the commit keeps the build reproducible. A day is subtracted, in case the clock was
+/// ahead at the commit.
 fn built_s() -> u64 {
     let committed = git(&["log", "-1", "--no-show-signature", "--format=%ct"]);
     let now_s = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());

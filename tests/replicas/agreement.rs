@@ -1,5 +1,5 @@
 //! State checks: nodes whose states differ although their logs agree. The tests cause this by
-//! changing the value of a write in a node's journal before it restarts.
+//! changing the value of a write in a node's write-ahead log before it restarts.
 
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::{all_agree, error, get, is_stored, set, value, with_journals_of, with_small_journals};
@@ -305,7 +305,7 @@ fn a_node_with_a_wrong_state_does_not_count_in_checks() {
 /// index. If it has passed that index and forgotten its own hash, this says nothing about its
 /// state.
 #[test]
-fn a_stopped_node_heeds_a_verdict_only_about_a_later_index() {
+fn a_stopped_node_accepts_a_check_result_only_for_a_later_index() {
     for (ahead, expected) in [(0, "no majority"), (1, "differs from a majority")] {
         let (mut cluster, leader, wrong) = two_undecided();
         let applied = cluster.nodes[&wrong].router.group().raft().applied().index;

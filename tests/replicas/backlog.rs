@@ -1,4 +1,5 @@
-//! The leader keeps writes out of the log while it has much to apply, and shares the room fairly.
+//! The leader holds writes back while it has many entries to apply, and admits the writes of its
+//! clients fairly.
 
 use raftcache::format::Format;
 use raftcache::raft::NodeId;

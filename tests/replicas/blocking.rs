@@ -193,7 +193,7 @@ fn a_snapshot_wakes_waiters_and_a_node_that_stays_cut_off_ends_them() {
 }
 
 #[test]
-fn a_waiter_that_has_lost_its_right_leaves_the_element_to_the_next() {
+fn a_waiter_that_has_lost_its_permission_leaves_the_element_to_the_next() {
     let (mut cluster, [leader, follower, _]) = three();
     let waiters = ["BLPOP q 0", "BRPOP q 0"].map(|line| block(&mut cluster, follower, line));
     let rules = Rule::parse(b"-blpop").unwrap().into_iter().collect();
@@ -274,7 +274,7 @@ fn the_oldest_waiter_of_all_nodes_comes_first() {
     for waiter in waiters {
         let began_ms = cluster.now_ms;
         run(&mut cluster, "RPUSH q x");
-        // A client of the leader that comes just now has the shortest way.
+        // A client that arrives at the leader just now has the shortest path to the log.
         send(&mut cluster, leader, "BLPOP q 0");
         assert_eq!(told(&mut cluster, waiter), "q x");
         assert!(cluster.now_ms - began_ms < 20, "{} ms", cluster.now_ms - began_ms);

@@ -132,7 +132,7 @@ fn a_client_that_sees_versions_gets_one_for_each_write() {
 }
 
 #[test]
-fn a_key_without_the_right_fails_alone() {
+fn a_write_without_permission_for_its_key_fails_alone() {
     let mut cluster = start(Format::V3, 1 << 30);
     let rules = vec![Rule::ResetKeys, Rule::Keys(KeyAccess::ALL, "k".into())];
     let change = SecurityChange::SetUser { name: "default".to_owned(), rules };
@@ -160,7 +160,7 @@ fn bundles_and_reads_keep_their_order_whenever_the_leader_dies() {
 }
 
 #[test]
-fn every_command_hears_of_an_unknown_outcome() {
+fn every_command_of_a_bundle_reports_an_unknown_outcome() {
     let mut cluster = start(Format::V3, 1 << 30);
     let [leader, followers @ ..] = cluster.roles();
     cluster.stuck_disks.extend(followers);

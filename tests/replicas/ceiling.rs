@@ -92,7 +92,8 @@ fn lower_limit(cluster: &mut Cluster, bytes: u64) {
     assert_eq!(cluster.call(cluster.follower(), 8, Request::Configure(change.into())), Reply::Done);
 }
 
-/// Each of these once took every node to many times its limit, also at each start.
+/// Each of these pipelines once made every node use many times its memory limit, and again at each
+/// restart.
 #[test]
 fn no_pipeline_of_short_commands_passes_the_ceiling() {
     let long = "x".repeat(40_000);
@@ -143,9 +144,9 @@ fn a_transaction_that_does_not_fit_is_refused_whole_and_evicts_nothing() {
     }
 }
 
-/// A trial ignores guards and sessions, and can't tell whether a version will match.
+/// A dry run ignores guards and sessions, and can't tell whether a version will match.
 #[test]
-fn a_tried_write_keeps_its_guards_its_session_and_its_conditions() {
+fn a_write_keeps_its_guards_its_session_and_its_conditions_after_a_dry_run() {
     let mut cluster = limited(EvictionPolicy::NoEviction);
     let [leader, ..] = cluster.roles();
     done(&mut cluster, [fill("SADD s", " member#", 12_000)]);
@@ -222,7 +223,7 @@ fn a_key_that_is_written_all_the_time_is_evicted() {
 
 /// The PERSIST comes at each moment around the second choice of the key.
 #[test]
-fn a_busy_key_that_has_lost_its_deadline_is_not_evicted() {
+fn a_busy_key_that_has_lost_its_ttl_is_not_evicted() {
     let mut kept = 0;
     for busy_ms in 0..12 {
         let mut cluster = limited(EvictionPolicy::VolatileLru);
@@ -375,7 +376,7 @@ fn a_busy_key_is_evicted_for_a_large_write_that_waits() {
 }
 
 #[test]
-fn a_trial_that_takes_too_long_names_the_way_out() {
+fn a_dry_run_that_takes_too_long_names_the_flag_to_raise() {
     let mut cluster = limited(EvictionPolicy::NoEviction);
     let [leader, ..] = cluster.roles();
     done(&mut cluster, [fill("SADD s", " member#", 15_000)]);

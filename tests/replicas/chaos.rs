@@ -258,10 +258,10 @@ impl Chaos {
             7 => {
                 // Its own messages may still arrive: then the others store its entries, but it
                 // doesn't learn that.
-                let is_heard = self.chance.random_bool(0.5);
+                let can_send = self.chance.random_bool(0.5);
                 for node in 1..=NODES {
                     self.cluster.cut_links.insert((id(node), victim));
-                    if !is_heard {
+                    if !can_send {
                         self.cluster.cut_links.insert((victim, id(node)));
                     }
                 }

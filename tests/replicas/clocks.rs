@@ -1,4 +1,5 @@
-//! Wrong wall clocks change no TTL, and absolute deadlines are right again soon after they are.
+//! Wrong wall clocks change no TTL. Soon after the clocks are corrected, absolute expiry times are
+//! correct again too.
 
 use raftcache::group::Input;
 use raftcache::raft::NodeId;
@@ -97,7 +98,7 @@ fn a_new_leader_waits_for_a_third_guess_if_two_differ() {
 }
 
 #[test]
-fn absolute_deadlines_follow_the_clocks_of_a_majority() {
+fn absolute_expiry_times_follow_the_clocks_of_a_majority() {
     for days in [3, -3] {
         let (mut cluster, end_ms) = three();
         set_clocks(&mut cluster, [days * DAY_MS, 0, 9000]);
@@ -111,8 +112,8 @@ fn absolute_deadlines_follow_the_clocks_of_a_majority() {
         let true_end_ms = cluster.now().wall_ms + LIFE_MS;
         let at_ms = true_end_ms.saturating_add_signed(days * DAY_MS);
         cluster.call(id(3), 1, set_for("at", "v", Expiry::AtMs(at_ms)));
-        let words = ["increx", "count", "pxat", &at_ms.to_string()].map(|it| it.to_owned().into());
-        let increment = Request::run(Command::Operation(Operation::parse(0, &words).unwrap()));
+        let args = ["increx", "count", "pxat", &at_ms.to_string()].map(|it| it.to_owned().into());
+        let increment = Request::run(Command::Operation(Operation::parse(0, &args).unwrap()));
         let reply = cluster.call(id(3), 1, increment);
         assert!(
             matches!(&reply, Reply::Answers(it) if !matches!(it[0], Answer::Value(Value::Error(_))))
@@ -131,9 +132,9 @@ fn absolute_deadlines_follow_the_clocks_of_a_majority() {
 }
 
 #[test]
-fn a_doubted_clock_counts_after_ten_minutes_and_one_before_the_build_never() {
-    type Doubt = fn(&mut Cluster);
-    let doubts: [(Doubt, i64); 3] = [
+fn a_suspect_clock_is_trusted_after_ten_minutes_and_one_before_the_build_never() {
+    type ClockFault = fn(&mut Cluster);
+    let faults: [(ClockFault, i64); 3] = [
         (
             |cluster| {
                 restart_all(cluster, true, [-DAY_MS; 3]);
@@ -151,9 +152,9 @@ fn a_doubted_clock_counts_after_ten_minutes_and_one_before_the_build_never() {
             1,
         ),
     ];
-    for (doubt, days) in doubts {
+    for (cause_fault, days) in faults {
         let (mut cluster, end_ms) = three();
-        doubt(&mut cluster);
+        cause_fault(&mut cluster);
         cluster.run_ms(590_000);
         assert_eq!(offset_days(&cluster), 0);
         cluster.run_ms(20_000);
@@ -188,11 +189,11 @@ fn absolute_deadlines_are_refused_while_a_majority_finds_the_time_wrong() {
         set_clocks(&mut cluster, ahead_ms);
         cluster.run_ms(100);
         let expire = |ms| Command::Expire { key: Key::new("k"), expiry: Expiry::AtMs(ms) };
-        let words = ["increx", "count", "pxat", &at_ms.to_string()].map(|it| it.to_owned().into());
+        let args = ["increx", "count", "pxat", &at_ms.to_string()].map(|it| it.to_owned().into());
         let absolute = [
             set_for("at", "v", Expiry::AtMs(at_ms)),
             Request::run(Command::When { tests: Vec::new(), then: vec![expire(at_ms)] }),
-            Request::run(Command::Operation(Operation::parse(0, &words).unwrap())),
+            Request::run(Command::Operation(Operation::parse(0, &args).unwrap())),
         ];
         for (node, request) in (1..).zip(absolute) {
             let reply = cluster.call(id(node), 1, request);

@@ -99,13 +99,14 @@ pub struct Cluster {
     /// Identifies the present boot of all machines, and what the nodes find at their next start.
     pub boot: u128,
     clock_notes: BTreeMap<NodeId, ClockNote>,
-    /// The evidence that each node had when it was last killed.
-    pub evidence: BTreeMap<NodeId, Evidence>,
-    /// The run of the next node that starts, instead of a new one.
+    /// The acknowledged indexes that each node had recorded when it was last killed.
+    pub acknowledged: BTreeMap<NodeId, Evidence>,
+    /// The id of the process instance that the next started node gets, instead of a new id.
     pub next_instance: Option<Run>,
-    /// The runs whose connections were closed: by which node, and of which.
+    /// The process instances whose connections were closed, each with the node that closed them and
+    /// the node to which the instance belongs.
     pub closed_runs: Vec<(NodeId, NodeId, Run)>,
-    /// The format in which the cluster is founded.
+    /// The format in which the cluster is bootstrapped.
     pub format: Format,
     /// The nodes that run the release of that format from their next start on.
     pub old: BTreeSet<NodeId>,
@@ -198,7 +199,7 @@ impl Cluster {
             wall_ahead_ms: BTreeMap::new(),
             boot: 1,
             clock_notes: BTreeMap::new(),
-            evidence: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
             next_instance: None,
             closed_runs: Vec::new(),
             format: Format::V1,
@@ -241,7 +242,7 @@ impl Cluster {
             sentinel_port: if has_ports { 26379 } else { 0 },
             has_read_replica_flag: self.with_replica_flag.contains(&id(number)),
             joins_as_read_replica: self.with_replica_flag.contains(&id(number)),
-            evidence: self.evidence.get(&id(number)).cloned().unwrap_or_default(),
+            evidence: self.acknowledged.get(&id(number)).cloned().unwrap_or_default(),
             cluster: (!journal.entries.is_empty()).then_some(CLUSTER),
             snapshot_log_bytes: self.snapshot_log_bytes,
             snapshot_replay_time: self.snapshot_replay_time,
@@ -340,13 +341,13 @@ impl Cluster {
     /// Kills a node. Returns its journal, without the writes that were not durable.
     pub fn kill(&mut self, node: NodeId) -> Recovered {
         let Node { router, journal, .. } = self.nodes.remove(&node).expect("the node runs");
-        self.evidence.insert(node, router.group().evidence().clone());
+        self.acknowledged.insert(node, router.group().evidence().clone());
         journal
     }
 
-    /// Like [`Cluster::kill`], but the machine stays up, so the other nodes see the connections
-    /// end.
-    pub fn end_process(&mut self, node: NodeId) -> Recovered {
+    /// Like [`Cluster::kill`], but only the process crashes. The machine stays up, so the other
+    /// nodes see the connections close.
+    pub fn crash_process(&mut self, node: NodeId) -> Recovered {
         let journal = self.kill(node);
         self.nodes.values_mut().for_each(|it| it.inbox.push(Input::PeerDisconnected(node)));
         journal

@@ -118,7 +118,7 @@ fn a_follower_serves_if_it_reaches_the_leader_only_by_a_relay() {
 fn no_client_is_sent_to_a_leader_that_has_gone_silent() {
     for is_noticed in [true, false] {
         let (mut cluster, [leader, follower, _]) = start();
-        _ = if is_noticed { cluster.end_process(leader) } else { cluster.kill(leader) };
+        _ = if is_noticed { cluster.crash_process(leader) } else { cluster.kill(leader) };
         cluster.run_ms(if is_noticed { 2 } else { 110 });
         let reply = cluster.call(follower, CLIENT, set("k", "v"));
         assert!(is_stored(&reply) || reply == moved("k", cluster.leader().unwrap()), "{reply:?}");
@@ -184,7 +184,7 @@ fn a_replaced_write_is_redirected_together_with_those_behind_it() {
 #[test]
 fn a_write_behind_one_with_an_unknown_outcome_is_refused_and_not_redirected() {
     let (mut cluster, [leader, follower, third]) = start();
-    // The follower forwards the first write, because it hasn't just heard the leader.
+    // The follower forwards the first write, because it has no recent message from the leader.
     cluster.cut_links.insert((leader, follower));
     cluster.run_ms(110);
     cluster.stuck_disks.extend([leader, follower, third]);
@@ -207,7 +207,7 @@ fn all_that_was_read_behind_a_moved_gets_moved_even_if_the_leader_is_lost() {
         assert_eq!(cluster.wait_for(asked), moved("a", leader));
     }
 
-    cluster.end_process(leader);
+    cluster.crash_process(leader);
     cluster.run_ms(1000);
     transfer(&mut cluster, follower);
     // The front end hasn't decoded these so far, because the client reads its replies slowly.
@@ -225,10 +225,10 @@ fn all_that_was_read_behind_a_moved_gets_moved_even_if_the_leader_is_lost() {
 }
 
 #[test]
-fn a_write_that_was_on_its_way_does_not_overtake_a_redirected_one() {
+fn a_write_that_was_in_flight_does_not_overtake_a_redirected_one() {
     let (mut cluster, [leader, follower, _]) = start();
     assert_eq!(cluster.call(follower, CLIENT, set("k", "1")), moved("k", leader));
-    cluster.end_process(leader);
+    cluster.crash_process(leader);
     cluster.run_ms(5);
     assert_eq!(cluster.call(follower, CLIENT, set("k", "2")), moved("k", leader));
 }
@@ -331,12 +331,12 @@ fn a_read_after_readonly_waits_for_an_election_and_is_stale_only_without_any_lea
     cluster.run_ms(100);
     cluster.cut_links.insert((leader, follower));
     cluster.call(leader, CLIENT, set("k", "new"));
-    cluster.end_process(leader);
+    cluster.crash_process(leader);
     cluster.run_ms(2);
     assert_eq!(value(&cluster.call(follower, USUAL, stale("k"))).as_deref(), Some("old"));
     assert_eq!(value(&cluster.call(follower, CLIENT, stale("k"))).as_deref(), Some("new"));
 
-    cluster.end_process(third);
+    cluster.crash_process(third);
     cluster.run_ms(1000);
     let counts = Batch::of(Command::Count { db: 0 });
     let info = Request::Run { batch: counts, consistency: Consistency::Stale, session: None };

@@ -168,8 +168,8 @@ fn around_a_deposition(early: Vec<Request>, late: Vec<Request>) -> (Cluster, Vec
 fn a_change_of_the_leader_makes_no_hole() {
     let push = |number: usize| match number % 3 {
         0 => {
-            let words = ["EVAL", "return redis.call('RPUSH', KEYS[1], 'x')", "1", "list"];
-            Request::run(Command::Call(Call::parse(0, &words).unwrap()))
+            let args = ["EVAL", "return redis.call('RPUSH', KEYS[1], 'x')", "1", "list"];
+            Request::run(Command::Call(Call::parse(0, &args).unwrap()))
         }
         _ => call("RPUSH list x"),
     };

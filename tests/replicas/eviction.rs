@@ -107,7 +107,7 @@ fn all_nodes_keep_the_same_keys_after_twenty_failovers() {
 }
 
 #[test]
-fn volatile_policies_evict_only_keys_with_a_deadline() {
+fn volatile_policies_evict_only_keys_with_a_ttl() {
     for policy in [
         EvictionPolicy::VolatileLru,
         EvictionPolicy::VolatileLfu,
@@ -121,7 +121,7 @@ fn volatile_policies_evict_only_keys_with_a_deadline() {
             let value = "v".repeat(VALUE_BYTES);
             cluster.call(leader, 1, set_for(&format!("soon{i}"), &value, expiry));
         }
-        // The limit is about 1,000 keys, so the writes fit if the keys with deadlines are evicted.
+        // The limit is about 1,000 keys, so the writes fit if the keys with a TTL are evicted.
         let replies = fill(&mut cluster, leader, 0..900, 1);
         assert!(replies.iter().all(is_stored), "{policy:?}");
         let mut left = Vec::new();
@@ -133,7 +133,7 @@ fn volatile_policies_evict_only_keys_with_a_deadline() {
         assert!((50..130).contains(&left.len()), "{policy:?}: {} are left", left.len());
         if policy == EvictionPolicy::VolatileTtl {
             let mean = left.iter().sum::<u64>() / left.len() as u64;
-            assert!(mean > 400, "keys with early deadlines are left: {left:?}");
+            assert!(mean > 400, "keys with early expiry times are left: {left:?}");
         }
         // No other key may be evicted.
         let replies = fill(&mut cluster, leader, 900..1200, 1);
@@ -206,7 +206,7 @@ fn a_new_policy_takes_effect_at_once() {
     let leader = cluster.leader().unwrap();
     fill(&mut cluster, leader, 0..900, 10);
     let full = (0..300).any(|n| !is_stored(&cluster.call(leader, 1, large(&format!("more{n}")))));
-    assert!(full, "no write was refused, although no key has a deadline");
+    assert!(full, "no write was refused, although no key has a TTL");
     let limit = MemoryLimit { bytes: LIMIT_BYTES, eviction: EvictionPolicy::AllKeysLru };
     cluster.input(leader, Input::MemoryLimit(limit));
     assert!(is_stored(&cluster.call(leader, 1, large("new"))));

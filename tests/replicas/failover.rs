@@ -18,12 +18,12 @@ fn set_election_timeout(millis: u32) -> Request {
     Request::Configure(SettingsChange { election_timeout, ..SettingsChange::default() })
 }
 
-/// Ends the leader's process and starts it again once another node leads. Returns the milliseconds
-/// and the number of terms that the election took.
+/// Crashes the leader's process and starts it again once another node leads. Returns the
+/// milliseconds and the number of terms that the election took.
 fn replace_leader(cluster: &mut Cluster) -> (u64, u64) {
     let old = cluster.leader().unwrap();
     let (begun, term) = (cluster.now_ms, cluster.raft(old).term());
-    let journal = cluster.end_process(old);
+    let journal = cluster.crash_process(old);
     cluster.run_until("another leader", |cluster| cluster.leader().is_some());
     let took = (cluster.now_ms - begun, cluster.raft(cluster.leader().unwrap()).term().0 - term.0);
     cluster.start(old.0, journal);
@@ -32,19 +32,19 @@ fn replace_leader(cluster: &mut Cluster) -> (u64, u64) {
 }
 
 #[test]
-fn a_leader_whose_process_ends_is_replaced_when_the_promises_have_ended() {
+fn a_leader_whose_process_crashes_is_replaced_when_the_promises_have_expired() {
     for mut cluster in [Cluster::new(3), Cluster::upgraded(3), Cluster::upgraded(5)] {
         cluster.run_ms(500);
         for _ in 0..20 {
             let (took_ms, terms) = replace_leader(&mut cluster);
-            // The last heartbeat was sent up to 25 ms before the end.
+            // The last heartbeat was sent up to 25 ms before the crash.
             assert!((75..=115).contains(&took_ms) && terms == 1, "{took_ms} ms, {terms} terms");
         }
     }
 }
 
 #[test]
-fn the_next_voter_stands_soon_if_the_first_lacks_entries() {
+fn the_next_voter_campaigns_soon_if_the_first_lacks_entries() {
     let mut cluster = Cluster::upgraded(3);
     let [leader, first, second] = cluster.roles();
     cluster.cut(leader, first);
@@ -78,9 +78,9 @@ fn a_split_vote_is_repeated_after_a_short_wait() {
     let mut cluster = Cluster::upgraded(3);
     let [leader, first, second] = cluster.roles();
     let term = cluster.raft(leader).term();
-    cluster.end_process(leader);
+    cluster.crash_process(leader);
     cluster.run_ms(1);
-    // Both are late, so they stand at the same moment.
+    // Both are late, so they campaign at the same moment.
     cluster.paused.extend([first, second]);
     cluster.run_ms(150);
     cluster.paused.clear();
@@ -95,7 +95,7 @@ fn a_follower_that_cannot_win_tries_again_after_growing_random_waits() {
     let mut cluster = Cluster::upgraded(3);
     let [leader, first, second] = cluster.roles();
     cluster.cut(first, second);
-    cluster.end_process(leader);
+    cluster.crash_process(leader);
     let mut times_ms = BTreeMap::<NodeId, Vec<u64>>::new();
     for _ in 0..2000 {
         cluster.run_ms(1);
@@ -130,7 +130,7 @@ fn no_other_node_leads_while_the_lease_holds_although_the_connections_are_closed
     assert_eq!(read_without_turn(&mut cluster, leader, 1, "k"), None);
 }
 
-/// One follower also loses its connection to the leader again and again, and stands early.
+/// One follower also loses its connection to the leader again and again, and campaigns early.
 #[test]
 fn an_hour_of_slow_syncs_and_pauses_causes_no_election() {
     let mut cluster = Cluster::upgraded(3);
@@ -153,11 +153,11 @@ fn an_hour_of_slow_syncs_and_pauses_causes_no_election() {
 
 #[test]
 fn a_transfer_ends_with_the_link_to_the_successor() {
-    for is_asked_to_stand in [false, true] {
+    for is_asked_to_campaign in [false, true] {
         let mut cluster = Cluster::upgraded(3);
         let [leader, successor, _] = cluster.roles();
-        cluster.end_process(successor);
-        if !is_asked_to_stand {
+        cluster.crash_process(successor);
+        if !is_asked_to_campaign {
             cluster.call(leader, 1, set("k", "missing on the successor"));
         }
         cluster.send(leader, 2, Request::Transfer { to: Some(format!("node{}", successor.0)) });
@@ -177,7 +177,7 @@ fn a_stopping_leader_passes_over_a_voter_whose_link_is_lost() {
         let mut cluster = Cluster::upgraded(3);
         let [leader, first, second] = cluster.roles();
         let (gone, left) = if is_first_gone { (first, second) } else { (second, first) };
-        cluster.end_process(gone);
+        cluster.crash_process(gone);
         cluster.input(leader, Input::LinkLost(gone));
         cluster.input(leader, Input::Stop);
         cluster.run_ms(15);

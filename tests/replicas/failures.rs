@@ -296,7 +296,7 @@ fn setting_a_wall_clock_does_not_change_ttls() {
         cluster.kill(leader);
         cluster.run_until("another leader", |cluster| cluster.leader().is_some());
         look(&mut cluster);
-        cluster.run_until("the deadline", |cluster| cluster.now_ms > set_at + 10_100);
+        cluster.run_until("the expiry time", |cluster| cluster.now_ms > set_at + 10_100);
         let other = cluster.leader().unwrap();
         assert_eq!(value(&cluster.call(other, 2, get("k"))), None);
     }
@@ -329,7 +329,7 @@ fn a_new_leader_without_an_estimate_gets_log_time_from_its_voters() {
     assert!(restarted_leaders > 0, "the restarted node was never elected");
 }
 
-/// A key's deadline has passed, but no entry that says so can become durable. If a read reported
+/// A key's expiry time has passed, but no entry that says so can become durable. If a read reported
 /// the key as gone, a new leader with a slower clock could bring it back.
 #[test]
 fn a_key_is_not_reported_as_gone_before_the_log_says_so() {
@@ -347,7 +347,7 @@ fn a_key_is_not_reported_as_gone_before_the_log_says_so() {
     for &asked in &asked {
         assert_eq!(cluster.reply(asked), None, "{asked:?}");
     }
-    assert!(cluster.reply(other).is_some(), "a key without a deadline can't be read");
+    assert!(cluster.reply(other).is_some(), "a key without a TTL can't be read");
     cluster.stuck_disks.clear();
     for asked in asked {
         assert_eq!(value(&cluster.wait_for(asked)), None, "{asked:?}");
@@ -519,9 +519,9 @@ fn a_transfer_to_an_unreachable_node_is_given_up_in_time() {
     assert_eq!(cluster.leader(), Some(leader));
 }
 
-/// A leader gives its successor a vote, and is cut off before it hears who was elected.
+/// A leader gives its successor a vote, and is cut off before it learns who was elected.
 #[test]
-fn the_outcome_of_a_transfer_is_unknown_if_the_next_leader_is() {
+fn the_outcome_of_a_transfer_is_unknown_if_the_next_leader_is_unknown() {
     let mut cluster = Cluster::new(3);
     cluster.run_ms(200);
     let (leader, to) = (cluster.leader().unwrap(), cluster.follower());

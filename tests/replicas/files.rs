@@ -89,7 +89,7 @@ impl Files {
                 let last = file.meta.last;
                 assert!(
                     durable >= last.index,
-                    "a file must not get its name before the journal is durable up to there"
+                    "a file must not get its name before the log is durable up to there"
                 );
                 if std::mem::take(&mut self.finds_damage) {
                     return Some(SnapshotReport::Damaged(last));

@@ -36,17 +36,17 @@ impl Counter {
 
 /// One of the two followers becomes the leader, and the other one forwards to it.
 #[test]
-fn pipelines_at_followers_notice_only_a_pause_whenever_the_leader_ends() {
+fn pipelines_at_followers_notice_only_a_pause_whenever_the_leader_crashes() {
     for (closes_connections, fsync_ms) in [(true, 1), (true, 7), (false, 1), (false, 7)] {
-        for ends_at_ms in 0..12 {
+        for crashes_at_ms in 0..12 {
             let mut cluster = Cluster::upgraded(3);
             cluster.fsync_ms = fsync_ms;
             let [leader, one, another] = cluster.roles();
             let mut counters = [(one, Counter::default()), (another, Counter::default())];
             for ms in 0..700 {
-                if ms == ends_at_ms && closes_connections {
-                    cluster.end_process(leader);
-                } else if ms == ends_at_ms {
+                if ms == crashes_at_ms && closes_connections {
+                    cluster.crash_process(leader);
+                } else if ms == crashes_at_ms {
                     cluster.kill(leader);
                 }
                 counters.iter_mut().for_each(|(node, counter)| counter.send(&mut cluster, *node));
@@ -60,7 +60,7 @@ fn pipelines_at_followers_notice_only_a_pause_whenever_the_leader_ends() {
 /// The second write arrives at any moment of the election, also when the follower knows the next
 /// leader but can't tell yet that the first write was lost.
 #[test]
-fn a_write_waits_behind_one_whose_outcome_is_open() {
+fn a_write_waits_behind_one_whose_outcome_is_not_known_yet() {
     for pause_ms in (90..170).step_by(2) {
         let mut cluster = Cluster::upgraded(3);
         cluster.fsync_ms = 7;
@@ -71,7 +71,7 @@ fn a_write_waits_behind_one_whose_outcome_is_open() {
         cluster.cut_links.extend([(one, leader), (another, leader)]);
         let first = send(&mut cluster);
         cluster.run_ms(2);
-        cluster.end_process(leader);
+        cluster.crash_process(leader);
         cluster.run_ms(pause_ms);
         let second = send(&mut cluster);
         for (asked, count) in [(first, 1), (second, 2)] {
@@ -80,12 +80,13 @@ fn a_write_waits_behind_one_whose_outcome_is_open() {
     }
 }
 
-/// Lets the leader commit what the follower has sent, and ends it before any reply arrives.
-fn commit_and_end(cluster: &mut Cluster, [leader, follower, _]: [NodeId; 3]) {
+/// Lets the leader commit what the follower has sent, and crashes the leader before any reply
+/// arrives.
+fn commit_and_crash(cluster: &mut Cluster, [leader, follower, _]: [NodeId; 3]) {
     cluster.cut_links.insert((leader, follower));
     cluster.run_ms(10);
     assert_eq!(cluster.raft(leader).applied(), cluster.raft(leader).last());
-    cluster.end_process(leader);
+    cluster.crash_process(leader);
 }
 
 #[test]
@@ -98,7 +99,7 @@ fn a_value_that_a_dead_leader_took_out_reaches_the_client() {
     cluster.call(follower, 1, set("k", "the only copy"));
     let take = vec![Command::Get(Key::new("k")), Command::Delete(Key::new("k"))];
     let asked = [together(take), Request::OpenSession].map(|it| cluster.send(follower, 1, it));
-    commit_and_end(&mut cluster, roles);
+    commit_and_crash(&mut cluster, roles);
     let [taken, opened] = asked.map(|asked| cluster.wait_for(asked));
     let Reply::Answers(answers) = taken else { panic!("{taken:?}") };
     assert_eq!(value(&Reply::Answers(answers[..1].to_vec())).as_deref(), Some("the only copy"));
@@ -115,7 +116,7 @@ fn a_write_is_not_sent_again_if_a_snapshot_may_have_hidden_its_entry() {
     cluster.run_ms(10);
     (0..300).for_each(|n| _ = cluster.send(leader, n, set("k", &"v".repeat(100))));
     cluster.run_ms(100);
-    cluster.end_process(leader);
+    cluster.crash_process(leader);
     let [read, write] = asked.map(|asked| cluster.wait_for(asked));
     assert!(cluster.nodes[&follower].files.received > 0, "the node needed no snapshot");
     assert_eq!((error(&read).0, error(&write).0), (ErrorKind::NoLeader, ErrorKind::Unknown));
@@ -132,17 +133,17 @@ fn a_lost_write_is_not_sent_again_after_a_later_one_has_taken_effect() {
     cluster.run_ms(2);
     cluster.cut_links.clear();
     assert!(is_stored(&cluster.call(follower, 1, set("k", "second"))));
-    cluster.end_process(leader);
+    cluster.crash_process(leader);
     assert_eq!(error(&cluster.wait_for(first)).0, ErrorKind::NoLeader);
     assert_eq!(value(&cluster.call(third, 1, get("k"))).as_deref(), Some("second"));
 }
 
 #[test]
-fn the_entry_of_an_earlier_run_answers_no_request() {
+fn the_entry_of_an_earlier_process_instance_answers_no_request() {
     let mut cluster = Cluster::upgraded(3);
     let [leader, follower, _] = cluster.roles();
     let restart = |cluster: &mut Cluster, run| {
-        // Both processes start in the same millisecond, so they draw the same ids.
+        // Both processes start in the same millisecond, so they generate the same ids.
         cluster.next_instance = Some(raftcache::group::Run(run));
         cluster.restart(follower);
     };
@@ -154,7 +155,7 @@ fn the_entry_of_an_earlier_run_answers_no_request() {
     cluster.now_ms = now_ms;
     let asked = cluster.send(follower, 1, increment("n"));
     cluster.run_ms(100);
-    cluster.end_process(leader);
+    cluster.crash_process(leader);
     assert_eq!(cluster.wait_for(asked), integer(2));
 }
 
@@ -177,7 +178,7 @@ fn in_format_1_the_outcome_stays_unknown() {
     cluster.run_ms(500);
     let roles @ [_, follower, third] = cluster.roles();
     let asked = cluster.send(follower, 1, increment("n"));
-    commit_and_end(&mut cluster, roles);
+    commit_and_crash(&mut cluster, roles);
     cluster.run_ms(1);
     let later = cluster.send(follower, 2, increment("n"));
     assert_eq!(error(&cluster.wait_for(asked)).0, ErrorKind::Unknown);

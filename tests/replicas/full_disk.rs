@@ -137,7 +137,7 @@ fn leadership_stays_with_one_full_node() {
         cluster.run_until("a full leader", |cluster| cluster.leader().is_some());
         cluster.paused.clear();
         let leads = cluster.leader().expect("a leader");
-        // The new leader doesn't know yet which disks are full, and hears first from the others.
+        // The new leader doesn't know yet which disks are full, and the other nodes reply first.
         let others_full = || others[..full].iter().filter(|&&node| node != leads);
         cluster.cut_links.extend(others_full().map(|&node| (node, leads)));
         cluster.run_ms(100);

@@ -167,7 +167,7 @@ fn a_leader_is_not_ready_once_its_links_to_a_majority_are_lost() {
     let mut cluster = Cluster::upgraded(3);
     let [leader, one, another] = cluster.roles();
     for (node, expected) in [(one, Availability::Serving), (another, Availability::Interrupted)] {
-        cluster.end_process(node);
+        cluster.crash_process(node);
         cluster.input(leader, Input::LinkLost(node));
         cluster.run_ms(1);
         assert_eq!(availability(&cluster, leader), expected);

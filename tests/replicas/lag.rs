@@ -1,5 +1,5 @@
 //! Entries that take long to apply: snapshots bound their replay, and a node that lags behind the
-//! others neither leads nor draws clients.
+//! others neither becomes the leader nor attracts clients.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ fn snapshots_written(cluster: &Cluster, node: NodeId) -> u64 {
     cluster.nodes[&node].router.counts().snapshots_written
 }
 
-/// Restarts a single node, and returns the time until it confirms a write.
+/// Restarts a single node, and returns the time until it acknowledges a write.
 fn restart_ms(cluster: &mut Cluster) -> u64 {
     let begun_ms = cluster.now_ms;
     cluster.restart(id(1));
@@ -61,10 +61,10 @@ fn restart_ms(cluster: &mut Cluster) -> u64 {
     cluster.now_ms - begun_ms
 }
 
-/// Ends the leader's process, and returns the next leader and the time until it was elected.
+/// Crashes the leader's process, and returns the next leader and the time until it was elected.
 fn fail_over(cluster: &mut Cluster) -> (NodeId, u64) {
     let begun_ms = cluster.now_ms;
-    cluster.end_process(cluster.leader().unwrap());
+    cluster.crash_process(cluster.leader().unwrap());
     cluster.run_until("a leader", |it| it.leader().is_some());
     (cluster.leader().unwrap(), cluster.now_ms - begun_ms)
 }

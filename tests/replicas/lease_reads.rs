@@ -68,7 +68,7 @@ fn a_read_does_not_overtake_a_write_of_its_connection() {
 }
 
 /// A key is gone only when the log says so, because an entry that isn't applied yet may give it a
-/// later deadline.
+/// later expiry time.
 #[test]
 fn a_read_waits_for_log_time() {
     let mut cluster = Cluster::new(3);

@@ -51,7 +51,7 @@ fn later_entries_are_committed_meanwhile_and_applied_afterwards() {
 }
 
 #[test]
-fn a_write_gets_its_reply_even_if_applying_it_outlasts_the_request_timeout() {
+fn a_write_gets_its_reply_even_if_applying_it_exceeds_the_request_timeout() {
     for is_forwarded in [false, true] {
         let (mut cluster, leader) = slow_cluster(u64::MAX);
         cluster.call(leader, 1, Request::Upgrade { check: false });
@@ -130,7 +130,7 @@ fn a_snapshot_replaces_a_state_in_the_middle_of_an_entry() {
 }
 
 #[test]
-fn a_key_is_not_evicted_for_a_deadline_that_it_has_only_within_an_entry() {
+fn a_key_is_not_evicted_for_a_ttl_that_it_has_only_within_an_entry() {
     let (mut cluster, leader) = slow_cluster(u64::MAX);
     cluster.call(leader, 1, set("filler", &"x".repeat(2000)));
     let set = |expiry| {

@@ -411,7 +411,7 @@ fn a_key_expires_at_the_same_time_on_every_node_and_stays_away() {
     cluster.call(leader, 1, set_for("k", "v", Expiry::AfterMs(1000)));
     let set_at = cluster.now_ms;
     let mut gone = false;
-    // Only around the deadline does every millisecond count.
+    // Every millisecond counts only around the expiry time.
     while cluster.now_ms < set_at + 1200 {
         for node in 1..=3 {
             let begun = cluster.now_ms;
@@ -458,7 +458,7 @@ fn many_expired_keys_are_removed_quickly_without_writes() {
 
 /// One entry deletes a limited number of expired keys. Reads must not find the others, either.
 #[test]
-fn keys_with_the_same_deadline_expire_together() {
+fn keys_with_the_same_expiry_time_expire_together() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().unwrap();
     let keys = || (0..70 * MAX_EXPIRED_PER_ENTRY).map(|i| Key::new(i.to_string()));
@@ -485,7 +485,7 @@ fn keys_with_the_same_deadline_expire_together() {
 }
 
 #[test]
-fn a_deadline_survives_a_failover_and_a_restart_of_all_nodes() {
+fn an_expiry_time_survives_a_failover_and_a_restart_of_all_nodes() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().unwrap();
     cluster.call(leader, 1, set_for("k", "v", Expiry::AfterMs(10_000)));
@@ -515,7 +515,7 @@ fn a_deadline_survives_a_failover_and_a_restart_of_all_nodes() {
     let ttl_ms = remaining_ms(cluster.call(leader, 1, ttl));
     let expected = 10_000 - (cluster.now_ms - set_at);
     assert!(ttl_ms.abs_diff(expected) < 100, "{ttl_ms} ms instead of {expected}");
-    cluster.run_until("the deadline", |cluster| cluster.now_ms > set_at + 10_100);
+    cluster.run_until("the expiry time", |cluster| cluster.now_ms > set_at + 10_100);
     assert_eq!(value(&cluster.call(leader, 1, get("k"))), None);
 }
 

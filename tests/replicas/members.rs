@@ -25,7 +25,7 @@ pub fn is_voter(cluster: &Cluster, node: NodeId) -> bool {
     })
 }
 
-/// A cluster that has this format, and a leader that has heard from all nodes.
+/// A cluster that has this format, and a leader that has received replies from all nodes.
 pub fn with_format(format: Format, voters: u128) -> Cluster {
     let mut cluster = Cluster::with(voters, |cluster| cluster.format = format);
     cluster.run_ms(1000);

@@ -1,5 +1,5 @@
 //! The requests of one connection take effect in order, even if the leader changes while some of
-//! them are on their way.
+//! them are in flight.
 
 use raftcache::group::Input;
 use raftcache::raft::NodeId;
@@ -150,7 +150,7 @@ fn no_read_overtakes_a_read_that_waits_for_log_time() {
     assert_eq!(first, value(&cluster.wait_for(second)));
 }
 
-/// A leader that stops must not end in the turn in which it hands over. Otherwise, requests that
+/// A leader that stops must not exit in the turn in which it hands over. Otherwise, requests that
 /// the other nodes have just forwarded to it would have an unknown outcome.
 #[test]
 fn a_stopping_leader_loses_no_forwarded_request() {
@@ -163,7 +163,7 @@ fn a_stopping_leader_loses_no_forwarded_request() {
         asked.push(cluster.send(follower, 1, increment("n")));
         cluster.nodes[&leader].drained
     });
-    // The process has ended, but its last messages still arrive.
+    // The process has exited, but its last messages still arrive.
     cluster.paused.insert(leader);
     for asked in asked {
         let reply = cluster.wait_for(asked);

@@ -26,8 +26,8 @@ fn subscribe(cluster: &mut Cluster, node: NodeId, connection: u64) {
 }
 
 fn message(number: usize) -> Request {
-    let words = ["PUBLISH", "news", &format!("#{number}")];
-    Request::run(Command::Call(Call::parse(0, &words).unwrap()))
+    let args = ["PUBLISH", "news", &format!("#{number}")];
+    Request::run(Command::Call(Call::parse(0, &args).unwrap()))
 }
 
 #[track_caller]
@@ -62,7 +62,7 @@ fn a_failover_loses_no_message_and_the_dead_leaders_subscribers_stop_counting() 
 }
 
 #[test]
-fn a_restarted_node_delivers_nothing_from_its_log_and_its_old_run_ends() {
+fn a_restarted_node_delivers_nothing_from_its_log_and_its_old_instance_stops_counting() {
     let mut cluster = start(|_| ());
     let [leader, follower, _] = cluster.roles();
     subscribe(&mut cluster, follower, 1);
@@ -169,12 +169,12 @@ fn an_older_format_refuses_subscriptions() {
 }
 
 fn publish_to(channel: &str, number: usize) -> Request {
-    let words = ["PUBLISH", channel, &format!("#{number}")];
-    Request::run(Command::Call(Call::parse(0, &words).unwrap()))
+    let args = ["PUBLISH", channel, &format!("#{number}")];
+    Request::run(Command::Call(Call::parse(0, &args).unwrap()))
 }
 
 #[test]
-fn a_subscriber_gets_the_messages_that_are_under_way_when_its_node_reads_subscribe() {
+fn a_subscriber_gets_the_messages_that_are_in_flight_when_its_node_reads_subscribe() {
     for at in 0..3 {
         let mut cluster = start(|_| ());
         let (leader, node) = (cluster.roles()[0], cluster.roles()[at]);
@@ -244,7 +244,8 @@ fn a_node_that_catches_up_after_its_start_collects_no_old_messages() {
     assert_eq!(received(&cluster, follower, 1), [0]);
 }
 
-/// The SUBSCRIBE comes before the node has heard from the leader, while it catches up, or later.
+/// The SUBSCRIBE comes before the node's first message from the leader, while the node catches up,
+/// or later.
 #[test]
 fn a_starting_node_collects_the_messages_from_the_moment_that_it_reads_subscribe() {
     for delay_ms in 0..120 {

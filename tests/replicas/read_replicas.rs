@@ -107,11 +107,11 @@ fn with_one_voter_down_no_fault_of_a_read_replica_delays_a_write() {
         |cluster| _ = cluster.paused.insert(id(4)),
         |cluster| _ = cluster.stuck_disks.insert(id(4)),
         |cluster| cluster.nodes.get_mut(&id(4)).unwrap().set_room(0),
-        |cluster| _ = cluster.end_process(id(4)),
+        |cluster| _ = cluster.crash_process(id(4)),
     ];
     let took_ms = faults.map(|fault| {
         let (mut cluster, [leader, follower, _]) = with_two_replicas();
-        cluster.end_process(follower);
+        cluster.crash_process(follower);
         fault(&mut cluster);
         let began_ms = cluster.now_ms;
         for _ in 0..1000 {
@@ -155,7 +155,7 @@ fn wrong_states_of_read_replicas_outvote_no_voter() {
 fn a_dead_one_does_not_delay_the_state_checks_of_the_voters() {
     let (mut cluster, [leader, follower, _]) = with_two_replicas();
     cluster.expects_faults = true;
-    cluster.end_process(id(4));
+    cluster.crash_process(id(4));
     cluster.run_ms(1000);
     write_until_next_sample(&mut cluster, leader);
     cluster.run_ms(100);
@@ -214,7 +214,7 @@ fn a_small_one_does_not_load_a_snapshot_that_is_too_large() {
     cluster.machine_limit_bytes = 20_000;
     let small = add_read_replica(&mut cluster, 4);
     let files = cluster.take_snapshot_files(small);
-    let journal = cluster.end_process(small);
+    let journal = cluster.crash_process(small);
     for number in 0..60 {
         let write = set(&format!("k{number}"), &"x".repeat(1000));
         assert!(is_stored(&cluster.call(id(1), 1, write)));
@@ -376,7 +376,7 @@ fn one_that_has_missed_its_promotion_still_votes() {
     cluster.cut_links.insert((leader, id(4)));
     assert_eq!(cluster.wait_for(asked), Reply::Done);
     cluster.run_ms(10);
-    cluster.end_process(leader);
+    cluster.crash_process(leader);
     assert!(cluster.raft(id(4)).membership().is_read_replica(id(4)));
     // Three of the four voters are needed now.
     cluster
@@ -430,8 +430,8 @@ fn a_replacement_needs_the_same_role_and_a_rebuilt_node_gets_it() {
 #[test]
 fn it_is_repaired_although_a_voter_is_down() {
     let (mut cluster, [leader, follower, _]) = with_two_replicas();
-    cluster.end_process(follower);
-    cluster.end_process(id(4));
+    cluster.crash_process(follower);
+    cluster.crash_process(id(4));
     cluster.run_ms(2000);
     let repair = Request::Rebuild { name: "node4".into(), reason: RebuildReason::Damaged };
     assert_eq!(cluster.call(leader, 1, repair), Reply::Done);

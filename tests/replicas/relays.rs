@@ -75,7 +75,7 @@ fn a_stale_read_needs_no_relay_unless_its_connection_has_written() {
 }
 
 #[test]
-fn a_relayed_write_takes_effect_once_whenever_the_leader_ends() {
+fn a_relayed_write_takes_effect_once_whenever_the_leader_crashes() {
     for ends_at_ms in 0..10 {
         let mut cluster = Cluster::upgraded(3);
         cluster.duplicates_messages = true;
@@ -84,7 +84,7 @@ fn a_relayed_write_takes_effect_once_whenever_the_leader_ends() {
         let mut counter = Counter::default();
         for ms in 0..400 {
             if ms == ends_at_ms {
-                cluster.end_process(leader);
+                cluster.crash_process(leader);
             }
             counter.send(&mut cluster, follower);
             cluster.run_ms(1);
@@ -122,7 +122,7 @@ fn a_pipeline_notices_only_a_pause_whenever_and_however_its_link_fails() {
 }
 
 #[test]
-fn a_write_that_is_still_under_way_at_the_leader_is_answered_by_way_of_the_relay() {
+fn a_write_that_is_still_in_flight_at_the_leader_is_answered_through_the_relay() {
     let mut cluster = Cluster::upgraded(3);
     let [leader, follower, third] = cluster.roles();
     cluster.stuck_disks.insert(third);
@@ -200,7 +200,7 @@ fn a_lost_write_that_a_later_one_has_overtaken_is_reported_as_not_applied() {
     }
 }
 
-/// The leader has no receipt for that write, although it has executed it.
+/// The leader has no stored reply for that write, although it has executed it.
 #[test]
 fn a_write_from_before_the_upgrade_is_not_sent_again() {
     let mut cluster = Cluster::new(3);
@@ -240,7 +240,7 @@ fn another_relay_takes_over_as_soon_as_the_first_one_is_gone() {
     });
     let lost = cluster.send(follower, 3, increment("n"));
     cluster.run_ms(1);
-    cluster.end_process(relay);
+    cluster.crash_process(relay);
     assert_eq!(asked.map(|it| cluster.wait_for(it)), [1, 2].map(integer));
     assert_eq!(cluster.wait_for(lost), integer(3));
     assert_eq!(cluster.call(follower, 1, increment("n")), integer(4));

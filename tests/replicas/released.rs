@@ -1,15 +1,15 @@
-//! The data that a release has written opens whole in this version.
+//! This version reads all the data that each earlier release has written.
 //!
 //! Each archive `released-COMMIT.tar.gz` has the data directories `n1` to `n3` of a cluster. Each
-//! has a snapshot, and a journal that goes on behind it with writes or changes of members. Since
-//! version 0.2 there is also a `backup`. The archives stand for the disks of users, so neither they
-//! nor their [`Release`] may ever change.
+//! has a snapshot, and a write-ahead log that continues after it with writes or changes of members.
+//! Since version 0.2 there is also a `backup`. The archives represent the disks of users, so
+//! neither they nor their [`Release`] may ever change.
 //!
 //! The archives since version 0.3 describe themselves. The file `reads` has commands with the replies
 //! that Redis 8.8 gave after the same writes, and `users` has the release's reply to `ACL LIST`.
 //!
 //! The nodes use real files, but no sockets, because the stored members have fixed ports. Their
-//! clocks are simulated, so the deadlines in the data never pass.
+//! clocks are simulated, so the keys in the data never expire.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -70,16 +70,18 @@ const VERSION_0_2: Release = Release {
 /// The archive of a build with format 4.
 const VERSION_0_4: &str = "f5051f0-shards";
 
-/// The wall clocks at the first start: after the data was written, and before its first deadline.
+/// The wall clocks at the first start: after the data was written, and before its first expiry
+/// time.
 const WALL_MS: u64 = 1_800_000_000_000;
 
 thread_local! {
-    /// The time since then. If a restart set the clocks back, the cluster would shift its deadlines.
+    /// The time since then. If a restart set the clocks back, the cluster would shift its expiry
+    /// times.
     static ELAPSED_MS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
-/// The run of every process. No test here has two of one node.
-const RUN: Run = Run(1);
+/// The id of every process instance. No test here runs two instances of one node.
+const INSTANCE: Run = Run(1);
 
 struct Node {
     cluster: ClusterId,
@@ -98,13 +100,14 @@ impl Node {
         let sizes =
             wal::Config { segment_bytes: 1 << 20, ..wal::Config::new(id, cluster.unwrap()) };
         let opened =
-            storage::open(&disk, &mut identity, sizes, || panic!("the journal is empty")).unwrap();
+            storage::open(&disk, &mut identity, sizes, || panic!("the write-ahead log is empty"))
+                .unwrap();
         // The journal is complete, so the keys alone would not show that the snapshot was skipped.
         assert!(opened.newest_snapshot.is_some(), "the snapshot can't be read");
         let raft = Raft::new(raft::Config::new(id, id.0 as u64), opened.recovered, Time::ZERO);
         let interpreter = Some(interpreter(None));
         let config =
-            Config { cluster, run: RUN, interpreter, ..Config::new(identity.name, 1 << 30) };
+            Config { cluster, run: INSTANCE, interpreter, ..Config::new(identity.name, 1 << 30) };
         let router = Router::new(Group::new(config, raft, opened.fsm, opened.newest_snapshot));
         (
             id,
@@ -131,9 +134,9 @@ impl Node {
     fn users(&self) -> String {
         let mut lines = Vec::new();
         for user in self.router.group().fsm().users().iter() {
-            let mut words = vec![b"user".to_vec(), user.name.as_bytes().to_vec()];
-            words.extend(user.rules().iter().map(|rule| rule.to_word()));
-            lines.push(String::from_utf8(words.join(&b' ')).unwrap() + "\n");
+            let mut fields = vec![b"user".to_vec(), user.name.as_bytes().to_vec()];
+            fields.extend(user.rules().iter().map(|rule| rule.to_word()));
+            lines.push(String::from_utf8(fields.join(&b' ')).unwrap() + "\n");
         }
         lines.sort();
         lines.concat()
@@ -170,7 +173,7 @@ impl Nodes {
                 clusters.iter().filter(|&&(peer, cluster)| peer != id && cluster == own)
             {
                 node.inbox.push(Input::PeerConnected(peer, Program::current()));
-                node.inbox.push(Input::Run(peer, RunEvent::Connected(RUN)));
+                node.inbox.push(Input::Run(peer, RunEvent::Connected(INSTANCE)));
             }
         }
         started
@@ -213,12 +216,12 @@ impl Nodes {
     /// Hands an event to the other end of its tunnel.
     fn use_tunnel(&mut self, from: End, mut event: Tunnel) {
         if let Tunnel::Open(_, address) = &event {
-            let host = self.nodes.iter().find(|(_, node)| node.peer_address() == Some(address));
+            let receiver = self.nodes.iter().find(|(_, node)| node.peer_address() == Some(address));
             let number = TunnelEnd::Host.number(self.tunnels.len() as u64);
-            let to = End { node: *host.unwrap().0, number };
+            let to = End { node: *receiver.unwrap().0, number };
             self.tunnels.extend([(from, to), (to, from)]);
-            let guest = &self.nodes[&from.node];
-            event = Tunnel::Open(guest.cluster.0, guest.peer_address().unwrap().to_owned());
+            let sender = &self.nodes[&from.node];
+            event = Tunnel::Open(sender.cluster.0, sender.peer_address().unwrap().to_owned());
         }
         let End { node, number } = self.tunnels[&from];
         self.nodes.get_mut(&node).unwrap().inbox.push(Input::Tunnel(number, Box::new(event)));
@@ -266,18 +269,18 @@ impl Nodes {
     }
 
     /// The SHA-1 of these keys in the order of their names. Each one adds the line
-    /// `length of name, length of value, deadline or 0`, its name, and its value.
+    /// `length of name, length of value, expiry time or 0`, its name, and its value.
     fn digest(&mut self, node: NodeId, db: u8, names: BTreeSet<Bytes>) -> String {
         let mut sha = sha1_smol::Sha1::new();
         for name in names {
             let key = Key { db, name: name.clone() };
             let answers = self.read(node, vec![Command::Get(key.clone()), Command::Deadline(key)]);
-            let (value, deadline_ms) = match &answers[..] {
+            let (value, expiry_ms) = match &answers[..] {
                 [Answer::Item(Some(item)), Answer::Ttl(Ttl::Never)] => (&item.value, 0),
                 [Answer::Item(Some(item)), Answer::Ttl(Ttl::Ms(at))] => (&item.value, *at),
                 other => panic!("{name:?}: {other:?}"),
             };
-            sha.update(format!("{}, {}, {deadline_ms}\n", name.len(), value.len()).as_bytes());
+            sha.update(format!("{}, {}, {expiry_ms}\n", name.len(), value.len()).as_bytes());
             sha.update(&name);
             sha.update(value);
         }
@@ -312,24 +315,24 @@ impl Nodes {
         for node in self.ids() {
             let mut db = 0;
             for (line, expected) in reads.lines().map(|line| line.split_once(" => ").unwrap()) {
-                let words = Vec::from_iter(line.split(' '));
-                if let ["SELECT", number] = words[..] {
+                let args = Vec::from_iter(line.split(' '));
+                if let ["SELECT", number] = args[..] {
                     db = number.parse().unwrap();
                 } else {
-                    assert_eq!(self.ask(node, db, &words), expected, "{line} at {node}");
+                    assert_eq!(self.ask(node, db, &args), expected, "{line} at {node}");
                 }
             }
         }
     }
 
     /// Runs a command of Redis that only reads, and returns its reply as text.
-    fn ask(&mut self, node: NodeId, db: u8, words: &[&str]) -> String {
+    fn ask(&mut self, node: NodeId, db: u8, args: &[&str]) -> String {
         let key = |name: &str| Key { db, name: name.to_owned().into() };
-        let command = match *words {
+        let command = match *args {
             ["GET", name] => Command::Get(key(name)),
             ["PEXPIRETIME", name] => Command::Deadline(key(name)),
             ["DBSIZE"] => Command::Count { db },
-            _ => Command::Call(Call::parse(db, words).unwrap()),
+            _ => Command::Call(Call::parse(db, args).unwrap()),
         };
         match &self.read(node, vec![command])[..] {
             [Answer::Value(value)] => show(&value.clone().unpacked().unwrap()),
@@ -339,7 +342,7 @@ impl Nodes {
             [Answer::Ttl(Ttl::Never)] => "-1".to_owned(),
             [Answer::Ttl(Ttl::Absent)] => "-2".to_owned(),
             [Answer::Integer(count)] => count.to_string(),
-            other => panic!("{words:?}: {other:?}"),
+            other => panic!("{args:?}: {other:?}"),
         }
     }
 
@@ -388,8 +391,8 @@ fn the_data_of_each_release_is_whole_before_and_after_the_upgrade() {
     }
 }
 
-/// A node also starts without its clock note and its evidence, so the keys would not show their
-/// loss.
+/// A node also starts without its clock note and its file of acknowledged indexes, so the keys
+/// would not show that these files were ignored.
 #[test]
 fn the_small_files_of_version_0_2_are_read() {
     let dir = unpack(VERSION_0_2.commit);
@@ -401,7 +404,7 @@ fn the_small_files_of_version_0_2_are_read() {
     }
 }
 
-/// Founds a cluster from a backup in an archive.
+/// Bootstraps a cluster from a backup in an archive.
 fn restore(dir: &TempDir, name: &str) -> Nodes {
     let file = std::fs::File::open(dir.path().join(name)).unwrap();
     let restored = dir.path().join(format!("{name}.restored"));

@@ -1,4 +1,5 @@
-//! A removal never ends the cluster, it holds, and the removed node learns of it.
+//! Removing a member never costs the cluster its majority. The removal is permanent, and the
+//! removed node learns of it.
 
 use raftcache::format::Format;
 use raftcache::raft::{Change, Entry, EntryId, Payload};
@@ -79,7 +80,7 @@ fn a_node_that_cannot_catch_up_learns_of_its_removal() {
 }
 
 #[test]
-fn a_removal_outlasts_snapshots_and_restarts_and_is_told_to_a_node_that_asks() {
+fn a_removal_survives_snapshots_and_restarts_and_is_told_to_a_node_that_asks() {
     let mut cluster = with_stuck_learner();
     let journal = cluster.kill(id(4));
     assert_eq!(cluster.call(id(1), 1, leave(id(4))), Reply::Done);

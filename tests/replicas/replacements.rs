@@ -184,7 +184,7 @@ fn the_next_leader_finishes_a_replacement() {
     }
 }
 
-/// Ends a member, and starts an empty node at its address. Returns that address.
+/// Kills a member, and starts an empty node at its address. Returns that address.
 fn lose_disk(cluster: &mut Cluster, old: NodeId, name: &str) -> String {
     cluster.kill(old);
     cluster.start_newcomer(NEW.0);
@@ -209,7 +209,8 @@ fn a_node_without_an_id_replaces_the_silent_member_at_its_address() {
         let mut cluster = with_format(format, 3);
         let [_, old, other] = cluster.roles();
         let address = lose_disk(&mut cluster, old, "default");
-        // The member was heard a moment ago, but the advice must not be to choose another name.
+        // The member sent a message a moment ago, but the advice must not be to choose another
+        // name.
         assert_refused(ask_as_node(&mut cluster, other, "", &address), "silent for 60 s");
         cluster.run_ms(60_100);
         assert_eq!(ask_as_node(&mut cluster, other, "", &address), Reply::Done);

@@ -1,5 +1,5 @@
-//! Scripts at the end of the leader's log: what they see, what waits for them, and what is left of
-//! one that doesn't finish.
+//! Scripts, which hold back other writes while the leader runs them: what they see, what waits for
+//! them, and what is left of one that doesn't finish.
 
 use std::collections::BTreeSet;
 
@@ -21,12 +21,12 @@ const COUNT: &str =
 const SLOW_COUNT: &str = "local n = (redis.call('GET', 'n') or 0) + 1 for i = 1, 1e6 do end \
                           redis.call('SET', 'n', n) return n";
 
-fn script(text: &str) -> Command {
-    Command::Call(Call::parse(0, &["EVAL", text, "0"]).unwrap())
+fn script(source: &str) -> Command {
+    Command::Call(Call::parse(0, &["EVAL", source, "0"]).unwrap())
 }
 
-fn eval(text: &str) -> Request {
-    Request::run(script(text))
+fn eval(source: &str) -> Request {
+    Request::run(script(source))
 }
 
 fn add(by: i64) -> Request {
@@ -113,19 +113,19 @@ fn the_next_script_does_not_see_one_whose_guard_fails() {
 
 #[test]
 fn a_script_waits_for_its_long_commands_and_lists_its_own_keys() {
-    let text = "for i = 1, 500 do redis.call('SADD', 's', i) end \
+    let source = "for i = 1, 500 do redis.call('SADD', 's', i) end \
                 redis.call('SUNIONSTORE', 't', 's', 's') redis.call('DEL', 's', 'n') \
                 return #redis.call('SMEMBERS', 't') .. table.concat(redis.call('KEYS', '*')) \
                     .. redis.call('DBSIZE') .. redis.call('RANDOMKEY')";
-    assert_eq!(together(&mut cluster(), [add(1), eval(text)]), ["1", "500t1t"]);
+    assert_eq!(together(&mut cluster(), [add(1), eval(source)]), ["1", "500t1t"]);
 }
 
 #[test]
 fn a_forwarded_script_takes_effect_once_whenever_the_leader_dies() {
-    for (text, millis) in (0..8).flat_map(|millis| [(COUNT, millis), (SLOW_COUNT, millis)]) {
+    for (source, millis) in (0..8).flat_map(|millis| [(COUNT, millis), (SLOW_COUNT, millis)]) {
         let mut cluster = cluster();
         let [leader, follower, _] = cluster.roles();
-        let asked = cluster.send(follower, 1, eval(text));
+        let asked = cluster.send(follower, 1, eval(source));
         cluster.run_ms(millis);
         cluster.kill(leader);
         assert_eq!(shown(cluster.wait_for(asked)), "1", "after {millis} ms");
@@ -137,9 +137,9 @@ fn a_forwarded_script_takes_effect_once_whenever_the_leader_dies() {
 fn the_time_limit_counts_the_long_commands_of_a_script() {
     let mut cluster = cluster();
     cluster.stuck_workers = true;
-    let text =
+    let source =
         "for i = 1, 500 do redis.call('SADD', 's', i) end return redis.call('SMEMBERS', 's')";
-    let [failed, next] = together(&mut cluster, [eval(text), add(1)]);
+    let [failed, next] = together(&mut cluster, [eval(source), add(1)]);
     assert!(failed.contains("ran for more than") && next == "1", "{failed} {next}");
 }
 
@@ -235,9 +235,9 @@ fn scripts_do_not_outrun_eviction() {
 
 /// A client that has loaded the script with which redis-py releases a lock before the upgrade.
 #[test]
-fn a_known_digest_works_without_its_text() {
-    let words = ["EVALSHA", "c3f8721cbb97f72bc19e972846bd7aaf91901658", "1", "n", "5"];
-    let release = Request::run(Command::Call(Call::parse(0, &words).unwrap()));
+fn a_known_digest_works_without_its_source() {
+    let args = ["EVALSHA", "c3f8721cbb97f72bc19e972846bd7aaf91901658", "1", "n", "5"];
+    let release = Request::run(Command::Call(Call::parse(0, &args).unwrap()));
     assert_eq!(together(&mut cluster(), [add(5), release, add(0)]), ["5", "1", "0"]);
 }
 
@@ -257,13 +257,13 @@ fn assert_same_state(cluster: &mut Cluster) {
 
 #[test]
 fn writes_without_effect_do_not_count_towards_the_limits() {
-    let text = "local keys = {} for job = 1, 110 do \
+    let source = "local keys = {} for job = 1, 110 do \
                   for i = 1, 1000 do keys[i] = job .. ':' .. i end \
                   redis.call('SET', keys[1], 1) redis.call('DEL', unpack(keys)) \
                   redis.call('SINTERSTORE', 'none', unpack(keys)) \
                 end return redis.call('DBSIZE')";
     for format in [Format::V3, Format::NEWEST] {
-        assert_eq!(together(&mut patient_cluster(format), [eval(text)]), ["0"]);
+        assert_eq!(together(&mut patient_cluster(format), [eval(source)]), ["0"]);
     }
 }
 
@@ -274,30 +274,30 @@ fn a_script_deletes_more_keys_than_it_may_write_and_keeps_their_order() {
     let pairs = names.iter().flat_map(|name| [name.as_bytes(), b"v"]);
     let fill = Request::run(Command::Many(Many::new(Verb::Set, 0, pairs).unwrap()));
     cluster.call(cluster.follower(), 1, fill);
-    let text = "local keys, count = {}, 0 for first = 0, 119000, 1000 do \
+    let source = "local keys, count = {}, 0 for first = 0, 119000, 1000 do \
                   for i = 1, 1000 do keys[i] = first + i - 1 end \
                   count = count + redis.call('DEL', unpack(keys)) \
                   redis.call('SET', first, 'again') \
                 end return count";
     let size = eval("return redis.call('DBSIZE') .. redis.call('GET', 119000)");
-    assert_eq!(together(&mut cluster, [eval(text), size]), ["120000", "120again"]);
+    assert_eq!(together(&mut cluster, [eval(source), size]), ["120000", "120again"]);
     assert_same_state(&mut cluster);
 }
 
 #[test]
 fn time_rises_from_script_to_script_and_after_a_handover() {
     let mut cluster = cluster();
-    let text = "local now = redis.call('TIME') return string.format('%s%06d', now[1], now[2])";
-    let mut times = together(&mut cluster, [(); 20].map(|()| eval(text))).to_vec();
+    let source = "local now = redis.call('TIME') return string.format('%s%06d', now[1], now[2])";
+    let mut times = together(&mut cluster, [(); 20].map(|()| eval(source))).to_vec();
     let follower = cluster.follower();
     cluster.call(follower, 1, Request::Transfer { to: None });
-    times.extend(together(&mut cluster, [(); 20].map(|()| eval(text))));
+    times.extend(together(&mut cluster, [(); 20].map(|()| eval(source))));
     assert!(times.is_sorted_by(|earlier, later| earlier < later), "{times:?}");
 }
 
-/// The reply comes from the preview, and the set from the entry.
+/// The reply comes from the leader's speculative state, and the set from applying the entry.
 #[test]
-fn scripts_draw_differently_and_the_entry_repeats_their_draws() {
+fn scripts_make_different_random_choices_and_the_entry_repeats_them() {
     let mut cluster = cluster();
     let fill = "for i = 1, 100 do redis.call('SADD', 'pool', i) end return 0";
     together(&mut cluster, [eval(fill)]);
@@ -305,16 +305,16 @@ fn scripts_draw_differently_and_the_entry_repeats_their_draws() {
     let picks = together(&mut cluster, [(); 40].map(|()| eval(pick)));
     assert!(BTreeSet::from_iter(&picks).len() > 20, "{picks:?}");
 
-    let text = "local seen, count = {}, 0 for i = 1, 40 do \
+    let source = "local seen, count = {}, 0 for i = 1, 40 do \
                   redis.call('SPOP', 'none') redis.call('SPOP', 'pool', 0) \
                   local it = redis.call('SPOP', 'pool') redis.call('SADD', 'pool', it) \
                   if not seen[it] then seen[it], count = true, count + 1 end \
                 end assert(count > 20) return table.concat(redis.call('SPOP', 'pool', 50), ' ')";
-    let [popped] = together(&mut cluster, [eval(text)]);
+    let [popped] = together(&mut cluster, [eval(source)]);
     assert_same_state(&mut cluster);
-    let words = Vec::from_iter(["SREM", "pool"].into_iter().chain(popped.split(' ')));
-    let removal = Request::run(Command::Call(Call::parse(0, &words).unwrap()));
-    assert_eq!((words.len(), together(&mut cluster, [removal])), (52, ["0".to_owned()]));
+    let args = Vec::from_iter(["SREM", "pool"].into_iter().chain(popped.split(' ')));
+    let removal = Request::run(Command::Call(Call::parse(0, &args).unwrap()));
+    assert_eq!((args.len(), together(&mut cluster, [removal])), (52, ["0".to_owned()]));
 }
 
 #[test]
@@ -336,24 +336,24 @@ fn a_script_in_use_outlives_generated_ones() {
 }
 
 #[test]
-fn info_in_a_script_has_the_role_and_the_run() {
-    let text = "local info = redis.call('INFO') \
+fn info_in_a_script_has_the_role_and_the_run_id() {
+    let source = "local info = redis.call('INFO') \
                 return info:match('role:(%a+)') .. #info:match('run_id:(%x+)')";
-    assert_eq!(together(&mut cluster(), [eval(text)]), ["master40"]);
+    assert_eq!(together(&mut cluster(), [eval(source)]), ["master40"]);
 }
 
-fn eval_ro(text: &str) -> Request {
-    Request::run(Command::Call(Call::parse(0, &["EVAL_RO", text, "0"]).unwrap()))
+fn eval_ro(source: &str) -> Request {
+    Request::run(Command::Call(Call::parse(0, &["EVAL_RO", source, "0"]).unwrap()))
 }
 
 /// Calls a script at a follower twice, because the first call stores its source. Returns the second
 /// reply, and whether that call has taken an entry.
-fn at_follower(cluster: &mut Cluster, before: Request, text: &str) -> (String, bool) {
+fn at_follower(cluster: &mut Cluster, before: Request, source: &str) -> (String, bool) {
     let [leader, follower, _] = cluster.roles();
-    cluster.call(follower, 1, eval_ro(text));
+    cluster.call(follower, 1, eval_ro(source));
     cluster.call(leader, 2, before);
     let last = cluster.raft(leader).last();
-    let reply = cluster.call(follower, 1, eval_ro(text));
+    let reply = cluster.call(follower, 1, eval_ro(source));
     (shown(reply), cluster.raft(leader).last() != last)
 }
 
@@ -377,8 +377,8 @@ fn a_follower_runs_a_read_only_script_itself_and_sees_the_last_write() {
 #[test]
 fn a_read_only_script_goes_to_the_leader_if_it_is_long_or_reads_the_time() {
     for beginning in ["for i = 1, 3e7 do end", "redis.call('TIME')"] {
-        let text = format!("{beginning} return redis.call('GET', 'n')");
-        let outcome = at_follower(&mut cluster_with_usual_turns(), add(5), &text);
+        let source = format!("{beginning} return redis.call('GET', 'n')");
+        let outcome = at_follower(&mut cluster_with_usual_turns(), add(5), &source);
         assert_eq!(outcome, ("5".to_owned(), true), "{beginning}");
     }
 }
@@ -386,12 +386,12 @@ fn a_read_only_script_goes_to_the_leader_if_it_is_long_or_reads_the_time() {
 #[test]
 fn a_follower_without_its_leader_answers_no_read_only_script() {
     let cluster = &mut cluster_with_usual_turns();
-    let text = "return redis.call('GET', 'n')";
-    at_follower(cluster, add(5), text);
+    let source = "return redis.call('GET', 'n')";
+    at_follower(cluster, add(5), source);
     let [leader, follower, _] = cluster.roles();
     cluster.cut(leader, follower);
     cluster.call(leader, 2, add(1));
-    let asked = cluster.send(follower, 1, eval_ro(text));
+    let asked = cluster.send(follower, 1, eval_ro(source));
     let reply = shown(cluster.wait_for(asked));
     assert!(reply == "6" || reply.starts_with("Error"), "{reply}");
 }
@@ -400,16 +400,16 @@ fn a_follower_without_its_leader_answers_no_read_only_script() {
 #[test]
 fn a_read_only_script_finds_a_key_expired_only_when_the_log_says_so() {
     let cluster = &mut cluster_with_usual_turns();
-    let text = "return redis.call('EXISTS', 'k')";
+    let source = "return redis.call('EXISTS', 'k')";
     let (key, condition) = (Key::new("k"), Condition::Always);
     let set = Command::Set { key, value: "v".into(), expiry: Expiry::AfterMs(500), condition };
-    assert_eq!(at_follower(cluster, Request::run(set), text), ("1".to_owned(), false));
+    assert_eq!(at_follower(cluster, Request::run(set), source), ("1".to_owned(), false));
     let [leader, follower, other] = cluster.roles();
     cluster.run_ms(480);
     // The leader's heartbeats go on, but it commits nothing.
     cluster.stuck_disks.extend([leader, follower, other]);
     cluster.run_ms(40);
-    let asked = cluster.send(follower, 1, eval_ro(text));
+    let asked = cluster.send(follower, 1, eval_ro(source));
     cluster.run_ms(40);
     assert_eq!(cluster.reply(asked), None);
 }

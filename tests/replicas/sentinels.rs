@@ -59,7 +59,7 @@ fn transfer(cluster: &mut Cluster, to: NodeId) {
 
 /// Jedis stayed with a dead node that only its own sentinel had named.
 #[test]
-fn restarted_nodes_name_the_same_master_and_all_announce_its_end() {
+fn restarted_nodes_name_the_same_master_and_all_announce_its_failure() {
     let (mut cluster, [master, second, third]) = start();
     for (leader, restarted) in [(second, third), (third, second)] {
         transfer(&mut cluster, leader);
@@ -74,7 +74,7 @@ fn restarted_nodes_name_the_same_master_and_all_announce_its_end() {
         "an election is no change"
     );
 
-    cluster.end_process(master);
+    cluster.crash_process(master);
     cluster.run_ms(3000);
     assert_all_name(&cluster, third);
     assert_eq!([switches(&cluster, second), switches(&cluster, third)], [[third], [third]]);
@@ -83,7 +83,7 @@ fn restarted_nodes_name_the_same_master_and_all_announce_its_end() {
 #[test]
 fn the_successor_of_a_dead_leader_is_named_right_after_its_election() {
     let (mut cluster, [master, second, third]) = start();
-    cluster.end_process(master);
+    cluster.crash_process(master);
     [second, third].into_iter().for_each(|node| cluster.input(node, Input::LinkLost(master)));
     cluster.run_until("a leader", |it| it.leader().is_some());
     cluster.run_ms(3);
@@ -136,7 +136,7 @@ fn a_node_without_a_link_to_the_leader_learns_the_choice_from_another() {
     let others = Vec::from_iter((1..=5).map(id).filter(|&node| node != master));
     transfer(&mut cluster, others[0]);
     cluster.cut(others[0], others[1]);
-    cluster.end_process(master);
+    cluster.crash_process(master);
     cluster.run_ms(3000);
     assert_all_name(&cluster, others[0]);
     assert_eq!(switches(&cluster, others[1]), [others[0]]);

@@ -21,8 +21,8 @@ fn a_follower_holds_no_old_keys_and_does_not_lead_while_it_loads() {
     cluster.nodes.get_mut(&late).unwrap().files.loads_slowly = true;
     cluster.cut_links.clear();
     cluster.run_until("the snapshot", |cluster| cluster.raft(late).is_loading());
-    cluster.run_until("its receipt", |cluster| !cluster.raft(leader).needs_snapshot(late));
-    assert!(!cluster.raft(leader).is_serving(late), "the leader would release its journal");
+    cluster.run_until("its acknowledgement", |cluster| !cluster.raft(leader).needs_snapshot(late));
+    assert!(!cluster.raft(leader).is_serving(late), "the leader would compact its log");
     let availability = |it: &Cluster| it.nodes[&late].router.availability(it.now().time);
     assert!(cluster.nodes[&late].router.group().fsm().find(&Key::new("k")).is_none());
     assert_eq!(value(&cluster.call(late, 1, get("k"))).as_deref(), Some("new"));

@@ -88,8 +88,8 @@ fn expensive_entries_are_applied_in_several_turns() {
     assert_eq!(answers, [Answer::Integer((1 << 20) + 20)]);
 }
 
-/// A follower's disk may be faster than its processor. If the follower never applied more per turn,
-/// it would hold more and more entries in memory.
+/// A follower's disk may be faster than its CPU. If the follower never applied more per turn, it
+/// would hold more and more entries in memory.
 #[test]
 fn a_follower_that_is_behind_applies_more_per_turn() {
     let mut cluster = Cluster::new(3);
@@ -141,10 +141,10 @@ fn a_snapshot_keeps_up_with_the_writes_of_each_turn() {
     assert!(cluster.nodes[&node].files.count() > 0, "every snapshot was given up");
 }
 
-/// A read has waited for log time, and then for its turn. In the meantime, its key got a new
-/// deadline, which has to wait for log time as well.
+/// A read has waited for log time, and then for its turn. In the meantime, its key got a new expiry
+/// time, which has to wait for log time as well.
 #[test]
-fn a_read_that_waits_for_its_turn_checks_deadlines_again() {
+fn a_read_that_waits_for_its_turn_checks_expiry_times_again() {
     let mut cluster = Cluster::new(1);
     let node = cluster.leader().expect("a leader");
     let expire = |expiry| Request::run(Command::Expire { key: Key::new("k"), expiry });
@@ -161,7 +161,7 @@ fn a_read_that_waits_for_its_turn_checks_deadlines_again() {
     cluster.send(node, 2, Request::run(long()));
     cluster.send(node, 2, expire(Expiry::Never));
     cluster.run_ms(20);
-    // The key's deadline has passed by the leader's clock, but no applied entry says so.
+    // The key's expiry time has passed by the leader's clock, but no applied entry says so.
     let read = cluster.send(node, 3, get("k"));
     cluster.run_ms(1);
     cluster.stuck_disks.clear();

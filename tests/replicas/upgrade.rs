@@ -24,7 +24,7 @@ fn three() -> (Cluster, [NodeId; 3]) {
     (cluster, [leader, follower, remaining_node(leader, follower)])
 }
 
-/// The formats of all running nodes, once they have heard of the last commit.
+/// The formats of all running nodes, once they have learned of the last commit.
 fn formats(cluster: &mut Cluster) -> Vec<u8> {
     cluster.run_ms(200);
     cluster.nodes.values().map(|node| node.router.group().fsm().format().0).collect()
@@ -170,7 +170,7 @@ fn run(commands: Vec<Command>) -> Request {
 fn calls_and_options_of_format_4_stay_out_of_the_log_until_the_upgrade() {
     let mut cluster = with_format(Format::V3, 3);
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
-    let call = |words: &[&str]| Command::Call(raftcache::request::Call::parse(0, words).unwrap());
+    let call = |args: &[&str]| Command::Call(raftcache::request::Call::parse(0, args).unwrap());
     cluster.call(leader, 1, run(vec![call(&["XGROUP", "CREATE", "s", "g", "0", "MKSTREAM"])]));
     let mut requests = Vec::new();
     for line in [
@@ -183,11 +183,11 @@ fn calls_and_options_of_format_4_stay_out_of_the_log_until_the_upgrade() {
         "ZUNION 1 z AGGREGATE COUNT",
         "ZINTERSTORE y 1 z AGGREGATE COUNT",
     ] {
-        let words = Vec::from_iter(line.split(' '));
+        let args = Vec::from_iter(line.split(' '));
         let script = "redis.call('SET', 'k', 'v') return redis.pcall(unpack(ARGV))";
-        requests.push(run(vec![call(&words)]));
-        requests.push(run(vec![Command::set(Key::new("k"), "v"), call(&words)]));
-        requests.push(run(vec![call(&[&["EVAL", script, "0"], &words[..]].concat())]));
+        requests.push(run(vec![call(&args)]));
+        requests.push(run(vec![Command::set(Key::new("k"), "v"), call(&args)]));
+        requests.push(run(vec![call(&[&["EVAL", script, "0"], &args[..]].concat())]));
     }
     for request in &requests {
         for node in [leader, follower] {

@@ -1,4 +1,4 @@
-//! A request is judged by the users of the state that answers it.
+//! A request is authorised against the users in the state from which it is answered.
 
 use raftcache::acl::{Claim, Login};
 use raftcache::format::Format;
@@ -18,14 +18,14 @@ use crate::lease_reads::read_without_turn;
 use crate::members::{is_voter, join};
 use crate::{error, get, increment, is_stored, set, stale, value};
 
-fn set_user(name: &str, words: &str) -> Request {
-    let rules = words.split(' ').filter_map(|word| Rule::parse(word.as_bytes()).unwrap());
+fn set_user(name: &str, rules: &str) -> Request {
+    let rules = rules.split(' ').filter_map(|rule| Rule::parse(rule.as_bytes()).unwrap());
     Request::Secure(SecurityChange::SetUser { name: name.to_owned(), rules: rules.collect() })
 }
 
 /// Changes the user `default` through the leader.
-fn change(cluster: &mut Cluster, words: &str) {
-    let reply = cluster.call(cluster.leader().unwrap(), 9, set_user("default", words));
+fn change(cluster: &mut Cluster, rules: &str) {
+    let reply = cluster.call(cluster.leader().unwrap(), 9, set_user("default", rules));
     assert!(matches!(reply, Reply::Answers(_)), "{reply:?}");
 }
 
@@ -48,7 +48,7 @@ fn is_denied(reply: Reply) -> bool {
 }
 
 #[test]
-fn on_a_lagging_follower_only_stale_reads_are_judged_by_old_rights() {
+fn on_a_lagging_follower_only_stale_reads_are_checked_against_old_permissions() {
     for mode in [ReadMode::Lease, ReadMode::ReadIndex] {
         let (mut cluster, [leader, follower, _]) = three(|cluster| cluster.read_mode = mode);
         for (rule, denies) in [("resetkeys", true), ("allkeys", false)] {
@@ -67,7 +67,7 @@ fn on_a_lagging_follower_only_stale_reads_are_judged_by_old_rights() {
 }
 
 #[test]
-fn a_new_leader_applies_the_last_change_before_it_judges_a_write() {
+fn a_new_leader_applies_the_last_change_before_it_authorises_a_write() {
     let (mut cluster, [leader, one, another]) = three(|_| {});
     change(&mut cluster, "-set");
     cluster.kill(leader);
@@ -239,7 +239,7 @@ fn the_full_sessions_of_many_users_fit_into_a_snapshot() {
 }
 
 #[test]
-fn sort_needs_the_rights_to_its_target_and_with_a_pattern_to_all_keys() {
+fn sort_needs_permission_for_its_target_and_with_a_pattern_for_all_keys() {
     let (mut cluster, [_, follower, _]) = three(|_| {});
     let lines = ["SORT a BY nosort STORE a2", "SORT a BY a*", "SORT_RO a GET *", "SORT a STORE k"];
     for (rules, allowed) in [("resetkeys ~a*", 1), ("%R~*", 3), ("%W~k", 4)] {

@@ -1,5 +1,5 @@
-//! What becomes of requests that wait for a busy leader. Here the workers are stuck for as long as a
-//! test likes, so a long entry or a script stands for any backlog.
+//! What becomes of requests that wait for a busy leader. Here the workers are stuck for as long as
+//! a test likes, so a long entry or a script can represent any backlog.
 
 use raftcache::format::Format;
 use raftcache::group::{Input, PeerMessage, StateMessage, Ticket};
@@ -280,7 +280,7 @@ fn a_read_gets_busy_only_from_a_leader_with_a_majority() {
     cluster.send(one, 1, increment("n"));
     let reads = [leader, one].map(|node| cluster.send(node, 1, get("n")));
     cluster.run_ms(10);
-    // The leader's messages still arrive, but it hears no follower.
+    // The leader's messages still arrive, but it receives none from its followers.
     cluster.cut_links.extend([(one, leader), (another, leader), (one, another), (another, one)]);
     assert_eq!(reads.map(|read| told(&mut cluster, read)), ["no_leader"; 2]);
 }
@@ -303,7 +303,7 @@ fn a_client_that_hangs_up_at_a_follower_of_a_busy_leader_takes_no_job() {
 }
 
 #[test]
-fn a_pop_behind_a_write_that_outlasts_the_timeout_gets_its_element() {
+fn a_pop_behind_a_write_that_exceeds_the_timeout_gets_its_element() {
     let (mut cluster, [leader, ..]) = three(Format::NEWEST);
     cluster.stuck_workers = true;
     cluster.send(leader, 100, call(&format!("RPUSH jobs{}", " x".repeat(500))));

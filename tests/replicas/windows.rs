@@ -121,7 +121,7 @@ fn small_replies_from_a_large_collection_cause_no_pause() {
 }
 
 #[test]
-fn a_follower_expects_a_large_value_before_it_has_heard_of_its_commit() {
+fn a_follower_expects_a_large_value_before_it_has_learned_of_its_commit() {
     let (key, expiry) = (Key::new("new"), Expiry::AfterMs(100_000));
     let get_and_expire = together(vec![Command::Get(key.clone()), Command::Expire { key, expiry }]);
     for read in [get("new"), get_and_expire] {

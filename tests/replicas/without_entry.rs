@@ -21,14 +21,14 @@ fn start(read_mode: ReadMode) -> Cluster {
     cluster.run_ms(200);
     let leader = cluster.leader().unwrap();
     cluster.call(leader, 1, set("k", "old"));
-    // The first run of a script stores its text.
+    // The first run of a script stores its source.
     cluster.call(leader, 1, eval(READ));
     cluster.run_ms(200);
     cluster
 }
 
-fn call(words: &[&str]) -> Request {
-    Request::run(Command::Call(Call::parse(0, words).unwrap()))
+fn call(args: &[&str]) -> Request {
+    Request::run(Command::Call(Call::parse(0, args).unwrap()))
 }
 
 fn eval(text: &str) -> Request {

@@ -22,10 +22,11 @@ fn write(cluster: &mut Cluster, value: &str) {
     cluster.run_ms(200);
 }
 
-/// Starts a node that is down with a copy of its journal, and without the evidence since.
-fn put_back(cluster: &mut Cluster, node: NodeId, copy: Recovered) {
+/// Starts a node that is down from an old copy of its write-ahead log, and without the acknowledged
+/// indexes that it has recorded since.
+fn roll_back(cluster: &mut Cluster, node: NodeId, copy: Recovered) {
     cluster.expects_faults = true;
-    cluster.evidence.remove(&node);
+    cluster.acknowledged.remove(&node);
     cluster.start(node.0, copy);
 }
 
@@ -46,7 +47,7 @@ fn an_old_copy_does_not_help_to_elect_a_leader_that_lacks_a_write() {
     let [leader_disk, lagging_disk, _] = [leader, lagging, copied].map(|it| cluster.kill(it));
     cluster.stuck_disks.clear();
     cluster.start(lagging.0, lagging_disk);
-    put_back(&mut cluster, copied, copy);
+    roll_back(&mut cluster, copied, copy);
     cluster.run_ms(5000);
     assert_eq!(cluster.leader(), None);
     assert!(cluster.faults[&copied].contains("--rebuild"));
@@ -88,7 +89,7 @@ fn a_node_with_a_shorter_log_does_not_lower_the_majority() {
 }
 
 #[test]
-fn what_a_lost_disk_has_acknowledged_no_longer_counts_for_a_commit() {
+fn what_a_stale_disk_has_acknowledged_no_longer_counts_for_a_commit() {
     let mut cluster = with_format(Format::V2, 5);
     let (leader, copied) = (cluster.leader().unwrap(), cluster.follower());
     let copy = cluster.nodes[&copied].journal.clone();
@@ -96,7 +97,7 @@ fn what_a_lost_disk_has_acknowledged_no_longer_counts_for_a_commit() {
     let asked = cluster.send(leader, 1, set("k", "v"));
     cluster.run_ms(200);
     cluster.kill(copied);
-    put_back(&mut cluster, copied, copy);
+    roll_back(&mut cluster, copied, copy);
     for is_committed in [false, true] {
         cluster.run_ms(100);
         cluster.stuck_disks.pop_first();
@@ -132,7 +133,7 @@ fn two_old_copies_of_three_leave_no_majority_and_all_say_so() {
     write(&mut cluster, "new");
     for (number, copy) in (1..).zip(copies) {
         cluster.kill(id(number));
-        put_back(&mut cluster, id(number), copy);
+        roll_back(&mut cluster, id(number), copy);
     }
     cluster.run_ms(3000);
     for node in (1..=3).map(id) {
@@ -151,7 +152,7 @@ fn an_old_copy_and_a_diverged_log_add_up_to_no_majority() {
     let (copy, lagging_disk) = (cluster.nodes[&copied].journal.clone(), cluster.kill(lagging));
     ["paid", "twice"].into_iter().for_each(|value| write(&mut cluster, value));
     let [disk, _] = [complete, copied].map(|it| cluster.kill(it));
-    put_back(&mut cluster, copied, copy);
+    roll_back(&mut cluster, copied, copy);
     cluster.start(lagging.0, lagging_disk);
     cluster.run_until("a leader", |cluster| cluster.leader().is_some());
     cluster.start(complete.0, disk);
@@ -195,17 +196,17 @@ fn a_tail_that_the_next_leader_has_replaced_is_no_loss() {
     assert_eq!(value(&cluster.call(follower, 1, get("k"))).unwrap(), "new");
 }
 
-/// A machine that is restored with its memory has the run that it had before.
+/// If a machine is restored with its memory, its process instance has the same id as before.
 #[test]
-fn a_run_that_has_forgotten_its_own_acknowledgements_is_told() {
+fn an_instance_that_has_forgotten_its_own_acknowledgements_is_told() {
     let mut cluster = with_format(Format::V2, 3);
     let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
     let copy = cluster.nodes[&node].journal.clone();
     write(&mut cluster, "new");
     cluster.next_instance = Some(cluster.nodes[&node].run);
     cluster.kill(node);
-    put_back(&mut cluster, node, copy);
-    cluster.run_until("the verdict", |cluster| cluster.faults.contains_key(&node));
+    roll_back(&mut cluster, node, copy);
+    cluster.run_until("the node to stop serving", |cluster| cluster.faults.contains_key(&node));
     assert!(warnings(&mut cluster, leader).contains("--rebuild"));
 }
 
@@ -230,7 +231,7 @@ fn the_loss_of_a_clone_is_not_held_against_its_original() {
 }
 
 #[test]
-fn a_second_run_is_refused_as_long_as_the_first_one_answers() {
+fn a_second_instance_is_refused_as_long_as_the_first_one_answers() {
     let mut cluster = with_format(Format::V2, 3);
     let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
     let (third, first) = (remaining_node(leader, node), cluster.nodes[&node].run);
@@ -257,9 +258,10 @@ fn a_second_run_is_refused_as_long_as_the_first_one_answers() {
     assert_eq!(verdict(&cluster, third, node, first), RunVerdict::Pending);
 }
 
-/// Otherwise two runs of one identity could each vote at the node that has admitted them.
+/// Otherwise two process instances with one identity could each vote at the node that has admitted
+/// them.
 #[test]
-fn a_run_that_one_node_refuses_does_not_vote_at_another() {
+fn an_instance_that_one_node_refuses_does_not_vote_at_another() {
     let mut cluster = with_format(Format::V2, 3);
     let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
     cluster.kill(leader);

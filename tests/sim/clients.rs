@@ -87,7 +87,7 @@ struct Waiting {
 struct Delay {
     /// The id with which its node has last forwarded it.
     forward_id: Option<u64>,
-    /// When its node last heard from the leader that it is committed.
+    /// When the leader last told its node that it is committed.
     noticed_us: Option<u64>,
     /// Whether it was known to be committed when the client's timeout had passed.
     was_extended: bool,
@@ -308,8 +308,9 @@ impl World {
         self.client_disconnected(client, ticket);
     }
 
-    /// Whether the node of a client has that client's write among its committed entries that are not
-    /// applied yet, or has heard within a timeout that the leader has.
+    /// Whether the node of a client has that client's write among its committed entries that are
+    /// not applied yet, or was told within the last timeout that the leader has it among those
+    /// entries.
     fn is_known_as_committed(&self, client: usize) -> bool {
         let it = &self.clients[client];
         let (Some(waiting), Some(at)) = (&it.waiting, it.at) else { return false };
@@ -351,7 +352,7 @@ impl World {
         }
     }
 
-    /// Notes that a node hears that a write is committed, if this message says so.
+    /// Notes that a node learns that a write is committed, if this message says so.
     pub fn note_commit_notice(&mut self, message: &PeerMessage) {
         let PeerMessage::ForwardReply { id, answer } = message.content() else { return };
         if answer.reply != Reply::Pong {

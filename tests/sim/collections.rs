@@ -40,8 +40,8 @@ pub fn write_pair(pair: [&str; 2], value: u64, tag: &str, format: Format) -> Vec
     commands.push(call(&format!("HPEXPIRE {tag}{} 500 FIELDS 1 {}", pair[0], value % 300)));
     let rng = &mut SmallRng::seed_from_u64(value);
     for _ in (0..3).filter(|_| tag.is_empty()) {
-        let words = templates::ALL.choose(rng).unwrap().draw(rng, 0.0);
-        let command = Call::parse(0, &words).map(Command::Call);
+        let args = templates::ALL.choose(rng).unwrap().draw(rng, 0.0);
+        let command = Call::parse(0, &args).map(Command::Call);
         commands.extend(command.ok().filter(|command| command.format() <= format));
     }
     commands

@@ -30,7 +30,8 @@ pub struct Costs {
     /// The last applied entry, and the work on the next one, which may take several turns and jobs.
     applied: Index,
     entry_bytes: u64,
-    /// The ends that its log has had while it led, as far as they are not applied yet.
+    /// The last entries that its log had at various moments while it led, unless they are applied
+    /// by now.
     marks: VecDeque<Mark>,
 }
 

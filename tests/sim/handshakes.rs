@@ -1,5 +1,6 @@
 //! Connections between processes. A simulated frame needs none, so each frame is checked as the
-//! handshake of its connection would be. The number of a process is its run.
+//! handshake of its connection would be. The number of a process serves as the id of that process
+//! instance.
 
 use raftcache::format::{Format, Program};
 use raftcache::group::{Input, Run, RunEvent, RunVerdict};
@@ -12,14 +13,14 @@ use super::world::{Event, World};
 /// How long a real node needs to notice that the other end of an idle connection is gone.
 const KEEPALIVE_US: u64 = 8 * SECOND;
 
-/// The run that a process names. Version 0.1 names none.
+/// The id of the process instance that a process sends in its handshake. Version 0.1 sends none.
 pub fn instance_of(epoch: u64, reads: Format) -> Run {
     Run(if reads == Format::V1 { 0 } else { epoch })
 }
 
 impl Process {
     /// Tells the replica about a process when its first message arrives. The messages of one that
-    /// has ended may arrive after those of its successor.
+    /// has exited may arrive after those of its successor.
     pub fn note_connection(&mut self, node: NodeId, epoch: u64, reads: Format, is_live: bool) {
         let is_new = |&(known, _): &(u64, _)| known < epoch || (known > epoch && is_live);
         if self.connected.get(&node).is_none_or(is_new) {
@@ -29,7 +30,8 @@ impl Process {
         }
     }
 
-    /// Closes the connections of a run. Its next frame that is admitted opens a new one.
+    /// Closes the connections of a process instance. Its next frame that is admitted opens a new
+    /// one.
     pub fn close_run(&mut self, node: NodeId, run: Run) {
         if let Some((known, _)) = self.connected.get_mut(&node).filter(|it| it.0 == run.0) {
             *known = 0;
@@ -37,7 +39,7 @@ impl Process {
         }
     }
 
-    /// Whether a frame of a process that has ended can still arrive.
+    /// Whether a frame of a process that has exited can still arrive.
     pub fn can_receive_from_exited(&self, node: NodeId, epoch: u64, reads: Format) -> bool {
         let is_replaced = self.connected.get(&node).is_some_and(|it| it.0 > epoch || it.0 == 0);
         let verdict = self.router.group().run_verdict(node, instance_of(epoch, reads));
@@ -59,15 +61,15 @@ impl World {
             RunVerdict::Admitted => return true,
             RunVerdict::Pending => self.input(own, Input::Run(node, RunEvent::Appeared(run))),
             RunVerdict::Refused => {
-                self.trace.count("second runs refused");
+                self.trace.count("second instances refused");
                 self.input(other, Input::Run(own_node, RunEvent::Refuses));
             }
         }
         false
     }
 
-    /// Ends the connections of a process that has crashed. If its machine went down without a word,
-    /// the other nodes notice that only by TCP keep-alive.
+    /// Closes the connections of a process that has crashed. If its machine went down without
+    /// closing them, the other nodes notice that only by TCP keep-alive.
     pub fn close_connections(&mut self, machine: usize, node: NodeId) {
         let epoch = self.machines[machine].epoch;
         if self.machines[machine].silent_up_to < epoch {

@@ -55,7 +55,7 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn draw(rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
+    pub fn generate(rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
         let is_full = seed % 4 >= 2;
         // Successive seeds with a full cache go through all policies.
         let eviction = EvictionPolicy::ALL[((seed / 4 + seed % 2 * 4) % 8) as usize];
@@ -271,7 +271,7 @@ impl World {
         let mut left_us = self.within((500 * MS, 6 * SECOND));
         let pause = self.within((left_us / 2, 2 * left_us + 3 * SECOND));
         let pipeline = self.rng.random_bool(0.25).then(|| self.next_number());
-        // A single command that outlasts the timeout makes committed writes wait.
+        // A single command that takes longer than the timeout makes committed writes wait.
         let mut pairs = if self.rng.random_bool(0.3) { 4 * SECOND / source_us } else { 1 };
         while left_us > 0 {
             let sources = format!("{}{}", 2 * pairs, " left right".repeat(pairs as usize));

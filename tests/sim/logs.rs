@@ -35,7 +35,7 @@ pub struct Logs {
     pub mortal: expiry::Key,
     /// Whether the logs begin with a state from elsewhere, so that this history is unknown.
     pub has_gap: bool,
-    /// Whether a node has found that a testimony puts its shard in doubt.
+    /// Whether a node has proposed to fence its shard, because of another shard's view of it.
     pub is_fenced: bool,
 }
 
@@ -62,7 +62,7 @@ fn change(proposal: &Proposal) -> Option<Change> {
     Some(Change { to, session: session.map(|stamp| (stamp.session, stamp.sequence)) })
 }
 
-fn is_doubt(proposal: &Proposal) -> bool {
+fn fences_shard(proposal: &Proposal) -> bool {
     matches!(&proposal.action, Action::Shard(change) if matches!(**change, shards::Change::Doubt(_)))
 }
 
@@ -132,7 +132,7 @@ impl Logs {
             assert!(!is_new || goes_on, "log time decreases at {:?} of {node}", entry.id);
             let counted = proposal.as_ref().filter(|it| latest_ms > 0 || starts_log_time(it));
             latest_ms = latest_ms.max(counted.map_or(0, |it| it.stamp_ms));
-            self.is_fenced |= proposal.as_ref().is_some_and(is_doubt);
+            self.is_fenced |= proposal.as_ref().is_some_and(fences_shard);
             let change = proposal.as_ref().and_then(change);
             let new = Known { hash: hash(entry), log_time_ms: latest_ms, change };
             let known = *self.known.entry(entry.id).or_insert(new);

@@ -1,20 +1,20 @@
 //! A deterministic simulator. It runs a cluster of whole nodes on a simulated network, with
 //! simulated disks and clocks. One seed decides everything that happens.
 //!
-//! Each seed draws a plan: the number of nodes, how slow everything is, and which faults happen how
-//! often. For fifty seconds of virtual time, faults happen while clients send requests. Then all
-//! faults are healed, and the cluster has to become healthy again. The simulator checks the nodes
-//! after every turn, and all replies that clients got.
+//! Each seed generates a plan: the number of nodes, how slow everything is, and which faults happen
+//! how often. For fifty seconds of virtual time, faults happen while clients send requests. Then
+//! all faults are healed, and the cluster has to become healthy again. The simulator checks the
+//! nodes after every turn, and all replies that clients got.
 //!
 //! ```text
-//!  plan       what is drawn from the seed     invariants  what must hold after every turn
+//!  plan       what the seed generates         invariants  what must hold after every turn
 //!  world      events, in the order of time    logs        what must hold for all logs
 //!  node       a machine and its process       checkers/   what must hold for all replies
 //!  clock      the clocks of a machine         clients     what clients send
 //!  faults     single faults                   operator    adds, removes and moves nodes
 //!  scenarios  faults in several steps         mutants     shows that broken rules are noticed
 //!  damage     damaged files                   trace       the events, as text and as a hash
-//!  versions   old and new programs, upgrades  old_version what old versions can't decode
+//!  versions   old and new binaries, upgrades  old_version what old versions can't decode
 //!  mistakes   what operators get wrong        wrong_disks copied, cloned and missing disks
 //!  handshakes which processes are connected   subscribers publishers and their messages
 //!  queues     jobs, and workers that wait for them
@@ -39,7 +39,7 @@ mod collections;
 mod costs;
 mod damage;
 mod faults;
-#[expect(dead_code, reason = "the tests of the journal use the rest")]
+#[expect(dead_code, reason = "the tests of the write-ahead log use the rest")]
 #[path = "../support/faulty_disk.rs"]
 mod faulty_disk;
 mod handshakes;
@@ -126,7 +126,7 @@ const EVENT_KINDS: [&str; 78] = [
     "leaders left with read replicas",
     "leaders without a majority",
     "lease reads",
-    "lost disks noticed",
+    "stale disks noticed",
     "lost transfers",
     "membership changes",
     "messages damaged",
@@ -139,7 +139,7 @@ const EVENT_KINDS: [&str; 78] = [
     "nodes that joined",
     "nodes that left",
     "nodes that stopped themselves",
-    "old programs refused",
+    "old versions refused",
     "one-way cuts",
     "pauses",
     "promotions",
@@ -155,7 +155,7 @@ const EVENT_KINDS: [&str; 78] = [
     "requested transfers",
     "restarts of voters",
     "returning leaders",
-    "second runs refused",
+    "second instances refused",
     "series of leader crashes",
     "slow disks",
     "slow peers",
@@ -209,7 +209,7 @@ impl World {
             && self.machines.iter().all(is_healthy)
     }
 
-    /// Whether the cluster's time is near that of the wall clocks, if those agree and have a say.
+    /// Whether the cluster's time is near that of the wall clocks, if those agree and are trusted.
     fn has_right_time(&self) -> bool {
         let mut errors_ms = Vec::new();
         for machine in self.machines.iter().filter(|machine| !machine.read_replica) {
@@ -234,7 +234,7 @@ impl World {
         must(stale::check(&told.stale));
         let last = told.increments.iter().copied().max().unwrap_or(0);
         must(exactly_once::check(&told.increments, told.unknown_increments, last));
-        if let Some(bound_us) = self.plan.deadlines_within_us() {
+        if let Some(bound_us) = self.plan.ttl_tolerance_us() {
             must(match self.plan.has_shards() {
                 // A move lengthens a TTL.
                 true => ttl::check_within(&told.mortal, bound_us, u64::MAX),
@@ -529,7 +529,7 @@ fn a_replacement_may_end_just_after_the_timeout_if_it_kept_advancing() {
 }
 
 #[test]
-fn a_follower_that_is_cut_off_from_its_leader_takes_no_testimony_for_a_proof() {
+fn a_cut_off_follower_does_not_fence_its_shard_because_of_another_shards_view() {
     assert!(!run(2_001_798_577_700_048, false).failed);
 }
 

@@ -1,4 +1,4 @@
-//! A simulated machine and the node on it. The node runs the real router, group, journal,
+//! A simulated machine and the node on it. The node runs the real router, group, write-ahead log,
 //! recovery and snapshot code. Only its disk and its clocks are simulated.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -32,15 +32,15 @@ pub enum StateFault {
 /// A machine. Its disk and its clocks outlive the process of the node.
 pub struct Machine {
     pub name: String,
-    /// The program that is installed.
+    /// The version that is installed.
     pub program: Program,
     pub disk: FaultyDisk,
     pub clock: Clock,
     /// The number of the machine's boot, and the last note of a node about its clocks.
     pub boot: u128,
     pub clock_note: Option<(NodeId, ClockNote)>,
-    /// The evidence that a node has last stored here.
-    pub evidence: Option<(NodeId, Evidence)>,
+    /// The acknowledged indexes that a node has last stored here.
+    pub acknowledged: Option<(NodeId, Evidence)>,
     /// Whether its disk is an old copy of a member's.
     pub is_copy: bool,
     pub process: Option<Process>,
@@ -48,8 +48,8 @@ pub struct Machine {
     pub epoch: u64,
     /// How often the machine has changed its addresses.
     pub moves: u64,
-    /// Whether its node founds the cluster.
-    pub founder: bool,
+    /// Whether its node bootstraps the cluster.
+    pub bootstraps: bool,
     /// Whether its node replaces the member that has the same name.
     pub rebuild: bool,
     /// Whether its node was removed, and must not be started again.
@@ -84,12 +84,12 @@ impl Machine {
             clock,
             boot: 1,
             clock_note: None,
-            evidence: None,
+            acknowledged: None,
             is_copy: false,
             process: None,
             epoch: 0,
             moves: 0,
-            founder: false,
+            bootstraps: false,
             rebuild: false,
             retired: false,
             disk_slowdown: 1,
@@ -155,7 +155,7 @@ pub struct Process {
     pub run: Run,
     /// The last entry that its journal had at the start.
     pub replays_until: raftcache::raft::Index,
-    /// The time at which it stores its evidence next.
+    /// The time at which it next stores the acknowledged indexes.
     pub acknowledged_due_us: u64,
     /// The inputs that need no turn, as the last turn has named them.
     pub can_wait: CanWait,
@@ -175,7 +175,7 @@ pub struct Process {
     pub snapshots: Option<SnapshotThread>,
     /// The addresses of other nodes: from the log, from their messages, and from probes.
     pub log_addresses: BTreeMap<NodeId, String>,
-    pub heard_addresses: BTreeMap<NodeId, String>,
+    pub announced_addresses: BTreeMap<NodeId, String>,
     pub probed_addresses: BTreeMap<NodeId, String>,
     /// The last process of each node that has connected to this one, and the format that it reads.
     pub connected: BTreeMap<NodeId, (u64, Format)>,
@@ -210,9 +210,9 @@ pub fn boot(
     let mut identity = match Identity::load(&disk)? {
         Some(identity) => identity,
         None => {
-            let cluster = machine.founder.then_some(fresh_cluster);
+            let cluster = machine.bootstraps.then_some(fresh_cluster);
             let name = machine.name.clone();
-            let (founder, has_journal) = (machine.founder, false);
+            let (founder, has_journal) = (machine.bootstraps, false);
             let identity = Identity {
                 node: fresh_node,
                 cluster,
@@ -234,7 +234,7 @@ pub fn boot(
                 client_address: machine.client_address(),
                 voter: true,
             };
-            let founding = || Founding {
+            let initial_state = || Founding {
                 member,
                 format: if plan.start.is_upgraded {
                     machine.program.reads
@@ -245,7 +245,7 @@ pub fn boot(
                 users: Vec::new(),
             };
             let Opened { wal, recovered, fsm, newest_snapshot } =
-                storage::open(&disk, &mut identity, config, founding)?;
+                storage::open(&disk, &mut identity, config, initial_state)?;
             (Some(wal), recovered, fsm, newest_snapshot)
         }
         None => (None, Recovered::default(), Fsm::new(Limits::default()), None),
@@ -260,10 +260,10 @@ pub fn boot(
     let raft_config = raft_config(plan, &machine.program, identity.node, seed);
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
     let run = instance_of(machine.epoch, machine.program.reads);
-    let evidence = machine.evidence.clone().filter(|it| it.0 == identity.node);
+    let stored = machine.acknowledged.clone().filter(|it| it.0 == identity.node);
     let mut config = group::Config {
         run,
-        evidence: evidence.map(|(_, evidence)| evidence).unwrap_or_default(),
+        evidence: stored.map(|(_, acknowledged)| acknowledged).unwrap_or_default(),
         cluster: identity.cluster,
         shard: (shard > 0).then(|| format!("s{shard}")),
         cluster_port: if plan.has_shards() { 5001 } else { 0 },
@@ -273,8 +273,8 @@ pub fn boot(
         clock_note: machine.clock_note.filter(|it| it.0 == identity.node).map(|(_, note)| note),
         snapshot_log_bytes: plan.snapshot_log_bytes,
         snapshot_piece_keys: plan.snapshot_piece_keys,
-        snapshot_pieces_under_way: plan.snapshot_pieces_under_way,
-        // The defaults would outlast a run.
+        snapshot_pieces_under_way: plan.snapshot_pieces_in_flight,
+        // The defaults are longer than a whole run.
         lost_after: std::time::Duration::from_secs(2),
         longest_snapshot_refusal: std::time::Duration::from_secs(8),
         interpreter: Some(raftcache::group::Interpreter::new(None)),
@@ -308,7 +308,7 @@ pub fn boot(
         journal: None,
         snapshots: None,
         log_addresses: BTreeMap::new(),
-        heard_addresses: BTreeMap::new(),
+        announced_addresses: BTreeMap::new(),
         probed_addresses: BTreeMap::new(),
         connected: BTreeMap::new(),
         pinned: None,
@@ -403,7 +403,7 @@ impl Process {
 
     /// The address of another node, as far as this one knows it.
     pub fn address_of(&self, node: NodeId) -> Option<&String> {
-        self.heard_addresses
+        self.announced_addresses
             .get(&node)
             .or_else(|| self.probed_addresses.get(&node))
             .or_else(|| self.log_addresses.get(&node))

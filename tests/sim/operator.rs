@@ -136,7 +136,7 @@ impl World {
         let Some(number) = retired else { return self.add_machine() };
         self.machines[number].retired = false;
         self.machines[number].disk = Default::default();
-        self.machines[number].founder = false;
+        self.machines[number].bootstraps = false;
         self.machines[number].read_replica = false;
         self.after(MS, Event::Start { machine: number });
         number

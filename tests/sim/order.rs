@@ -1,4 +1,4 @@
-//! Two rules on order that linearizability doesn't demand, but on which programs rely.
+//! Two rules on order that linearizability doesn't demand, but on which applications rely.
 //!
 //! *No holes:* a client keeps sending SETs on one connection. If one is refused for lack of a leader,
 //! no later one takes effect that its node had by then. A SET that was forwarded is exempt, because a

@@ -1,5 +1,5 @@
-//! What is drawn once per seed. Each seed has its own set of faults with its own rates, because
-//! faults that always happen together hide each other.
+//! The plan, which holds the random choices that are made once per seed. Each seed has its own set
+//! of faults with its own rates, because faults that always happen together hide each other.
 
 use raftcache::format::{Feature, Format};
 use raftcache::raft::ReadMode;
@@ -191,7 +191,7 @@ pub struct Plan {
     pub snapshot_log_bytes: u64,
     pub applies_slowly: bool,
     pub snapshot_piece_keys: usize,
-    pub snapshot_pieces_under_way: usize,
+    pub snapshot_pieces_in_flight: usize,
     /// The number of spaces that are appended to each value.
     pub padding_bytes: usize,
     pub segment_bytes: u64,
@@ -270,9 +270,9 @@ impl Plan {
     /// How far TTLs may differ from real time. `None` if they can't be checked against it, because
     /// clocks or processes are disturbed too much.
     ///
-    /// Log time continues from what a node last heard. If all nodes that know better have crashed,
-    /// it can be late by the delay of that message.
-    pub fn deadlines_within_us(&self) -> Option<u64> {
+    /// Log time continues from the last message that a node received. If all nodes that know better
+    /// have crashed, it can be late by the delay of that message.
+    pub fn ttl_tolerance_us(&self) -> Option<u64> {
         let has = |fault| self.faults.contains(&fault);
         let blurs = [Fault::WallJump, Fault::WallStuck, Fault::CrashWithWrongClocks, Fault::Pause]
             .into_iter()
@@ -291,21 +291,21 @@ impl Plan {
         self.heartbeat_ms * 6
     }
 
-    /// The largest size of entries that are on their way to one follower.
+    /// The largest size of entries that are in flight to one follower.
     pub fn inflight_bytes(&self) -> usize {
         (self.append_bytes * 4).max(8_000)
     }
 
     /// The largest size of the log that a node may keep in memory. It consists of old entries, of
-    /// those that its disk or a commit still lacks, of those that are on their way, and of a last
+    /// those that its disk or a commit still lacks, of those that are in flight, and of a last
     /// entry, which may hold all keys of a move.
     pub fn log_limit_bytes(&self) -> usize {
         let entry_bytes = if self.has_shards() { 200_000 } else { 8_000 };
         self.log_tail_bytes + 2 * self.disk_lag_bytes + self.inflight_bytes() + entry_bytes
     }
 
-    /// Draws a plan.
-    pub fn draw(rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
+    /// Generates a plan.
+    pub fn generate(rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
         let read_mode = if rng.random_bool(0.35) { ReadMode::ReadIndex } else { ReadMode::Lease };
         let drift_ppm = match read_mode {
             // The lease allows for a difference of ten percent between two clocks.
@@ -342,7 +342,7 @@ impl Plan {
             snapshot_log_bytes: if small { rng.random_range(2_000..20_000) } else { 200_000 },
             applies_slowly: seed >= SLOW_APPLY_SEEDS,
             snapshot_piece_keys: rng.random_range(1..4),
-            snapshot_pieces_under_way: rng.random_range(1..4),
+            snapshot_pieces_in_flight: rng.random_range(1..4),
             padding_bytes: if rng.random_bool(0.4) { rng.random_range(0..900) } else { 0 },
             segment_bytes: 1 << rng.random_range(15..=16),
             chunk_bytes: rng.random_range(100..2_000),
@@ -367,10 +367,11 @@ impl Plan {
             checks_order: (UNLISTED_SEEDS..LOAD_SEEDS).contains(&seed) && seed % 4 == 1,
             start: Start::of_cluster(seed),
         };
-        // All seeds draw this, because some tests name high ones, whose later numbers must stay.
+        // All seeds generate this value, because some tests name high seeds, whose later random
+        // numbers must not change.
         let upgrades_if_listed = has_restarts && rng.random_bool(0.35);
         if (LOAD_SEEDS..SLOW_APPLY_SEEDS).contains(&seed) {
-            return plan.with_load(Load::draw(rng, seed));
+            return plan.with_load(Load::generate(rng, seed));
         }
         if seed < UNLISTED_SEEDS {
             plan.start = Start::of_listed_cluster(seed, upgrades_if_listed);
@@ -402,7 +403,7 @@ impl Plan {
             start: Start::of_shards(seed),
             disaster: match seed % 10 {
                 1 | 4 => Some(Disaster::Restored),
-                2 | 7 => Some(Disaster::PutBack),
+                2 | 7 => Some(Disaster::RolledBack),
                 _ => None,
             },
             ..plan
@@ -458,7 +459,7 @@ impl Plan {
             corrupt_ppm: 0,
             reorder: false,
             sync_us: (80, 800),
-            ..Self::draw(rng, SHARD_SEEDS)
+            ..Self::generate(rng, SHARD_SEEDS)
         }
     }
 }

@@ -65,10 +65,10 @@ const KINDS: [Kind; 3] = [
 /// What the workers know about one queue.
 #[derive(Default)]
 struct Ledger {
-    confirmed: BTreeSet<u64>,
+    acknowledged: BTreeSet<u64>,
     refused: BTreeSet<u64>,
     delivered: BTreeSet<u64>,
-    /// The pops without a known outcome, including those under way.
+    /// The pops without a known outcome, including those in flight.
     unknown_pops: usize,
     /// Whether a pop has found it empty since this was reset.
     was_empty: bool,
@@ -204,7 +204,7 @@ impl World {
                     panic!("a worker got {reply:?}")
                 };
                 match job_in(value) {
-                    _ if is_push => _ = ledger.confirmed.insert(number),
+                    _ if is_push => _ = ledger.acknowledged.insert(number),
                     Some(job) => {
                         assert!(ledger.delivered.insert(job), "job {job} was delivered twice");
                         self.trace.count(if has_waited {
@@ -245,9 +245,9 @@ impl World {
                     it.queues.workers[WORKERS].pending.is_none()
                 });
             }
-            let Ledger { confirmed, refused, delivered, unknown_pops, .. } =
+            let Ledger { acknowledged, refused, delivered, unknown_pops, .. } =
                 &self.queues.ledgers[&queue];
-            let (left, lost) = (delivered.len() - delivered_before, confirmed - delivered);
+            let (left, lost) = (delivered.len() - delivered_before, acknowledged - delivered);
             assert!(left == 0 || blocked == 0, "a worker waits although queue{queue} has jobs");
             assert!(
                 lost.len() + blocked <= *unknown_pops,

@@ -14,7 +14,7 @@ use super::plan::{Fault, MS, SECOND};
 use super::read_replicas::unsettled;
 use super::world::{Event, World};
 
-/// The scenarios that are going on.
+/// The scenarios that are in progress.
 #[derive(Default)]
 pub struct Scenarios {
     /// Two leaders change the members at the same time.

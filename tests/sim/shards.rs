@@ -34,7 +34,7 @@ pub const EVENT_KINDS: [&str; 10] = [
     "moves aborted",
     "moves during faults",
     "redirected requests",
-    "shards put back",
+    "shards rolled back",
     "shards removed",
     "shards restored",
     "shards without maps",
@@ -156,7 +156,7 @@ impl World {
         if self.shards.is_in_disaster {
             return;
         }
-        assert_eq!(new.marks.doubt, None, "s{} is in doubt without a reason", self.shard);
+        assert_eq!(new.marks.doubt, None, "s{} is fenced without a reason", self.shard);
         let served = new.served();
         for (shard, (_, other)) in self.shards.committed.iter().filter(|it| *it.0 != self.shard) {
             assert!(served.without(&other.served()) == served, "s{shard} serves slots of {new:?}");
@@ -229,7 +229,7 @@ impl World {
                     if listed.stage != Stage::Gone {
                         listed.stage = if is_wanted { Stage::Active } else { Stage::Leaving };
                     }
-                    // This stands for `relink`, which a change of all addresses needs.
+                    // This simulates `relink`, which is needed when all addresses have changed.
                     let mut addresses = shard.nodes.iter().map(|it| &it.peer_address);
                     if !addresses.any(|new| listed.nodes.iter().any(|it| it.peer_address == *new)) {
                         listed.nodes = shard.nodes;

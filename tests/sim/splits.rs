@@ -1,6 +1,7 @@
 //! Clients that write and read two keys of different slots in one command, which their node splits.
 //!
-//! Each MSET has keys of its own. A confirmed one has to have set both, and a refused one neither.
+//! Each MSET has keys of its own. An acknowledged one has to have set both, and a refused one
+//! neither.
 
 use std::collections::BTreeMap;
 

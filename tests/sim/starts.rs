@@ -94,14 +94,15 @@ mod tests {
 
     /// Checks the share of the newest format in a kind of seeds, and returns their starts.
     fn starts_from(kind: u64) -> Vec<Start> {
-        let draw = |seed| Plan::draw(&mut Xoshiro256PlusPlus::seed_from_u64(seed), seed).start;
-        let starts = Vec::from_iter((kind + UNLISTED_SEEDS..).take(500).map(draw));
+        let generate =
+            |seed| Plan::generate(&mut Xoshiro256PlusPlus::seed_from_u64(seed), seed).start;
+        let starts = Vec::from_iter((kind + UNLISTED_SEEDS..).take(500).map(generate));
         let newest = starts.iter().filter(|start| start.format == Format::NEWEST);
         assert_eq!(newest.count(), 400, "seeds from {kind} on");
         starts
     }
 
-    /// After a new format is opened, this fails until the tables have the one before it.
+    /// After a new format is added, this fails until the tables have the one before it.
     #[test]
     fn four_plans_in_five_have_the_newest_format_and_the_others_cover_all_older_ones() {
         let older_from = |first: Format| (first.0..Format::NEWEST.0).map(Format);

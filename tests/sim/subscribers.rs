@@ -36,7 +36,7 @@ struct Subscriber {
     /// The first message that was published together with SUBSCRIBE, if its node has to collect it.
     first_concurrent: Option<u64>,
     /// The first message that it has to get; `None` until the reply to SUBSCRIBE.
-    first_owed: Option<u64>,
+    first_expected: Option<u64>,
     messages: Vec<u64>,
     from_scripts: BTreeSet<u64>,
 }
@@ -46,9 +46,9 @@ pub struct Subscribers {
     all: BTreeMap<u64, Subscriber>,
     /// The number of messages so far. Each contains its number.
     published: u64,
-    /// The place of each confirmed message, and the count that PUBLISH has returned.
-    confirmed: BTreeMap<u64, (i64, i64)>,
-    /// The confirmed messages of scripts.
+    /// The place of each acknowledged message, and the count that PUBLISH has returned.
+    acknowledged: BTreeMap<u64, (i64, i64)>,
+    /// The acknowledged messages of scripts.
     scripted: BTreeSet<u64>,
 }
 
@@ -114,7 +114,7 @@ impl World {
     fn publish(&mut self, machine: usize) {
         self.subscribers.published += 1;
         let ticket = Ticket { connection: PUBLISHER, number: self.subscribers.published };
-        let call = |words: &[&str]| Command::Call(Call::parse(11, words).unwrap());
+        let call = |args: &[&str]| Command::Call(Call::parse(11, args).unwrap());
         let publish = call(&["PUBLISH", "news", &format!("#{}", ticket.number)]);
         let batch = Batch::all(vec![call(&["HINCRBY", "places", "news", "1"]), publish]);
         let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
@@ -124,11 +124,11 @@ impl World {
     /// Takes the replies, messages and closed connections of a turn.
     pub fn tell_subscribers(&mut self, machine: usize, effects: &Effects) {
         let mut closed = effects.closed.clone();
-        let Subscribers { all, published, confirmed, scripted } = &mut self.subscribers;
+        let Subscribers { all, published, acknowledged, scripted } = &mut self.subscribers;
         for (ticket, reply) in &effects.replies {
             match (all.get_mut(&ticket.connection), reply) {
                 (Some(it), Reply::Done) => {
-                    it.first_owed = it.first_concurrent.or(Some(*published + 1))
+                    it.first_expected = it.first_concurrent.or(Some(*published + 1))
                 }
                 (Some(_), _) => closed.push(ticket.connection),
                 (None, Reply::Answers(answers)) if ticket.connection == PUBLISHER => {
@@ -136,7 +136,7 @@ impl World {
                         Answer::Value(Value::Integer(number)) => number,
                         _ => panic!("a publisher got {answers:?}"),
                     };
-                    confirmed.insert(ticket.number, (integer(0), integer(1)));
+                    acknowledged.insert(ticket.number, (integer(0), integer(1)));
                 }
                 (None, Reply::Answers(answers)) if ticket.connection == SCRIPTS => {
                     let has_run = matches!(answers[0], Answer::Value(Value::Integer(_)));
@@ -149,7 +149,7 @@ impl World {
             if push.confirms.is_some() {
                 // In a tunnel, this confirmation and the first messages are ahead of the reply.
                 let subscriber = all.get_mut(&push.to[0]).filter(|_| self.shard > 0);
-                subscriber.into_iter().for_each(|it| it.first_owed = Some(*published + 1));
+                subscriber.into_iter().for_each(|it| it.first_expected = Some(*published + 1));
                 continue;
             }
             let bytes = push.joined(true);
@@ -160,10 +160,12 @@ impl World {
             for connection in push.to.iter().filter(|_| push.precedes.is_none()) {
                 let subscriber = all.get_mut(connection).unwrap();
                 if subscriber.is_closed && self.plan.has_shards() {
-                    // The reply to a closed connection is dropped before its shard hears of the end.
+                    // The reply to a closed connection is dropped before its shard learns that it
+                    // is closed.
                     continue;
                 }
-                let is_expected = subscriber.first_owed.is_some() && subscriber.machine == machine;
+                let is_expected =
+                    subscriber.first_expected.is_some() && subscriber.machine == machine;
                 assert!(is_expected, "a message has come before the reply to SUBSCRIBE");
                 subscriber.messages.extend(marked('#'));
                 for message in marked('@') {
@@ -181,7 +183,7 @@ impl World {
         self.publish(self.leader().unwrap_or(0));
         let last = self.subscribers.published;
         self.run_until(self.now + 2 * SECOND, |world| {
-            let count = world.subscribers.confirmed.get(&last).map(|it| it.1 as usize);
+            let count = world.subscribers.acknowledged.get(&last).map(|it| it.1 as usize);
             count.is_some_and(|count| count == world.open_subscribers().count())
                 && world.open_subscribers().all(|(_, it)| it.messages.contains(&last))
         })
@@ -194,21 +196,21 @@ impl World {
         }
         let is_settled = (0..15).any(|_| self.reaches_all());
         assert!(is_settled, "PUBLISH counts other subscribers than it reaches");
-        let Subscribers { all, confirmed, scripted, .. } = &self.subscribers;
+        let Subscribers { all, acknowledged, scripted, .. } = &self.subscribers;
         for (_, it) in self.open_subscribers() {
-            let mut owed = scripted.range(it.first_owed.unwrap()..);
-            assert_eq!(owed.find(|owed| !it.from_scripts.contains(owed)), None, "lost: {it:?}");
+            let mut expected = scripted.range(it.first_expected.unwrap()..);
+            assert_eq!(expected.find(|id| !it.from_scripts.contains(id)), None, "lost: {it:?}");
         }
-        for it @ Subscriber { messages, first_owed, .. } in all.values() {
+        for it @ Subscriber { messages, first_expected, .. } in all.values() {
             assert_eq!(BTreeSet::from_iter(messages).len(), messages.len(), "twice: {it:?}");
             let places =
-                (0..).zip(messages).filter_map(|(at, it)| Some((at, confirmed.get(it)?.0)));
+                (0..).zip(messages).filter_map(|(at, it)| Some((at, acknowledged.get(it)?.0)));
             let places: Vec<(i64, i64)> = places.collect();
             assert!(places.is_sorted_by_key(|it| it.1), "out of order: {it:?}");
             let Some(first) = places.first().map(|(at, place)| place - at) else { continue };
             assert!(places.iter().all(|&(at, place)| place == first + at), "a gap: {it:?}");
-            let mut owed = confirmed.range(first_owed.unwrap()..);
-            assert!(owed.all(|(_, &(place, _))| place >= first), "a late start: {it:?}");
+            let mut expected = acknowledged.range(first_expected.unwrap()..);
+            assert!(expected.all(|(_, &(place, _))| place >= first), "a late start: {it:?}");
         }
     }
 }

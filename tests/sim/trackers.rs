@@ -29,7 +29,7 @@ enum Step {
 #[derive(Debug)]
 struct Slot {
     step: Step,
-    /// Whether an invalidation stands before the reply.
+    /// Whether an invalidation precedes the reply.
     follows_invalidation: bool,
     /// Whether the request has succeeded, once it has a reply.
     is_done: Option<bool>,
@@ -92,7 +92,7 @@ impl World {
         tracker
             .slots
             .insert(ticket.number, Slot { step, follows_invalidation: false, is_done: None });
-        let words: &[&str] =
+        let args: &[&str] =
             if is_write { &["HINCRBY", KEY, "n", "1"] } else { &["HGET", KEY, "n"] };
         if let Step::Read(number) = step {
             self.input(
@@ -100,7 +100,7 @@ impl World {
                 Input::Track(connection, Note::Read(number, Some(vec![KEY.into()]))),
             );
         }
-        let batch = Batch::of(Command::Call(Call::parse(11, words).unwrap()));
+        let batch = Batch::of(Command::Call(Call::parse(11, args).unwrap()));
         self.input(machine, input_for(ticket, batch));
     }
 
@@ -138,7 +138,7 @@ impl World {
                     Step::Write if is_done == Some(true) => {
                         assert!(
                             !tracker.has_cached,
-                            "a write is confirmed before its invalidation"
+                            "a write is acknowledged before its invalidation"
                         );
                         self.trace.count("writes of tracking clients");
                     }

@@ -42,9 +42,12 @@ impl World {
         self.input(machine, input_for(Ticket { connection, number }, Batch::of(change)));
 
         let ticket = Ticket { connection, number: self.next_number() };
-        let draw = call(&format!("SRANDMEMBER {members} -99999999"));
+        let sample = call(&format!("SRANDMEMBER {members} -99999999"));
         self.pipelines.0[0].insert(ticket, None);
         self.trace.log(self.now, || format!("{ticket:?} increments counter 0 near a limit"));
-        self.input(machine, input_for(ticket, Batch::all(vec![increment(&counter, false), draw])));
+        self.input(
+            machine,
+            input_for(ticket, Batch::all(vec![increment(&counter, false), sample])),
+        );
     }
 }

@@ -94,14 +94,14 @@ impl World {
         }
     }
 
-    /// Connects to a node of this cluster, if its map has the guest's shard and thus its key.
-    /// Otherwise that node may testify against the guest.
+    /// Connects to a node of this cluster, if its map has the sending node's shard and thus its
+    /// key. Otherwise the receiving node may reply with its own view of that shard.
     fn open_tunnel(&mut self, from: End, cluster: ShardId, address: &str) {
-        let guest = &self.machines[from.machine];
-        let Some(own) = guest.process.as_ref().and_then(|it| it.identity.cluster) else { return };
-        let (open, reads) = (Tunnel::Open(own.0, guest.peer_address()), guest.program.reads);
+        let sender = &self.machines[from.machine];
+        let Some(own) = sender.process.as_ref().and_then(|it| it.identity.cluster) else { return };
+        let (open, reads) = (Tunnel::Open(own.0, sender.peer_address()), sender.program.reads);
         let tunnel = TunnelEnd::Host.number(self.next_number());
-        let host = (0..self.plan.shards).find_map(|shard| {
+        let receiver = (0..self.plan.shards).find_map(|shard| {
             let machines = self.machines_of(shard);
             let machine = machines.iter().position(|it| it.peer_address() == address)?;
             let process = machines[machine].process.as_ref()?;
@@ -110,11 +110,11 @@ impl World {
             (process.identity.cluster?.0 == cluster).then_some((end, standing))
         });
         self.tunnels.arrivals.insert(from, 0);
-        let Some((to, standing)) = host else { return self.deliver(from, Tunnel::Closed, 0) };
+        let Some((to, standing)) = receiver else { return self.deliver(from, Tunnel::Closed, 0) };
         if standing.map.get(own.0).is_none() {
             let are_current = reads.min(self.reads_at(to)) >= Format::V4;
             if are_current && standing.id == cluster && standing.is_listed() {
-                self.trace.count("testimonies against guests");
+                self.trace.count("tunnels refused with a shard's view");
                 self.deliver(from, Tunnel::Dismissed(standing.testimony_on(own.0)), 0);
             }
             return self.deliver(from, Tunnel::Closed, 0);
@@ -129,7 +129,7 @@ impl World {
         self.machines_of(end.shard)[end.machine].program.reads
     }
 
-    /// Checks that the program at the other end can decode an event.
+    /// Checks that the version at the other end can decode an event.
     fn check_format(&self, from: End, event: &Tunnel) {
         let Some(&to) = self.tunnels.peers.get(&from) else { return };
         let needed = match event {

@@ -1,4 +1,4 @@
-//! Clusters of two versions. While faults happen, the operator replaces programs in both directions
+//! Clusters of two versions. While faults happen, the operator replaces binaries in both directions
 //! and asks for the upgrade, whether or not the cluster is ready for it.
 //!
 //! An old node runs today's code and names an earlier release. The checks here make sure that it
@@ -27,7 +27,7 @@ pub struct Rollout {
 }
 
 impl World {
-    /// The release that founds a cluster of two versions.
+    /// The release that bootstraps a cluster of two versions.
     pub fn old_version(&self) -> Program {
         release(self.plan.first_format())
     }
@@ -53,7 +53,7 @@ impl World {
         }
     }
 
-    /// Restarts a machine with another program.
+    /// Restarts a machine with another version.
     fn install(&mut self, machine: usize, program: Program) {
         if self.machines[machine].program != program {
             self.trace.record(self.now, "install", &[machine as u64, program.reads.0.into()]);
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    /// Installs the new program on a machine whose disk refuses the old one.
+    /// Installs the new version on a machine whose disk refuses the old one.
     pub fn replace_refused_version(&mut self, machine: usize) {
         let machine = &mut self.machines[machine];
         let is_marked = |identity: Identity| identity.format > machine.program.reads;
@@ -110,7 +110,7 @@ impl World {
             && Identity::load(&machine.disk).ok().flatten().is_some_and(is_marked)
         {
             assert!(self.rollout.is_proposed, "{} can't go back before the upgrade", machine.name);
-            self.trace.count("old programs refused");
+            self.trace.count("old versions refused");
             machine.program = Program::current();
         }
     }

@@ -47,8 +47,8 @@ const NEVER_US: u64 = 1 << 50;
 /// The largest number of events in a run. More mean that it is stuck in a loop.
 const EVENTS: u64 = 3_000_000;
 
-/// The time between two writes of a node's evidence.
-const EVIDENCE_US: u64 = 500 * MS;
+/// The interval at which a node stores the acknowledged indexes.
+const STORE_ACKNOWLEDGED_US: u64 = 500 * MS;
 
 /// The largest frame between nodes.
 pub const FRAME_BYTES: usize = 16 << 20;
@@ -82,7 +82,7 @@ pub enum Event {
         machine: usize,
         epoch: u64,
     },
-    /// A worker completes a long call, unless its process has ended.
+    /// A worker completes a long call, unless its process has exited.
     Worked {
         machine: usize,
         epoch: u64,
@@ -161,7 +161,7 @@ pub enum Event {
     SettleNames,
     /// The operator goes on with a mistake about a disk, or corrects it.
     SettleDisks,
-    /// The operator replaces a program, or asks for an upgrade.
+    /// The operator replaces a binary, or asks for an upgrade.
     RollOut,
     /// An event arrives at this end of a tunnel.
     Tunnel(End, Box<Tunnel>),
@@ -181,7 +181,7 @@ pub enum Event {
     },
 }
 
-/// A message on its way, as bytes.
+/// A message in flight, as bytes.
 #[derive(Debug)]
 pub struct Frame {
     from: usize,
@@ -269,7 +269,7 @@ pub struct World {
     pub trackers: Trackers,
     /// The pairs of machines between which messages are lost, as sender and receiver.
     pub blocked: BTreeSet<(usize, usize)>,
-    /// The pairs of machines between which even messages that are already on their way are lost.
+    /// The pairs of machines between which even messages that are already in flight are lost.
     pub severed: BTreeSet<(usize, usize)>,
     /// The time before which faults are not healed at random.
     pub heals_from: u64,
@@ -309,7 +309,7 @@ fn index_of_reply(input: &Input) -> Option<u64> {
 impl World {
     pub fn new(seed: u64, verbose: bool) -> Self {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
-        let plan = Plan::draw(&mut rng, seed);
+        let plan = Plan::generate(&mut rng, seed);
         Self::with_plan(plan, rng, verbose)
     }
 
@@ -351,7 +351,7 @@ impl World {
         world.in_each_shard(|world| {
             for number in 0..world.plan.nodes {
                 world.add_machine();
-                world.machines[number].founder = number == 0;
+                world.machines[number].bootstraps = number == 0;
                 if world.plan.start.is_upgraded {
                     world.machines[number].program = world.old_version();
                 }
@@ -459,7 +459,7 @@ impl World {
                 return true;
             }
         }
-        // The wait for one shard may have outlasted the time that is named for the next.
+        // After the wait for one shard, the time that is named for the next may have passed.
         self.now = self.now.max(until);
         holds(self)
     }
@@ -472,7 +472,7 @@ impl World {
             Event::Lost { machine, epoch, to } => {
                 self.losing.remove(&(machine, to));
                 if let Some(process) = self.process(machine, epoch) {
-                    process.heard_addresses.remove(&to);
+                    process.announced_addresses.remove(&to);
                     self.input(machine, Input::LinkLost(to));
                 }
             }
@@ -581,7 +581,7 @@ impl World {
     pub fn rebuild(&mut self, number: usize) {
         let machine = &mut self.machines[number];
         machine.disk = Default::default();
-        (machine.rebuild, machine.damaged, machine.founder) = (true, false, false);
+        (machine.rebuild, machine.damaged, machine.bootstraps) = (true, false, false);
         machine.is_copy = false;
         self.trace.count("rebuilds");
     }
@@ -594,13 +594,13 @@ impl World {
         machine.clock_note = note.map(|note| (process.node(), note)).or(machine.clock_note);
         machine.boot += u128::from(crash != Crash::Killed);
         let operations = machine.disk.operations();
-        let heard = process.reported_operations.min(operations);
-        let mut at = self.rng.random_range(heard..=operations);
+        let reported = process.reported_operations.min(operations);
+        let mut at = self.rng.random_range(reported..=operations);
         if let Crash::Torn(_) = crash {
             // Only a write that has started and isn't synced can be torn.
             let is_write =
-                |&at: &usize| at > heard && machine.disk.operation(at).starts_with("Write");
-            if let Some(torn) = (heard..=operations).rev().find(is_write) {
+                |&at: &usize| at > reported && machine.disk.operation(at).starts_with("Write");
+            if let Some(torn) = (reported..=operations).rev().find(is_write) {
                 at = torn;
                 self.trace.count("torn writes");
             }
@@ -719,8 +719,9 @@ impl World {
             assert_eq!(commit, before.1, "inputs that can wait have committed an entry");
         }
         if now >= process.acknowledged_due_us.max(machine.disk_stalled_until) {
-            process.acknowledged_due_us = now + EVIDENCE_US;
-            machine.evidence = Some((process.node(), process.router.group().evidence().clone()));
+            process.acknowledged_due_us = now + STORE_ACKNOWLEDGED_US;
+            machine.acknowledged =
+                Some((process.node(), process.router.group().evidence().clone()));
         }
         let points = crash_points_in(&effects, before, process);
         let crash_point = process.crash_point.filter(|point| points.contains(point));
@@ -772,7 +773,7 @@ impl World {
                 .retain(|node, _| process.log_addresses.get(node) == old.get(node));
             // Nodes that were removed still get a last message.
             for (node, address) in old {
-                process.heard_addresses.entry(node).or_insert(address);
+                process.announced_addresses.entry(node).or_insert(address);
             }
         }
         if let Some(write) = &effects.write {
@@ -1075,7 +1076,7 @@ impl World {
             }
             Ok(Some(message)) => {
                 process.note_connection(sender, epoch, reads, is_live);
-                process.heard_addresses.insert(sender, address);
+                process.announced_addresses.insert(sender, address);
                 self.note_commit_notice(&message);
                 self.input(to, Input::Peer { from: sender, message });
             }

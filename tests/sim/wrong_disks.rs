@@ -1,8 +1,9 @@
-//! Mistakes of operators that give a node another disk than it had: an old copy is put back, a
-//! machine is cloned, or a volume isn't mounted at the start.
+//! Mistakes of operators that give a node another disk than it had: the disk is rolled back to an
+//! old copy, a machine is cloned, or a volume isn't mounted at the start.
 //!
-//! A copy is started only once all other voters have stored evidence against it, so it must be
-//! noticed before it takes part. The operator makes one such mistake at a time.
+//! A copy is started only once all other voters have stored acknowledged indexes that show it to be
+//! stale. So it must be noticed before it takes part. The operator makes one such mistake at a
+//! time.
 
 use raftcache::format::Format;
 use raftcache::group::{Evidence, PeerMessage};
@@ -13,7 +14,7 @@ use super::node::Machine;
 use super::plan::{Fault, MS, SECOND};
 use super::world::{Event, World};
 
-/// A mistake that is going on.
+/// A mistake that is in progress.
 pub struct WrongDisk {
     /// The machine of the member, and its node before the mistake.
     machine: usize,
@@ -26,14 +27,14 @@ pub struct WrongDisk {
 /// A disk that no machine uses.
 struct Volume {
     disk: FaultyDisk,
-    evidence: Option<(NodeId, Evidence)>,
+    acknowledged: Option<(NodeId, Evidence)>,
 }
 
 enum Stage {
     /// The disk was copied when its node had this term and this last entry.
     Copied { volume: Volume, term: Term, last: EntryId, is_for_clone: bool },
     /// The member runs on the copy.
-    PutBack,
+    RolledBack,
     /// This machine runs on the copy, beside the member. It had another name before.
     Cloned { clone: usize, spare_name: String },
     /// The machine runs on an empty disk.
@@ -43,8 +44,9 @@ enum Stage {
 }
 
 impl Machine {
-    fn mount(&mut self, Volume { disk, evidence }: Volume) {
-        (self.disk, self.evidence, self.founder, self.rebuild) = (disk, evidence, false, false);
+    fn mount(&mut self, Volume { disk, acknowledged }: Volume) {
+        (self.disk, self.acknowledged, self.bootstraps, self.rebuild) =
+            (disk, acknowledged, false, false);
     }
 }
 
@@ -73,9 +75,10 @@ impl World {
             until = self.now + self.within((100 * MS, 6 * SECOND));
             self.restart_soon(number);
             let machine = &mut self.machines[number];
-            let (disk, evidence) = (std::mem::take(&mut machine.disk), machine.evidence.take());
-            (machine.founder, machine.rebuild) = (false, false);
-            Stage::Unmounted(Volume { disk, evidence })
+            let (disk, acknowledged) =
+                (std::mem::take(&mut machine.disk), machine.acknowledged.take());
+            (machine.bootstraps, machine.rebuild) = (false, false);
+            Stage::Unmounted(Volume { disk, acknowledged })
         } else {
             let machine = &self.machines[number];
             let group = machine.process.as_ref().expect("the voter runs").router.group();
@@ -84,7 +87,7 @@ impl World {
                 return;
             }
             let disk = machine.disk.image(machine.disk.operations(), Crash::Killed);
-            let volume = Volume { disk, evidence: machine.evidence.clone() };
+            let volume = Volume { disk, acknowledged: machine.acknowledged.clone() };
             let is_for_clone = fault == Fault::ClonedMachine;
             Stage::Copied { volume, term: raft.term(), last: raft.last(), is_for_clone }
         };
@@ -120,8 +123,8 @@ impl World {
                 until = self.now + self.within((SECOND, 6 * SECOND));
                 self.start_copy(machine, volume, is_for_clone)
             }
-            Stage::PutBack if is_over && self.knows_of_loss(machine) => {
-                self.trace.count("lost disks noticed");
+            Stage::RolledBack if is_over && self.knows_of_loss(machine) => {
+                self.trace.count("stale disks noticed");
                 self.rebuild_machine(machine);
                 return None;
             }
@@ -142,10 +145,11 @@ impl World {
         Some(WrongDisk { machine, node, stage, until })
     }
 
-    /// Whether all other machines have stored evidence against a copy of a node's disk.
+    /// Whether all other machines have stored acknowledged indexes that show a copy of a node's
+    /// disk to be stale.
     fn all_know_better(&self, own: usize, node: NodeId, term: Term, last: EntryId) -> bool {
         let knows_better = |machine: &Machine| {
-            let known = machine.evidence.as_ref().and_then(|it| it.1.acknowledged.get(&node));
+            let known = machine.acknowledged.as_ref().and_then(|it| it.1.acknowledged.get(&node));
             machine.retired || known.is_some_and(|it| it.is_missing_from(term, last))
         };
         self.machines.iter().enumerate().all(|(at, machine)| at == own || knows_better(machine))
@@ -166,7 +170,7 @@ impl World {
             (clone, Stage::Cloned { clone, spare_name })
         } else {
             self.restart_soon(original);
-            (original, Stage::PutBack)
+            (original, Stage::RolledBack)
         };
         self.machines[number].mount(volume);
         self.machines[number].is_copy = true;

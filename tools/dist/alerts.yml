@@ -9,7 +9,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} doesn't answer Prometheus."
-          description: Read its log, and start it again. A closed cluster needs a login or --monitoring open.
+          description: Read its log, and start it again. If the cluster requires authentication, Prometheus needs a login, or the node needs --monitoring open.
       - alert: RaftcacheUnavailable
         expr: max by (job) (up{job=~".*raftcache.*"}) == 0 or sum by (job) (raftcache_is_leader) == 0
         for: 30s
@@ -27,7 +27,7 @@ groups:
       - alert: RaftcacheSeveralLeaders
         # Each shard has a leader. One that waits to be added doesn't count, and version 0.3 doesn't
         # tell the number of shards. A leader that knows of no other shard has to be the only one,
-        # or its cluster was founded in the place of a shard.
+        # or its cluster was bootstrapped in the place of a shard.
         expr: >-
           count by (job) (raftcache_is_leader == 1 unless on (job, instance) raftcache_shard_unlisted == 1)
           > on (job) (
@@ -61,7 +61,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A voter of {{ $labels.job }} doesn't count, so {{ $value }} more may fail."
+          summary: "A voter of {{ $labels.job }} doesn't count towards the quorum, so only {{ $value }} more may fail."
           description: Repair the member that /ui names.
       - alert: RaftcacheWarnings
         expr: raftcache_warnings > 0
@@ -152,12 +152,12 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.job }} serves clients without a password."
-          description: Close it with cachecli passwd.
+          description: Enable authentication with cachecli passwd.
       - alert: RaftcacheCertificateExpires
         expr: raftcache_certificate_days_left < 30
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} or its authority expires in {{ $value }} days."
+          summary: "The certificate of {{ $labels.instance }} or of its CA expires in {{ $value }} days."
           description: Renew it.
       - alert: RaftcacheClockOff
         expr: abs(raftcache_clock_offset_seconds) > 1

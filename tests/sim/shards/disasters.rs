@@ -1,4 +1,5 @@
-//! A whole shard is put back to an old copy of its disks, or is restored from one, and is relinked.
+//! A whole shard is rolled back to an old copy of its disks, or is restored from one, and is
+//! relinked.
 //!
 //! Keys in all parts of the slots have one value when the copy is made, and another when it is used.
 //! Slots move in between. The shard loses its own later writes, but no other shard may lose any, and
@@ -29,7 +30,7 @@ const NOTICED_WITHIN_US: u64 = 8 * SECOND;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Disaster {
     /// All machines get their old disks back, so the shard keeps its id.
-    PutBack,
+    RolledBack,
     /// One old disk becomes the seed of a new cluster.
     Restored,
 }
@@ -76,7 +77,7 @@ impl World {
 
         self.shards.is_in_disaster = true;
         self.in_shard(victim, |world| match disaster {
-            Disaster::PutBack => world.put_back(&copy),
+            Disaster::RolledBack => world.roll_back(&copy),
             Disaster::Restored => world.restore(&copy),
         });
         self.pass(NOTICED_WITHIN_US);
@@ -93,18 +94,18 @@ impl World {
         self.check_owners();
         self.shards.is_in_disaster = false;
         self.wait_for_balance();
-        // A shard that has left since the copy is no witness of where its slots went.
-        let has_witness = victim > 0 || listed.len() > 1;
+        // A shard that has left since the copy can't tell where its slots went.
+        let are_moves_known = victim > 0 || listed.len() > 1;
         self.check_markers(0, |slot, read| match read {
             Ok(value) if kept.has(slot) => value == Some("old"),
             Ok(value) if last.slots.has(slot) => value.is_none(),
-            Ok(value) => value == Some("new") || !has_witness,
+            Ok(value) => value == Some("new") || !are_moves_known,
             Err(()) => false,
         });
         let version = self.write_marker(markers().next().unwrap(), "last");
         assert!(version > highest_version, "a version has gone back");
-        self.trace.count(if disaster == Disaster::PutBack {
-            "shards put back"
+        self.trace.count(if disaster == Disaster::RolledBack {
+            "shards rolled back"
         } else {
             "shards restored"
         });
@@ -205,7 +206,7 @@ impl World {
         self.wait_until_healthy();
         let image = |disk: &FaultyDisk| disk.image(disk.operations(), Crash::Killed);
         let volumes =
-            self.machines.iter().map(|it| (image(&it.disk), it.evidence.clone())).collect();
+            self.machines.iter().map(|it| (image(&it.disk), it.acknowledged.clone())).collect();
         let copy = Copy {
             volumes,
             leader: self.leader().unwrap(),
@@ -227,11 +228,11 @@ impl World {
         self.shards.committed.remove(&self.shard);
     }
 
-    pub fn put_back(&mut self, copy: &Copy) {
+    pub fn roll_back(&mut self, copy: &Copy) {
         self.begin_anew();
-        for (machine, (disk, evidence)) in self.machines.iter_mut().zip(&copy.volumes) {
+        for (machine, (disk, acknowledged)) in self.machines.iter_mut().zip(&copy.volumes) {
             machine.disk = disk.image(disk.operations(), Crash::Killed);
-            machine.evidence.clone_from(evidence);
+            machine.acknowledged.clone_from(acknowledged);
         }
         self.pass(SECOND);
         self.wait_until_healthy();
@@ -245,7 +246,7 @@ impl World {
         let file = source.content(SEED).unwrap();
         for machine in &mut self.machines {
             machine.disk = FaultyDisk::default();
-            (machine.founder, machine.rebuild) = (false, false);
+            (machine.bootstraps, machine.rebuild) = (false, false);
         }
         let new = Identity { node: NodeId(self.rng.random()), ..old };
         let journal = wal_config(&self.plan, &new, ClusterId(self.rng.random()));

@@ -170,10 +170,10 @@ fn a_write_from_before_the_shards_is_not_overtaken_while_its_slot_leaves_and_com
 }
 
 #[test]
-fn a_shard_that_was_put_back_serves_no_slot_that_has_come_or_gone_since() {
+fn a_shard_that_was_rolled_back_serves_no_slot_that_has_come_or_gone_since() {
     for victim in [0, 1] {
-        World::with_spares(2, 1).strike(Disaster::PutBack, victim, Some(2));
-        World::balanced(3).strike(Disaster::PutBack, victim, Some(2));
+        World::with_spares(2, 1).strike(Disaster::RolledBack, victim, Some(2));
+        World::balanced(3).strike(Disaster::RolledBack, victim, Some(2));
     }
 }
 
@@ -183,7 +183,7 @@ fn a_shard_that_was_replaced_stops_serving_when_it_comes_back() {
         let mut world = World::with_spares(2, 1);
         let original = world.strike(Disaster::Restored, victim, None);
         world.shards.is_in_disaster = true;
-        world.in_shard(2, |world| world.put_back(&original));
+        world.in_shard(2, |world| world.roll_back(&original));
         world.pass(5 * SECOND);
         world.check_owners();
         assert!(!world.shards.serves(2) && world.shards.serves(1));
@@ -219,7 +219,7 @@ fn a_hold_stops_a_move_that_was_already_chosen_and_ends_by_itself() {
 }
 
 #[test]
-fn an_outage_of_the_target_is_not_added_to_deadlines() {
+fn an_outage_of_the_target_is_not_added_to_expiry_times() {
     const TTL_MS: u64 = 60_000;
     let mut world = World::balanced(2);
     let key = Key::new(key_in_last_slot());

@@ -31,9 +31,9 @@ pub fn measure(
     command.args(["node", "--input-type=module", "--eval", include_str!("../bullmq.mjs")]);
     match target {
         Target::Plain(address) => command.arg(format!("redis://{address}")),
-        Target::Tls(address, certificate) => command
-            .arg(format!("rediss://{address}"))
-            .env("NODE_EXTRA_CA_CERTS", &certificate.authority),
+        Target::Tls(address, certificate) => {
+            command.arg(format!("rediss://{address}")).env("NODE_EXTRA_CA_CERTS", &certificate.ca)
+        }
     };
     command.arg(duration.as_millis().to_string());
     let output = command.current_dir(dir).stderr(Stdio::inherit()).output()?;

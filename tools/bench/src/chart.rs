@@ -1,4 +1,5 @@
-//! Draws the rows as a bar chart. Within a row, the length of a bar is proportional to its figure.
+//! Renders the rows as a bar chart. Within a row, the length of a bar is proportional to its
+//! figure.
 
 use std::fmt::Write;
 
@@ -7,7 +8,7 @@ use crate::table::number;
 
 const WIDTH: usize = 860;
 const NAMES: usize = 250;
-/// The length of the longest bar. Its figure stands to the right of it.
+/// The length of the longest bar. Its figure is printed to the right of it.
 const BAR: f64 = 440.0;
 const LINE: usize = 20;
 const TITLE: usize = 38;
@@ -28,7 +29,7 @@ text { font: 13px system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; fill: #24
 ";
 
 /// Returns an SVG file with a group of bars for each row.
-pub fn draw(rows: &[Row], caption: &str) -> String {
+pub fn render(rows: &[Row], caption: &str) -> String {
     let mut body = String::new();
     let mut y = 34;
     put_text(&mut body, 20, y, "quiet", caption);
@@ -73,7 +74,7 @@ fn put_bar(body: &mut String, cell: &Cell, most: f64, y: usize) {
     put_text(body, NAMES + length as usize + 8, y, "", &number(median));
 }
 
-/// Draws at the right edge whether the floor is met.
+/// Shows at the right edge whether the floor is met.
 fn put_verdict(body: &mut String, row: &Row, y: usize) {
     let Some((is_met, floor)) = row.is_met().zip(row.floor) else { return };
     let word = if is_met { "met" } else { "missed" };
@@ -86,13 +87,13 @@ fn put_verdict(body: &mut String, row: &Row, y: usize) {
     );
 }
 
-/// Draws a text that starts at this position.
+/// Appends a text that starts at this position.
 pub fn put_text(body: &mut String, x: usize, y: usize, class: &str, text: &str) {
     let text = text.replace('&', "&amp;").replace('<', "&lt;");
     put(body, format_args!("<text x=\"{x}\" y=\"{y}\" class=\"{class}\">{text}</text>"));
 }
 
-/// Draws a line.
+/// Appends a line to the SVG source.
 pub fn put(body: &mut String, line: std::fmt::Arguments) {
     writeln!(body, "{line}").expect("a string takes everything");
 }

@@ -1,5 +1,5 @@
 //! Measures the value types beside Valkey: their memory, their speed, and how the cost of a command
-//! grows with its collection. In a command, `#` stands for a number of eight digits.
+//! grows with its collection. In a command, `#` is a placeholder for a number of eight digits.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -15,8 +15,8 @@ use crate::{Outcome, Settings};
 
 pub const CLIENTS: u64 = 50;
 
-/// The beginning of a command that fills a key, and its words for each element. Without such
-/// words, each element takes a command.
+/// The beginning of a command that fills a key, and its arguments for each element. Without such
+/// arguments, each element takes a command.
 type Filling<'a> = (&'a str, &'a str);
 
 const HASH: Filling = ("HSET k", " # ##");
@@ -131,7 +131,7 @@ fn measure_speed(settings: &Settings, rows: &mut Vec<Row>) -> Outcome<()> {
     Ok(())
 }
 
-/// Compares the processor time of one node on a collection and on one of ten times the size.
+/// Compares the CPU time of one node on a collection and on one of ten times the size.
 fn measure_size(settings: &Settings, rows: &mut Vec<Row>) -> Outcome<()> {
     for (filling, writes, read) in LOADS.into_iter().skip(1) {
         let (server, size) = (start(settings, 1, false)?.remove(0), settings.many_keys);
@@ -149,7 +149,7 @@ fn measure_size(settings: &Settings, rows: &mut Vec<Row>) -> Outcome<()> {
             }
         }
         for (command, cells) in commands.iter().zip(cells) {
-            let title = format!("collections: size and processor time of {command}");
+            let title = format!("collections: size and CPU time of {command}");
             eprintln!("{title}");
             rows.push(Row {
                 title,
@@ -183,7 +183,7 @@ fn fill(server: &Server, (command, element): Filling, numbers: Range<u64>) -> Ou
 }
 
 /// Lets each client send one command after the other, with scattered numbers below `size`. Returns
-/// the requests per second, and the processor time of each in µs. An error or a nil ends the run.
+/// the requests per second, and the CPU time of each in µs. An error or a nil ends the run.
 fn load(
     settings: &Settings,
     server: &Server,

@@ -13,7 +13,7 @@ use rustix::thread::set_current_timer_slack;
 
 use crate::Outcome;
 
-/// The most reads of 64 KiB that are on their way in one direction.
+/// The most reads of 64 KiB that are in flight in one direction.
 const MAX_CHUNKS: usize = 256;
 
 /// The bytes of one read, and the time at which they are passed on.
@@ -23,7 +23,7 @@ struct Chunk {
 }
 
 /// Returns an address whose round trips to `server` take this much longer. It serves until this
-/// process ends.
+/// process exits.
 pub fn delayed(server: SocketAddr, round_trip: Duration) -> Outcome<SocketAddr> {
     if round_trip.is_zero() {
         return Ok(server);

@@ -21,12 +21,12 @@ pub fn collect(settings: &Settings) -> Outcome<Vec<(&'static str, String)>> {
     let dir = settings.dir.display().to_string();
     let orelse = |version: Outcome<String>| version.unwrap_or_else(|why| why.to_string());
     Ok(vec![
-        ("commit", said_by("git", &["describe", "--always", "--dirty"])),
-        ("date", said_by("date", &["-u", "+%F %R UTC"])),
+        ("commit", output_of("git", &["describe", "--always", "--dirty"])),
+        ("date", output_of("date", &["-u", "+%F %R UTC"])),
         ("processor", format!("{cores} cores, {}", model.map_or("unknown", |(_, model)| model))),
         ("memory", format!("{:.0} GB", memory_kb.unwrap_or_default() as f64 / 1e6)),
-        ("system", said_by("uname", &["-sr"])),
-        ("file system", said_by("stat", &["-f", "-c", "%T", &dir])),
+        ("system", output_of("uname", &["-sr"])),
+        ("file system", output_of("stat", &["-f", "-c", "%T", &dir])),
         ("fdatasync of 4 KiB", format!("{:.0} µs, the median of 200", sync_us(&settings.dir)?)),
         ("raftcache", settings.binaries.version()?),
         ("the last release", orelse(settings.release().and_then(Binaries::version))),
@@ -38,7 +38,7 @@ pub fn collect(settings: &Settings) -> Outcome<Vec<(&'static str, String)>> {
 }
 
 /// Returns the output of a program.
-fn said_by(program: &str, args: &[&str]) -> String {
+fn output_of(program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output();
     output.map_or("unknown".to_owned(), |output| {
         String::from_utf8_lossy(&output.stdout).trim().to_owned()

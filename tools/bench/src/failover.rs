@@ -18,7 +18,7 @@ pub const RESTARTS: &str =
 
 /// The goal for the median failover.
 pub const GOAL_MS: f64 = 130.0;
-/// How long clients write before the first node ends, and how long after a kill.
+/// How long clients write before the first node is killed or stopped, and how long after a kill.
 const BEFORE: Duration = Duration::from_millis(500);
 const AFTER: Duration = Duration::from_millis(800);
 /// The keys that clients write meanwhile.
@@ -78,7 +78,7 @@ pub fn measure_restarts(settings: &Settings) -> Outcome<Row> {
                 wait_for("PONG", || Connection::open(address).ok()?.call(&["PING"]).ok())?;
             }
             if begun.elapsed() > work.duration {
-                cell.note = Some("the restarts outlasted the load".to_owned());
+                cell.note = Some("the restarts took longer than the load".to_owned());
             }
             load.join().expect("the generator does not panic")
         })?;

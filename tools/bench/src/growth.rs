@@ -1,4 +1,4 @@
-//! Measures how requests per second and processor time per request change with the number of nodes,
+//! Measures how requests per second and CPU time per request change with the number of nodes,
 //! clients and keys, and with the size of values.
 
 use std::ops::Range;
@@ -28,7 +28,7 @@ const SMALL_VALUE_BYTES: usize = 16;
 #[derive(Debug, Clone, Copy)]
 pub struct Cost {
     pub per_second: f64,
-    /// Processor time of all nodes per request, in microseconds.
+    /// CPU time of all nodes per request, in microseconds.
     pub cpu_us: f64,
 }
 

@@ -1,5 +1,5 @@
-//! Draws the charts of growth. Both axes are logarithmic, so a straight line means that cost grows
-//! with a power of the setting.
+//! Renders the charts of growth. Both axes are logarithmic, so a straight line means that cost
+//! grows with a power of the setting.
 
 use crate::chart::{page, put, put_text};
 use crate::growth::{Cost, Growth, Point};
@@ -14,7 +14,7 @@ const NAME_HEIGHT: f64 = 14.0;
 type Of = fn(&Cost) -> f64;
 
 /// Returns an SVG file with a row of plots for each setting that grows.
-pub fn draw(growths: &[Growth], caption: &str) -> String {
+pub fn render(growths: &[Growth], caption: &str) -> String {
     let mut body = String::new();
     put_text(&mut body, 20, 34, "quiet", caption);
     let figures: [(&str, Of); 2] = [

@@ -107,8 +107,8 @@ impl Route<'_> {
     }
 
     fn pipe(&self, to: SocketAddr) -> Outcome<Duration> {
-        let words = ["-p", &to.port().to_string(), "--pipe"];
-        time(Command::new("redis-cli").args(words).stdin(File::open(&self.file)?))
+        let args = ["-p", &to.port().to_string(), "--pipe"];
+        time(Command::new("redis-cli").args(args).stdin(File::open(&self.file)?))
     }
 
     fn import(&self, login: &str) -> Command {
@@ -129,15 +129,15 @@ impl Route<'_> {
         while client.call(&["DBSIZE"])? != self.settings.many_keys.to_string() {
             if let Some(status) = import.try_wait()? {
                 return Err(
-                    format!("the import has ended with {status}: {:?}", lines.last()).into()
+                    format!("the import has exited with {status}: {:?}", lines.last()).into()
                 );
             }
             thread::sleep(Duration::from_millis(10));
         }
         let elapsed = start.elapsed();
         import.kill().and_then(|()| import.wait())?;
-        let words = ["--addr", &self.leader.to_string(), "import", "--finish"];
-        time(Command::new(&self.settings.binaries.cachecli).args(words)).map(|_| elapsed)
+        let args = ["--addr", &self.leader.to_string(), "import", "--finish"];
+        time(Command::new(&self.settings.binaries.cachecli).args(args)).map(|_| elapsed)
     }
 }
 

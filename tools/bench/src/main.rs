@@ -9,7 +9,7 @@
 //! The Makefile passes the settings as environment variables:
 //!
 //! ```text
-//! CACHED, CACHECLI   the two programs of raftcache
+//! CACHED, CACHECLI   the two binaries of raftcache
 //! RELEASED           the directory with an optimized build of the last release; optional
 //! NODE_PACKAGES      the directory in which BullMQ is installed; optional
 //! WORK               an empty directory on the disk to measure
@@ -24,7 +24,7 @@
 //! These measurements run only if `ONLY` is their name:
 //!
 //! ```text
-//! growth             draws charts of how the cost of a request grows
+//! growth             makes charts of how the cost of a request grows
 //! stability          counts the elections in an hour of slow syncs and pauses
 //! replicas           measures what a read replica costs the writes
 //! zones              puts a round trip of 1 ms between the nodes
@@ -90,7 +90,7 @@ pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 /// The settings of a run.
 pub struct Settings {
     pub binaries: Binaries,
-    /// The programs of the last release, if they have been built.
+    /// The binaries of the last release, if they have been built.
     pub released: Option<Binaries>,
     /// The directory in which BullMQ is installed, if it is.
     pub node_packages: Option<PathBuf>,
@@ -180,7 +180,7 @@ impl Settings {
         })
     }
 
-    /// Returns the programs of the last release, or the note for a cell that lacks them.
+    /// Returns the binaries of the last release, or the note for a cell that lacks them.
     pub fn release(&self) -> Outcome<&Binaries> {
         Ok(self.released.as_ref().ok_or("skipped: `make bench-release` builds it")?)
     }
@@ -262,16 +262,16 @@ fn run() -> Outcome<()> {
         let growths = growth::measure(&settings)?;
         let json = growths.iter().map(Growth::json).collect::<Vec<_>>();
         write("growth.json", &format!("{:#}\n", json!({ "facts": named, "growth": json })))?;
-        write("growth.svg", &growth_chart::draw(&growths, &caption))?;
+        write("growth.svg", &growth_chart::render(&growths, &caption))?;
     }
     if settings.only != "growth" {
         let rows = measure(&settings)?;
-        let table = table::draw(&facts, &rows);
+        let table = table::render(&facts, &rows);
         println!("{table}");
         let json = rows.iter().map(Row::json).collect::<Vec<_>>();
         write("results.md", &table)?;
         write("results.json", &format!("{:#}\n", json!({ "facts": named, "rows": json })))?;
-        write("results.svg", &chart::draw(&rows, &caption))?;
+        write("results.svg", &chart::render(&rows, &caption))?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Measures the processor time that a request takes on the leader's ordering thread. With I/O
-//! threads and enough cores, that thread is the limit of a node.
+//! Measures the CPU time that a request takes on the leader's ordering thread. With I/O threads and
+//! enough cores, that thread is the limit of a node.
 
 use std::time::Duration;
 

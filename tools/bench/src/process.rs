@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::Outcome;
 
-/// The unit of processor time in `/proc`: a hundredth of a second, on every Linux.
+/// The unit of CPU time in `/proc`: a hundredth of a second, on every Linux.
 const TICK: Duration = Duration::from_millis(10);
 
 /// A process, and the command that starts it again.
@@ -33,7 +33,7 @@ impl Process {
 
     /// Kills the process, as `kill -9` does.
     pub fn kill(&mut self) {
-        // This fails if the process has already ended.
+        // This fails if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -57,19 +57,19 @@ impl Process {
     }
 
     /// Returns the end of the program's output, which may explain why it stopped.
-    pub fn last_words(&self) -> String {
+    pub fn output_tail(&self) -> String {
         let log = fs::read(&self.log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<_> = log.lines().collect();
         lines[lines.len().saturating_sub(5)..].join("\n")
     }
 
-    /// Returns the processor time that the process has used, in user and system mode.
+    /// Returns the CPU time that the process has used, in user and system mode.
     pub fn cpu_time(&self) -> io::Result<Duration> {
         Ok(time_in(&self.read("stat")?))
     }
 
-    /// Returns the processor time of the first thread alone.
+    /// Returns the CPU time of the first thread alone.
     pub fn first_thread_time(&self) -> io::Result<Duration> {
         Ok(time_in(&self.read(&format!("task/{}/stat", self.child.id()))?))
     }
@@ -85,7 +85,7 @@ impl Process {
         let status = self.read("status")?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
         let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-        kib.map(|kib| kib << 10).ok_or_else(|| io::Error::other("no VmRSS: the process has ended"))
+        kib.map(|kib| kib << 10).ok_or_else(|| io::Error::other("no VmRSS: the process has exited"))
     }
 
     fn read(&self, file: &str) -> io::Result<String> {
@@ -107,7 +107,7 @@ fn time_in(stat: &str) -> Duration {
 }
 
 /// Starts a program through `setpriv`, which makes the system kill the program when the benchmark
-/// ends, however that happens.
+/// exits, however that happens.
 fn spawn(command: &[String], log: &Path) -> Outcome<Child> {
     let log = File::options().create(true).append(true).open(log)?;
     let child = Command::new("setpriv")

@@ -17,11 +17,11 @@ pub struct Deletion {
 
 impl Deletion {
     pub fn of(numbers: Range<u64>) -> Self {
-        let mut words = vec![b"DEL".to_vec()];
-        numbers.for_each(|number| put_key(PREFIX, number, words.push_mut(Vec::new())));
+        let mut args = vec![b"DEL".to_vec()];
+        numbers.for_each(|number| put_key(PREFIX, number, args.push_mut(Vec::new())));
         let mut request = Vec::new();
-        put_command(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut request);
-        Self { request, keys: words.len() - 1 }
+        put_command(&args.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut request);
+        Self { request, keys: args.len() - 1 }
     }
 }
 
@@ -41,8 +41,8 @@ impl Connection {
     /// # Errors
     ///
     /// If the connection fails, the reply is an error, or the key doesn't exist.
-    pub fn call(&mut self, words: &[&str]) -> Outcome<String> {
-        self.send(words)?;
+    pub fn call(&mut self, args: &[&str]) -> Outcome<String> {
+        self.send(args)?;
         self.receive()
     }
 
@@ -57,14 +57,14 @@ impl Connection {
     }
 
     /// Sends a command without waiting for its reply.
-    pub fn send(&mut self, words: &[&str]) -> Outcome<()> {
+    pub fn send(&mut self, args: &[&str]) -> Outcome<()> {
         let mut request = Vec::new();
-        let words: Vec<_> = words.iter().map(|word| word.as_bytes()).collect();
-        put_command(&words, &mut request);
+        let args: Vec<_> = args.iter().map(|arg| arg.as_bytes()).collect();
+        put_command(&args, &mut request);
         Ok(self.0.get_mut().write_all(&request)?)
     }
 
-    /// Sends several commands at once, whose words are separated by spaces.
+    /// Sends several commands at once, whose arguments are separated by spaces.
     pub fn send_lines(&mut self, lines: &[String]) -> Outcome<()> {
         let mut requests = Vec::new();
         for line in lines {

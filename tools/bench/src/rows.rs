@@ -1,5 +1,5 @@
-//! The results: rows, in which raftcache stands first and the server that it is compared with
-//! second.
+//! The results: rows, in which raftcache comes first, followed by the server that it is compared
+//! with.
 
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
@@ -54,7 +54,7 @@ pub struct Cell {
     /// Each round's figure, divided by that of the server that this one is compared with. It is
     /// empty unless the rounds are paired.
     pub ratios: Vec<f64>,
-    /// Processor time of all nodes per request.
+    /// CPU time of all nodes per request.
     pub cpu_us: Vec<f64>,
     /// The median latency.
     pub p50_us: Vec<f64>,

@@ -76,8 +76,8 @@ fn measure_disk(settings: &Settings, delay_ms: u64) -> Outcome<Vec<Row>> {
     Ok(rows)
 }
 
-/// Returns the words that start a program with delayed syncs. Cargo puts the library beside this
-/// program.
+/// Returns the start of a command line that runs a program with delayed syncs. Cargo puts the
+/// library beside this binary.
 pub fn launcher(delays: RangeInclusive<Duration>) -> Outcome<Vec<String>> {
     let library = std::env::current_exe()?.with_file_name("libslow_sync.so");
     if !library.exists() {

@@ -1,6 +1,6 @@
 //! A library for `LD_PRELOAD` that makes every sync of a program take longer. With
 //! `SYNC_DELAY_US=50-500`, each is delayed by a random time from 50 to 500 microseconds. Unlike a
-//! slow file system, it needs no privileges and takes no processor time.
+//! slow file system, it needs no privileges and takes no CPU time.
 
 #![expect(unsafe_code, reason = "this library replaces functions of the C library")]
 

@@ -18,7 +18,7 @@ const HEADER: [&str; COLUMNS] = [
 ];
 
 /// Returns the facts, and a table with one line per server and row.
-pub fn draw(facts: &[(&'static str, String)], rows: &[Row]) -> String {
+pub fn render(facts: &[(&'static str, String)], rows: &[Row]) -> String {
     let mut lines = vec![HEADER.map(str::to_owned)];
     for row in rows {
         let mut title: [String; COLUMNS] = std::array::from_fn(|_| String::new());
@@ -32,7 +32,7 @@ pub fn draw(facts: &[(&'static str, String)], rows: &[Row]) -> String {
     let mut text: String = facts.iter().map(|(name, fact)| format!("- {name}: {fact}\n")).collect();
     text.push('\n');
     for (at, line) in lines.iter().enumerate() {
-        text += &drawn(line, &widths);
+        text += &render_line(line, &widths);
         if at == 0 {
             text += &rule(&widths);
         }
@@ -48,7 +48,7 @@ fn rule(widths: &[usize; COLUMNS]) -> String {
     format!("|{}\n", widths.iter().enumerate().map(cell).collect::<String>())
 }
 
-fn drawn(line: &[String; COLUMNS], widths: &[usize; COLUMNS]) -> String {
+fn render_line(line: &[String; COLUMNS], widths: &[usize; COLUMNS]) -> String {
     let cells = line.iter().zip(widths).enumerate().map(|(column, (cell, &width))| {
         // Names are aligned to the left, numbers to the right.
         if column < 3 { format!(" {cell:<width$} |") } else { format!(" {cell:>width$} |") }

@@ -76,7 +76,7 @@ impl Who {
 }
 
 /// A load, which makes two rows: the requests per second beside a Valkey with two replicas, and the
-/// leader's processor time beside a lone Valkey's.
+/// leader's CPU time beside a lone Valkey's.
 struct Spec {
     title: String,
     who: Vec<Who>,
@@ -157,7 +157,7 @@ impl Field {
         Cell { note: server.err().or(crowded), ..Cell::new(who.name(), promise) }
     }
 
-    /// Adds a round to the cells for the rate and for the leader's processor time.
+    /// Adds a round to the cells for the rate and for the leader's CPU time.
     fn measure(&mut self, who: Who, work: &Work, [rate, time]: &mut [Cell; 2]) -> Outcome<()> {
         // The leader may have changed.
         self.ours.wait_until_ready()?;

@@ -15,11 +15,11 @@ use crate::Outcome;
 use crate::load::Cipher;
 use crate::servers::ours::Binaries;
 
-/// The paths of the certificate that all servers use, of its key, and of its authority.
+/// The paths of the certificate that all servers use, of its key, and of its CA's certificate.
 pub struct Certificate {
     pub cert: String,
     pub key: String,
-    pub authority: String,
+    pub ca: String,
     client: Arc<ClientConfig>,
 }
 
@@ -33,15 +33,15 @@ impl Certificate {
             return Err(format!("cannot make a certificate: {reason}").into());
         }
         let path = |name| dir.join(name).display().to_string();
-        let authority = path("ca.crt");
+        let ca = path("ca.crt");
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(&authority)?)?;
+        roots.add(CertificateDer::from_pem_file(&ca)?)?;
         let client = ClientConfig::builder_with_provider(Arc::new(provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();
         let client = Arc::new(client);
-        Ok(Self { cert: path("node.crt"), key: path("node.key"), authority, client })
+        Ok(Self { cert: path("node.crt"), key: path("node.key"), ca, client })
     }
 
     /// Begins a client's session with a server that has this certificate.

@@ -8,7 +8,8 @@ replicas: 3
 # The number of shards. Read shards.md before you raise it, and kubernetes.md before you lower it.
 shards: 1
 
-# The Secret whose key `password` closes a new cluster. An empty name leaves the cluster open.
+# The Secret whose key `password` is the password of a new cluster. With an empty name, the cluster
+# has no authentication.
 passwordSecret: raftcache-password
 
 tls:
@@ -33,7 +34,7 @@ resources:
   requests: {cpu: 500m, memory: 2Gi}
   limits: {memory: 2Gi}
 
-# A volume holds up to three snapshots and the journal. An empty class means the default one.
+# A volume holds up to three snapshots and the write-ahead log. An empty class means the default one.
 storage:
   size: 10Gi
   class: ""

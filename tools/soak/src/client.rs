@@ -1,5 +1,6 @@
 //! A connection of the application. Every request gets one of the three outcomes that the README
-//! names, and every answer is judged by [`crate::checkers::answers`], whichever workload has asked.
+//! names, and every answer is checked by [`crate::checkers::answers`], whichever workload has
+//! asked.
 //!
 //! A client never repeats a request by itself, so a history shows all that was sent.
 
@@ -159,7 +160,8 @@ impl<'a> Client<'a> {
         self.run.report.count(&done_figure(self.workload), done);
     }
 
-    /// Connects unless the client is connected. A failure is judged, and followed by a short sleep.
+    /// Connects unless the client is connected. A failure is checked like an answer, and followed
+    /// by a short sleep.
     pub fn open(&mut self) -> Result<()> {
         let start = self.run.timeline.now();
         let Err(text) = self.connect() else { return Ok(()) };
@@ -179,8 +181,8 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Waits for the next reply or message, and judges it. The time counts from this call, because a
-    /// reply in a pipeline waits for those before it.
+    /// Waits for the next reply or message, and checks it. The time counts from this call, because
+    /// a reply in a pipeline waits for those before it.
     pub fn receive(&mut self, kind: Kind, what: &str) -> Outcome {
         let Some(connection) = &mut self.connection else { return Outcome::Unknown };
         let start = self.run.timeline.now();

@@ -28,10 +28,10 @@ pub struct Cluster {
     /// Their number without the visitor, to which no client connects.
     pub lasting_nodes: usize,
     nodes_per_shard: usize,
-    /// The logins and the authority's certificate are absent in an open cluster.
+    /// The logins and the CA's certificate are absent in a cluster without authentication.
     pub admin: Option<Login>,
     pub application: Option<Login>,
-    authority: Option<Vec<u8>>,
+    ca: Option<Vec<u8>>,
 }
 
 impl Cluster {
@@ -47,7 +47,7 @@ impl Cluster {
                 nodes_per_shard: 1,
                 admin: None,
                 application: None,
-                authority: None,
+                ca: None,
             });
         }
         let lasting_nodes = plan.shards * plan.nodes_per_shard();
@@ -61,7 +61,7 @@ impl Cluster {
             nodes_per_shard: plan.nodes_per_shard(),
             admin: None,
             application: None,
-            authority: None,
+            ca: None,
         };
         if !plan.is_secure {
             return Ok(cluster);
@@ -75,7 +75,7 @@ impl Cluster {
         fs::write(plan.folder.join("password"), &admin.password).map_err(in_folder)?;
         let mut command = cachecli(plan)?;
         finish(command.arg("cert").args(cluster.nodes.iter().map(|node| &node.name)))?;
-        cluster.authority = Some(fs::read(plan.folder.join("certs/ca.crt")).map_err(in_folder)?);
+        cluster.ca = Some(fs::read(plan.folder.join("certs/ca.crt")).map_err(in_folder)?);
         cluster.admin = Some(admin);
         cluster.application = Some(login("application"));
         Ok(cluster)
@@ -111,11 +111,11 @@ impl Cluster {
         let address = address(self.nodes[node].port);
         let login = login.map(|Login { user, password }| format!("{user}:{password}@"));
         let login = login.unwrap_or_default();
-        let client = match &self.authority {
+        let client = match &self.ca {
             None => redis::Client::open(format!("redis://{login}{address}"))?,
-            Some(authority) => redis::Client::build_with_tls(
+            Some(ca) => redis::Client::build_with_tls(
                 format!("rediss://{login}{address}"),
-                redis::TlsCertificates { client_tls: None, root_cert: Some(authority.clone()) },
+                redis::TlsCertificates { client_tls: None, root_cert: Some(ca.clone()) },
             )?,
         };
         client.get_connection_with_timeout(timeout)

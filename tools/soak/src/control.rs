@@ -13,7 +13,7 @@ use crate::plan::Plan;
 use crate::run::Run;
 use crate::{Result, command};
 
-/// The program, which is looked up in `PATH`.
+/// The binary, which is looked up in `PATH`.
 const PROGRAM: &str = "redis-server";
 /// The shortest run, in which every pattern gets something done.
 const SHORTEST: Duration = Duration::from_secs(5);

@@ -116,7 +116,7 @@ impl Start {
     }
 }
 
-/// Starts a node, waits until it serves, and judges how long that took.
+/// Starts a node, waits until it serves, and checks how long that took.
 fn restart(run: &Run, number: usize, killed_at: Duration) -> Result<()> {
     let node = &run.cluster.nodes[number];
     let begun = run.timeline.now();
@@ -133,7 +133,7 @@ fn restart(run: &Run, number: usize, killed_at: Duration) -> Result<()> {
 
     let text = format!(
         "{} serves after {:.1?}, with {loading:.1?} of loading and {cpu_time:.1?} of \
-         processor time; the goal is {:.1?}",
+         CPU time; the goal is {:.1?}",
         node.name,
         start.total,
         start.goal()

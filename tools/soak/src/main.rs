@@ -109,12 +109,12 @@ fn soak() -> Result<ExitCode> {
     Ok(conclude(run, result.is_some()))
 }
 
-/// Founds the cluster, and runs the workloads through all phases.
+/// Bootstraps the cluster, and runs the workloads through all phases.
 fn exercise(run: &Run, selection: &Selection, ending: &mpsc::Sender<Result<()>>) -> Result<()> {
     if run.plan.is_control {
         control::start(run)?;
     } else {
-        operator::found(run)?;
+        operator::bootstrap(run)?;
     }
     let Selection { steady, surges } = selection;
     both(
@@ -172,7 +172,7 @@ fn supervise(
 fn conclude(run: &Run, is_complete: bool) -> ExitCode {
     let Run { plan, cluster, report, .. } = run;
     watch::logs(run);
-    // Threads that still run would report the end of the nodes as failures.
+    // Threads that still run would report it as a failure that the nodes are gone.
     report.close();
     cluster.nodes.iter().for_each(node::Node::retire);
     let summary = report.summary();

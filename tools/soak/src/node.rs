@@ -54,14 +54,15 @@ impl Node {
         let log = log.map_err(|error| format!("cannot open {}: {error}", self.log.display()))?;
         let mut command = without_settings(&self.program);
         command.args(&self.flags).stdout(Stdio::null()).stderr(log);
-        // `cached` ends with this program even if that is killed. Ctrl-C reaches only this program.
+        // `cached` exits together with the soak, even if the soak is killed. Ctrl-C reaches only
+        // the soak.
         command.env("CACHED_EXIT_WITH_STDIN", "1").stdin(Stdio::piped()).process_group(0);
         let failed = |error| format!("cannot start {}: {error}", self.program.display());
         process.child = Some(command.spawn().map_err(failed)?);
         Ok(())
     }
 
-    /// Ends the process with SIGKILL, and waits for it.
+    /// Kills the process with SIGKILL, and waits for it.
     pub fn kill(&self) {
         let mut process = self.process.locked();
         if let Some(mut child) = process.child.take() {
@@ -87,7 +88,7 @@ impl Node {
         self.process.locked().child.as_ref().map(Child::id)
     }
 
-    /// Returns the exit status, once, if the process has ended without [`Node::kill`].
+    /// Returns the exit status, once, if the process has exited without [`Node::kill`].
     pub fn take_exit(&self) -> Option<ExitStatus> {
         let mut process = self.process.locked();
         let status = process.child.as_mut()?.try_wait().ok()??;
@@ -103,7 +104,7 @@ impl Node {
         Some(kib * 1024)
     }
 
-    /// Returns the processor time that the process has used outside the kernel.
+    /// Returns the CPU time that the process has used outside the kernel.
     pub fn cpu_time(&self) -> Option<Duration> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid()?)).ok()?;
         let (_, behind_name) = stat.rsplit_once(')')?;

@@ -1,6 +1,7 @@
-//! What an operator does: founding the cluster, asking its nodes, and waiting until all of them serve.
+//! What an operator does: bootstrapping the cluster, asking its nodes, and waiting until all of
+//! them serve.
 //!
-//! These requests aren't part of the application, so their errors and delays aren't judged.
+//! These requests aren't part of the application, so their errors and delays aren't checked.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,8 +17,8 @@ use crate::{Result, command};
 /// The longest wait for a cluster whose nodes all run. A healthy one needs far less.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
-/// The rights of the application in a cluster with a password.
-const RIGHTS: [&str; 6] = ["~app:*", "&app:*", "+@all", "-@dangerous", "+sort", "+info"];
+/// The permissions of the application in a cluster with a password.
+const PERMISSIONS: [&str; 6] = ["~app:*", "&app:*", "+@all", "-@dangerous", "+sort", "+info"];
 
 /// An administrator's connection to one node. It is opened again after an error.
 pub struct Operator<'a> {
@@ -85,7 +86,7 @@ impl Info {
 }
 
 /// Starts all nodes, and makes one cluster of them.
-pub fn found(run: &Run) -> Result<()> {
+pub fn bootstrap(run: &Run) -> Result<()> {
     let Run { plan, cluster, .. } = run;
     for node in &cluster.nodes {
         node.start()?;
@@ -100,7 +101,7 @@ pub fn found(run: &Run) -> Result<()> {
     }
     if let Some(login) = &cluster.application {
         let password = format!(">{}", login.password);
-        let create = command!["ACL", "SETUSER", &login.user, "on", password, &RIGHTS];
+        let create = command!["ACL", "SETUSER", &login.user, "on", password, &PERMISSIONS];
         Operator::new(run, 0).insist::<()>(&create)?;
         administer_patiently(run, &["tls", "require"])?;
     }
@@ -122,7 +123,7 @@ pub fn move_slots(run: &Run) {
     let mut is_added = false;
     while run.goes_on_after(1000) {
         match run.cluster.administer(&run.plan, if is_added { &remove } else { &add }) {
-            // A fault may end the tool, but not the moves.
+            // A fault may make `cachecli` exit, but the moves go on.
             Err(error) if !error.contains("removed already") => {
                 run.tell(error.rsplit("has failed: ").next().unwrap_or_default());
             }
@@ -173,7 +174,7 @@ pub fn terms(run: &Run) -> Result<Vec<u64>> {
     Ok(terms)
 }
 
-/// Returns the node that leads a shard, unless an election is under way.
+/// Returns the node that leads a shard, unless an election is in progress.
 pub fn leader(run: &Run, shard: usize) -> Option<usize> {
     let leads = |&node: &usize| Operator::new(run, node).info().is_ok_and(|info| info.is_leader());
     run.cluster.members(shard).find(leads)

@@ -42,8 +42,8 @@ impl Plan {
     /// Makes the plan from the variables that `lookup` returns. An empty one counts as not set.
     pub fn new(lookup: impl Fn(&str) -> Option<String>) -> Result<Self> {
         let text = |name: &str| lookup(name).filter(|value| !value.is_empty());
-        let choice = |name: &str, no: &str, yes: &str, drawn: bool| match text(name) {
-            None => Ok(drawn),
+        let choice = |name: &str, no: &str, yes: &str, random: bool| match text(name) {
+            None => Ok(random),
             Some(value) if value == no || value == yes => Ok(value == yes),
             Some(value) => Err(format!("{name}={value}: use {no} or {yes}")),
         };
@@ -56,7 +56,8 @@ impl Plan {
         if !(0.0..=1440.0).contains(&minutes) {
             return Err(format!("MINUTES={minutes}: use 0 to 1440"));
         }
-        // Every choice is drawn even if it is forced, so that forcing one leaves the others alone.
+        // Every choice is generated even if it is forced, so that forcing one leaves the others
+        // alone.
         let mut rng = Rng::with_seed(seed);
         let has_two_shards = choice("SHARDS", "1", "2", rng.bool())?;
         let is_secure = choice("TLS", "0", "1", rng.bool())?;
@@ -144,15 +145,15 @@ mod tests {
 
     use super::*;
 
-    fn plan(words: &str) -> Result<Plan> {
+    fn plan(input: &str) -> Result<Plan> {
         Plan::new(|name| {
-            let value = words.split(' ').find_map(|word| word.strip_prefix(&format!("{name}=")));
+            let value = input.split(' ').find_map(|pair| pair.strip_prefix(&format!("{name}=")));
             value.map(str::to_owned)
         })
     }
 
     #[test]
-    fn seeds_draw_every_kind_of_cluster() {
+    fn seeds_generate_every_kind_of_cluster() {
         let plans = (0..200).map(|seed| plan(&format!("SEED={seed}")).unwrap());
         let kinds: BTreeSet<_> = plans
             .map(|plan| (plan.shards, plan.is_secure, plan.is_full, plan.has_read_replicas))
@@ -176,8 +177,8 @@ mod tests {
 
     #[test]
     fn wrong_values_are_refused() {
-        for words in ["SHARDS=3", "TLS=yes", "MINUTES=-1", "MINUTES=NaN", "SEED=x"] {
-            assert!(plan(words).is_err_and(|error| error.starts_with(words)), "{words}");
+        for input in ["SHARDS=3", "TLS=yes", "MINUTES=-1", "MINUTES=NaN", "SEED=x"] {
+            assert!(plan(input).is_err_and(|error| error.starts_with(input)), "{input}");
         }
     }
 }

@@ -26,6 +26,7 @@ pub enum Check {
     Tokens,
     Limits,
     Caches,
+    /// A user that is turned off loses its permissions on connections that are already open.
     Rights,
     InTime,
     Errors,

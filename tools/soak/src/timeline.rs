@@ -89,7 +89,7 @@ impl Timeline {
         !self.overlapping(period, span).is_empty()
     }
 
-    /// Whether a period of this kind is under way.
+    /// Whether a period of this kind is in progress.
     pub fn is_in(&self, period: Period) -> bool {
         self.touches(period, self.since(self.now()))
     }

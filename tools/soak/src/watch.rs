@@ -13,7 +13,7 @@ use crate::run::Run;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The manual's limit for the buffers of all clients.
 const BUFFERS: u64 = 576 * MIB;
-/// Room for the journal behind two snapshots, with its segments that are only partly used.
+/// Room for the write-ahead log behind two snapshots, with its segments that are only partly used.
 const JOURNAL: u64 = 640 * MIB;
 
 /// A size that has a bound. A failure is reported once, and the peak is kept as a figure.
@@ -42,7 +42,7 @@ impl Gauge {
     }
 }
 
-/// Compares the data set of a node with the ceiling, until the program ends.
+/// Compares the data set of a node with the ceiling, until the soak exits.
 pub fn data_set(run: &Run, number: usize) {
     let mut gauge = Gauge::new(Check::Ceiling, "data", run.plan.ceiling());
     let mut operator = Operator::new(run, number);
@@ -54,7 +54,7 @@ pub fn data_set(run: &Run, number: usize) {
     }
 }
 
-/// Watches the process and the files of a node, until the program ends.
+/// Watches the process and the files of a node, until the soak exits.
 pub fn process(run: &Run, number: usize) {
     let node = &run.cluster.nodes[number];
     let ceiling = run.plan.ceiling();
@@ -64,7 +64,7 @@ pub fn process(run: &Run, number: usize) {
     let mut disk = Gauge::new(Check::Disk, "files", 4 * ceiling + JOURNAL);
     loop {
         if let Some(status) = node.take_exit() {
-            run.report.fail(Check::Nodes, format!("{} has ended by itself: {status}", node.name));
+            run.report.fail(Check::Nodes, format!("{} has exited by itself: {status}", node.name));
         }
         if let Some(bytes) = node.peak_resident() {
             resident.record(run, node, bytes);

@@ -159,7 +159,7 @@ fn log() -> Key {
 }
 
 #[test]
-fn a_key_expires_with_the_first_entry_at_its_deadline() {
+fn a_key_expires_with_the_first_entry_at_its_expiry_time() {
     let key = log();
     assert_eq!(key.next(), 4);
     assert!(key.explains(0, None) && key.explains(0, Some(7)));

@@ -26,7 +26,7 @@ const MIN_CACHE_BYTES: u64 = 12 << 20;
 /// The distance between the first new keys of two rounds.
 const NEW_KEYS_PER_ROUND: u64 = 1_000_000_000;
 
-/// A server, and the way to it.
+/// A server, and how clients connect to it.
 pub struct Contestant<'a> {
     pub server: Server,
     /// `None` if the load is sent without TLS. Other commands never use it.
@@ -133,12 +133,12 @@ impl Contestant<'_> {
     }
 
     fn template(&self, load: &Load, command: Command) -> Outcome<Template> {
-        let mut words = command.words.to_owned();
+        let mut args = command.args.to_owned();
         if let Kind::Script(script) = load.kind {
             let mut connection = Connection::open(self.plain_address())?;
-            words = words.replace("<digest>", &connection.call(&["SCRIPT", "LOAD", script])?);
+            args = args.replace("<digest>", &connection.call(&["SCRIPT", "LOAD", script])?);
         }
-        let mut template = Template::new(&words, command.reply);
+        let mut template = Template::new(&args, command.reply);
         if load.kind == Kind::AsUser {
             template.login = Some(LOGIN);
         }

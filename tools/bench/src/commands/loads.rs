@@ -17,10 +17,10 @@ pub struct Load {
     pub command: Command,
 }
 
-/// The words of a [`Template`](super::template::Template), and the beginning of its reply.
+/// The arguments of a [`Template`](super::template::Template), and the beginning of its reply.
 #[derive(Clone, Copy)]
 pub struct Command {
-    pub words: &'static str,
+    pub args: &'static str,
     pub reply: &'static str,
 }
 
@@ -34,13 +34,13 @@ pub enum Kind {
     NewKeys,
     /// Each request has such a key, and the server has to evict another one.
     FullCache,
-    /// The word `<digest>` in the command names this script.
+    /// The argument `<digest>` in the command names this script.
     Script(&'static str),
     /// BullMQ sends its own commands.
     BullMq,
 }
 
-/// Counts a client's requests in a window that outlasts the measurement.
+/// Counts a client's requests in a window that is longer than the measurement.
 const RATE_LIMITER: &str = "
     local count = redis.call('INCR', KEYS[1])
     if count == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
@@ -49,21 +49,21 @@ const RATE_LIMITER: &str = "
 
 const READER: &str = "return redis.call('GET', KEYS[1])";
 
-const SET: Command = Command { words: "SET <key> <value>", reply: "+OK" };
-const SET_TTL: Command = Command { words: "SET <key> <value> EX 3600", reply: "+OK" };
-const GET: Command = Command { words: "GET <key>", reply: "$256\r" };
-const SET_NX: Command = Command { words: "SET <key> <value> NX", reply: "+OK" };
-const INCR: Command = Command { words: "INCR <key>", reply: ":" };
-const HSET: Command = Command { words: "HSET <key> field <element>", reply: ":" };
-const HGET: Command = Command { words: "HGET <key> field", reply: "$32\r" };
-const LPUSH: Command = Command { words: "LPUSH <key> <element>", reply: ":" };
-const ZADD: Command = Command { words: "ZADD <key> <score> <element>", reply: ":1\r" };
-const XADD: Command = Command { words: "XADD <key> * field <element>", reply: "$" };
-const PUBLISH: Command = Command { words: "PUBLISH <key> <element>", reply: ":0\r" };
-const LIMIT: Command = Command { words: "EVALSHA <digest> 1 <key> 600000 100", reply: ":" };
-const READ: Command = Command { words: "EVALSHA <digest> 1 <key>", reply: "$256\r" };
-const EMPTY_POP: Command = Command { words: "RPOP <key>", reply: "$-1" };
-const FREE_LOCK: Command = Command { words: "SET <key> <element> NX PX 600000", reply: "+OK" };
+const SET: Command = Command { args: "SET <key> <value>", reply: "+OK" };
+const SET_TTL: Command = Command { args: "SET <key> <value> EX 3600", reply: "+OK" };
+const GET: Command = Command { args: "GET <key>", reply: "$256\r" };
+const SET_NX: Command = Command { args: "SET <key> <value> NX", reply: "+OK" };
+const INCR: Command = Command { args: "INCR <key>", reply: ":" };
+const HSET: Command = Command { args: "HSET <key> field <element>", reply: ":" };
+const HGET: Command = Command { args: "HGET <key> field", reply: "$32\r" };
+const LPUSH: Command = Command { args: "LPUSH <key> <element>", reply: ":" };
+const ZADD: Command = Command { args: "ZADD <key> <score> <element>", reply: ":1\r" };
+const XADD: Command = Command { args: "XADD <key> * field <element>", reply: "$" };
+const PUBLISH: Command = Command { args: "PUBLISH <key> <element>", reply: ":0\r" };
+const LIMIT: Command = Command { args: "EVALSHA <digest> 1 <key> 600000 100", reply: ":" };
+const READ: Command = Command { args: "EVALSHA <digest> 1 <key>", reply: "$256\r" };
+const EMPTY_POP: Command = Command { args: "RPOP <key>", reply: "$-1" };
+const FREE_LOCK: Command = Command { args: "SET <key> <element> NX PX 600000", reply: "+OK" };
 const TAKEN_LOCK: Command = Command { reply: "$-1", ..FREE_LOCK };
 
 /// Returns a load without a pipeline, whose own command fills the keys.

@@ -91,8 +91,8 @@ fn start<'a>(settings: &Settings, dir: &Path, certificate: &'a Certificate) -> O
         return Ok(field);
     }
 
-    let Certificate { cert, key, authority, .. } = certificate;
-    let flags = ["--tls-cert", cert, "--tls-key", key, "--tls-ca", authority, "--peer-tls", "only"];
+    let Certificate { cert, key, ca, .. } = certificate;
+    let flags = ["--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls", "only"];
     let ours_tls = cluster(&settings.binaries, "ours-tls", &flags)?;
     let address = ours_tls.addresses[ours_tls.leader];
     let ours_tls = secure(ours_tls, address);

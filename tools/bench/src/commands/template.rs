@@ -16,13 +16,13 @@ const SCORE_DIGITS: u32 = 6;
 
 /// A command with placeholders, and the reply that it must get.
 ///
-/// | word | stands for |
+/// | placeholder | is replaced by |
 /// |---|---|
 /// | `<key>` | the generator's key |
 /// | `<value>`, `<element>` | random bytes |
 /// | `<score>` | a random number |
 pub struct Template {
-    words: Vec<Word>,
+    args: Vec<Arg>,
     /// The bytes with which every reply has to begin.
     reply: &'static str,
     /// The user and password that each connection logs in with, if any.
@@ -31,7 +31,7 @@ pub struct Template {
     open_setups: Cell<usize>,
 }
 
-enum Word {
+enum Arg {
     Fixed(String),
     Key,
     Noise { bytes: usize },
@@ -39,17 +39,17 @@ enum Word {
 }
 
 impl Template {
-    /// Parses a command whose words are separated by spaces.
+    /// Parses a command whose arguments are separated by spaces.
     pub fn new(command: &str, reply: &'static str) -> Self {
-        let parse = |word: &str| match word {
-            "<key>" => Word::Key,
-            "<value>" => Word::Noise { bytes: VALUE_BYTES },
-            "<element>" => Word::Noise { bytes: ELEMENT_BYTES },
-            "<score>" => Word::Score,
-            _ => Word::Fixed(word.to_owned()),
+        let parse = |arg: &str| match arg {
+            "<key>" => Arg::Key,
+            "<value>" => Arg::Noise { bytes: VALUE_BYTES },
+            "<element>" => Arg::Noise { bytes: ELEMENT_BYTES },
+            "<score>" => Arg::Score,
+            _ => Arg::Fixed(arg.to_owned()),
         };
         Self {
-            words: command.split(' ').map(parse).collect(),
+            args: command.split(' ').map(parse).collect(),
             reply,
             login: None,
             open_setups: Cell::new(0),
@@ -86,22 +86,22 @@ impl Wire for Template {
     }
 
     fn put_set(&self, key: &[u8], _value: &[u8], output: &mut Vec<u8>) {
-        put_length(b'*', self.words.len(), output);
-        for word in &self.words {
-            match word {
-                Word::Fixed(text) => {
+        put_length(b'*', self.args.len(), output);
+        for arg in &self.args {
+            match arg {
+                Arg::Fixed(text) => {
                     put_length(b'$', text.len(), output);
                     output.extend_from_slice(text.as_bytes());
                 }
-                Word::Key => {
+                Arg::Key => {
                     put_length(b'$', key.len(), output);
                     output.extend_from_slice(key);
                 }
-                Word::Noise { bytes } => {
+                Arg::Noise { bytes } => {
                     put_length(b'$', *bytes, output);
                     noise::put(*bytes, output);
                 }
-                Word::Score => {
+                Arg::Score => {
                     let digits = SCORE_DIGITS as usize;
                     put_length(b'$', digits, output);
                     put_digits(noise::number() % 10_u64.pow(SCORE_DIGITS), digits, output);

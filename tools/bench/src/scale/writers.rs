@@ -69,12 +69,12 @@ impl Bulk {
     }
 
     fn put_mset(&self, writes: Range<u64>, output: &mut Vec<u8>) {
-        let mut words = vec![b"MSET".to_vec()];
+        let mut args = vec![b"MSET".to_vec()];
         for write in writes {
-            put_key(PREFIX, write % self.keys, words.push_mut(Vec::new()));
-            noise::put(VALUE_BYTES, words.push_mut(Vec::new()));
+            put_key(PREFIX, write % self.keys, args.push_mut(Vec::new()));
+            noise::put(VALUE_BYTES, args.push_mut(Vec::new()));
         }
-        put_command(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), output);
+        put_command(&args.iter().map(Vec::as_slice).collect::<Vec<_>>(), output);
     }
 }
 

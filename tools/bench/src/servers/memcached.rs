@@ -25,10 +25,10 @@ pub fn start(dir: &Path) -> Outcome<Server> {
     // As root, memcached only runs if a user is named.
     let flags =
         ["-l", "127.0.0.1", "-p", &port, "-U", "0", "-m", "4096", "-c", "15000", "-u", "root"];
-    let command = [PROGRAM].iter().chain(&flags).map(|&word| word.to_owned()).collect();
+    let command = [PROGRAM].iter().chain(&flags).map(|&arg| arg.to_owned()).collect();
     let node = Process::start(command, &dir.join("log"))?;
     wait_for(PROGRAM, || TcpStream::connect(address).ok())
-        .map_err(|error| format!("{error}\n{}", node.last_words()))?;
+        .map_err(|error| format!("{error}\n{}", node.output_tail()))?;
     Ok(Server {
         name: PROGRAM,
         promise: Promise { writes: "in 1 memory", reads: "1 copy" },

@@ -28,7 +28,7 @@ pub struct Promise {
 }
 
 impl Promise {
-    /// Stands in the table for a server that couldn't be started.
+    /// The placeholder in the table for a server that couldn't be started.
     pub const NONE: Self = Self { writes: "–", reads: "–" };
 }
 
@@ -93,8 +93,7 @@ fn run_from(
 }
 
 impl Server {
-    /// Executes the work at these addresses. Also returns the processor time that all nodes used
-    /// for it.
+    /// Executes the work at these addresses. Also returns the CPU time that all nodes used for it.
     pub fn measure(&self, addresses: &[SocketAddr], work: &Work) -> Outcome<(Tally, Duration)> {
         let mut before = Ok(Duration::ZERO);
         let tally = run_from(self.speaks, addresses, work, &mut || before = self.cpu_time())?;
@@ -106,7 +105,7 @@ impl Server {
         run_from(self.speaks, &self.addresses[self.leader..=self.leader], work, begin)
     }
 
-    /// Returns the processor time that all nodes have used.
+    /// Returns the CPU time that all nodes have used.
     pub fn cpu_time(&self) -> Outcome<Duration> {
         let times = self.nodes.iter().map(Process::cpu_time);
         Ok(times.sum::<Result<Duration, _>>()?)

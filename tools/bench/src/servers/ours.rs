@@ -24,12 +24,12 @@ pub const RELEASE_NAME: &str = "raftcache, the last release";
 /// The maximum number of nodes.
 const MOST: usize = 8;
 
-/// The two programs of raftcache.
+/// The two binaries of raftcache.
 #[derive(Debug, Clone)]
 pub struct Binaries {
     pub cached: PathBuf,
     pub cachecli: PathBuf,
-    /// The words before `cached` in the command that starts a node.
+    /// The arguments before `cached` in the command that starts a node.
     pub launcher: Vec<String>,
 }
 
@@ -207,8 +207,8 @@ impl Cluster {
             self.server.addresses.iter().position(|at| all_are && *at == address)
         });
         self.server.leader = leader.map_err(|error| {
-            let words: Vec<_> = self.server.nodes.iter().map(Process::last_words).collect();
-            format!("{error}\n{}", words.join("\n"))
+            let outputs: Vec<_> = self.server.nodes.iter().map(Process::output_tail).collect();
+            format!("{error}\n{}", outputs.join("\n"))
         })?;
         Ok(())
     }

@@ -52,8 +52,8 @@ impl Flavour {
         version_of(self.program, "--version")
     }
 
-    /// Starts a server that syncs its append-only file before it acknowledges a write. The words of
-    /// `launcher` stand before the program in its command.
+    /// Starts a server that syncs its append-only file before it acknowledges a write. In its
+    /// command line, the arguments in `launcher` precede the server's binary.
     pub fn start_durable(self, dir: &Path, launcher: &[String]) -> Outcome<Server> {
         let promise = Promise { writes: "on 1 disk", reads: "1 copy" };
         start(self, self.durable_name, promise, dir, launcher, &DURABLE)
@@ -114,7 +114,7 @@ fn use_certificate(server: &mut Connection, certificate: &Certificate) -> Outcom
     let settings = [
         ["tls-cert-file", &certificate.cert],
         ["tls-key-file", &certificate.key],
-        ["tls-ca-cert-file", &certificate.authority],
+        ["tls-ca-cert-file", &certificate.ca],
         ["tls-auth-clients", "no"],
         ["tls-replication", "yes"],
     ];
@@ -141,7 +141,7 @@ fn start(
     command.extend(common.chain(flags).map(|&flag| flag.to_owned()));
     let node = Process::start(command, &dir.join("log"))?;
     let is_up = || Connection::open(address).ok()?.call(&["PING"]).ok();
-    wait_for(name, is_up).map_err(|error| format!("{error}\n{}", node.last_words()))?;
+    wait_for(name, is_up).map_err(|error| format!("{error}\n{}", node.output_tail()))?;
     let speaks = Speaks::Wire(&Resp { db: 0, stale: false });
     Ok(Server { name, promise, speaks, nodes: vec![node], addresses: vec![address], leader: 0 })
 }

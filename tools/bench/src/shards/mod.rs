@@ -21,7 +21,7 @@ use crate::servers::{Server, filling};
 use crate::{Outcome, Settings};
 
 const FIT: &str = "shards: keys of 100 bytes that fit, with the same limit per node";
-const BUSIEST: &str = "shards: processor time of the busiest node per request of the cluster";
+const BUSIEST: &str = "shards: CPU time of the busiest node per request of the cluster";
 const ERRORS: &str = "shards: a rebalance under load, errors at clients";
 const TAIL: &str = "shards: a rebalance under load, p99.9";
 const LONGEST: &str = "shards: a rebalance under load, longest wait";
@@ -108,18 +108,18 @@ impl Client {
     fn masters(address: SocketAddr) -> Outcome<Vec<SocketAddr>> {
         let mut owners = vec![address; SLOTS];
         for line in Connection::open(address)?.call(&["CLUSTER", "NODES"])?.lines() {
-            let words = Vec::from_iter(line.split([' ', '@']));
-            for range in &words[9..] {
+            let fields = Vec::from_iter(line.split([' ', '@']));
+            for range in &fields[9..] {
                 let (first, last) = range.split_once('-').unwrap_or((range, range));
-                owners[first.parse()?..=last.parse()?].fill(words[1].parse()?);
+                owners[first.parse()?..=last.parse()?].fill(fields[1].parse()?);
             }
         }
         Ok(owners)
     }
 
-    /// Sends a command whose second word is its key. A missing key is an error.
-    fn call(&mut self, words: &[&str]) -> Outcome<String> {
-        let slot = slot_of(words[1].as_bytes());
+    /// Sends a command whose first argument is its key. A missing key is an error.
+    fn call(&mut self, args: &[&str]) -> Outcome<String> {
+        let slot = slot_of(args[1].as_bytes());
         // Common libraries follow this many redirections.
         for _ in 0..16 {
             let address = self.owners[slot];
@@ -127,7 +127,7 @@ impl Client {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => new.insert(Connection::open(address)?),
             };
-            match connection.call(words) {
+            match connection.call(args) {
                 Err(error) if error.to_string().contains("-MOVED ") => {
                     self.owners = Self::masters(address)?;
                 }
@@ -154,9 +154,9 @@ fn under_load(
             let due = start + INTERVAL * request as u32 / count as u32;
             thread::sleep(due.saturating_duration_since(Instant::now()));
             let key = format!("{PREFIX}{:012}", request as u64 * 7919 % keys);
-            let words: &[&str] =
+            let args: &[&str] =
                 if turn % 2 == number % 2 { &["GET", &key] } else { &["SET", &key, &value] };
-            errors.extend(client.call(words).err().map(|error| error.to_string()));
+            errors.extend(client.call(args).err().map(|error| error.to_string()));
             waits.saturating_record(due.elapsed().as_micros() as u64);
         }
         (errors, waits)

@@ -130,7 +130,7 @@ fn round_trip_row(
     Ok(Row { title, unit: Unit::Microseconds, floor: None, cells })
 }
 
-/// Measures a load at each server in turn. The faster peer stands second, so a goal that is met
+/// Measures a load at each server in turn. The faster peer comes second, so a goal that is met
 /// holds against both.
 fn measure_load(settings: &Settings, field: &[Contestant; 4], load: Load) -> Outcome<Row> {
     eprintln!("{}", load.title());

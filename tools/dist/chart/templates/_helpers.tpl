@@ -39,8 +39,8 @@ app.kubernetes.io/component: {{ .shard | default "node" }}
 {{- end }}
 
 {{/*
-The client addresses of the first pods, which found the cluster. They are a majority of all pods. The
-list is the same for three to five pods, so that growing restarts none.
+The client addresses of the first pods, which bootstrap the cluster. They are a majority of all pods.
+The list is the same for three to five pods, so that growing restarts none.
 */}}
 {{- define "raftcache.founders" -}}
 {{- range $i := until (div .Values.replicas 2 | add1 | max 3 | int) -}}

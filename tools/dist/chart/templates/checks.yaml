@@ -1,5 +1,5 @@
 {{/*
-The values that this chart doesn't know, as a list in words. values.schema.json can't refuse them, because
+The values that this chart doesn't know, separated by commas. values.schema.json can't refuse them, because
 an upgrade has to go on with values that an earlier chart has ignored. Helm sets `global`, and a parent
 chart `enabled`.
 */}}

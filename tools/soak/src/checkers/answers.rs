@@ -88,10 +88,10 @@ fn is_script_timeout(error: &str) -> bool {
 }
 
 pub fn classify(kind: Kind, trouble: Option<&Trouble>, circumstances: Circumstances) -> Verdict {
-    let by_time = judge_time(kind, circumstances);
+    let by_time = classify_time(kind, circumstances);
     let by_trouble = match trouble {
         None => Verdict::Allowed,
-        Some(trouble) => judge_trouble(kind, trouble, circumstances.is_overloaded),
+        Some(trouble) => classify_trouble(kind, trouble, circumstances.is_overloaded),
     };
     match (by_trouble, by_time) {
         (Verdict::Wrong(check), _) | (_, Verdict::Wrong(check)) => Verdict::Wrong(check),
@@ -99,7 +99,7 @@ pub fn classify(kind: Kind, trouble: Option<&Trouble>, circumstances: Circumstan
     }
 }
 
-fn judge_time(kind: Kind, circumstances: Circumstances) -> Verdict {
+fn classify_time(kind: Kind, circumstances: Circumstances) -> Verdict {
     // With shards, the timeout applies to each step: reaching the shard, and running there.
     let steps = if circumstances.shards > 1 { 2 } else { 1 };
     if circumstances.waited <= REQUEST_TIMEOUT * steps + SLACK {
@@ -116,7 +116,7 @@ fn judge_time(kind: Kind, circumstances: Circumstances) -> Verdict {
     Verdict::WrongIfHealthy(Check::InTime)
 }
 
-fn judge_trouble(kind: Kind, trouble: &Trouble, is_overloaded: bool) -> Verdict {
+fn classify_trouble(kind: Kind, trouble: &Trouble, is_overloaded: bool) -> Verdict {
     let needs_fault = Verdict::WrongIfHealthy(Check::Errors);
     let gets_pushes = matches!(kind, Kind::Other | Kind::Tracking);
     let reads = matches!(kind, Kind::Read | Kind::Tracking);
@@ -131,7 +131,7 @@ fn judge_trouble(kind: Kind, trouble: &Trouble, is_overloaded: bool) -> Verdict 
     let may_lag = is_overloaded && reads && !error.contains("no leader");
     match code(error) {
         "BUSY" if kind == Kind::Blocking => needs_fault,
-        // The error of the queued command that has caused EXECABORT was judged before.
+        // The error of the queued command that has caused EXECABORT was already checked.
         "BUSY" | "EXECABORT" => Verdict::Allowed,
         "OOM" | "TRYAGAIN" if is_overloaded => Verdict::Allowed,
         "OOM" => Verdict::WrongIfHealthy(Check::Room),
@@ -179,7 +179,10 @@ mod tests {
     #[test]
     fn an_ordinary_write_finds_room_and_no_fault_excuses_a_foreign_error() {
         assert_eq!(error(Kind::Write, "OOM full", REST), Verdict::WrongIfHealthy(Check::Room));
-        assert_eq!(error(Kind::Write, "NOPERM no right", SURGE), Verdict::Wrong(Check::Errors));
+        assert_eq!(
+            error(Kind::Write, "NOPERM no permission", SURGE),
+            Verdict::Wrong(Check::Errors)
+        );
     }
 
     #[test]

@@ -67,7 +67,8 @@ pub fn check(ledger: &Ledger) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Returns a ledger of four confirmed jobs. Job n is pushed at 10n s, and delivered 2 s later.
+    /// Returns a ledger of four acknowledged jobs. Job n is pushed at 10n s, and delivered 2 s
+    /// later.
     fn ledger(delivered: &[usize]) -> Ledger {
         let push = |job: u64| Answer {
             outcome: Outcome::Done(redis::Value::Okay),

@@ -1,4 +1,4 @@
-//! Lets the crate `porcupine-rs` judge whether the history of one key is linearizable.
+//! Lets the crate `porcupine-rs` check whether the history of one key is linearizable.
 //!
 //! A call with an unknown outcome has no reply and never returns. So the checker may place it at any
 //! moment after its start, also behind all other calls, where it has no visible effect.

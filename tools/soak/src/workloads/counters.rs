@@ -1,4 +1,4 @@
-//! Counters: every confirmed increment counts exactly once, and a refused one never.
+//! Counters: every acknowledged increment counts exactly once, and a refused one never.
 
 use fastrand::Rng;
 use redis::Cmd;

@@ -1,5 +1,5 @@
-//! Keys with TTLs of a few seconds, each of which is written once. A key ends at about its deadline,
-//! and once any client has seen it gone, it stays gone at every node.
+//! Keys with TTLs of a few seconds, each of which is written once. A key disappears at about its
+//! expiry time, and once any client has seen it gone, it stays gone at every node.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -21,7 +21,7 @@ const TOLERANCE: Duration = Duration::from_secs(1);
 /// The number of living keys of one client.
 const LIVING: usize = 8;
 
-/// A key whose SET was confirmed.
+/// A key whose SET was acknowledged.
 struct Lease {
     key: String,
     set: Span,
@@ -35,7 +35,7 @@ impl Lease {
             return Some("has outlived");
         }
         if !exists && !may_be_evicted && read.end + TOLERANCE < self.set.start + self.ttl {
-            return Some("has ended before");
+            return Some("has expired before");
         }
         None
     }
@@ -111,12 +111,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_ends_far_from_its_deadline_is_rejected() {
+    fn a_key_that_disappears_far_from_its_expiry_time_is_rejected() {
         let ttl = Duration::from_secs(10);
         let lease = Lease { key: String::new(), set: Span::seconds(0, 2), ttl };
         assert_eq!(lease.problem(Span::seconds(14, 15), true, true), Some("has outlived"));
         assert_eq!(lease.problem(Span::seconds(12, 20), true, false), None);
-        assert_eq!(lease.problem(Span::seconds(5, 6), false, false), Some("has ended before"));
+        assert_eq!(lease.problem(Span::seconds(5, 6), false, false), Some("has expired before"));
         assert_eq!(lease.problem(Span::seconds(5, 6), false, true), None);
         assert_eq!(lease.problem(Span::seconds(5, 10), false, false), None);
     }

@@ -2,7 +2,7 @@
 //!
 //! A client at each node calls the same key. After a *window* of calls, all move on to a new key,
 //! which keeps the checker's search short. At the end of the run, every key is read once more. So
-//! a confirmed write that any later fault has lost makes its window fail.
+//! an acknowledged write that any later fault has lost makes its window fail.
 
 use std::fmt::Write;
 use std::sync::Mutex;
@@ -67,7 +67,7 @@ pub fn perform<S: Subject>(run: &Run, name: &'static str) -> Result<()> {
         let (kind, command) = S::command(&key(window), S::READ);
         let reply = Some(number(&client.insist(kind, command)?));
         history.push(Event { client: 0, span: run.timeline.since(start), call: S::READ, reply });
-        judge(run, name, window, history);
+        check_history(run, name, window, history);
     }
     Ok(())
 }
@@ -91,7 +91,7 @@ fn number(value: &Value) -> i64 {
     }
 }
 
-fn judge<O: Object>(run: &Run, name: &str, window: usize, history: &mut [Event<O>]) {
+fn check_history<O: Object>(run: &Run, name: &str, window: usize, history: &mut [Event<O>]) {
     let (check, problem) = match linearizable::check(history) {
         CheckResult::Ok => return run.report.count("linearizable histories", 1),
         CheckResult::Illegal => (Check::Linearizable, "is not linearizable"),

@@ -1,5 +1,5 @@
 //! Three kinds of rate limiter. All clients send their requests at the same moments, and more of
-//! them than the limit allows. [`crate::checkers::rates`] judges those that have passed.
+//! them than the limit allows. [`crate::checkers::rates`] checks those that have passed.
 //!
 //! A request with an unknown outcome counts as denied, as it would in an application.
 
@@ -20,7 +20,7 @@ pub const NAME: &str = "limiters";
 
 /// The time from one burst to the next, in milliseconds. It doesn't divide the window.
 const BURST_INTERVAL: u64 = 700;
-/// The number of fixed windows after which a counter is deleted. No request is under way so long.
+/// The number of fixed windows after which a counter is deleted. No request is in flight so long.
 const KEPT_WINDOWS: u64 = 600;
 /// The distance that TIME may have from the clock of the clients, which share the nodes' machine.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);

@@ -1,5 +1,5 @@
 //! One publisher numbers its messages, and a subscriber at each node listens. While a subscriber is
-//! connected, it gets every confirmed message once and in order, and none that was refused.
+//! connected, it gets every acknowledged message once and in order, and none that was refused.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -106,8 +106,8 @@ fn problem(published: &[Answer], subscription: &Subscription) -> Option<String> 
     let (&first, &last) = (seen.first()?, seen.last()?);
     let is_due = |number: usize| {
         let answer = &published[number];
-        let follows_confirmed = number > first && published[first].is_done();
-        answer.is_done() && (follows_confirmed || answer.span.start > subscription.confirmed_at)
+        let follows_acknowledged = number > first && published[first].is_done();
+        answer.is_done() && (follows_acknowledged || answer.span.start > subscription.confirmed_at)
     };
     let missing = (0..last).find(|&number| is_due(number) && !seen.contains(&number))?;
     Some(format!("message {missing}, published from {}, was skipped", published[missing].span))
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_unconfirmed_messages_may_be_missing_or_late() {
+    fn only_unacknowledged_messages_may_be_missing_or_late() {
         for numbers in [&[][..], &[0, 1, 2], &[1, 2, 4, 6], &[1, 2, 4, 3, 6]] {
             assert_eq!(problem_of(numbers), "");
         }

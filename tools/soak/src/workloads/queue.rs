@@ -1,4 +1,4 @@
-//! Runs a queue with one producer, and a worker at each node. [`crate::checkers::jobs`] judges it.
+//! Runs a queue with one producer, and a worker at each node. [`crate::checkers::jobs`] checks it.
 
 use std::sync::Mutex;
 

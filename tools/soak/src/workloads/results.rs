@@ -67,7 +67,7 @@ struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    /// Runs and judges a task, whose key and channel have this name. Returns `None` after an error.
+    /// Runs and checks a task, whose key and channel have this name. Returns `None` after an error.
     fn run_task(&mut self, name: &str, rng: &mut Rng) -> Option<()> {
         let Run { timeline, report, .. } = self.run;
         for client in [&mut self.worker, &mut self.subscriber, &mut self.reader] {
@@ -80,7 +80,7 @@ impl Waiter<'_> {
             command!["PUBLISH", name, RESULT],
             command!["EXEC"],
         ];
-        // Most workers finish just before SUBSCRIBE, so that their write is under way during GET.
+        // Most workers finish just before SUBSCRIBE, so that their write is in flight during GET.
         let is_worker_first = rng.u8(..4) > 0;
         if is_worker_first {
             self.worker.send(&announcement);

@@ -22,7 +22,8 @@ use crate::{Locked, Result, command};
 pub const NAME: &str = "semaphore";
 
 const TOKENS: [u32; 2] = [1, 2];
-/// The timeout of BLPOP. It outlasts a fair wait, because a client loses its place when it ends.
+/// The timeout of BLPOP. It is longer than a fair wait, because a client that times out loses its
+/// place.
 const TIMEOUT_SECONDS: u64 = 3;
 /// A client starves if it waits for this many times as many turns as there are clients. A server
 /// that always serves the oldest waiter needs a factor of 1.
@@ -122,7 +123,7 @@ impl Semaphore<'_> {
     fn acquire(&self, client: &mut Client, number: usize, generation: usize) -> Option<u32> {
         let Run { timeline, report, .. } = self.run;
         // The server can't keep a place for a client that is still logging in. If this fails, the
-        // request below tries again and is judged.
+        // request below tries again, and its answer is checked.
         let _ = client.open();
         // A wait goes on after a timeout.
         let wait = Wait { start: timeline.now(), turns: 0 };

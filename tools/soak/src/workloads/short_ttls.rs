@@ -22,8 +22,8 @@ const PIPELINE: u64 = 3;
 const LENGTH: Duration = Duration::from_secs(10);
 /// The time that the cluster gets to remove a key.
 const GRACE: Duration = Duration::from_secs(2);
-/// On a slow machine, a removal waits behind all batches that are under way. So twice that many keys
-/// may remain after the grace.
+/// On a slow machine, a removal waits behind all batches that are in flight. So twice that many
+/// keys may remain after the grace.
 const MOST_OVERDUE: u64 = 2 * WRITERS as u64 * PIPELINE * BATCH;
 
 pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
@@ -43,7 +43,7 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
             let answers = if writer == 0 {
                 vec![client.transaction(keys(0).map(|key| command!["SET", key, 1, "PX", 20]))]
             } else {
-                // With a pipeline, the leader always has a write under way.
+                // With a pipeline, the leader always has a write in flight.
                 let set_all = |batch| {
                     let pairs: Vec<_> = keys(batch).map(|key| (key, 1)).collect();
                     command!["MSETEX", BATCH, pairs, "PX", 20]
@@ -69,7 +69,7 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
 
     run.report.count("keys with short TTLs", written.into_inner() as usize);
     if most_overdue > MOST_OVERDUE {
-        let text = format!("{most_overdue} keys still took memory {GRACE:?} after their deadline");
+        let text = format!("{most_overdue} keys still took memory {GRACE:?} after they expired");
         run.report.suspect(Check::Expiry, run.timeline.since(start), text);
     }
     Ok(())

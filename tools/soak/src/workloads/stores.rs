@@ -21,7 +21,7 @@ const MOVED: &str = "app:{stores}:moved";
 const NUMBERS: &str = "app:{stores}:numbers";
 
 pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
-    // SORT with a pattern needs the right to read all keys.
+    // SORT with a pattern needs permission to read all keys.
     let mut client = Client::new(run, NAME, any_node(run, rng)).with_admin_login();
     let parts: Vec<String> = (0..PARTS).map(|part| format!("app:{{stores}}:part:{part}")).collect();
     for (number, part) in parts.iter().enumerate() {

@@ -29,16 +29,16 @@ const STALE_LIMIT: Duration = Duration::from_secs(2);
 const OWN_WRITES: &str = "writes of a key in the writer's own cache";
 
 /// The highest value of each key that a write has returned to any client.
-type Confirmed = [AtomicU64; KEYS];
+type Acknowledged = [AtomicU64; KEYS];
 
 pub fn perform(run: &Run, _: &mut Rng) -> Result<()> {
-    let confirmed = Confirmed::default();
+    let acknowledged = Acknowledged::default();
     at_each_client(run, |number| {
         let mut rng = run.plan.rng(NAME, number);
         while run.goes_on_after(100) {
             let client = Client::new(run, NAME, number);
             let entries = BTreeMap::new();
-            Cache { run, client, confirmed: &confirmed, entries }.serve(&mut rng);
+            Cache { run, client, acknowledged: &acknowledged, entries }.serve(&mut rng);
         }
     });
     if run.report.counted(OWN_WRITES) == 0 {
@@ -51,14 +51,14 @@ pub fn perform(run: &Run, _: &mut Rng) -> Result<()> {
 struct Cache<'a> {
     run: &'a Run,
     client: Client<'a>,
-    confirmed: &'a Confirmed,
+    acknowledged: &'a Acknowledged,
     /// The cached values, by the numbers of their keys.
     entries: BTreeMap<usize, Entry>,
 }
 
 struct Entry {
     value: u64,
-    /// The time since which a higher value is confirmed and the cluster rests, if both are so.
+    /// The time since which a higher value is acknowledged and the cluster rests, if both are so.
     stale_since: Option<Duration>,
 }
 
@@ -112,7 +112,7 @@ impl Cache<'_> {
         let Some(reply) = outcome.done() else { return Some(()) };
 
         let written = counter(&reply);
-        self.confirmed[key].fetch_max(written, Ordering::Relaxed);
+        self.acknowledged[key].fetch_max(written, Ordering::Relaxed);
         report.count(OWN_WRITES, usize::from(was_cached));
         if let Some(Entry { value, .. }) = self.entries.get(&key) {
             let text = format!(
@@ -133,7 +133,7 @@ impl Cache<'_> {
         self.ask("ECHO", command!["ECHO", "poll"])?;
         let mut has_stale_value = false;
         self.entries.retain(|&key, entry| {
-            if entry.value >= self.confirmed[key].load(Ordering::Relaxed) {
+            if entry.value >= self.acknowledged[key].load(Ordering::Relaxed) {
                 return true;
             }
             has_stale_value = true;
