@@ -1,8 +1,8 @@
 //! Every command keeps the facts that `commands.txt` records for it.
 //!
 //! The facts come from what a real node does, and not from its tables, so the record holds however
-//! those are built. `RECORD=1` writes the file anew. That is meant for new commands: a line that
-//! changes is a change for programs, which `upgrading.md` has to name.
+//! those are built. `RECORD=1` writes the file anew. That is meant for new commands: a changed line
+//! affects users' programs, so `upgrading.md` has to mention it.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -27,8 +27,8 @@ const HEAD: &str = "\
 #   info     its reply to COMMAND INFO, without its subcommands
 ";
 
-/// The calls that can wait. They need valid words, because the wait may decide their effect. All
-/// other commands get `1` for each argument.
+/// The calls that can wait. They need valid arguments, because the wait may decide their effect.
+/// All other commands get `1` for each argument.
 const CALLS: [&str; 13] = [
     "blmove a b left left 0.001",
     "blmpop 0.001 1 a left",

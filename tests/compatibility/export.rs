@@ -46,7 +46,7 @@ fn stream(reply: &Reply) -> String {
     format!("{:?}", shared.flatten().map(stream).collect::<Vec<_>>().join(" "))
 }
 
-/// Returns the deadline and the value of every key, and the libraries.
+/// Returns the expiry time and the value of every key, and the libraries.
 pub fn contents(address: &str) -> BTreeMap<String, String> {
     let client = &mut RespClient::to(address);
     eventually("the file is loaded", || ask(client, "DBSIZE").integer().ok_or("no".to_owned()));
@@ -138,7 +138,7 @@ fn both_servers_load_all_types_from_a_follower() {
 }
 
 #[test]
-fn deadlines_of_fields_need_the_name_of_a_server() {
+fn expiry_times_of_fields_need_the_name_of_a_server() {
     let cluster = Cluster::one(&[]);
     let (address, dir) = (&cluster.nodes[0].address, tempfile::tempdir().unwrap());
     let (client, file) = (&mut RespClient::to(address), dir.path().join("timed.rdb"));

@@ -2,7 +2,7 @@
 //! of its own, so that it starts with little memory:
 //!
 //! ```text
-//! cargo test --release --test measure -- --ignored --nocapture --exact fsm_cost::without_deadlines
+//! cargo test --release --test measure -- --ignored --nocapture --exact fsm_cost::without_expiry
 //! ```
 
 use std::time::Instant;
@@ -117,13 +117,13 @@ fn measure(prefix: &'static str, expiry: Expiry) {
 
 #[test]
 #[ignore = "a measurement"]
-fn without_deadlines() {
+fn without_expiry() {
     measure("", Expiry::Never);
 }
 
 #[test]
 #[ignore = "a measurement"]
-fn with_deadlines() {
+fn with_expiry() {
     measure("", Expiry::AfterMs(1_000_000));
 }
 

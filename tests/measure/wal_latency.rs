@@ -1,5 +1,5 @@
-//! Measures how long the journal takes to write and sync on this machine's disk. This checks
-//! nothing:
+//! Measures how long the write-ahead log takes to write and sync on this machine's disk. This
+//! checks nothing:
 //!
 //! ```text
 //! cargo test --release --test measure wal_latency -- --ignored --nocapture

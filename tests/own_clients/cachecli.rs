@@ -232,8 +232,8 @@ fn upgrade_tells_scripts_whether_it_has_changed_the_format() {
     assert_eq!(done.trim(), r#"{"changed":true,"from":1,"to":2}"#);
 }
 
-/// A node that lost its data may have founded a cluster of its own at its old address. `status`
-/// must neither show it as a second leader nor compare its log with the others'.
+/// A node that lost its data may have bootstrapped a cluster of its own at its old address.
+/// `status` must neither show it as a second leader nor compare its log with the others'.
 #[test]
 fn a_node_of_another_cluster_gets_a_warning_and_no_lag() {
     let fakes = cluster(3);
@@ -298,7 +298,7 @@ fn an_address_with_a_password_is_sent_to_no_node() {
 }
 
 #[test]
-fn a_founding_without_a_node_has_to_be_confirmed() {
+fn a_bootstrap_without_a_node_has_to_be_confirmed() {
     let fakes = cluster(1);
     let ran = run(&fakes, &["found", "--without", "127.0.0.1:3009"]);
     assert!(ran.code == 2 && ran.stderr.contains("Only if that node never held data."), "{ran:?}");
@@ -639,7 +639,7 @@ fn a_node_does_not_pass_for_a_lost_member_with_its_name_and_address() {
 }
 
 #[test]
-fn a_word_with_one_dash_after_the_key_is_data() {
+fn an_argument_with_one_dash_after_the_key_is_data() {
     let fakes = cluster(1);
     for value in ["-h", "-hot", "-help", "-V", "-a", "-1", "-@all"] {
         assert_eq!(prints(&fakes, &["set", "k", value, "--ttl", "1h"], 0), "OK\n");
@@ -716,8 +716,8 @@ fn lists_take_commas_and_spaces() {
         assert_eq!(run_with(command(&addresses, &["set", "a", "1"]), b"").code, 0, "{addresses}");
         prints(&fakes, &["get", "a", "--addr", &addresses], 0);
         let without = ["127.0.0.1:1", "127.0.0.1:2"].join(separator);
-        let founded = prints(&fakes, &["found", "--yes", "--without", &without], 0);
-        assert!(founded.ends_with("without 127.0.0.1:1, 127.0.0.1:2\n"), "{founded}");
+        let printed = prints(&fakes, &["found", "--yes", "--without", &without], 0);
+        assert!(printed.ends_with("without 127.0.0.1:1, 127.0.0.1:2\n"), "{printed}");
         let node = format!("n=a.test{separator}b.test");
         let made = prints(&fakes, &["cert", &node, "--dir", dir.path().to_str().unwrap()], 0);
         assert!(made.contains("a.test, b.test"), "{made}");

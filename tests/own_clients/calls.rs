@@ -20,8 +20,8 @@ use crate::templates;
 pub const COUNTING_SCRIPT: &str = "return(redis.call('incr','runs'))";
 
 fn call(user: &mut User, line: &str) -> Result<Value, Error> {
-    let words: Vec<_> = line.split_whitespace().collect();
-    user.ask(async |client| client.run_call(0, &words).await)
+    let args: Vec<_> = line.split_whitespace().collect();
+    user.ask(async |client| client.run_call(0, &args).await)
 }
 
 /// Returns all replies to these bytes.
@@ -46,7 +46,7 @@ fn a_follower_gives_the_same_results_in_frames_and_over_http() {
     assert_eq!(call(&mut user, "sadd s 1 2"), Ok(Value::Integer(2)));
     for (line, result) in [
         ("ping", r#""PONG""#),
-        // From here on, a verdict may have to wait for the leader.
+        // From here on, a permission check may have to wait for the leader.
         ("acl setuser app", r#""OK""#),
         ("smembers s", r#"["1","2"]"#),
         ("smembers none", "[]"),
@@ -113,13 +113,13 @@ fn every_template_has_the_same_result_in_a_frame_as_in_resp3() {
     let all = Vec::from_iter(templates::ALL.iter().chain(&any_type).filter(is_repeatable));
     let mut rng = SmallRng::seed_from_u64(1);
     for template in all.iter().cycle().take(4 * all.len()) {
-        let words = template.draw(&mut rng, 0.0);
-        let expected = value_of(resp3.ask(&Vec::from_iter(words.iter().map(String::as_str))));
-        match (user.ask(async |client| client.run_call(0, &words).await), expected) {
+        let args = template.draw(&mut rng, 0.0);
+        let expected = value_of(resp3.ask(&Vec::from_iter(args.iter().map(String::as_str))));
+        match (user.ask(async |client| client.run_call(0, &args).await), expected) {
             (Err(Error::Refused(_, found)), Value::Error(expected)) => {
-                assert!(expected.ends_with(&found), "{words:?}: {found}, not {expected}");
+                assert!(expected.ends_with(&found), "{args:?}: {found}, not {expected}");
             }
-            (found, expected) => assert_eq!(found, Ok(expected), "{words:?}"),
+            (found, expected) => assert_eq!(found, Ok(expected), "{args:?}"),
         }
     }
 }
@@ -185,8 +185,8 @@ fn a_script_whose_reply_is_lost_runs_once() {
     };
     let library =
         format!("#!lua name=l\nredis.register_function('f',function(){COUNTING_SCRIPT}end)");
-    let words = ["function", "load", &library];
-    with_session(address).ask(async |it| it.run_call(0, &words).await).unwrap();
+    let args = ["function", "load", &library];
+    with_session(address).ask(async |it| it.run_call(0, &args).await).unwrap();
     for line in [&eval, "fcall f 0"] {
         let result = call(&mut with_session(&losing_proxy(address)), line);
         assert!(matches!(result, Err(Error::Unknown(_))), "{line}: {result:?}");
@@ -276,7 +276,7 @@ fn requests_for_strings_get_an_error_at_a_collection() {
 }
 
 #[test]
-fn cachecli_and_http_run_any_command_within_the_rights_of_their_user() {
+fn cachecli_and_http_run_any_command_within_the_permissions_of_their_user() {
     let mut cluster = Cluster::empty(&[]);
     let (address, _) = add_node_with_auth(&mut cluster, true);
     std::fs::write(cluster.dir.path().join("lines"), "SCARD app:s\necho 'a b'\n").unwrap();
@@ -312,7 +312,7 @@ fn cachecli_and_http_run_any_command_within_the_rights_of_their_user() {
 }
 
 #[test]
-fn cachecli_sends_words_with_one_dash_in_their_order() {
+fn cachecli_sends_arguments_with_one_dash_in_their_order() {
     let cluster = Cluster::one(&[]);
     let lines = "rpush 70 -h '-hset' --key-hex\nlrange p 0 -1\n";
     std::fs::write(cluster.dir.path().join("lines"), lines).unwrap();

@@ -35,15 +35,15 @@ fn log_in(address: &str, name: &str, password: &str) -> User {
     user
 }
 
-fn add_user(admin: &mut User, name: &str, rights: &str) {
-    let rules = format!("on >{name}-secret {rights}");
+fn add_user(admin: &mut User, name: &str, permissions: &str) {
+    let rules = format!("on >{name}-secret {permissions}");
     let rules = rules.split(' ').filter_map(|word| Rule::parse(word.as_bytes()).unwrap()).collect();
     let change = SecurityChange::SetUser { name: name.to_owned(), rules };
     admin.ask(async |client| client.secure(change).await).unwrap();
 }
 
 /// Starts a cluster of one node with the password `secret`, the users `app` and `reader`, and a
-/// certificate that names its host or not. Returns its address and the file of the authority.
+/// certificate that names its host or not. Returns its address and the file of the CA certificate.
 pub fn add_node_with_auth(cluster: &mut Cluster, names_host: bool) -> (String, String) {
     let number = cluster.add();
     let (dir, address) = (cluster.dir.path().to_owned(), cluster.nodes[number].address.clone());
@@ -66,7 +66,7 @@ pub fn add_node_with_auth(cluster: &mut Cluster, names_host: bool) -> (String, S
 }
 
 #[test]
-fn the_rust_client_works_with_few_rights() {
+fn the_rust_client_works_with_few_permissions() {
     let mut cluster = Cluster::empty(&[]);
     let (address, ca) = add_node_with_auth(&mut cluster, true);
     let mut app = log_in(&address, "app", "app-secret");
@@ -125,7 +125,7 @@ fn cachecli_logs_in_and_changes_a_password() {
 }
 
 #[test]
-fn passwd_closes_a_cluster_once_all_clients_log_in() {
+fn passwd_requires_the_password_once_all_clients_log_in() {
     let cluster = Cluster::of(3, &[]);
     let require = "CACHED_PASSWORD=secret passwd --require --watch 300ms";
     cli(&cluster, "status", 0, "login: open; clients without a valid password: 0");
@@ -165,7 +165,7 @@ fn passwd_needs_force_while_a_member_is_down() {
 }
 
 #[test]
-fn an_empty_node_has_no_say_in_whether_tls_is_required() {
+fn status_does_not_trust_an_empty_node_on_whether_tls_is_required() {
     let mut cluster = Cluster::empty(&[]);
     add_node_with_auth(&mut cluster, true);
     let admin = "--tls-ca ca.crt --password-file password";

@@ -107,7 +107,7 @@ async fn a_long_pipeline_is_answered_in_order() {
 }
 
 #[tokio::test]
-async fn by_default_a_write_outlasts_the_timeout_only_while_its_node_answers_pings() {
+async fn by_default_a_write_survives_the_timeout_only_while_its_node_answers_pings() {
     let (busy, hung) = (cluster(1), cluster(1));
     busy[0].set_mode(Mode::DelayBatches(Duration::from_millis(5500)));
     hung[0].set_mode(Mode::Hang);

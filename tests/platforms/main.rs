@@ -1,7 +1,8 @@
 //! Tests with real processes of all that depends on the operating system. They need no shell, so
 //! they also run on Windows.
 //!
-//! `make platforms` runs them on Linux, with `TESTED_PROGRAMS` set to programs for Windows under Wine.
+//! `make platforms` runs them on Linux, with `TESTED_PROGRAMS` set to binaries for Windows under
+//! Wine.
 
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
@@ -22,11 +23,11 @@ use support::resp_client::RespClient;
 /// With these flags, a few large writes make a node rename and delete segments and snapshots.
 const SMALL_FILES: [&str; 4] = ["--segment-bytes", "1mb", "--snapshot-log-bytes", "1mb"];
 
-/// Runs one of the two programs, checks its exit code, and returns all that it has printed.
-fn run(program: &str, args: &[&str], code: i32) -> String {
-    let output = Command::new(tested(program)).args(args).output().unwrap();
+/// Runs one of the two binaries, checks its exit code, and returns all that it has printed.
+fn run(binary: &str, args: &[&str], code: i32) -> String {
+    let output = Command::new(tested(binary)).args(args).output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{program} {args:?}: {text}");
+    assert_eq!(output.status.code(), Some(code), "{binary} {args:?}: {text}");
     text
 }
 
@@ -195,14 +196,14 @@ fn a_backup_replaces_the_last_one_and_is_restored() {
 }
 
 #[test]
-#[ignore = "it needs the programs of a second system; `make platforms` runs it"]
+#[ignore = "it needs the binaries of a second system; `make platforms` runs it"]
 fn two_systems_form_one_cluster_and_open_each_others_directories() {
-    let programs = [tested("cached"), CACHED.into()];
-    assert_ne!(programs[0], programs[1], "set TESTED_PROGRAMS");
+    let binaries = [tested("cached"), CACHED.into()];
+    assert_ne!(binaries[0], binaries[1], "set TESTED_PROGRAMS");
     let mut cluster = Cluster::one(&SMALL_FILES);
     for number in 1..3 {
         cluster.add_joining();
-        cluster.nodes[number].program = programs[number % 2].clone();
+        cluster.nodes[number].program = binaries[number % 2].clone();
         cluster.nodes[number].start();
         cluster.wait_voter(number);
     }
@@ -217,7 +218,7 @@ fn two_systems_form_one_cluster_and_open_each_others_directories() {
             if cluster.wait_leader() == number { Ok(()) } else { Err(format!("{result:?}")) }
         });
         compact(&cluster);
-        cluster.nodes[number].program = programs[(number + 1) % 2].clone();
+        cluster.nodes[number].program = binaries[(number + 1) % 2].clone();
         cluster.nodes[number].restart();
         cluster.wait_caught_up();
         assert_eq!(cluster.nodes[number].count_set_aside(), 0, "the node has kept its data");

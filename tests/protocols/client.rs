@@ -51,7 +51,8 @@ pub trait Client: Sync {
         ""
     }
 
-    /// Parts of requests for random streams, among them those that a codec could easily misread.
+    /// Parts of requests for random byte streams, among them those that a codec could easily
+    /// misread.
     fn fragments(&self) -> Vec<Vec<u8>>;
 
     /// The replies to a GET of a key that is a byte too long, and to a GET of an absent key after

@@ -36,7 +36,7 @@ fn run(test: impl Future<Output = ()>) {
     }));
 }
 
-/// A host on which every read waits for a turn.
+/// A [`Host`] of the front end on which every read waits for a turn.
 struct Follower;
 
 impl Host for Follower {

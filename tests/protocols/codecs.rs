@@ -420,7 +420,7 @@ proptest! {
 }
 
 proptest! {
-    // Most random streams end early with an error, so this takes many cases.
+    // Most random byte streams end early with an error, so this takes many cases.
     #![proptest_config(ProptestConfig {
         cases: 8192,
         failure_persistence: None,

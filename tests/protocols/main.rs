@@ -276,9 +276,9 @@ fn all_protocols_read_what_one_has_written() {
 /// Stores a key for a second. Protocols without an option for that send EXPIRE after SET.
 fn set_with_ttl(connection: &mut Connection, key: &Key) -> bool {
     let second = Expiry::AfterMs(1000);
-    let with_deadline = set_with(key, "v", second, Condition::Always);
+    let with_expiry = set_with(key, "v", second, Condition::Always);
     let expire = Command::Expire { key: key.clone(), expiry: second };
-    connection.try_exchange(&exchange("set for a second", with_deadline, stored()))
+    connection.try_exchange(&exchange("set for a second", with_expiry, stored()))
         || connection.try_exchange(&exchange("set", set(key, "v"), stored()))
             && connection.try_exchange(&exchange("expire", expire, number(1)))
 }

@@ -54,9 +54,9 @@ struct Node {
     address: String,
     accepting: JoinHandle<()>,
     arrived: RefCell<VecDeque<Input>>,
-    /// The programs of the connected nodes, as the replica would know them.
-    programs: RefCell<BTreeMap<NodeId, Program>>,
-    /// What the replica would say about every run of another node.
+    /// The versions of the connected nodes, as the replica would know them.
+    versions: RefCell<BTreeMap<NodeId, Program>>,
+    /// The replica's verdict on every process instance of another node.
     verdict: Rc<Cell<RunVerdict>>,
 }
 
@@ -106,7 +106,7 @@ impl Node {
             address,
             accepting,
             arrived: RefCell::default(),
-            programs: RefCell::default(),
+            versions: RefCell::default(),
             verdict,
         }
     }
@@ -126,19 +126,19 @@ impl Node {
     }
 
     fn collect_inputs(&self) {
-        let mut programs = self.programs.borrow_mut();
+        let mut versions = self.versions.borrow_mut();
         for input in self.inbox.open().drain(..) {
             match input {
-                Input::PeerConnected(node, program) => drop(programs.insert(node, program)),
-                Input::PeerDisconnected(node) => drop(programs.remove(&node)),
+                Input::PeerConnected(node, program) => drop(versions.insert(node, program)),
+                Input::PeerDisconnected(node) => drop(versions.remove(&node)),
                 Input::Run(..) => {}
                 input => self.arrived.borrow_mut().push_back(input),
             }
         }
     }
 
-    async fn wait_for_program(&self, node: NodeId, program: Option<&Program>) {
-        while self.programs.borrow().get(&node) != program {
+    async fn wait_for_version(&self, node: NodeId, program: Option<&Program>) {
+        while self.versions.borrow().get(&node) != program {
             self.inbox.turn_requested().await;
             self.collect_inputs();
         }
@@ -269,7 +269,7 @@ async fn give_keys(node: &Node, keys: &[u8], is_demanded: bool) {
 }
 
 #[test]
-fn a_link_outlasts_an_upgrade_and_new_keys_only_if_it_proves_them() {
+fn a_link_survives_an_upgrade_and_new_keys_only_if_it_proves_them() {
     run(async {
         let (a, b) = (Node::start(A, CLUSTER).await, Node::start(B, CLUSTER).await);
         a.set_peers(&[&b]);
@@ -446,9 +446,9 @@ fn silent_connections_do_not_keep_a_member_out() {
         // Connections with a hello have a limit of their own. A closed one frees its place as soon
         // as the node has noticed its end.
         let closed = dial(&b.address, &hello(NodeId(3), CLUSTER, Some(B)), TIMEOUT).await.unwrap();
-        b.wait_for_program(NodeId(3), Some(&Program::current())).await;
+        b.wait_for_version(NodeId(3), Some(&Program::current())).await;
         drop(closed);
-        b.wait_for_program(NodeId(3), None).await;
+        b.wait_for_version(NodeId(3), None).await;
         let _held = dial(&b.address, &hello(NodeId(3), CLUSTER, Some(B)), TIMEOUT).await.unwrap();
         let fourth = dial(&b.address, &hello(NodeId(4), CLUSTER, Some(B)), TIMEOUT).await;
         assert!(fourth.unwrap_err().contains("as many connections"));
@@ -591,9 +591,9 @@ async fn start_unreading_node(id: NodeId) -> (JoinHandle<TcpStream>, SocketAddr)
 }
 
 fn count_lost_links(node: &Node) -> usize {
-    let heard = node.take_inputs();
-    assert!(heard.iter().all(|input| matches!(input, Input::LinkLost(B))), "{heard:?}");
-    heard.len()
+    let received = node.take_inputs();
+    assert!(received.iter().all(|input| matches!(input, Input::LinkLost(B))), "{received:?}");
+    received.len()
 }
 
 #[test]
@@ -674,10 +674,10 @@ fn a_reply_that_does_not_fit_is_replaced_by_an_error() {
         };
         a.peers.dispatch(None, (1..=3).map(answer).collect(), Vec::new());
         for expected in 1..=3 {
-            let heard = b.next_input().await;
-            let Input::Peer { message: PeerMessage::ForwardReply { id, answer }, .. } = heard
+            let received = b.next_input().await;
+            let Input::Peer { message: PeerMessage::ForwardReply { id, answer }, .. } = received
             else {
-                panic!("{heard:?}")
+                panic!("{received:?}")
             };
             assert_eq!(id, expected);
             let is_whole = matches!(answer.reply, Reply::Answers(_));
@@ -748,13 +748,13 @@ fn a_reply_by_way_of_a_relay_is_replaced_too() {
         a.peers.dispatch(None, vec![(B, passed_on(Reply::Done)); 2], Vec::new());
         let error = Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned());
         for expected in [Reply::Done, error].map(passed_on) {
-            let heard = b.next_input().await;
-            assert!(matches!(heard, Input::Peer { message, .. } if message == expected));
+            let received = b.next_input().await;
+            assert!(matches!(received, Input::Peer { message, .. } if message == expected));
         }
     });
 }
 
-/// A pause could outlast the promises to a leader, which would lose its office.
+/// The voters' promises to a leader could expire during a pause, and the leader would be deposed.
 #[test]
 fn a_link_that_has_lasted_connects_again_without_a_pause() {
     run(async {
@@ -802,7 +802,8 @@ fn a_restarted_node_is_reconnected() {
     });
 }
 
-/// Otherwise two nodes that come back could elect a leader before this one has told what it knows.
+/// Otherwise two nodes that come back could elect a leader before this one has told them what it
+/// knows.
 #[test]
 fn a_link_ends_its_pause_when_the_other_node_connects() {
     run(async {
@@ -926,7 +927,7 @@ fn a_link_uses_the_address_that_a_probe_has_found() {
 }
 
 #[test]
-fn the_program_of_a_node_is_known_while_it_is_connected() {
+fn the_version_of_a_node_is_known_while_it_is_connected() {
     run(async {
         let b = Node::start(B, CLUSTER).await;
         for program in [Program::current(), Program::first()] {
@@ -934,9 +935,9 @@ fn the_program_of_a_node_is_known_while_it_is_connected() {
             hello.sender.program = program.clone();
             let (stream, found) = dial(&b.address, &hello, TIMEOUT).await.unwrap();
             assert_eq!(found.program, program, "a welcome has the form of its hello");
-            b.wait_for_program(A, Some(&program)).await;
+            b.wait_for_version(A, Some(&program)).await;
             drop(stream);
-            b.wait_for_program(A, None).await;
+            b.wait_for_version(A, None).await;
         }
     });
 }
@@ -968,9 +969,10 @@ fn the_old_hello_is_used_only_for_a_node_that_is_still_old() {
     });
 }
 
-/// Otherwise the program of a connection that has ended could count for one that remains.
+/// Otherwise the version that a closed connection has reported could count for one that is still
+/// open.
 #[test]
-fn connections_of_a_node_that_have_named_another_program_are_closed() {
+fn connections_of_a_node_that_have_named_another_version_are_closed() {
     run(async {
         let b = Node::start(B, CLUSTER).await;
         let mut hello = hello(A, CLUSTER, Some(B));
@@ -982,7 +984,7 @@ fn connections_of_a_node_that_have_named_another_program_are_closed() {
 }
 
 #[test]
-fn a_new_run_closes_all_connections_of_the_earlier_one() {
+fn a_new_process_instance_closes_all_connections_of_the_earlier_one() {
     run(async {
         let b = Node::start(B, CLUSTER).await;
         let mut greeting = hello(A, CLUSTER, Some(B));
@@ -996,7 +998,7 @@ fn a_new_run_closes_all_connections_of_the_earlier_one() {
 
 /// A proxy may keep a connection open after the process behind it has died.
 #[test]
-fn a_new_run_closes_a_link_to_an_earlier_one_that_has_no_connection_of_its_own() {
+fn a_new_process_instance_closes_a_link_to_an_earlier_one_that_has_no_connection_of_its_own() {
     run(async {
         let a = Node::start(A, CLUSTER).await;
         let (accepting, address) = start_unreading_node(B).await;
@@ -1015,7 +1017,7 @@ fn a_new_run_closes_a_link_to_an_earlier_one_that_has_no_connection_of_its_own()
 }
 
 #[test]
-fn no_connection_leads_to_or_from_a_run_that_is_refused() {
+fn no_connection_leads_to_or_from_a_process_instance_that_is_refused() {
     run(async {
         let (a, b) = (Node::start(A, CLUSTER).await, Node::start(B, CLUSTER).await);
         a.verdict.set(RunVerdict::Refused);

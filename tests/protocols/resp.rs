@@ -54,88 +54,88 @@ impl From<Frame3> for Frame {
     }
 }
 
-type Words = Vec<Vec<u8>>;
+type Args = Vec<Vec<u8>>;
 
-fn words<const N: usize>(words: [&[u8]; N]) -> Words {
-    words.map(<[u8]>::to_vec).into()
+fn args<const N: usize>(args: [&[u8]; N]) -> Args {
+    args.map(<[u8]>::to_vec).into()
 }
 
 /// Encodes a command.
-fn encoded(words: Words) -> Vec<u8> {
-    let frame = Frame2::Array(words.into_iter().map(Frame2::BulkString).collect());
+fn encoded(args: Args) -> Vec<u8> {
+    let frame = Frame2::Array(args.into_iter().map(Frame2::BulkString).collect());
     let mut bytes = vec![0; frame.encode_len(false)];
     let length = resp2::encode::encode(&mut bytes, &frame, false).expect("room");
     assert_eq!(length, bytes.len());
     bytes
 }
 
-fn set(name: &[u8], value: &[u8], expiry: Expiry, condition: &Condition) -> Option<Words> {
-    let mut set = words([b"SET", name, value]);
+fn set(name: &[u8], value: &[u8], expiry: Expiry, condition: &Condition) -> Option<Args> {
+    let mut set = args([b"SET", name, value]);
     match expiry {
         Expiry::Never => {}
-        Expiry::Keep => set.extend(words([b"KEEPTTL"])),
-        Expiry::AfterMs(ms) => set.extend(words([b"PX", ms.to_string().as_bytes()])),
-        Expiry::AtMs(ms) => set.extend(words([b"PXAT", ms.to_string().as_bytes()])),
+        Expiry::Keep => set.extend(args([b"KEEPTTL"])),
+        Expiry::AfterMs(ms) => set.extend(args([b"PX", ms.to_string().as_bytes()])),
+        Expiry::AtMs(ms) => set.extend(args([b"PXAT", ms.to_string().as_bytes()])),
         _ => return None,
     }
     match condition {
         Condition::Always => {}
-        Condition::IfAbsent => set.extend(words([b"NX"])),
-        Condition::IfPresent => set.extend(words([b"XX"])),
-        Condition::IfValue(value) => set.extend(words([b"IFEQ", value])),
-        Condition::UnlessValue(value) => set.extend(words([b"IFNE", value])),
+        Condition::IfAbsent => set.extend(args([b"NX"])),
+        Condition::IfPresent => set.extend(args([b"XX"])),
+        Condition::IfValue(value) => set.extend(args([b"IFEQ", value])),
+        Condition::UnlessValue(value) => set.extend(args([b"IFNE", value])),
         _ => return None,
     }
     Some(set)
 }
 
-fn expire(name: &[u8], expiry: Expiry) -> Option<Words> {
+fn expire(name: &[u8], expiry: Expiry) -> Option<Args> {
     Some(match expiry {
-        Expiry::Never => words([b"PERSIST", name]),
-        Expiry::AfterMs(ms) => words([b"PEXPIRE", name, ms.to_string().as_bytes()]),
-        Expiry::AtMs(ms) => words([b"PEXPIREAT", name, ms.to_string().as_bytes()]),
+        Expiry::Never => args([b"PERSIST", name]),
+        Expiry::AfterMs(ms) => args([b"PEXPIRE", name, ms.to_string().as_bytes()]),
+        Expiry::AtMs(ms) => args([b"PEXPIREAT", name, ms.to_string().as_bytes()]),
         _ => return None,
     })
 }
 
-/// The database and the words of a command.
-fn command(of: &Command) -> Option<(u8, Words)> {
-    let named = |name: &[u8], key: &Key| Some((key.db, words([name, &key.name])));
-    let with_db = |key: &Key, words: Words| Some((key.db, words));
+/// The database and the arguments of a command.
+fn command(of: &Command) -> Option<(u8, Args)> {
+    let named = |name: &[u8], key: &Key| Some((key.db, args([name, &key.name])));
+    let with_db = |key: &Key, args: Args| Some((key.db, args));
     match of {
         Command::Get(key) => named(b"GET", key),
         Command::Exists(key) => named(b"EXISTS", key),
         Command::Ttl(key) => named(b"PTTL", key),
         Command::Delete(key) => named(b"DEL", key),
-        Command::Count { db } => Some((*db, words([b"DBSIZE"]))),
-        Command::Clear { db } => Some(((*db)?, words([b"FLUSHDB"]))),
+        Command::Count { db } => Some((*db, args([b"DBSIZE"]))),
+        Command::Clear { db } => Some(((*db)?, args([b"FLUSHDB"]))),
         Command::Set { key, value, expiry, condition } => {
             with_db(key, set(&key.name, value, *expiry, condition)?)
         }
         Command::Expire { key, expiry: until } => with_db(key, expire(&key.name, *until)?),
         Command::ExpireOnly { key, expiry: until, only: Only::IfLater } => {
-            let words = [expire(&key.name, *until)?, words([b"GT"])].concat();
-            with_db(key, words)
+            let args = [expire(&key.name, *until)?, args([b"GT"])].concat();
+            with_db(key, args)
         }
         Command::Increment { key, by } => {
-            with_db(key, words([b"INCRBY", &key.name, by.to_string().as_bytes()]))
+            with_db(key, args([b"INCRBY", &key.name, by.to_string().as_bytes()]))
         }
-        Command::Append { key, value } => with_db(key, words([b"APPEND", &key.name, value])),
+        Command::Append { key, value } => with_db(key, args([b"APPEND", &key.name, value])),
         Command::SetRange { key, offset, value } => {
-            with_db(key, words([b"SETRANGE", &key.name, offset.to_string().as_bytes(), value]))
+            with_db(key, args([b"SETRANGE", &key.name, offset.to_string().as_bytes(), value]))
         }
         Command::Copy { from, to, replace: false } => {
-            with_db(from, words([b"COPY", &from.name, &to.name]))
+            with_db(from, args([b"COPY", &from.name, &to.name]))
         }
         Command::Rename { from, to, replace: false } => {
-            with_db(from, words([b"RENAMENX", &from.name, &to.name]))
+            with_db(from, args([b"RENAMENX", &from.name, &to.name]))
         }
         _ => None,
     }
 }
 
 /// MGET or MSET, if one of them can express a batch.
-fn several(commands: &[Command]) -> Option<Words> {
+fn several(commands: &[Command]) -> Option<Args> {
     let name = |of: &Command| match of {
         Command::Get(Key { db: 0, name }) => Some(name.to_vec()),
         _ => None,
@@ -146,33 +146,33 @@ fn several(commands: &[Command]) -> Option<Words> {
             value,
             expiry: Expiry::Never,
             condition: Condition::Always,
-        } => Some(words([name, value])),
+        } => Some(args([name, value])),
         _ => None,
     };
-    let mget = commands.iter().map(name).collect::<Option<Words>>();
+    let mget = commands.iter().map(name).collect::<Option<Args>>();
     let mset = commands.iter().map(pair).collect::<Option<Vec<_>>>();
-    let mget = mget.map(|names| [words([b"MGET"]), names].concat());
-    mget.or_else(|| Some([words([b"MSET"]), mset?.concat()].concat()))
+    let mget = mget.map(|names| [args([b"MGET"]), names].concat());
+    mget.or_else(|| Some([args([b"MSET"]), mset?.concat()].concat()))
 }
 
 /// The commands that a request takes, and the index of the one whose reply counts.
-fn commands(call: &Call) -> Option<(Vec<Words>, usize)> {
+fn commands(call: &Call) -> Option<(Vec<Args>, usize)> {
     let single = |of: &Command| {
         let (db, command) = command(of)?;
         Some(match db {
             0 => (vec![command], 0),
             db => {
-                let there = words([b"SELECT", db.to_string().as_bytes()]);
-                (vec![there, command, words([b"SELECT", b"0"])], 1)
+                let there = args([b"SELECT", db.to_string().as_bytes()]);
+                (vec![there, command, args([b"SELECT", b"0"])], 1)
             }
         })
     };
     match call {
-        Call::Ping => Some((vec![words([b"PING"])], 0)),
-        Call::Leader => Some((vec![words([b"LEADER"])], 0)),
+        Call::Ping => Some((vec![args([b"PING"])], 0)),
+        Call::Leader => Some((vec![args([b"LEADER"])], 0)),
         Call::Stale(of) => {
             let (commands, _) = single(of).filter(|(commands, _)| commands.len() == 1)?;
-            let [there, back] = [b"READONLY", &b"READWRITE"[..]].map(|word| vec![words([word])]);
+            let [there, back] = [b"READONLY", &b"READWRITE"[..]].map(|word| vec![args([word])]);
             Some(([there, commands, back].concat(), 1))
         }
         Call::Run(batch) => match &batch[..] {
@@ -183,8 +183,8 @@ fn commands(call: &Call) -> Option<(Vec<Words>, usize)> {
                     let of_db_0 = |of| command(of).filter(|(db, _)| *db == 0);
                     let all: Option<Vec<_>> = batch.iter().map(|of| Some(of_db_0(of)?.1)).collect();
                     let mut all = all?;
-                    all.insert(0, words([b"MULTI"]));
-                    all.push(words([b"EXEC"]));
+                    all.insert(0, args([b"MULTI"]));
+                    all.push(args([b"EXEC"]));
                     let last = all.len() - 1;
                     Some((all, last))
                 }
@@ -340,7 +340,7 @@ impl Client for Resp3 {
     }
 
     fn handshake(&self) -> Vec<u8> {
-        encoded(words([b"HELLO", b"3"]))
+        encoded(args([b"HELLO", b"3"]))
     }
 
     fn encode(&self, call: &Call) -> Option<Vec<u8>> {

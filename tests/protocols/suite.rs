@@ -25,7 +25,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Whether this is the expected outcome. The time left to a key can be a little shorter.
+    /// Whether this is the expected outcome. The remaining TTL of a key can be a little shorter.
     pub fn is(&self, expected: &Self) -> bool {
         const SLOW_MACHINE_MS: u64 = 60_000;
         match (self, expected) {

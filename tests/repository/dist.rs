@@ -1,4 +1,4 @@
-//! Checks that the files in `tools/dist` agree with the programs. `tools/dist/checks` runs them.
+//! Checks that the files in `tools/dist` agree with the binaries. `tools/dist/checks` runs them.
 
 use std::fs;
 use std::process::Command;
@@ -12,7 +12,7 @@ fn read(path: &str) -> String {
 }
 
 #[test]
-fn all_packages_have_the_version_of_the_programs() {
+fn all_packages_have_the_version_of_the_binaries() {
     for path in
         ["dist/chart/Chart.yaml", "clients/python/pyproject.toml", "clients/node/package.json"]
     {
@@ -33,8 +33,8 @@ fn every_example_of_a_setting_is_a_flag() {
 #[test]
 fn man_pages_and_completions_are_made_from_the_flags() {
     let share = tempfile::tempdir().unwrap();
-    for program in [CACHED, env!("CARGO_BIN_EXE_cachecli")] {
-        let run = |dir| Command::new(program).arg("--generate").arg(dir).output().unwrap();
+    for binary in [CACHED, env!("CARGO_BIN_EXE_cachecli")] {
+        let run = |dir| Command::new(binary).arg("--generate").arg(dir).output().unwrap();
         assert!(run(share.path()).status.success());
         let refused = run(CACHED.as_ref());
         assert_eq!(refused.status.code(), Some(2));

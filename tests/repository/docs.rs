@@ -1,4 +1,4 @@
-//! Checks that the README and the manual in `src/docs` agree with the programs and with each other.
+//! Checks that the README and the manual in `src/docs` agree with the binaries and with each other.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -92,15 +92,15 @@ fn readme_is_short() {
     assert!(lines <= README_LINES, "README.md has {lines} lines; move details to src/docs");
 }
 
-fn help(program: &str, flag: &str) -> String {
-    let output = Command::new(program).arg(flag).env("COLUMNS", "100").output().unwrap();
+fn help(binary: &str, flag: &str) -> String {
+    let output = Command::new(binary).arg(flag).env("COLUMNS", "100").output().unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
 fn the_short_help_has_one_line_of_a_terminal_for_each_flag_and_command() {
-    for program in [env!("CARGO_BIN_EXE_cached"), env!("CARGO_BIN_EXE_cachecli")] {
-        let help = help(program, "-h");
+    for binary in [env!("CARGO_BIN_EXE_cached"), env!("CARGO_BIN_EXE_cachecli")] {
+        let help = help(binary, "-h");
         assert!(help.lines().filter(|line| line.ends_with(':')).count() >= 5, "{help}");
         for line in help.lines() {
             let is_continued = line.starts_with("        ");

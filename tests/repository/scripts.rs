@@ -56,7 +56,7 @@ fn nodes_that_start_together_get_the_same_list() {
         "TOGETHER=1; for n in $(seq $NODES); do flags_of $n; echo ${flags[${#flags[@]} - 1]}; done";
     let last_flags = |nodes| String::from_utf8(bash(nodes, Path::new("d"), script).stdout).unwrap();
     assert_eq!(last_flags("2"), "127.0.0.1:3001,127.0.0.1:3002\n".repeat(2));
-    assert_eq!(last_flags("1"), "d/node1\n", "a list of one node founds no cluster");
+    assert_eq!(last_flags("1"), "d/node1\n", "a list of one node bootstraps no cluster");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The same rules permit the same calls as in Redis. Its texts differ between versions, so only the
-//! kinds of errors are compared.
+//! The same rules permit the same calls as in Redis. Its error messages differ between versions, so
+//! only the kinds of errors are compared.
 
 use raftcache::request::security::PasswordHash;
 use rand::rngs::SmallRng;
@@ -44,8 +44,8 @@ fn first_word(reply: &Reply) -> String {
     reply.text().split(' ').next().unwrap().to_owned()
 }
 
-/// The kind of right that a reply reports as missing, if any.
-fn missing_right(reply: &Reply) -> String {
+/// The kind of permission that a reply reports as missing, if any.
+fn missing_permission(reply: &Reply) -> String {
     let text = if elements(reply).is_empty() { reply.text() } else { String::new() };
     let kinds = ["permissions to run", "permissions to access"];
     kinds.into_iter().filter(|kind| text.contains(kind)).collect()
@@ -84,9 +84,9 @@ fn rules_permit_the_same_calls_as_in_redis() {
             // Redis checks no key at all in a call that lacks one of them.
             let lacks_key =
                 ["pfmerge", "zdiffstore", "zinterstore", "zunionstore"].contains(&&*name);
-            let words =
+            let args =
                 name.split('|').chain(["1", "2", "3", "4"]).take(arity + usize::from(lacks_key));
-            calls.push(words.collect::<Vec<_>>().join(" ").replace(
+            calls.push(args.collect::<Vec<_>>().join(" ").replace(
                 "1 2",
                 match &name[..3] {
                     "eva" => "x 1 2",
@@ -100,10 +100,12 @@ fn rules_permit_the_same_calls_as_in_redis() {
             admin.compare(&format!("ACL SETUSER app reset on >pw {rules}"), Reply::text);
             let mut found = Vec::new();
             for call in &calls {
-                found.extend(admin.difference(&format!("ACL DRYRUN app {call}"), missing_right));
+                found.extend(
+                    admin.difference(&format!("ACL DRYRUN app {call}"), missing_permission),
+                );
                 if !call.starts_with("quit") && !call.starts_with("wait") {
                     assert_eq!(app.ask("AUTH app pw").map(|it| it.text()), ["+OK"; 2]);
-                    found.extend(app.difference(call, missing_right));
+                    found.extend(app.difference(call, missing_permission));
                     app.ask("RESET");
                 }
             }
@@ -127,15 +129,15 @@ fn a_client_a_script_and_both_dry_runs_get_the_same_verdict() {
         assert_eq!(admin.ask(&Vec::from_iter(line.split(' '))).text(), "+OK");
         assert_eq!(app.ask(&["AUTH", "app", "pw"]).text(), "+OK");
         for template in &all {
-            let words = template.draw(&mut rng, 0.0);
-            let words = Vec::from_iter(words.iter().map(String::as_str));
-            let mut script = |text| app.ask(&[&["EVAL", text, "0"], &words[..]].concat());
+            let args = template.draw(&mut rng, 0.0);
+            let args = Vec::from_iter(args.iter().map(String::as_str));
+            let mut script = |text| app.ask(&[&["EVAL", text, "0"], &args[..]].concat());
             let check = script("return redis.acl_check_cmd(unpack(ARGV))");
             let in_script = script("return redis.pcall(unpack(ARGV))");
-            let dry_run = admin.ask(&[&["ACL", "DRYRUN", "app"], &words[..]].concat());
-            let replies = [app.ask(&words), in_script, dry_run];
-            let is_denied = replies.each_ref().map(|reply| !missing_right(reply).is_empty());
-            assert_eq!(is_denied, [check.text() == "$-1"; 3], "{rules}: {words:?} {replies:?}");
+            let dry_run = admin.ask(&[&["ACL", "DRYRUN", "app"], &args[..]].concat());
+            let replies = [app.ask(&args), in_script, dry_run];
+            let is_denied = replies.each_ref().map(|reply| !missing_permission(reply).is_empty());
+            assert_eq!(is_denied, [check.text() == "$-1"; 3], "{rules}: {args:?} {replies:?}");
             denials += usize::from(is_denied[0]);
         }
     }

@@ -13,7 +13,7 @@ fn facts(info: &[Reply]) -> String {
     let specs = elements(&info[8]).iter().flat_map(|spec| elements(spec).chunks(2));
     let specs: Vec<_> = specs.filter(|field| field[0].text() != "$notes").collect();
     // Redis declares no place for the keys in the options of SORT. Its PFCOUNT writes a cached
-    // count, and its XREADGROUP needs no right to write.
+    // count, and its XREADGROUP needs no write permission.
     let differs = ["$sort", "$sort_ro", "$pfcount", "$xreadgroup"].contains(&&*info[0].text());
     let specs = (!differs).then_some(specs);
     // Versions of Redis differ in the arity of COMMAND GETKEYS, and in whether WAIT blocks.

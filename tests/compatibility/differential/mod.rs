@@ -1,11 +1,11 @@
 //! Sends the same commands to a node and to Redis, and compares the replies.
 //!
-//! A follower of three nodes and a `redis-server` get the same random streams of valid and invalid
-//! commands, in pipelines. The replies have to be the same byte for byte, except for the
+//! A follower of three nodes and a `redis-server` get the same random sequences of valid and
+//! invalid commands, in pipelines. The replies have to be the same byte for byte, except for the
 //! differences in [`matches_redis`]. Without a `redis-server` on the machine, the tests are
 //! skipped. Strings and keys have the replies of Redis 7.0, and the other types those of 8.8.
 //!
-//! `COMMANDS=200000` makes the streams longer, and `SEED=7` chooses the first one.
+//! `COMMANDS=200000` sends more commands, and `SEED=7` sets the seed of the first sequence.
 
 mod acl;
 mod declared;
@@ -26,8 +26,8 @@ use crate::support::processes::{Cluster, eventually, has_many_loopback_addresses
 use crate::support::resp_client::{Reply, RespClient, command};
 use crate::support::tools::skip;
 
-/// Number of commands in a stream. Each stream begins with empty databases.
-const COMMANDS_PER_STREAM: u64 = 2000;
+/// Number of commands in a sequence. Each sequence begins with empty databases.
+const COMMANDS_PER_SEQUENCE: u64 = 2000;
 
 /// The name of a server, and the start of its version.
 pub type Release = (&'static str, &'static str);
@@ -59,9 +59,9 @@ impl Redis {
     pub fn with_flags((name, version): Release, flags: &[&str]) -> Option<Self> {
         let installed = format!("{}/../servers/{name}/bin", env!("CARGO_TARGET_TMPDIR"));
         let folders = format!("{installed}:{}", std::env::var("PATH").unwrap());
-        let mut programs = folders.split(':').map(|folder| format!("{folder}/{name}-server"));
-        let Some(program) = programs.find(|program| {
-            let output = Command::new(program).arg("--version").output();
+        let mut binaries = folders.split(':').map(|folder| format!("{folder}/{name}-server"));
+        let Some(binary) = binaries.find(|binary| {
+            let output = Command::new(binary).arg("--version").output();
             output.is_ok_and(|it| {
                 String::from_utf8_lossy(&it.stdout).contains(&format!("v={version}"))
             })
@@ -69,10 +69,10 @@ impl Redis {
             skip(&format!("{name}-server {version}x is not installed; run .ci/install"));
             return None;
         };
-        Self::run(&program, &[flags, &["--locale-collate", "C"]].concat())
+        Self::run(&binary, &[flags, &["--locale-collate", "C"]].concat())
     }
 
-    fn run(program: &str, flags: &[&str]) -> Option<Self> {
+    fn run(binary: &str, flags: &[&str]) -> Option<Self> {
         // Each test process has an address of its own, so that all its ports are free. Its clusters
         // use the addresses that end in 1 to 254.
         static NEXT_PORT: AtomicU16 = AtomicU16::new(7001);
@@ -83,14 +83,14 @@ impl Redis {
         };
         let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
         let directory = tempfile::tempdir().unwrap();
-        let process = Command::new(program)
+        let process = Command::new(binary)
             .current_dir(&directory)
             // The name of a configuration file has to come first.
             .args(flags)
             .args(["--port", &port.to_string(), "--bind", &host, "--save", ""])
             .stdout(Stdio::null())
             .spawn()
-            .inspect_err(|error| skip(&format!("{program} cannot be run: {error}")))
+            .inspect_err(|error| skip(&format!("{binary} cannot be run: {error}")))
             .ok()?;
         let redis = Self { process, address: format!("{host}:{port}"), _directory: directory };
         eventually("redis-server answers", || {
@@ -122,19 +122,19 @@ pub fn follower() -> (Cluster, String) {
     (cluster, address)
 }
 
-/// The seeds of the streams that `SEED` and `COMMANDS` ask for.
+/// The seeds of the sequences that `SEED` and `COMMANDS` ask for.
 fn seeds() -> std::ops::Range<u64> {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let first = number("SEED", 1);
-    first..first + number("COMMANDS", 20_000) / COMMANDS_PER_STREAM
+    first..first + number("COMMANDS", 20_000) / COMMANDS_PER_SEQUENCE
 }
 
 /// Whether a reply is the same as that of Redis, or differs only in an allowed way.
-fn matches_redis(words: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
+fn matches_redis(args: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
     if ours == theirs {
         return true;
     }
-    let name = String::from_utf8_lossy(&words[0]).to_uppercase();
+    let name = String::from_utf8_lossy(&args[0]).to_uppercase();
     match (name.as_str(), ours, theirs) {
         // Both servers have their own clock.
         ("TTL" | "EXPIRETIME", ..) => is_close(ours, theirs, 2),
@@ -151,7 +151,7 @@ fn matches_redis(words: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
         // Each server has its own slow requests.
         ("SLOWLOG" | "LATENCY", Reply::Many(..), Reply::Many(..)) => true,
         // With a pattern, each server lists its own settings.
-        ("CONFIG", Reply::Many(..), Reply::Many(..)) => words[2].contains(&b'*'),
+        ("CONFIG", Reply::Many(..), Reply::Many(..)) => args[2].contains(&b'*'),
         // These replies depend on the server, on the place of a key in memory, or on chance.
         (
             "CLIENT" | "COMMAND" | "INFO" | "LOLWUT" | "MEMORY" | "OBJECT" | "RANDOMKEY" | "ROLE"
@@ -199,15 +199,15 @@ fn sorted(replies: &[Reply]) -> Vec<String> {
 struct QueuedCommands(Vec<Vec<Vec<u8>>>);
 
 impl QueuedCommands {
-    fn compare(&mut self, words: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
+    fn compare(&mut self, args: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
         let is_queued = |reply: &Reply| reply.text() == "+QUEUED";
         if is_queued(theirs) {
-            self.0.push(words.to_vec());
+            self.0.push(args.to_vec());
             return is_queued(ours);
         }
-        let is_word = |word: &str| words[0].eq_ignore_ascii_case(word.as_bytes());
+        let is_command = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
         match (ours, theirs) {
-            (Reply::Many(_, ours), Reply::Many(_, theirs)) if is_word("EXEC") => {
+            (Reply::Many(_, ours), Reply::Many(_, theirs)) if is_command("EXEC") => {
                 let queued = std::mem::take(&mut self.0);
                 ours.len() == theirs.len()
                     && queued.len() == ours.len()
@@ -215,17 +215,17 @@ impl QueuedCommands {
                         .all(|((w, o), t)| matches_redis(w, o, t))
             }
             _ => {
-                let ends = ["EXEC", "DISCARD", "RESET"].into_iter().any(is_word);
+                let ends = ["EXEC", "DISCARD", "RESET"].into_iter().any(is_command);
                 if ends && !theirs.text().starts_with("-ERR") {
                     self.0.clear();
                 }
-                matches_redis(words, ours, theirs)
+                matches_redis(args, ours, theirs)
             }
         }
     }
 }
 
-/// Sends a stream to both servers and panics at the first reply that differs.
+/// Sends a sequence of commands to both servers and panics at the first reply that differs.
 fn compare(seed: u64, ours: &str, theirs: &str) {
     let (mut ours, mut theirs) = (RespClient::to(ours), RespClient::to(theirs));
     for client in [&mut ours, &mut theirs] {
@@ -233,16 +233,16 @@ fn compare(seed: u64, ours: &str, theirs: &str) {
     }
     let (mut stream, mut queue, mut before) =
         (Stream::new(seed), QueuedCommands::default(), Vec::new());
-    for _ in 0..COMMANDS_PER_STREAM / 20 {
+    for _ in 0..COMMANDS_PER_SEQUENCE / 20 {
         let commands: Vec<_> = (0..20).map(|_| stream.next()).collect();
-        let pipeline: Vec<u8> = commands.iter().flat_map(|words| command(words)).collect();
+        let pipeline: Vec<u8> = commands.iter().flat_map(|args| command(args)).collect();
         ours.send(&pipeline);
         theirs.send(&pipeline);
-        for words in commands {
+        for args in commands {
             let (our, their) = (ours.receive(), theirs.receive());
-            let shown: Vec<_> = words.iter().map(|word| word.escape_ascii().to_string()).collect();
+            let shown: Vec<_> = args.iter().map(|arg| arg.escape_ascii().to_string()).collect();
             before.push(format!("{} -> {}", shown.join(" "), their.text()));
-            if !queue.compare(&words, &our, &their) {
+            if !queue.compare(&args, &our, &their) {
                 let tail = before.len().saturating_sub(40);
                 panic!("seed {seed}:\n{}\nours: {}", before[tail..].join("\n"), our.text());
             }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-use super::values::{Drawn, draw, exact, pipeline};
-use super::{COMMANDS_PER_STREAM, REDIS_8, Redis, ask, elements, seeds};
+use super::values::{MarkedCommand, exact, pipeline, random_command};
+use super::{COMMANDS_PER_SEQUENCE, REDIS_8, Redis, ask, elements, seeds};
 use crate::support::processes::Cluster;
 use crate::support::resp_client::{Reply, RespClient, command};
 use crate::templates;
@@ -22,7 +22,7 @@ PERSIST|UNLINK n:a|n:b
 MOVE $key 1";
 
 /// Runs commands, and returns the messages that each has caused.
-fn messages(address: &str, classes: &str, commands: &[Drawn<'_>]) -> Vec<Vec<String>> {
+fn messages(address: &str, classes: &str, commands: &[MarkedCommand<'_>]) -> Vec<Vec<String>> {
     let [client, subscriber] = &mut [address; 2].map(RespClient::to);
     ask(client, "FLUSHALL");
     ask(client, "SET dumped 1");
@@ -31,9 +31,9 @@ fn messages(address: &str, classes: &str, commands: &[Drawn<'_>]) -> Vec<Vec<Str
     // These events count for the first command.
     let Reply::Bulk(_, payload) = ask(client, "DUMP dumped") else { panic!("no payload") };
     for ttl in ["0", "5000000000000", "1", "1"] {
-        let mut words = ["RESTORE", "copy", ttl, "", "REPLACE", "ABSTTL"].map(Vec::from);
-        words[3].clone_from(&payload);
-        client.send(&command(&words));
+        let mut args = ["RESTORE", "copy", ttl, "", "REPLACE", "ABSTTL"].map(Vec::from);
+        args[3].clone_from(&payload);
+        client.send(&command(&args));
         client.receive();
     }
     // In a transaction, no command blocks.
@@ -57,21 +57,21 @@ fn commands_send_the_notifications_of_redis() {
     for (seed, classes) in seeds().zip(settings) {
         let rng = &mut SmallRng::seed_from_u64(seed);
         let next = |_| match rng.random_range(0..16) {
-            0 => draw(&blocking, rng, 0.0),
-            1 | 2 => draw(&any_type, rng, 0.0),
-            _ => draw(&templates::ALL, rng, 0.05),
+            0 => random_command(&blocking, rng, 0.0),
+            1 | 2 => random_command(&any_type, rng, 0.0),
+            _ => random_command(&templates::ALL, rng, 0.05),
         };
-        let commands: Vec<_> = (0..COMMANDS_PER_STREAM).map(next).collect();
+        let commands: Vec<_> = (0..COMMANDS_PER_SEQUENCE).map(next).collect();
         let [ours, theirs] = [ours, &redis.address].map(|it| messages(it, classes, &commands));
-        for (((_, words), ours), theirs) in commands.iter().zip(ours).zip(theirs) {
+        for (((_, args), ours), theirs) in commands.iter().zip(ours).zip(theirs) {
             channels.extend(ours.iter().filter_map(|it| Some(it.split_once(',')?.0.to_owned())));
             // Redis also announces these commands if they leave the data as it was.
-            let is_idle = ours.is_empty() && ["HGETEX", "HSETEX"].contains(&&*words[0]);
+            let is_idle = ours.is_empty() && ["HGETEX", "HSETEX"].contains(&&*args[0]);
             // Redis is silent if BITFIELD only lengthens a string.
-            let overflows = words[0] == "BITFIELD" && words.iter().any(|it| it == "FAIL");
+            let overflows = args[0] == "BITFIELD" && args.iter().any(|it| it == "FAIL");
             if ours != theirs && !is_idle && !overflows {
-                let shown = format!("SEED={seed} {}: {ours:?}, not {theirs:?}", words.join(" "));
-                differences.entry(words[0].clone()).or_insert(shown);
+                let shown = format!("SEED={seed} {}: {ours:?}, not {theirs:?}", args.join(" "));
+                differences.entry(args[0].clone()).or_insert(shown);
             }
         }
     }

@@ -1,8 +1,8 @@
 //! The library scripts that a node recognizes, compared with Redis: the replies and the keys
 //! afterwards are the same for every relevant state of the keys and every kind of argument.
 //!
-//! The node executes a script by the digest of the library's own text. Redis executes Lua with the
-//! same effect, written for this test.
+//! The node executes a script by the digest of the library's own source. Redis executes Lua with
+//! the same effect, written for this test.
 
 use std::fmt::Write as _;
 
@@ -108,7 +108,7 @@ const SWAP: &[&str] = &[
 ];
 
 /// Lua with the same effect as the scripts of the libraries. Redis executes it, while the node gets
-/// the digest of a library's own text.
+/// the digest of a library's own source.
 const RELEASE: &str =
     "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
 
@@ -261,7 +261,7 @@ const SCRIPTS: &[(&str, &[&str], &[&str], &str)] = &[
     ("rate_limit_redis_get", ONE, &["", "more"], HITS),
 ];
 
-/// Invalid calls, and commands about scripts. A tab separates the words of a script's text.
+/// Invalid calls, and commands about scripts. A tab separates the words of a script's source.
 const OTHER_COMMANDS: &[&str] = &[
     "EVAL return\tredis.call('incrby',KEYS[1],ARGV[1]) 1 a 5",
     "SCRIPT LOAD return\tredis.call('incrby',KEYS[1],ARGV[1])",
@@ -291,7 +291,7 @@ const OTHER_COMMANDS: &[&str] = &[
     "SCRIPT FLUSH",
 ];
 
-/// Returns the digest of a library's text from the table.
+/// Returns the digest of a library's source from the table.
 fn digest_of(name: &str) -> &'static str {
     let (_, row) = TABLE.split_once(&format!("\"{name}\"")).expect("the table has the script");
     let is_digest = |word: &&str| word.len() == 40 && word.bytes().all(|b| b.is_ascii_hexdigit());
@@ -306,7 +306,7 @@ struct Pipeline {
     shown: Vec<String>,
 }
 
-/// The digests of a script: of the library's text for the node, of the Lua above for Redis.
+/// The digests of a script: of the library's source for the node, of the Lua above for Redis.
 #[derive(Clone, Copy)]
 struct Digests<'a> {
     node: &'a str,

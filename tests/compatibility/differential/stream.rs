@@ -1,17 +1,17 @@
 //! Random valid and invalid commands on a few keys.
 //!
-//! Pitfall: two servers don't execute a command in the same millisecond. So all deadlines are far
-//! in the future, and commands that compare deadlines never get the same one twice.
+//! Pitfall: two servers don't execute a command in the same millisecond. So all expiry times are
+//! far in the future, and commands that compare expiry times never get the same one twice.
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 pub struct Stream {
     rng: SmallRng,
-    deadlines: i64,
+    expiry_times: i64,
 }
 
-/// The kinds of words in a command.
+/// The kinds of arguments in a command.
 #[derive(Clone, Copy)]
 enum Argument {
     Is(&'static str),
@@ -28,8 +28,8 @@ enum Argument {
     Offset,
     /// A TTL in seconds. Such TTLs are never compared with each other.
     Ttl,
-    /// A deadline in seconds since 1970. Each is used only once.
-    Deadline,
+    /// An expiry time in seconds since 1970. Each is used only once.
+    ExpiryTime,
     Db,
     Pattern,
     /// One of these words, or none.
@@ -41,8 +41,8 @@ enum Argument {
 }
 
 use Argument::{
-    Db, Deadline, Decimal, Float, Index, Integer, Is, Key, Many, Maybe, Offset, One, Pattern, Ttl,
-    Value,
+    Db, Decimal, ExpiryTime, Float, Index, Integer, Is, Key, Many, Maybe, Offset, One, Pattern,
+    Ttl, Value,
 };
 
 const SET_OPTIONS: &[&str] = &["NX", "XX", "GET", "KEEPTTL", "xx", "nx", "get", "bogus"];
@@ -54,7 +54,7 @@ const COMMANDS: &[(u32, &[Argument])] = &[
     (30, &[Is("SET"), Key, Value]),
     (20, &[Is("SET"), Key, Value, Maybe(SET_OPTIONS), Maybe(SET_OPTIONS)]),
     (10, &[Is("SET"), Key, Value, One(&["EX", "PX", "ex"]), Ttl, Maybe(SET_OPTIONS)]),
-    (5, &[Is("SET"), Key, Value, Maybe(SET_OPTIONS), Is("EXAT"), Deadline]),
+    (5, &[Is("SET"), Key, Value, Maybe(SET_OPTIONS), Is("EXAT"), ExpiryTime]),
     (3, &[Is("SET"), Key, Value, One(&["EX", "PX"]), Integer, Maybe(&["EX", "PX", "NX"]), Integer]),
     (8, &[Is("SETNX"), Key, Value]),
     (5, &[Is("SETEX"), Key, Ttl, Value]),
@@ -103,7 +103,7 @@ const COMMANDS: &[(u32, &[Argument])] = &[
     (10, &[Is("EXPIRE"), Key, Ttl]),
     (6, &[Is("EXPIRE"), Key, Integer, Maybe(&["NX", "XX", "bogus"])]),
     (6, &[Is("PEXPIRE"), Key, Ttl, Maybe(&["NX", "XX"])]),
-    (12, &[Is("EXPIREAT"), Key, Deadline, Maybe(EXPIRE_OPTIONS), Maybe(EXPIRE_OPTIONS)]),
+    (12, &[Is("EXPIREAT"), Key, ExpiryTime, Maybe(EXPIRE_OPTIONS), Maybe(EXPIRE_OPTIONS)]),
     (3, &[Is("PEXPIREAT"), Key, Integer, Maybe(&["NX", "XX"])]),
     (10, &[Is("TTL"), Key]),
     (6, &[Is("PTTL"), Key]),
@@ -162,58 +162,58 @@ const COMMANDS: &[(u32, &[Argument])] = &[
     (2, &[Is("bogus"), Value]),
 ];
 
-/// Words that replace a random argument now and then.
-const INVALID_WORDS: &[&[u8]] = &[b"", b"\xff\x00\r\n", b"-0", b"1e5000", b"nan", b"*", b" 1"];
+/// Invalid values that replace a random argument now and then.
+const INVALID_ARGS: &[&[u8]] = &[b"", b"\xff\x00\r\n", b"-0", b"1e5000", b"nan", b"*", b" 1"];
 
 impl Stream {
     pub fn new(seed: u64) -> Self {
-        Self { rng: SmallRng::seed_from_u64(seed), deadlines: 0 }
+        Self { rng: SmallRng::seed_from_u64(seed), expiry_times: 0 }
     }
 
     /// Returns the next command.
     pub fn next(&mut self) -> Vec<Vec<u8>> {
         let total: u32 = COMMANDS.iter().map(|(weight, _)| weight).sum();
         let mut at = self.rng.random_range(0..total);
-        let drawn = COMMANDS.iter().find(|(weight, _)| {
+        let chosen = COMMANDS.iter().find(|(weight, _)| {
             let is_here = at < *weight;
             at = at.wrapping_sub(*weight);
             is_here
         });
-        let mut words = self.words(drawn.unwrap().1);
+        let mut args = self.args(chosen.unwrap().1);
         match self.rng.random_range(0..50) {
-            // Now and then, a word is added, removed or replaced.
-            0 => words.push(b"more".to_vec()),
-            1 if words.len() > 1 => drop(words.pop()),
-            2 if words.len() > 1 => {
-                let i = self.rng.random_range(1..words.len());
-                words[i] = INVALID_WORDS[self.rng.random_range(0..INVALID_WORDS.len())].to_vec();
+            // Now and then, an argument is added, removed or replaced.
+            0 => args.push(b"more".to_vec()),
+            1 if args.len() > 1 => drop(args.pop()),
+            2 if args.len() > 1 => {
+                let i = self.rng.random_range(1..args.len());
+                args[i] = INVALID_ARGS[self.rng.random_range(0..INVALID_ARGS.len())].to_vec();
             }
-            3 => words[0].make_ascii_lowercase(),
+            3 => args[0].make_ascii_lowercase(),
             _ => {}
         }
-        words
+        args
     }
 
-    fn words(&mut self, pattern: &[Argument]) -> Vec<Vec<u8>> {
-        let mut words = Vec::new();
-        for (i, word) in pattern.iter().enumerate() {
-            if matches!(word, Many) {
+    fn args(&mut self, pattern: &[Argument]) -> Vec<Vec<u8>> {
+        let mut args = Vec::new();
+        for (i, arg) in pattern.iter().enumerate() {
+            if matches!(arg, Many) {
                 for _ in 0..self.rng.random_range(1..5) {
-                    words.extend(self.words(&pattern[i + 1..]));
+                    args.extend(self.args(&pattern[i + 1..]));
                 }
-                return words;
+                return args;
             }
-            words.extend(self.word(*word));
+            args.extend(self.arg(*arg));
         }
-        words
+        args
     }
 
     fn pick<'a>(&mut self, from: &[&'a str]) -> &'a str {
         from[self.rng.random_range(0..from.len())]
     }
 
-    fn word(&mut self, word: Argument) -> Option<Vec<u8>> {
-        let text = match word {
+    fn arg(&mut self, arg: Argument) -> Option<Vec<u8>> {
+        let text = match arg {
             Is(text) => text.to_owned(),
             Key => {
                 let key = self.rng.random_range(0..12);
@@ -244,17 +244,17 @@ impl Stream {
                 _ => self.rng.random_range(-20..40).to_string(),
             },
             Ttl => self.pick(&["100000", "700000", "90000000"]).to_owned(),
-            Deadline => {
-                self.deadlines += 1;
+            ExpiryTime => {
+                self.expiry_times += 1;
                 let sign = if self.rng.random() { 1 } else { -1 };
-                (10_000_000_000 + sign * self.deadlines * 1000).to_string()
+                (10_000_000_000 + sign * self.expiry_times * 1000).to_string()
             }
             Db => self.pick(&["0", "0", "0", "1", "15", "16", "-1", "x"]).to_owned(),
             Pattern => self.pick(&["*", "key?", "key1*", "k[a-f]y[13]", "nothing"]).to_owned(),
-            Maybe(words) if self.rng.random() => self.pick(words).to_owned(),
+            Maybe(choices) if self.rng.random() => self.pick(choices).to_owned(),
             Maybe(_) => return None,
-            One(words) => self.pick(words).to_owned(),
-            Many => unreachable!("`words` handles it"),
+            One(choices) => self.pick(choices).to_owned(),
+            Many => unreachable!("`args` handles it"),
         };
         Some(text.into_bytes())
     }

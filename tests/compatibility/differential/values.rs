@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-use super::{COMMANDS_PER_STREAM, REDIS_8, Redis, VALKEY_9, ask, elements, follower, seeds};
+use super::{COMMANDS_PER_SEQUENCE, REDIS_8, Redis, VALKEY_9, ask, elements, follower, seeds};
 use crate::support::resp_client::{Reply, RespClient, command};
 use crate::templates::{self, Template};
 
@@ -14,30 +14,30 @@ use crate::templates::{self, Template};
 const UNWATCHED: &str =
     "XGROUP XREADGROUP XCLAIM XAUTOCLAIM XACK XACKDEL XDELEX XSETID LTRIM PFCOUNT HSETEX";
 
-/// The mark of a template, and the words of a command.
-pub type Drawn<'a> = (&'a str, Vec<String>);
+/// The mark of a template, and the arguments of a command.
+pub type MarkedCommand<'a> = (&'a str, Vec<String>);
 
-/// Draws a command that both servers can get.
-pub fn draw<'a>(from: &'a [Template], rng: &mut SmallRng, odd: f64) -> Drawn<'a> {
+/// Generates a random command that can be sent to both servers.
+pub fn random_command<'a>(from: &'a [Template], rng: &mut SmallRng, odd: f64) -> MarkedCommand<'a> {
     loop {
         let template = from.choose(rng).unwrap();
-        let words = template.draw(rng, odd);
-        if template.mark != "ours" && is_comparable(&words) {
-            return (&template.mark, words);
+        let args = template.draw(rng, odd);
+        if template.mark != "ours" && is_comparable(&args) {
+            return (&template.mark, args);
         }
     }
 }
 
 /// Whether the effect and the reply of a command are still defined with its odd argument or key.
-fn is_comparable(words: &[String]) -> bool {
-    let at = |i: usize| words.get(i).map_or("", String::as_str);
-    let has = |word: &str| words.iter().any(|it| it == word);
+fn is_comparable(args: &[String]) -> bool {
+    let at = |i: usize| args.get(i).map_or("", String::as_str);
+    let has = |arg: &str| args.iter().any(|it| it == arg);
     let is_short_time = |i| at(i).parse().is_ok_and(|ms: u8| ms > 0);
     match at(0) {
         // Redis would run out of memory.
         "SRANDMEMBER" | "HRANDFIELD" | "ZRANDMEMBER" => !has("-9999999999"),
         // These would depend on chance, on the clock, or on the layout in memory.
-        "SPOP" => words.len() > 2,
+        "SPOP" => args.len() > 2,
         "SORT" | "SORT_RO" if at(2) == "BY" => {
             at(3).contains('*') || has("STORE") || at(1) == "sort:ids"
         }
@@ -47,7 +47,7 @@ fn is_comparable(words: &[String]) -> bool {
         "HEXPIRETIME" | "HPEXPIRETIME" => has("dated") == has("counter"),
         "HSCAN" | "SSCAN" | "ZSCAN" => ["0", "x"].contains(&at(2)),
         // A range of strings is defined only among equal scores.
-        "ZADD" if has("zset:lex") => words.iter().skip(2).step_by(2).all(|score| score == "0"),
+        "ZADD" if has("zset:lex") => args.iter().skip(2).step_by(2).all(|score| score == "0"),
         name if (name.starts_with('Z') && name.contains("LEX")) || has("BYLEX") => has("zset:lex"),
         // The cached count in the string of a HyperLogLog differs, so no command may show it.
         "PFADD" | "PFMERGE" => at(1).starts_with("hll:"),
@@ -55,7 +55,7 @@ fn is_comparable(words: &[String]) -> bool {
             .iter()
             .any(|start| name.starts_with(start)) =>
         {
-            !words.iter().any(|word| word.starts_with("hll:"))
+            !args.iter().any(|arg| arg.starts_with("hll:"))
         }
         // A node adds decimal numbers of a limited size.
         "HINCRBYFLOAT" => !has("1e400") && at(3).len() < 10,
@@ -115,20 +115,20 @@ fn is_same(mark: &str, ours: &Reply, theirs: &Reply) -> bool {
     }
 }
 
-pub fn pipeline(client: &mut RespClient, commands: &[Drawn<'_>]) -> Vec<Reply> {
-    let encode = |(_, words): &Drawn<'_>| {
-        command(&words.iter().map(|word| word.clone().into_bytes()).collect::<Vec<_>>())
+pub fn pipeline(client: &mut RespClient, commands: &[MarkedCommand<'_>]) -> Vec<Reply> {
+    let encode = |(_, args): &MarkedCommand<'_>| {
+        command(&args.iter().map(|arg| arg.clone().into_bytes()).collect::<Vec<_>>())
     };
     client.send(&commands.iter().flat_map(encode).collect::<Vec<_>>());
     commands.iter().map(|_| client.receive()).collect()
 }
 
-pub fn exact(line: &str) -> Drawn<'static> {
+pub fn exact(line: &str) -> MarkedCommand<'static> {
     ("", line.split(' ').map(String::from).collect())
 }
 
-/// Sends a stream to both servers, and removes the commands that succeed from `unseen`. An error
-/// shows the first difference, after the earlier commands on its keys.
+/// Sends a sequence of commands to both servers, and removes the commands that succeed from
+/// `unseen`. An error shows the first difference, after the earlier commands on its keys.
 fn compare(seed: u64, addresses: [&str; 2], unseen: &mut BTreeSet<String>) -> Result<(), String> {
     const PIPELINE: u64 = 40;
     const WATCHED: usize = 34;
@@ -140,15 +140,15 @@ fn compare(seed: u64, addresses: [&str; 2], unseen: &mut BTreeSet<String>) -> Re
     let any_type = templates::parse(include_str!("any_type.txt"));
     let blocking = templates::parse(&include_str!("types/blocking.txt").replace("ours: ", ""));
     let (rng, mut history) = (&mut SmallRng::seed_from_u64(seed), Vec::new());
-    for _ in 0..COMMANDS_PER_STREAM / PIPELINE {
+    for _ in 0..COMMANDS_PER_SEQUENCE / PIPELINE {
         let next = |i| match rng.random_range(0..12) {
-            1..4 if i > WATCHED as u64 => draw(&blocking, rng, 0.2),
-            0 => draw(&any_type, rng, 0.0),
-            _ => draw(&templates::ALL, rng, 0.2),
+            1..4 if i > WATCHED as u64 => random_command(&blocking, rng, 0.2),
+            0 => random_command(&any_type, rng, 0.0),
+            _ => random_command(&templates::ALL, rng, 0.2),
         };
         let mut commands: Vec<_> = (0..PIPELINE).map(next).collect();
         // The last commands are a transaction, which watches a key of the command before it.
-        let watched = commands[WATCHED].1.iter().find(|word| word.contains(':'));
+        let watched = commands[WATCHED].1.iter().find(|arg| arg.contains(':'));
         let watched =
             watched.filter(|_| !UNWATCHED.split(' ').any(|it| it == commands[WATCHED].1[0]));
         // Redis lets a WATCH pass if an overflowing BITFIELD has only lengthened the string.
@@ -168,17 +168,17 @@ fn compare(seed: u64, addresses: [&str; 2], unseen: &mut BTreeSet<String>) -> Re
             }
             replies
         });
-        for (i, (mark, words)) in commands.iter().enumerate() {
+        for (i, (mark, args)) in commands.iter().enumerate() {
             let reply = theirs[i].text();
-            history.push(format!("{} -> {reply:.900}", words.join(" ")));
+            history.push(format!("{} -> {reply:.900}", args.join(" ")));
             if !is_same(mark, &ours[i], &theirs[i]) {
-                let words = if i > WATCHED && ours[exec] != theirs[exec] {
+                let args = if i > WATCHED && ours[exec] != theirs[exec] {
                     &commands[WATCHED].1
                 } else {
-                    words
+                    args
                 };
                 let last = history.pop().unwrap();
-                history.retain(|line| words.iter().any(|it| it.contains(':') && line.contains(it)));
+                history.retain(|line| args.iter().any(|it| it.contains(':') && line.contains(it)));
                 let before = history[history.len().saturating_sub(20)..].join("\n");
                 return Err(format!(
                     "SEED={seed}\n{before}\n{last}\nours: {:.900}",
@@ -186,8 +186,8 @@ fn compare(seed: u64, addresses: [&str; 2], unseen: &mut BTreeSet<String>) -> Re
                 ));
             }
             if !reply.starts_with('-') && reply != "+QUEUED" {
-                unseen.remove(&words[0].to_lowercase());
-                unseen.remove(&words[..words.len().min(2)].join("|").to_lowercase());
+                unseen.remove(&args[0].to_lowercase());
+                unseen.remove(&args[..args.len().min(2)].join("|").to_lowercase());
             }
         }
     }

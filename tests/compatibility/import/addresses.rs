@@ -84,7 +84,7 @@ fn following_goes_on_with_the_new_master_although_the_old_one_keeps_running() {
 }
 
 #[test]
-fn following_is_no_success_if_the_address_no_longer_shows_its_stream() {
+fn following_fails_if_the_address_no_longer_shows_its_replication_stream() {
     let Some((old, mut client)) = server(REDIS_8, &[]) else { return };
     let (new, mut other) = server(REDIS_8, &[]).unwrap();
     let (cluster, address, mut ours) = node(&[]);

@@ -19,11 +19,11 @@ const PATIENT: &str = "--request-timeout-ms=60000";
 const TAGS: [&str; 2] = ["{a}", "{b}"];
 
 /// Starts shards of one node each.
-fn shards(program: &Path, count: usize) -> Cluster {
+fn shards(binary: &Path, count: usize) -> Cluster {
     let mut cluster = Cluster::empty(&[PATIENT]);
     for number in 0..count {
         cluster.add();
-        cluster.nodes[number].program = program.to_owned();
+        cluster.nodes[number].program = binary.to_owned();
         if number == 0 {
             cluster.nodes[0].start();
             cluster.wait_serving(0);
@@ -40,7 +40,7 @@ fn shards(program: &Path, count: usize) -> Cluster {
     cluster
 }
 
-/// Follows a source, and lets these commands pile up while the tool stands still.
+/// Follows a source, and lets these commands pile up while the tool is suspended.
 fn follow_backlog(cluster: &Cluster, source: &Redis, lines: &[String]) -> Import {
     let words = [&url(source), "--follow", "--read-only", "--timeout-ms=60000"];
     let running = import(&cluster.nodes[0].address, &words).after("can be switched");

@@ -36,9 +36,9 @@ fn patterns_and_databases_choose_the_keys() {
     import(&address, &[two, "--source-db", "0"]).ends(2, &["--source-db"]);
     import(&address, &[source, "--match", "usr:*"]).ends(0, &["check their spelling"]);
 
-    // These are the rights that the manual names.
-    let rights = "+@admin +@write +@read +@connection +@transaction +@scripting +info";
-    run(&mut ours, &format!("ACL SETUSER mover on >pw ~* {rights}"));
+    // These are the permissions that the manual names.
+    let permissions = "+@admin +@write +@read +@connection +@transaction +@scripting +info";
+    run(&mut ours, &format!("ACL SETUSER mover on >pw ~* {permissions}"));
     let password = cluster.dir.path().join("password");
     std::fs::write(&password, "pw").unwrap();
     client.ask(&["FUNCTION", "LOAD", LIBRARY]);

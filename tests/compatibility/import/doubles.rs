@@ -57,8 +57,8 @@ fn pass_on(from: &TcpStream, to: &TcpStream) {
     });
 }
 
-/// Starts a source that gives these replies to the commands that begin with these words, and knows no
-/// other command. Returns its URL.
+/// Starts a source that gives these replies to the commands that begin with these prefixes, and
+/// knows no other command. Returns its URL.
 pub fn scripted(replies: Vec<(&'static str, Vec<u8>)>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("redis://{}", listener.local_addr().unwrap());
@@ -78,7 +78,7 @@ pub fn scripted(replies: Vec<(&'static str, Vec<u8>)>) -> String {
     url
 }
 
-/// Reads a command, and joins its words by spaces.
+/// Reads a command, and joins its arguments by spaces.
 fn read_command(input: &mut impl BufRead) -> Option<String> {
     fn read_length(input: &mut impl BufRead) -> Option<usize> {
         input.lines().next()?.ok()?.get(1..)?.parse().ok()

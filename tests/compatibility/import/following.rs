@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use rand::{SeedableRng, rngs::SmallRng};
 
 use super::{Import, assert_same, assert_same_by, import, node, replicate, server, url, wait_for};
-use crate::differential::values::{draw, exact, pipeline};
+use crate::differential::values::{exact, pipeline, random_command};
 use crate::differential::{REDIS_8, VALKEY_9, ask, follower};
 use crate::export::{LIBRARY, contents, fill, numbered, run};
 use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::RespClient;
 use crate::templates;
 
-/// XCLAIM takes no time of delivery from the future, as in Redis. After a failover, the cluster's time
-/// can be a few milliseconds behind that of the source.
+/// As in Redis, XCLAIM doesn't accept a delivery time in the future. After a failover, the
+/// cluster's time can be a few milliseconds behind that of the source.
 fn without_delivery_times(address: &str) -> BTreeMap<String, String> {
     let mut all = contents(address);
     for value in all.values_mut() {
@@ -41,7 +41,8 @@ fn following_doubles_and_loses_nothing_when_leaders_links_and_the_tool_die() {
     let mut import = Import::follow(&cluster.nodes[0].address, &theirs);
     let rng = &mut SmallRng::seed_from_u64(1);
     for round in 0..60 {
-        let mut commands: Vec<_> = (0..100).map(|_| draw(&templates::ALL, rng, 0.0)).collect();
+        let mut commands: Vec<_> =
+            (0..100).map(|_| random_command(&templates::ALL, rng, 0.0)).collect();
         commands.extend(["MULTI", "INCR left", "RPUSH log x", "INCR right", "EXEC"].map(exact));
         pipeline(&mut client, &commands);
         match round % 20 {
@@ -84,7 +85,7 @@ fn followed_keys_neither_expire_nor_are_evicted_before_the_switch() {
         (&cluster.nodes[0].address, &mut RespClient::to(&cluster.nodes[0].address));
     let import = Import::follow(address, &theirs);
     cluster.nodes[0].wait_warning("no key expires");
-    // The tool stands still, so it sees each renewal long after the deadline before it.
+    // The tool is suspended, so it sees each renewal long after the previous expiry time.
     import.signal("-STOP");
     // In one pipeline, the renewals come in time however slow this test is.
     let pipeline = "MULTI\r\nSET renewed v PX 1000\r\nHSETEX h PX 1000 FIELDS 1 f1 v\r\n\
@@ -93,7 +94,7 @@ fn followed_keys_neither_expire_nor_are_evicted_before_the_switch() {
     let replies = Vec::from_iter(pipeline.lines().map(|_| client.receive().text()));
     assert_eq!(replies[4..], ["*[+OK :1 +OK]", ":1", "*[:1]"]);
     run(ours, "SET own v PX 1200");
-    eventually("the deadlines have passed", || {
+    eventually("the expiry times have passed", || {
         (ask(ours, "PTTL own").integer() == Some(0)).then_some(()).ok_or(String::new())
     });
     run(ours, "SET tick 1; DEL tick");
@@ -236,7 +237,7 @@ fn an_import_does_not_end_while_keys_are_written_but_ignores_expiry_and_messages
     }
     let mut running = Import::follow(&address, &theirs);
     running.signal("-INT");
-    eventually("the import ends", || {
+    eventually("the import exits", || {
         run(&mut client, "PUBLISH news text");
         running.0.try_wait().unwrap().ok_or(running.log())
     });

@@ -59,7 +59,8 @@ impl Import {
 
     #[track_caller]
     fn ends(mut self, code: i32, texts: &[&str]) -> String {
-        let status = eventually("the import ends", || self.0.try_wait().unwrap().ok_or(self.log()));
+        let status =
+            eventually("the import exits", || self.0.try_wait().unwrap().ok_or(self.log()));
         let log = self.log();
         assert!(
             status.code() == Some(code) && texts.iter().all(|it| log.contains(it)),

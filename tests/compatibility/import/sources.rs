@@ -11,7 +11,7 @@ use crate::support::resp_client::RespClient;
 use crate::support::tools::skip;
 
 #[test]
-fn a_replica_without_its_master_and_the_base_of_an_aof_need_the_users_word() {
+fn a_replica_without_its_master_and_the_base_of_an_aof_need_accept_stale() {
     let Some((master, mut client)) = server(REDIS_8, &["--appendonly", "yes"]) else { return };
     let (replica, mut other) = server(REDIS_8, &[]).unwrap();
     let (_cluster, address, mut ours) = node(&[]);

@@ -136,7 +136,7 @@ const _: fn(Collection) = |collection| {
     let _: [u64; 2] = [collection.version, collection.memory_bytes];
 };
 
-// The generic functions accept both borrowed and owned words.
+// The generic functions accept both borrowed and owned arguments.
 const _: fn(&mut Client, &mut Subscription, &[&str], &[Bytes]) =
     |client, messages, texts, bytes| {
         let _: [Result<Call, CommandError>; 2] =

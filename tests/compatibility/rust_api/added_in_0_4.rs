@@ -61,7 +61,7 @@ const _: fn(&Path) = |path| {
     let _: Result<Trust, TlsError> = any::<Trust>().with_certificate(any::<String>(), "key.pem");
 };
 
-/// The items that the documentation hides, or that only our programs use, keep their paths.
+/// The items that the documentation hides, or that only our binaries use, keep their paths.
 #[expect(unused_imports, reason = "the check is that these paths resolve")]
 mod hidden_paths {
     use raftcache::request::call::ImportMode;

@@ -154,7 +154,7 @@ fn assert_survives_each_loss(cluster: &mut Cluster) {
 /// Waits until no snapshot is being written and the journal knows the last one. Otherwise the next
 /// start would ignore that snapshot, damaged or not.
 fn wait_for_snapshots(node: &Node) {
-    eventually("no snapshot is under way", || {
+    eventually("no snapshot is being written", || {
         let log = node.log();
         let life = log.rsplit("serving on").next().unwrap_or_default();
         let (taken, written) = (

@@ -1,4 +1,4 @@
-//! Backups, and the ways back after a cluster or its majority is lost.
+//! Backups, and the ways to recover after a cluster or its majority is lost.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -57,7 +57,7 @@ fn a_lost_cluster_comes_back_from_a_backup_that_a_follower_gave_under_load() {
     assert!(shell(&cluster, "cachecli backup --check all.backup", 0).contains("is intact"));
     let old = cluster.user().status().unwrap();
 
-    // One member is left, so the restored node waits. Newcomers at old addresses don't hold it up.
+    // One member is left, so the restored node waits. New nodes at old addresses don't delay it.
     cluster.nodes[..2].iter_mut().for_each(lose);
     cluster.nodes[2].wait_warning("no leader");
     shell(&cluster, "cached restore all.backup --data-dir node1", 0);
@@ -131,7 +131,7 @@ fn a_recovered_node_that_has_seen_its_cluster_working_needs_the_command_again() 
 }
 
 #[test]
-fn a_copy_runs_beside_its_closed_original_with_or_without_its_users() {
+fn a_copy_runs_beside_its_password_protected_original_with_or_without_its_users() {
     let mut cluster = Cluster::empty(&SMALL);
     (0..3).for_each(|_| _ = cluster.add());
     let password = cluster.dir.path().join("password");
@@ -148,7 +148,7 @@ fn a_copy_runs_beside_its_closed_original_with_or_without_its_users() {
     shell(&cluster, &format!("{admin} backup - | cached restore - --data-dir node2"), 0);
     cluster.nodes[1].start();
     cluster.nodes[1].wait_log("still answer: \"node1\"");
-    // Without its seed, the node must not go on and found an empty cluster.
+    // Without its seed file, the node must not continue and bootstrap an empty cluster.
     shell(&cluster, "mv node2/restored aside", 0);
     assert!(!cluster.nodes[1].wait_for_end().success());
     shell(&cluster, "mv aside node2/restored", 0);
@@ -206,8 +206,8 @@ fn mistakes_destroy_neither_a_backup_nor_a_data_directory() {
     assert!(files == contents(cluster.dir.path()));
 }
 
-/// Plays a node for the question about shards and for one download, and returns its address. `read`
-/// gives the reply for an offset.
+/// Starts a fake node that answers the question about shards and serves one download. Returns its
+/// address. `read` gives the reply for an offset.
 fn backup_source(mut read: impl FnMut(usize) -> Reply + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -267,7 +267,7 @@ fn a_backup_comes_from_the_first_node_that_can_serve_it() {
 }
 
 #[test]
-fn a_backup_outlasts_a_pipe_that_pauses_beyond_the_idle_timeout() {
+fn a_backup_survives_a_pipe_that_pauses_beyond_the_idle_timeout() {
     let cluster = Cluster::one(&["--segment-bytes", "1mb", "--idle-timeout-s", "3"]);
     cluster.user().set("large", noise(3 << 20, 1)).unwrap();
     // After its first byte, the pipe waits until the node has closed a newer connection as idle.
@@ -303,7 +303,7 @@ fn the_backup_of_another_cluster_is_kept() {
 }
 
 #[test]
-fn the_member_that_knows_most_is_recovered_after_the_majority_is_lost() {
+fn the_member_with_the_latest_entry_is_recovered_after_the_majority_is_lost() {
     let mut cluster = Cluster::of(3, &SMALL);
     cluster.nodes[1].kill9();
     let load = Load::start(&cluster, "k", 4);

@@ -315,8 +315,8 @@ fn a_node_prunes_its_history_by_age_only_while_its_clock_agrees_with_the_cluster
     }
     let mut cluster = Cluster::of(3, &KEEPING);
     (0..3).for_each(|_| compact(&cluster, &cluster.nodes[2]));
-    // The program faketime would stay as the parent of the node, so only its library is used. The
-    // times of the files stay true.
+    // The `faketime` binary would remain the parent process of the node, so only its library is
+    // used. The timestamps of files aren't faked.
     let script = format!(
         "#!/bin/sh\nexport LD_PRELOAD=$(faketime now printenv LD_PRELOAD)\n\
          FAKETIME=+30d DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 exec {CACHED} \"$@\"\n"
@@ -429,7 +429,7 @@ fn the_history_keeps_to_its_size() {
 }
 
 #[test]
-fn the_history_gives_way_before_a_write_is_refused_for_a_full_disk() {
+fn the_history_is_deleted_before_a_write_is_refused_for_a_full_disk() {
     if !is_permitted() {
         return;
     }
@@ -466,7 +466,7 @@ fn a_rewind_that_would_take_the_memory_of_the_node_is_refused() {
 }
 
 #[test]
-fn a_cluster_that_panics_in_the_middle_of_a_batch_comes_back_with_all_confirmed_writes() {
+fn a_cluster_that_panics_in_the_middle_of_a_batch_comes_back_with_all_acknowledged_writes() {
     if !cfg!(debug_assertions) {
         return;
     }
@@ -485,7 +485,7 @@ fn a_cluster_that_panics_in_the_middle_of_a_batch_comes_back_with_all_confirmed_
     let client = &mut RespClient::to(&cluster.nodes[leader].address);
     client.send(b"SET first v\r\nSET poison v\r\nSET last v\r\n");
 
-    // A supervisor starts the nodes again, and each of them ends at that entry.
+    // A supervisor starts the nodes again, and each of them crashes at that entry.
     let panic = "has panicked while it applied entry ";
     eventually("all nodes have panicked", || {
         for node in &mut cluster.nodes {

@@ -1,4 +1,4 @@
-//! Snapshots and backups, and disks that are full, damaged, old or lost.
+//! Snapshots and backups, and disks that are full, damaged, stale or lost.
 
 mod damage;
 pub mod disasters;

@@ -34,7 +34,7 @@ fn the_log_stays_short_and_a_restart_loses_nothing() {
     for round in 0..100 {
         HOT.write(&mut user, round);
         most = most.max(cluster.nodes[0].disk_bytes());
-        // Otherwise the size would depend on how much processor time the snapshot thread gets.
+        // Otherwise the size would depend on how much CPU time the snapshot thread gets.
         eventually("no snapshot is being written", || {
             let files = cluster.nodes[0].files("snapshot-");
             (files == cluster.nodes[0].snapshots()).then_some(()).ok_or(format!("{files:?}"))
@@ -213,7 +213,7 @@ fn count_once(user: &mut User, session: u64) -> Result<Reply, Error> {
 /// Expiry times and sessions are part of the state. They must survive in a node that restarts from
 /// a snapshot, in one that is sent a snapshot, and when that one becomes the leader.
 #[test]
-fn deadlines_and_sessions_are_in_a_snapshot() {
+fn expiry_times_and_sessions_are_in_a_snapshot() {
     let mut cluster = Cluster::of(3, &COMPACTING);
     let mut user = cluster.user();
     set_for(&mut user, "an hour", Expiry::AfterMs(3_600_000));

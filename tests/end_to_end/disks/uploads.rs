@@ -61,7 +61,7 @@ fn the_newest_complete_sets_stay_at_any_age() {
     let sets = folder_of_sets(&cluster);
     let ages = [-40, -30, 15, 16, 17, 18, 19, 20, 21, 22, 23];
     let added = ages.map(|days| (days, add_set(&sets, days)));
-    // The set of 16 days ago is incomplete, so it neither counts nor goes.
+    // The set of 16 days ago is incomplete, so it is neither counted nor deleted.
     fs::remove_file(added[3].1.join("complete")).unwrap();
     let ages_left_by = |flags: &str| {
         let said = shell(&cluster, &format!("{UPLOAD} {flags}"), 0);

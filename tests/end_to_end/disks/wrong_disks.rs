@@ -1,4 +1,4 @@
-//! Copies of a member's data directory: put back in its place, or started beside it.
+//! A member is rolled back to an old copy of its data directory, or a copy is started beside it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ fn unpack(files: &[(PathBuf, Vec<u8>)], dir: &Path) {
 fn write_for_all(cluster: &Cluster, value: &'static str) {
     let index = cluster.user().set("k", value).unwrap();
     for node in cluster.nodes.iter().filter(|node| node.is_running()).take(3) {
-        eventually("the evidence is on the disk", || {
+        eventually("the acknowledged indexes are on the disk", || {
             let known = acknowledged_file::load(&node.data_dir).1.acknowledged;
             let count = known.values().filter(|it| it.entry.index.0 >= index).count();
             if count == 3 { Ok(()) } else { Err(format!("{known:?}")) }
@@ -48,7 +48,7 @@ fn add_clone(cluster: &mut Cluster, original: usize) -> usize {
 }
 
 #[test]
-fn a_copy_that_is_put_back_does_not_count_until_it_is_rebuilt() {
+fn a_node_that_is_rolled_back_does_not_count_until_it_is_rebuilt() {
     let mut cluster = Cluster::of(3, &SMALL);
     write_for_all(&cluster, "old");
     let copy = copy_of(&cluster.nodes[2]);
@@ -73,7 +73,7 @@ fn a_copy_that_is_put_back_does_not_count_until_it_is_rebuilt() {
 }
 
 #[test]
-fn two_copies_that_are_put_back_name_the_recovery() {
+fn two_nodes_that_are_rolled_back_name_the_recovery() {
     let mut cluster = Cluster::of(3, &SMALL);
     let copies = [1, 2].map(|number| copy_of(&cluster.nodes[number]));
     write_for_all(&cluster, "new");
@@ -112,7 +112,8 @@ fn a_clone_is_refused_while_its_original_answers_and_never_counts() {
     let members = cluster.nodes[original].user().status().unwrap().members;
     assert!(members.iter().all(|member| member.client_address != cluster.nodes[clone].address));
 
-    // A process that doesn't answer loses its place. It gets it back from one whose disk is lost.
+    // The clone replaces the original while that doesn't answer. The original then gets its place
+    // back, because the clone's disk is stale.
     cluster.nodes[original].pause();
     cluster.nodes[clone].wait_warning("this node's disk has lost entries");
     cluster.nodes[original].resume();

@@ -62,7 +62,7 @@ fn restore(files: &[(PathBuf, Vec<u8>)]) {
 /// have all data.
 fn refuses(cluster: &mut Cluster, number: usize) -> bool {
     cluster.nodes[number].start();
-    let status = eventually("the node serves clients or has ended", || {
+    let status = eventually("the node serves clients or has exited", || {
         match cluster.nodes[number].has_ended() {
             Some(status) => Ok(Some(status)),
             None => match cluster.nodes[number].user().get("") {

@@ -5,7 +5,7 @@
 //! and the receiver of each byte, and follows a common table of cuts. Clients connect to the nodes
 //! directly.
 //!
-//! When a cut ends, the data that was on its way arrives late, as with TCP. This is harder for the
+//! When a cut ends, the data that was in flight arrives late, as with TCP. This is harder for the
 //! nodes than if it were lost.
 
 use std::collections::BTreeMap;

@@ -79,14 +79,15 @@ fn a_leader_that_receives_nothing_is_replaced() {
     a_leader_is_cut_off(|network, leader| network.cut_incoming(leader, Cut::Stall));
 }
 
-/// The others elect a new leader, and the old one hears of it.
+/// The other nodes elect a new leader, and the old leader still receives their messages.
 #[test]
 fn a_leader_whose_messages_are_lost_is_replaced() {
     a_leader_is_cut_off(|network, leader| network.cut_outgoing(leader, Cut::Stall));
 }
 
-/// A follower and the leader can't reach each other, but the third node reaches both. It stays with
-/// the leader, however often the follower tries to be elected, and passes its requests on.
+/// A follower and the leader can't reach each other, but the third node reaches both. The third
+/// node keeps following the leader, however often the follower campaigns, and relays the follower's
+/// requests.
 #[test]
 fn a_follower_without_a_link_to_the_leader_can_not_depose_it() {
     let (cluster, network) = Network::around(3, &PATIENT);
@@ -111,7 +112,7 @@ fn a_follower_without_a_link_to_the_leader_can_not_depose_it() {
     finish_and_check(&cluster, clients);
 }
 
-/// The link fails, and later comes back, while writes are under way. These clients repeat nothing.
+/// The link fails, and later comes back, while writes are in flight. These clients repeat nothing.
 #[test]
 fn clients_of_a_follower_notice_only_a_pause_when_its_link_to_the_leader_fails() {
     let (cluster, network) = Network::around(3, &["--request-timeout-ms=60000"]);

@@ -10,8 +10,8 @@ use super::partitions::{finish_and_check, term, wait_successor};
 use crate::support::processes::Cluster;
 
 /// The leader is suspended until another one is elected, with requests on its sockets. In every
-/// other round, it hears nothing of its successor when it continues. Then only the clock tells it
-/// that its lease has expired.
+/// other round, it receives no message from its successor when it resumes. Then only the clock
+/// tells it that its lease has expired.
 #[test]
 fn a_resumed_leader_serves_no_stale_reads() {
     let (cluster, network) = Network::around(3, &PATIENT);
@@ -37,9 +37,9 @@ fn a_resumed_leader_serves_no_stale_reads() {
 }
 
 /// A client has ten seconds for its first line. It completes the line in time, while the node is
-/// suspended, so the node has to read its sockets before it judges the timeout.
+/// suspended, so the node has to read its sockets before it checks the timeout.
 #[test]
-fn a_resumed_node_reads_what_has_arrived_before_it_judges_timeouts() {
+fn a_resumed_node_reads_what_has_arrived_before_it_checks_timeouts() {
     let cluster = Cluster::one(&[]);
     let mut client = TcpStream::connect(&cluster.addresses()[0]).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();

@@ -1,4 +1,4 @@
-//! Nodes with the same `--join` list found exactly one cluster.
+//! Nodes with the same `--join` list bootstrap exactly one cluster.
 
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Command;
@@ -94,7 +94,7 @@ fn set_password(node: &mut Node, password: &str) {
 }
 
 #[test]
-fn one_list_founds_one_cluster_and_lost_disks_found_no_second() {
+fn one_list_bootstraps_one_cluster_and_emptied_nodes_bootstrap_no_second() {
     let mut cluster = listed(3);
     for node in &mut cluster.nodes {
         node.name = node.address.clone();
@@ -102,33 +102,33 @@ fn one_list_founds_one_cluster_and_lost_disks_found_no_second() {
     }
     let id = wait_one_cluster(&cluster.nodes);
     cluster.user().set("k", "v").unwrap();
-    let has_founded = |node: &Node| node.log().contains("founded the new cluster");
-    let founder = cluster.nodes.iter().position(has_founded).unwrap();
-    let status = wait_status(&cluster.nodes[founder], |_| true);
+    let has_bootstrapped = |node: &Node| node.log().contains("founded the new cluster");
+    let bootstrapper = cluster.nodes.iter().position(has_bootstrapped).unwrap();
+    let status = wait_status(&cluster.nodes[bootstrapper], |_| true);
     assert_eq!(status.members.iter().map(|member| member.node).min(), Some(status.node));
     assert!(status.members.iter().all(|member| member.name == member.client_address));
     assert!(!cluster.nodes.iter().any(|node| node.log().contains("is copying the data")));
 
     // The cluster makes room at once only for a node with another name.
-    lose_disk(&mut cluster.nodes[founder]);
-    cluster.nodes[founder].name = "new".to_owned();
-    cluster.nodes[founder].start();
-    let status = wait_status(&cluster.nodes[founder], |status| status.keys == 1);
+    lose_disk(&mut cluster.nodes[bootstrapper]);
+    cluster.nodes[bootstrapper].name = "new".to_owned();
+    cluster.nodes[bootstrapper].start();
+    let status = wait_status(&cluster.nodes[bootstrapper], |status| status.keys == 1);
     assert_eq!(status.cluster, id);
 
-    let [second, third] = [1, 2].map(|step| (founder + step) % 3);
-    [founder, second].into_iter().for_each(|node| lose_disk(&mut cluster.nodes[node]));
-    // Its directory keeps the name, although it has no founding list any more.
+    let [second, third] = [1, 2].map(|step| (bootstrapper + step) % 3);
+    [bootstrapper, second].into_iter().for_each(|node| lose_disk(&mut cluster.nodes[node]));
+    // Its directory keeps the name, although `--join` no longer lists the initial members.
     cluster.nodes[third].join.truncate(1);
     cluster.nodes[third].restart();
-    [founder, second].into_iter().for_each(|node| cluster.nodes[node].start());
-    for node in [founder, second] {
+    [bootstrapper, second].into_iter().for_each(|node| cluster.nodes[node].start());
+    for node in [bootstrapper, second] {
         assert_eq!(wait_warning(&cluster.nodes[node], "cached recover").cluster, 0);
     }
 }
 
 #[test]
-fn emptied_nodes_found_nothing_while_their_cluster_calls() {
+fn emptied_nodes_do_not_bootstrap_while_their_cluster_contacts_them() {
     let mut cluster = listed(5);
     let addresses = cluster.addresses();
     for node in &mut cluster.nodes {
@@ -138,13 +138,14 @@ fn emptied_nodes_found_nothing_while_their_cluster_calls() {
     let id = wait_one_cluster(&cluster.nodes);
     cluster.nodes[0].wait_warning("--join names no majority of the voters");
     cluster.nodes[..2].iter_mut().for_each(lose_disk);
-    // Under its old name, the node would have to wait until that member is given up.
+    // Under its old name, the node would have to wait until the cluster gives up on that member.
     cluster.nodes[0].name = "new".to_owned();
     for node in &mut cluster.nodes[..2] {
         node.start();
         assert_eq!(node.wait_warning("add that address to --join").cluster, 0);
     }
-    // Without a list, a node founds at once. Its password keeps it from being taken in.
+    // Without a list, a node bootstraps a cluster at once. Its password keeps the old cluster from
+    // adding it.
     lose_disk(&mut cluster.nodes[1]);
     cluster.nodes[1].join.clear();
     set_password(&mut cluster.nodes[1], PASSWORD);
@@ -157,7 +158,7 @@ fn emptied_nodes_found_nothing_while_their_cluster_calls() {
 }
 
 #[test]
-fn only_nodes_with_the_same_password_found_a_closed_cluster_over_tls() {
+fn only_nodes_with_the_same_password_bootstrap_a_cluster_with_authentication_over_tls() {
     let mut cluster = listed(3);
     let dir = cluster.dir.path().join("certs");
     let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
@@ -188,7 +189,7 @@ fn only_nodes_with_the_same_password_found_a_closed_cluster_over_tls() {
 }
 
 #[test]
-fn one_command_founds_without_a_silent_node() {
+fn one_command_bootstraps_without_a_silent_node() {
     let mut cluster = listed(3);
     let addresses = cluster.addresses();
     let found = |node: &Node, without: &str| {
@@ -209,7 +210,7 @@ fn one_command_founds_without_a_silent_node() {
 }
 
 #[test]
-fn bootstrap_never_agrees_to_no_founding() {
+fn a_node_with_bootstrap_never_refuses_every_bootstrap() {
     let mut cluster = listed(2);
     cluster.nodes[1].flags.push("--bootstrap=never".to_owned());
     cluster.nodes.iter_mut().for_each(Node::start);
@@ -223,12 +224,12 @@ fn bootstrap_never_agrees_to_no_founding() {
     assert_eq!(key_of(node), None);
 }
 
-/// Offers a founding to the node `to`, as a node with the smallest identity.
+/// Asks the node `to` to agree to a bootstrap, as a node with the smallest identity would.
 async fn offer(address: &str, to: u128) -> io::Result<()> {
     let sender = Peer {
         node: NodeId(0),
         cluster: None,
-        name: "founder".to_owned(),
+        name: "bootstrapper".to_owned(),
         client_address: String::new(),
         rebuild: false,
         member: false,
@@ -252,7 +253,7 @@ async fn offer(address: &str, to: u128) -> io::Result<()> {
 }
 
 #[test]
-fn a_founding_waits_for_every_key_and_survives_the_loss_of_its_founder() {
+fn a_bootstrap_waits_for_every_key_and_survives_the_loss_of_the_node_that_began_it() {
     let mut cluster = listed(3);
     cluster.nodes.iter().zip(1..).for_each(|(node, id)| set_identity(node, id, None));
     let obstacle = cluster.nodes[2].data_dir.join("node-key.tmp");
@@ -262,7 +263,8 @@ fn a_founding_waits_for_every_key_and_survives_the_loss_of_its_founder() {
     lose_disk(&mut cluster.nodes[0]);
     cluster.nodes[1].restart();
     let abandoned = key_of(&cluster.nodes[1]).unwrap();
-    // This is the state of a voter whose founder has connected to it, but has sent no entry.
+    // A voter is in this state if the bootstrapping node has connected to it, but has sent no
+    // entry.
     cluster.nodes[2].kill9();
     fs::remove_dir(obstacle).unwrap();
     set_identity(&cluster.nodes[2], 3, Some(ClusterId(abandoned)));
@@ -295,7 +297,7 @@ fn only_an_unused_single_node_moves_to_the_cluster_of_its_list() {
 }
 
 #[test]
-fn a_node_that_is_rebuilt_agrees_to_no_founding() {
+fn a_node_that_is_rebuilt_refuses_every_bootstrap() {
     let mut cluster = listed(2);
     cluster.nodes[1].flags.push("--rebuild".to_owned());
     cluster.nodes.iter_mut().for_each(Node::start);
@@ -307,7 +309,7 @@ fn a_node_that_is_rebuilt_agrees_to_no_founding() {
 fn a_node_that_has_answered_is_not_left_out_any_more() {
     let mut cluster = listed(3);
     cluster.nodes.iter().zip(1..).for_each(|(node, id)| set_identity(node, id, None));
-    // This keeps every founding from succeeding.
+    // This makes every attempt to bootstrap fail.
     fs::create_dir(cluster.nodes[1].data_dir.join("node-key.tmp")).unwrap();
     cluster.nodes[0].flags.push("--request-timeout-ms=1000".to_owned());
     cluster.nodes[..2].iter_mut().for_each(Node::start);
@@ -323,7 +325,7 @@ fn a_node_that_has_answered_is_not_left_out_any_more() {
 }
 
 #[test]
-fn a_load_balancer_in_the_list_founds_nothing() {
+fn a_list_with_a_load_balancer_bootstraps_no_cluster() {
     let mut cluster = listed(3);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses = cluster.addresses();

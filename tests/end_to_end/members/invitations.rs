@@ -1,4 +1,4 @@
-//! JOIN takes in a node that was started alone, but only if that node loses nothing by it.
+//! JOIN adds a node that was started alone, but only if that node loses nothing by it.
 
 use std::sync::Barrier;
 use std::{fs, thread};
@@ -7,7 +7,9 @@ use raftcache::request::Request;
 use raftcache::server::peers::auth::access::Access;
 use raftcache::server::peers::dial::dial;
 
-use crate::security::node_key::{PASSWORD, call, closed, hello, start, wait_status, wait_voter};
+use crate::security::node_key::{
+    PASSWORD, call, hello, start, start_with_auth, wait_status, wait_voter,
+};
 use crate::serving::text_and_http::{assert_reply, assert_response};
 use crate::support::processes::{Cluster, Node, PATIENCE, eventually};
 use crate::wire::{self, Wire};
@@ -76,7 +78,8 @@ fn one_request_of_any_protocol_takes_in_a_node_that_was_started_alone() {
     }
 }
 
-/// The test leaves the directory as a crash would: with the mark, and some files moved already.
+/// The test leaves the directory as a crash would: with the marker file `leaving`, and some files
+/// moved already.
 #[test]
 fn a_node_that_is_killed_while_it_moves_joins_at_its_next_start() {
     let mut cluster = Cluster::one(&FLAGS);
@@ -98,7 +101,7 @@ fn a_node_that_is_killed_while_it_moves_joins_at_its_next_start() {
 }
 
 #[test]
-fn a_member_that_has_lost_its_disk_leaves_the_cluster_that_it_has_founded() {
+fn a_member_that_has_lost_its_disk_leaves_the_cluster_that_it_has_bootstrapped() {
     let mut cluster = Cluster::of(3, &FLAGS);
     cluster.user().set("a", "1").unwrap();
     let lost = (cluster.wait_leader() + 1) % 3;
@@ -155,7 +158,7 @@ fn a_node_with_the_name_of_the_leader_stays_in_its_cluster() {
 
 #[test]
 fn a_node_with_a_password_moves_only_for_a_cluster_that_proves_it() {
-    let mut cluster = closed(1);
+    let mut cluster = start_with_auth(1);
     cluster.nodes[0].flags.extend(FLAGS.map(str::to_owned));
     cluster.nodes[0].restart();
     wait_voter(&cluster.nodes[0]);
@@ -163,17 +166,20 @@ fn a_node_with_a_password_moves_only_for_a_cluster_that_proves_it() {
         start_alone(&mut cluster, password);
     }
     cluster.add();
-    let [member, same, without, open, other] = &mut cluster.nodes[..] else { panic!("five run") };
+    let [member, same, without, no_auth, other] = &mut cluster.nodes[..] else {
+        panic!("five run")
+    };
     start(other, "other");
     other.wait_log("serving on");
-    // The cluster of this node stays open, although the node now knows the password.
-    start(open, PASSWORD);
-    wait_voter(open);
-    for refused in [join_as_administrator(member, other), join(open, other)] {
+    // The cluster of this node still has no authentication, although the node now knows the
+    // password.
+    start(no_auth, PASSWORD);
+    wait_voter(no_auth);
+    for refused in [join_as_administrator(member, other), join(no_auth, other)] {
         let error = refused.unwrap_err();
         assert!(error.contains("has a password") && error.contains("--join"), "{error}");
     }
-    assert!(join(open, same).unwrap_err().contains("has a password"));
+    assert!(join(no_auth, same).unwrap_err().contains("has a password"));
     let link = hello(5, Some(5));
     let access = Access::default();
     let dialed =

@@ -9,7 +9,7 @@ use raftcache::server::peers::auth::access::Access;
 use raftcache::server::peers::dial::dial;
 
 use crate::disks::disasters::shell;
-use crate::security::node_key::{PASSWORD, call, closed, hello, wait_voter};
+use crate::security::node_key::{PASSWORD, call, hello, start_with_auth, wait_voter};
 use crate::support::processes::{Cluster, Node, PATIENCE, eventually};
 use crate::support::resp_client::RespClient;
 
@@ -74,10 +74,11 @@ fn it_grants_no_lock_that_is_held_and_rejoins() {
     rejoin(&cluster, None);
 }
 
-/// The old cluster doesn't prove the password with its calls, so the node doesn't move by itself.
+/// The old cluster doesn't prove the password when it connects, so the node doesn't rejoin by
+/// itself.
 #[test]
 fn with_a_password_it_serves_no_data_until_it_is_told_to_join() {
-    let mut cluster = closed(3);
+    let mut cluster = start_with_auth(3);
     let set = |client: &mut RespClient, holder| client.ask(&["SET", "lock", holder, "NX"]).text();
     assert_eq!(set(&mut connect(&cluster.nodes[0], Some(PASSWORD)), "a"), "+OK");
     lose_disk(&mut cluster.nodes[0]);
@@ -93,7 +94,7 @@ fn with_a_password_it_serves_no_data_until_it_is_told_to_join() {
             reply if reply.starts_with("-MASTERDOWN") => Ok(()),
             reply => Err(reply),
         });
-        // A second member would make the cluster a used one.
+        // With a second member, the new cluster would no longer count as unused.
         let join =
             Request::Join { name: "new".to_owned(), peer_address: node.peer_address.clone() };
         assert!(call(node, join).unwrap_err().contains("another cluster calls"));
@@ -125,7 +126,7 @@ fn a_node_with_data_keeps_serving_and_its_status_fails_until_the_calls_end() {
 
 #[test]
 fn an_unused_node_serves_again_once_the_calls_end() {
-    let cluster = closed(1);
+    let cluster = start_with_auth(1);
     let mut client = connect(&cluster.nodes[0], Some(PASSWORD));
     call_from_other_cluster(&cluster.nodes[0], Some(5));
     cluster.nodes[0].wait_log("not serving: the member");

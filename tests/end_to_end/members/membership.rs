@@ -312,7 +312,7 @@ fn a_node_with_members_that_should_have_joined_continues() {
     theirs.set("a", "theirs").expect("the node serves clients");
 }
 
-/// The data directory of a member counts, not `--join`.
+/// A member's data directory decides which cluster it belongs to, and `--join` doesn't.
 #[test]
 fn a_member_that_should_join_another_cluster_stays_and_warns() {
     let mut cluster = Cluster::of(2, &[]);

@@ -1,4 +1,4 @@
-//! How nodes found a cluster, join it, leave it, and are rebuilt.
+//! How nodes bootstrap a cluster, join it, leave it, and are rebuilt.
 
 mod bootstrap;
 mod invitations;

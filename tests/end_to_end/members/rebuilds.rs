@@ -70,7 +70,7 @@ fn a_flag_that_is_left_in_all_service_files_survives_power_cuts() {
 fn a_damaged_node_repairs_itself_once_all_other_voters_are_there() {
     let mut cluster = three();
     cluster.nodes[..2].iter_mut().for_each(Node::kill9);
-    // The first node has no `--join`, so with an empty directory it would found a cluster.
+    // The first node has no `--join`, so with an empty directory it would bootstrap a cluster.
     let node = &mut cluster.nodes[0];
     fs::remove_file(node.data_dir.join("journal-0000000000000001")).unwrap();
     let damaged = contents(&node.data_dir);
@@ -84,7 +84,7 @@ fn a_damaged_node_repairs_itself_once_all_other_voters_are_there() {
     cluster.wait_rebuilt(0, 0);
     assert_has_key(&cluster);
 
-    // A kill just after the files were moved leaves only the old data and the mark.
+    // A kill just after the files were moved leaves only the old data and the marker file.
     let node = &mut cluster.nodes[0];
     node.kill9();
     for (path, _) in contents(&node.data_dir) {
@@ -111,7 +111,7 @@ fn a_rebuilt_node_keeps_a_name_that_only_its_directory_knew() {
     cluster.wait_rebuilt(1, 0);
     assert_eq!(cluster.nodes[1].user().status().unwrap().name, "node2");
 
-    // The mark must not keep the flag from working if the node can't start.
+    // The marker file must not keep the flag from working if the node can't start.
     let node = &mut cluster.nodes[1];
     node.kill9();
     fs::remove_file(node.data_dir.join("identity")).unwrap();
@@ -125,7 +125,7 @@ fn a_rebuilt_node_keeps_a_name_that_only_its_directory_knew() {
 fn a_member_that_has_lost_its_disk_cannot_agree_for_the_old_cluster() {
     let mut cluster = three();
     cluster.nodes.iter_mut().for_each(Node::kill9);
-    // The first node has no `--join`, so it founds an empty cluster.
+    // The first node has no `--join`, so it bootstraps an empty cluster.
     fs::remove_dir_all(&cluster.nodes[0].data_dir).unwrap();
     cluster.nodes[0].start();
     cluster.wait_serving(0);

@@ -8,8 +8,8 @@ use super::operators::ask;
 use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::{Reply, RespClient};
 
-fn help_of(program: &str) -> String {
-    String::from_utf8(Command::new(program).arg("--help").output().unwrap().stdout).unwrap()
+fn help_of(binary: &str) -> String {
+    String::from_utf8(Command::new(binary).arg("--help").output().unwrap().stdout).unwrap()
 }
 
 #[test]

@@ -168,9 +168,10 @@ fn a_cluster_requires_tls_between_nodes_from_its_first_start() {
     let host = cluster.nodes[0].address.split(':').next().unwrap().to_owned();
     shell(&cluster, &format!("cachecli cert node={host} --dir certs"), 0);
     assert!(shell(&cluster, "cached --peer-tls only --data-dir unused", 2).contains("--tls-ca"));
-    let (certs, founders) = (cluster.dir.path().join("certs"), cluster.addresses()[..3].to_vec());
+    let (certs, initial_members) =
+        (cluster.dir.path().join("certs"), cluster.addresses()[..3].to_vec());
     for (number, node) in cluster.nodes.iter_mut().enumerate() {
-        node.join.clone_from(&founders);
+        node.join.clone_from(&initial_members);
         if number < 3 {
             node.flags.push("--peer-tls=only".to_owned());
             for (flag, file) in [("cert", "node.crt"), ("key", "node.key"), ("ca", "ca.crt")] {

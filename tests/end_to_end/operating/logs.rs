@@ -54,5 +54,5 @@ fn a_log_that_is_not_read_loses_lines_but_does_not_stop_the_node() {
     let dropped = report.split(' ').find_map(|word| word.parse::<usize>().ok());
     assert!(written < 2000 && written + dropped.expect("a number") >= 2000, "{written}: {report}");
     drop(child.stdin.take());
-    child.wait().expect("the node ends with its input");
+    child.wait().expect("the node exits when its input is closed");
 }

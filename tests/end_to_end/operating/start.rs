@@ -11,7 +11,7 @@ use raftcache::server::Flags;
 
 use crate::support::processes::{Cluster, Node, User, cached, contents, eventually};
 
-/// Runs a command until it ends. If the node keeps running, it ends with this test.
+/// Runs a command until it exits. If the node keeps running, it exits together with this test.
 fn run(mut command: Command) -> Output {
     let mut child = command
         .env("CACHED_EXIT_WITH_STDIN", "1")
@@ -20,10 +20,10 @@ fn run(mut command: Command) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .expect("cached can be started");
-    eventually("the process ends", || {
+    eventually("the process exits", || {
         child.try_wait().map_err(|error| error.to_string())?.ok_or("it runs".to_owned())
     });
-    child.wait_with_output().expect("the process has ended")
+    child.wait_with_output().expect("the process has exited")
 }
 
 /// The command of a node, with another name and data directory.
@@ -119,9 +119,9 @@ fn a_damaged_journal_is_refused() {
         let at = content.windows(needle.len()).position(|bytes| bytes == needle)?;
         Some((path, content, at))
     });
-    let (path, mut content, at) = damaged.expect("the journal holds the value");
+    let (path, mut content, at) = damaged.expect("the write-ahead log holds the value");
     content[at] ^= 1;
-    fs::write(&path, &content).expect("the journal can be written");
+    fs::write(&path, &content).expect("the write-ahead log can be written");
     let before = contents(&node.data_dir);
     let file = path.file_name().expect("a name").to_string_lossy().into_owned();
     let command = || command_like(node, &node.name, &node.data_dir);
@@ -198,7 +198,7 @@ fn errors_name_the_wrong_flag() {
     assert!(!dir.path().join("data").exists(), "no directory is created");
 }
 
-/// Runs a node that may not found a cluster, and returns all that it has printed.
+/// Runs a node that may not bootstrap a cluster, and returns all that it has printed.
 fn printed(variable: (&str, &str), args: &[&str]) -> String {
     let (mut command, dir) = (cached(), tempfile::tempdir().expect("a directory"));
     command.envs([("CACHED_LISTEN", "127.0.0.1:0"), ("CACHED_PEER_LISTEN", "127.0.0.1:0")]);
@@ -310,14 +310,14 @@ fn a_subcommand_takes_an_empty_variable_for_unset() {
 }
 
 #[test]
-fn an_empty_variable_does_not_end_the_node_with_its_input() {
+fn an_empty_variable_does_not_make_the_node_exit_when_its_input_is_closed() {
     let mut cluster = Cluster::empty(&[]);
     cluster.add();
     let node = &cluster.nodes[0];
     let mut command = command_like(node, "a", &node.data_dir);
     command.env("CACHED_EXIT_WITH_STDIN", "").stdin(Stdio::null()).stderr(Stdio::null());
     let mut child = command.spawn().expect("cached can be started");
-    // This node doesn't end with the test, so nothing may panic before it is killed.
+    // This node doesn't exit together with the test, so nothing may panic before it is killed.
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut serves = false;
     while !serves && Instant::now() < deadline && matches!(child.try_wait(), Ok(None)) {
@@ -325,7 +325,7 @@ fn an_empty_variable_does_not_end_the_node_with_its_input() {
         serves = User::new([&node.address]).status().is_ok();
     }
     child.kill().expect("the process can be killed");
-    let status = child.wait().expect("the process ends");
+    let status = child.wait().expect("the process exits");
     assert!(serves && status.code().is_none(), "{status}");
 }
 
@@ -381,7 +381,7 @@ fn variables_replace_missing_flags() {
     assert_eq!(status.name, "from-the-environment");
     assert_eq!(status.memory_limit_bytes, 12_345_678);
     assert!(data_dir.exists());
-    // The tests rely on this: the node ends when its standard input is closed.
+    // The tests rely on this: the node exits when its standard input is closed.
     drop(child.stdin.take());
-    child.wait().expect("the process ends");
+    child.wait().expect("the process exits");
 }

@@ -52,7 +52,7 @@ fn the_page_is_public_and_its_data_is_not() {
 }
 
 #[test]
-fn the_map_needs_the_right_to_info() {
+fn the_map_needs_the_permission_for_info() {
     let cluster = Cluster::one(&[]);
     for (right, code) in [("+get", "403"), ("+info", "200")] {
         let words = ["ACL", "SETUSER", "ann", "on", ">secret", right];
@@ -121,7 +121,7 @@ fn pipelines_of_half_closed_clients_get_all_replies_in_order() {
         let replies = Raw::to(node).finish(pipeline(lines));
         let words: Vec<_> = replies.lines().filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(words.join(" "), expected);
-        // The first reply is written while the last request waits for its verdict.
+        // The first reply is written while the last request waits to be authorised.
         let requests = head("GET /key/k?consistency=stale", &basic(":sesame"))
             + &head("GET /status", &(basic(":sesame") + "Connection: close\r\n"));
         assert_eq!(codes(&Raw::to(node).finish(requests)), "200 200");

@@ -1,4 +1,4 @@
-//! Closing a cluster, changing and resetting its password, and restarts.
+//! Enabling authentication, changing and resetting a cluster's password, and restarts.
 
 use raftcache::request::security::PasswordHash;
 use raftcache::request::{Reply, Request, SecurityChange};
@@ -25,7 +25,7 @@ fn wait_for_equal_states(cluster: &Cluster) {
 }
 
 #[test]
-fn a_cluster_closes_in_two_steps_and_counts_the_clients_without_its_password() {
+fn a_cluster_enables_authentication_in_two_steps_and_counts_the_clients_without_its_password() {
     let cluster = Cluster::one(&[]);
     let node = &cluster.nodes[0];
     let secure =
@@ -113,7 +113,7 @@ fn a_lost_password_is_reset_once_through_a_follower() {
 }
 
 #[test]
-fn a_member_that_restarts_alone_stays_closed_by_its_log_or_its_snapshot() {
+fn a_member_that_restarts_alone_still_requires_a_login_by_its_log_or_its_snapshot() {
     let mut cluster = cluster_with_auth(&["--snapshot-log-bytes=20000"]);
     admin(&cluster.nodes[0]).expect("ACL SETUSER app on >pw %R~a* &c +@read -keys => +OK");
     let users = admin(&cluster.nodes[0]).ask("ACL LIST");

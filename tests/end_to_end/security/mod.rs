@@ -1,4 +1,4 @@
-//! Passwords, users and rights, with real processes and in all four protocols.
+//! Passwords, users and permissions, with real processes and in all four protocols.
 
 mod connections;
 mod door;
@@ -30,7 +30,8 @@ fn node_with_auth(flags: &[&str]) -> Cluster {
     cluster
 }
 
-/// Starts three open nodes, and closes them with the password `sesame`. The first is the leader.
+/// Starts three nodes without authentication, and then enables it with the password `sesame`. The
+/// first node is the leader.
 fn cluster_with_auth(flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::of(3, flags);
     let leader = cluster.wait_leader();

@@ -64,7 +64,8 @@ pub fn start(node: &mut Node, password: &str) {
     if node.is_running() { node.restart() } else { node.start() }
 }
 
-pub fn closed(count: usize) -> Cluster {
+/// Starts a cluster of `count` voters that have the password [`PASSWORD`].
+pub fn start_with_auth(count: usize) -> Cluster {
     let mut cluster = Cluster::empty(&[]);
     for node in 0..count {
         cluster.add_joining();
@@ -114,7 +115,7 @@ async fn access_of(node: &Node) -> Rc<Access> {
 
 #[test]
 fn only_the_password_of_an_administrator_admits_a_node() {
-    let mut cluster = closed(1);
+    let mut cluster = start_with_auth(1);
     let set_user = |rules| SecurityChange::SetUser { name: "ops".to_owned(), rules };
     let [one, two] = [b"one", b"two"].map(|it| Rule::AddPassword(PasswordHash::of(it)));
     secure(&cluster.nodes[0], set_user(vec![Rule::Enable(true), one, two]));
@@ -138,7 +139,7 @@ fn only_the_password_of_an_administrator_admits_a_node() {
 
 #[test]
 fn a_stranger_gets_nothing_even_with_the_hash_of_the_password() {
-    let mut cluster = closed(1);
+    let mut cluster = start_with_auth(1);
     let node = &cluster.nodes[0];
     let (status, address) = (wait_status(node, |_| true), node.peer_address.clone());
     let answer_to = |request: &[u8]| {
@@ -185,7 +186,7 @@ fn a_stranger_gets_nothing_even_with_the_hash_of_the_password() {
 
 #[test]
 fn an_administrator_adds_a_waiting_node_that_a_stranger_cannot_take() {
-    let mut cluster = closed(1);
+    let mut cluster = start_with_auth(1);
     for password in [PASSWORD, ""] {
         let number = cluster.add();
         let node = &mut cluster.nodes[number];
@@ -244,7 +245,7 @@ fn the_old_key_counts_until_every_member_has_the_new_one() {
 
 #[test]
 fn members_move_and_rebuild_without_a_password() {
-    let mut cluster = closed(3);
+    let mut cluster = start_with_auth(3);
     for node in &mut cluster.nodes {
         node.kill9();
         node.address = node.address.replace(":3", ":5");
@@ -276,7 +277,7 @@ fn members_move_and_rebuild_without_a_password() {
 
 #[test]
 fn a_member_that_has_lost_its_key_gets_it_for_the_password() {
-    let mut cluster = closed(3);
+    let mut cluster = start_with_auth(3);
     let node = &mut cluster.nodes[2];
     node.kill9();
     fs::write(node.data_dir.join("node-key"), "RAFTKEYS").unwrap();
@@ -291,23 +292,23 @@ fn a_member_that_has_lost_its_key_gets_it_for_the_password() {
 fn a_running_cluster_changes_over_to_tls() {
     let mut cluster = Cluster::of(3, &[]);
     let dir = cluster.dir.path().to_owned();
-    for authority in ["ours", "theirs"] {
+    for ca in ["ours", "theirs"] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-        command.args(["cert", "any", "--dir", authority]).current_dir(&dir).output().unwrap();
+        command.args(["cert", "any", "--dir", ca]).current_dir(&dir).output().unwrap();
     }
-    let certify = |node: &mut Node, authority: &str| {
+    let certify = |node: &mut Node, ca: &str| {
         let files = [("cert", "any.crt"), ("key", "any.key"), ("ca", "ca.crt")];
-        let flag = |(flag, file)| format!("--tls-{flag}={}/{authority}/{file}", dir.display());
+        let flag = |(flag, file)| format!("--tls-{flag}={}/{ca}/{file}", dir.display());
         node.flags = files.map(flag).into();
         start(node, "");
     };
     let require = SecurityChange::RequireTls(true);
-    for (node, authority) in [(0, "ours"), (1, "ours"), (2, "theirs"), (2, "ours")] {
+    for (node, ca) in [(0, "ours"), (1, "ours"), (2, "theirs"), (2, "ours")] {
         let leader = &cluster.nodes[cluster.wait_leader()];
         let error = call(leader, Request::Secure(require.clone())).unwrap_err();
         assert!(error.contains("no working certificate"), "{error}");
         assert!(node > 0 || error.contains("node3"), "{error}");
-        certify(&mut cluster.nodes[node], authority);
+        certify(&mut cluster.nodes[node], ca);
         cluster.wait_serving(node);
     }
     let (load, old) = (Load::start(&cluster, "load", 3), keys(&cluster.nodes[0]));
@@ -341,7 +342,7 @@ fn a_running_cluster_changes_over_to_tls() {
 
 #[test]
 fn a_node_that_asks_to_join_needs_a_proof_to_get_the_ring_or_replace_a_member() {
-    let mut cluster = closed(3);
+    let mut cluster = start_with_auth(3);
     cluster.nodes[0].wait_log("admitted the newcomer \"node2\" from 127.");
     cluster.nodes[0].wait_log(&format!("\"node2\" at {:?}", cluster.nodes[1].peer_address));
     cluster.add();
@@ -393,8 +394,8 @@ fn members_refuse_impossible_rings_and_strangers_displace_no_proved_handshake() 
 }
 
 #[test]
-fn a_node_is_rebuilt_during_a_change_and_keeps_out_of_an_open_cluster() {
-    let mut cluster = closed(3);
+fn a_node_is_rebuilt_during_a_key_rotation_and_joins_no_cluster_without_authentication() {
+    let mut cluster = start_with_auth(3);
     cluster.add();
     let mut other = cluster.nodes.pop().unwrap();
     other.start();
@@ -416,22 +417,22 @@ fn a_node_is_rebuilt_during_a_change_and_keeps_out_of_an_open_cluster() {
 
 #[test]
 fn a_cluster_that_has_lost_all_keys_gets_a_new_one_offline() {
-    let mut cluster = closed(3);
+    let mut cluster = start_with_auth(3);
     let dir = cluster.nodes[0].data_dir.clone();
-    let draw = || cached().args(["new-node-key", "--data-dir"]).arg(&dir).output().unwrap();
-    assert!(String::from_utf8_lossy(&draw().stderr).contains("stop its node"));
+    let generate_key = || cached().args(["new-node-key", "--data-dir"]).arg(&dir).output().unwrap();
+    assert!(String::from_utf8_lossy(&generate_key().stderr).contains("stop its node"));
     cluster.nodes.iter_mut().for_each(Node::kill9);
-    assert!(String::from_utf8_lossy(&draw().stderr).contains("exists already"));
+    assert!(String::from_utf8_lossy(&generate_key().stderr).contains("exists already"));
     cluster.nodes.iter().for_each(|it| fs::remove_file(it.data_dir.join("node-key")).unwrap());
     cluster.nodes[0].start();
     cluster.nodes[0].wait_log("cached new-node-key");
     cluster.nodes[0].kill9();
-    assert!(draw().status.success());
+    assert!(generate_key().status.success());
     for node in &cluster.nodes[1..] {
         fs::copy(dir.join("node-key"), node.data_dir.join("node-key")).unwrap();
     }
-    let drawn = keys(&cluster.nodes[0]);
+    let generated = keys(&cluster.nodes[0]);
     cluster.nodes.iter_mut().for_each(|node| start(node, ""));
     secure(&cluster.nodes[0], SecurityChange::NewNodeKey);
-    wait_new_key(&cluster, &drawn);
+    wait_new_key(&cluster, &generated);
 }

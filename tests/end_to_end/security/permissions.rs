@@ -1,4 +1,4 @@
-//! A change of rights counts at once, on every node and open connection.
+//! A change of permissions takes effect at once, on every node and open connection.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -37,7 +37,7 @@ fn connect(node: &Node) -> [Connection; 4] {
 }
 
 #[test]
-fn the_first_request_after_a_change_is_judged_by_it() {
+fn the_first_request_after_a_change_is_checked_against_the_new_permissions() {
     let cluster = cluster_with_auth(&[]);
     let mut admins: Vec<_> = cluster.nodes.iter().map(admin).collect();
     admins[0].expect("SET k v => +OK; ACL SETUSER app on >pw ~* +@all => +OK");
@@ -69,7 +69,7 @@ fn the_first_request_after_a_change_is_judged_by_it() {
 }
 
 #[test]
-fn a_transaction_is_judged_again_at_exec_and_a_deleted_user_is_disconnected() {
+fn a_transaction_is_authorised_again_at_exec_and_a_deleted_user_is_disconnected() {
     let cluster = cluster_with_auth(&[]);
     let mut admin = admin(&cluster.nodes[0]);
     for node in &cluster.nodes {

@@ -16,8 +16,8 @@ fn calls(commands: &Reply) -> Vec<String> {
         let Reply::Many(_, info) = info else { panic!("{info:?}") };
         let (name, arity) = (info[0].text(), info[1].integer().unwrap().unsigned_abs() as usize);
         let mut all = calls(&info[9]);
-        let words = name[1..].split('|').chain(std::iter::repeat("1")).take(arity);
-        all.extend((all.is_empty() || arity == 1).then(|| words.collect::<Vec<_>>().join(" ")));
+        let args = name[1..].split('|').chain(std::iter::repeat("1")).take(arity);
+        all.extend((all.is_empty() || arity == 1).then(|| args.collect::<Vec<_>>().join(" ")));
         all
     };
     commands.iter().flat_map(of_command).collect()

@@ -22,7 +22,7 @@ fn cachecli(cluster: &Cluster, line: &str, exit: i32) -> String {
     text
 }
 
-/// Makes the authorities `a` and `b`, and starts a node whose link `live` points to `a`.
+/// Creates the CAs `a` and `b`, and starts a node whose link `live` points to `a`.
 fn start(mode: &str) -> Cluster {
     let mut cluster = Cluster::empty(&["--tls", mode]);
     cluster.add();
@@ -40,8 +40,8 @@ fn start(mode: &str) -> Cluster {
     cluster
 }
 
-fn user(cluster: &Cluster, authority: &str) -> User {
-    let trust = Trust::authority(cluster.dir.path().join(authority).join("ca.crt")).unwrap();
+fn user(cluster: &Cluster, ca: &str) -> User {
+    let trust = Trust::authority(cluster.dir.path().join(ca).join("ca.crt")).unwrap();
     let mut user = cluster.user();
     user.client = user.client.with_tls(trust).with_timeout(PATIENCE);
     user
@@ -119,7 +119,7 @@ fn optional_tls_is_a_note_and_files_that_would_fail_the_next_start_are_a_warning
 }
 
 #[test]
-fn cert_renews_nodes_and_never_replaces_an_authority() {
+fn cert_renews_nodes_and_never_replaces_a_ca() {
     let cluster = Cluster::one(&[]);
     let path = |name| cluster.dir.path().join("certs").join(name);
     let files = || ["ca.crt", "node1.crt"].map(|name| fs::read(path(name)).unwrap());
@@ -174,8 +174,8 @@ fn only_the_node_with_a_foreign_certificate_or_that_is_down_can_stop() {
         cluster.nodes[node].start();
         cluster.wait_voter(node);
     }
-    let point_to = |authority| {
-        symlink(authority, dir.join("next")).unwrap();
+    let point_to = |ca| {
+        symlink(ca, dir.join("next")).unwrap();
         fs::rename(dir.join("next"), dir.join("live")).unwrap();
     };
     eventually("TLS is required", || {

@@ -53,7 +53,7 @@ fn time_rises_with_each_call() {
     assert!(times.is_sorted_by(|earlier, later| earlier < later), "{times:?}");
 }
 
-/// A follower hears of a commit only with the next heartbeat, so its users are out of date.
+/// A follower learns of a commit only with the next heartbeat, so its users are out of date.
 #[test]
 fn a_follower_refuses_a_channel_that_was_just_taken_away() {
     let cluster = Cluster::of(3, &[]);
@@ -67,7 +67,7 @@ fn a_follower_refuses_a_channel_that_was_just_taken_away() {
     }
 }
 
-/// Otherwise a client behind a balancer would send its invalidations to a stranger.
+/// Otherwise a client behind a balancer would send its invalidations to an unrelated client.
 #[test]
 fn the_id_of_a_connection_names_none_at_another_node() {
     let cluster = Cluster::of(2, &[]);

@@ -1,4 +1,4 @@
-//! Collections of each type outlive their processes, and large ones cause no election.
+//! Collections of each type survive restarts, and large ones cause no election.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -11,17 +11,17 @@ fn start() -> (Cluster, RespClient) {
     (cluster, client)
 }
 
-fn ask(client: &mut RespClient, command: &str, words: &[String]) -> Reply {
-    let words: Vec<_> = [command].into_iter().chain(words.iter().map(String::as_str)).collect();
-    client.ask(&words)
+fn ask(client: &mut RespClient, command: &str, args: &[String]) -> Reply {
+    let args: Vec<_> = [command].into_iter().chain(args.iter().map(String::as_str)).collect();
+    client.ask(&args)
 }
 
-/// Sends a transaction that calls a command with each of these words, and returns its reply.
-fn transaction(client: &mut RespClient, command: &str, words: &[String]) -> Reply {
+/// Sends a transaction that calls a command with each of these arguments, and returns its reply.
+fn transaction(client: &mut RespClient, command: &str, args: &[String]) -> Reply {
     client.ask(&["MULTI"]);
-    let lines: String = words.iter().map(|word| format!("{command} {word}\r\n")).collect();
+    let lines: String = args.iter().map(|arg| format!("{command} {arg}\r\n")).collect();
     client.send(lines.as_bytes());
-    words.iter().for_each(|_| assert_eq!(client.receive().text(), "+QUEUED"));
+    args.iter().for_each(|_| assert_eq!(client.receive().text(), "+QUEUED"));
     client.ask(&["EXEC"])
 }
 
@@ -66,7 +66,7 @@ fn a_transaction_takes_a_million_keys_in_commands_of_any_length() {
 }
 
 #[test]
-fn each_of_many_keys_needs_its_right() {
+fn each_of_many_keys_needs_its_permission() {
     let (_cluster, mut client) = start();
     let user = ["ACL", "SETUSER", "app", "on", ">p", "+@all", "~app:*", "%R~shared"];
     assert_eq!(client.ask(&user).text(), "+OK");

@@ -73,9 +73,9 @@ fn kill_9_of_leaders_loses_nothing_acknowledged() {
 }
 
 /// The leader is suspended until another one is elected and has acknowledged a write. When it
-/// continues, it finds a read on its socket, and may not have heard of its successor. It must not
-/// answer that read from its old data, because its lease has expired by a clock that runs while it
-/// is suspended.
+/// resumes, it finds a read on its socket, and may not have received any message from its
+/// successor. It must not answer that read from its old data, because its lease has expired by a
+/// clock that runs while it is suspended.
 #[test]
 fn a_resumed_leader_serves_no_stale_reads() {
     let cluster = Cluster::of(3, &[]);
@@ -330,7 +330,7 @@ fn a_key_expires_on_every_node_even_after_failover() {
     });
     set.expect("the write succeeds");
     // All nodes use the clock of this machine, but log time may be up to 1/200 slower.
-    let deadline = Instant::now() + Duration::from_millis(1006);
+    let expiry_time = Instant::now() + Duration::from_millis(1006);
     cluster.nodes[leader].kill9();
     let left: Vec<_> = (0..3).filter(|&node| node != leader).collect();
     for &node in &left {
@@ -339,7 +339,7 @@ fn a_key_expires_on_every_node_even_after_failover() {
             let begun = Instant::now();
             match user.get("a").map_err(|error| error.to_string())? {
                 None => Ok(()),
-                Some(_) if begun > deadline => panic!("the key is seen after its deadline"),
+                Some(_) if begun > expiry_time => panic!("the key is seen after its expiry time"),
                 Some(_) => Err("the key still exists".to_owned()),
             }
         });

@@ -92,7 +92,7 @@ fn config_set_at_a_follower_changes_all_nodes() {
 }
 
 #[test]
-fn config_set_takes_only_its_own_right() {
+fn config_set_needs_only_its_own_permission() {
     let cluster = Cluster::of(2, &[]);
     let follower = &cluster.nodes[1 - cluster.wait_leader()];
     let mut client = RespClient::to(&follower.address);
@@ -141,7 +141,7 @@ fn a_new_leader_does_not_evict_by_settings_of_its_own() {
 }
 
 #[test]
-fn the_settings_outlast_restarts_and_travel_in_snapshots() {
+fn the_settings_survive_restarts_and_travel_in_snapshots() {
     let flags =
         ["--max-memory-bytes", "64mb", "--snapshot-log-bytes", "64kb", "--segment-bytes", "64kb"];
     let mut cluster = Cluster::one(&flags);
@@ -151,7 +151,7 @@ fn the_settings_outlast_restarts_and_travel_in_snapshots() {
     let first_segment = cluster.nodes[0].data_dir.join("journal-0000000000000001");
     eventually("snapshots have replaced the entry", || {
         fill(&cluster, 0..200);
-        if first_segment.exists() { Err("it is in the journal".to_owned()) } else { Ok(()) }
+        if first_segment.exists() { Err("it is in the write-ahead log".to_owned()) } else { Ok(()) }
     });
     cluster.nodes[0].restart();
     assert_settings(&cluster, 32 * MIB, "volatile-ttl");
@@ -233,7 +233,7 @@ fn a_newcomer_is_admitted_only_if_its_machine_can_hold_the_data() {
     assert_eq!(keys(&cluster.nodes[newcomer]), ":3000");
 }
 
-/// It has given up its copy by the time that it asks to join.
+/// The member has given up its copy of the data by the time that it asks to join.
 #[test]
 fn a_member_whose_machine_is_too_small_can_be_rebuilt() {
     let mut cluster = Cluster::of(3, &[]);

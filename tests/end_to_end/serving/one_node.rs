@@ -1,4 +1,4 @@
-//! A single node keeps everything that it has acknowledged, however it ends.
+//! A single node keeps everything that it has acknowledged, whether it exits or is killed.
 
 use std::time::{Duration, Instant};
 
@@ -78,13 +78,13 @@ fn set_for_a_second(user: &mut User, key: &str) -> Instant {
 }
 
 /// Waits until the key has expired and checks that it doesn't come back. A read that begins after
-/// the deadline must not see it.
-fn assert_expires_in_time(user: &mut User, key: &str, deadline: Instant) {
+/// the expiry time must not see it.
+fn assert_expires_in_time(user: &mut User, key: &str, expiry_time: Instant) {
     eventually("the key has expired", || {
         let begun = Instant::now();
         match user.get(key).map_err(|error| error.to_string())? {
             None => Ok(()),
-            Some(_) if begun > deadline => panic!("{key} is seen after its deadline"),
+            Some(_) if begun > expiry_time => panic!("{key} is seen after its expiry time"),
             Some(_) => Err("the key still exists".to_owned()),
         }
     });
@@ -97,25 +97,25 @@ fn assert_expires_in_time(user: &mut User, key: &str, deadline: Instant) {
 fn an_expired_key_is_never_seen() {
     let mut cluster = Cluster::one(&[]);
     let mut user = cluster.user();
-    let deadline = set_for_a_second(&mut user, "a");
-    assert_expires_in_time(&mut user, "a", deadline);
+    let expiry_time = set_for_a_second(&mut user, "a");
+    assert_expires_in_time(&mut user, "a", expiry_time);
 
     // A restart doesn't begin the second again.
-    let deadline = set_for_a_second(&mut user, "b");
+    let expiry_time = set_for_a_second(&mut user, "b");
     cluster.nodes[0].restart();
     cluster.wait_serving(0);
-    assert_expires_in_time(&mut user, "b", deadline);
+    assert_expires_in_time(&mut user, "b", expiry_time);
 
     // The key also expires while the node isn't running.
-    let deadline = set_for_a_second(&mut user, "c");
+    let expiry_time = set_for_a_second(&mut user, "c");
     cluster.nodes[0].kill9();
-    eventually("the key must have expired", || match Instant::now() > deadline {
+    eventually("the key must have expired", || match Instant::now() > expiry_time {
         true => Ok(()),
         false => Err("not yet".to_owned()),
     });
     cluster.nodes[0].start();
     cluster.wait_serving(0);
-    assert_expires_in_time(&mut user, "c", deadline);
+    assert_expires_in_time(&mut user, "c", expiry_time);
     assert_eq!(user.get("a"), Ok(None), "an expired key doesn't come back after a restart");
 }
 
@@ -162,7 +162,7 @@ fn deletes_make_room_when_memory_is_full() {
     assert!(status.memory_bytes <= status.memory_limit_bytes, "{status:?}");
 }
 
-/// A note that is half an hour ahead stands for a wall clock that is half an hour behind.
+/// A `log-time` file that is half an hour ahead simulates a wall clock that is half an hour behind.
 #[test]
 fn a_restart_takes_log_time_from_the_note_and_not_from_the_wall_clock() {
     let mut cluster = Cluster::one(&[]);

@@ -125,7 +125,7 @@ fn a_blocked_client_gets_its_messages() {
 }
 
 #[test]
-fn channels_need_rights_and_a_subscriber_that_loses_one_is_closed() {
+fn channels_need_permissions_and_a_subscriber_that_loses_one_is_closed() {
     let cluster = Cluster::one(&[]);
     let mut clients = connect(&cluster, [0; 4]);
     check(

@@ -9,8 +9,8 @@ use crate::support::resp_client::RespClient;
 const RUN: &str = "EVAL `return redis.call(unpack(ARGV))` 0";
 
 /// Runs lines of the form `client command => reply` on two new connections to a node. Backticks
-/// enclose a word, `¶` is a line break, and `…` in a reply is any text. A line without a command
-/// only receives.
+/// enclose one argument, `¶` is a line break, and `…` in a reply is any text. A line without a
+/// command only receives.
 #[track_caller]
 fn check(cluster: &Cluster, node: usize, lines: &str) {
     let mut clients = [(); 2].map(|()| RespClient::to(&cluster.nodes[node].address));
@@ -64,7 +64,7 @@ fn scripts_at_a_follower_join_transactions_read_the_time_and_publish() {
 }
 
 #[test]
-fn each_command_of_a_script_needs_the_rights_of_its_caller() {
+fn each_command_of_a_script_needs_the_permissions_of_its_caller() {
     let may = "EVAL `return redis.acl_check_cmd(unpack(ARGV))` 0";
     let lines = format!(
         "0 ACL SETUSER ada on nopass ~a* %R~r* &news +@all -incr -time => +OK
@@ -115,7 +115,7 @@ fn full_memory_refuses_a_script_only_if_its_first_write_needs_memory() {
 }
 
 #[test]
-fn texts_survive_flushall_a_restart_from_a_snapshot_and_a_restore() {
+fn script_sources_survive_flushall_a_restart_from_a_snapshot_and_a_restore() {
     let mut cluster = Cluster::one(&COMPACTING);
     let [one, two] = ["return 1", "return 2"].map(|text| sha1_smol::Sha1::from(text).digest());
     let load = "0 SCRIPT LOAD `return 1` => $…
@@ -125,7 +125,7 @@ fn texts_survive_flushall_a_restart_from_a_snapshot_and_a_restore() {
     let run = format!("0 EVALSHA {one} 0 => :1\n0 EVALSHA {two} 0 => :2\n0 FCALL f 0 => :3");
     check(&cluster, 0, &format!("{load}\n{run}"));
     let mut user = cluster.user();
-    eventually("a log without the texts", || {
+    eventually("a log without the script sources", || {
         user.set("filler", vec![0; 100_000]).unwrap();
         cluster.nodes[0].is_compacted().then_some(()).ok_or_else(String::new)
     });

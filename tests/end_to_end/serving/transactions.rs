@@ -5,8 +5,8 @@ use crate::support::resp_client::{Reply, RespClient};
 
 fn transaction(client: &mut RespClient, commands: &[&[&str]]) -> Reply {
     client.ask(&["MULTI"]);
-    for words in commands {
-        assert_eq!(client.ask(words).text(), "+QUEUED");
+    for args in commands {
+        assert_eq!(client.ask(args).text(), "+QUEUED");
     }
     client.ask(&["EXEC"])
 }
@@ -55,8 +55,8 @@ fn merges_that_take_too_many_steps_delete_no_source() {
     let mut client = RespClient::to(&cluster.nodes[0].address);
     for first in (0..20_000).step_by(1000) {
         let members = Vec::from_iter((first..first + 1000).map(|number| number.to_string()));
-        let words = ["SADD", "all"].into_iter().chain(members.iter().map(String::as_str));
-        client.ask(&Vec::from_iter(words));
+        let args = ["SADD", "all"].into_iter().chain(members.iter().map(String::as_str));
+        client.ask(&Vec::from_iter(args));
     }
     client.ask(&["SADD", "part", "member"]);
     let mut commands: Vec<&[&str]> = vec![&["SUNIONSTORE", "all", "all", "part"]; 1000];

@@ -20,7 +20,7 @@ fn numbered(count: usize, word: impl Fn(usize) -> String) -> String {
 }
 
 #[test]
-fn values_versions_scripts_and_waiters_outlast_adding_and_removing_a_shard() {
+fn values_versions_scripts_and_waiters_survive_adding_and_removing_a_shard() {
     let shards = Shards::start(2, 1, &[]);
     let [first, popper, reader, watcher] = &mut [0; 4].map(|it| shards.client(it));
     let pairs = numbered(30_000, |i| format!("{i} {i:040}"));

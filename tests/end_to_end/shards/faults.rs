@@ -229,7 +229,7 @@ fn a_writer_sees_only_a_pause_while_the_nodes_of_another_shard_die() {
     let mut client = Client::new(vec![shards.address(0).to_owned()]);
     let mut count = 0;
     std::thread::scope(|scope| {
-        // One of them is the host of the client's tunnel.
+        // One of these nodes is the receiving node of the client's tunnel.
         let kills = scope.spawn(|| {
             for node in 3..6 {
                 shards.all.nodes[node].kill9();

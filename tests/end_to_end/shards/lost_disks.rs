@@ -25,7 +25,8 @@ fn connect(node: &Node) -> RespClient {
     RespClient::to(&node.address)
 }
 
-/// Asks for the lock, which must never be granted, until the node names the calls as its reason.
+/// Asks for the lock, which must never be granted, until the node gives as its reason that another
+/// cluster contacts it.
 fn expect_refusal(client: &mut RespClient) {
     eventually("the node refuses the lock", || {
         let reply = ask(client, "SET a other NX");

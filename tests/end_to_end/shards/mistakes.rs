@@ -70,7 +70,7 @@ fn relink_says_what_it_deletes_and_takes_no_password_away() {
 }
 
 #[test]
-fn a_first_shard_that_was_put_back_stops_serving_the_slots_in_doubt_until_relink() {
+fn a_first_shard_that_was_rolled_back_stops_serving_the_fenced_slots_until_relink() {
     let mut shards = Shards::start(3, 1, &["--segment-bytes=1mb"]);
     shards.add(1);
     // The slot of `c` moves from the first shard to the third.
@@ -161,7 +161,7 @@ fn tls_is_required_only_if_the_tunnels_have_it_and_is_allowed_again_without_them
         0,
     );
     let dir = shards.all.dir.path().to_owned();
-    let use_authority = |shards: &mut Shards, shard: usize, name: &str| {
+    let use_ca = |shards: &mut Shards, shard: usize, name: &str| {
         let node = &mut shards.all.nodes[shard];
         node.flags.retain(|flag| !flag.starts_with("--tls"));
         for (flag, file) in [("cert", "node.crt"), ("key", "node.key"), ("ca", "ca.crt")] {
@@ -172,14 +172,14 @@ fn tls_is_required_only_if_the_tunnels_have_it_and_is_allowed_again_without_them
         node.restart();
         shards.leader(shard);
     };
-    use_authority(&mut shards, 0, "one");
-    use_authority(&mut shards, 1, "two");
+    use_ca(&mut shards, 0, "one");
+    use_ca(&mut shards, 1, "two");
     shards.add(1);
     shards.says("cachecli tls require", 4, "doesn't reach shard b with TLS");
 
-    use_authority(&mut shards, 1, "one");
+    use_ca(&mut shards, 1, "one");
     shards.says("cachecli tls require", 0, "is required");
-    use_authority(&mut shards, 1, "two");
+    use_ca(&mut shards, 1, "two");
     shards.all.nodes[0].wait_warning("shard b doesn't answer");
     shards.says("cachecli status", 4, "the certificates between the shards");
     shards.says("cachecli shards", 4, "cut off");

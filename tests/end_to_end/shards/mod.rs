@@ -74,7 +74,7 @@ impl Shards {
         eventually("the shard has a leader", || nodes.clone().find(leads).ok_or(String::new()))
     }
 
-    /// Prepares `cachecli` with these words, for the first shard.
+    /// Prepares `cachecli` with these arguments, for the first shard.
     pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
         command.env_clear().env("CACHECLI_ADDR", self.all.addresses()[..self.size].join(","));
@@ -82,7 +82,7 @@ impl Shards {
         command
     }
 
-    /// Runs `cachecli`, which has to end with this code, and returns all that it has printed.
+    /// Runs `cachecli`, which has to exit with this code, and returns all that it has printed.
     #[track_caller]
     pub fn cli(&self, code: i32, line: &str) -> String {
         let Output { status, stdout, stderr } = self.command(line).output().unwrap();

@@ -19,7 +19,7 @@ pub fn seeded(count: usize) -> Shards {
 }
 
 impl Shards {
-    /// Runs a line of the [`shell`], which has to end with this code and to print this text.
+    /// Runs a line of the [`shell`], which has to exit with this code and to print this text.
     #[track_caller]
     pub fn says(&self, line: &str, code: i32, text: &str) {
         let said = shell(&self.all, line, code);
@@ -199,7 +199,7 @@ fn a_dead_shard_without_slots_is_removed_by_force_and_then_gets_no_tunnel() {
 }
 
 #[test]
-fn a_closed_cluster_with_tls_adds_a_shard_and_both_change_their_node_keys() {
+fn a_cluster_with_authentication_and_tls_adds_a_shard_and_both_change_their_node_keys() {
     let mut shards = Shards::start(2, 1, &[]);
     shell(&shards.all, "cachecli cert node=${1%:*} --dir .", 0);
     for node in &mut shards.all.nodes {
@@ -231,7 +231,7 @@ fn a_closed_cluster_with_tls_adds_a_shard_and_both_change_their_node_keys() {
 }
 
 #[test]
-fn the_calls_of_other_shards_do_not_keep_a_restored_shard_from_founding() {
+fn connections_from_other_shards_do_not_keep_a_restored_shard_from_bootstrapping() {
     let mut shards = Shards::start(2, 3, &["--segment-bytes=1mb"]);
     shards.add(1);
     shards.says("cachecli set a 1 && cachecli backup all", 0, "2 shards");

@@ -6,7 +6,7 @@ use crate::support::resp_client::RespClient;
 /// The script with which many libraries release a lock. It also works without Lua, in format 2.
 const UNLOCK: &str = r#"if redis.call("get",KEYS[1]) == ARGV[1] then return redis.call("del",KEYS[1]) else return 0 end"#;
 
-/// A script that no release knows by itself, so its digest only works if the text is kept.
+/// A script that no release knows by itself, so its digest only works if its source is stored.
 const ENQUEUE: &str =
     "redis.call('del', KEYS[1]) return redis.call('rpush', KEYS[1], unpack(ARGV))";
 
@@ -94,7 +94,7 @@ pub fn assert_works(node: &Node) {
 pub fn assert_works_in_format_4(node: &Node) {
     assert_works(node);
     let page = &"x".repeat(10_000);
-    let draw = "return #redis.call('spop', KEYS[1], 2)";
+    let pop_at_random = "return #redis.call('spop', KEYS[1], 2)";
     for tag in ["{a}", "{b}"] {
         let [text, stream, set, bits] =
             &["text", "stream", "set", "bits"].map(|name| format!("{tag}{name}"));
@@ -112,7 +112,7 @@ pub fn assert_works_in_format_4(node: &Node) {
                 (&["XDELEX", stream, "DELREF", "IDS", "1", "1-1"], "*[:1]"),
                 // The entry of a script has the seed for its random choices.
                 (&["SADD", set, "a", "b", "c", "d", "e"], ":5"),
-                (&["EVAL", draw, "1", set], ":2"),
+                (&["EVAL", pop_at_random, "1", set], ":2"),
                 (&["SCARD", set], ":3"),
             ],
         );

@@ -68,7 +68,7 @@ fn each_version_rebuilds_a_node_of_the_other_and_old_members_block_the_upgrade()
 
 #[test]
 #[ignore = "needs version 0.2: run `make upgrades RELEASE=a436f22`"]
-fn both_versions_found_a_closed_cluster_together_and_change_its_node_key() {
+fn both_versions_bootstrap_a_cluster_with_a_password_together_and_change_its_node_key() {
     (0..2).for_each(bootstrap_together);
 }
 

@@ -28,8 +28,8 @@ fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
 #[ignore = "needs the first release: run `make upgrades RELEASE=d5b30b7`"]
 fn each_version_rebuilds_a_node_of_the_other_and_old_members_block_the_upgrade() {
     let mut rollout = Rollout::start(assert_refuses_new_command);
-    for (leader, rebuilt, program) in [(0, 1, CACHED.into()), (1, 2, released("cached"))] {
-        rollout.rebuild_from_snapshot(leader, rebuilt, program);
+    for (leader, rebuilt, binary) in [(0, 1, CACHED.into()), (1, 2, released("cached"))] {
+        rollout.rebuild_from_snapshot(leader, rebuilt, binary);
         for node in &rollout.cluster.nodes {
             assert!(cli(CACHECLI, node, "upgrade", 4).contains("runs 0.1.0, which can't read"));
         }
@@ -48,8 +48,8 @@ fn an_upgrade_waits_until_every_member_has_stored_the_node_key() {
     cluster.nodes[3].flags.push(format!("--password-file={}", password.display()));
     cluster.nodes[3].start();
     cluster.wait_voter(3);
-    let run = |cluster: &mut Cluster, node: usize, program: PathBuf| {
-        cluster.nodes[node].program = program;
+    let run = |cluster: &mut Cluster, node: usize, binary: PathBuf| {
+        cluster.nodes[node].program = binary;
         cluster.nodes[node].restart();
         cluster.wait_serving(node);
     };
@@ -74,7 +74,7 @@ fn an_upgrade_waits_until_every_member_has_stored_the_node_key() {
 
 #[test]
 #[ignore = "needs the first release: run `make upgrades RELEASE=d5b30b7`"]
-fn a_new_cluster_admits_no_old_node_and_its_disks_refuse_the_old_program() {
+fn a_new_cluster_admits_no_old_node_and_its_disks_refuse_the_old_version() {
     let mut cluster = Cluster::one(&COMPACTING);
     let node = cluster.add_joining();
     cluster.nodes[node].program = released("cached");

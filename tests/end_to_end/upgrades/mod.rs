@@ -1,6 +1,7 @@
 //! Runs this version beside a release, which `make upgrades` builds from the history of the
-//! repository. Without that program, these tests are ignored. Each release has a module that is
-//! named after its commit. The releases since 0.3 share the scenarios in `one_cluster` and `shards`.
+//! repository. Without that binary, these tests are ignored. Each release has a module that is
+//! named after its commit. The releases since 0.3 share the scenarios in `one_cluster` and
+//! `shards`.
 
 mod application;
 mod from_a436f22;
@@ -32,7 +33,7 @@ const CACHECLI: &str = env!("CARGO_BIN_EXE_cachecli");
 /// The default of `--request-timeout-ms`. A write that has timed out has waited at least this long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The words that a leader logs when it steps down, in the first release and in this version.
+/// The text that a leader logs when it steps down, in the first release and in this version.
 const STEPPED_DOWN: [&str; 2] = ["leader -> follower", "no longer leads"];
 
 /// A release that has shards.
@@ -44,24 +45,24 @@ struct Release {
     assert_works: fn(&Node),
 }
 
-/// The words that name a node of an earlier version as too old for the newest format.
+/// The text that describes a node of an earlier version as too old for the newest format.
 fn too_old(version: &str) -> String {
     format!("runs {version}, which can't read {}", Format::NEWEST)
 }
 
-/// The words with which `cachecli upgrade` reports its success.
+/// The text with which `cachecli upgrade` reports its success.
 fn upgraded() -> String {
     format!("has {} now", Format::NEWEST)
 }
 
-fn released(program: &str) -> PathBuf {
-    Path::new(&std::env::var_os("RELEASED").expect("`make upgrades` sets RELEASED")).join(program)
+fn released(binary: &str) -> PathBuf {
+    Path::new(&std::env::var_os("RELEASED").expect("`make upgrades` sets RELEASED")).join(binary)
 }
 
 /// Runs `cachecli`, checks its exit code, and returns all that it has printed.
 #[track_caller]
-fn cli(program: impl AsRef<Path>, node: &Node, args: &str, code: i32) -> String {
-    let output = Command::new(program.as_ref())
+fn cli(binary: impl AsRef<Path>, node: &Node, args: &str, code: i32) -> String {
+    let output = Command::new(binary.as_ref())
         .args(["--addr", &node.address])
         .args(args.split(' '))
         .output()
@@ -123,7 +124,8 @@ fn assert_executes_new_command(node: &Node) {
     assert_eq!(reply, "*2 :1 :1", "{}", node.name);
 }
 
-/// Checks that the release ends with one sentence on a node's directory, and changes nothing.
+/// Checks that the release, when started on a node's directory, logs one line, exits, and changes
+/// nothing.
 fn assert_refuses_old_version(node: &mut Node) {
     node.kill9();
     let (files, logged) = (contents(&node.data_dir), node.log().len());
@@ -134,20 +136,21 @@ fn assert_refuses_old_version(node: &mut Node) {
     assert!(said.contains(&Format::NEWEST.to_string()), "{said}");
     assert!(said.contains(" later") && !said.contains("rebuild"), "{said}");
     assert_eq!(said.lines().count(), 1, "{said}");
-    assert!(contents(&node.data_dir) == files, "the old program has changed a file");
+    assert!(contents(&node.data_dir) == files, "the old version has changed a file");
     node.program = CACHED.into();
     node.start();
 }
 
-/// The first node runs the release. `founder` gets the smallest identity, so it founds.
-fn bootstrap_together(founder: usize) {
+/// The first node runs the release. The node `bootstrapper` gets the smallest identity, so it
+/// bootstraps the cluster.
+fn bootstrap_together(bootstrapper: usize) {
     let mut cluster = Cluster::empty(&[]);
     let password = cluster.dir.path().join("password");
     std::fs::write(&password, "sesame").unwrap();
     let login = format!("--password-file={}", password.display());
     (0..3).for_each(|_| _ = cluster.add());
     cluster.nodes[0].program = released("cached");
-    let Node { name, data_dir, .. } = &cluster.nodes[founder];
+    let Node { name, data_dir, .. } = &cluster.nodes[bootstrapper];
     let (node, name, format) = (NodeId(1), name.clone(), Format::V1);
     let identity =
         Identity { node, cluster: None, founder: false, has_journal: false, name, format };
@@ -241,8 +244,8 @@ impl Rollout {
         Cost { extra_terms: self.term() - term, longest_wait }
     }
 
-    /// Restarts each node in turn with this program, as the manual says.
-    fn roll(&mut self, program: &Path) -> Cost {
+    /// Restarts each node in turn with this binary, as the manual says.
+    fn roll(&mut self, binary: &Path) -> Cost {
         let mut total = Cost::default();
         for node in 0..3 {
             let mut has_handed_over = false;
@@ -252,7 +255,7 @@ impl Rollout {
                 let said = cluster.nodes[node].log().split_off(logged);
                 has_handed_over = STEPPED_DOWN.iter().any(|words| said.contains(words));
                 load.wait_for(200);
-                cluster.nodes[node].program = program.to_owned();
+                cluster.nodes[node].program = binary.to_owned();
                 cluster.nodes[node].start();
                 cluster.wait_serving(node);
                 wait_for_pong(&cluster.nodes[node]);
@@ -310,8 +313,8 @@ impl Rollout {
         upgrade
     }
 
-    /// Rebuilds a node with this program, from a snapshot that `leader` sends.
-    fn rebuild_from_snapshot(&mut self, leader: usize, rebuilt: usize, program: PathBuf) {
+    /// Rebuilds a node with this binary, from a snapshot that `leader` sends.
+    fn rebuild_from_snapshot(&mut self, leader: usize, rebuilt: usize, binary: PathBuf) {
         self.under_load(|cluster, _| {
             cli(CACHECLI, &cluster.nodes[leader], &format!("transfer node{}", leader + 1), 0);
             // This is more than the leader keeps of its log, in memory or on disk, so it has to send
@@ -323,7 +326,7 @@ impl Rollout {
                 });
             }
             cluster.nodes[rebuilt].kill9();
-            cluster.nodes[rebuilt].program = program;
+            cluster.nodes[rebuilt].program = binary;
             cluster.rebuild(rebuilt);
             let metrics = http_get(&cluster.nodes[rebuilt], "/metrics");
             assert!(

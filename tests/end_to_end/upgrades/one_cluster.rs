@@ -10,7 +10,7 @@ fn start(release: &Release) -> Rollout {
     rollout
 }
 
-/// Replaces the programs under load, in both directions, and then raises the format.
+/// Replaces the binaries under load, in both directions, and then raises the format.
 pub(super) fn go_forward_and_back(release: &Release) {
     let mut rollout = start(release);
     let (old, new) = (released("cached"), Path::new(CACHED));
@@ -39,9 +39,9 @@ pub(super) fn go_forward_and_back(release: &Release) {
 /// Lets each version send its snapshot to the other, and checks that the upgrade is refused.
 pub(super) fn rebuild_each_other(release: &Release) {
     let mut rollout = start(release);
-    for (leader, rebuilt, program) in [(0, 1, CACHED.into()), (1, 2, released("cached"))] {
-        rollout.rebuild_from_snapshot(leader, rebuilt, program);
-        // Only the leader runs scripts, and it runs them from its own copy of the texts.
+    for (leader, rebuilt, binary) in [(0, 1, CACHED.into()), (1, 2, released("cached"))] {
+        rollout.rebuild_from_snapshot(leader, rebuilt, binary);
+        // Only the leader runs scripts, and it runs them from its own copy of their sources.
         cli(CACHECLI, &rollout.cluster.nodes[0], &format!("transfer node{}", rebuilt + 1), 0);
         for node in &rollout.cluster.nodes {
             (release.assert_works)(node);

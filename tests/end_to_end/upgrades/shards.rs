@@ -18,19 +18,13 @@ fn start(size: usize) -> Shards {
     shards
 }
 
-/// Restarts these nodes in turn with a program, as the manual says.
-fn roll(
-    release: &Release,
-    shards: &mut Shards,
-    numbers: Range<usize>,
-    program: &Path,
-    load: &Load,
-) {
+/// Restarts these nodes in turn with this binary, as the manual says.
+fn roll(release: &Release, shards: &mut Shards, numbers: Range<usize>, binary: &Path, load: &Load) {
     for number in numbers {
         let node = &mut shards.all.nodes[number];
         cli(CACHECLI, node, &format!("can-stop {} --wait 60s", node.name), 0);
         assert!(node.sigterm().success());
-        node.program = program.to_owned();
+        node.program = binary.to_owned();
         node.start();
         shards.all.wait_serving(number);
         wait_for_pong(&shards.all.nodes[number]);
@@ -49,10 +43,10 @@ fn move_slots_to_and_from(release: &Release, shards: &Shards, c: &Node) {
 }
 
 /// Starts a cluster of one node that waits to become the shard `c`, and returns the node's number.
-fn start_third(shards: &mut Shards, program: &Path) -> usize {
+fn start_third(shards: &mut Shards, binary: &Path) -> usize {
     let number = shards.all.add();
     let node = &mut shards.all.nodes[number];
-    node.program = program.to_owned();
+    node.program = binary.to_owned();
     node.flags.push("--shard=c".to_owned());
     node.start();
     node.wait_warning("shards add");

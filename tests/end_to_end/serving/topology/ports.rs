@@ -157,7 +157,8 @@ fn a_long_pipeline_at_a_follower_is_redirected_as_a_whole() {
     let follower = (nodes.0.wait_leader() + 1) % 3;
     let client = &mut RespClient::to(&nodes.cluster_port(follower));
     say(client, "READONLY");
-    // A follower serves while it doesn't hear the leader, which a busy machine may cause.
+    // A follower serves while it receives no heartbeats from the leader, which a busy machine may
+    // cause.
     eventually("the follower redirects", || {
         ask(&nodes.usual_port(follower), "DEL a b");
         client.send("INCR a\r\nINCR b\r\n".repeat(ROUNDS).as_bytes());
