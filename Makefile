@@ -137,7 +137,7 @@ upgrades: ## run this version beside the last release, or beside RELEASE=f89a6c4
 
 hosts: dist ## run the package under systemd, the image under Docker and the chart in Kubernetes, in guests; ONLY=docker selects one
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
-	RELEASE=$(RELEASE) RELEASED='$(RELEASED)' tools/dist/hosts/run.sh $(or $(ONLY),systemd docker kubernetes)
+	RELEASE=$(RELEASE) RELEASED='$(RELEASED)' tests/packages/hosts/run.sh $(or $(ONLY),systemd docker kubernetes)
 
 platforms: ## run clippy for macOS, and test a build for Windows under Wine; ONLY=windows selects one
 	tools/platforms/run.sh $(or $(ONLY),macos windows)
@@ -160,7 +160,7 @@ verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) clients PROFILE=test
 	CARGO_TARGET_DIR='$(abspath $(TARGET))' bash tests/repository/install.sh
 	$(MAKE) build dist
-	tools/dist/checks/run.sh package clients
+	tests/packages/checks/run.sh package clients
 	$(MAKE) bench QUICK=1
 
 lint: ## check only format, lints and documentation

@@ -1,4 +1,4 @@
-//! Checks that the files in `tools/dist` agree with the binaries. `tools/dist/checks` runs them.
+//! Checks that the files in `tools/dist` agree with the binaries. `tests/packages/checks` runs them.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Uploads backups to folders, and prunes them there. `tools/dist/checks/uploads.py` covers S3.
+//! Uploads backups to folders, and prunes them there. `tests/packages/checks/uploads.py` covers S3.
 
 use std::collections::BTreeSet;
 use std::fs;

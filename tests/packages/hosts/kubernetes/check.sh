@@ -3,7 +3,7 @@
 # printed. Each step goes on from the one before it.
 set -Eeuo pipefail
 here=$(realpath "$(dirname "$0")")
-# shellcheck source=tools/dist/hosts/expect.sh
+# shellcheck source=tests/packages/hosts/expect.sh
 source "$here/../expect.sh"
 ln -sfn "$ROOT/tools" tools
 export IMAGE=localhost/raftcache:new

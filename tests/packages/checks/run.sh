@@ -7,10 +7,10 @@ export TARGET PATH=$TARGET/debug:$TARGET/servers/helm/bin:$PATH:$TARGET/linters/
 
 for name in "${@:?name a check}"; do
     if [[ $name == clients ]]; then
-        bash tools/dist/checks/clients.sh
+        bash tests/packages/checks/clients.sh
     else
         # When the check ends, the system ends all processes of its namespace.
         unshare --net --mount --pid --mount-proc --kill-child \
-            "$TARGET/linters/python/bin/python" -B "tools/dist/checks/$name.py"
+            "$TARGET/linters/python/bin/python" -B "tests/packages/checks/$name.py"
     fi
 done

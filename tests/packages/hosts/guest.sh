@@ -5,7 +5,7 @@ set -euo pipefail
 cd /job
 trap 'systemctl poweroff --force' EXIT
 
-# shellcheck source=tools/dist/hosts/expect.sh
+# shellcheck source=tests/packages/hosts/expect.sh
 source ./expect.sh
 export -f wait_for expect
 while [[ -s checks ]]; do

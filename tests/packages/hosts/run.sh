@@ -69,7 +69,7 @@ prepare_docker() {
 
 # Runs the prepared checks in one guest without a network card.
 run_guest() {
-    cp tools/dist/hosts/{guest,expect,systemd,docker}.sh "$job"
+    cp tests/packages/hosts/{guest,expect,systemd,docker}.sh "$job"
     mke2fs -q -t ext4 -d "$job" "$work/job.disk" 2G
     timeout 40m qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 4096 -nic none -display none \
         -serial "file:$built/console" -serial stdio -kernel "$built/kernel" -initrd "$built/initrd" \
@@ -84,7 +84,7 @@ run_kubernetes() {
     run_build_stage
     mkdir "$work/kubernetes"
     TARGET=$target STAGE=$stage unshare --net --mount --pid --mount-proc --kill-child \
-        tools/dist/hosts/kubernetes/cluster.sh "$work/kubernetes"
+        tests/packages/hosts/kubernetes/cluster.sh "$work/kubernetes"
 }
 
 [[ -e $built/disk ]] || build_guest

@@ -17,7 +17,7 @@ export ROOT HOME=$PWD KUBECONFIG=$PWD/kubeconfig
 export PATH=$servers/kubernetes/bin:$servers/helm/bin:$servers/rclone/bin:$STAGE/unpacked/bin:$PATH
 # This machine's settings for its own S3 or its proxy would also apply to these servers.
 for name in $(compgen -e | grep -Ei '^AWS_|_PROXY$'); do unset "$name"; done
-# shellcheck source=tools/dist/hosts/expect.sh
+# shellcheck source=tests/packages/hosts/expect.sh
 source "$here/../expect.sh"
 
 # start PROGRAM ARGUMENT…: runs a server until this script ends.
