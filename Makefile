@@ -114,7 +114,7 @@ else
 		scripts::a_script_waits scripts::a_forwarded_script
 endif
 
-# The soak gets no SETTINGS, because their SHARDS would keep it from drawing the number of shards.
+# The soak gets no SETTINGS, because their SHARDS would keep it from choosing the number of shards.
 soak: PROFILE = release
 soak: RUN_SOAK = PATH="$(SERVERS)/redis/bin:$$PATH" RESULTS='$(TARGET)/soak' '$(TARGET)/debug/raftcache-soak'
 soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1, REPLICAS=1, MOVES=1, CONTROL=1

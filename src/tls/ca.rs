@@ -38,7 +38,7 @@ impl Authority {
     pub fn create() -> Result<Issued, TlsError> {
         let key = KeyPair::generate()?;
         // The number tells the CAs of two clusters apart.
-        let name = format!("raftcache authority {:08x}", crc32fast::hash(key.public_key_raw()));
+        let name = format!("raftcache CA {:08x}", crc32fast::hash(key.public_key_raw()));
         let mut params = params(&name, &[], CA_DAYS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyCertSign, CrlSign];

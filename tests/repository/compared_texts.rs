@@ -205,7 +205,7 @@ const COMPARISONS: &[Comparison] = &[
 const IS_CALLED: &str = "calls this node, which belongs to another cluster";
 
 /// Returns the string literals of a Rust source, without those in comments or in the tests at its end.
-fn literals(source: &str) -> Vec<String> {
+pub fn literals(source: &str) -> Vec<String> {
     let mut rest = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let mut found = Vec::new();
     while let Some(start) = rest.find(['/', '\'', '"']) {

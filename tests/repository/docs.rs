@@ -20,7 +20,7 @@ pub fn read(path: &str) -> String {
 }
 
 /// The README and every page of the manual, by their paths.
-fn pages() -> Vec<PathBuf> {
+pub fn pages() -> Vec<PathBuf> {
     let entries = fs::read_dir(root().join("src/docs")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let pages = paths.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
@@ -28,7 +28,7 @@ fn pages() -> Vec<PathBuf> {
 }
 
 /// The lines that aren't in a fenced code block.
-fn prose(text: &str) -> impl Iterator<Item = &str> {
+pub fn prose(text: &str) -> impl Iterator<Item = &str> {
     let mut is_code = false;
     text.lines().filter(move |line| {
         let is_fence = line.trim_start().starts_with("```");

@@ -103,7 +103,7 @@ const FOLDERS: [(&str, &str); 8] = [
          capacity/settings auth/passwords members/stopping requests/await_durable \
          members/disk_probe members/removal \
          members/replacement members/lookup members/joining members/read_replicas members/rebuild members/upgrade \
-         members/tasks members/lag integrity/state_check capacity/outgrown snapshots/take snapshots/backups \
+         members/tasks members/lag integrity/hash_majority integrity/state_check capacity/outgrown snapshots/take snapshots/backups \
          snapshots/skip snapshots/transfer \
          capacity/victims capacity/admission requests/deadlines requests/queues time/ticks \
          requests/apply requests/scripts requests/transactions requests/prepare group status requests/committed \
@@ -150,7 +150,7 @@ fn root() -> PathBuf {
 }
 
 /// Returns all Rust files of the project.
-fn all_sources() -> impl Iterator<Item = PathBuf> {
+pub fn all_sources() -> impl Iterator<Item = PathBuf> {
     let folders = ["src", "tools/cachecli", "tools/bench/src", "tools/soak/src", "tests"];
     folders.into_iter().flat_map(sources)
 }
@@ -196,7 +196,7 @@ fn is_last_item(text: &str) -> bool {
     rest.starts_with("mod tests {")
 }
 
-fn short(path: &Path) -> String {
+pub fn short(path: &Path) -> String {
     path.strip_prefix(root()).unwrap().display().to_string()
 }
 

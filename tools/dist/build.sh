@@ -77,7 +77,7 @@ Recommends: rclone
 Section: database
 Priority: optional
 Description: replicated cache that speaks Redis
- A cluster of raftcache never loses a write that it has confirmed. This package
+ A cluster of raftcache never loses a write that it has acknowledged. This package
  has the node, cached, and the command-line tool, cachecli. It starts no node.
 END
 deb=$output/raftcache_${version}_$architecture.deb

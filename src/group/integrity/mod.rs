@@ -5,5 +5,6 @@
 
 pub(super) mod acknowledged;
 pub(super) mod clone_check;
+mod hash_majority;
 pub(super) mod rollback_check;
 pub mod state_check;
