@@ -223,6 +223,11 @@ pub fn literals(source: &str) -> Vec<String> {
             let (literal, after) = token[1..].split_once("\"#").unwrap();
             found.push(literal.to_owned());
             rest = after;
+        } else if before.ends_with('r') {
+            // In a raw string, a backslash doesn't escape the closing quote.
+            let (literal, after) = token[1..].split_once('"').unwrap();
+            found.push(literal.to_owned());
+            rest = after;
         } else {
             let (literal, after) = split_literal(&token[1..]);
             found.push(literal);
@@ -265,10 +270,14 @@ fn only_the_literals_of_product_code_are_found() {
         "let text: &'static str = \"one \\",
         "    line\"; // \"after code\"",
         "format!(\"http://{host}/\\\"\", r#\"a \"raw\" one\"#);",
+        r#"let prefix = r"C:\";"#,
         "#[cfg(test)]",
         "mod tests { \"in a test\" }",
     ];
-    assert_eq!(literals(&source.join("\n")), ["one line", "http://{}/\\\"", "a \"raw\" one"]);
+    assert_eq!(
+        literals(&source.join("\n")),
+        ["one line", "http://{}/\\\"", "a \"raw\" one", "C:\\"]
+    );
 }
 
 #[test]
