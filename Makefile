@@ -12,7 +12,7 @@ PEER_BASE = 4001
 DATA      = data
 SEEDS     = 1000
 CARGO     = cargo
-# dev builds fastest and release runs fastest. test reuses the programs of `make test`.
+# dev builds fastest and release runs fastest. test reuses the binaries of `make test`.
 PROFILE   = dev
 
 TARGET    = $(or $(CARGO_TARGET_DIR),target)
@@ -59,7 +59,7 @@ test: ## run the test suites; `make verify` has the long checks
 build: ## build cached and cachecli
 	$(CARGO) build --locked --profile $(PROFILE) --bins
 
-# A second make keeps `make build dist` from packing the programs of another profile.
+# A second make keeps `make build dist` from packing the binaries of another profile.
 dist: PROFILE = release
 dist: ## build a tarball and a .deb in target/dist
 	@$(MAKE) --no-print-directory build PROFILE=$(PROFILE)
@@ -135,7 +135,7 @@ upgrades: ## run this version beside the last release, or beside RELEASE=f89a6c4
 	RELEASED='$(RELEASED)' $(CARGO) test --locked --test end_to_end upgrades::from_$(RELEASE) -- --ignored --nocapture --test-threads=1
 	$(if $(filter eec5430d,$(RELEASE)),RELEASED='$(RELEASED)' $(CARGO) test --locked --test compatibility import::backlogs -- --ignored)
 
-hosts: dist ## run the package under systemd, the image under Docker and the chart in Kubernetes, in guests; ONLY=docker selects one
+hosts: dist ## run the package under systemd, the image under Docker and the chart in Kubernetes, in virtual machines; ONLY=docker selects one
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
 	RELEASE=$(RELEASE) RELEASED='$(RELEASED)' tests/packages/hosts/run.sh $(or $(ONLY),systemd docker kubernetes)
 
@@ -201,7 +201,7 @@ bench: bench-build ## compare with redis, valkey, memcached and etcd if installe
 		PATH="$(SERVERS)/redis/bin:$(SERVERS)/valkey/bin:$$PATH" \
 		bash tools/bench/run.sh '$(TARGET)/release/raftcache-bench'
 
-instructions: ## count a node's processor instructions per request with valgrind; RECORD=1 saves the figures, PROGRAMS=folder measures another build
+instructions: ## count a node's CPU instructions per request with valgrind; RECORD=1 saves the figures, PROGRAMS=folder measures another build
 	@$(if $(PROGRAMS),:,$(MAKE) --no-print-directory build PROFILE=release)
 	@$(MAKE) --no-print-directory instructions-run BIN='$(or $(PROGRAMS),$(TARGET)/release)'
 

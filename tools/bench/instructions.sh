@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Counts the processor instructions that a single node needs per request, and shows the recorded
+# Counts the CPU instructions that a single node needs per request, and shows the recorded
 # numbers beside them. Unlike times, they hardly depend on how busy the machine is. This needs
 # valgrind, which slows everything down fifty times, and redis-benchmark. RECORD=1 saves the new
 # numbers.
