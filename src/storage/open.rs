@@ -184,10 +184,9 @@ mod tests {
         assert_eq!(first.entries[1..], [Entry { id: EntryId::new(1, 2), payload }]);
         assert_eq!(identity.format, Format::V2);
         assert_eq!(Identity::load(&disk).unwrap().unwrap(), identity);
-        let again = open(&disk, &mut identity, config(), || {
-            panic!("the journal has its first entry already")
-        })
-        .unwrap();
+        let again =
+            open(&disk, &mut identity, config(), || panic!("the log has its first entry already"))
+                .unwrap();
         assert_eq!(again.recovered, first);
     }
 

@@ -471,7 +471,10 @@ mod tests {
             })
             .unwrap();
             assert!(root.is_dir() && synced.starts_with(&[top.join("new"), top.clone()]));
-            assert!(!synced.contains(&root), "the journal syncs its own directory when necessary");
+            assert!(
+                !synced.contains(&root),
+                "the write-ahead log syncs its own directory when necessary"
+            );
         }
     }
 

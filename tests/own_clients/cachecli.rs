@@ -58,11 +58,11 @@ fn commands_print_their_results() {
     ok(&["get", "a", "--output", "json"], "{\"value\":\"1\",\"version\":2}\n");
     ok(&["incr", "a"], "2\n");
     ok(&["incr", "a", "-5"], "-3\n");
-    ok(&["ttl", "a"], "no deadline\n");
+    ok(&["ttl", "a"], "no expiry\n");
     ok(&["expire", "a", "1500ms"], "OK\n");
     ok(&["ttl", "a"], "1500 ms\n");
     ok(&["persist", "a"], "OK\n");
-    ok(&["persist", "a"], "it had no deadline\n");
+    ok(&["persist", "a"], "it had no expiry\n");
     ok(&["set", "b", "two words", "--ttl", "2"], "OK\n");
     ok(&["set", "minus", "-7", "--ttl", "1h"], "OK\n");
     ok(&["incr", "minus"], "-6\n");
@@ -506,7 +506,7 @@ fn the_prompt_takes_the_same_commands() {
     assert!(ran.stdout.contains("Remove a member for good"), "{ran:?}");
     assert!(ran.stderr.contains("no such key: no"), "{ran:?}");
     assert!(ran.stderr.contains("a quote is not closed"), "{ran:?}");
-    assert!(ran.stderr.contains("line 5 has ended with exit code 1\n"), "{ran:?}");
+    assert!(ran.stderr.contains("line 5 has failed with exit code 1\n"), "{ran:?}");
     assert_eq!(ran.code, 2, "the highest exit code");
     assert!(!home.path().join(".cachecli_history").exists(), "piped lines have no history");
     prints(&fakes, &["get", "a"], 0);

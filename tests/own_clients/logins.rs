@@ -49,7 +49,7 @@ pub fn add_node_with_auth(cluster: &mut Cluster, names_host: bool) -> (String, S
     let (dir, address) = (cluster.dir.path().to_owned(), cluster.nodes[number].address.clone());
     let path = |name: &str| dir.join(name).display().to_string();
     let host = if names_host { address.split(':').next().unwrap() } else { "other" };
-    cli(cluster, &format!("cert n{number}={host} --dir ."), 0, "authority");
+    cli(cluster, &format!("cert n{number}={host} --dir ."), 0, "the CA ");
     fs::write(path("password"), "secret\n").unwrap();
     cluster.nodes[number].flags = vec![
         format!("--password-file={}", path("password")),

@@ -251,7 +251,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::HoldIgnored, "sim", "shards::tests"),
     (Mutant::OutageAddedToDeadlines, "sim", "shards::tests"),
     (Mutant::ReceiptsIgnored, "sim", "shards::tests"),
-    (Mutant::SealedBookTakesWrites, "lib", "dedup_tables::"),
+    (Mutant::SealedBookTakesWrites, "lib", "sessions::dedup_tables::"),
     (Mutant::ForeignShardRelinked, "lib", "relink::"),
     (Mutant::OutboxOvertaken, "end_to_end", "messages_of_one_client"),
     (Mutant::WindowNeverFull, "replicas", "windows::large_reads"),

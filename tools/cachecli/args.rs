@@ -454,7 +454,7 @@ pub struct Words(pub Vec<Bytes>);
 impl Subcommand for Words {
     fn augment_subcommands(parent: clap::Command) -> clap::Command {
         parent.subcommands(operation::definitions().map(|definition| {
-            let words = Arg::new("WORDS").num_args(0..).allow_negative_numbers(true);
+            let words = Arg::new("ARGS").num_args(0..).allow_negative_numbers(true);
             clap::Command::new(definition.declaration.name)
                 .about(definition.declaration.summary.trim_end_matches('.'))
                 .after_help("Put -- before a key that begins with a dash.")
@@ -475,7 +475,7 @@ impl FromArgMatches for Words {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let missing = || clap::Error::new(ErrorKind::MissingSubcommand);
         let (name, matches) = matches.subcommand().ok_or_else(missing)?;
-        let arguments = matches.get_many::<Bytes>("WORDS").into_iter().flatten().cloned();
+        let arguments = matches.get_many::<Bytes>("ARGS").into_iter().flatten().cloned();
         Ok(Self([name.to_owned().into()].into_iter().chain(arguments).collect()))
     }
 

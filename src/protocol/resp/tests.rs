@@ -783,7 +783,7 @@ fn an_idle_connection_releases_the_memory_of_its_pipeline() {
 #[test]
 fn too_many_arguments_are_refused_before_they_become_commands() {
     let args = [&["WATCH"][..], &["k"; 30_000]].concat();
-    assert_eq!(reply_of(&mut codec(), &args), "-ERR 30001 words exceed the limit of 20016\r\n");
+    assert_eq!(reply_of(&mut codec(), &args), "-ERR 30001 arguments exceed the limit of 20016\r\n");
 }
 
 #[test]

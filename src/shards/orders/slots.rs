@@ -22,12 +22,13 @@ const MAX_LISTED_BYTES: usize = 16 << 20;
 const STEPS_PER_TURN: usize = 16;
 
 const IMPORTING: &str = "an import is unfinished";
-const FENCED: &str = "the source was rolled back: run `cachecli shards relink`";
+const FENCED: &str =
+    "the source shard was rolled back to an old copy: run `cachecli shards relink`";
 
 /// Chooses at most `count` slots, from the highest one downwards. Returns them with their size.
 pub fn pick(group: &Group, count: u32) -> Outcome<(Slots, u64)> {
     let fsm = group.fsm();
-    let own = fsm.standing().ok_or_else(|| refused("this cluster is no shard"))?;
+    let own = fsm.standing().ok_or_else(|| refused("this cluster is not a shard"))?;
     if fsm.is_importing() {
         return Err(refused(IMPORTING));
     }

@@ -161,7 +161,7 @@ fn a_copy_runs_beside_its_password_protected_original_with_or_without_its_users(
     cluster.nodes[2].start();
     cluster.wait_serving(2);
     assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "v");
-    cluster.nodes[1].wait_log("founded the new cluster");
+    cluster.nodes[1].wait_log("bootstrapped the new cluster");
     eventually("the users of the backup count", || match cluster.nodes[1].user().status() {
         Err(error) if error.to_string().contains("Authentication required") => Ok(()),
         other => Err(format!("{other:?}")),

@@ -105,7 +105,7 @@ fn a_clone_is_refused_while_its_original_answers_and_never_counts() {
     cluster.nodes[clone].start();
     let refused = cluster.nodes[clone].wait_warning("another one with the same identity runs");
     // It also asks the members to use its address.
-    cluster.nodes[clone].wait_log("but another one with it counts");
+    cluster.nodes[clone].wait_log("another process with that identity is already admitted");
     write_for_all(&cluster, "newer");
     assert_eq!(cluster.nodes[clone].user().status().unwrap().last, refused.last);
     assert_eq!(acknowledged_file::load(&cluster.nodes[clone].data_dir), stored);
@@ -127,7 +127,7 @@ fn a_clone_of_the_leader_is_refused_too() {
     let clone = add_clone(&mut cluster, leader);
     cluster.nodes[clone].start();
     cluster.nodes[clone].wait_warning("another one with the same identity runs");
-    cluster.nodes[clone].wait_log("but another one with it counts");
+    cluster.nodes[clone].wait_log("another process with that identity is already admitted");
     // A rebuild would remove the member, and so stop the original.
     cluster.nodes[clone].flags.push("--rebuild".to_owned());
     cluster.nodes[clone].restart();

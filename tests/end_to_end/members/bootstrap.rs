@@ -102,7 +102,7 @@ fn one_list_bootstraps_one_cluster_and_emptied_nodes_bootstrap_no_second() {
     }
     let id = wait_one_cluster(&cluster.nodes);
     cluster.user().set("k", "v").unwrap();
-    let has_bootstrapped = |node: &Node| node.log().contains("founded the new cluster");
+    let has_bootstrapped = |node: &Node| node.log().contains("bootstrapped the new cluster");
     let bootstrapper = cluster.nodes.iter().position(has_bootstrapped).unwrap();
     let status = wait_status(&cluster.nodes[bootstrapper], |_| true);
     assert_eq!(status.members.iter().map(|member| member.node).min(), Some(status.node));
@@ -204,7 +204,7 @@ fn one_command_bootstraps_without_a_silent_node() {
     assert!(found(&cluster.nodes[0], &addresses[1]).unwrap_err().contains("a node answers"));
     found(&cluster.nodes[0], &addresses[2]).unwrap();
     let id = wait_one_cluster(&cluster.nodes[..2]);
-    assert!(found(&cluster.nodes[0], &addresses[2]).unwrap_err().contains("doesn't wait"));
+    assert!(found(&cluster.nodes[0], &addresses[2]).unwrap_err().contains("isn't waiting"));
     cluster.nodes[2].start();
     assert_eq!(wait_one_cluster(&cluster.nodes), id);
 }
@@ -301,7 +301,7 @@ fn a_node_that_is_rebuilt_refuses_every_bootstrap() {
     let mut cluster = listed(2);
     cluster.nodes[1].flags.push("--rebuild".to_owned());
     cluster.nodes.iter_mut().for_each(Node::start);
-    assert_eq!(wait_warning(&cluster.nodes[0], "is rebuilt").cluster, 0);
+    assert_eq!(wait_warning(&cluster.nodes[0], "is being rebuilt").cluster, 0);
 }
 
 /// The node may hold data by the time that it falls silent again.

@@ -317,7 +317,7 @@ fn debug_sleep_delays_only_its_own_client() {
     assert_reply(&mut other, "CLUSTER INFO", "-ERR This instance has cluster support disabled");
     assert_reply(&mut other, "FUNCTION FLUSH", "+OK");
     let help = ask(&mut other, "OBJECT HELP");
-    assert!(help.contains("+FREQ +    Says how often"), "{help}");
+    assert!(help.contains("+FREQ +    Returns a key's access frequency"), "{help}");
 }
 
 #[test]

@@ -210,8 +210,8 @@ fn printed(variable: (&str, &str), args: &[&str]) -> String {
 #[test]
 fn a_missing_or_surprising_password_is_reported() {
     for (variable, words) in [
-        (("CACHED_PASSWORD_FILE", ""), "is empty, so a new cluster would be open"),
-        (("CACHED_USER", "default"), "alone, so a new cluster would be open"),
+        (("CACHED_PASSWORD_FILE", ""), "is empty, so a new cluster would have no authentication"),
+        (("CACHED_USER", "default"), "alone, so a new cluster would have no authentication"),
         (("CACHED_USER", ""), "--bootstrap=never"),
         (("CACHED_PASSWORD", "sesame\n"), "line end"),
         (("CACHED_PASSWORD", "sesame "), "a space"),

@@ -36,7 +36,7 @@ fn a_cluster_enables_authentication_in_two_steps_and_counts_the_clients_without_
         assert_has(&http(node, "GET /metrics", &basic(":sesame")), &metric);
         wait_for(line, || node.log());
     };
-    assert_mode("open", "the cluster is open");
+    assert_mode("open", "the cluster has no authentication");
     assert_eq!(codes(&http(node, "GET /status", &basic("of-a-proxy:x"))), "200");
     assert!(!secure(SecurityChange::RequirePassword));
     let (mut early, mut none, mut wrong) = (admin(node), Resp::to(node), Resp::to(node));

@@ -403,7 +403,7 @@ fn a_node_is_rebuilt_during_a_key_rotation_and_joins_no_cluster_without_authenti
     let old = keys(&cluster.nodes[2]);
     cluster.nodes[2].kill9();
     secure(&cluster.nodes[0], SecurityChange::NewNodeKey);
-    cluster.nodes[0].wait_log("drew a new node key");
+    cluster.nodes[0].wait_log("generated a new node key");
     let node = &mut cluster.nodes[2];
     node.join.insert(0, other.address.clone());
     node.flags = vec!["--rebuild".to_owned()];

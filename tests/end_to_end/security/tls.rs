@@ -95,7 +95,7 @@ fn a_replaced_link_changes_the_certificate_for_new_connections() {
     fs::rename(dir.join("next"), dir.join("live")).unwrap();
     eventually("the new certificate is used", || new.get("k").map_err(|why| why.to_string()));
     assert_eq!(old.get("k").unwrap().unwrap(), "v");
-    assert!(cluster.nodes[0].log().contains("doesn't trust our authority"));
+    assert!(cluster.nodes[0].log().contains("doesn't trust our CA"));
 }
 
 #[test]

@@ -81,7 +81,7 @@ fn a_first_shard_that_was_rolled_back_stops_serving_the_fenced_slots_until_relin
     shards.says("cachecli incr a", 0, "1");
     shards.while_stopped(0, "rm -r node1 && mv copy node1");
 
-    shards.all.nodes[0].wait_warning("has proved that this shard was put back");
+    shards.all.nodes[0].wait_warning("has proved that this shard was rolled back");
     check(&mut shards.client(0), "SET c two-owners => -CLUSTERDOWN\nGET b => $old");
     shards.says("cachecli shards", 4, "in doubt");
     shards.says("cachecli shards remove b", 4, "relink");
@@ -102,10 +102,10 @@ fn an_old_copy_that_has_only_too_many_slots_shows_in_status_counts_and_backups()
     shards.while_stopped(1, "cp -a node2 copy");
     shards.add(2);
     shards.while_stopped(1, "rm -r node2 && mv copy node2");
-    shards.all.nodes[0].wait_warning("shard b was put back to an old copy, so moves");
+    shards.all.nodes[0].wait_warning("shard b was rolled back to an old copy, so moves");
     shards.says("cachecli status", 4, "shards relink");
-    shards.says("cachecli backup all", 4, "shard b was put back");
-    check(&mut shards.client(0), "DBSIZE => -CLUSTERDOWN a shard was put back");
+    shards.says("cachecli backup all", 4, "shard b was rolled back");
+    check(&mut shards.client(0), "DBSIZE => -CLUSTERDOWN a shard was rolled back");
     shards.says(
         "cachecli shards relink $1 $2 $3 && cachecli backup all",
         0,

@@ -84,7 +84,7 @@ fn a_backup_during_moves_has_each_key_once() {
     let mut removing = shards.command("shards remove b").spawn().unwrap();
     while removing.try_wait().unwrap().is_none() {
         let said = shell(&shards.all, "cachecli --user saver backup all", 0);
-        assert!(said.contains("is complete") && !said.contains("beginning anew"), "{said}");
+        assert!(said.contains("is complete") && !said.contains("starting over"), "{said}");
         shards.says("cachecli backup --check all --output json", 0, "\"keys\":1000");
     }
     shards.says("cachecli backup file", 0, "the backup is complete: 1000 keys");
