@@ -25,9 +25,11 @@ COMPARISON = --manifest-path tools/bench/Cargo.toml --target-dir '$(TARGET)'
 SOAK       = --manifest-path tools/soak/Cargo.toml --target-dir '$(TARGET)'
 # The client for etcd needs protoc and its include files.
 PROTOBUF   = $(shell ls "$$(dirname "$$(command -v protoc)")/../include/google/protobuf/descriptor.proto" 2>/dev/null)
-# The tests that need speed share one build. Unless a mutant is chosen, no rule is broken.
-OPTIMIZED = $(CARGO) test --locked --profile sim --features mutants
+# The tests that need speed share one build.
+OPTIMIZED = $(CARGO) test --locked --profile sim
 SIM       = $(OPTIMIZED) --test sim
+# The copy of the source that has the hooks of the mutants.
+HOOKED    = $(abspath $(TARGET))/mutants
 # Tests use the allocator of the system. In `cached`, mimalloc would hide faults from valgrind.
 VALGRIND  = valgrind --quiet --error-exitcode=1 --exit-on-first-error=yes --leak-check=full \
             --show-leak-kinds=definite --errors-for-leak-kinds=definite
@@ -100,7 +102,11 @@ sim: ## simulate SEEDS clusters with faults, and SHARD_SEEDS with shards; SEED=7
 		$(SIM) seeds -- --nocapture
 
 mutants: ## break every rule on purpose, one at a time, and check that a test notices
-	$(SIM) every_mutant -- --nocapture --test-threads=1
+	mkdir -p '$(HOOKED)'
+	rustc --edition 2024 -o '$(HOOKED)/patch' tests/mutants/patch.rs
+	'$(HOOKED)/patch' '$(HOOKED)'
+	cd '$(HOOKED)' && CARGO_TARGET_DIR='$(abspath $(TARGET))' \
+		$(SIM) --features mutants every_mutant -- --nocapture --test-threads=1
 
 # The unit tests run Lua on the stack of their thread. In the three replica tests, scripts pause on
 # a stack of their own, wait for commands, and are dropped with their leader.

@@ -53,7 +53,7 @@
 //! | [`frontend`] | client connections and metrics | `protocol` `commands` `group` `request` `address` `tls` `os` |
 //! | [`server`] | the event loop, links between nodes, disk threads, flags | all |
 //! | [`client`] | an async client for the binary protocol | `request` `protocol` `tls` |
-//! | [`mutants`] | rules that tests break on purpose; not part of a normal build | – |
+//! | [`mutants`] | the names of the rules that `make mutants` breaks on purpose | – |
 //!
 //! `tests/repository/tidy.rs` checks these rules, and that the central folders have no import
 //! circles.

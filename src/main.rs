@@ -14,6 +14,7 @@ use raftcache::server::{Flags, ServerConfig, run};
 static ALLOCATOR: Allocator = Allocator::unstarted();
 
 fn main() -> ExitCode {
+    raftcache::mutants::read_choice();
     let args: Vec<_> = std::env::args_os().collect();
     let CommandLine { command, flags } = CommandLine::read(&args).unwrap_or_else(|error| {
         // A misspelt variable may be the reason why a flag is missing.

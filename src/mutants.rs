@@ -1,9 +1,9 @@
 //! Mutants: rules of this program that can be broken on purpose, to check that the tests notice.
 //!
 //! A simulator that finds no bugs proves little, unless it is known to find them. Each [`Mutant`]
-//! breaks one rule, usually at the place in the code where that rule is implemented. Its hook is a
-//! statement or a match arm of its own, so the code without it is the true rule. A hook returns
-//! early, or replaces a value that the rule reads:
+//! breaks one rule. The source has only the true rules: `make mutants` copies it, and adds a *hook*
+//! for each mutant to that copy. The hooks are written in `tests/mutants`. A hook returns early, or
+//! replaces a value that the rule reads:
 //!
 //! ```text
 //! if mutants::on(Mutant::VoteForShorterLog) {
@@ -14,12 +14,12 @@
 //!
 //! Some mutants are not about this program, but about a disk, a clock or a network that doesn't do
 //! what it should. They live in the simulated disk (`tests/support/faulty_disk.rs`) and in
-//! `tests/sim`, so they have no effect in a real node.
+//! `tests/sim`, so they need no copy, and have no effect in a real node.
 //!
 //! Mutants exist only with the cargo feature `mutants`, which is off by default. Without it, [`on`]
-//! is the constant `false`, so the compiler removes all of them. With it, at most one mutant is
-//! chosen for the whole process: by `choose`, or by the environment variable `RAFTCACHE_MUTANT`.
-//! The variable also works for `cached` and for any test.
+//! is the constant `false`. With it, at most one mutant is chosen for the whole process: by `choose`,
+//! or by the environment variable `RAFTCACHE_MUTANT`. The variable also works for `cached`, for
+//! `cachecli` and for any test. Choosing a mutant whose hook is missing fails.
 //!
 //! Some rules are checked in two places, and the second check would stop the mutant at once. If a
 //! careless programmer would have forgotten both, the mutant breaks both. Otherwise the tests show
@@ -33,6 +33,23 @@ mod replication;
 use std::str::FromStr;
 
 pub use list::{ALL, Mutant};
+
+impl Mutant {
+    /// Whether this mutant breaks a rule of the product, and not a part of the simulator.
+    pub fn needs_hook(self) -> bool {
+        !matches!(
+            self,
+            Self::SegmentNameNotSynced
+                | Self::SnapshotNameNotSynced
+                | Self::SnapshotNotSynced
+                | Self::StaleClock
+                | Self::StateHashIgnored
+                | Self::SyncErrorIgnored
+                | Self::SyncSkipped
+                | Self::UnknownCalledRefused
+        )
+    }
+}
 
 impl FromStr for Mutant {
     type Err = String;
@@ -59,6 +76,12 @@ pub fn any<const N: usize>(mutants: [Mutant; N]) -> bool {
     mutants.into_iter().any(on)
 }
 
+/// Reads `RAFTCACHE_MUTANT` at the start of a binary. Without hooks nothing else would, and the binary
+/// would run with the true rule although a mutant was asked for.
+pub fn read_choice() {
+    on(ALL[0]);
+}
+
 #[cfg(feature = "mutants")]
 mod chosen {
     //! The choice of the mutant. It is global, because the rules are all over the program.
@@ -66,6 +89,9 @@ mod chosen {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use crate::mutants::Mutant;
+
+    /// `make mutants` sets this in its copy of the source.
+    const HAS_HOOKS: bool = false;
 
     const NOT_ASKED: usize = 0;
     const NONE: usize = 1;
@@ -83,7 +109,17 @@ mod chosen {
     }
 
     /// Activates one mutant from now on, or none.
+    ///
+    /// # Panics
+    ///
+    /// If the mutant needs a hook, and this build was made from the source without hooks.
     pub fn choose(mutant: Option<Mutant>) {
+        if let Some(mutant) = mutant
+            && mutant.needs_hook()
+            && !HAS_HOOKS
+        {
+            panic!("this build has no hook for {}: use `make mutants`", mutant.name());
+        }
         let chosen = mutant.map_or(NONE, |mutant| FIRST + mutant as usize);
         CHOSEN.store(chosen, Ordering::Relaxed);
     }

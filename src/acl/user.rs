@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::mutants::{self, Mutant};
 use crate::request::glob::{Pattern, first_special};
 use crate::request::security::{KeyAccess, PasswordHash, Rule, Target};
 use crate::request::{Declaration, ErrorKind, Reply};
@@ -182,9 +181,6 @@ impl User {
 
     /// Whether the user may run a command, provided that it may access the command's keys.
     pub fn may_run(&self, command: &Declaration) -> bool {
-        if mutants::on(Mutant::WriterSteersImport) && command.name == "import|step" {
-            return self.may_run(super::claim::SET);
-        }
         let last = self.exceptions.iter().rfind(|(_, target)| target.includes(command));
         // A backup holds all keys, and rules that were written for Redis can't have forbidden it.
         let is_in_all =

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use super::user::{Denial, User};
 use crate::encoding::{Malformed, Reader, Wire, digest};
 use crate::format::{Feature, Format};
-use crate::mutants::{self, Mutant};
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, Rule, SecurityChange};
 
 const MAX_USERS: usize = 1024;
@@ -134,7 +133,7 @@ impl Users {
 
     /// Whether the node doesn't know the users of its cluster yet.
     pub fn is_provisional(&self) -> bool {
-        if mutants::on(Mutant::KeysBeforeUsers) { false } else { self.is_provisional }
+        self.is_provisional
     }
 
     /// The size of the encoding, or 0 before the first change.
@@ -247,7 +246,6 @@ impl Users {
             SecurityChange::RequireTls(is_required) => new.requires_tls = *is_required,
         }
         let counts = format.has(Feature::EndedLogins);
-        let counts = if mutants::on(Mutant::EndedLoginReturns) { false } else { counts };
         for user in new.users.iter_mut().filter(|user| counts && !user.is_on) {
             if self.get(user.id).is_some_and(|old| old.is_on) {
                 Arc::make_mut(user).times_off = user.times_off.wrapping_add(1);

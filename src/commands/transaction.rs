@@ -7,7 +7,6 @@ use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_reques
 use super::reply::shape::ReplyShape;
 use super::state::{Exec, Queued, State, Transaction};
 use crate::acl::Calls;
-use crate::mutants::{self, Mutant};
 use crate::request::syntax::CommandError;
 use crate::request::{
     Batch, Category, Command, Consistency, Guard, Key, MAX_PARTS, MAX_WATCHED_KEYS, Request,
@@ -242,9 +241,6 @@ fn heap_bytes_of(command: &Command) -> usize {
 }
 
 fn cancels_transaction(error: &CommandError) -> bool {
-    if mutants::on(Mutant::QueuedLimitIgnored) {
-        return false;
-    }
     limit_errors::is_limit(&error.0)
 }
 

@@ -20,7 +20,6 @@ use super::sessions::SessionDecision;
 use super::state::{Exchange, Fsm, MAX_EXPIRED_PER_ENTRY, Unfinished};
 use crate::encoding::Reader;
 use crate::format::{Format, Secret};
-use crate::mutants::{self, Mutant};
 use crate::request::bytes::decode_reply;
 use crate::request::event::Event;
 use crate::request::shards::{Change, UNREACHABLE, elsewhere};
@@ -54,7 +53,6 @@ impl Fsm {
                 self.unfinished = may_pause(batch).then(|| self.begin_entry(Progress::default()));
                 self.advance_log_time(proposal.stamp_ms);
                 let refuses = self.refuses(batch);
-                let refuses = if mutants::on(Mutant::MovingSlotWritten) { false } else { refuses };
                 match session {
                     _ if refuses => elsewhere(),
                     None => self.run(index, batch, None, max_bytes)?,
@@ -268,9 +266,7 @@ impl Fsm {
         let decision = self.sessions.decide(stamp, index, self.log_time_ms, &self.limits.sessions);
         let record_as = match decision {
             SessionDecision::Execute => Some(stamp),
-            SessionDecision::Repeat(_) if mutants::on(Mutant::RetryAppliedTwice) => None,
             SessionDecision::Repeat(reply) => return Some(reply),
-            SessionDecision::Expired if mutants::on(Mutant::ExpiredSessionExecuted) => None,
             SessionDecision::Expired => {
                 return error(ErrorKind::SessionExpired, "the session is unknown or has expired");
             }

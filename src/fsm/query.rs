@@ -4,7 +4,6 @@ use super::data::item::Item;
 use super::execution::job::Job;
 use super::execution::view::View;
 use super::state::Fsm;
-use crate::mutants::{self, Mutant};
 use crate::request::shards::elsewhere;
 use crate::request::{Batch, Command, Key, Reply};
 
@@ -24,8 +23,7 @@ impl Fsm {
         seed: u64,
         rows: &mut usize,
     ) -> Result<Reply, Box<Job>> {
-        let refuses = if mutants::on(Mutant::MovingSlotRead) { false } else { self.refuses(batch) };
-        if refuses {
+        if self.refuses(batch) {
             return Ok(elsewhere());
         }
         self.view(at_ms).try_query(batch, seed, rows)
@@ -39,9 +37,6 @@ impl Fsm {
 
     /// Does what [`Self::has_deadline_by`] does, but looks up no key while none is due.
     pub(crate) fn may_see_expiry(&self, batch: &Batch, at_ms: u64) -> bool {
-        if mutants::on(Mutant::ExpirySeenWithoutEntry) {
-            return false;
-        }
         let is_any_due = self.next_deadline_ms().is_some_and(|due| due <= at_ms);
         is_any_due && self.has_deadline_by(batch, at_ms)
     }

@@ -44,7 +44,6 @@ use bytes::Bytes;
 use super::data::hash;
 use super::entries::limits::SessionLimits;
 use crate::format::{Feature, Format};
-use crate::mutants::{self, Mutant};
 use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, WriteId};
 use crate::request::{Reply, SessionStamp};
 
@@ -360,7 +359,6 @@ impl Sessions {
     /// leaves as much memory free as it takes, so that a few users can't shut out all others.
     fn in_excess(&self, user: u64, limits: &SessionLimits, format: Format) -> Option<&ByUse> {
         let is_full = self.memory_bytes > limits.total_bytes;
-        let format = if mutants::on(Mutant::SessionsOfOthersEvicted) { Format::V2 } else { format };
         if !format.has(Feature::SessionShares) {
             return (is_full || self.sessions.len() > limits.count).then_some(&self.by_use);
         }

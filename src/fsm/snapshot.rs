@@ -51,7 +51,6 @@ use super::state::{Fsm, contents_hash};
 use crate::acl::Users;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::format::{Feature, Format, Secret};
-use crate::mutants::{self, Mutant};
 use crate::request::{ElectionTimeout, SecurityChange};
 use crate::types::base::key::HIDDEN;
 
@@ -274,7 +273,7 @@ impl Fsm {
         for (totals, db) in totals.iter_mut().zip(0..) {
             *totals = self.store.totals_of(db);
         }
-        let mut head = SnapshotHead {
+        SnapshotHead {
             format: self.format,
             secret: self.store.hasher().secret(),
             applied: self.applied,
@@ -286,17 +285,7 @@ impl Fsm {
             totals,
             users: Arc::clone(&self.users),
             sessions: self.sessions.clone(),
-        };
-        if mutants::on(Mutant::NewSnapshotTooEarly) {
-            head.format = Format::NEWEST;
         }
-        if mutants::on(Mutant::SnapshotWithoutLogTime) {
-            head.log_time_ms = 0;
-        }
-        if mutants::on(Mutant::SnapshotWithoutSessions) {
-            head.sessions = Sessions::default();
-        }
-        head
     }
 
     /// Returns the next items of the snapshot, about `budget_keys`. Entries can be applied between

@@ -24,7 +24,6 @@ use crate::acl::Users;
 use crate::encoding::Arena;
 use crate::format::{Feature, Format, Program};
 use crate::fsm::{Action, Fsm, Origin, Proposal, to_log_ms};
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
 use crate::request::event::SubscriberCounts;
 use crate::request::notification::Classes;
@@ -189,7 +188,6 @@ impl Core {
         // Format 1 has no offset, so there only a start by the wall clocks corrects a large error.
         let note =
             self.config.clock_note.filter(|_| self.latest_format().has(Feature::ClockOffset));
-        let note = if mutants::on(Mutant::ClockNoteIgnored) { None } else { note };
         let wall_ms = match note {
             Some(note) => note.guess_ms(now, self.config.boot),
             None => to_log_ms(now.wall_ms, self.fsm.wall_offset_ms()),

@@ -29,7 +29,6 @@ use super::time::offset::WallClocks;
 use super::time::ticks;
 use crate::format::Feature;
 use crate::fsm::Fsm;
-use crate::mutants::{self, Mutant};
 use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
 use crate::request::event::Event;
 use crate::request::shards::FIRST_NAME;
@@ -347,7 +346,6 @@ impl Group {
         }
         if core.fault.is_none() {
             let has_keys = !core.raft.is_loading();
-            let has_keys = if mutants::on(Mutant::ReadsWhileLoading) { true } else { has_keys };
             turn.has_more_work |= has_keys && queues.serve_ready(core, now);
             snapshots.backups.advance(core, &mut snapshots.own, queues.confirmed);
             snapshots.send_snapshots(core, now.time, &turn.ready.snapshot_to);

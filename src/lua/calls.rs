@@ -24,7 +24,6 @@ use crate::commands::reply::writer::{Dialect, Writer, value_of};
 use crate::commands::state::State;
 use crate::commands::{permissions, table};
 use crate::format::Format;
-use crate::mutants::{self, Mutant};
 use crate::request::syntax::{CommandError, OUT_OF_MEMORY};
 use crate::request::{Answer, Batch, Call, Category, Command, Consistency, Reply, Request, Value};
 use crate::types::base::limit_errors::{self, REPLY_TOO_LARGE};
@@ -83,7 +82,6 @@ fn error(error: impl Into<CommandError>) -> Result<Value, Stop> {
 /// the script stops without effect, because `pcall` would let it go on.
 fn stop_at_limit(reply: Value) -> Result<Value, Stop> {
     match reply {
-        Value::Error(_) if mutants::on(Mutant::ScriptPassesLimit) => Ok(reply),
         Value::Error(error) if limit_errors::is_limit(&error) => {
             Err(Stop(format!("{error}; the script was not applied")))
         }

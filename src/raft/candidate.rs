@@ -13,7 +13,6 @@ use super::core::Core;
 use super::entry::NodeId;
 use super::message::{Message, PreVote, RequestVote};
 use super::quorum::{VoteOutcome, tally};
-use crate::mutants::{self, Mutant};
 
 /// The state of a node that asks whether it could win an election.
 #[derive(Debug, Clone, Default)]
@@ -57,7 +56,6 @@ impl Candidate {
     /// Counts this node's own vote and requests the others, once its own is durable.
     pub fn request_votes_when_durable(&mut self, core: &mut Core) {
         let is_durable = core.durability.has_synced(&core.hard_state);
-        let is_durable = if mutants::on(Mutant::CampaignBeforeDurable) { true } else { is_durable };
         if self.has_requested_votes || !is_durable {
             return;
         }
@@ -72,9 +70,6 @@ impl Candidate {
     /// The result so far, among the voters of this node's configuration.
     pub fn outcome(&self, core: &Core) -> VoteOutcome {
         let vote_of = |voter| self.votes.get(&voter).copied();
-        if mutants::on(Mutant::OwnVoteTwice) {
-            return tally(core.voters().skip(1).chain([core.config.id]).map(vote_of));
-        }
         tally(core.voters().map(vote_of))
     }
 

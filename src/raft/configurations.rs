@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use super::entry::{Index, NodeId};
 use super::membership::{Membership, remember};
-use crate::mutants::{self, Mutant};
 
 /// The configuration that was in force at the last applied entry, and all later ones in the log.
 ///
@@ -24,9 +23,6 @@ impl Configurations {
 
     /// The configuration in use: the latest one in the log, committed or not.
     pub fn effective(&self) -> &Membership {
-        if mutants::on(Mutant::MembershipAtApply) {
-            return &self.list[0].1;
-        }
         &self.list.last().expect("there is always a configuration").1
     }
 

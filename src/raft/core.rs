@@ -18,7 +18,6 @@ use super::message::{Envelope, Message, ReadId, VoteResponse};
 use super::reads::Reads;
 use super::ready::{Fault, Ready};
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 /// The state that a node keeps whatever its role. Each role's own state is in
 /// [`Role`](super::Role).
@@ -259,7 +258,6 @@ impl Core {
             }
             // The entry was applied and has left memory.
             None if index <= self.commit() => return Ok(()),
-            Some(_) if mutants::on(Mutant::KeepConflictingTail) => return Ok(()),
             Some(_) => self.truncate_after(index.prev()),
             None => {}
         }
@@ -295,17 +293,11 @@ impl Core {
     /// Whether a message is ignored because its term is over. A pre-vote response never is: a
     /// pre-vote changes no terms, so the voter may still be in an earlier one.
     pub fn is_outdated(&self, term: Term, message: &Message) -> bool {
-        if mutants::on(Mutant::OldLeaderObeyed) {
-            return false;
-        }
         term < self.term() && !matches!(message, Message::PreVoteResponse(_))
     }
 
     /// Whether this node already has everything in a snapshot that ends with `last`.
     pub fn has_snapshot(&self, last: EntryId) -> bool {
-        if mutants::on(Mutant::OlderSnapshotInstalled) {
-            return false;
-        }
         last.index <= self.commit() || self.log.holds(last)
     }
 
@@ -318,7 +310,6 @@ impl Core {
 
     fn send_vote_when_durable(&mut self) {
         let is_durable = self.durability.has_synced(&self.hard_state);
-        let is_durable = if mutants::on(Mutant::VoteBeforeDurable) { true } else { is_durable };
         if is_durable && let Some(candidate) = self.unsent_vote.take() {
             assert_eq!(self.hard_state.vote, Some(candidate), "a vote is never changed");
             self.send(candidate, Message::VoteResponse(VoteResponse { granted: true }));

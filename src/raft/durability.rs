@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 
 use super::entry::{Entry, HardState, Index, SnapshotMeta};
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 /// The number of a write. Writes are counted from 1 in the order in which they were issued.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -156,9 +155,6 @@ impl Durability {
     pub fn truncate_after(&mut self, index: Index) {
         self.issued = self.issued.min(index);
         self.durable = self.durable.min(index);
-        if mutants::on(Mutant::LateCompletionVouches) {
-            return;
-        }
         for write in &mut self.in_flight {
             write.valid_up_to = write.valid_up_to.min(index);
         }

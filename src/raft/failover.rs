@@ -23,7 +23,6 @@ use super::core::Core;
 use super::entry::NodeId;
 use super::raft::{Raft, Role};
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 /// Number of short waits between attempts. The first lasts 1/12 to 1/6 of the election timeout.
 const SHORT_WAITS: u32 = 4;
@@ -56,9 +55,6 @@ impl Core {
     /// their votes come too late again.
     pub(super) fn watch_vote(&mut self, now: Time) {
         let Some(failover) = &mut self.failover else { return };
-        if mutants::on(Mutant::RetryIgnoresDisk) {
-            return;
-        }
         if !self.durability.has_synced(&self.hard_state) {
             failover.unsynced_since.get_or_insert(now);
         } else if let Some(since) = failover.unsynced_since.take() {
@@ -89,9 +85,6 @@ impl Raft {
         let follows = matches!(&self.role, Role::Follower(it) if it.leader == Some(node));
         if !follows || core.failover.is_some() {
             return;
-        }
-        if mutants::on(Mutant::ClosedLinkEndsPromise) {
-            core.promise.forget();
         }
         let goes_before = |voter: &NodeId| *voter != node && *voter < core.config.id;
         let place = core.voters().filter(goes_before).count() as u32;

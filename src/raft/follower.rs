@@ -17,7 +17,6 @@ use super::message::{
 };
 use super::ready::Fault;
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 /// The state of a follower. It follows a leader or waits for one.
 #[derive(Debug, Clone, Default)]
@@ -49,12 +48,6 @@ impl Follower {
     /// The log agrees with the leader's and is durable up to here.
     pub fn matched(&self, core: &Core) -> Index {
         let durable = core.durability.durable_index();
-        if mutants::on(Mutant::AckBeforeDurable) {
-            return self.verified;
-        }
-        if mutants::on(Mutant::SnapshotAckBeforeBase) {
-            return self.verified.min(durable.max(core.log.base().index));
-        }
         self.verified.min(durable)
     }
 
@@ -93,17 +86,10 @@ impl Follower {
         for entry in entries {
             core.append_or_replace(entry)?;
         }
-        if mutants::on(Mutant::TruncateOnStaleAppend) {
-            core.truncate_after(last.max(core.commit()));
-            self.verified = core.log.last().index;
-        }
         // A late or duplicated append can end before `verified`. It takes nothing back.
         self.verified = self.verified.max(last);
         // If the entries aren't durable yet, the response is sent when they are.
         self.response_due |= is_probe || core.durability.durable_index() >= self.verified;
-        if mutants::on(Mutant::AppendCommitUnbounded) {
-            core.commit_to(commit.min(core.log.last().index));
-        }
         core.commit_to(commit.max(self.announced).min(self.verified));
         Ok(())
     }
@@ -147,9 +133,6 @@ impl Follower {
         }
         match core.log.id_at(prev.index) {
             Some(ours) if ours != prev => Err(Fault::Diverged { ours, theirs: prev }),
-            None if mutants::on(Mutant::PrevBelowSnapshotConflicts) => {
-                Err(Fault::Diverged { ours: core.log.base(), theirs: prev })
-            }
             _ => Ok(true),
         }
     }
@@ -177,9 +160,6 @@ impl Follower {
         }
         core.promise.set_length(heartbeat.promise);
         core.on_leader_message(now);
-        if mutants::on(Mutant::HeartbeatCommitUnbounded) {
-            core.commit_to(heartbeat.commit.min(core.log.last().index));
-        }
         core.commit_to(heartbeat.commit.min(self.verified));
         self.leader_commit = Some(heartbeat.commit);
         let response = HeartbeatResponse {

@@ -20,14 +20,12 @@ use super::core::Core;
 use super::entry::{Index, NodeId, Payload};
 use super::leadership_transfer::Transfer;
 use super::lease::lease_holds;
-use super::membership::Member;
 use super::message::{Heartbeat, Message, ReadId, ReadIndex, ReadIndexResponse};
 use super::progress::Progress;
 use super::quorum::reached_by_majority;
 use super::reads::{ReadRequest, Rounds};
 use super::ready::{ProposeError, Ready};
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 /// The state of a leader during its term.
 #[derive(Debug, Clone)]
@@ -130,41 +128,14 @@ impl Leader {
     where
         T: Copy + 'a,
     {
-        let counts = |node, member: &Member| {
-            if mutants::on(Mutant::LearnerCounted) {
-                return true;
-            }
-            if mutants::on(Mutant::ReadReplicaCounted) && core.membership().is_read_replica(node) {
-                return true;
-            }
-            member.voter
-        };
-        let counted = core.membership().iter().filter(move |&(node, member)| counts(node, member));
-        counted.map(move |(voter, _)| {
-            if mutants::on(Mutant::RemovedCounted) && self.is_replaced(core, voter) {
-                return own;
-            }
-            if voter == core.config.id { own } else { of(&self.progress[&voter]) }
-        })
-    }
-
-    /// Used by a mutant only: whether a removed member counts in place of this voter.
-    fn is_replaced(&self, core: &Core, voter: NodeId) -> bool {
-        let is_leaving = |progress: &Progress| progress.removal.is_some();
-        self.progress.values().any(is_leaving) && core.other_voters().first() == Some(&voter)
+        core.voters().map(
+            move |voter| if voter == core.config.id { own } else { of(&self.progress[&voter]) },
+        )
     }
 
     /// Whether an entry of this term is committed. Only then does the leader know the commit index.
     pub(super) fn has_committed_in_term(&self, core: &Core) -> bool {
         core.commit() >= self.noop
-    }
-
-    /// Whether the leader can give reads an index.
-    fn knows_commit(&self, core: &Core) -> bool {
-        if mutants::on(Mutant::ReadsBeforeFirstCommit) {
-            return true;
-        }
-        self.has_committed_in_term(core)
     }
 
     fn has_lease(&self, core: &Core, now: Time) -> bool {
@@ -248,9 +219,7 @@ impl Leader {
             core.terms_without_progress += 1;
             return false;
         }
-        let transfer = self.transfer;
-        let transfer = if mutants::on(Mutant::TransferForEver) { None } else { transfer };
-        if let Some(transfer) = transfer
+        if let Some(transfer) = self.transfer
             && now >= transfer.deadline
         {
             let (name, successor_name) = (core.own_name(), core.name_of(transfer.to));
@@ -303,9 +272,6 @@ impl Leader {
     /// Commits what a majority has, confirms reads, and sends heartbeats and entries.
     pub fn advance(&mut self, core: &mut Core, now: Time, ready: &mut Ready) {
         self.advance_commit(core, now);
-        if mutants::on(Mutant::MembershipAtApply) {
-            self.update_followers(core, now);
-        }
         self.serve_reads(core, now);
         self.check_commit(core, now);
         if now >= self.heartbeat_due {
@@ -322,14 +288,8 @@ impl Leader {
     /// this term. It commits all earlier entries, too (Figures 2 and 8).
     fn advance_commit(&mut self, core: &mut Core, now: Time) {
         let own = core.durability.durable_index();
-        let own =
-            if mutants::on(Mutant::LeaderCountsUnsynced) { core.log.last().index } else { own };
-        let is_of_this_term = |index| {
-            if mutants::on(Mutant::CommitOldTermByCounting) {
-                return true;
-            }
-            core.log.id_at(index).is_some_and(|id| id.term == core.term())
-        };
+        let is_of_this_term =
+            |index| core.log.id_at(index).is_some_and(|id| id.term == core.term());
         let majority_index =
             reached_by_majority(self.voter_values(core, own, Progress::counted_match));
         if let Some(index) = majority_index
@@ -383,12 +343,10 @@ impl Leader {
             self.last_own_read = id;
             self.rounds.add(ReadRequest { node: core.config.id, id });
         }
-        if !self.rounds.has_new() || !self.knows_commit(core) {
+        if !self.rounds.has_new() || !self.has_committed_in_term(core) {
             return;
         }
-        let has_lease = self.has_lease(core, now);
-        let has_lease = if mutants::on(Mutant::LeaseFromNobody) { true } else { has_lease };
-        if has_lease {
+        if self.has_lease(core, now) {
             for request in self.rounds.take_new() {
                 self.confirm_read(core, request, core.commit());
             }
@@ -402,7 +360,7 @@ impl Leader {
 
     /// Starts a heartbeat round.
     fn send_heartbeats(&mut self, core: &mut Core, now: Time) {
-        let commit = self.knows_commit(core).then_some(core.commit());
+        let commit = self.has_committed_in_term(core).then_some(core.commit());
         let round = self.rounds.start(now, core.config.election_timeout_max, commit);
         let promise = core.config.promise;
         for &node in self.progress.keys() {

@@ -22,7 +22,6 @@ use super::message::Message;
 use super::progress::Progress;
 use super::quorum::reached_by_majority;
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 /// A leadership transfer in progress. Meanwhile the leader accepts no proposals.
 #[derive(Debug, Clone, Copy)]
@@ -185,9 +184,6 @@ impl Leader {
         } else if self.progress[&to].counted_match() == core.log.last().index {
             self.transfer = Some(Transfer { to, deadline, sent_timeout_now: true });
             core.send(to, Message::TimeoutNow);
-            if mutants::on(Mutant::LeaseAfterTimeoutNow) {
-                return;
-            }
             self.lease_given_up = true;
         }
     }

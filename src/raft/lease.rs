@@ -33,7 +33,6 @@
 use std::time::Duration;
 
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 /// A node's promise not to vote for another node. It survives changes of the term and the role.
 #[derive(Debug, Clone, Copy)]
@@ -46,7 +45,6 @@ impl Promise {
     /// The promise that a node makes when it starts. `alone` says that it is the only voter, so it
     /// promises nothing.
     pub fn at_start(length: Duration, now: Time, alone: bool) -> Self {
-        let alone = if mutants::on(Mutant::NoPromiseAtStart) { true } else { alone };
         Self { length, until: if alone { Time::ZERO } else { now + length } }
     }
 
@@ -58,11 +56,6 @@ impl Promise {
     /// Promises again, because a message of the leader has arrived.
     pub fn renew(&mut self, now: Time) {
         self.until = self.until.max(now + self.length);
-    }
-
-    /// Used by a mutant only.
-    pub fn forget(&mut self) {
-        self.until = Time::ZERO;
     }
 
     /// Whether this node may not vote for another one now.
@@ -79,9 +72,6 @@ impl Promise {
 /// Whether a lease is still valid at `now`. A majority has made promises of length `promise`, none
 /// of them before `promised_at`.
 pub fn lease_holds(promised_at: Time, promise: Duration, now: Time) -> bool {
-    if mutants::on(Mutant::LeaseOutlivesPromise) {
-        return now < promised_at + promise * 2;
-    }
     now < promised_at + promise * 9 / 10
 }
 

@@ -20,7 +20,6 @@ use super::membership::{Change, InvalidChange, Membership};
 use super::progress::Progress;
 use super::quorum::reached_by_majority;
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 /// Why a membership change was not started.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,13 +62,10 @@ impl Leader {
         if self.transfer.is_some() {
             return Err(ChangeError::Transferring);
         }
-        let is_early = !self.has_committed_in_term(core);
-        let is_early = if mutants::on(Mutant::ChangeBeforeOwnCommit) { false } else { is_early };
-        if is_early {
+        if !self.has_committed_in_term(core) {
             return Err(ChangeError::TooEarly);
         }
         let is_changing = core.configurations.index() > core.commit();
-        let is_changing = if mutants::on(Mutant::TwoChangesAtOnce) { false } else { is_changing };
         if is_changing {
             return Err(ChangeError::InFlight);
         }
@@ -109,9 +105,6 @@ impl Leader {
         let membership = core.membership();
         let learners = membership.iter().filter(|(_, member)| !member.voter);
         let is_ready = |&node: &NodeId| {
-            if mutants::on(Mutant::ReadReplicaPromoted) && membership.is_read_replica(node) {
-                return self.keeps_up(core, node, now);
-            }
             let is_left_to_caller =
                 membership.is_read_replica(node) || membership.replacements().contains_key(&node);
             !is_left_to_caller && self.keeps_up(core, node, now)

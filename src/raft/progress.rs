@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use super::entry::Index;
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 /// The state of one follower.
 ///
@@ -155,9 +154,6 @@ impl Progress {
 
     /// The index that counts for the commit index.
     pub fn counted_match(&self) -> Index {
-        if mutants::on(Mutant::RolledBackDiskCounts) {
-            return self.matched;
-        }
         if self.rolled_back { Index(0) } else { self.matched }
     }
 
@@ -290,9 +286,6 @@ impl Progress {
             State::Replicate(_) => received < self.next.prev(),
             State::Snapshot { .. } => false,
         };
-        if mutants::on(Mutant::LostAppendNotResent) {
-            return false;
-        }
         is_waiting && now.since(self.advanced_at) >= patience * (1 << self.retries.min(5))
     }
 }

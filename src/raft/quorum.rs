@@ -2,8 +2,6 @@
 
 use smallvec::SmallVec;
 
-use crate::mutants::{self, Mutant};
-
 /// The largest value that a majority has reached. `None` without voters.
 ///
 /// Of the durable indexes, it is the commit index. Of the latest heartbeat rounds that the voters
@@ -18,9 +16,6 @@ pub fn reached_by_majority<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Op
     // This is on the stack because a leader checks its lease for nearly every read.
     let mut values: SmallVec<[T; 8]> = values.collect();
     values.sort_unstable_by(|a, b| b.cmp(a));
-    if mutants::on(Mutant::HalfIsMajority) {
-        return values.get(values.len().saturating_sub(1) / 2).copied();
-    }
     values.get(values.len() / 2).copied()
 }
 
@@ -47,7 +42,6 @@ pub fn tally(votes: impl Iterator<Item = Option<bool>>) -> VoteOutcome {
         }
     }
     let majority = voters / 2 + 1;
-    let majority = if mutants::on(Mutant::HalfIsMajority) { voters - voters / 2 } else { majority };
     if yes >= majority {
         VoteOutcome::Won
     } else if no > voters - majority {

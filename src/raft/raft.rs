@@ -20,7 +20,6 @@ use super::progress::Progress;
 use super::ready::{Fault, Fetch, ProposeError, Ready};
 use super::time::Time;
 use crate::format::Format;
-use crate::mutants::{self, Mutant};
 
 /// A node's current role, with the state that only this role needs.
 #[derive(Debug, Clone)]
@@ -328,9 +327,6 @@ impl Raft {
             return;
         }
         self.core.config.set_election_timeout(timeout);
-        if mutants::on(Mutant::LeaseFromShorterPromises) {
-            return;
-        }
         if let Role::Leader(leader) = &mut self.role {
             leader.forget_promises(now);
         }

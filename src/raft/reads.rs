@@ -17,7 +17,6 @@ use std::time::Duration;
 use super::entry::{Index, NodeId};
 use super::message::ReadId;
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 /// The reads of this node's clients, whatever its role.
 ///
@@ -100,7 +99,6 @@ impl Reads {
     /// The last read that can be served once `applied` is applied. All earlier ones can be served,
     /// too.
     pub fn release(&mut self, applied: Index) -> Option<ReadId> {
-        let applied = if mutants::on(Mutant::ReadBeforeApply) { Index(u64::MAX) } else { applied };
         let mut released = None;
         while let Some(&(id, index)) = self.waiting.front()
             && index <= applied
@@ -193,7 +191,6 @@ impl Rounds {
         self.sent.push_back((self.latest, now));
         if let Some(commit) = commit {
             let latest = self.latest;
-            let latest = if mutants::on(Mutant::ReadRoundReused) { latest - 1 } else { latest };
             self.waiting
                 .extend(self.new_requests.drain(..).map(|request| (latest, commit, request)));
         }

@@ -13,7 +13,6 @@ use super::message::{Append, AppendResponse, HeartbeatResponse, Message};
 use super::progress::{Progress, State};
 use super::ready::{Fetch, Ready};
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 /// How long the leader collects entries for a read replica that has been sent the whole log.
 const BATCH_TIME: Duration = Duration::from_millis(10);
@@ -71,9 +70,7 @@ impl Leader {
             }
             (progress.has_room, progress.is_serving) = (has_room, is_serving);
             progress.confirmed = round;
-            let sent = self.rounds.sent_at(round);
-            let sent = if mutants::on(Mutant::LeaseFromAnswer) { Some(now) } else { sent };
-            progress.promised_at = sent.or(progress.promised_at);
+            progress.promised_at = self.rounds.sent_at(round).or(progress.promised_at);
         }
         if round > progress.matched_round {
             if durable < progress.matched && !progress.rolled_back {

@@ -15,7 +15,6 @@
 
 use super::core::Core;
 use super::entry::{Entry, Index, Payload};
-use crate::mutants::{self, Mutant};
 
 impl Core {
     /// Whether the disk has room for clients' writes. A full disk still has some for terms,
@@ -68,11 +67,7 @@ impl Core {
     /// Uncommitted entries alone don't count. They can't leave memory before the leader commits an
     /// entry of its term, for which it may need this node to accept more.
     pub(super) fn backlog_exceeds(&self, limit_bytes: usize) -> bool {
-        if mutants::on(Mutant::FollowerBacklogUnbounded) {
-            return false;
-        }
         let can_shrink = self.applied().index < self.commit();
-        let can_shrink = if mutants::on(Mutant::UncommittedIsBacklog) { true } else { can_shrink };
         self.log.bytes() > limit_bytes && can_shrink
     }
 

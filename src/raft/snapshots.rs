@@ -6,7 +6,6 @@ use super::entry::{EntryId, SnapshotMeta, Term};
 use super::raft::{Raft, Role};
 use super::ready::Fault;
 use super::time::Time;
-use crate::mutants::{self, Mutant};
 
 impl Raft {
     /// Sets whether the state machine is loading the keys of a snapshot. Meanwhile the node stores
@@ -96,9 +95,7 @@ impl Raft {
     pub fn skip_to_snapshot(&mut self, meta: SnapshotMeta) -> bool {
         let (core, last) = (&self.core, meta.last);
         let is_ahead = last.index > core.applied().index;
-        let is_ahead = if mutants::on(Mutant::SkipToOlderSnapshot) { true } else { is_ahead };
         let is_issued = last.index <= core.durability.issued_index();
-        let is_issued = if mutants::on(Mutant::SkipBeyondJournal) { true } else { is_issued };
         let is_committed = last.index <= core.commit() && core.log.holds(last);
         let follows = self.fault.is_none() && matches!(self.role, Role::Follower(_));
         if !(is_ahead && is_issued && is_committed && follows) {

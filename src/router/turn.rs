@@ -8,7 +8,6 @@ use super::router::Router;
 use crate::acl::Claim;
 use crate::group::requests::pending::EarliestDeadline;
 use crate::group::{Effects, Input, Now, Ticket, Turn};
-use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::request::event::Event;
 
@@ -201,7 +200,6 @@ impl Router {
         let Self { group, clients, forwarding, timeouts, .. } = self;
         // The errors of late requests name this as their cause.
         clients.peers.is_lagging = group.is_lagging_follower(now);
-        let now = if mutants::on(Mutant::LateNeverAnswered) { Time::ZERO } else { now };
         // The oldest requests come first, because their failure ends those behind them.
         group.expire(now);
         clients.take_outputs(group);

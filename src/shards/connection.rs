@@ -34,7 +34,6 @@ use super::task::{Principal, Target, Task, TaskContext, poll, with_call};
 use crate::group::Ticket;
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::{PendingRequest, is_one_entry};
-use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::request::shards::{ShardId, elsewhere};
 use crate::request::{ErrorKind, Reply};
@@ -219,9 +218,6 @@ impl Connection {
     /// Notes that a shard has paused a request. Returns false if that request isn't in flight here.
     pub fn on_paused(&mut self, ledger: &mut Ledger, number: u64) -> bool {
         let Some(place) = self.place_of(number) else { return false };
-        if mutants::on(Mutant::TunnelResumesAtOnce) {
-            return false;
-        }
         self.sent[place].is_paused = true;
         ledger.paused.extend(self.sent[place].ticket());
         true
@@ -258,9 +254,6 @@ impl Connection {
     }
 
     fn count_reply(&mut self, reply: &Reply) {
-        if mutants::on(Mutant::ShardsIgnoreClient) {
-            return;
-        }
         if !self.waiting.is_empty() {
             self.untaken_bytes += reply.size_bytes();
         }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::errors::{interrupted, unknown};
 use crate::fsm::sessions::reply;
 use crate::group::Ticket;
-use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::request::shards::dedup::{SealedTable, WINDOW, WriteId};
 use crate::request::{Reply, SessionStamp};
@@ -142,9 +141,6 @@ impl DedupTables {
 
 /// The reply to a write, according to its sealed table.
 fn reply_in(table: &SealedTable, number: u64) -> Reply {
-    if mutants::on(Mutant::ReceiptsIgnored) {
-        return interrupted();
-    }
     if number <= table.floor {
         return unknown();
     }

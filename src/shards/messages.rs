@@ -5,7 +5,6 @@
 
 use super::net::Net;
 use crate::group::requests::pending::PendingRequest;
-use crate::mutants::{self, Mutant};
 use crate::request::shards::ShardId;
 use crate::request::{Batch, Command};
 
@@ -21,9 +20,6 @@ pub fn shard_to_await(
     to: ShardId,
 ) -> Option<ShardId> {
     let &earlier = net.published.get(&connection_id)?;
-    if mutants::on(Mutant::OutboxOvertaken) {
-        return None;
-    }
     if earlier == to {
         return None;
     }

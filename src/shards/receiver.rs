@@ -7,7 +7,6 @@ use super::net::Net;
 use super::pulse::{Beat, Pulse};
 use crate::format::{Feature, Format};
 use crate::group::{Input, SharedPush, Ticket, Tunnel};
-use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::request::Reply;
 use crate::request::event::MAX_PUSHED_BYTES;
@@ -198,9 +197,6 @@ impl ReceivingNode {
                 continue;
             };
             let bytes = self.pushed_bytes.entry(*connection).or_default();
-            if mutants::on(Mutant::TunnelMessagesUnlimited) {
-                *bytes = 0;
-            }
             let was_open = *bytes <= MAX_PUSHED_BYTES;
             *bytes += push.resp3.len() + push.tail.len();
             if *bytes <= MAX_PUSHED_BYTES {

@@ -18,7 +18,6 @@ use crate::acl::Claim;
 use crate::format::Format;
 use crate::group::requests::pending::{PendingRequest, TOO_MANY_PENDING};
 use crate::group::{Counts, Effects, Group, Input, Now, SharedPush, Source, Ticket, TunnelEnd};
-use crate::mutants::{self, Mutant};
 use crate::raft::NodeId;
 use crate::request::call::pubsub::changes_of;
 use crate::request::client_list::ClientList;
@@ -207,9 +206,6 @@ impl Shards {
 
     /// Notes the connections whose requests the router has got before this node knew of shards.
     pub fn await_unrouted(&mut self, connections: impl Iterator<Item = u64>) {
-        if mutants::on(Mutant::UnroutedRequestOvertaken) {
-            return;
-        }
         self.net.borrow_mut().unrouted.extend(connections);
     }
 

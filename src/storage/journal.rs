@@ -11,7 +11,6 @@
 use std::time::Duration;
 
 use crate::group::Input;
-use crate::mutants::{self, Mutant};
 use crate::raft::{DiskWrite, Entry, EntryId, Fetch, HardState, Index};
 use crate::wal::{Disk, Result, SECTOR_BYTES, Wal, WalError};
 
@@ -207,9 +206,6 @@ impl<D: Disk> JournalWorker<D> {
     /// leader that has it. The order is safe, because the waiting entries were never acknowledged:
     /// after a crash, the node is one that has voted and never received them.
     fn write_vote_ahead(&mut self, report: &mut impl FnMut(Input)) -> Result<()> {
-        if mutants::on(Mutant::VoteWaitsForSpace) {
-            return Ok(());
-        }
         let Some(newest) = self.writes.last() else { return Ok(()) };
         let (seq, HardState { term, vote, .. }) = (newest.seq, newest.hard_state);
         match self.wal.save_vote(term, vote) {
@@ -218,9 +214,6 @@ impl<D: Disk> JournalWorker<D> {
             Err(error) => return Err(error),
         }
         report(Input::VoteDurable(seq));
-        if mutants::on(Mutant::WaitingWriteUndoesVote) {
-            return Ok(());
-        }
         // Each batch ends with a hard state, so an earlier write would take the vote back.
         for write in &mut self.writes {
             write.hard_state = HardState { term, vote, ..write.hard_state };
@@ -234,7 +227,6 @@ impl<D: Disk> JournalWorker<D> {
     fn mark_identity(&mut self) -> Result<usize> {
         for (earlier, write) in self.writes.iter().enumerate() {
             let format = write.entries.iter().filter_map(|entry| entry.payload.format()).max();
-            let format = if mutants::on(Mutant::EntryBeforeFormatMark) { None } else { format };
             if let Some(format) = format {
                 match self.wal.mark_identity(format) {
                     Err(WalError::Full { .. }) if earlier > 0 => return Ok(earlier),

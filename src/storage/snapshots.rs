@@ -11,7 +11,6 @@ use bytes::Bytes;
 use crate::fsm::snapshot::Check;
 use crate::fsm::{Fsm, Limits, Restore};
 use crate::group::{SnapshotInfo, SnapshotJob, SnapshotReport};
-use crate::mutants::{self, Mutant};
 use crate::raft::{ClusterId, EntryId, Index, NodeId};
 use crate::wal::snapshot_file::BLOCK_LIMIT_BYTES;
 use crate::wal::{
@@ -193,7 +192,6 @@ impl<D: Disk> SnapshotWorker<D> {
     fn finish(&mut self, durable: Index, report: &mut Report) -> Result<()> {
         let Some(writer) = &mut self.writing else { return Ok(()) };
         let is_intact = self.check.take().is_some_and(|check| check.finish().is_ok());
-        let is_intact = if mutants::on(Mutant::DamagedItemsWritten) { true } else { is_intact };
         if !is_intact {
             report(SnapshotReport::Damaged(writer.last()));
             self.abandon_writing();
@@ -319,9 +317,6 @@ impl<D: Disk> SnapshotWorker<D> {
         let check_and_mark = |reader: &mut SnapshotReader<D::File>| {
             let restore = Box::new(check(reader)?);
             is_intact = true;
-            if mutants::on(Mutant::SnapshotBeforeFormatMark) {
-                return Ok(restore);
-            }
             Identity::mark(&self.disk, restore.stand_in().format())?;
             Ok(restore)
         };

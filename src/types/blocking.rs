@@ -14,7 +14,6 @@ use super::base::value::Value;
 use super::sorted_set::parse_score;
 use super::{Call, find};
 use crate::collection::Kind::{self, List, SortedSet};
-use crate::mutants::{self, Mutant};
 
 commands! {
     static COMMANDS: [Definition];
@@ -104,17 +103,14 @@ fn run_plain(args: &Args, data: &mut Data, arguments: Range<usize>) -> Outcome {
 fn pop(args: &Args, data: &mut Data, kind: Kind) -> Outcome {
     timeout_ms(args, data.unix_ms())?;
     for i in 1..args.len() - 1 {
-        let rows = data.get(&args[i], kind)?;
-        if rows.is_empty() {
+        if data.get(&args[i], kind)?.is_empty() {
             continue;
         }
-        let kept = mutants::on(Mutant::WaiterOnlyPeeks).then(|| rows.clone());
         let mut reply = vec![Value::Bytes(args.bytes(i))];
         match run_plain(args, data, i..i + 1)?.unpacked() {
             Ok(Value::List(member_and_score)) => reply.extend(member_and_score),
             element => reply.extend(element),
         }
-        kept.into_iter().for_each(|rows| data.store(&args[i], kind, rows));
         return Ok(Value::List(reply));
     }
     Ok(data.no_list())

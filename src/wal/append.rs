@@ -27,7 +27,6 @@ use super::record::{Batch, HEADER_BYTES, Kind, SECTOR_BYTES, round_up};
 use super::segment::{self, DATA_START, Header, Spare};
 use super::{Identity, Wal, snapshot_file};
 use crate::format::Format;
-use crate::mutants::{self, Mutant};
 use crate::raft::entry::encode_id;
 use crate::raft::{DiskWrite, EntryId, HardState, NodeId, Payload, Term, WriteSeq};
 
@@ -79,10 +78,7 @@ impl<D: Disk> Wal<D> {
             self.check_base(base.last)?;
         }
         let bound = writes.iter().map(max_encoded_bytes).sum();
-        let mut hard_state = last.hard_state;
-        if mutants::on(Mutant::TermAfterEntries) && writes.iter().any(|it| !it.entries.is_empty()) {
-            hard_state = self.contents.hard_state;
-        }
+        let hard_state = last.hard_state;
         let seq = last.seq;
         self.append_batch(bound, Content::of(writes), hard_state, |wal, batch| {
             for write in writes {
@@ -211,9 +207,6 @@ impl<D: Disk> Wal<D> {
 
     /// Syncs the batch. If a mark is due, it is written now; the next sync makes it durable.
     pub(super) fn sync_batch(&mut self) -> Result<()> {
-        if mutants::on(Mutant::MarkBeforeSync) {
-            self.write_mark(false)?;
-        }
         self.sync_current()?;
         self.unmarked_batches += 1;
         if self.unmarked_batches >= self.config.mark_every_batches {
@@ -354,7 +347,6 @@ impl<D: Disk> Wal<D> {
         // Raft stops sending commands once it knows that the disk is full, but those in flight can
         // be larger than the whole reserve. They get it only if the next segment can replace it.
         let needs_next = content == Content::Commands && left_bytes < self.vote_reserve_bytes();
-        let needs_next = if mutants::on(Mutant::CommandsUseReserve) { false } else { needs_next };
         if needs_next {
             return self.prepare(self.next_segment_bytes());
         }
@@ -407,10 +399,7 @@ impl<D: Disk> Wal<D> {
             self.sync_current()?;
         }
         let spare = self.spare.take().expect("prepare has just succeeded");
-        let Contents { mut hard_state, kept, .. } = self.contents;
-        if mutants::on(Mutant::VoteLostWithSegment) {
-            hard_state.vote = None;
-        }
+        let Contents { hard_state, kept, .. } = self.contents;
         let header = Header {
             cluster: self.config.cluster,
             node: self.config.node,

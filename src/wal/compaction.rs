@@ -22,7 +22,6 @@ use super::disk::Disk;
 use super::error::{Context, Result, WalError};
 use super::segment;
 use super::{Wal, snapshot_file};
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index};
 
 impl<D: Disk> Wal<D> {
@@ -38,10 +37,6 @@ impl<D: Disk> Wal<D> {
             return rejected("its last entry is not in the log");
         }
         self.check_snapshot_is_there(last)?;
-        if mutants::on(Mutant::LogCutBeforeSnapshot) {
-            self.contents.kept.previous = Some(last);
-            self.compact()?;
-        }
         self.save_kept_snapshots(self.contents.kept.with(last))?;
         self.compact()
     }

@@ -19,7 +19,6 @@ use super::mark::Mark;
 use super::record::{Kind, Position, Record, SECTOR_BYTES, SealedBatch};
 use super::segment::{DATA_START, Header};
 use crate::encoding::{Malformed, Reader};
-use crate::mutants::{self, Mutant};
 use crate::raft::entry::decode_id;
 use crate::raft::{Entry, EntryId, Index};
 
@@ -110,8 +109,6 @@ impl Stretch {
         let stored = contents.hard_state.commit.min(contents.last().index);
         let commit = held.map(|id| id.index).fold(stored, Index::max).max(contents.first().prev());
         let last = if end == End::Log { contents.last().index } else { commit };
-        let last =
-            if mutants::on(Mutant::ReplacedTailRewound) { contents.last().index } else { last };
         Self { contents, last, commit, end }
     }
 
@@ -166,8 +163,6 @@ impl<F: DiskFile> PastLog<F> {
                 let Ok(entry) = Entry::decode(&mut Reader::new(record.payload)) else { continue };
                 // Two entries with the same index and term are equal, so any copy will do.
                 let has_survived = stretch.contents.term(next) == Some(entry.id.term);
-                let has_survived =
-                    if mutants::on(Mutant::ReplacedEntryRewound) { true } else { has_survived };
                 if entry.id.index != next || !has_survived {
                     continue;
                 }

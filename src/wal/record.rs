@@ -41,7 +41,6 @@ use byteorder::{ByteOrder, LittleEndian};
 use bytes::Bytes;
 
 use crate::encoding::{Malformed, Reader};
-use crate::mutants::{self, Mutant};
 use crate::raft::HardState;
 
 /// Batches start at multiples of this, so that a write never touches a physical sector with synced
@@ -123,7 +122,6 @@ impl Record {
         }
         let crc = LittleEndian::read_u32(&header[4..8]);
         let is_whole = crc == checksum(tag.salt, &bytes[at..end]);
-        let is_whole = if mutants::on(Mutant::CrcUnchecked) { true } else { is_whole };
         if !is_whole {
             return None;
         }
@@ -229,7 +227,6 @@ impl SealedBatch {
         loop {
             let record = Record::parse(bytes, at, tag)?;
             let follows = record.previous == chain;
-            let follows = if mutants::on(Mutant::ChainUnchecked) { true } else { follows };
             if record.batch != position.batch || !follows {
                 return None;
             }

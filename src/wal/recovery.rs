@@ -71,7 +71,6 @@ use super::record::{Kind, Position, Record, SECTOR_BYTES, SealedBatch, round_up}
 use super::segment::{self, DATA_START, Header, Segment};
 use super::snapshot_file::{self, SnapshotReader};
 use crate::encoding::{Malformed, Reader};
-use crate::mutants::{self, Mutant};
 use crate::raft::entry::decode_id;
 use crate::raft::{Entry, EntryId, Index, SnapshotMeta};
 
@@ -197,9 +196,6 @@ fn segment_numbers<D: Disk>(disk: &D, names: &[String]) -> Result<Vec<u64>> {
 /// Checks that the missing journal is no damage: the node may create it, and there is no snapshot.
 fn check_first_start<D: Disk>(disk: &D, config: &Config, names: &[String]) -> Result<()> {
     let snapshots = names.iter().any(|name| snapshot_file::id(name).is_some());
-    if mutants::on(Mutant::EmptyDiskVotes) {
-        return Ok(());
-    }
     if config.create && !snapshots {
         return Ok(());
     }
@@ -329,13 +325,6 @@ impl<D: Disk> Scan<'_, D> {
             at = batch.end;
             self.check_mark(at, replay)?;
         }
-        let mut torn = at;
-        while mutants::on(Mutant::TornTailAccepted)
-            && let Some(record) = Record::parse(self.bytes, torn, tag)
-            && replay.apply_record(&record, self.header.number).is_ok()
-        {
-            torn = record.next_at();
-        }
         Ok(at)
     }
 
@@ -353,11 +342,7 @@ impl<D: Disk> Scan<'_, D> {
 
     /// Tells an interrupted write from damage: rules 1 to 3 of the module.
     fn check_end(&self, end: usize, replay: &Replay) -> Result<()> {
-        if mutants::on(Mutant::DamageIsTheEnd) {
-            return Ok(());
-        }
         let found = Mark::find(self.bytes, self.header.number);
-        let found = if mutants::on(Mutant::ZerosAreTheEnd) { None } else { found };
         if let Some((_, mark)) = found
             && mark.position.batch > replay.position.batch
         {
@@ -373,7 +358,7 @@ impl<D: Disk> Scan<'_, D> {
                 let what = format!("unreadable, although there is a later batch at byte {at}");
                 Err(self.damaged(end, replay, what))
             }
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 
@@ -386,7 +371,6 @@ impl<D: Disk> Scan<'_, D> {
         let agrees = next.hard_state == contents.hard_state
             && next.last == contents.last()
             && next.kept == contents.kept;
-        let agrees = if mutants::on(Mutant::VoteLostWithSegment) { true } else { agrees };
         if agrees {
             return Ok(());
         }
@@ -440,7 +424,6 @@ fn repair<D: Disk>(
     let number = segment.header.number;
     let path = || disk.path(&segment::name(number));
     let found = Mark::find(bytes, number);
-    let found = if mutants::on(Mutant::ZerosAreTheEnd) { None } else { found };
     let synced = found.map_or(DATA_START as usize, |(_, mark)| mark.end as usize);
     let file = segment.file.as_ref().expect("the last segment is open");
     let write = |at: usize, bytes: &[u8]| file.write_at(at as u64, bytes);

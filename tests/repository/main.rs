@@ -9,6 +9,7 @@ mod dialect;
 mod dist;
 mod docs;
 mod limits;
+mod mutants;
 mod scripts;
 mod tidy;
 #[path = "../support/tools.rs"]

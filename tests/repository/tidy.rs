@@ -49,7 +49,7 @@ const FORBIDDEN: [(&str, &str); 12] = [
     ("RandomState", "hash with fixed keys, so that runs repeat"),
 ];
 
-/// For each layer, the modules that it may import besides `mutants`.
+/// For each layer, the modules that it may import.
 const LAYERS: [(&str, &str); 20] = [
     ("os", ""),
     ("mutants.rs", ""),
@@ -276,7 +276,7 @@ fn layers_import_only_what_lies_below() {
             // The real disk isn't pure, and JSON gets its numbers from the system's C library.
             let needs_system = ["src/wal/disk.rs", "src/lua/libraries/json.rs"].contains(&&*file);
             let more = if needs_system { "os" } else { more };
-            let allowed = format!("mutants {} {below} {more}", layer.trim_end_matches(".rs"));
+            let allowed = format!("{} {below} {more}", layer.trim_end_matches(".rs"));
             for name in imports(&file, &code) {
                 if !allowed.split_whitespace().any(|module| Path::new(&name).starts_with(module)) {
                     wrong.push(format!("{file} must not import `{name}`; see src/lib.rs"));
@@ -514,16 +514,12 @@ fn only_run_reads_the_global_map_of_settings() {
 }
 
 #[test]
-fn no_hook_of_a_mutant_is_part_of_a_rule() {
+fn the_product_has_only_the_true_rules() {
     let mut wrong = Vec::new();
-    for file in sources("src") {
-        for (line, text) in code(&file) {
-            let hook = text.split_once("mutants::on(").or(text.split_once("mutants::any("));
-            let Some((before, after)) = hook else { continue };
-            let comes_first = [" if ", " while ", " = "].iter().any(|it| before.ends_with(it));
-            if !comes_first || after.contains(" || ") {
-                wrong.push(format!("{}:{line}: write the hook as in src/mutants.rs", short(&file)));
-            }
+    let files = ["src", "tools/cachecli"].into_iter().flat_map(sources);
+    for file in files.filter(|file| !short(file).starts_with("src/mutants")) {
+        for (line, _) in code(&file).iter().filter(|(_, text)| text.contains("Mutant")) {
+            wrong.push(format!("{}:{line}: write the hook in tests/mutants", short(&file)));
         }
     }
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));

@@ -44,6 +44,7 @@ use raftcache::os::SHORT_READ_EMPTIES_SOCKET;
 use args::Args;
 
 fn main() -> ExitCode {
+    raftcache::mutants::read_choice();
     env_logger::init();
     let mut args = Args::read().unwrap_or_else(|error| args::with_tip(error).exit());
     // `cert` may be about to make the file that CACHECLI_TLS_CA names.

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use crate::acl::{User, Users};
 use crate::frontend::client::Client;
 use crate::frontend::context::Context;
-use crate::mutants::{self, Mutant};
 use crate::protocol::Codec;
 use crate::protocol::resp::find_declaration;
 
@@ -30,9 +29,6 @@ impl<'a> Change<'a> {
     /// Whether a client gets pushes that it is no longer permitted to receive after the change.
     pub fn revokes(self, client: &Client, codec: &dyn Codec) -> bool {
         let user = self.user_of(client);
-        if mutants::on(Mutant::PushesOutliveLogin) {
-            return !codec.may_listen(user);
-        }
         let may_monitor = || user.is_some_and(|user| may_run(user, "monitor"));
         !codec.may_listen(user)
             || (client.is_monitor && !may_monitor())
@@ -58,9 +54,6 @@ impl<'a> Change<'a> {
     /// whole node, before it adopts the new users. So the first front end that learns of the change
     /// closes the target, before a later invalidation can reach it.
     pub fn close_targets(self, cx: &mut Context) {
-        if mutants::on(Mutant::RedirectOutlivesTracker) {
-            return;
-        }
         let own_changes = cx.common.logins.changes;
         // Each target has a flag that says whether one of its trackers has lost its permission.
         let mut targets = BTreeMap::<u64, bool>::new();

@@ -9,7 +9,6 @@ use crate::acl::Claim;
 use crate::frontend::context::Context;
 use crate::frontend::thread_state::Common;
 use crate::group::{Input, Ticket};
-use crate::mutants::{self, Mutant};
 use crate::protocol::Protocol;
 use crate::request::call::pubsub::changes_of;
 use crate::request::{ErrorKind, Reply, Request};
@@ -31,9 +30,6 @@ impl Pipeline {
     ) {
         if claim.blocking_call(&request).is_some() {
             (self.blocking, cx.client().is_blocked) = (Some(ticket.number), true);
-            if mutants::on(Mutant::BlockingAfterHangUp) {
-                return cx.common.inputs.push(Input::Request { ticket, request, claim });
-            }
             if self.has_hung_up {
                 let refusal = Reply::Error(ErrorKind::NoLeader, HUNG_UP.to_owned());
                 return self.set_reply(ticket, SlotReply::Reply(refusal), &mut cx.common);

@@ -10,7 +10,6 @@ use crate::commands::state::Port;
 use crate::frontend::context::Context;
 use crate::frontend::reports::monitors::show_batch;
 use crate::group::Input;
-use crate::mutants::{self, Mutant};
 use crate::protocol::binary::{BinaryCodec, CasheCodec};
 use crate::protocol::calls::Caller;
 use crate::protocol::http::HttpCodec;
@@ -138,9 +137,6 @@ pub fn check_text_set(request: &Request, cx: &mut Context) -> Option<Reply> {
     if is_refused || ends_in_option(value) {
         let client = cx.client().address;
         cx.shared.warn_of_options(client, cx.now);
-    }
-    if mutants::on(Mutant::OptionsStoredAsValue) {
-        return None;
     }
     is_refused.then(|| Reply::Error(ErrorKind::Invalid, NO_OPTIONS.to_owned()))
 }

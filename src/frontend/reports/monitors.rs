@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 use crate::frontend::net::sockets::Wake;
 use crate::frontend::thread_state::Common;
 use crate::group::Input;
-use crate::mutants::{self, Mutant};
 use crate::protocol::node_context::{MAX_MONITORS, NodeContext};
 use crate::request::{Batch, Command};
 
@@ -100,9 +99,6 @@ impl Monitors {
 
     /// Notes that a front end has adopted this many changes of the users.
     pub fn note_users(&self, changes: u64) {
-        if mutants::on(Mutant::MonitorAheadOfUsers) {
-            return;
-        }
         self.changes_of_users.fetch_max(changes, Relaxed);
     }
 
@@ -128,8 +124,6 @@ impl Monitors {
             let mut due = std::mem::take(&mut lines.waiting);
             if !lines.new.is_empty() {
                 let is_current = is_caught_up();
-                let is_current =
-                    if mutants::on(Mutant::MonitorAheadOfLog) { true } else { is_current };
                 if is_current {
                     due.extend(std::mem::take(&mut lines.new));
                 } else {

@@ -31,7 +31,6 @@ use crate::fsm::execution::execute::{Execution, Progress};
 use crate::fsm::execution::job::{Job, LongCall};
 use crate::fsm::execution::view::{Beneath, Use, Uses, View};
 use crate::fsm::state::Fsm;
-use crate::mutants::{self, Mutant};
 use crate::request::{Batch, Command, Condition, Expected, Key, MAX_PARTS, Reply};
 use crate::types::base::key::HIDDEN;
 
@@ -142,9 +141,6 @@ impl Preview {
     pub fn follow(&mut self, fsm: &Fsm, command: Option<&Bytes>, budget_bytes: &mut usize) {
         self.seen += 1;
         let Some(command) = command else { return };
-        if mutants::on(Mutant::ScriptMissesPendingWrites) {
-            return;
-        }
         *budget_bytes = budget_bytes.saturating_sub(command.len());
         let is_known = *budget_bytes > 0 && self.unknown_until <= fsm.applied && !fsm.is_applying();
         let Some(Ok(proposal)) = is_known.then(|| Proposal::decode(command.clone())) else {
@@ -157,7 +153,6 @@ impl Preview {
         };
         match &proposal.action {
             Action::Tick | Action::OpenSession(_) => {}
-            Action::Shard(_) if mutants::on(Mutant::ScriptIgnoresPendingMap) => {}
             Action::Run { batch, .. } if fsm.refuses(batch) => {}
             // The entry that raises the format may not be applied yet.
             Action::Run { batch, .. } if batch.format() > fsm.format => {
@@ -205,7 +200,6 @@ impl Preview {
     pub fn end(&mut self, index: Option<u64>, is_certain: bool) {
         self.seen = index.unwrap_or(self.seen);
         let is_known = is_certain && index.is_some();
-        let is_known = if mutants::on(Mutant::DiscardedScriptIsSeen) { true } else { is_known };
         let Changes { keys: opened, is_wide, has_empty_entry, .. } =
             std::mem::take(&mut self.changes);
         if is_wide {
@@ -354,9 +348,6 @@ impl Preview {
 
     /// Whether a batch names a key that an unapplied entry may change.
     fn uses_pending_key(&self, fsm: &Fsm, batch: &Batch) -> bool {
-        if mutants::on(Mutant::UncommittedSeenWithoutEntry) {
-            return false;
-        }
         if self.keys.is_empty() {
             return false;
         }

@@ -20,7 +20,6 @@ use crate::fsm::data::item::{DEADLINE_BYTES, Item};
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::fsm::execution::edit::WHOLE_STRING_BYTES;
-use crate::mutants::{self, Mutant};
 use crate::request::{Command, Key, Verb};
 
 /// No bound for a key or a command is higher, so that sums of bounds can't overflow.
@@ -220,9 +219,6 @@ impl Sizes {
     }
 
     fn pending(&self, key_hash: u64) -> Pending {
-        if mutants::on(Mutant::BoundMissesPendingWrites) {
-            return Pending::default();
-        }
         self.by_key.get(&key_hash).copied().unwrap_or_default()
     }
 

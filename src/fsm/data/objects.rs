@@ -4,7 +4,6 @@ use super::form::Form;
 use super::item::{NEVER, NewItem};
 use super::store::{Place, Store};
 use crate::collection::{Name, Rows};
-use crate::mutants::{self, Mutant};
 use crate::request::Key;
 use crate::types::{Content, Object};
 
@@ -29,7 +28,6 @@ impl Store {
         let object = item.object();
         let is_needed =
             self.walk.as_ref().is_some_and(|it| it.needs(key.db, item, slots.last_snapshot(found)));
-        let is_needed = if mutants::on(Mutant::NeededTreeLent) { false } else { is_needed };
         if item.form().is_tree() && !is_needed {
             self.database_mut(key.db)?.slots.set_tree(found, None);
         }

@@ -24,10 +24,9 @@ use std::sync::Arc;
 use bytes::BufMut;
 
 use super::database::Database;
-use super::item::{Item, NEVER, set_deadline};
+use super::item::Item;
 use super::slots::Cursor;
 use crate::collection::{Row, Rows};
-use crate::mutants::{self, Mutant};
 use crate::request::shards::{Slots, slot_of};
 
 /// A piece is full when its items count this much memory. This limits the time to encode it.
@@ -168,8 +167,6 @@ impl Walk {
     /// walk that visited its leaf.
     pub fn before_write(&mut self, db: u8, item: Item, seen: u32) {
         let must_be_taken = self.needs(db, item, seen);
-        let must_be_taken =
-            if mutants::on(Mutant::VisitAfterWrite) { false } else { must_be_taken };
         // The walk may have a large item already, in a piece that shares its memory.
         let is_shared =
             item.allocation().is_some_and(|allocation| Arc::strong_count(allocation) > 1);
@@ -220,9 +217,5 @@ pub(super) fn is_old(db: u8, item: Item, version: u64, arrived: &Slots) -> bool 
 /// Appends an item in the encoding of a piece.
 pub(in crate::fsm) fn encode_item(buffer: &mut Vec<u8>, db: u8, item: Item) {
     buffer.put_u8(db);
-    let start = buffer.len();
     buffer.extend_from_slice(item.encoded());
-    if mutants::on(Mutant::SnapshotWithoutTtls) {
-        set_deadline(&mut buffer[start..], NEVER, item.version());
-    }
 }

@@ -1,6 +1,5 @@
 //! Recognises the steps of an [import](crate::types::hidden::import) in a batch.
 
-use crate::mutants::{self, Mutant};
 use crate::request::{Batch, Command, Verb};
 use crate::types::Route;
 use crate::types::hidden::import::{Mode, POSITION_BYTES, follows, is_step};
@@ -21,9 +20,6 @@ pub(crate) fn step_of(command: &Command) -> Option<[&[u8]; 2]> {
 /// A step can't load functions, because that needs Lua. So the import marks its own changes of them
 /// by a transaction that begins with IMPORT STATE.
 pub(crate) fn is_kept_out(mode: Option<Mode>, batch: &Batch) -> bool {
-    if mutants::on(Mutant::ReadOnlyImportWritten) {
-        return false;
-    }
     if mode != Some(Mode::FollowReadOnly) || batch.commands.first().and_then(step_of).is_some() {
         return false;
     }

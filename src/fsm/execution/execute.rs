@@ -16,7 +16,6 @@ use crate::format::{Feature, Format};
 use crate::fsm::data::item::{NEVER, NewItem};
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::limits::ENTRY_WORK_BYTES;
-use crate::mutants::{self, Mutant};
 use crate::request::event::Event;
 use crate::request::expected::{self, Expected};
 use crate::request::{
@@ -256,11 +255,7 @@ impl<'a> Execution<'a> {
                 self.progress.lists.push((place, answers));
                 return None;
             };
-            let has_failed = match answer {
-                Answer::Collection(_) if mutants::on(Mutant::ChainPassesCollection) => false,
-                Answer::Failed(_) | Answer::Collection(_) => true,
-                _ => false,
-            };
+            let has_failed = matches!(answer, Answer::Failed(_) | Answer::Collection(_));
             if self.has_room_for_answers() {
                 answers.push(answer);
             } else {

@@ -12,7 +12,6 @@ use super::execute::Execution;
 use crate::format::Feature;
 use crate::fsm::data::item::{NEVER, NewItem};
 use crate::fsm::entries::import_step::step_of;
-use crate::mutants::{self, Mutant};
 use crate::request::{Answer, Batch, Command, Value};
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::import::{KEY, State, follows};
@@ -23,7 +22,6 @@ impl Execution<'_> {
         batch.commands.first().and_then(step_of).is_none_or(|[old, new]| {
             let begins_grace = follows(new) && !follows(old);
             let is_next = self.store.import().position == old;
-            let is_next = if mutants::on(Mutant::ImportStepRepeated) { true } else { is_next };
             is_next && !(begins_grace && self.store.totals().keys > 0)
         })
     }

@@ -15,7 +15,6 @@ use crate::fsm::data::item::{Item, NEVER};
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use crate::fsm::entries::limits::SCANNED_KEYS;
-use crate::mutants::{self, Mutant};
 use crate::request::command::offsets_between;
 use crate::request::glob::Pattern;
 use crate::request::{
@@ -70,9 +69,6 @@ impl<'a> View<'a> {
 
     /// Finds a key that has not expired.
     pub(in crate::fsm) fn find_live(&self, key: &Key) -> Option<Item<'a>> {
-        if mutants::on(Mutant::ExpiredKeyServed) {
-            return self.store.find(key);
-        }
         let store = match self.beneath {
             Some(beneath) if beneath.has(key) => beneath.store,
             _ => self.store,

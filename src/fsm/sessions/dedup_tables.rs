@@ -8,7 +8,6 @@ use bytes::Bytes;
 use super::{Session, SessionDecision, Sessions};
 use crate::format::Format;
 use crate::fsm::entries::limits::SessionLimits;
-use crate::mutants::{self, Mutant};
 use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, SealedTable, WriteId};
 
 /// All deduplication tables count as sessions of the user with this id, so they never evict a
@@ -23,9 +22,6 @@ const MAX_TABLE_BYTES: u64 = 4 << 20;
 
 impl Session {
     pub(super) fn decide_in_dedup_table(&self, number: u64) -> SessionDecision {
-        if mutants::on(Mutant::SealedBookTakesWrites) {
-            return self.decide(number);
-        }
         if self.highest == SEALED {
             return SessionDecision::Expired;
         }

@@ -10,7 +10,6 @@ use crate::collection::Kind;
 use crate::format::Feature;
 use crate::fsm::sessions::Sessions;
 use crate::fsm::state::Fsm;
-use crate::mutants::{self, Mutant};
 use crate::request::event::Event;
 use crate::request::shards::{FIRST_NAME, Map, Marks, Shard, ShardId, Slots, Stage, Standing};
 use crate::types::Content;
@@ -119,9 +118,6 @@ impl Fsm {
             return Err("the map is invalid, or belongs to another cluster");
         }
         let is_newer = map.revision > own.map.revision;
-        if mutants::on(Mutant::MapReplacesAnyRevision) {
-            return Ok(is_newer || own.is_first());
-        }
         // Otherwise an abort just after the end of a move would return slots that are deleted.
         if own.is_first() && (replaces != own.map.revision || !is_newer) {
             return Err("the map has changed meanwhile");
@@ -129,15 +125,9 @@ impl Fsm {
         if !self.format.has(Feature::ShardFencing) || !is_newer {
             return Ok(is_newer);
         }
-        if mutants::on(Mutant::OlderMapTaken) {
-            return Ok(true);
-        }
         // This shard may be the only one that still knows where the slots are.
         if map.moved_at < own.map.moved_at {
             return Err("the first shard has forgotten moves: run `cachecli shards relink`");
-        }
-        if mutants::on(Mutant::HoldIgnored) {
-            return Ok(true);
         }
         let opens_move = map.open_move().is_some() && own.map.open_move().is_none();
         if opens_move && own.is_held(self.log_time_ms) {
@@ -175,9 +165,6 @@ impl Fsm {
             self.drop_pieces();
         }
         new.version_offset = own.version_offset.max(least_version.saturating_sub(self.applied));
-        if mutants::on(Mutant::VersionsNotRaised) {
-            new.version_offset = own.version_offset;
-        }
         self.replace_standing(own, &new);
         Some(())
     }
@@ -186,9 +173,6 @@ impl Fsm {
     fn standing_after(&self, own: &Standing, map: &Map) -> Standing {
         let assigned = map.slots_of(own.id);
         let mut new = Standing { slots: assigned.clone(), map: map.clone(), ..own.clone() };
-        if mutants::on(Mutant::UnreceivedSlotsServed) {
-            return new;
-        }
         if !self.format.has(Feature::ShardFencing) {
             return new;
         }

@@ -21,7 +21,6 @@ use crate::fsm::data::item::Item;
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::sessions::Summary;
 use crate::fsm::state::Fsm;
-use crate::mutants::{self, Mutant};
 use crate::request::Key;
 use crate::request::shards::{SLOTS, Slots, Standing, slot_of};
 use crate::types::base::key::{HIDDEN, MAX_TIME_MS};
@@ -194,7 +193,6 @@ impl Fsm {
         let has = |number| self.store.find(&piece(number)).is_some();
         let is_open =
             own.map.open_move().is_some_and(|open| open.id == id && open.target == own.id);
-        let is_open = if mutants::on(Mutant::LatePieceAccepted) { true } else { is_open };
         if !is_open || has(number) || !number.checked_sub(1).is_none_or(has) {
             return Err("the piece isn't the next one of the open move");
         }
@@ -212,9 +210,6 @@ impl Fsm {
         if self.format.has(Feature::MoveArrivals) {
             records.insert(0, Record::Arrival(self.log_time_ms));
             stored = records.encoded().into();
-        }
-        if mutants::on(Mutant::OutageAddedToDeadlines) {
-            stored = bytes.clone();
         }
         self.put_hidden(&piece(number), Content::String(stored));
         Ok(())
@@ -252,9 +247,6 @@ impl Fsm {
         max_bytes: usize,
     ) -> Option<u64> {
         let mut at = self.unfinished.as_ref().map(|entry| entry.exchange).unwrap_or_default();
-        if mutants::on(Mutant::MovedKeysStay) {
-            at.cursor = cursor_at(SLOTS);
-        }
         loop {
             let mut names = Vec::new();
             if self.visit(lost, &mut at.cursor, |item| names.push(item.name().to_vec())) {
@@ -305,7 +297,6 @@ impl Fsm {
                 (head, Content::Rows(kind, rows))
             }
             Record::Arrival(_) => return,
-            Record::Sessions(..) if mutants::on(Mutant::SessionsNotMoved) => return,
             Record::Sessions(horizon, ids, theirs) => {
                 let (horizons, used) = ([self.horizon(), horizon], (self.applied + 1, now_ms));
                 return self.sessions.unite(ids, theirs, horizons, used, &self.limits.sessions);

@@ -15,7 +15,6 @@ use crate::format::Secret;
 use crate::fsm::data::hasher::Hasher;
 use crate::fsm::entries::import_step::step_of;
 use crate::fsm::state::Fsm;
-use crate::mutants::{self, Mutant};
 use crate::request::shards::{Change, HOLD_MS, Hold, Place, ShardId, Standing, Testimony, answer};
 use crate::request::{Batch, Command, ErrorKind, Reply};
 use crate::types::Content;
@@ -130,9 +129,6 @@ impl Fsm {
     /// shard stops serving them. The node that has proposed the view may have lagged, so only the
     /// standing at this entry decides.
     fn fence_if_stale(&mut self, own: &Standing, testimony: &Testimony) {
-        if mutants::on(Mutant::ProofIgnored) {
-            return;
-        }
         if let Some(doubt) = own.doubt_after(testimony) {
             let mut new = own.clone();
             new.marks.doubt = Some(doubt);

@@ -15,7 +15,6 @@ use crate::fsm::data::item::{Item, NAME_BITS, NEVER, NewItem};
 use crate::fsm::entries::command::MAX_TIME_MS;
 use crate::fsm::entries::limits::Limits;
 use crate::fsm::state::Fsm;
-use crate::mutants::{self, Mutant};
 use crate::types::base::key::HIDDEN;
 
 /// Why a snapshot was refused.
@@ -57,9 +56,6 @@ impl Restore {
         (fsm.memory_settings, fsm.election_timeout) = (head.memory_settings, head.election_timeout);
         fsm.users = Arc::clone(&head.users);
         (fsm.log_time_ms, fsm.wall_offset_ms) = (head.log_time_ms, head.wall_offset_ms);
-        if mutants::on(Mutant::SessionsNotRestored) {
-            return Self { head, fsm, decoder };
-        }
         fsm.sessions = head.sessions.clone();
         Self { head, fsm, decoder }
     }
@@ -98,15 +94,6 @@ impl Restore {
 
     /// Compares the totals of each database, and the hash of a state, with the head.
     fn compare(&self, totals_of: impl Fn(u8) -> Totals, fsm: &Fsm) -> Result<(), RestoreError> {
-        if mutants::any([
-            Mutant::SnapshotWithoutTtls,
-            Mutant::SnapshotWithoutSessions,
-            Mutant::SnapshotWithoutLogTime,
-            Mutant::SessionsNotRestored,
-            Mutant::VisitAfterWrite,
-        ]) {
-            return Ok(());
-        }
         let applied = self.head.applied;
         let mismatch = |what| Err(RestoreError::Mismatch { applied, what });
         for (expected, db) in self.head.totals.iter().zip(0..) {

@@ -21,7 +21,6 @@ use crate::fsm::costs::forecast::{Basis, Cost, Reserve};
 use crate::group::core::Core;
 use crate::group::requests::pending::NO_LEADER;
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::raft::ProposeError;
 use crate::request::ErrorKind;
 
@@ -57,7 +56,6 @@ pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
     let is_busy = cost.work_bytes > 0
         && (core.backlog.is_full_for(cost.work_bytes)
             || core.backlog.is_overdue(&core.config, core.raft.commit(), now.time));
-    let is_busy = if mutants::on(Mutant::BacklogUnbounded) { false } else { is_busy };
     if is_busy {
         return Verdict::WaitForWork;
     }
@@ -107,9 +105,6 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
         if !can_evict && likely_total_bytes + core.backlog.result_bytes() > limit_bytes {
             return Verdict::WaitForMemory;
         }
-    }
-    if mutants::on(Mutant::ResultNotTried) && basis == Basis::Sources {
-        return Verdict::Admit;
     }
     if basis == Basis::Sources && most_bytes > usual_bytes {
         return Verdict::Try;

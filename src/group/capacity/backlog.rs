@@ -24,7 +24,6 @@ use std::collections::VecDeque;
 use crate::fsm::Growth;
 use crate::fsm::costs::forecast::{Basis, Cost, Forecast, Measuring, Reserve};
 use crate::group::config::Config;
-use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Time};
 
 /// The backlog is also full once its oldest entry is committed, and was proposed longer ago than
@@ -121,9 +120,6 @@ impl Backlog {
 
     /// How much all entries together may add to the data set.
     pub fn growth(&self) -> Growth {
-        if mutants::on(Mutant::PendingGrowthIgnored) {
-            return Growth::default();
-        }
         self.growth
     }
 

@@ -10,7 +10,6 @@
 
 use crate::fsm::costs::forecast::Reserve;
 use crate::group::config::Config;
-use crate::mutants::{self, Mutant};
 
 /// The reserve is at least the base divided by this, and eviction lags by at most as much.
 const RESERVE_DIVISOR: u64 = 8;
@@ -32,7 +31,6 @@ impl Ceiling {
     pub fn follow(&mut self, config: &Config, used_bytes: u64, sessions_bytes: u64) {
         self.base_bytes = self.base_bytes.min(used_bytes).max(config.memory.bytes);
         let is_above = used_bytes.saturating_sub(sessions_bytes) > self.whole_bytes(config);
-        let is_above = if mutants::on(Mutant::ReserveGrantedAnew) { true } else { is_above };
         if is_above {
             self.base_bytes = self.base_bytes.max(used_bytes);
         }

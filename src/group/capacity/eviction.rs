@@ -26,7 +26,6 @@ use crate::format::Feature;
 use crate::fsm::Fsm;
 use crate::fsm::data::item::{Item, NEVER};
 use crate::fsm::data::slots::Sampled;
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::shards::slot_of;
 use crate::request::{
@@ -392,14 +391,11 @@ impl Evictions {
         let key = victim.key.clone();
         let is_volatile = self.policy.is_volatile();
         let was_spared = self.spared.contains(&victim.hash);
-        let was_spared = if mutants::on(Mutant::BusyKeyNeverEvicted) { false } else { was_spared };
         let (condition, removal) = if was_spared && !is_volatile {
             (Condition::Always, Command::Delete(key.clone()))
         } else if was_spared && victim.has_deadline {
             // A pending write may remove the expiry time, and the key then has to stay.
             let only = Only::IfAny;
-            let only =
-                if mutants::on(Mutant::PersistedKeyEvicted) { Only::IfEarlier } else { only };
             let removal =
                 Command::ExpireOnly { key: key.clone(), expiry: Expiry::AfterMs(0), only };
             (Condition::Always, removal)

@@ -24,7 +24,6 @@ use crate::group::core::Core;
 use crate::group::messages::{MemoryReport, Peer, PeerMessage};
 use crate::group::requests::pending::{Step, refused};
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Term, Time};
 use crate::request::{MemoryChange, MemoryValues};
 
@@ -178,9 +177,6 @@ impl Memory {
 }
 
 fn counts_for_settings(core: &Core, node: NodeId) -> bool {
-    if mutants::on(Mutant::ReadReplicaLimitsMemory) {
-        return true;
-    }
     !core.raft.membership().is_read_replica(node)
 }
 

@@ -10,7 +10,6 @@ use super::eviction::MAX_VICTIMS_PER_ENTRY;
 use crate::fsm::Action;
 use crate::group::core::Core;
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::raft::Role;
 use crate::request::EvictionPolicy;
 use crate::types::hidden::import::Mode;
@@ -65,8 +64,6 @@ fn may_choose(core: &Core) -> bool {
         core.evictions.can_propose() && !core.raft.is_transferring() && !core.is_script_running;
     // Ticks are about to free the memory of the expired keys, so live ones need not go for it.
     let awaits_expiry = is_any_due(core);
-    let awaits_expiry =
-        if mutants::on(Mutant::LiveKeysEvictedForDead) { false } else { awaits_expiry };
     // Sessions can't be evicted. If they fill the memory alone, it helps nothing to evict keys.
     let may_fit = core.fsm.sessions_bytes() < core.config.memory.bytes;
     is_current

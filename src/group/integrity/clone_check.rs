@@ -27,7 +27,6 @@ use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::effects::RunEvent;
 use crate::group::messages::PeerMessage;
-use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Term, Time};
 
 /// How long the earlier process instance has for its answer.
@@ -101,7 +100,6 @@ impl ProcessInstances {
 
     pub fn verdict(&self, core: &Core, node: NodeId, run: Run) -> RunVerdict {
         let is_checked = core.latest_format().has(Feature::CloneCheck) && run != Run::default();
-        let is_checked = if mutants::on(Mutant::SecondRunAdmitted) { false } else { is_checked };
         // A probe can find a clone of this node itself.
         let own = (node == core.raft.id()).then_some(core.config.run);
         let counted = own.or(self.named_by_leader(core, node)).or(self.of(node));

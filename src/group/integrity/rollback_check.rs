@@ -31,7 +31,6 @@ use super::clone_check::ProcessInstances;
 use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
-use crate::mutants::{self, Mutant};
 use crate::raft::message::AppendResponse;
 use crate::raft::quorum::reached_by_majority;
 use crate::raft::{EntryId, Envelope, Fault, Index, Message, NodeId, Role, Term, Time};
@@ -84,7 +83,6 @@ impl DiskCheck {
     /// Starts with the acknowledged indexes that were on the disk.
     pub fn new(core: &mut Core) -> Self {
         let waits = core.latest_format().has(Feature::RollbackCheck);
-        let waits = if mutants::on(Mutant::VoteBeforeEvidence) { false } else { waits };
         let mut check = Self {
             at_start: (core.raft.term(), core.raft.last()),
             evidence: std::mem::take(&mut core.config.evidence),
@@ -116,10 +114,6 @@ impl DiskCheck {
 
     fn proves_loss(&self, core: &Core, own: &Acknowledged) -> bool {
         let (term, last) = self.at_start;
-        let term = if mutants::on(Mutant::ReplacedTailIsLoss) { Term(0) } else { term };
-        if mutants::on(Mutant::LostDiskUnnoticed) {
-            return false;
-        }
         own.run != core.config.run && own.is_missing_from(term, last)
     }
 

@@ -27,7 +27,6 @@ use crate::group::core::Core;
 use crate::group::messages::{PeerMessage, StateMessage};
 use crate::group::snapshots::jobs::SnapshotMessage;
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Membership, NodeId, Time};
 
 /// A node keeps the hash of its state at the multiples of this index.
@@ -335,11 +334,6 @@ impl Agreement {
         let all_answered =
             others.iter().all(|it| check.answers.contains_key(it) || !is_awaited(it));
         let hashes: Vec<Option<u64>> = core.raft.membership().voters().map(hash_of).collect();
-        let hashes = if mutants::on(Mutant::ReadReplicaHashCounted) {
-            core.raft.membership().iter().map(|(node, _)| hash_of(node)).collect()
-        } else {
-            hashes
-        };
         let finding = check.majority.map_or_else(|| compare_hashes(&hashes), Comparison::Majority);
         let can_answer = |&voter: &NodeId| {
             let raft = &core.raft;

@@ -7,8 +7,6 @@
 //! The leader first connects to the address that the node has given. Otherwise an address with a
 //! typing error would become a voter that can't be reached.
 
-use std::time::Duration;
-
 use super::lookup::{find_member, is_called, member_called};
 use super::removal::{Removal, propose_change, tell_if_removed};
 use crate::format::Feature;
@@ -19,7 +17,6 @@ use crate::group::core::Core;
 use crate::group::effects::Output;
 use crate::group::messages::Peer;
 use crate::group::requests::pending::{Step, refused};
-use crate::mutants::{self, Mutant};
 use crate::raft::{Change, Member, Membership, NodeId, Replacement, Time};
 use crate::request::Reply;
 
@@ -95,7 +92,6 @@ impl Joining {
             return Ok(None);
         }
         let by_address = self.is_unnamed();
-        let by_address = if mutants::on(Mutant::LostMemberStays) { false } else { by_address };
         let fits = |_, member: &Member| {
             member.name == peer.name || (by_address && member.peer_address == self.address)
         };
@@ -129,9 +125,7 @@ impl Joining {
                  with an empty data directory and --join"
             )));
         }
-        let too_old = peer.program.explain_too_old(&peer.name, core.latest_format());
-        let too_old = if mutants::on(Mutant::OldNodeAdmitted) { None } else { too_old };
-        if let Some(reason) = too_old {
+        if let Some(reason) = peer.program.explain_too_old(&peer.name, core.latest_format()) {
             return Some(refused(reason));
         }
         if core.raft.membership().contains(peer.node) {
@@ -144,7 +138,6 @@ impl Joining {
         // A removed node asks until it learns of its removal. If it became a member again, it would
         // stop at that entry of the log, perhaps as a voter that the majority needs.
         let is_removed = core.raft.has_removed(peer.node);
-        let is_removed = if mutants::on(Mutant::RemovedNodeAdmitted) { false } else { is_removed };
         if is_removed {
             core.outputs.push_back(Output::FormerMember(peer.node, address.clone()));
             tell_if_removed(core, peer.node);
@@ -241,7 +234,6 @@ fn await_silence(core: &Core, now: Time, node: NodeId, address: &str) -> Option<
     // A member whose address leads to the new node is no longer running, however recently it has
     // responded.
     let known = &core.raft.membership().get(node)?.peer_address;
-    let lost_after = if mutants::on(Mutant::NameTakenAtOnce) { Duration::ZERO } else { lost_after };
     if !core.raft.is_settled(now) {
         Some(Step::Wait)
     } else if core.raft.heard_lately(node, now) && known != address {

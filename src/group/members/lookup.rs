@@ -4,7 +4,6 @@
 //! `--id` keeps its first address as its name when it moves. So a request that fits several members
 //! is refused. A member and the one that is to replace it count as one.
 
-use crate::mutants::{self, Mutant};
 use crate::raft::{Member, Membership, NodeId};
 
 /// Whether a text is the identity, the name or an address of a member.
@@ -24,9 +23,7 @@ pub fn find_member(
     let fitting = || membership.iter().filter(|&(node, member)| fits(node, member));
     let is_new_half = |new| fitting().any(|(old, _)| membership.replacement_of(old) == Some(new));
     let candidates: Vec<_> = fitting().filter(|&(node, _)| !is_new_half(node)).collect();
-    let is_clear = candidates.len() <= 1;
-    let is_clear = if mutants::on(Mutant::AmbiguousMemberTaken) { true } else { is_clear };
-    if is_clear {
+    if candidates.len() <= 1 {
         return Ok(candidates.first().map(|&(node, _)| node));
     }
     let describe = |(node, member): (NodeId, &Member)| {

@@ -8,7 +8,6 @@ use super::joining::{finish_when_committed, no_member};
 use super::removal::Removal;
 use crate::group::core::Core;
 use crate::group::requests::pending::{Step, refused};
-use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Time};
 use crate::request::{RebuildReason, Reply};
 
@@ -53,13 +52,10 @@ impl Rebuild {
         };
         let others: Vec<_> = membership.voters().filter(|&voter| Some(voter) != node).collect();
         let majority = membership.voters().count() / 2 + 1;
-        let too_few = others.len() < majority;
-        let too_few = if mutants::on(Mutant::RebuildWithoutMajority) { false } else { too_few };
-        if too_few {
+        if others.len() < majority {
             return refused(format!("the voters are no majority without {:?}", self.name));
         }
         let needs_all = self.reason == RebuildReason::Damaged && node.iter().all(needs_data);
-        let needs_all = if mutants::on(Mutant::RepairBesideFault) { false } else { needs_all };
         let needed = if needs_all { others.len() } else { majority.min(others.len()) };
         if let Some(step) = self.removal.disks.await_stored(core, now, &others, needed) {
             return step;

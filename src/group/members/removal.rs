@@ -9,7 +9,6 @@ use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
 use crate::group::requests::pending::{Step, refused};
-use crate::mutants::{self, Mutant};
 use crate::raft::{Change, ChangeError, InvalidChange, NodeId, Time};
 
 /// The reason why a leader can't hand over.
@@ -39,12 +38,7 @@ impl Removal {
             None => return Step::Blocked(NO_SUCCESSOR.to_owned()),
             successor => successor,
         };
-        let mut is_voter = core.raft.membership().is_voter(node);
-        if mutants::on(Mutant::ChangeBeforeOwnCommit) {
-            is_voter &= core.is_current();
-        }
-        let is_voter = if mutants::on(Mutant::RemovalWithoutEmptyEntry) { false } else { is_voter };
-        if is_voter
+        if core.raft.membership().is_voter(node)
             && let Some(step) =
                 self.disks.await_stored(core, now, &remaining, remaining.len() / 2 + 1)
         {
@@ -75,9 +69,6 @@ pub fn propose_change(core: &mut Core, now: Time, change: &Change) -> Step {
 /// Tells a node if it was removed. The log may never tell it: the node may have been down, or be
 /// unable to catch up. Version 0.1 doesn't know this message.
 pub fn tell_if_removed(core: &mut Core, node: NodeId) {
-    if mutants::on(Mutant::RemovedNodeNotTold) {
-        return;
-    }
     if core.fsm.format().has(Feature::RecordedRemovals) && core.raft.has_removed(node) {
         core.send(node, PeerMessage::Removed);
     }

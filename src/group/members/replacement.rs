@@ -21,7 +21,6 @@ use std::collections::BTreeMap;
 use super::removal::{Removal, propose_change};
 use crate::group::core::Core;
 use crate::group::requests::pending::Step;
-use crate::mutants::{self, Mutant};
 use crate::raft::{Change, NodeId, Replacement, Time};
 
 /// The leader's progress with one replacement.
@@ -78,8 +77,6 @@ fn take_step(
 ) -> Step {
     let is_learner = !core.raft.membership().is_voter(new);
     let responds = core.raft.heard_lately(old, now);
-    let is_requested =
-        if mutants::on(Mutant::ReturnedMemberReplaced) { true } else { is_requested };
     if is_learner && responds && !is_requested {
         // The old member wasn't lost after all, so two machines have got the same name.
         let name = core.raft.name_of(old);
@@ -89,13 +86,10 @@ fn take_step(
         }
         return step;
     }
-    let keeps_up = core.raft.keeps_up(new, now);
-    let keeps_up = if mutants::on(Mutant::ReplacedBeforeCatchUp) { true } else { keeps_up };
-    if !keeps_up {
+    if !core.raft.keeps_up(new, now) {
         return Step::Wait;
     }
     let lives = responds && core.raft.durable_at(old).is_some();
-    let lives = if mutants::on(Mutant::ReplacedInWrongOrder) { !lives } else { lives };
     if is_learner && lives && !core.raft.membership().is_read_replica(new) {
         propose_change(core, now, &Change::Promote(new))
     } else {

@@ -22,7 +22,6 @@ use crate::group::auth::key_rotation::await_members;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
 use crate::group::requests::pending::{Route, Step, Wait, refused};
-use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Message, NodeId, Time};
 use crate::request::{Reply, Request, Upgrade};
 
@@ -149,9 +148,6 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     }
     let mut obstacles: Vec<_> =
         members().filter_map(|node| obstacle(core, now, node, to, index)).collect();
-    if mutants::on(Mutant::NewRecordTooEarly) {
-        obstacles.clear();
-    }
     if !obstacles.is_empty() {
         obstacles.sort();
         return refused(obstacles.join("; "));

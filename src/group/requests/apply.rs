@@ -21,7 +21,6 @@ use crate::fsm::{Action, Origin, Proposal};
 use crate::group::core::Core;
 use crate::group::integrity::state_check::Agreement;
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::raft::{Entry, EntryId, Index, Payload, Time};
 use crate::request::tracking::Writer;
 use crate::request::{Command, ElectionTimeout, Expected, Reply};
@@ -204,10 +203,7 @@ fn begin(
         |error| format!("can't decode entry {id} ({error}): run one version on all nodes");
     let is_own = |it: &Origin| (it.node, it.run) == (core.raft.id().0, core.config.run.0);
     let own = Origin::of(&command).filter(is_own);
-    let mut proposal = Proposal::decode(command).map_err(|error| core.fail(explain(error))).ok()?;
-    if mutants::on(Mutant::ExpiryByLocalClock) {
-        proposal.stamp_ms = now.wall_ms;
-    }
+    let proposal = Proposal::decode(command).map_err(|error| core.fail(explain(error))).ok()?;
     queues.serve_reads_before(core, now, id, proposal.stamp_ms);
     if let Some(reclaimed) = own.and_then(|origin| listener.reclaim(origin.number, id)) {
         queues.reclaim(core, now, id, proposal.stamp_ms, reclaimed);

@@ -16,7 +16,6 @@ use super::pending::{
     NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, is_one_entry, linearizable_reads_of,
 };
 use crate::acl::Calls;
-use crate::mutants::{self, Mutant};
 use crate::request::call::pubsub::changes_of;
 use crate::request::shards::ELSEWHERE;
 use crate::request::shards::moved::{Moved, first_slot};
@@ -82,9 +81,6 @@ impl Cutoff {
     /// Takes in a request that the front end held when the request `failed` ended. That changes nothing
     /// if this cutoff is older than that request.
     pub fn extend(&mut self, failed: u64, held: u64) {
-        if mutants::on(Mutant::HeldRequestsBeginAnew) {
-            return;
-        }
         if failed <= self.last {
             self.extend_to(held);
         }
@@ -102,9 +98,6 @@ impl Cutoff {
 
     /// The error for a request that has had no effect yet, if it must not have one here any more.
     pub fn refusal_of(&self, pending: &PendingRequest) -> Option<Reply> {
-        if mutants::on(Mutant::PipelineGoesOnAfterFailure) {
-            return None;
-        }
         if let Some(moved) = Moved::of(&self.error) {
             return self.redirection_of(pending, moved);
         }
@@ -115,9 +108,6 @@ impl Cutoff {
     pub fn refusal_at_start(&self, pending: &PendingRequest, has_leader: bool) -> Option<Reply> {
         if linearizable_reads_of(&pending.request).is_none() || self.is_redirection() {
             return self.refusal_of(pending);
-        }
-        if mutants::on(Mutant::HeldReadsWaitAgain) {
-            return None;
         }
         (self.fails(pending) && !has_leader).then(|| self.error.clone())
     }

@@ -8,7 +8,6 @@
 //! A request that had no effect is told why it has waited: the leader is busy, or there is none.
 
 use crate::group::core::Core;
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Raft, Time};
 use crate::request::{ErrorKind, Reply};
 
@@ -26,9 +25,6 @@ pub(super) fn leads_with_majority(core: &Core, now: Time) -> bool {
 /// Whether an entry that is not applied yet is committed. Its index alone doesn't tell, because an
 /// entry of another leader may have replaced it.
 pub(super) fn is_committed(raft: &Raft, entry: EntryId) -> bool {
-    if mutants::on(Mutant::CommittedWriteExpires) {
-        return false;
-    }
     entry.index <= raft.commit()
         && raft.entries_after(entry.index.prev()).next().is_some_and(|found| found.id == entry)
 }

@@ -11,7 +11,6 @@
 use crate::acl::Claim;
 use crate::group::group::Group;
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::request::{Batch, Reply};
 
 /// Whether reads that have arrived can be served without waiting for the next turn. The first of
@@ -65,7 +64,6 @@ impl Group {
         let is_valid = self.core.fsm.check(batch).is_ok()
             && batch.format() <= self.core.fsm.format()
             && claim.check_batch(self.core.users(), batch).is_ok();
-        let waits = if mutants::on(Mutant::ReadsWaitForNothing) { false } else { waits };
         let rows = self.core.config.short_rows();
         if waits || !is_valid || self.queues.long_calls.is_turn_full(rows) {
             return None;

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use super::applying::Applying;
 use super::ticket::Ticket;
 use crate::fsm::{Fsm, Job};
-use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Time};
 use crate::request::{Batch, ErrorKind, Reply};
 
@@ -118,9 +117,6 @@ impl LongCalls {
 
     /// Counts a reply that this turn has made.
     pub fn note_reply(&mut self, bytes: usize) {
-        if mutants::on(Mutant::TurnRepliesUnlimited) {
-            return;
-        }
         self.reply_bytes_in_turn += bytes;
     }
 
@@ -190,7 +186,6 @@ impl LongCalls {
                 return Some((ticket, job.into_reply()));
             }
             Owner::Entry { number, .. } if number == self.last_entry_job => fsm.finish_job(job),
-            Owner::Entry { .. } if mutants::on(Mutant::StaleJobAccepted) => fsm.finish_job(job),
             // A snapshot has replaced the state to which this job belonged.
             Owner::Entry { .. } | Owner::Script => {}
         }

@@ -10,7 +10,6 @@ use crate::group::auth::key_rotation;
 use crate::group::group::Group;
 use crate::group::members::upgrade;
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::raft::NodeId;
 use crate::request::{Consistency, ErrorKind, Reply, Request, SecurityChange};
 
@@ -136,10 +135,7 @@ impl Group {
     /// The route of a request for the leader, if this node leads.
     fn route_at_leader(&self, pending: &PendingRequest) -> Route {
         let core = &self.core;
-        let mut is_new = core.applied.term < core.raft.term();
-        if mutants::on(Mutant::ChangeBeforeOwnCommit) {
-            is_new &= !matches!(pending.request, Request::Leave { .. });
-        }
+        let is_new = core.applied.term < core.raft.term();
         // A new leader may not have applied the last change of permissions yet.
         if is_new && core.latest_format().has(Feature::WritesAwaitNewTerm) {
             return Route::Wait(Wait::NewTerm);

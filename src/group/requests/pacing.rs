@@ -6,7 +6,6 @@ use super::reads::Read;
 use super::ticket::Ticket;
 use crate::fsm::costs::reply_forecast::Means;
 use crate::group::group::Group;
-use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Payload};
 use crate::request::{Batch, Command};
 
@@ -35,9 +34,6 @@ impl Group {
 
     /// Looks at the entries that have joined the log since the last call, and aren't applied yet.
     fn find_large_writes(&mut self) {
-        if mutants::on(Mutant::LargeWritesUnforeseen) {
-            return;
-        }
         let (raft, large_writes) = (&self.core.raft, &mut self.queues.large_writes);
         let applied = self.core.applied.index.0;
         let seen = large_writes.skip_applied(applied);

@@ -21,7 +21,6 @@ use crate::fsm::costs::reply_forecast::LargeWrites;
 use crate::group::core::Core;
 use crate::group::effects::{Outcome, Output};
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, ReadId, Time};
 use crate::request::{Batch, Consistency, ErrorKind, Reply, Request};
 
@@ -98,8 +97,6 @@ impl ConnectionQueues {
         queue.needs_read_index = level == Consistency::Linearizable
             || (queue.needs_read_index && queue.pending_reads > 1);
         let uses_read_index = queue.needs_read_index;
-        let uses_read_index =
-            if mutants::on(Mutant::ReadsAskNobody) { false } else { uses_read_index };
         let after = queue.last_write;
         let read_id = uses_read_index.then(|| core.raft.read());
         let bytes = batch.size_bytes();
@@ -246,7 +243,6 @@ impl ConnectionQueues {
     fn give_back(&mut self, core: &mut Core, write: PendingWrite) {
         let ticket = write.ticket;
         let request = write.into_request();
-        let request = if mutants::on(Mutant::ReplacedWriteRefused) { None } else { request };
         match request {
             Some(pending) => {
                 core.outputs.push_back(Output::Returned(Box::new(pending)));

@@ -22,13 +22,10 @@ use crate::group::group::Group;
 use crate::group::members::upgrade;
 use crate::group::messages::PeerMessage;
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Term, Time};
 use crate::request::shards::Order;
 use crate::request::shards::dedup::WriteId;
-use crate::request::{
-    Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request, max_answer_bytes,
-};
+use crate::request::{Batch, Consistency, ErrorKind, Reply, Request, max_answer_bytes};
 
 /// With less room for keys, eviction may fail to make room for several small writes at once.
 const LEAST_EVICTABLE_BYTES: u64 = 8 << 20;
@@ -124,9 +121,6 @@ impl Group {
         let core = &self.core;
         // Applying the first entry of a term settles the writes of all earlier ones.
         if !core.writes.has_own() || (core.leads && core.applied.term == core.raft.term()) {
-            return false;
-        }
-        if mutants::on(Mutant::ReplacedWriteOvertaken) {
             return false;
         }
         self.pending_write_of(ticket.connection).is_some_and(|entry| {
@@ -402,8 +396,6 @@ impl Group {
     fn append_write(&mut self, now: Now, write: Write, proposal: Proposal) -> Option<EntryId> {
         let Self { core, queues, .. } = self;
         let Write { ticket, deadline, origin, cost, claim, scripts, is_bundle } = write;
-        let Proposal { action, .. } = &proposal;
-        let replies_early = mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(action);
         let (entry, command) = match core.append(origin, proposal, is_bundle).map_err(explain) {
             Ok(appended) => appended,
             Err((kind, reason)) => {
@@ -414,11 +406,6 @@ impl Group {
         core.backlog.add(entry.index, now.time, cost);
         queues.open(ticket).last_write = entry;
         queues.last_appended = entry;
-        if replies_early {
-            let answer = Answer::Stored { version: entry.index.0 };
-            core.reply(ticket, Reply::Answers(vec![answer]));
-            return Some(entry);
-        }
         let entry_bytes = command.len();
         let original = scripts.map_or(Original::Entry(command), Original::Scripts);
         let original = claim.map(|claim| (original, claim));
@@ -446,10 +433,7 @@ impl Group {
     /// Whether this node executes the requests that were forwarded to the leader of this term. A
     /// node that refuses writes also refuses reads, because they may follow such a write.
     pub(crate) fn serves_as_leader(&self, term: Term) -> bool {
-        let term =
-            if mutants::on(Mutant::ForwardTermIgnored) { self.core.raft.term() } else { term };
         let leads = self.core.leads && self.core.raft.term() == term && !self.refuses_writes();
-        let leads = if mutants::on(Mutant::ForwardedOn) { true } else { leads };
         leads && self.core.fault.is_none()
     }
 
@@ -462,14 +446,4 @@ impl Group {
     pub(crate) fn may_send(&self, to: NodeId, message: &PeerMessage) -> bool {
         upgrade::may_send(&self.core, to, message)
     }
-}
-
-/// Whether the reply to a write is known before it is applied.
-fn is_unconditional_set(action: &Action) -> bool {
-    let Action::Run { batch: Batch { guards, commands }, session: None } = action else {
-        return false;
-    };
-    let is_unconditional =
-        |command: &Command| matches!(command, Command::Set { condition: Condition::Always, .. });
-    guards.is_empty() && commands.len() == 1 && commands.iter().all(is_unconditional)
 }

@@ -15,7 +15,6 @@ use crate::format::Format;
 use crate::fsm::costs::forecast::Cost;
 use crate::fsm::entries::import_step::step_of;
 use crate::group::core::Core;
-use crate::mutants::{self, Mutant};
 use crate::request::{Batch, ErrorKind, Reply, max_answer_bytes};
 use crate::types::base::limit_errors;
 
@@ -54,9 +53,6 @@ pub fn estimate(core: &mut Core, batch: &Batch, calls: &Calls) -> Cost {
     // The bounds know neither the entries of earlier leaders, nor the keys of a slot that arrives.
     let misses_writes = core.applied.term < core.raft.term() || core.fsm.refuses(batch);
     cost.may_exceed_limit |= misses_writes || answer_limits::applies_to(calls);
-    if mutants::on(Mutant::TransactionNotBounded) {
-        cost.may_exceed_limit = false;
-    }
     cost
 }
 

@@ -35,7 +35,6 @@ use crate::fsm::without_effect::always_has_effect;
 use crate::group::capacity::victims;
 use crate::group::group::Group;
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::raft::{ReadId, Time};
 use crate::request::{Batch, Reply, Request};
 
@@ -118,14 +117,11 @@ impl Group {
         // After a longer wait, as through an election, an earlier write may have been sent again
         // under an id that the shortcut doesn't know.
         let is_late = now.time >= shortcut.until;
-        let is_late = if mutants::on(Mutant::ResentWriteOvertaken) { false } else { is_late };
         if is_late {
             return Next::Log;
         }
         let follows_unsettled =
             self.core.applied < shortcut.last_appended || awaits_forward(shortcut.last_forward);
-        let follows_unsettled =
-            if mutants::on(Mutant::IdleWritePassesOthers) { false } else { follows_unsettled };
         let is_current =
             self.is_confirmed(shortcut.read_id) || self.core.raft.can_serve_reads(now.time);
         let is_due = is_current && !follows_unsettled;
@@ -182,7 +178,6 @@ impl Group {
         let kept = shortcut.kept.take().expect("the caller has found a kept reply");
         // A later leader's read index may include entries that the script hasn't seen.
         let is_valid = self.core.leads && self.core.raft.term() == kept.term;
-        let is_valid = if mutants::on(Mutant::KeptReplyOutlivesTerm) { true } else { is_valid };
         if is_valid && self.is_confirmed(shortcut.read_id) {
             return Next::Reply(kept.reply);
         }
@@ -210,18 +205,12 @@ impl Group {
     }
 
     fn is_next_in_queue(&self, pending: &PendingRequest) -> bool {
-        if mutants::on(Mutant::IdleWriteOvertakes) {
-            return true;
-        }
         let queue = self.queues.active.get(&pending.ticket.connection);
         queue.is_none_or(|queue| queue.is_idle(self.core.applied))
     }
 
     /// Whether this node has applied the read index of the reads with this id.
     fn is_confirmed(&self, read_id: ReadId) -> bool {
-        if mutants::on(Mutant::IdleWriteAsksNobody) {
-            return true;
-        }
         self.queues.confirmed >= Some(read_id)
     }
 

@@ -11,7 +11,6 @@ use super::pending::{EarliestDeadline, PendingRequest};
 use super::ticket::Ticket;
 use crate::acl::Claim;
 use crate::fsm::{Action, Proposal};
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index, Term, Time};
 use crate::request::{Batch, Consistency, Request};
 
@@ -107,10 +106,6 @@ impl Writes {
         let is_taken = |(other, _): &mut (EntryId, PendingWrite)| other.index <= entry.index;
         while let Some((other, write)) = self.by_entry.pop_front_if(is_taken) {
             self.entry_bytes -= write.entry_bytes;
-            if mutants::on(Mutant::OutcomeByIndexAlone) && other.index == entry.index {
-                settled.done = Some(write.ticket);
-                continue;
-            }
             if other == entry {
                 settled.done = Some(write.ticket);
             } else {

@@ -14,7 +14,6 @@ use super::take::OwnSnapshots;
 use crate::group::core::Core;
 use crate::group::requests::pending::{NO_LEADER, PendingRequest};
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::raft::{Index, ReadId, Time};
 use crate::request::{BackupChunk, BackupStep, ErrorKind, Reply, Request};
 
@@ -118,15 +117,9 @@ impl Backups {
     pub fn advance(&mut self, core: &mut Core, own: &mut OwnSnapshots, confirmed: Option<ReadId>) {
         let failure = own.failure.take();
         own.backup_since = Index(0);
-        let is_confirmed = |read| {
-            if mutants::on(Mutant::BackupWithoutReadIndex) {
-                return true;
-            }
-            Some(read) <= confirmed
-        };
         for backup in self.0.values_mut() {
             if let Stage::CatchingUp(read) = backup.stage
-                && is_confirmed(read)
+                && Some(read) <= confirmed
                 && let Some(PendingRequest { ticket, request, claim, .. }) = backup.pending.take()
             {
                 // Like a read, a backup is checked against the permissions in the state that it

@@ -19,7 +19,6 @@ use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::members::lag::Lag;
 use crate::group::messages::PeerMessage;
-use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Time};
 
 /// A follower skips its backlog if an entry has waited this long, plus the time of a snapshot.
@@ -43,14 +42,11 @@ pub struct Skip {
 impl Skip {
     /// Keeps the wish during a transfer, unless this node has nearly caught up by itself.
     pub fn continue_transfer(&mut self, lag: &Lag) {
-        self.target.take_if(|_| !is_behind(lag));
+        self.target.take_if(|_| !lag.is_behind_leader());
     }
 
     /// Decides anew while no snapshot is being received, and requests one if that is due.
     pub fn advance(&mut self, core: &mut Core, now: Time, lag: &Lag, may_request: bool) {
-        if mutants::on(Mutant::BacklogNeverSkipped) {
-            return;
-        }
         self.target = None;
         let Some((since, waited)) = lag.overdue(core, now) else { return };
         let Some(leader) = core.raft.leader().filter(|_| !core.leads) else { return };
@@ -58,8 +54,6 @@ impl Skip {
         // A former leader has writes of its own clients in the backlog. A snapshot would hide their
         // results, and with them the elements that they pop.
         let has_pending_writes = core.writes.has_own();
-        let has_pending_writes =
-            if mutants::on(Mutant::PendingWritesSkipped) { false } else { has_pending_writes };
         if !is_quicker
             || has_pending_writes
             || since <= core.applied.index
@@ -67,7 +61,7 @@ impl Skip {
         {
             return;
         }
-        let is_behind = is_behind(lag);
+        let is_behind = lag.is_behind_leader();
         self.target = is_behind.then_some(since);
         let asks = is_behind || !core.fsm.format().has(Feature::AppliedReports);
         if asks && may_request && now >= self.request_at {
@@ -75,11 +69,4 @@ impl Skip {
             core.send(leader, PeerMessage::Snapshot(SnapshotMessage::RequestSnapshot { since }));
         }
     }
-}
-
-fn is_behind(lag: &Lag) -> bool {
-    if mutants::on(Mutant::SharedBacklogSkipped) {
-        return true;
-    }
-    lag.is_behind_leader()
 }

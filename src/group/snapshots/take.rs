@@ -17,8 +17,7 @@ use super::jobs::{SnapshotInfo, SnapshotJob};
 use super::replay::loading_time;
 use crate::fsm::SnapshotProgress;
 use crate::group::core::Core;
-use crate::mutants::{self, Mutant};
-use crate::raft::{EntryId, Index, Membership, SnapshotMeta, Time};
+use crate::raft::{EntryId, Index, SnapshotMeta, Time};
 use crate::request::ErrorKind;
 
 /// How long to wait after a failed snapshot before the next one starts.
@@ -91,9 +90,6 @@ impl OwnSnapshots {
     /// setting and the loading of the data together. Writing a snapshot takes about as long as loading
     /// it, so here too the work stays in proportion to that of the entries.
     fn is_replay_long(&self, core: &Core) -> bool {
-        if mutants::on(Mutant::WorkStartsNoSnapshot) {
-            return false;
-        }
         let replay_time = core.replay_time.total() - self.covered_replay_time;
         let excess = replay_time.checked_sub(core.config.snapshot_replay_time);
         excess.is_some_and(|excess| excess >= loading_time(&core.fsm))
@@ -123,11 +119,7 @@ impl OwnSnapshots {
         if !core.raft.has_room() && core.raft.durable_index() < last.index {
             return;
         }
-        let membership = match core.raft.applied_membership() {
-            _ if mutants::on(Mutant::SnapshotWithoutMembership) => Membership::default(),
-            _ if mutants::on(Mutant::SnapshotWithLaterMembership) => core.raft.membership().clone(),
-            membership => membership.clone(),
-        };
+        let membership = core.raft.applied_membership().clone();
         let meta = SnapshotMeta { last, membership };
         let head = Box::new(core.fsm.begin_snapshot());
         log::info!("{} takes a snapshot at {last}", core.config.name);

@@ -35,7 +35,6 @@ use crate::group::integrity::state_check::Agreement;
 use crate::group::members::lag::Lag;
 use crate::group::messages::PeerMessage;
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index, NodeId, Term, Time};
 
 /// How long to wait for the other node before a message is sent again.
@@ -160,9 +159,6 @@ impl Snapshots {
     }
 
     fn refuses_offers(&self, now: Time) -> bool {
-        if mutants::on(Mutant::SnapshotNeverRefused) {
-            return false;
-        }
         self.refusal.is_some_and(|refusal| now < refusal.since + refusal.length)
     }
 
@@ -470,8 +466,5 @@ fn needs_offered(
         return false;
     }
     let is_later = core.raft.snapshot_offered(now, last);
-    if mutants::on(Mutant::OlderSnapshotInstalled) {
-        return true;
-    }
     since.map_or(is_later, |since| last.index >= since)
 }

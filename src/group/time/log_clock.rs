@@ -22,7 +22,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::mutants::{self, Mutant};
 use crate::raft::{Index, NodeId, Term, Time};
 
 /// Two clocks agree if they differ by no more milliseconds than this.
@@ -120,11 +119,6 @@ impl LogClock {
     /// Continues log time as a new leader. `readings` are those of the voters that elected this
     /// node, its own included; `applied_stamp_ms` is the stamp of the last applied entry.
     pub fn start_leading(&mut self, now: Now, readings: &[ClockReading], applied_stamp_ms: u64) {
-        if mutants::on(Mutant::LogTimeGoesBack) {
-            let log_us = now.wall_ms.saturating_mul(1000);
-            (self.floor_us, self.anchor) = (0, Some(Anchor { at: now.time, log_us }));
-            return;
-        }
         let estimate = readings.iter().filter_map(|reading| reading.estimate_ms).max();
         let start = estimate.unwrap_or_else(|| lower_median(readings));
         let own = self.estimate_ms(now).unwrap_or(0);

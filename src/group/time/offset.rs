@@ -24,7 +24,6 @@ use crate::format::Feature;
 use crate::fsm::Action;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Time};
 use crate::request::{Batch, Command, SessionStamp};
 
@@ -61,9 +60,6 @@ pub struct WallClocks {
 impl WallClocks {
     /// Notes the reading of a member.
     pub fn on_reading(&mut self, core: &Core, now: Time, from: NodeId, reading: WallReading) {
-        if mutants::on(Mutant::ReadReplicaClockCounted) {
-            self.readings.insert(from, (now, reading));
-        }
         if core.raft.membership().is_voter(from) {
             self.readings.insert(from, (now, reading));
         }
@@ -82,11 +78,6 @@ impl WallClocks {
         // Machines without a battery start in 1970.
         let is_possible = now.wall_ms >= core.config.built_ms;
         let voters: Vec<NodeId> = core.raft.membership().voters().collect();
-        let voters = if mutants::on(Mutant::ReadReplicaClockCounted) {
-            core.raft.membership().iter().map(|(node, _)| node).collect()
-        } else {
-            voters
-        };
         // Each voter follows the agreement, so that the probation survives a change of the leader.
         for &node in voters.iter().filter(|_| is_possible) {
             match node == core.raft.id() {
@@ -102,9 +93,6 @@ impl WallClocks {
         core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_possible);
         core.clock.wall_error_ms =
             if error_ms.unsigned_abs() > AGREEMENT_MS { error_ms } else { 0 };
-        if mutants::on(Mutant::OffsetNeverChanges) {
-            return;
-        }
         if let Some(offset_ms) = agreed_far_off(core, trusted.into_iter())
             && self.proposed <= core.applied
             && let Ok((entry, _)) = core.propose(now, Action::SetWallOffset(offset_ms))
@@ -122,9 +110,6 @@ impl WallClocks {
         batch: &Batch,
         session: Option<SessionStamp>,
     ) -> Result<(), String> {
-        if mutants::on(Mutant::DeadlineByWrongTime) {
-            return Ok(());
-        }
         if !batch.commands.iter().any(Command::has_absolute_expiry)
             || !core.fsm.format().has(Feature::ClockOffset)
             || session.is_some_and(|stamp| core.fsm.is_retry(stamp))
@@ -162,7 +147,6 @@ impl WallClocks {
         };
         self.agreement = of_all.map(|offset_ms| (offset_ms, since(offset_ms)));
         let has_proved = self.agreement.is_some_and(|(_, since)| now.since(since) >= PROBATION);
-        let has_proved = if mutants::on(Mutant::DoubtedClocksCount) { true } else { has_proved };
         readings().filter(|it| has_proved || !it.is_doubted).map(|it| it.offset_ms).collect()
     }
 }

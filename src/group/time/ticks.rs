@@ -19,7 +19,6 @@ use crate::group::capacity::victims::{is_any_due, is_short_of_memory};
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
 use crate::group::requests::reads::Reads;
-use crate::mutants::{self, Mutant};
 use crate::raft::message::VoteResponse;
 use crate::raft::{Envelope, Index, Message, NodeId, Time};
 
@@ -69,7 +68,6 @@ pub fn lead(core: &mut Core, now: Now) {
     let has_third = core.raft.membership().voters().count() > 2;
     // Only in format 2 do writes wait until the leader has applied an entry of its term.
     let can_wait = core.latest_format().has(Feature::WritesAwaitNewTerm);
-    let can_wait = if mutants::on(Mutant::NoThirdGuess) { false } else { can_wait };
     if !(is_disputed && has_third && can_wait && now.time < until) {
         core.clock.undecided_until = None;
         core.clock.start_leading(now, &readings, core.fsm.log_time_ms());
@@ -158,7 +156,6 @@ fn unapplied_stamp_ms(core: &Core) -> u64 {
 fn next_tick_ms(core: &Core) -> Option<u64> {
     let due_ms = core.fsm.next_deadline_ms()?;
     let needs_round = is_any_due(core) && core.clock.last_tick <= core.applied.index;
-    let needs_round = if mutants::on(Mutant::NoTicksBetweenWrites) { false } else { needs_round };
     (needs_round || due_ms > unapplied_stamp_ms(core)).then_some(due_ms)
 }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::{Change, Details, FIRST_NAME, Map, Report, Shard, ShardId, Slots, Stage, Standing};
-use crate::mutants::{self, Mutant};
 
 /// No lost shard has given out this many versions more than the others.
 const VERSION_MARGIN: u64 = 1 << 40;
@@ -120,9 +119,6 @@ impl Candidate {
     }
 
     fn kinship(&self, other: &Self) -> Kinship {
-        if mutants::on(Mutant::ForeignShardRelinked) {
-            return Kinship::Related;
-        }
         if !self.known_ids().is_disjoint(&other.known_ids()) {
             return Kinship::Related;
         }

@@ -28,7 +28,6 @@ use super::wait_queues::{Place, WaitQueues, size_bytes};
 use super::waiters::is_nil;
 use crate::group::requests::pending::PendingRequest;
 use crate::group::{Group, Ticket};
-use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Time};
 use crate::request::{Call, ErrorKind, Reply};
 
@@ -113,9 +112,6 @@ impl Seniority {
         let Some((call, timeout)) = pending.claim.blocking_call(&pending.request) else {
             return false;
         };
-        if mutants::on(Mutant::NearestWaiterWins) {
-            return false;
-        }
         call.is_write() && {
             self.note_attempt(group, now, pending.ticket, call, timeout, node());
             self.holds_attempt(group, now, pending.ticket)
@@ -150,8 +146,6 @@ impl Seniority {
         self.arrivals += 1;
         let members = group.raft().membership();
         let is_awaited = !node.is_some_and(|node| members.is_read_replica(NodeId(node)));
-        let is_awaited =
-            if mutants::on(Mutant::PopWaitsForReadReplica) { true } else { is_awaited };
         let waiter = Waiter {
             node,
             is_awaited,

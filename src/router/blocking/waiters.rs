@@ -30,7 +30,6 @@ use crate::acl::Claim;
 use crate::group::requests::listener::BetweenEntries;
 use crate::group::requests::pending::PendingRequest;
 use crate::group::{Group, Input, Now, Ticket};
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::event::Event;
 use crate::request::shards::ELSEWHERE;
@@ -184,9 +183,6 @@ impl Waiters {
     /// Whether this is the ticket of a waiter whose connection ends. No attempt may begin for it.
     #[inline]
     pub fn is_abandoned(&self, ticket: Ticket) -> bool {
-        if mutants::on(Mutant::AttemptAfterHangUp) {
-            return false;
-        }
         let waiter = self.by_connection.get(&ticket.connection);
         waiter.is_some_and(|waiter| waiter.ticket == ticket && waiter.ending == Unblock::Close)
     }
@@ -353,13 +349,6 @@ impl Waiters {
         self.reads = 0;
         (0..STEPS_PER_TURN).try_for_each(|_| self.check_next_key(group));
         (0..LOOKS_PER_TURN).try_for_each(|_| self.take_next_look(group, now));
-        if mutants::on(Mutant::TimeoutIgnoresAttempt) {
-            let late = self
-                .by_connection
-                .values_mut()
-                .filter(|it| it.deadline <= self.now && it.starts_in == 0);
-            late.for_each(|it| it.set_timer(&mut self.timers, Some(Time::ZERO)));
-        }
         for _ in 0..STEPS_PER_TURN {
             let Some(&(_, Place { connection, .. })) =
                 self.timers.first().filter(|(at, _)| *at <= self.now)
@@ -369,11 +358,6 @@ impl Waiters {
             let waiter = self.by_connection.get_mut(&connection).expect("a timer has a waiter");
             // Even the shortest timeout leaves time for one attempt, unless the client is gone.
             let needs_attempt = waiter.starts_in > 0 && waiter.ending != Unblock::Close;
-            let needs_attempt = if mutants::on(Mutant::AttemptAfterHangUp) {
-                waiter.starts_in > 0
-            } else {
-                needs_attempt
-            };
             if waiter.deadline <= self.now && !needs_attempt && !waiter.outwaits_leader() {
                 replies.push((waiter.ticket, waiter.last_reply()));
                 self.remove(connection, EntryId::ZERO);

@@ -41,7 +41,6 @@ use crate::group::requests::pending::{
     OUTCOME_UNKNOWN, PendingRequest, Reclaimed, is_one_entry, is_retryable, reads_of,
 };
 use crate::group::{Author, Forward, Group, Inquiry, LeaderReply, Outcome, PeerMessage};
-use crate::mutants::{self, Mutant};
 use crate::raft::{Index, NodeId, Raft, Term, Time};
 use crate::request::bytes::LIST_LIMIT;
 use crate::request::{ErrorKind, Reply, Request};
@@ -132,9 +131,6 @@ impl Forwarding {
         self.sent.insert(SentForward { id, pending, path, bytes, is_traced, is_committed: false });
         let forward = Forward { id, term: path.term, timeout, connection, request, author };
         let message = relay::address(path.leader, path.relay, PeerMessage::Forward(forward));
-        if mutants::on(Mutant::ForwardedTwice) {
-            clients.messages.push(message.clone());
-        }
         clients.messages.push(message);
     }
 
@@ -183,9 +179,6 @@ impl Forwarding {
         if matches!(reply, COMMIT_NOTICE) {
             let span = group.config().request_timeout.max(NOTICE_SPAN);
             let is_its_leader = self.sent.get(id).is_some_and(|sent| sent.path.leader == from);
-            if mutants::on(Mutant::CommitNoticeIgnored) {
-                return;
-            }
             if is_its_leader {
                 self.sent.postpone(id, now + span);
             }
@@ -216,9 +209,6 @@ impl Forwarding {
             && applied > group.applied()
             && matches!(reply, Reply::Answers(_))
             && reads_of(&pending.request).is_none();
-        if mutants::on(Mutant::ReplyBeforeInvalidation) {
-            return clients.tell(pending.ticket, Outcome::Reply(reply), applied);
-        }
         if precedes_invalidation {
             return self.delayed.add(now, pending.ticket, LeaderReply { reply, applied });
         }
@@ -246,9 +236,6 @@ impl Forwarding {
     /// Stops relying on the log for the present writes, because a snapshot may hide their entries.
     pub fn stop_tracing(&mut self, connections: &mut Connections) {
         self.sent.restore_deadlines();
-        if mutants::on(Mutant::ResentAfterSnapshot) {
-            return;
-        }
         for sent in self.sent.iter_mut() {
             if std::mem::take(&mut sent.is_traced)
                 && let Some(forwarded) = forwarded_of(connections, sent)
@@ -267,9 +254,6 @@ impl Forwarding {
         }
         let applied_term = group.applied().term;
         let has_no_traced = |connection| {
-            if mutants::on(Mutant::ForwardRetriesUnknown) {
-                return true;
-            }
             clients.connections.get(connection).is_none_or(|it| it.forwarded.traced == 0)
         };
         let term = led_term.map_or(applied_term, |term| term.max(applied_term));

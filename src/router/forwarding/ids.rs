@@ -8,7 +8,6 @@ use super::relay::Path;
 use crate::group::requests::pending::{EarliestDeadline, PendingRequest, is_one_entry};
 use crate::group::requests::ticket::Ticket;
 use crate::group::{Forward, Inquiry, Origin, Run, Source};
-use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Term, Time};
 
 /// The number of lower bits of a request id that count the requests. The bits above them differ
@@ -135,8 +134,6 @@ impl SentForwards {
         }
         let is_late = |sent: &SentForward| sent.pending.deadline <= now && !sent.is_committed;
         let reads_log = self.iter().any(|sent| sent.is_traced && is_late(sent));
-        let reads_log =
-            if mutants::on(Mutant::CommittedForwardExpires) { false } else { reads_log };
         if reads_log {
             for id in committed {
                 if let Some(sent) = self.sent.get_mut(id) {
@@ -157,9 +154,6 @@ impl SentForwards {
     /// Lets the deadlines of the committed writes count again, because this node may never apply
     /// their entries.
     pub fn restore_deadlines(&mut self) {
-        if mutants::on(Mutant::CommittedForwardWaitsForEver) {
-            return;
-        }
         for sent in self.sent.values_mut().filter(|sent| sent.is_committed) {
             sent.is_committed = false;
             self.due.note(sent.pending.deadline);
@@ -257,9 +251,6 @@ impl ReceivedForwards {
         let highest = seen.highest.entry(relay).or_default();
         let is_new = id > seen.ended_id.max(*highest);
         *highest = id.max(*highest);
-        if mutants::on(Mutant::ForwardedTwice) {
-            return true;
-        }
         is_new
     }
 

@@ -25,7 +25,6 @@ use std::time::Duration;
 use super::id_map::IdMap;
 use super::ids::Sender;
 use crate::group::{Forward, Inquiry, LeaderReply, Run};
-use crate::mutants::{self, Mutant};
 use crate::raft::NodeId;
 use crate::request::Reply;
 
@@ -122,7 +121,6 @@ impl StoredReplies {
         let Some(author) = &forward.author else { return true };
         let Some(instance) = self.of_instance(from, author.run) else { return true };
         let is_closed = forward.id <= instance.closed_id;
-        let is_closed = if mutants::on(Mutant::ExecutedAfterRefusal) { false } else { is_closed };
         if is_closed {
             return false;
         }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use crate::format::Feature;
 use crate::group::{Group, PeerMessage};
-use crate::mutants::{self, Mutant};
 use crate::raft::{Index, NodeId, Raft, Time};
 use crate::request::{Problem, Severity};
 
@@ -90,7 +89,6 @@ impl Problems {
     fn seen(&self, group: &Group, now: Time) -> Vec<Problem> {
         let raft = group.raft();
         let problem_of = |(&node, &(_, since)): (&NodeId, &(Index, Time))| {
-            let since = if mutants::on(Mutant::HangingDiskCounts) { now } else { since };
             let is_own_fault = node == raft.id() && !group.serves();
             Some(if is_own_fault && raft.membership().is_read_replica(node) {
                 // It may only be too small for the data.

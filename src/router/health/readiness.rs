@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::problems::{Problems, unresponsive};
 use crate::group::{Group, PeerMessage};
-use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
 use crate::request::{Availability, Health, Problem, Replica, Severity, spare_voters};
 use crate::router::forwarding::peers::Peers;
@@ -106,7 +105,6 @@ impl Monitor {
     fn is_ready(&self, raft: &Raft) -> bool {
         let members = raft.applied_membership();
         let has_role = members.is_voter(raft.id()) || members.is_read_replica(raft.id());
-        let has_role = if mutants::on(Mutant::ReadyBeforeVoter) { true } else { has_role };
         self.has_caught_up && has_role
     }
 

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::group::SharedPush;
-use crate::mutants::{self, Mutant};
 use crate::request::call::pubsub::{Topic, TopicKind};
 use crate::request::event::put_bulk;
 use crate::request::glob::Pattern;
@@ -138,9 +137,6 @@ impl Body<'_> {
     /// The size of the next copy, or 0 if the body has to be shared.
     fn copy_bytes(&self) -> usize {
         let bytes = self.size_bytes();
-        if mutants::on(Mutant::MessageCopiedPerPattern) {
-            return bytes;
-        }
         if self.copied_bytes + bytes <= COPIED_BYTES { bytes } else { 0 }
     }
 

@@ -19,7 +19,6 @@ use super::held_messages::HeldMessages;
 use super::starts::Starts;
 use super::topics::{Stage, Standing, Topics, standing_in};
 use crate::group::{Group, SharedPush, Ticket};
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index, Time};
 use crate::request::call::pubsub::{
     Changes, Owner, Topic, is_replicated, may_get_notifications, request_to_end,
@@ -185,9 +184,6 @@ impl Subscribers {
 
     /// Begins to collect the messages on the topics that a request adds.
     fn collect(&mut self, sequence: u64) {
-        if mutants::on(Mutant::CollectsFromConfirmation) {
-            return;
-        }
         let Some(pending) = self.pending.get_mut(&sequence) else { return };
         let Ticket { connection, number } = pending.ticket;
         let Some(topics) = self.topics.get_mut(&connection) else { return };
@@ -304,9 +300,6 @@ impl Subscribers {
         } else if now < self.instances_due_at || self.sent.contains_key(&self.instance_removal) {
             return None;
         }
-        if mutants::on(Mutant::DeadRunSubscribes) {
-            return None;
-        }
         self.instances_due_at = now + INTERVAL;
         let request = request_to_end(group.ended_subscriber_instance(now)?);
         self.instance_removal = self.sequence + 1;
@@ -336,15 +329,6 @@ impl Subscribers {
         events.retain(|event| {
             matches!(event, Entry { .. } | Message { .. } | Subscriptions { .. } | Gap | Stalled)
         });
-        if mutants::on(Mutant::MessagesReversed) {
-            events.reverse();
-        }
-        if mutants::on(Mutant::MessageDeliveredTwice) {
-            events.extend(events.last().cloned());
-        }
-        if mutants::on(Mutant::SilentGap) {
-            events.retain(|event| *event != Gap);
-        }
         if self.backlog_bytes > MAX_BACKLOG_BYTES {
             log::warn!("messages arrive faster than this node can deliver them");
             (self.backlog, self.backlog_bytes) = ([Step::Event(Gap)].into(), 0);

@@ -27,7 +27,6 @@ use std::collections::VecDeque;
 
 use crate::group::Group;
 use crate::group::requests::pending::PendingRequest;
-use crate::mutants::{self, Mutant};
 use crate::request::{Reply, Request};
 
 /// A request begins only while the requests in flight before it, and their expected replies, are
@@ -155,20 +154,11 @@ impl Window {
         }
         // Thousands of idle workers must not narrow the other windows.
         let is_blocking = pending.claim.blocking_call(&pending.request).is_some();
-        let mut sizes = Sizes {
+        let sizes = Sizes {
             requests: usize::from(!is_blocking),
             request_bytes: pending.request.size_bytes(),
             reply_bytes: self.forecast_reply(totals, group, pending),
         };
-        if mutants::on(Mutant::WindowNeverFull) {
-            sizes.reply_bytes = 0;
-        }
-        if mutants::on(Mutant::RequestCountUncounted) {
-            sizes.requests = 0;
-        }
-        if mutants::on(Mutant::RequestBytesUncounted) {
-            sizes.request_bytes = 0;
-        }
         self.charges.push_back(Charge { number: pending.ticket.number, sizes });
         self.charged.add(sizes);
         totals.charged.add(sizes);
@@ -190,9 +180,6 @@ impl Window {
             if self.written_bytes > 0 && group.has_applied_all_of(ticket.connection) {
                 self.written_bytes = 0;
             }
-        }
-        if mutants::on(Mutant::OwnWritesUnforeseen) {
-            self.written_bytes = 0;
         }
         let Request::Run { batch, .. } = request else { return 0 };
         // Trying a read doubles its work, which a client without a pipeline shouldn't pay.
@@ -254,9 +241,6 @@ impl Window {
         connection: u64,
     ) -> Vec<PendingRequest> {
         let excess_bytes = std::mem::take(&mut self.excess_bytes);
-        if mutants::on(Mutant::ExcessRepliesUncounted) {
-            return Vec::new();
-        }
         let numbers = self.charges.iter().rev().map(|charge| charge.number);
         let reads = group.take_back_last_reads(connection, numbers);
         for Charge { sizes, .. } in self.charges.drain(self.charges.len() - reads.len()..) {
@@ -273,9 +257,7 @@ impl Window {
     /// Whether paused requests may begin. Large writes go on when half of the window is free, which
     /// keeps the log busy. Large replies have to be made first, because they correct the estimates.
     pub fn can_go_on(&self) -> bool {
-        let awaits_client =
-            if mutants::on(Mutant::PauseIgnoresClient) { false } else { self.awaits_client() };
-        !awaits_client
+        !self.awaits_client()
             && self.charged.request_bytes < WINDOW_BYTES / 2
             && self.charged.reply_bytes < SMALL_REPLIES_BYTES
     }

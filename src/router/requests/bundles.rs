@@ -28,7 +28,6 @@ use super::cluster_port::ClusterClients;
 use crate::acl::{Calls, Claim};
 use crate::format::Feature;
 use crate::group::{Group, Input, Ticket};
-use crate::mutants::{self, Mutant};
 use crate::request::shards::moved::Moved;
 use crate::request::shards::slot_of;
 use crate::request::{Batch, Call, Category, Command, Condition, Declaration, Key, Reply, Request};
@@ -175,9 +174,6 @@ fn small_write_in<'a>(group: &Group, request: &'a Request, claim: &Claim) -> Opt
 }
 
 fn is_allowed(group: &Group, claim: &Claim, batch: &Batch) -> bool {
-    if mutants::on(Mutant::DenialShared) {
-        return true;
-    }
     claim.check_batch(group.users(), batch).is_ok()
 }
 
@@ -221,9 +217,6 @@ struct WrittenStreams<'a>(SmallVec<[&'a Key; 4]>);
 impl<'a> WrittenStreams<'a> {
     /// Notes the next command. Returns whether it can join the bundle.
     fn admit(&mut self, command: &'a Command) -> bool {
-        if mutants::on(Mutant::BundleHidesEntries) {
-            return true;
-        }
         let mut is_written = false;
         command.each_key(&mut |key| is_written |= self.0.contains(&key));
         if let Command::Call(call) = command

@@ -17,7 +17,6 @@ use std::collections::VecDeque;
 use super::backpressure::Window;
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::{PendingRequest, Wait};
-use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::router::forwarding::relay::Path;
 
@@ -86,9 +85,6 @@ impl Forwarded {
     /// Whether the next request may take this path. Earlier requests on another path may have to be
     /// sent again, ahead of it.
     pub fn may_follow(&self, path: Path) -> bool {
-        if mutants::on(Mutant::ForwardOvertaken) {
-            return true;
-        }
         self.count == 0 || self.path == Some(path)
     }
 
@@ -99,9 +95,6 @@ impl Forwarded {
 
     /// Whether executing this request now would be out of order.
     pub fn is_overtaken(&self, pending: &PendingRequest) -> bool {
-        if mutants::on(Mutant::ResentOutOfOrder) {
-            return false;
-        }
         self.no_retry_before > pending.ticket.number
     }
 }

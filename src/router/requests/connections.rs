@@ -14,9 +14,8 @@ use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, Wait};
 use crate::group::{Group, Source, Ticket};
-use crate::mutants::{self, Mutant};
 use crate::raft::Time;
-use crate::request::{ErrorKind, Reply, Request};
+use crate::request::{ErrorKind, Reply};
 
 /// See the [module](self).
 #[derive(Debug, Default)]
@@ -82,9 +81,6 @@ impl Connections {
     /// Moves the connections that have had their turn behind the others. Without this, one client's
     /// pipeline could starve all other clients.
     pub fn move_back(&mut self, served: &BTreeSet<u64>) {
-        if mutants::on(Mutant::PipelineKeepsItsPlace) {
-            return;
-        }
         if !served.is_empty() {
             self.waiting.sort_by_key(|id| served.contains(id));
         }
@@ -104,12 +100,6 @@ impl Connections {
             && let Some(cutoff) = &mut connection.cutoff
         {
             cutoff.extend_to(number);
-        }
-        if mutants::on(Mutant::WriteOvertakesHeldReads)
-            && matches!(&pending.request, Request::Run { batch, .. } if batch.is_write())
-            && connection.is_paused()
-        {
-            return true;
         }
         !connection.is_paused() && connection.window.charge(&mut self.totals, group, pending)
     }

@@ -15,7 +15,6 @@ use crate::acl::Claim;
 use crate::group::requests::offer::{Caller, Offer};
 use crate::group::requests::pending::{PendingRequest, Wait, is_one_entry, reads_of};
 use crate::group::{Group, Now, Origin, Source, Ticket};
-use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Time};
 use crate::request::shards::moved::Moved;
 use crate::request::{Consistency, Reply, Request};
@@ -417,9 +416,6 @@ impl Router {
             pending.shortcut = None;
             // The attempt of a waiter could pop an element for a client that has hung up.
             has_write |= is_one_entry(&pending.request) && !waiters.has(pending.ticket);
-        }
-        if mutants::on(Mutant::IdleWriteHoldsLane) {
-            return;
         }
         let path = self.path();
         if has_write && path.is_some() && !self.are_queues_stopped() {

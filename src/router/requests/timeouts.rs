@@ -24,7 +24,6 @@ use crate::format::Feature;
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, Wait};
 use crate::group::{Group, Outcome, Source};
-use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::request::{ErrorKind, Reply};
 
@@ -35,9 +34,6 @@ const UNKNOWN_WRITE: &str = "a write of this key may still take effect, not appl
 
 /// The time at which a leader gives up on a request that has waited for it since `since`.
 pub fn gives_up_at(since: Time, deadline: Time) -> Time {
-    if mutants::on(Mutant::BusyOnlyAtDeadline) {
-        return deadline;
-    }
     since + deadline.since(since) * 3 / 4
 }
 
@@ -60,9 +56,6 @@ impl Start {
         // of an older version wouldn't wait as long as its leader.
         let has_fixed_deadline = pending.claim.calls == Calls::Exempt
             || (is_of_peer && !group.fsm().format().has(Feature::PipelineTimeouts));
-        if mutants::on(Mutant::OwnRequestsUseUpTimeout) {
-            return Self::Fixed;
-        }
         if has_fixed_deadline {
             return Self::Fixed;
         }

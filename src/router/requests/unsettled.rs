@@ -21,7 +21,6 @@ use std::time::Duration;
 use crate::format::{Feature, Format};
 use crate::group::Ticket;
 use crate::group::requests::pending::linearizable_reads_of;
-use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index, Term, Time};
 use crate::request::{Batch, Command, Consistency, Guard, Key, Many, Reply, Request, Verb};
 
@@ -149,9 +148,6 @@ impl Unsettled {
 
     /// Notes that a write has had no effect, and waits to be sent again.
     pub fn note_resend(&mut self, now: Time) {
-        if mutants::on(Mutant::ResentWriteOvertaken) {
-            return;
-        }
         self.resends_until = now + RESEND_SPAN;
     }
 
@@ -164,9 +160,6 @@ impl Unsettled {
     fn has_key_of(&mut self, request: &Request) -> bool {
         // A client that accepts stale data never waits.
         let Some(batch) = linearizable_reads_of(request) else { return false };
-        if mutants::on(Mutant::ReadPassesUnknownWrite) {
-            return false;
-        }
         let has = |key| self.keys.range((key, 0)..=(key, u64::MAX)).next().is_some();
         let mut is_written = false;
         each_key(batch, &mut |key| is_written |= has(key) || has(ANY_KEY));
@@ -178,8 +171,6 @@ impl Unsettled {
     pub fn has_forward_through(&mut self, now: Time, id: u64) -> bool {
         let is_meant = |unknown: &Unknown| unknown.forwards.is_some_and(|(first, _)| first <= id);
         let has_unknown = self.unknown.values().any(is_meant);
-        let has_unknown =
-            if mutants::on(Mutant::UnknownWriteOvertaken) { false } else { has_unknown };
         self.is_awaited |= has_unknown;
         has_unknown
             || now < self.resends_until
@@ -246,9 +237,6 @@ impl Unsettled {
     /// The connection for which a request is forwarded: its own, unless it is an empty write.
     #[inline]
     pub fn connection_for(&self, ticket: Ticket) -> u64 {
-        if mutants::on(Mutant::EmptyWriteTakesOwnWay) {
-            return ticket.connection;
-        }
         if ticket.connection != Ticket::SETTLING {
             return ticket.connection;
         }

@@ -22,7 +22,6 @@ use std::mem;
 use bytes::Bytes;
 
 use crate::group::{SharedPush, Ticket};
-use crate::mutants::{self, Mutant};
 use crate::request::event::{Event, put_bulk};
 use crate::request::tracking::{Mode, Note, Tracked, Writer};
 use crate::types::base::key::HIDDEN;
@@ -287,9 +286,6 @@ impl Trackers {
 
     /// Invalidates those keys of a write before its reply whose usual invalidation may come later.
     fn invalidate_early(&mut self, OwnWrite { ticket, keys }: OwnWrite) {
-        if mutants::on(Mutant::OwnInvalidationWaitsForRead) {
-            return;
-        }
         let tracker = &self.all[&ticket.connection];
         if tracker.held.back().is_none_or(|(read, _)| *read <= tracker.replied) {
             return;
@@ -338,8 +334,6 @@ impl Trackers {
             }
         }
         let is_scarce = self.held_bytes > MAX_ALL_HELD_BYTES;
-        let is_scarce =
-            if mutants::on(Mutant::HeldInvalidationsUnlimited) { false } else { is_scarce };
         for (bytes, connection) in holders {
             if is_scarce || bytes > MAX_HELD_BYTES {
                 closed.push(connection);
@@ -436,9 +430,6 @@ impl Trackers {
                 (!keys.is_empty()).then(|| encode_keys(&keys))
             };
             let Some(shared) = without(None) else { continue };
-            if mutants::on(Mutant::InvalidationsUnlimited) {
-                self.turn_bytes = 0;
-            }
             self.turn_bytes += shared.len();
             for &connection in connections {
                 if self.turn_bytes > MAX_TURN_BYTES {

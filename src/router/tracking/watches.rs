@@ -16,7 +16,6 @@ use std::ops::RangeInclusive;
 
 use crate::acl::{Calls, Claim};
 use crate::group::Ticket;
-use crate::mutants::{self, Mutant};
 use crate::raft::Index;
 use crate::request::event::Event;
 use crate::request::{Answer, Batch, Key, MAX_WATCHED_KEYS, Reply, Request};
@@ -141,7 +140,6 @@ impl Watches {
                         watch.stored_at = watch.stored_at.max(entry);
                     }
                 }
-                Event::Gap if mutants::on(Mutant::WatchSurvivesSnapshot) => {}
                 Event::Gap => self.by_key.values_mut().for_each(|watch| watch.stored_at = applied),
                 _ => {}
             }
@@ -157,9 +155,6 @@ impl Watches {
         let mut absent = exec.guards.iter().filter(|guard| guard.version == 0);
         let holds = absent.all(|guard| has_stayed_absent(&guard.key));
         self.close(connection);
-        if mutants::on(Mutant::WatchMissesDeletedKey) {
-            return true;
-        }
         holds
     }
 

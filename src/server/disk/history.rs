@@ -25,7 +25,6 @@ use parking_lot::Mutex;
 use super::discard;
 use super::folder::PlainFile;
 use crate::frontend::Shared;
-use crate::mutants::{self, Mutant};
 use crate::raft::Index;
 use crate::router::Router;
 use crate::server::system::os;
@@ -111,7 +110,6 @@ impl Keeper {
         loop {
             let now = os::now();
             let agrees = router.borrow().group().has_agreeing_clock(now);
-            let agrees = if mutants::on(Mutant::HistoryPrunedByOwnClock) { true } else { agrees };
             self.agreed_now_ms.store(if agrees { now.wall_ms } else { 0 }, Relaxed);
             router.borrow_mut().set_history_since(self.since_ms.load(Relaxed));
             shared.set_warnings("history", Vec::from_iter(self.shortfall.lock().clone()));
@@ -226,9 +224,6 @@ impl Keeper {
 
     /// The cluster's time at the last command in a snapshot; `None` if its header is unreadable.
     fn written_ms(&self, last: Index, path: &Path) -> Option<u64> {
-        if mutants::on(Mutant::HistoryDatedByOwnClock) {
-            return None;
-        }
         if let Some(&known) = self.written_ms.lock().get(&last) {
             return Some(known);
         }

@@ -14,7 +14,6 @@ use crate::address::is_known_as;
 use crate::client::Client;
 use crate::format::Feature;
 use crate::group::Peer;
-use crate::mutants::{self, Mutant};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
 use crate::raft::{ClusterId, Member};
 use crate::request::{ErrorKind, MemberInfo, RebuildReason, Reply, Request};
@@ -168,7 +167,6 @@ pub async fn answer(
         }
         let reply = call(Request::Rebuild { name: hello.sender.name.clone(), reason }).await;
         let is_repair = reason == RebuildReason::Damaged;
-        let is_repair = if mutants::on(Mutant::RepairByName) { false } else { is_repair };
         let checked = if is_repair { check_member(&hello.sender, access).await } else { Ok(()) };
         checked.and(done(reply))
     };

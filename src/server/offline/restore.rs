@@ -15,7 +15,6 @@ use clap::Parser;
 
 use crate::fsm::Fsm;
 use crate::group::Evidence;
-use crate::mutants::{self, Mutant};
 use crate::os;
 use crate::raft::{EntryId, Membership, Payload, Term};
 use crate::server::config::Flags;
@@ -124,9 +123,6 @@ impl Remains<'_> {
     /// Whether the acknowledged indexes in any of these directories show that this one has lost
     /// entries.
     fn is_old_copy(&self, all: &[Remains]) -> bool {
-        if mutants::on(Mutant::OldCopyRecovered) {
-            return false;
-        }
         let mut own = all.iter().filter_map(|it| it.evidence.acknowledged.get(&self.journal.node));
         self.evidence.is_lost || own.any(|it| it.is_missing_from(self.term, self.last))
     }

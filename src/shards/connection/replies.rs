@@ -6,7 +6,6 @@ use super::{Connection, Progress, Scope, Sent};
 use crate::group::Ticket;
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::PendingRequest;
-use crate::mutants::{self, Mutant};
 use crate::request::shards::ShardId;
 use crate::request::shards::moved::Moved;
 use crate::request::{Answer, ErrorKind, Reply, Value};
@@ -77,9 +76,6 @@ impl Connection {
         let mut overtaken = BTreeSet::new();
         while let Some(Sent { shard, target, progress, .. }) = self.sent.pop_back() {
             let Progress::Refused(mut pending, refusal) = progress else {
-                if mutants::on(Mutant::RefusedRequestOvertaken) {
-                    continue;
-                }
                 overtaken.insert(target);
                 continue;
             };

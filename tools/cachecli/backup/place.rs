@@ -8,7 +8,6 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use raftcache::mutants::{self, Mutant};
 use raftcache::os::{self, Readers};
 use serde_json::Value;
 
@@ -26,9 +25,6 @@ pub enum Place {
 impl Place {
     /// Finds out what a path of rclone leads to. Fails if that doesn't exist.
     pub fn open(place: &str) -> io::Result<Self> {
-        if mutants::on(Mutant::MissingPlaceCreated) {
-            return Ok(Self::Remote(place.to_owned()));
-        }
         if Path::new(place).is_absolute() {
             return Self::open_folder(Path::new(place));
         }
@@ -121,9 +117,6 @@ fn write_durably(folder: &Path, path: &str, mut content: impl Read) -> io::Resul
         }
         let mut file = os::create_new(&target, Readers::Owner)?;
         io::copy(&mut content, &mut file)?;
-        if mutants::on(Mutant::CopyNotSynced) {
-            return Ok(());
-        }
         file.sync_all()?;
         parents.iter().copied().chain([folder]).try_for_each(sync_folder)
     };

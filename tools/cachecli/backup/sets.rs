@@ -9,7 +9,6 @@ use std::time::Duration;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use raftcache::mutants::{self, Mutant};
 
 /// The time in the name of a set. It has no colon, which rclone could take for the end of a remote.
 const TIME_FORMAT: &str = "%Y-%m-%dT%H%M%SZ";
@@ -30,11 +29,9 @@ impl Retention {
         let mut sets = Vec::from_iter(dated);
         // A clock that was ahead has named the sets from the future, so they may be the oldest of all.
         // They stay, but don't take the place of any other.
-        let latest = if mutants::on(Mutant::FutureSetsCount) { Duration::MAX } else { now };
-        sets.retain(|&(time, _)| time <= latest);
+        sets.retain(|&(time, _)| time <= now);
         sets.sort_unstable();
-        let count = if mutants::on(Mutant::NewestSetsPruned) { 0 } else { self.count };
-        sets.truncate(sets.len().saturating_sub(count));
+        sets.truncate(sets.len().saturating_sub(self.count));
         let oldest_kept = now.saturating_sub(self.age);
         sets.into_iter().filter(|&(time, _)| time < oldest_kept).map(|(_, name)| name).collect()
     }

@@ -14,8 +14,6 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use raftcache::mutants::{self, Mutant};
-
 use super::parts::{Part, file_name};
 use super::place::Place;
 use super::rclone::{self, within};
@@ -142,9 +140,6 @@ fn prune(folder: &str, retention: &Retention, now: Duration) -> io::Result<()> {
 /// are meant to protect the backups.
 fn delete_set(set: &str) -> io::Result<()> {
     let step = |words: &[&str]| rclone::run_if_present(rclone::command(words).arg(set)).map(drop);
-    if mutants::on(Mutant::SetPurged) {
-        return step(&["purge"]);
-    }
     // The marker goes first, so that an interruption leaves no set that only looks complete.
     step(&["delete", "--include", &format!("/{COMPLETE}")])?;
     step(&["delete"])?;

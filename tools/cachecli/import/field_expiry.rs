@@ -6,8 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use raftcache::mutants::{self, Mutant};
-
 use super::ended;
 use super::link::Reply;
 use crate::commands::Failure;
@@ -94,9 +92,6 @@ pub fn translate(commands: &mut [Reply], db: u64, ask: Ask) -> Result<(), Failur
                 ));
             }
             fields.retain(|field| state_of(field) != Some(State::Lasting));
-        }
-        if mutants::on(Mutant::LastingFieldExpires) {
-            fields = expire.arguments.to_vec();
         }
         let comparison = if expire.has("lt") { b"LT" } else { b"GT" };
         let count = fields.len().to_string();

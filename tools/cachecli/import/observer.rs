@@ -6,8 +6,6 @@
 
 use std::time::{Duration, Instant};
 
-use raftcache::mutants::{self, Mutant};
-
 use super::link::{Link, Reply};
 use super::position::Place;
 use super::server::{Info, SHORT_PATIENCE, Server};
@@ -56,9 +54,6 @@ impl Observer {
 
     /// Like [`Self::ask`], on a new connection if the answer can show a move.
     pub fn ask_anew(&mut self, server: &Server) -> Answer {
-        if mutants::on(Mutant::FollowTrustsOldLink) {
-            return self.ask_on_link(server);
-        }
         if self.names_stream {
             self.disconnect();
         }

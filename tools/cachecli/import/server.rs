@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use percent_encoding::percent_decode_str;
 use raftcache::client::{Error, Trust, dialled};
 use raftcache::command_line;
-use raftcache::mutants::{self, Mutant};
 
 use super::link::{Link, Reply, joined};
 use super::nodes::Node;
@@ -201,9 +200,6 @@ impl Server {
     /// Connects to an address, and fails unless the node with this id answers there.
     fn reach(&self, address: &str, id: &str) -> io::Result<Link> {
         let mut link = self.log_in(address, FIRST_PATIENCE)?;
-        if mutants::on(Mutant::ImportTrustsAddress) {
-            return Ok(link);
-        }
         // CLUSTER MYID would need a further permission.
         let answering = Node::answering(&mut link)?;
         if answering.id != id {

@@ -3,7 +3,6 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use raftcache::mutants::{self, Mutant};
 use raftcache::request::call::rdb::downgraded;
 
 use super::limits::{STEP_SHARES, shares_of};
@@ -114,12 +113,8 @@ impl Stream {
             false => Ok(None),
         };
         field_expiry::translate(&mut commands, self.place.db, ask)?;
-        for (number, command) in (1..).zip(&commands) {
+        for command in &commands {
             self.apply(writer, command.strings())?;
-            if mutants::on(Mutant::SourceTransactionSplit) {
-                let offset = self.place.offset + number;
-                self.allow_split(writer, Place { offset, ..self.place.clone() });
-            }
         }
         Ok(())
     }

@@ -4,7 +4,6 @@
 //! `fsm/execution/import.rs` has the reason and the rules.
 
 use super::Store;
-use crate::mutants::{self, Mutant};
 use crate::request::Key;
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::import::{KEY, Mode, State, follows};
@@ -21,9 +20,6 @@ impl Store {
     /// Sets the grace period after a key of the hidden database has changed.
     #[cold]
     pub(super) fn update_grace(&mut self, name: &[u8]) {
-        if mutants::on(Mutant::FollowedKeysExpire) {
-            return;
-        }
         if name == KEY.as_bytes() {
             self.import_mode = Mode::of(self.import().position);
             self.grace_ms = if follows(self.import().position) { GRACE_MS } else { 0 };

@@ -15,7 +15,6 @@ use crate::fsm::costs::preview::dry_run::{self, DryRun};
 use crate::group::core::Core;
 use crate::group::requests::ticket::Ticket;
 use crate::group::time::log_clock::Now;
-use crate::mutants::{self, Mutant};
 use crate::request::{Batch, Reply, SessionStamp};
 
 /// Dry runs get the work of this many turns in one turn, which takes about as long as scripts get.
@@ -83,7 +82,6 @@ impl Scripts {
         // A retry would run on its own effects, and could be refused although it has succeeded. Its
         // first attempt may be pending, but the dry run waits for that because it has the same keys.
         let is_retry = session.is_some_and(|stamp| core.fsm.is_retry(stamp));
-        let is_retry = if mutants::on(Mutant::RetryRefusedForLimit) { false } else { is_retry };
         if is_retry || dry_run::is_skipped(&core.fsm, batch) {
             return Some(Tried::Skipped);
         }

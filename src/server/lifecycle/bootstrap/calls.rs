@@ -24,7 +24,6 @@ use super::decision::HOLD_FOR;
 use super::shard_calls::ShardCalls;
 use crate::address;
 use crate::group::Group;
-use crate::mutants::{self, Mutant};
 use crate::protocol::peer::{Hello, Intent};
 use crate::raft::{ClusterId, Time};
 use crate::router::Hold;
@@ -133,14 +132,10 @@ impl Calls {
             return None;
         }
         let is_called = self.caller(group.config().cluster).is_some();
-        let is_called = if mutants::on(Mutant::CalledNodeServes) { false } else { is_called };
         let wait = Hold::WaitUntil(self.listens_until.get());
         if is_called {
             // A node that hasn't applied its log yet may have data, so it refuses nothing so far.
             return Some(if is_unused.is_some() { Hold::Refuse } else { wait });
-        }
-        if mutants::on(Mutant::UnusedNodeServesAtOnce) {
-            return None;
         }
         self.is_listening().then_some(wait)
     }

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::address;
-use crate::mutants::{self, Mutant};
 use crate::protocol::peer::{Stage, Standing};
 use crate::raft::{Change, ClusterId, InvalidChange, Member, Membership, NodeId};
 pub(crate) use restoring::{Restored, Restoring, Sightings};
@@ -200,9 +199,6 @@ fn voters(
 /// Delays the bootstrap while another cluster calls, because the list may name only those of its
 /// members that have lost their data.
 fn called(caller: Option<&str>, way_in: &str) -> Option<String> {
-    if mutants::on(Mutant::FoundingIgnoresCalls) {
-        return None;
-    }
     Some(format!(
         "{} calls this node. To join that cluster, {way_in}; to bootstrap a new one, stop its \
          nodes for good, and wait {HOLD_FOR:?}",

@@ -17,7 +17,6 @@ use tokio::time::Instant;
 
 use super::decision::HOLD_FOR;
 use crate::group::{Group, Input};
-use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::router::Hold;
 use crate::server::lifecycle::start;
@@ -69,7 +68,6 @@ impl ShardCalls {
         }
         let may_be_lost =
             start::was_never_written(group) && self.unexpected_caller(group).is_some();
-        let may_be_lost = if mutants::on(Mutant::ShardCallsIgnored) { false } else { may_be_lost };
         if may_be_lost && !self.has_caught_up.get() {
             // Each node of the first shard passes through here after a restart, so it refuses nothing.
             return Some(Hold::WaitUntil(listens_until));

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Answer, Failure, HOLD_FOR, called, nodes, refusal};
-use crate::mutants::{self, Mutant};
 use crate::protocol::peer::Stage;
 use crate::raft::ClusterId;
 
@@ -85,9 +84,7 @@ impl Restored {
         // already.
         let rival = rivals().find(|(_, it)| it.node == founder);
         let unready = rivals().find(|(_, it)| it.stage != self.stage(own));
-        let unready = if mutants::on(Mutant::RestoreWithoutAgreement) { None } else { unready };
         let silent = seen.answered_at.iter().find(|&(_, &at)| at < now && now < at + HOLD_FOR);
-        let silent = if mutants::on(Mutant::RestoreIgnoresSilence) { None } else { silent };
         let step = match (rival.or(unready), silent) {
             (Some((Answer { address, .. }, _)), _) => Restoring::Wait(format!(
                 "{address} has restored the same data, and may bootstrap the cluster; see its log"
@@ -132,9 +129,6 @@ impl Restored {
         } else if holds {
             return Some(Restoring::Hold);
         }
-        if mutants::on(Mutant::RestoreIgnoresCluster) {
-            return None;
-        }
         let members: Vec<_> =
             members.iter().map(|(name, at)| format!("{name:?} at {at}")).collect();
         let (which, copy) = match cluster == self.original {
@@ -154,8 +148,7 @@ impl Restored {
 
     /// Returns what forbids a bootstrap although no member of a cluster answers.
     fn obstacle(self, answers: &[Answer], caller: Option<&str>) -> Option<String> {
-        let is_held = if mutants::on(Mutant::RestoreForgetsLeader) { false } else { self.is_held };
-        if is_held && refusal(answers).is_none() {
+        if self.is_held && refusal(answers).is_none() {
             return Some(format!(
                 "this node has seen another cluster working, which may have newer data. If that is \
                  gone for good, repeat `cached restore` or `cached recover`; to keep it, {TAKE_BACK}"
