@@ -65,9 +65,9 @@ pub fn split_list(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| c == ',' || c.is_whitespace()).filter(|element| !element.is_empty())
 }
 
-/// Replaces the help by an error, if it was caused by an argument that only begins with `-h`. clap
-/// reads `-hourly` as a row of short options, so a script would get the exit code 0 without any
-/// effect.
+/// Replaces the help with an error, if it was caused by an argument that only begins with `-h`.
+/// clap reads `-hourly` as a row of short options, so a script would get the exit code 0 without
+/// any effect.
 fn unless_false_help(error: clap::Error, options: &[OsString]) -> clap::Error {
     let has_help_option = options.iter().any(|word| word == "-h" || word == "--help");
     let ends_with_help = options.last().is_some_and(|word| word == "-help");

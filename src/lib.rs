@@ -40,13 +40,13 @@
 //! | `lua` | the interpreter for scripts, in a sandbox | `commands` `acl` `request` `encoding`; `json.rs` also `os` |
 //! | [`raft`] | consensus: elections, replication, commits, membership, leases | `encoding` |
 //! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
-//! | [`os`] | all that differs between Linux, macOS and Windows: files, clocks, sockets, signals and statistics | – |
+//! | [`os`] | everything that differs between Linux, macOS and Windows: files, clocks, sockets, signals and statistics | – |
 //! | [`wal`] | the files: the write-ahead log, called the journal, and snapshots | `raft` `encoding`; `disk.rs` also `os` |
 //! | [`group`] | what the cluster decides: `raft`, `fsm`, log time, snapshots, admission and eviction | `raft` `fsm` `lua` `commands` `request` `encoding` |
 //! | `shards` | several clusters as one: routing by slot, tunnels, and the coordinator of moves | `group` `fsm` `raft` `commands` `request` `collection` `encoding` |
 //! | [`router`] | which reply a client gets, and when: queued and forwarded requests, timeouts | `shards` `group` `raft` `request` |
 //! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `commands` `request` `encoding`; `peer` also `raft` `group` |
-//! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at the start | `raft` `fsm` `wal` `group` `request` `encoding` |
+//! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at startup | `raft` `fsm` `wal` `group` `request` `encoding` |
 //! | [`address`] | completes addresses whose host or port is unspecified | – |
 //! | [`command_line`] | the rules by which both binaries read their arguments and environment variables | `address` |
 //! | [`tls`] | certificates, their checks, and the encryption of a connection | – |
@@ -105,7 +105,7 @@
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
 //! | When does a key expire? | `group/time/log_clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/time/ticks.rs` advance an idle log |
 //! | When does a write wait, or get OOM? | `group/capacity/admission.rs`, by the cost from `fsm/costs/forecast.rs` or from `group/requests/scripts/dry_run.rs` |
-//! | Why is a transaction that exceeds a limit refused whole? | `group/requests/transactions.rs`, by the bounds of `fsm/costs/demand.rs` or by a dry run |
+//! | Why is a transaction that exceeds a limit refused as a whole? | `group/requests/transactions.rs`, by the bounds of `fsm/costs/demand.rs` or by a dry run |
 //! | Which keys are evicted when memory is full? | `group/capacity/victims.rs`, `group/capacity/eviction.rs`, `request/eviction.rs` |
 //! | Where does the memory limit come from? | `group/capacity/settings.rs`, `fsm/entries/memory.rs` |
 //! | How do clients find their node? | `router/health/sentinel.rs` names a master; `router/requests/cluster_port.rs` redirects to the leader |

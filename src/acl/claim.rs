@@ -39,7 +39,7 @@ pub enum Calls {
 }
 
 impl Calls {
-    /// Whether the request is that of WATCH, the only command about transactions that has keys.
+    /// Whether the request comes from WATCH, the only command about transactions that has keys.
     #[inline]
     pub(crate) fn is_watch(&self) -> bool {
         matches!(self, Self::One(command) if command.is_in(Category::Transaction) && !command.keys.is_empty())

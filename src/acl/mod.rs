@@ -10,8 +10,8 @@
 //!
 //! Users are replicated, because a file of passwords on each node could silently disagree with the
 //! other nodes. The leader checks a write when it proposes it, so entries needn't name their users.
-//! A new leader proposes only after it has applied the first entry of its term, because it might
-//! not know the last change of permissions before. So a change waits only for a majority.
+//! A new leader proposes only after it has applied the first entry of its term, because until then
+//! it might not know the last change of permissions. So a change waits only for a majority.
 //!
 //! | file | contents |
 //! |---|---|

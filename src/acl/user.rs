@@ -222,8 +222,8 @@ impl User {
         })
     }
 
-    /// Checks that the user may access a key. As in Redis, a single pattern has to permit all that
-    /// is needed.
+    /// Checks that the user may access a key. As in Redis, a single pattern has to permit
+    /// everything that is needed.
     pub fn check_key(&self, name: &[u8], needed: KeyAccess) -> Result<(), Denial> {
         let permits = |(access, pattern): &(KeyAccess, Bytes)| {
             access.with(needed) == *access && matches(pattern, name)

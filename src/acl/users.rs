@@ -43,7 +43,7 @@ impl Login {
     /// A client that hasn't logged in: the user `default` with a wrong password.
     pub const ANONYMOUS: Self = Self { user: 0, password: Some(NonZeroU64::MAX) };
 
-    /// Stands for the password of a login that has ended for good.
+    /// Stands for the password of a login that has ended permanently.
     const ENDED: Option<NonZeroU64> = NonZeroU64::new(u64::MAX - 1);
 
     /// The login of a client that has proved its password to current users. As in Redis, it stays
@@ -251,7 +251,7 @@ impl Users {
                 Arc::make_mut(user).times_off = user.times_off.wrapping_add(1);
             }
         }
-        // Any client may have got the node key while authentication was off.
+        // Any client may have obtained the node key while authentication was off.
         if self.admits_any_node() && !new.admits_any_node() {
             new.key_epoch = index;
         }
@@ -303,7 +303,8 @@ impl Users {
         (self.hash, self.size_bytes) = (digest(&encoded).max(1), encoded.len() - counts_bytes);
     }
 
-    /// The same users for a shard that has this epoch, because each shard has its own node key.
+    /// Returns a copy of these users with another shard's key epoch, because each shard has its own
+    /// node key.
     pub(crate) fn with_key_epoch(&self, key_epoch: u64) -> Self {
         let mut new = Self { key_epoch, ..self.clone() };
         new.seal();

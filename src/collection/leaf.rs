@@ -125,8 +125,8 @@ impl Leaf {
         low..low
     }
 
-    /// Replaces the rows at these positions by at most one. Returns false, and changes nothing, if the new row
-    /// doesn't fit.
+    /// Replaces the rows at these positions with at most one. Returns false, and changes nothing,
+    /// if the new row doesn't fit.
     pub fn splice(&mut self, old: Range<usize>, new: Option<Row>) -> bool {
         let (start, end) = (self.offset(old.start), self.offset(old.end));
         let (added, length) = (usize::from(new.is_some()), new.map_or(0, Row::encoded_len));

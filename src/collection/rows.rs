@@ -156,8 +156,8 @@ impl Rows {
         Iter { root: &self.root, ranks: ranks.start..ranks.end.min(self.len), leaf: None }
     }
 
-    /// The same rows as [`Rows::range`]. This iterator can't skip or go backwards, but is faster
-    /// over many rows, above all with `try_for_each`.
+    /// Iterates over the same rows as [`Rows::range`]. This iterator can't skip or go backwards,
+    /// but is faster over many rows, above all with `try_for_each`.
     #[inline]
     pub(crate) fn forward(&self, ranks: Range<usize>) -> impl Iterator<Item = Row<'_>> {
         self.root.rows(ranks.start..ranks.end.min(self.len))

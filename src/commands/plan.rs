@@ -78,7 +78,7 @@ impl Spec {
 pub enum Plan {
     /// The command is done, and this is its encoded reply.
     Reply(Bytes),
-    /// The same, but the reply is sent after a delay.
+    /// The command is done, and this encoded reply is sent after a delay.
     DelayedReply(Duration, Bytes),
     /// The state machine executes these commands, and the shape builds a reply from their answers.
     Execute(Vec<Command>, ReplyShape),
@@ -98,7 +98,7 @@ pub enum Continuation {
     Watch(Vec<Key>),
     /// EXEC writes the replies of all commands.
     Exec(Box<Exec>),
-    /// EXEC goes on after the change of the cluster's settings that its commands ask for.
+    /// EXEC continues after the change of the cluster's settings that its commands ask for.
     ExecAfterConfigure(Box<Exec>),
     /// CONFIG SET changes the node's own settings, once those of the cluster have changed.
     Configure(Box<Configure>),

@@ -50,7 +50,7 @@ pub enum Action {
     Request(Request),
     /// The command is done, and this is its encoded reply.
     Reply(Bytes),
-    /// The same, but the reply is sent after a delay.
+    /// The command is done, and this encoded reply is sent after a delay.
     DelayedReply(Duration, Bytes),
     /// The command is done, and the client wants no reply.
     NoReply,
@@ -446,7 +446,7 @@ fn count_rejected(name: &'static str, error: &CommandError, node: &mut dyn NodeC
     node.count_command(name, CommandEvent::Rejected(error.0.as_bytes()));
 }
 
-/// The event for a command that has got this error, given the reply to its request.
+/// The event for a command that has received this error, given the reply to its request.
 pub fn error_event<'a>(reply: &Reply, error: &'a [u8]) -> CommandEvent<'a> {
     match reply {
         Reply::Error(kind, _) if *kind != ErrorKind::Unknown => CommandEvent::Rejected(error),

@@ -173,7 +173,7 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
             Err(error) if cancels_transaction(&error) => {
                 return Err(reject(call.state, call.args, error));
             }
-            // An import has to learn of every error, also if the reply to its EXEC is lost.
+            // An import has to learn of every error, even if the reply to its EXEC is lost.
             Err(error) if is_import(call.state) => {
                 return Err(reject(call.state, call.args, error));
             }

@@ -1,4 +1,4 @@
-//! What a front end needs of the thread on which it runs.
+//! What a front end needs from the thread on which it runs.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -41,7 +41,7 @@
 //! | `node_state` | holds what all front ends of a node share |
 //! | `context` | gives a connection and its codec access to these three |
 //! | `limits` | lists what one client, and all of them together, may demand |
-//! | `host` | says what the front end needs of its thread |
+//! | `host` | says what the front end needs from its thread |
 //! | `worker` | runs slow jobs of connections on another thread |
 //!
 //! The files have no cyclic imports; `tests/repository/tidy.rs` has their order.

@@ -5,7 +5,7 @@
 //! has a part of the entry's writes, which no client and no other node may see:
 //!
 //! - The caller applies no other entry, answers no query and begins no snapshot. A snapshot that
-//!   was begun earlier goes on.
+//!   was begun earlier continues.
 //! - The applied index, the state hash, the number of keys and the memory stay as they were before
 //!   the entry, so they are still the same on all nodes.
 //! - Log time, the next expiry time, [`Fsm::find`], [`Fsm::choose`] and the estimates for new
@@ -149,7 +149,7 @@ impl Fsm {
         self.unfinished.as_mut()?.progress.long_call.as_mut()?.take_job()
     }
 
-    /// Whether an entry can't go on before [`Fsm::finish_job`].
+    /// Whether an entry can't continue before [`Fsm::finish_job`].
     pub fn awaits_job(&self) -> bool {
         let state = self.unfinished.as_ref().and_then(|it| it.progress.long_call.as_ref());
         matches!(state, Some(LongCall::Running))

@@ -133,8 +133,8 @@ impl SnapshotHead {
 
     /// Makes this the state of a new cluster at its first index, with the same keys.
     ///
-    /// Sessions end, because their clients may have got replies that this state doesn't know. The
-    /// `first_users` count only if the users were never changed.
+    /// Sessions end, because their clients may have received replies that this state doesn't know.
+    /// The `first_users` count only if the users were never changed.
     pub fn begin_new_cluster(&mut self, index: u64, now_ms: u64, first_users: &[SecurityChange]) {
         (self.format, self.applied, self.sessions) = (Format::NEWEST, index, Sessions::default());
         self.log_time_ms = self.log_time_ms.max(to_log_ms(now_ms, self.wall_offset_ms));

@@ -186,7 +186,7 @@ impl Fsm {
         self.store.usage_mut(key)
     }
 
-    /// The same bits, for a key that another node has named by a hint.
+    /// Returns the usage bits of a key that another node has named by a hint.
     pub(crate) fn hinted_usage_mut(&mut self, hint: u64) -> Option<&mut u32> {
         self.store.hinted_usage_mut(hint)
     }

@@ -36,7 +36,7 @@ pub struct Config {
     /// How long a request can take before its client gets an error.
     pub request_timeout: Duration,
     /// A member that has been silent for this long counts as lost, so an empty node with its name
-    /// takes its place. Each leader measures this anew.
+    /// takes its place. Each leader measures this again.
     pub lost_after: Duration,
     /// The smallest size of the journal, counted from the last snapshot, at which a new snapshot is
     /// taken. If the last snapshot was larger, its size counts instead, up to half of what the data
@@ -81,9 +81,9 @@ pub struct Config {
     pub requires_tls: bool,
     /// The last note that an earlier process instance of the node has written about its clocks.
     pub clock_note: Option<ClockNote>,
-    /// Identifies this process instance among all that have had the node's identity.
+    /// Identifies this process instance among all instances that have had the node's identity.
     pub run: Run,
-    /// The members' acknowledged indexes that were on the disk at the start.
+    /// The members' acknowledged indexes that were on the disk at startup.
     pub evidence: Evidence,
     /// Identifies the present boot of the machine; 0 if the system doesn't tell.
     pub boot: u128,

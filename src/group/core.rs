@@ -90,7 +90,8 @@ pub struct Counts {
     pub last_snapshot_took: Duration,
     /// When a client last finished a backup from it, in milliseconds since 1970; 0 if none has.
     pub last_backup_ms: u64,
-    /// The same for any node of the cluster, as the log and the probes of the shards have it.
+    /// When a client last finished a backup from any node of the cluster, according to the log and
+    /// the probes of the shards. It has the same unit as `last_backup_ms`.
     pub noted_backup_ms: u64,
     /// Whether it has been connected with every living voter, in both directions, since its start.
     pub was_reached: bool,

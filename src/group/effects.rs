@@ -32,8 +32,9 @@ pub enum Input {
         /// The client and its commands.
         claim: Claim,
     },
-    /// A connection waits until this node has applied all that is committed by now. The reply has
-    /// the ticket [`Ticket::CATCH_UP`]. It is an error if no leader has confirmed that in time.
+    /// A connection waits until this node has applied everything that is committed by now. The
+    /// reply has the ticket [`Ticket::CATCH_UP`]. It is an error if no leader has confirmed that in
+    /// time.
     CatchUp {
         /// The number of the connection, which becomes the number of the ticket.
         connection: u64,
@@ -57,7 +58,7 @@ pub enum Input {
     Unblock(u64, crate::types::Unblock),
     /// The connection with this number has news for CLIENT TRACKING.
     Track(u64, Note),
-    /// The connection with this number is that of a client of Redis Cluster.
+    /// The connection with this number belongs to a client of Redis Cluster.
     ClusterClient(u64),
     /// The tunnel with this number has an event.
     Tunnel(u64, Box<Tunnel>),

@@ -79,7 +79,7 @@ pub enum PeerMessage {
     },
     /// A forwarded request, an inquiry or a reply, which the receiver has to pass on to this node.
     PassOn(NodeId, Box<PeerMessage>),
-    /// The same message on its second hop, with the node that it came from.
+    /// A message of `PassOn` on its second hop, with the node that it came from.
     PassedOn(NodeId, Box<PeerMessage>),
 }
 

@@ -22,8 +22,8 @@ pub struct SharedPush {
     pub tail: Bytes,
     /// The request whose change of subscriptions has taken effect at this place among the messages.
     pub confirms: Option<u64>,
-    /// The request whose reply must not be sent before this push; 0 for all that have none yet.
-    /// Without one, the push follows the replies to all requests so far.
+    /// The request whose reply must not be sent before this push; 0 stands for all requests that
+    /// have no reply yet. Without one, the push follows the replies to all requests so far.
     pub precedes: Option<u64>,
     /// The slots that have left this shard. The receivers speak Redis Cluster, and lose their
     /// subscriptions to the shard channels of these slots.

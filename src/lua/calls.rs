@@ -40,7 +40,8 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Sto
     let (state, has_written) = (state.into(), false.into());
     let caller = Rc::new(Caller { run: run.clone(), state, shown, has_written });
     let value = engine.run(call, &(caller.clone() as Rc<dyn Host>))?;
-    // A client may have got the digest of a known script before the cluster stored script sources.
+    // A client may have received the digest of a known script before the cluster stored script
+    // sources.
     if matches!(&value, Value::Error(text) if text == NO_SCRIPT)
         && call.definition().script() == Some(Script::EvalSha)
         && let Ok(spec) = look_up(call.args())
@@ -79,7 +80,7 @@ fn error(error: impl Into<CommandError>) -> Result<Value, Stop> {
 }
 
 /// Passes the reply of a command on to the script, unless it is the error of one of our limits. Then
-/// the script stops without effect, because `pcall` would let it go on.
+/// the script stops without effect, because `pcall` would let it continue.
 fn stop_at_limit(reply: Value) -> Result<Value, Stop> {
     match reply {
         Value::Error(error) if limit_errors::is_limit(&error) => {

@@ -163,7 +163,7 @@ impl Guard {
         }
     }
 
-    /// Lets the node take a turn if one is due. Returns whether the script may go on.
+    /// Lets the node take a turn if one is due. Returns whether the script may continue.
     pub fn tick(&self) -> bool {
         if let Some(Err(stop)) = self.host.borrow().as_ref().map(|host| host.tick()) {
             self.halt(&stop.0);
@@ -171,7 +171,7 @@ impl Guard {
         self.stop.get().is_none()
     }
 
-    /// Counts a small piece of work. Returns whether the script may go on.
+    /// Counts a small piece of work. Returns whether the script may continue.
     pub fn step(&self) -> bool {
         self.steps.set((self.steps.get() + 1) % STEPS_PER_TICK);
         if self.steps.get() == 0 { self.tick() } else { self.stop.get().is_none() }

@@ -1,4 +1,4 @@
-//! What a script needs of the node on which it runs.
+//! What a script needs from the node on which it runs.
 
 use std::time::Duration;
 

@@ -54,7 +54,7 @@ pub struct Setting {
     pub is_full: bool,
 }
 
-/// The value with which the stack goes on.
+/// The value with which the stack is resumed.
 pub enum Resume {
     Begin(Vec<Command>, Setting),
     /// The result of a [`Need`]. After a pause, the reply means nothing.

@@ -46,7 +46,7 @@ mutants_of_replication_and! {
     KeysBeforeUsers,
     /// A key past its expiry time is served until it is removed.
     ExpiredKeyServed,
-    /// A chain goes on after it has met a collection, so GETDEL deletes a list.
+    /// A chain continues after it has met a collection, so GETDEL deletes a list.
     ChainPassesCollection,
     /// A step of an import runs at any position, so one that is sent again is applied twice.
     ImportStepRepeated,
@@ -85,7 +85,7 @@ mutants_of_replication_and! {
     ScriptIgnoresPendingMap,
     /// A shard takes slots that a map gives it, although their keys never arrived.
     UnreceivedSlotsServed,
-    /// A shard goes on serving although another one has proved that it was replaced or rolled back.
+    /// A shard keeps serving although another one has proved that it was replaced or rolled back.
     ProofIgnored,
     /// A shard takes a map that knows of fewer moves than its own.
     OlderMapTaken,
@@ -156,7 +156,7 @@ mutants_of_replication_and! {
     TransactionNotBounded,
     /// A command that exceeds a limit while it is queued fails alone, and its transaction runs.
     QueuedLimitIgnored,
-    /// A script goes on after a command has exceeded a limit.
+    /// A script continues after a command has exceeded a limit.
     ScriptPassesLimit,
     /// The retry of a transaction that has succeeded gets a dry run, and can be refused.
     RetryRefusedForLimit,
@@ -236,7 +236,7 @@ mutants_of_replication_and! {
     ReplacedWriteRefused,
     /// A former leader forwards a write while an earlier one of its connection may still be replaced.
     ReplacedWriteOvertaken,
-    /// The writes that wait behind a request that has timed out are executed all the same.
+    /// The writes that wait behind a request that has timed out are executed anyway.
     PipelineGoesOnAfterFailure,
     /// A pipeline's later requests time out while they wait behind its earlier ones.
     OwnRequestsUseUpTimeout,
@@ -260,17 +260,17 @@ mutants_of_replication_and! {
     RequestBytesUncounted,
     /// A write enters the log while earlier reads of its connection are held.
     WriteOvertakesHeldReads,
-    /// A paused connection goes on although its client hasn't taken its replies.
+    /// A paused connection continues although its client hasn't taken its replies.
     PauseIgnoresClient,
     /// The estimate of a reply ignores the earlier writes of its pipeline.
     OwnWritesUnforeseen,
     /// The estimate of a reply ignores the large entries that aren't applied yet.
     LargeWritesUnforeseen,
-    /// Reads go on although their replies are far larger than their estimates.
+    /// Reads continue although their replies are far larger than their estimates.
     ExcessRepliesUncounted,
     /// One turn makes the replies of all reads before a write, whatever their size.
     TurnRepliesUnlimited,
-    /// Requests that wait between shards go on although their client takes no replies.
+    /// Requests that wait between shards continue although their client takes no replies.
     ShardsIgnoreClient,
     /// A request that a shard has paused is resumed without asking its client.
     TunnelResumesAtOnce,

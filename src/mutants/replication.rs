@@ -82,13 +82,13 @@ macro_rules! mutants_of_replication_and {
         CommitOldTermByCounting,
         /// A follower keeps its own entry where the leader's log has another one.
         KeepConflictingTail,
-        /// A late append without new entries cuts off the entries behind it.
+        /// A late append without new entries cuts off the entries after it.
         TruncateOnStaleAppend,
         /// A follower takes an append that starts before its snapshot for a conflict.
         PrevBelowSnapshotConflicts,
         /// A heartbeat commits entries that may differ from the leader's.
         HeartbeatCommitUnbounded,
-        /// An append commits entries behind it that may differ from the leader's.
+        /// An append commits entries after it that may differ from the leader's.
         AppendCommitUnbounded,
         /// A lost append is never sent again.
         LostAppendNotResent,
@@ -202,9 +202,10 @@ macro_rules! mutants_of_replication_and {
         KeptReplyOutlivesTerm,
         /// A write without an entry overtakes an earlier one of its connection whose outcome is unknown.
         UnknownWriteOvertaken,
-        /// A write without an entry overtakes one that its node has got on another connection.
+        /// A write without an entry overtakes one that its node has received on another connection.
         IdleWritePassesOthers,
-        /// A write without an entry overtakes one that has come back, and is sent to the next leader.
+        /// A write without an entry overtakes one that was returned unexecuted, and is sent to the
+        /// next leader.
         ResentWriteOvertaken,
         /// A read misses a write that has ended as unknown at the same node, and takes effect later.
         ReadPassesUnknownWrite,
@@ -226,7 +227,7 @@ macro_rules! mutants_of_replication_and {
         OptionsStoredAsValue,
         /// A bundle adds an entry to a stream and removes it, so a blocked XREAD misses it.
         BundleHidesEntries,
-        /// A backup begins before its node has applied all that is committed.
+        /// A backup begins before its node has applied everything that is committed.
         BackupWithoutReadIndex,
         /// An upload deletes all old sets, however few are left.
         NewestSetsPruned,

@@ -93,7 +93,8 @@ pub fn resident_bytes() -> Option<u64> {
     None
 }
 
-/// Returns `None`, because the system doesn't tell how much memory this process has got from it.
+/// Returns `None`, because the system doesn't tell how much memory this process has received from
+/// it.
 pub fn mapped_bytes() -> Option<u64> {
     None
 }

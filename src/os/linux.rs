@@ -55,7 +55,8 @@ pub fn resident_bytes() -> Option<u64> {
     size_in_status("VmRSS:")
 }
 
-/// The private memory that this process has got from the system, whether it occupies it or not.
+/// The private memory that this process has received from the system, whether it occupies it or
+/// not.
 pub fn mapped_bytes() -> Option<u64> {
     size_in_status("VmData:")
 }

@@ -1,4 +1,4 @@
-//! All that differs between operating systems. No other file names a system.
+//! Everything that differs between operating systems. No other file names a system.
 //!
 //! The lists below are the interface, and each system provides every item of them.
 //!
@@ -96,7 +96,7 @@ unsafe extern "C" {
     pub(crate) fn strtod(text: *const c_char, end: *mut *mut c_char) -> f64;
 }
 
-/// Set by SIGHUP, until the log has opened its file anew.
+/// Set by SIGHUP, until the log has opened its file again.
 pub static HANGUP: AtomicBool = AtomicBool::new(false);
 
 /// The room on a file system.

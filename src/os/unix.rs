@@ -31,7 +31,7 @@ pub fn sync_file(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_data()
 }
 
-/// Fills `into` from an offset. It is an error if the file ends before.
+/// Fills `into` from an offset. It is an error if the file is too short.
 pub fn read_exact_at(file: &File, into: &mut [u8], offset: u64) -> io::Result<()> {
     file.read_exact_at(into, offset)
 }
@@ -286,8 +286,8 @@ pub fn supervise() -> Option<io::Result<ExitCode>> {
     None
 }
 
-/// Replaces the process by a new one with the same arguments and the same process id. This returns
-/// only if it fails.
+/// Replaces the process with a new one with the same arguments and the same process id. This
+/// returns only if it fails.
 pub fn start_over() -> io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();

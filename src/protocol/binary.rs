@@ -1,7 +1,7 @@
 //! The codec of the binary protocol, for nodes and for clients in Rust.
 //!
-//! [`BinaryCodec`] is the side of the node. [`encode_request`] and [`decode_reply`] are that of the
-//! client. A reply doesn't say which request it answers, so both sides remember what they need to
+//! [`BinaryCodec`] is the node's side. [`encode_request`] and [`decode_reply`] are the client's
+//! side. A reply doesn't say which request it answers, so both sides remember what they need to
 //! know about each request: the node a `ReplyFormat`, the client an [`Awaited`].
 //!
 //! `binary_golden.txt` pins the bytes. Clients in other languages are tested against it, too.
@@ -172,7 +172,7 @@ impl BinaryCodec {
         Self { caller, ..self }
     }
 
-    /// Decodes a CALL, or goes on with the one whose authorisation was pending.
+    /// Decodes a CALL, or continues with the one whose authorisation was pending.
     fn decode_call(
         &mut self,
         input: &mut BytesMut,
@@ -217,7 +217,7 @@ impl Codec for BinaryCodec {
             op::EXTENDED => decode::decode_extended(input, &self.limits),
             _ => decode::decode(opcode, input, &self.limits),
         };
-        // The frame was intact, so the connection can go on after an operation is refused.
+        // The frame was intact, so the connection can continue after an operation is refused.
         if let Err(ProtocolError::Malformed(why @ (operation::UNKNOWN | operation::INVALID))) =
             request
         {

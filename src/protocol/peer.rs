@@ -32,9 +32,9 @@
 //! version 1 if that is refused. A welcome has the version of its hello, and a refusal has
 //! version 1. Later cluster formats keep this handshake and only name a higher number in it.
 //!
-//! A hello of version 2 is first answered with a challenge. The nodes then prove the node key in
-//! encrypted [`Step`]s, which `peer/channel.rs` lists, and one of these has the welcome. Nodes with
-//! certificates do all of this inside TLS.
+//! A hello of version 2 is first answered with a challenge. The nodes then prove knowledge of the
+//! node key in encrypted [`Step`]s, which `peer/channel.rs` lists, and one of these has the
+//! welcome. Nodes with certificates do all of this inside TLS.
 //!
 //! After a welcome, only frames follow:
 //!

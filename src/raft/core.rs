@@ -60,7 +60,7 @@ pub struct Core {
     restore: Option<SnapshotMeta>,
     /// Whether any applied configuration contained this node.
     was_member: bool,
-    /// Whether a committed entry has removed this node for good.
+    /// Whether a committed entry has removed this node permanently.
     pub(super) is_removed: bool,
     /// Whether the state machine can't apply entries any more.
     pub(super) suspended: bool,
@@ -392,8 +392,8 @@ impl Core {
         self.was_member |= is_member;
     }
 
-    /// Replaces the whole log by a snapshot. `verified` is the index up to which the log was known
-    /// to agree with the leader's, and so with the snapshot.
+    /// Replaces the whole log with a snapshot. `verified` is the index up to which the log was
+    /// known to agree with the leader's, and so with the snapshot.
     pub fn install_snapshot(&mut self, meta: SnapshotMeta, verified: Index) {
         // Entries on the disk that agree with the snapshot still count as durable.
         self.durability.truncate_after(verified.max(self.hard_state.commit));

@@ -50,7 +50,7 @@ impl Core {
         }
     }
 
-    /// Begins the wait anew when the term and the vote have become durable. The other voters' disks
+    /// Restarts the wait when the term and the vote have become durable. The other voters' disks
     /// probably need as long as this one. An earlier attempt would begin a new term, for which
     /// their votes come too late again.
     pub(super) fn watch_vote(&mut self, now: Time) {

@@ -2,16 +2,17 @@
 //!
 //! [`replication`](super::replication) sends entries to the followers,
 //! [`membership_change`](super::membership_change) changes the members, and
-//! [`leadership_transfer`](super::leadership_transfer) hands over to another node.
+//! [`leadership_transfer`](super::leadership_transfer) hands leadership to another node.
 //!
-//! The leader's own disk counts like a follower's: only durable entries count for the commit index,
-//! which can be ahead of that disk. A new leader first commits a no-op. Until then it doesn't know
+//! The leader's own disk counts like a follower's: an entry counts towards a majority only once it
+//! is durable there. The followers can form a majority without the leader, so the commit index can
+//! be ahead of the leader's disk. A new leader first commits a no-op. Until then it doesn't know
 //! what is committed, so it confirms no reads and changes no members.
 //!
-//! A follower usually learns of a commit with the next append or heartbeat. While it has blocked
-//! clients or subscribers, it *watches* commits, by asking for the read index with the id 0. The
-//! leader then sends it the commit index whenever its whole log is committed. Other followers get
-//! no additional message.
+//! A follower usually learns of a commit with the next append or heartbeat. A follower with blocked
+//! clients or subscribers needs to know sooner, so it *watches* commits: it sends a request for a
+//! read index with the reserved id 0. The leader then sends it the commit index whenever its whole
+//! log is committed. Other followers get no additional message.
 
 use std::collections::BTreeMap;
 
@@ -38,26 +39,31 @@ pub struct Leader {
     pub(super) started_at: Time,
     /// The heartbeat rounds, and the reads that wait for them.
     pub(super) rounds: Rounds,
-    /// The last read of this node's clients for which a read index was requested.
+    /// The id of the last request for a read index that this node has made for its own clients.
     pub(super) last_own_read: ReadId,
     /// The time at which to send the next heartbeats.
     pub(super) heartbeat_due: Time,
     /// The time of the next [`Leader::check_commit`].
     pub(super) commit_check_due: Time,
-    /// The commit index at the last such check, or the index of the no-op if that is larger.
+    /// The commit index at the last [`Leader::check_commit`], or the index of the no-op if that is
+    /// larger.
     pub(super) commit_at_last_check: Index,
-    /// The same value at the check before. A member that has the log up to here keeps up.
+    /// The previous value of `commit_at_last_check`. A member counts as keeping up with the leader
+    /// only if its log reaches this index.
     pub(super) earlier_commit: Index,
-    /// The last time at which an entry was committed, or none waited to be.
+    /// The last time at which an entry was committed, or at which the log had no uncommitted entry.
     pub(super) last_progress_at: Time,
-    /// The last time at which no other voter's disk stored what it got. Zero if there was none.
+    /// The last time at which the disks of all other voters were stalled: each lacked entries, and
+    /// none was making progress. Zero if that hasn't happened in this term.
     pub(super) others_stalled_at: Time,
-    /// The time of the last check whether a majority responds. By the next check, after the longest
-    /// election timeout, a majority must have responded again.
+    /// The time at which the leader last checked that a majority responds. The next check follows
+    /// after the longest election timeout, and a majority must have responded again by then.
     pub(super) quorum_checked_at: Time,
+    /// The leadership transfer that is in progress, if there is one.
     pub(super) transfer: Option<Transfer>,
-    /// Whether another node was asked to start an election in this term. Voters ignore their
-    /// promises then, so this leader has no lease any more.
+    /// Whether another node was asked to start an election in this term. In such an election,
+    /// voters ignore their promises not to vote, on which the lease relies. So this leader has no
+    /// lease any more.
     pub(super) lease_given_up: bool,
 }
 
@@ -87,7 +93,8 @@ impl Leader {
             transfer: None,
             lease_given_up: false,
         };
-        // Members whose removal isn't applied yet are here, too, because they have to learn of it.
+        // The leader also tracks members whose removal isn't applied yet, because they have to
+        // learn that they were removed.
         for (node, _) in core.configurations.at(core.applied().index).iter() {
             if node != core.config.id {
                 leader.progress.insert(node, Progress::new(noop, now));
@@ -117,8 +124,9 @@ impl Leader {
         }
     }
 
-    /// One value for each voter: `own` for this node, and `of` its state for each other. A leader
-    /// that isn't a voter doesn't count.
+    /// Returns one value for each voter. For this node it is `own`, and for any other voter it is
+    /// the result of calling `of` with that voter's progress. A leader that isn't a voter doesn't
+    /// count.
     pub(super) fn voter_values<'a, T>(
         &'a self,
         core: &'a Core,
@@ -156,21 +164,22 @@ impl Leader {
         self.heartbeat_due = now;
     }
 
-    /// Whether a majority has responded lately, and no link to it was lost since.
+    /// Whether a majority of the voters has responded recently, not counting those whose link has
+    /// been lost since.
     pub fn reaches_majority(&self, core: &Core, now: Time) -> bool {
         let is_linked = |voter| self.progress.get(&voter).is_none_or(|it| !it.is_link_lost);
         let is_reached = |voter| is_linked(voter) && self.heard_lately(core, voter, now);
         reached_by_majority(core.voters().map(is_reached)) == Some(true)
     }
 
-    /// Whether reads can be served at once. No other node can have committed anything that this one
-    /// lacks.
+    /// Whether reads can be served at once. That is so while this leader knows the commit index and
+    /// has a lease, because no other node can then have committed anything that this one lacks.
     pub fn can_serve_reads(&self, core: &Core, now: Time) -> bool {
         self.has_committed_in_term(core) && self.has_lease(core, now)
     }
 
-    /// Whether a member has responded within the longest election timeout. For this node it is
-    /// true.
+    /// Whether a member has responded within the longest election timeout. It is always true for
+    /// the leader itself.
     pub fn heard_lately(&self, core: &Core, node: NodeId, now: Time) -> bool {
         let timeout = core.config.election_timeout_max;
         let responded = self.progress.get(&node).and_then(|progress| progress.heard_at);
@@ -242,7 +251,8 @@ impl Leader {
         }
     }
 
-    /// Tells the node that has requested a read index that `index` is the one to apply.
+    /// Answers a request for a read index: the requesting node may serve its reads once it has
+    /// applied the log up to `index`.
     fn confirm_read(
         &mut self,
         core: &mut Core,
@@ -285,7 +295,7 @@ impl Leader {
     }
 
     /// Moves the commit index to the last entry that a majority has on disk, if that entry is of
-    /// this term. It commits all earlier entries, too (Figures 2 and 8).
+    /// this term. That commits all earlier entries, too (Figures 2 and 8 of the Raft paper).
     fn advance_commit(&mut self, core: &mut Core, now: Time) {
         let own = core.durability.durable_index();
         let is_of_this_term =
@@ -307,7 +317,7 @@ impl Leader {
     }
 
     /// Sends the commit index to the followers that watch it. While entries are uncommitted, another
-    /// append or commit is near, so a busy leader sends nothing more.
+    /// append or commit will follow soon, so a busy leader sends no additional message.
     fn announce_commit(&mut self, core: &mut Core, now: Time) {
         let commit = core.commit();
         for (&node, progress) in &mut self.progress {
@@ -322,8 +332,8 @@ impl Leader {
         }
     }
 
-    /// Six times per election timeout, notes the commit index, and promotes a learner that keeps
-    /// up.
+    /// Records the commit index, and promotes a learner that keeps up with it. This happens six
+    /// times per election timeout.
     fn check_commit(&mut self, core: &mut Core, now: Time) {
         if now < self.commit_check_due {
             return;
@@ -370,7 +380,8 @@ impl Leader {
         self.heartbeat_due = now + core.config.heartbeat_interval;
     }
 
-    /// The time of the next deadline, if nothing arrives before.
+    /// The time of the next deadline, at which the leader has to run even if no message has
+    /// arrived.
     pub fn wake_at(&self, core: &Core) -> Time {
         let quorum_check = self.quorum_checked_at + core.config.election_timeout_max;
         let transfer = self.transfer.map_or(Time::MAX, |transfer| transfer.deadline);

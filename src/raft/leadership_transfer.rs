@@ -50,7 +50,7 @@ impl Leader {
         }
     }
 
-    /// Why another node should lead instead of this one. `None` if this one should go on.
+    /// Why another node should lead instead of this one. `None` if this one should continue.
     ///
     /// A full disk is no reason if a majority's disks are full. Another leader couldn't store
     /// writes either, but would accept them until its followers have reported their full disks.
@@ -121,7 +121,7 @@ impl Leader {
             && self.has_quorum(core, now, core.oversized_entry().is_some(), is_full)
     }
 
-    /// Whether a majority of the voters has responded lately and fulfils a condition. `own` says
+    /// Whether a majority of the voters has responded recently and fulfils a condition. `own` says
     /// whether this node does.
     fn has_quorum(
         &self,

@@ -80,9 +80,9 @@ pub enum Change {
         /// The new address for clients.
         client_address: String,
     },
-    /// Removes a member for good.
+    /// Removes a member permanently.
     Remove(NodeId),
-    /// Removes a member for good, and records its id. This needs format 2.
+    /// Removes a member permanently, and records its id. This needs format 2.
     RemoveAndRecord(NodeId),
     /// Records that a node replaces a member. If it isn't a member itself, it is added as a learner,
     /// and as a read replica if the old member is one. This needs format 2.

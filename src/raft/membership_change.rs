@@ -9,8 +9,8 @@
 //! | A configuration is used as soon as it is in the log. | Only that makes the first rule sufficient. |
 //! | No change begins before an entry of the leader's own term is committed. | Two leaders could otherwise each change the members without knowing of the other's change. |
 //! | A new member counts for nothing until it has caught up. | It would otherwise hold up every write. |
-//! | A change is refused unless a majority of the resulting voters has responded lately. | Nothing could be committed afterwards, and the change couldn't be undone. |
-//! | A leader doesn't remove itself. It hands over, and the next leader removes it. | The removal needs a leader until it is committed. |
+//! | A change is refused unless a majority of the resulting voters has responded recently. | Nothing could be committed afterwards, and the change couldn't be undone. |
+//! | A leader doesn't remove itself. It hands over leadership, and the next leader removes it. | The removal needs a leader until it is committed. |
 //! | A node is sent its own removal only when that is committed. | It would otherwise go silent because of an entry that may be replaced. |
 
 use super::core::Core;
@@ -83,7 +83,7 @@ impl Leader {
         Ok(id)
     }
 
-    /// Whether a majority of the voters in `next` has responded lately. If the voters stay the
+    /// Whether a majority of the voters in `next` has responded recently. If the voters stay the
     /// same, the change can't make anything worse.
     fn has_live_quorum(&self, core: &Core, next: &Membership, now: Time) -> bool {
         let is_lost = |voter| self.progress.get(&voter).is_some_and(|p| p.rolled_back);
@@ -92,8 +92,9 @@ impl Leader {
             || next.voters().eq(core.voters())
     }
 
-    /// Whether a member has responded lately, and has the log up to the commit index of a heartbeat
-    /// interval ago, or up to the term's no-op if that is later. For this node it is true.
+    /// Whether a member has responded recently, and has the log up to the commit index of a
+    /// heartbeat interval ago, or up to the term's no-op if that is later. It is always true for
+    /// the leader itself.
     pub fn keeps_up(&self, core: &Core, node: NodeId, now: Time) -> bool {
         let has_log = |progress: &Progress| progress.counted_match() >= self.earlier_commit;
         self.progress.get(&node).is_none_or(has_log) && self.heard_lately(core, node, now)

@@ -207,8 +207,8 @@ impl Raft {
         self.core.reads.add()
     }
 
-    /// The id that [`Raft::read`] would return. It stays the same until a read has got it, so its
-    /// read index is valid for all that has arrived by now.
+    /// The id that [`Raft::read`] would return. It stays the same until a read has received it, so
+    /// its read index is valid for everything that has arrived by now.
     pub(crate) fn next_read(&self) -> ReadId {
         self.core.reads.next()
     }
@@ -278,7 +278,7 @@ impl Raft {
     }
 
     /// Notes how many bytes of entries still fit on the disk; `u64::MAX` unless it is full. A
-    /// leader whose disk is full hands over if a majority has room.
+    /// leader whose disk is full hands over leadership if a majority has room.
     pub fn set_room(&mut self, now: Time, bytes: u64) {
         self.core.room_bytes = bytes;
         if let Role::Leader(leader) = &mut self.role {
@@ -348,7 +348,7 @@ impl Raft {
     }
 
     /// Checks all deadlines, and returns everything that there is to do. All inputs that had
-    /// arrived when the clock was read must have been passed in before.
+    /// arrived when the clock was read must already have been passed in.
     pub fn ready(&mut self, now: Time) -> Ready {
         if self.fault.is_some() {
             return Ready::default();
@@ -410,7 +410,7 @@ impl Raft {
         if self.fault.is_none() { self.core.released_reads() } else { None }
     }
 
-    /// The time at which to call [`Raft::ready`], even if nothing arrives before.
+    /// The time at which to call [`Raft::ready`], even if nothing has arrived by then.
     pub fn wake_at(&self) -> Time {
         match &self.role {
             _ if self.fault.is_some() => Time::MAX,
@@ -426,7 +426,7 @@ impl Raft {
 
     /// Notes that the state machine can't apply entries any more. From now on none are returned,
     /// and no reads are released. The node still stores entries and votes. If it leads, it hands
-    /// over, and otherwise it lets the others start elections first.
+    /// over leadership, and otherwise it lets the others start elections first.
     pub fn suspend(&mut self) {
         self.core.suspended = true;
     }

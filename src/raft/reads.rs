@@ -25,7 +25,7 @@ use super::time::Time;
 pub struct Reads {
     /// The id of the next read.
     next: ReadId,
-    /// The last id that a read has got.
+    /// The last id that was given to a read.
     requested: ReadId,
     /// The last id that has a read index.
     confirmed: ReadId,

@@ -99,7 +99,7 @@ pub enum Command {
     },
     /// Overwrites a part of a value. If the part begins after the end of the value, zeros fill the
     /// gap. The key keeps its expiry time. Writing no bytes changes nothing, so it doesn't create a
-    /// key. The answer is that of `Append`.
+    /// key. The answer is the same as for `Append`.
     SetRange {
         /// The key to change.
         key: Key,
@@ -135,7 +135,7 @@ pub enum Command {
         /// Whether an existing key `to` is replaced.
         replace: bool,
     },
-    /// Copies a key, with its expiry time. The answer is that of `Rename`.
+    /// Copies a key, with its expiry time. The answer is the same as for `Rename`.
     Copy {
         /// The key to copy.
         from: Key,

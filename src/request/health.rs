@@ -25,7 +25,8 @@ pub enum Availability {
 }
 
 impl Availability {
-    /// The error that PING returns instead of PONG. Its first word is that of Redis.
+    /// The error that PING returns instead of PONG. Its first word is the error code that Redis
+    /// uses.
     pub fn error(self) -> Option<&'static str> {
         match self {
             Self::Serving | Self::Interrupted => None,

@@ -10,11 +10,11 @@
 //!
 //! In the list of a `Set`, each name is followed by its value, in the same form.
 //!
-//! Even a walk through the list takes milliseconds. So the [`Packer`] notes all that the checks of
-//! limits and permissions need, and this summary is encoded with the list. Decoding doesn't read
-//! the list, so the number of keys and the prefix are trusted, as the node that sent them is. A
-//! list ends at the first argument that is incomplete or too long, which is the same argument on
-//! every node.
+//! Even a walk through the list takes milliseconds. So the [`Packer`] notes everything that the
+//! checks of limits and permissions need, and this summary is encoded with the list. Decoding
+//! doesn't read the list, so the number of keys and the prefix are trusted, as the node that sent
+//! them is. A list ends at the first argument that is incomplete or too long, which is the same
+//! argument on every node.
 
 use bytes::Bytes;
 
@@ -116,7 +116,7 @@ impl Packer {
     }
 }
 
-/// The same command on many keys of one database.
+/// One command that is applied to many keys of one database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Many {
     verb: Verb,

@@ -21,7 +21,7 @@ pub struct Password(pub Bytes);
 
 impl Password {
     /// Returns the password in a file with this content. A byte order mark before it, and its line
-    /// end and blank lines behind it are left out, because editors add them.
+    /// end and blank lines after it are left out, because editors add them.
     pub fn of_file(content: &[u8]) -> Self {
         let mut text = content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(content);
         // Spaces in the line of the password belong to it.

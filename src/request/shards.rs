@@ -116,8 +116,8 @@ pub enum Change {
     Session(u64, u64),
     /// Stores a node's port for clients of Redis Cluster.
     Port(u128, u32),
-    /// Fences the shard: it stops serving any slots that it may no longer own, according to another
-    /// shard's view of it.
+    /// Fences the shard: it stops serving any slots that might no longer be its own, according to
+    /// another shard's view of it.
     Doubt(Testimony),
     /// Pauses the moves, or resumes them.
     Pause(bool),

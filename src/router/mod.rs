@@ -1,4 +1,4 @@
-//! The router: it keeps the requests of each connection in order, and decides when each goes on.
+//! The router: it keeps the requests of each connection in order, and decides when each proceeds.
 //!
 //! A [`Router`] owns a [`Group`](crate::group::Group), and together they are a *replica*: a node
 //! without its sockets, disks and clocks. The server and the simulator run the same code, in turns.
@@ -57,9 +57,9 @@
 //!
 //! Followers serve reads from their own state. A `GET k` waits in the group for its read
 //! index: the leader tells which entries were committed when the read arrived, and this node has to
-//! apply them. So the read sees every write that was acknowledged before. Then the group
-//! executes it. If the key's TTL has just ended, the read may also have to wait for [log
-//! time](crate::group::time::log_clock).
+//! apply them. So the read sees every write that was acknowledged before it arrived. Then the group
+//! executes it. If the key's TTL has just ended, the read may also have to wait for
+//! [log time](crate::group::time::log_clock).
 //!
 //! A leader with a valid lease needs none of this: `group/requests/lease_reads` replies as soon as the
 //! request arrives.
@@ -82,8 +82,9 @@
 //!   read waits for the write before it. A write doesn't wait for the reads before it: they are
 //!   served just before it is applied, at the latest.
 //! - *No holes.* If a request times out, the writes that are still queued behind it are refused too.
-//! - *No overtaking.* A write without effect is decided only after the writes that this node has
-//!   appended or forwarded before it. A read follows the unknown writes of its keys at this node.
+//! - *No overtaking.* A write that changes nothing is decided only after the writes that this node
+//!   has appended or forwarded before it. A read follows those writes of its keys at this node
+//!   whose outcome is unknown.
 //! - *Outcome.* An error says whether the request had no effect, or may have had one. The replica
 //!   never repeats a request that may have had an effect. It may repeat one that had none, such as
 //!   a write that a node refused because it doesn't lead.

@@ -105,7 +105,7 @@ impl Router {
     }
 
     /// Whether a stopping node has to keep its connections for now. Many clients of Redis Cluster
-    /// would go on calling a closed port, so a leader first redirects them to its successor.
+    /// would keep calling a closed port, so a leader first redirects them to its successor.
     pub fn keeps_connections(&self, now: Time) -> bool {
         !self.clients.cluster_clients.is_empty() && self.group.has_news_for_clients(now)
     }
@@ -149,7 +149,8 @@ impl Router {
         self.shards.hold_clients(self.group.raft().id(), list);
     }
 
-    /// Sets or ends the hold. A turn has to follow, which answers or dispatches what has waited.
+    /// Sets or ends the hold. A turn has to follow, which answers or dispatches the requests that
+    /// have waited.
     pub(crate) fn set_hold(&mut self, hold: Option<Hold>) {
         self.hold = hold;
         if hold == Some(Hold::Refuse) {

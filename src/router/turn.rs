@@ -1,4 +1,5 @@
-//! A turn: the phases in which a replica handles what has arrived, and what is due.
+//! The phases of a turn. A turn is one pass of the event loop, in which the router and its group
+//! handle the inputs that have arrived and the timers that have expired.
 
 use std::time::Duration;
 
@@ -11,8 +12,10 @@ use crate::group::{Effects, Input, Now, Ticket, Turn};
 use crate::raft::Time;
 use crate::request::event::Event;
 
-/// How long a connection waits for its node to catch up. After that, it is checked against the users
-/// that the node has, so that operators can log in to a node without a leader.
+/// How long a new connection waits for its node to catch up with the leader, so that the node's ACL
+/// users are current. After this time, the connection is checked against the users that the node
+/// knows, even if they are outdated. This way, operators can still log in to a node without a
+/// leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Router {
@@ -28,7 +31,7 @@ impl Router {
         let now = read_clock();
         self.begin_turn(now);
 
-        // All new writes are appended before Raft decides, so that they share one sync.
+        // All new writes are appended before Raft runs, so that they share one sync.
         self.take_inputs(now);
 
         // Raft says what is committed, and what has to be stored and sent.
@@ -37,14 +40,17 @@ impl Router {
         // Applying follows at once, so that a reply leaves in the turn in which its entry commits.
         self.apply(now, &mut turn);
 
-        // Only now can a request be late: it may just have got its result.
+        // Timeouts are checked after applying, because a request whose deadline has passed may just
+        // have received its result.
         self.expire(now.time);
 
-        // The applied entries have made room and have woken waiters. What goes on now reaches Raft
-        // only in the next turn, so that has to follow at once.
+        // The applied entries may have made room for waiting writes, and woken blocked clients. A
+        // request that proceeds now reaches Raft only in the next turn, so that turn has to follow
+        // at once.
         turn.has_more_work |= self.retry(now);
 
-        // The reports and the deliveries have to reflect all that this turn has done.
+        // Health reports and messages for subscribers come this late, because they have to reflect
+        // everything that this turn has done.
         let mut effects = self.group.end_turn(now, turn);
         self.keep_house(now, &mut effects);
 
@@ -53,12 +59,14 @@ impl Router {
         effects
     }
 
-    /// Tells the parts the time, and notices whether the cluster has got shards.
+    /// Passes the current time to the router's components, and notices when the cluster has gained
+    /// shards.
     fn begin_turn(&mut self, now: Now) {
         self.clients.waiters.now = now.time;
         self.clients.connections.now = now.time;
         self.clients.seniority.wake_at = None;
-        // A write that has come back stays unsettled for as long as it waits for the next leader.
+        // A write that had no effect, and waits to be sent to the next leader, may still take
+        // effect. So it stays unsettled during that wait; see `requests/unsettled.rs`.
         if self.clients.connections.loads.begun.resends > 0 {
             self.clients.unsettled.note_resend(now.time);
         }
@@ -69,7 +77,8 @@ impl Router {
         if news.has_more_notifiers {
             self.subscribers.disconnect_notified(&mut self.clients);
         }
-        // From now on a key may be in another shard, and only the layer for shards can follow it there.
+        // From now on a key may be in another shard, and only the sharding layer can send requests
+        // there. So that layer takes over the blocked clients.
         if news.begins_routing {
             let Clients { waiters, trackers, closed, connections, .. } = &mut self.clients;
             waiters.requests().for_each(|pending| self.shards.adopt(pending));
@@ -96,12 +105,14 @@ impl Router {
         // The next turn uses the same memory.
         self.inbox = inbox;
 
-        // The layer for shards passes on what belongs to this shard.
+        // The sharding layer hands back the inputs that this shard has to handle itself.
         let of_shards = self.shards.inputs(&self.group);
         self.clients.waiters.look_ahead(&of_shards);
         of_shards.into_iter().for_each(|input| self.take_input(now, input));
 
-        // A client may have resumed, or the replies of the last turn have freed its window.
+        // Requests that backpressure has paused may now be able to begin: their client may have
+        // read its replies, or the replies of the last turn may have made room in its connection's
+        // window.
         self.release_paused(now);
     }
 
@@ -133,14 +144,16 @@ impl Router {
             }
             _ => self.group.step(now, input),
         }
-        // A request that was returned has to be in its queue before a later one arrives.
+        // If the group has handed a request back unexecuted, that request has to be in its
+        // connection's queue again before a later one arrives.
         self.clients.take_outputs(&mut self.group);
     }
 
-    /// Starts an empty linearizable read for a connection.
+    /// Starts a linearizable read of no keys for a connection. When it succeeds, this node has
+    /// caught up: it has applied everything that was committed when the read began.
     fn catch_up(&mut self, now: Now, connection: u64) {
         let deadline = match self.path() {
-            // The read would get no read index.
+            // A node gets no read index through a relay, so waiting would be useless.
             Some(Path { relay: Some(_), .. }) => now.time,
             Some(_) => now.time + CATCH_UP_TIMEOUT,
             None => self.monitor.leaderless_since.unwrap_or(now.time) + CATCH_UP_TIMEOUT,
@@ -150,13 +163,15 @@ impl Router {
 
     /// Forgets a connection that has ended.
     fn close(&mut self, now: Now, connection: u64) {
-        // A client may send writes and hang up without waiting for their replies.
+        // A client may send writes and hang up without waiting for their replies. So its queued
+        // writes are tried once more before the queue is dropped.
         self.hurry(now, connection);
         self.clients.connections.close(connection);
         self.clients.cluster_clients.close(connection);
         self.bundles.close(connection);
 
-        // These are indexed by keys and by channels, because entries have to find their clients.
+        // The following state is kept apart from the connection. It is indexed by key or by
+        // channel, so that applying an entry can find the clients that it affects.
         self.clients.waiters.remove(connection, self.group.applied());
         self.clients.seniority.remove(connection);
         self.clients.trackers.close(connection);
@@ -172,7 +187,8 @@ impl Router {
         }
     }
 
-    /// Appends what has waited, and lets the group and Raft decide.
+    /// Tries the waiting requests again, and then runs the group and Raft. They decide what is
+    /// committed, and what has to be stored and sent.
     fn decide(&mut self, now: Now) -> Turn {
         self.follow_leader(now);
         self.remove_subscriptions(now);
@@ -186,7 +202,7 @@ impl Router {
     }
 
     /// Adapts to a change of the role or the leader, and tries the waiting requests. Returns whether
-    /// any has gone on.
+    /// any of them has stopped waiting.
     pub(super) fn follow_leader(&mut self, now: Now) -> bool {
         let Self { group, clients, pathfinder, .. } = self;
         group.update_role(now);
@@ -198,16 +214,18 @@ impl Router {
     /// Ends the requests whose deadline has passed, wherever they wait.
     fn expire(&mut self, now: Time) {
         let Self { group, clients, forwarding, timeouts, .. } = self;
-        // The errors of late requests name this as their cause.
+        // If this node lags, the error of a request that times out names that as the cause.
         clients.peers.is_lagging = group.is_lagging_follower(now);
-        // The oldest requests come first, because their failure ends those behind them.
+        // The oldest requests are checked first, because their failure also ends the later requests
+        // of their connection.
         group.expire(now);
         clients.take_outputs(group);
         forwarding.expire(group, clients, now);
         timeouts.expire(group, clients, now, self.hold.is_some());
     }
 
-    /// Tries what has waited once more. Returns whether any request has gone on.
+    /// Tries the blocked clients and the waiting requests once more. Returns whether any request
+    /// has made progress.
     fn retry(&mut self, now: Now) -> bool {
         let Clients { waiters, replies, unsettled, .. } = &mut self.clients;
         unsettled.note_applied(self.group.applied());
@@ -218,12 +236,14 @@ impl Router {
         }
         self.relay_reads(now.time);
         has_moved |= self.dispatch_waiting(now);
-        // Only the pass over the queues has shown whether an unknown write holds up a request.
+        // An empty write is sent only if a request waits for a write whose outcome is unknown. That
+        // is found out while the queues are tried, so this step comes last.
         has_moved |= self.send_empty_writes(now);
         has_moved
     }
 
-    /// Does what belongs to no request: reports on health, and delivers messages.
+    /// Does the work that isn't part of any request: reports on health, and delivers pub/sub
+    /// messages.
     fn keep_house(&mut self, now: Now, effects: &mut Effects) {
         if self.monitor.end_turn(&self.group, now.time, self.path().is_some()) {
             self.group.fix_memory_limit();
@@ -248,7 +268,8 @@ impl Router {
         // The next turn will probably have about as many replies.
         let next = Vec::with_capacity(clients.replies.len());
         effects.replies = std::mem::replace(&mut clients.replies, next);
-        // A bundle is one request in its window, so it is split only afterwards.
+        // Backpressure counts a bundle as one request. So the bundle's reply is counted first, and
+        // only then split into the replies to its commands.
         effects.paused = clients.connections.end_turn(group, &effects.replies);
         self.bundles.split(&mut effects.replies);
 
@@ -258,7 +279,8 @@ impl Router {
             && forwarding.delayed.wake_at().is_none();
         effects.wake_at = self.wake_at(now.time, effects.wake_at);
 
-        // The layer for shards stands before the router, so it takes its own replies out last.
+        // The sharding layer sits between the clients and the router. So it comes last, and removes
+        // the replies to its own requests from the effects.
         if self.shards.is_active() {
             let (group, connections) = (&self.group, &self.clients.connections);
             self.shards.follow_unrouted(|connection| connections.is_busy(connection));
@@ -266,7 +288,8 @@ impl Router {
         }
     }
 
-    /// The time of the next turn, if the group needs one at `of_group`.
+    /// Returns the time at which the next turn is due: the earliest of the router's own deadlines
+    /// and `of_group`, which is the group's next deadline.
     fn wake_at(&self, now: Time, of_group: Option<Time>) -> Option<Time> {
         let Self { group, clients, forwarding, .. } = self;
         if clients.connections.is_any_due() {

@@ -39,7 +39,7 @@ use crate::request::shards::{ShardId, elsewhere};
 use crate::request::{ErrorKind, Reply};
 use crate::types::Unblock;
 
-/// Waiting requests are paused once the client has got replies of this size while they waited.
+/// Waiting requests are paused once the client has received replies of this size while they waited.
 const UNTAKEN_BYTES: usize = 4 << 20;
 
 /// The front end stops decoding after requests of this size, until they have their replies.
@@ -65,7 +65,7 @@ enum Scope {
     All,
 }
 
-/// How far a request has got that was sent to a shard.
+/// The progress of a request that was sent to a shard.
 #[derive(Debug)]
 enum Progress {
     /// The shard hasn't replied yet.
@@ -155,7 +155,7 @@ impl Connection {
         if self.is_idle() {
             self.window_bytes = 0;
         }
-        // The request itself goes on. Its front end only decodes no more until it has a reply.
+        // The request itself continues. Its front end only decodes no more until it has a reply.
         if self.window_bytes >= REQUEST_WINDOW_BYTES {
             self.window_bytes = 0;
             ledger.paused.push(pending.ticket);
@@ -164,8 +164,8 @@ impl Connection {
         self.waiting.push_back(pending);
     }
 
-    /// Takes over a blocking command that the router has got before there were shards. Its deadline is
-    /// that of its timeout.
+    /// Takes over a blocking command that the router has received before there were shards. Its
+    /// deadline is the end of the command's own timeout.
     pub fn adopt(&mut self, ledger: &mut Ledger, net: &mut Net, pending: PendingRequest) {
         let ticket = pending.ticket;
         self.block = Some(Block { ticket, ends_at: pending.deadline, ending: None });
@@ -191,7 +191,7 @@ impl Connection {
         self.block.as_ref().filter(|block| block.ticket == ticket)
     }
 
-    /// Drops all requests. A task goes on, so that it leaves no shard out.
+    /// Drops all requests. A task continues, so that it leaves no shard out.
     pub fn close(&mut self, ledger: &mut Ledger, net: &mut Net) {
         for pending in self.waiting.drain(..) {
             ledger.remove(net, &pending);
@@ -242,7 +242,7 @@ impl Connection {
         self.resume_shards(net, |paused| paused == ticket);
     }
 
-    /// Lets the shards go on with those paused requests whose client's ticket matches.
+    /// Lets the shards proceed with those paused requests whose client's ticket matches.
     fn resume_shards(&mut self, net: &mut Net, matches: impl Fn(Ticket) -> bool) {
         for sent in self.sent.iter_mut().filter(|sent| sent.is_paused) {
             if let Some(ticket) = sent.ticket().filter(|&ticket| matches(ticket)) {

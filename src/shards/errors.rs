@@ -41,7 +41,7 @@ pub fn is_elsewhere(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(ErrorKind::Busy, reason) if reason == ELSEWHERE)
 }
 
-/// Whether a reply is that of [`interrupted`].
+/// Whether a reply is the error that [`interrupted`] returns.
 pub fn is_interrupted(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(ErrorKind::NoLeader, reason) if reason == INTERRUPTED)
 }

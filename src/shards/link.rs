@@ -251,8 +251,8 @@ impl Link {
         }
     }
 
-    /// Does what is due. Returns whether a connection that waits for this link may be able to go
-    /// on.
+    /// Does what is due. Returns whether a connection that waits for this link may be able to
+    /// proceed.
     pub fn advance(&mut self, now: Time, timeout: Duration, out: &mut Traffic) -> bool {
         let mut has_changed = self.dial_at.take_if(|at| *at <= now).is_some();
         if self.dedup_tables.has_lost_writes() {

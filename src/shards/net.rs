@@ -95,7 +95,7 @@ pub struct Net {
     timers: BTreeSet<(Time, u64)>,
     watchers: BTreeSet<u64>,
     pub looks: Vec<(u64, Look)>,
-    /// The connections that can go on.
+    /// The connections that can proceed.
     pub woken: BTreeSet<u64>,
 
     /// The clients that may still have a request in the router which hasn't passed this layer.
@@ -253,7 +253,7 @@ impl Net {
         }
     }
 
-    /// Lets a shard go on with a request that it has paused.
+    /// Lets a shard proceed with a request that it has paused.
     pub fn resume(&mut self, Paused { shard, ticket }: Paused) {
         match self.links.get(&shard) {
             // A new tunnel may lead to a node of an older version, which doesn't support pauses.

@@ -171,7 +171,7 @@ impl ReceivingNode {
     /// through a tunnel.
     ///
     /// A sending node that leaves opens no other tunnel before its writes have ended. So its
-    /// requests go on at once, or one slow client would cut all others of that node off from this
+    /// requests proceed at once, or one slow client would cut all others of that node off from this
     /// shard.
     pub fn pause(&mut self, net: &mut Net, ticket: Ticket) -> bool {
         let Some(&Origin { tunnel, remote_id }) = self.origins.get(&ticket.connection) else {

@@ -44,7 +44,7 @@ pub enum Finish {
     Reply(Reply),
     /// The request has to be routed again.
     Again,
-    /// The same, now that this shard knows this session.
+    /// The request has to be routed again, now that `shard` knows `session`.
     Introduced { session: u64, shard: ShardId },
     /// This call has to be routed in place of the request.
     Pinned(Call),

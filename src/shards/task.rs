@@ -125,17 +125,17 @@ impl TaskContext {
         self.deadline.unwrap_or_else(|| self.now() + self.timeout())
     }
 
-    /// The same task with the permissions of a node.
+    /// Returns a context for this task with the permissions of a node.
     pub fn as_node(&self) -> Self {
         Self { claim: Claim::OF_NODE, ..self.clone() }
     }
 
-    /// The same task, which sends requests only for this long.
+    /// Returns a context for this task that sends requests only for this long.
     pub fn within(&self, patience: Duration) -> Self {
         Self { deadline: Some(self.now() + patience), ..self.clone() }
     }
 
-    /// The same task, in which each request has its own timeout.
+    /// Returns a context for this task in which each request has its own timeout.
     pub fn without_deadline(&self) -> Self {
         Self { deadline: None, ..self.clone() }
     }
@@ -181,7 +181,7 @@ impl TaskContext {
         poll_fn(|_| result.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
-    /// Waits until this node has applied all that its shard has committed so far.
+    /// Waits until this node has applied everything that its shard has committed so far.
     pub async fn catch_up(&self) -> Outcome<()> {
         let (connection_id, end) = (self.connection_id, self.deadline());
         self.as_node().send(self.own(), run_all(Vec::new())).await?;

@@ -187,7 +187,7 @@ impl Shards {
         self.notifiers.len() > count_before
     }
 
-    /// Notes that a new connection is that of a client of Redis Cluster.
+    /// Notes that a new connection belongs to a client of Redis Cluster.
     pub fn add_cluster_client(&mut self, connection: u64) {
         self.is_active = true;
         self.connections.entry(connection).or_default().client.knows_slots = true;
@@ -204,7 +204,8 @@ impl Shards {
         }
     }
 
-    /// Notes the connections whose requests the router has got before this node knew of shards.
+    /// Notes the connections whose requests the router has received before this node knew of
+    /// shards.
     pub fn await_unrouted(&mut self, connections: impl Iterator<Item = u64>) {
         self.net.borrow_mut().unrouted.extend(connections);
     }

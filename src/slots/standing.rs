@@ -93,7 +93,7 @@ impl Standing {
     /// The name of the hidden key.
     pub(crate) const KEY: &str = "shard";
 
-    /// Returns the value of the hidden key. Without marks, it is that of format 3.
+    /// Returns the value of the hidden key. Without marks, it is the same value as in format 3.
     pub fn stored(&self) -> Vec<u8> {
         let mut bytes = self.encoded();
         if self.marks != Marks::default() {

@@ -78,7 +78,7 @@ pub fn open_with_voters<D: Disk>(
     Ok(Opened { wal, recovered, fsm, newest_snapshot })
 }
 
-/// Makes a new node a member of `cluster`, for good. It saves the cluster in the identity file,
+/// Makes a new node a member of `cluster`, permanently. It saves the cluster in the identity file,
 /// creates the journal, and then saves that the journal exists. Each step is durable before the
 /// next one. Only the sizes are taken from `config`.
 pub fn adopt<D: Disk>(

@@ -87,7 +87,7 @@ pub enum TlsMode {
     Only,
 }
 
-/// The current certificate of a node. Ask it for settings anew for each connection.
+/// The current certificate of a node. Ask it for settings again for each connection.
 pub struct Tls {
     flags: TlsFlags,
     current: RwLock<Arc<Credentials>>,

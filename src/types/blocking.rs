@@ -134,7 +134,7 @@ impl Call {
         Some(if ms == 0 { Duration::MAX } else { Duration::from_millis(ms) })
     }
 
-    /// The same call with another timeout, which is at least a millisecond.
+    /// Returns a copy of this call with another timeout, which is at least a millisecond.
     pub(crate) fn with_timeout(&self, timeout: Duration) -> Option<Self> {
         let ms = u64::try_from(timeout.as_micros().div_ceil(1000)).ok()?.max(1);
         let (position, arg) = (self.definition().blocking?.timeout_arg)(self.args(), ms)?;

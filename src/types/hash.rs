@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A small hash replies in the order of the serials, in which its fields were added. A field is
-//! *due* from its expiry time on, and *live* before. The store removes due fields a few at a time,
-//! so no result may depend on whether they still have rows.
+//! *due* from its expiry time on, and *live* until then. The store removes due fields a few at a
+//! time, so no result may depend on whether they still have rows.
 
 mod expiry;
 mod field;

@@ -256,7 +256,7 @@ impl Sink for Sample {
     }
 }
 
-/// The memory that a payload needs, if it goes on as it begins.
+/// The memory that a payload needs, if its rest is like its beginning.
 #[derive(Default)]
 struct Estimate {
     /// It is 0 if RESTORE will surely fail.

@@ -33,7 +33,7 @@ use crate::raft::{DiskWrite, EntryId, HardState, NodeId, Payload, Term, WriteSeq
 /// An upper bound for the payload of a record that is not an entry.
 const SMALL_PAYLOAD_BYTES: usize = 64;
 
-/// Batches of at least this size are written without zeros behind them.
+/// Batches of at least this size are written without zeros after them.
 const LARGE_BATCH_BYTES: usize = 32 << 10;
 
 /// The content of a batch, which decides whether it may use the reserve of a full disk.

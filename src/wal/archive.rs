@@ -13,7 +13,8 @@ pub(crate) trait Archive: Send + Sync {
     /// Takes a file out of the data directory. Returns false if it has to be removed as usual.
     fn take(&self, name: &str) -> bool;
 
-    /// Learns that the log lacks entries up to this index, because a snapshot has replaced them.
+    /// Tells the archive that the log lacks entries up to this index, because a snapshot has
+    /// replaced them.
     fn note_gap(&self, last: Index);
 
     /// Deletes some of its files at once, because the disk is full. Returns false if it has none.

@@ -66,7 +66,7 @@ impl<D: Disk> Wal<D> {
         if let Some(last) = self.contents.replaced_until {
             self.disk.note_gap(last);
         }
-        // A history takes a snapshot here as proof that the journal has all entries behind it.
+        // A history takes a snapshot here as proof that the journal has all entries after it.
         let result = self.remove_snapshots().and_then(|()| self.remove_segments());
         self.stop_on_error(result)
     }

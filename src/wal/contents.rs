@@ -134,7 +134,7 @@ impl Contents {
         Some(self.terms[after.checked_sub(1)?].term)
     }
 
-    /// Whether the log holds this entry, or begins right behind it.
+    /// Whether the log holds this entry, or begins right after it.
     pub fn holds(&self, id: EntryId) -> bool {
         let follows = id.index.next() == self.first && self.kept.newest == Some(id);
         id == self.last || follows || self.term(id.index) == Some(id.term)
@@ -194,7 +194,7 @@ impl Contents {
         self.first = self.first.min(from);
     }
 
-    /// Replaces the whole log by a snapshot that ends with `last`.
+    /// Replaces the whole log with a snapshot that ends with `last`.
     pub fn restart_after(&mut self, last: EntryId) {
         let empty = Self::new(self.hard_state, KeptSnapshots::only(last), last);
         *self = Self { bytes: self.bytes, replaced_until: Some(last.index), ..empty };

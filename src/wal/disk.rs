@@ -1,8 +1,8 @@
-//! The file operations that the journal uses, on one flat directory.
+//! The file operations that the write-ahead log (the *journal*) uses, on one flat directory.
 //!
-//! They are two small traits, so that tests can run the journal on a disk in memory that crashes,
-//! tears writes, fails, and fills up (`tests/support/faulty_disk.rs`). The journal relies on these
-//! rules:
+//! The operations are defined by two small traits, so that tests can run the journal on a disk in
+//! memory that crashes, tears writes, fails, and fills up (`tests/support/faulty_disk.rs`). The
+//! journal relies on these rules:
 //!
 //! - A write is durable when `sync_data` of the same open file has returned. Before that, a power
 //!   cut may keep or lose any of its sectors.
@@ -28,7 +28,7 @@ use super::record::SECTOR_BYTES;
 use crate::os::{self, Lock, Readers};
 use crate::raft::Index;
 
-/// A directory. Clones stand for the same directory.
+/// A directory. All clones of a value refer to the same directory.
 pub trait Disk: Clone + Send + 'static {
     /// An open file.
     type File: DiskFile;
@@ -42,18 +42,20 @@ pub trait Disk: Clone + Send + 'static {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Removes a segment or a snapshot that compaction has made unnecessary. It may be kept elsewhere.
+    /// Removes a segment or a snapshot that compaction has made unnecessary. An implementation may
+    /// move it to an archive instead.
     fn retire(&self, name: &str) -> io::Result<()> {
         self.remove(name)
     }
-    /// Learns that the log lacks entries up to this index, because a snapshot has replaced them.
+    /// Tells the archive, if there is one, that the log lacks entries up to this index, because a
+    /// snapshot has replaced them.
     fn note_gap(&self, _last: Index) {}
     /// Makes all created, renamed and removed names durable.
     fn sync_dir(&self) -> io::Result<()>;
     /// The path of a file, for messages.
     fn path(&self, name: &str) -> String;
-    /// Runs both functions, in parallel if possible, because reading a lot of data also takes a lot
-    /// of CPU time.
+    /// Runs both functions, in parallel if possible. This speeds up reading large files, which
+    /// takes CPU time as well as disk time.
     fn in_parallel<A: Send, B>(
         &self,
         aside: impl FnOnce() -> A + Send,
@@ -67,11 +69,13 @@ pub trait Disk: Clone + Send + 'static {
 pub trait DiskFile: Send {
     /// The size of the file.
     fn size(&self) -> io::Result<u64>;
-    /// An offset from which the file holds only zeros, if the file system knows one without reading.
+    /// An offset from which the file holds only zeros, if the file system can tell that without
+    /// reading the file.
     fn zeros_from(&self) -> Option<u64> {
         None
     }
-    /// Fills `into`. It is an error if the file ends before.
+    /// Fills `into` with the bytes from `offset` on. It is an error if the file is too short for
+    /// that.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
     /// Writes all of `bytes`; writing past the end grows the file.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
@@ -80,8 +84,8 @@ pub trait DiskFile: Send {
     fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.write_at(offset, bytes)
     }
-    /// Lengthens a file that ends at `end` by `bytes` zeros, which get space on the disk but are
-    /// not written. Returns false if the file system can't do that.
+    /// Extends a file whose size is `end` by `bytes` bytes, which read as zeros. Their disk space
+    /// is allocated, but nothing is written. Returns false if the file system can't do that.
     fn reserve(&self, _end: u64, _bytes: u64) -> io::Result<bool> {
         Ok(false)
     }
@@ -89,8 +93,9 @@ pub trait DiskFile: Send {
     fn sync_data(&self) -> io::Result<()>;
 }
 
-/// The largest write that bypasses the operating system's cache, which saves a tenth of its time
-/// and a fifth of its CPU time. A larger one would need a large copy.
+/// The largest write that bypasses the operating system's cache. Bypassing it saves a tenth of a
+/// write's duration and a fifth of its CPU time. But the data has to be copied into an aligned
+/// buffer first, so larger writes go through the cache.
 const DIRECT_BYTES: usize = 512 << 10;
 
 /// File operations that not every operating system offers. Without them the journal is slower, and
@@ -100,8 +105,8 @@ pub struct SystemCalls {
     /// Opens the same file again, for writes that bypass the operating system's cache. With
     /// `syncs`, each of them is durable when it returns (`O_DSYNC`).
     pub open_direct: fn(&File, syncs: bool) -> Option<File>,
-    /// Asks the file system to overwrite an empty file in place from now on, if it would otherwise
-    /// take new space for each write.
+    /// Turns off copy-on-write for a file, which must still be empty. Otherwise a file system such
+    /// as btrfs takes new space for each write.
     pub overwrite_in_place: fn(&File),
     /// See [`DiskFile::reserve`].
     pub reserve: fn(&File, end: u64, bytes: u64) -> io::Result<bool>,
@@ -149,7 +154,8 @@ struct Shared {
 }
 
 impl StdDisk {
-    /// The name of the lock file. It is never removed, because another process may wait for it.
+    /// The name of the lock file. It is never removed, because another process may have opened it
+    /// to lock it, and would then lock a file that no longer has this name.
     pub const LOCK: &str = "lock";
 
     /// Opens the directory, or creates it, and locks it.
@@ -160,7 +166,7 @@ impl StdDisk {
         Self::open_with(root, SystemCalls::default())
     }
 
-    /// Opens the directory like [`Self::open`], and uses what the operating system offers.
+    /// Opens the directory like [`Self::open`], and uses the optional operations in `calls`.
     pub fn open_with(root: impl AsRef<Path>, calls: SystemCalls) -> io::Result<Self> {
         let root = root.as_ref().to_path_buf();
         create_durably(&root, os::sync_directory)?;
@@ -183,7 +189,7 @@ impl StdDisk {
         Ok(Self { shared: Arc::new(Shared { root, directory, calls, archive, lock, is_locked }) })
     }
 
-    /// Gives the retired files to an archive from now on. Only the first call counts.
+    /// Gives the retired files to an archive from now on. Later calls have no effect.
     pub(crate) fn set_archive(&self, archive: Arc<dyn Archive>) {
         self.shared.archive.get_or_init(|| archive);
     }
@@ -192,7 +198,8 @@ impl StdDisk {
         self.shared.archive.get().map(Arc::as_ref)
     }
 
-    /// Releases the lock, or takes it again. Without it, the caller must not use the files.
+    /// Releases the lock, or takes it again. While the lock is released, the caller must not use
+    /// the files.
     pub(crate) fn set_locked(&self, is_locked: bool) -> io::Result<()> {
         let mut was_locked = self.shared.is_locked.lock();
         match (*was_locked, is_locked) {
@@ -216,7 +223,8 @@ impl StdDisk {
     }
 }
 
-/// Opens or creates a file for its owner alone, or also for a group that may access the directory.
+/// Opens or creates a file that only its owner may access. If the directory's group may access the
+/// directory, that group gets the same access to the file.
 fn create_private(root: &Path, name: &str, truncate: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.truncate(truncate).read(true).write(true);
@@ -224,9 +232,9 @@ fn create_private(root: &Path, name: &str, truncate: bool) -> io::Result<File> {
 }
 
 /// Creates a directory and its parents, and makes their names durable. Each name is synced in the
-/// directory that holds it. Without this, a power cut could remove the directory with all that is
-/// in it. Names that exist already are synced, too, because someone may have created them a moment
-/// ago.
+/// directory that holds it. Without this, a power cut could remove the directory with everything
+/// that is in it. Names that exist already are synced, too, because they may have been created a
+/// moment ago and not be durable yet.
 ///
 /// This stops at a mount point, whose name belongs to another file system.
 fn create_durably(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
@@ -263,13 +271,16 @@ enum Content {
 
 /// A file of a [`StdDisk`].
 ///
-/// If everything else in it is durable, an uncached write syncs itself, and the `sync_data` after
-/// it does nothing. That is one system call instead of two, and many disks then store the write
-/// without flushing their whole cache. So `sync_data` covers only the writes through this value.
+/// If all earlier writes to the file are durable, an uncached write is made with `O_DSYNC`. It is
+/// then durable when it returns, and the `sync_data` after it does nothing. That is one system call
+/// instead of two, and many disks then store the write without flushing their whole cache. Because
+/// `sync_data` may do nothing, it covers only the writes that were made through this `StdFile`, and
+/// not those through another handle of the same file.
 pub struct StdFile {
     file: File,
-    /// The same file, opened for writes that bypass the cache: without and with a sync of their
-    /// own. Each is opened for the first such write; `None` if that isn't possible.
+    /// Two more handles of this file, opened for writes that bypass the cache: at index 0 without
+    /// `O_DSYNC`, and at index 1 with it. Each is opened when it is first needed, and is `None` if
+    /// that fails.
     direct: [OnceLock<Option<File>>; 2],
     content: Mutex<Content>,
     calls: SystemCalls,
@@ -277,8 +288,8 @@ pub struct StdFile {
 }
 
 impl StdFile {
-    /// Begins an operation, and returns the state before it. Unless the operation says otherwise,
-    /// it leaves the file unsynced.
+    /// Locks the state for an operation, and marks the file as unsynced. Returns the guard and the
+    /// previous state. An operation that makes the file durable sets the state through the guard.
     fn change(&self) -> (MutexGuard<'_, Content>, Content) {
         let mut content = self.content.lock();
         let before = std::mem::replace(&mut *content, Content::Unsynced);
@@ -299,8 +310,8 @@ impl Drop for StdFile {
     }
 }
 
-/// Writes whole sectors and bypasses the cache. The operating system requires that the memory is
-/// aligned to sectors, too, so the bytes are copied.
+/// Writes whole sectors and bypasses the cache. The operating system requires the buffer to be
+/// aligned to sectors, too, so the bytes are copied into an aligned one.
 fn write_sectors(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
     let mut buffer = Vec::<u8>::with_capacity(bytes.len() + SECTOR_BYTES);
     let start = buffer.as_ptr().align_offset(SECTOR_BYTES);

@@ -54,7 +54,7 @@ const USED_BYTES: usize = 40;
 pub struct Mark {
     /// The number of the segment. It is only used to check the mark.
     pub segment: u64,
-    /// The offset behind the last synced batch.
+    /// The offset after the last synced batch.
     pub end: u64,
     /// The position of the next batch.
     pub position: Position,

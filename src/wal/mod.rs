@@ -27,7 +27,7 @@
 //!
 //! # What recovery decides
 //!
-//! At a start, [`Wal::open_with`] reads all segments up to the first batch that isn't complete.
+//! At startup, [`Wal::open_with`] reads all segments up to the first batch that isn't complete.
 //! There are three explanations for that place:
 //!
 //! - *The log ends there.* Only zeros follow, and no mark says that there was more.
@@ -42,7 +42,7 @@
 //! | `record`, `segment` | the bytes of records, batches and segments |
 //! | `mark` | how recovery tells the zeros behind the log from lost data |
 //! | `append` | writing: batches, syncs, marks, and the next segment |
-//! | `recovery` | what happens at a start, and why no crash loses an acknowledged write |
+//! | `recovery` | what happens at startup, and why no crash loses an acknowledged write |
 //! | `contents` | which entries the journal holds, and where |
 //! | `read` | reading entries back |
 //! | `compaction` | deleting what snapshots cover |
@@ -73,7 +73,7 @@
 //! If it can't, [`Wal::has_room`] returns false while `reserve_bytes` of the current one are still
 //! free. Commands that are in flight by then may take a part of that. The rest is the *reserve* for
 //! hard states, no-ops and membership changes: no command enters it unless the next segment is
-//! ready. The cluster goes on, unless the disks of a majority are full.
+//! ready. The cluster continues, unless the disks of a majority are full.
 //!
 //! A batch that gets no room fails with [`WalError::Full`]. Its entries wait, with all later ones,
 //! until there is space or Raft withdraws them. Terms and votes are written ahead of them.
@@ -270,7 +270,7 @@ impl<D: Disk> Wal<D> {
         Ok((wal, recovered, state))
     }
 
-    /// What consensus starts with: the hard state, the snapshot, and the entries behind it.
+    /// What consensus starts with: the hard state, the snapshot, and the entries after it.
     fn recovered(&self, snapshot: Option<SnapshotMeta>) -> Result<Recovered> {
         let (covered, last) = (snapshot.as_ref().map(|meta| meta.last.index), self.last().index);
         let mut hard_state = self.contents.hard_state;

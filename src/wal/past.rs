@@ -1,6 +1,6 @@
 //! Reads segments without changing them: those of a running node, of a copy, or of its history.
 //!
-//! Unlike recovery, this goes on after a missing or damaged part. It divides the log into
+//! Unlike recovery, this continues after a missing or damaged part. It divides the log into
 //! *stretches* of consecutive entries. A later leader may have replaced an entry that wasn't
 //! committed, and a missing part would hide that. So only the stretch at the end of the log has
 //! entries beyond its commit index.
@@ -117,7 +117,7 @@ impl Stretch {
         self.contents.first()
     }
 
-    /// Whether the stretch has this entry, or begins right behind it.
+    /// Whether the stretch has this entry, or begins right after it.
     pub fn continues(&self, id: EntryId) -> bool {
         let is_within = self.first() <= id.index.next() && id.index <= self.last;
         is_within && self.contents.covers(id)

@@ -23,7 +23,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Reads the entries `from ..= to`, up to `max_bytes`, but at least the first one. There may be
-    /// fewer if the log ends before. Checks the CRC of every record.
+    /// fewer if the log ends earlier. Checks the CRC of every record.
     ///
     /// Fails with [`WalError::Compacted`] if the entry at `from` was deleted.
     pub fn read_entries(&self, from: Index, to: Index, max_bytes: usize) -> Result<Vec<Entry>> {

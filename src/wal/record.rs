@@ -26,7 +26,7 @@
 //!       4  seal      hard state (term u64, voted u8, vote u128, commit u64)
 //! ```
 //!
-//! `length` is the size of the payload. `crc` is the CRC-32 of all bytes behind it and of the
+//! `length` is the size of the payload. `crc` is the CRC-32 of all bytes after it and of the
 //! length. It starts from the segment's salt. So a record of another segment isn't valid, and
 //! neither are bytes in a client's value that look like a record. `previous` is the `crc` of the
 //! previous record, even if that is in another batch or segment. So no record can be left out,
@@ -67,7 +67,7 @@ pub enum Kind {
     Entry = 1,
     /// The snapshots that are kept from now on.
     Kept = 2,
-    /// A snapshot replaces the whole log, which continues behind it.
+    /// A snapshot replaces the whole log, which continues after it.
     Restart = 3,
     /// The hard state, and the end of the batch.
     Seal = 4,

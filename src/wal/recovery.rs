@@ -133,7 +133,7 @@ pub fn recover<D: Disk, S>(
 struct ScannedJournal<F> {
     segments: VecDeque<Segment<F>>,
     replay: Replay,
-    /// The bytes of the last segment, and the offset behind its last batch.
+    /// The bytes of the last segment, and the offset after its last batch.
     bytes: Bytes,
     end: usize,
     /// The sector and the mark that close the segment before it, unless that counts as closed.
@@ -311,7 +311,7 @@ impl<D: Disk> Scan<'_, D> {
         WalError::Damaged { file, offset: offset as u64, index, what: what.to_string() }
     }
 
-    /// Replays all complete batches. Returns the offset behind the last one.
+    /// Replays all complete batches. Returns the offset after the last one.
     fn replay_batches(&self, replay: &mut Replay) -> Result<usize> {
         if Mark::are_destroyed(self.bytes, self.header.number) {
             let at = Mark::SLOTS[0] as usize;

@@ -40,7 +40,7 @@
 //! So a file with the name of a segment always has a complete header. If a crash comes before step
 //! 3 is durable, the previous segment is the last one, and it is complete.
 //!
-//! Files are never reused as segments. So everything behind the last batch is zeros, and no old
+//! Files are never reused as segments. So everything after the last batch is zeros, and no old
 //! records have to be recognized there.
 
 use byteorder::{ByteOrder, LittleEndian};

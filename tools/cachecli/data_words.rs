@@ -123,7 +123,7 @@ fn word_positions(commands: &[&Command], args: &[OsString], start: usize) -> Vec
     positions
 }
 
-/// Moves the options that follow the position `start` before it, and puts `--` behind them.
+/// Moves the options that follow the position `start` before it, and puts `--` after them.
 fn with_separator(commands: &[&Command], args: &[OsString], start: usize) -> Vec<OsString> {
     let mut arranged = args[..start].to_vec();
     let mut data = vec![OsString::from("--")];

@@ -1,12 +1,14 @@
-//! Refuses a global option that a command would ignore, although the user expects it to count.
+//! Refuses a global option that a command would ignore, although the user expects it to have an
+//! effect.
 //!
-//! An option that has nothing to act on is accepted, such as `--db` with `status`, so that an alias or
-//! a prompt can have it for all commands.
+//! An option that is merely irrelevant to a command is accepted, such as `--db` with `status`. So a
+//! shell alias, or cachecli's interactive prompt, can pass the same options to all commands.
 
 use crate::args::{Command, Options};
 use crate::commands::Failure;
 
-/// Checks `--db` and `--key-hex`. Each command that connects to a node obeys the other options.
+/// Checks `--db` and `--key-hex`. The other global options need no check, because they take effect
+/// in every command that connects to a node.
 pub fn check(options: &Options, command: &Command) -> Result<(), Failure> {
     let has_other_db = options.db != 0;
     let reason = match command {

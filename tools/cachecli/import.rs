@@ -214,7 +214,7 @@ async fn has_format_5(session: &mut Session, shards: &[Shard]) -> bool {
     has_it(&mut session.client).await
 }
 
-/// The error for an import with `--follow` that can't go on.
+/// The error for an import with `--follow` that can't continue.
 fn ended(reason: impl std::fmt::Display) -> Failure {
     Failure::Condition(format!(
         "{reason}. To start over, run `cachecli import --finish` and `cachecli flushall`"
@@ -300,7 +300,7 @@ impl Job<'_> {
         self.conclude(start)
     }
 
-    /// Stores the first position, or returns the place at which `--follow` goes on.
+    /// Stores the first position, or returns the place at which `--follow` continues.
     fn begin(&mut self, source: &Source) -> Result<Option<Place>, Failure> {
         let failures = self.writer.target.restart()?;
         let stored = self.writer.target.position.clone();

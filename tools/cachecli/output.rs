@@ -21,7 +21,7 @@ pub struct Shown {
 }
 
 impl Shown {
-    /// A text, printed with a line end behind it.
+    /// A text, printed with a line end after it.
     pub fn text(text: impl Into<String>, json: Value) -> Self {
         Self::line(format!("{}\n", text.into()).into_bytes(), json)
     }

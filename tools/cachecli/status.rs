@@ -1,7 +1,7 @@
 //! `status` and `members`: one table over all nodes.
 //!
 //! Any node knows the members, and each member is asked for its own status. The row of a member
-//! that doesn't answer says "unreachable", also if a node with another identity answers in its
+//! that doesn't answer says "unreachable", even if a node with another identity answers in its
 //! place. A node that belongs to another cluster than most gets a warning, and no lag.
 
 mod members;
@@ -33,8 +33,8 @@ use crate::{across, memory, security};
 /// How long to wait for a node's status. A healthy node answers at once.
 pub const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The exit code without a leader, with unavailable slots, or with several clusters. It is that of a
-/// refused write.
+/// The exit code without a leader, with unavailable slots, or with several clusters. A refused
+/// write has the same exit code.
 const UNHEALTHY: u8 = 4;
 
 /// The text by which a node of any version warns that another cluster takes it for its member.

@@ -1,4 +1,4 @@
-//! Escapes control characters in all that `cachecli` writes to standard error.
+//! Escapes control characters in everything that `cachecli` writes to standard error.
 //!
 //! Errors and warnings quote keys, the errors of scripts and the texts of other servers. A control
 //! character in those could clear the screen or change what a person sees. These macros take the

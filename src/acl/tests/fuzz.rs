@@ -1,6 +1,6 @@
 //! Feeds damaged input to the parsers of rules, users, frames and credentials.
 //!
-//! Each test goes on for `FUZZ_SECONDS` if that is set. `FUZZ_SEED` chooses the first seed.
+//! Each test continues for `FUZZ_SECONDS` if that is set. `FUZZ_SEED` chooses the first seed.
 
 use std::sync::{Arc, LazyLock};
 

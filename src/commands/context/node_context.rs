@@ -213,7 +213,8 @@ pub trait NodeContext {
         NodeInfo::default()
     }
 
-    /// The same, but it may leave out [`NodeInfo::usage`], which takes system calls.
+    /// Returns what [`Self::node_info`] returns, but may leave out [`NodeInfo::usage`], which takes
+    /// system calls.
     fn node_settings(&self) -> NodeInfo {
         self.node_info()
     }

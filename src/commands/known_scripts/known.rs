@@ -1,6 +1,6 @@
 //! The table of known scripts, and the commands that have the same effect.
 //!
-//! Pitfall: the effect has to be the same in every case, also if a command fails. A failed command
+//! Pitfall: the effect has to be the same in every case, even if a command fails. A failed command
 //! ends a script, and a `Chain`, but neither a batch nor a `When`. There, the commands after one
 //! that can fail must have no effect if it fails.
 
@@ -409,7 +409,7 @@ fn hit(arguments: &Arguments) -> Translation {
     hit_in_new(arguments.key(), window(arguments, 0, 1)?, false)
 }
 
-/// The same, but if the first argument is 1, each hit begins the window again.
+/// Counts a hit as `hit` does. But if the first argument is 1, each hit begins the window again.
 fn begin_or_hit(arguments: &Arguments) -> Translation {
     hit_in_new(arguments.key(), window(arguments, 1, 1)?, arguments.values[0] == "1")
 }

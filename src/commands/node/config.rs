@@ -248,7 +248,7 @@ fn name_of_level(level: LevelFilter) -> &'static str {
     name
 }
 
-/// The longest value of a setting without effect, and the longest pattern of CONFIG GET.
+/// The longest value of a setting that has no effect here, and the longest pattern of CONFIG GET.
 const MAX_SETTING_BYTES: usize = 256;
 
 /// The maximum number of slow requests that are kept. Each takes a few kilobytes at most.

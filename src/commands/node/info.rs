@@ -147,7 +147,7 @@ fn put_sizes(text: &mut String, sizes: &[(&str, u64)]) {
     }
 }
 
-/// Appends counts of things that raftcache doesn't have. Dashboards expect the fields all the same.
+/// Appends counts of things that raftcache doesn't have. Dashboards expect the fields anyway.
 fn put_zeros(text: &mut String, names: &str) {
     names.split(' ').for_each(|name| put(text, &[(name, &0)]));
 }

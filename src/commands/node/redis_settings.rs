@@ -44,7 +44,7 @@ const FIXED: &str = "\
     syslog-enabled=no unixsocket= unixsocketperm=0";
 
 /// What to do in place of changing a setting. Redis has further settings that CONFIG GET doesn't show
-/// here. A name that ends with `*` stands for all that begin like it.
+/// here. A name that ends with `*` stands for all names that begin like it.
 const ADVICE: [(&str, &str); 24] = [
     (
         "appendonly appendfsync appendfilename appenddirname rdbchecksum",

@@ -25,7 +25,8 @@ pub enum ReplyShape {
     Bulk,
     /// The value before a write. If the write fails, the reply is its error.
     OldValue,
-    /// The same for GETEX. If the key doesn't exist, the reply is nil, even if the TTL is invalid.
+    /// The value before a GETEX, or the error if it fails. If the key doesn't exist, the reply is
+    /// nil, even if the TTL is invalid.
     OldValueIfPresent,
     /// An array of this many values.
     Bulks(usize),

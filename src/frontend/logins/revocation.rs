@@ -1,4 +1,4 @@
-//! Finds the connections that may no longer get pushes after a change of the users.
+//! Finds the connections that are no longer allowed to get pushes after a change of the users.
 //!
 //! A request is authorised when it is made. But a subscriber, a monitor and a tracker keep
 //! receiving data without a further request, so their permissions are checked again after each

@@ -1,8 +1,8 @@
 //! TLS between the socket of a client and its pipeline.
 //!
-//! The connection reads as it does without TLS, and all that it has read is then replaced by the
-//! data in it. So no request is left behind where the socket's readiness wouldn't show it. Replies
-//! are encrypted a piece at a time, when the last piece is sent.
+//! The connection reads as it does without TLS, and everything that it has read is then replaced by
+//! the data in it. So no request is left behind where the socket's readiness wouldn't show it.
+//! Replies are encrypted a piece at a time, when the last piece is sent.
 //!
 //! Each step of a handshake runs on a [`Worker`]. The socket isn't read meanwhile.
 

@@ -18,7 +18,7 @@ const TOO_MANY_CLIENTS: &str = "max number of clients reached";
 /// How long a client beyond the limit has to show its protocol. After that it gets Redis' error.
 pub const REFUSAL_WAIT: Duration = Duration::from_millis(100);
 
-/// The same for a client that has begun a TLS handshake.
+/// How long a client beyond the limit has to show its protocol, if it has begun a TLS handshake.
 pub const TLS_REFUSAL_WAIT: Duration = Duration::from_secs(3);
 
 /// Maximum number of such clients at all front ends. They use the file descriptors that remain

@@ -6,7 +6,8 @@ use crate::protocol::binary::{BinaryCodec, encode_request};
 use crate::protocol::{Codec, Limits, Protocol, Recognition, http, recognise};
 use crate::request::{ErrorKind, Reply, Request};
 
-/// The error for a client that has begun with these bytes. `status` is that of HTTP.
+/// The error for a client that has begun with these bytes. `status` is the status code for a client
+/// that speaks HTTP.
 pub fn refusal(input: &[u8], status: u16, why: &str) -> BytesMut {
     match recognise(input) {
         Recognition::Protocol(Protocol::Binary) => {

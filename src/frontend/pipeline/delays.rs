@@ -45,7 +45,7 @@ impl Pipeline {
         until
     }
 
-    /// Lets decoding go on once the gate has stopped waiting. Returns the end of a delay.
+    /// Lets decoding proceed once the gate has stopped waiting. Returns the end of a delay.
     fn await_verdict(&mut self, cx: &mut Context) -> Option<Instant> {
         let now = cx.now;
         let gate = &mut cx.client().gate;

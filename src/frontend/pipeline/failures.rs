@@ -2,8 +2,9 @@
 //!
 //! The router [cuts a pipeline off](crate::group::requests::cutoff) behind such a failure, but it knows
 //! only the requests that were decoded. The client has sent the others without having seen the error
-//! too. So the front end names each of them, and the router treats it as if it had arrived before. That
-//! includes those in the socket, which the connection reads before it sends the error.
+//! too. So the front end names each of them, and the router treats it as if it had arrived before
+//! the failure. That includes those in the socket, which the connection reads before it sends the
+//! error.
 
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::{Input, Ticket};
@@ -34,7 +35,7 @@ impl Failure {
         }
     }
 
-    /// Whether all that the client has sent so far counts as held.
+    /// Whether everything that the client has sent so far counts as held.
     #[inline]
     pub fn is_unsent(&self) -> bool {
         self.is_unsent

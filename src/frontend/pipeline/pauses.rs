@@ -10,7 +10,7 @@ use crate::group::{Input, Ticket};
 /// may hold back another one.
 pub(super) struct Pause {
     number: u64,
-    /// Whether the router was told that it may go on.
+    /// Whether the router was told that it may proceed.
     is_resumed: bool,
 }
 

@@ -111,7 +111,7 @@ impl ReplyQueue {
         number == self.first_number
     }
 
-    /// Whether the request with this number has got its reply.
+    /// Whether the request with this number has received its reply.
     pub fn is_answered(&self, number: u64) -> bool {
         let Some(index) = number.checked_sub(self.first_number) else { return true };
         self.slots.get(index as usize).is_none_or(|slot| slot.reply.is_some())
@@ -179,7 +179,7 @@ impl ReplyQueue {
         self.insert(number.max(self.after_continued), parts);
     }
 
-    /// Adds a message behind all that stand before the same reply.
+    /// Adds a message after all other messages that precede the same reply.
     fn insert(&mut self, before: u64, parts: [&Bytes; 2]) {
         let before = before.max(self.first_number);
         let mut at = self.pushed.len();
@@ -192,7 +192,7 @@ impl ReplyQueue {
         }
     }
 
-    /// Makes the messages wait for one more slot, in which the last request goes on.
+    /// Makes the messages wait for one more slot, in which the last request continues.
     pub fn postpone_pushed(&mut self) {
         self.after_continued = self.first_number + self.slots.len() as u64 + 1;
         self.pushed.iter_mut().for_each(|(before, _)| *before += 1);
@@ -240,7 +240,7 @@ mod tests {
         queue
     }
 
-    /// Answers a request with its number, and returns all that can be sent then.
+    /// Answers a request with its number, and returns everything that can be sent then.
     fn answer(queue: &mut ReplyQueue, number: u64) -> String {
         queue.set(number, SlotReply::Encoded(number.to_string().into()));
         let text = |slot: Slot| match slot.reply {

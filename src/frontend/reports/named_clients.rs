@@ -33,7 +33,7 @@ pub struct NamedClients {
 }
 
 impl NamedClients {
-    /// Notes that a connection has got or lost its name.
+    /// Notes that a connection has set or lost its name.
     pub(in crate::frontend) fn note_change(&self) {
         self.has_changed.store(true, Relaxed);
     }

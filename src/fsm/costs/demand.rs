@@ -1,7 +1,7 @@
 //! Bounds how much of an entry's limits a transaction uses, before the leader proposes it.
 //!
 //! The commands of an entry share limits on their steps, on the strings that they copy, and on their
-//! replies. A command that exceeds one fails, and the others run all the same. So the leader must not
+//! replies. A command that exceeds one fails, and the others run anyway. So the leader must not
 //! propose such a transaction. If these bounds are within the limits, it needn't look further.
 //! Otherwise a dry run decides, because a bound may be far too high.
 //!

@@ -55,7 +55,7 @@ const MEASURED_ROWS_PER_TURN: usize = 20_000;
 pub enum Reserve {
     /// The write adds data, so it needs room below the limit.
     None,
-    /// The write is that of a script which has begun, and which doesn't drain a queue.
+    /// The write belongs to a script which has begun, and which doesn't drain a queue.
     Half,
     /// The write drains a queue, renames a key or sets an expiry time.
     Whole,

@@ -7,7 +7,7 @@
 //! expiry, only if a member expires | earliest expiry time u64 | time when no member is left u64 |
 //! ```
 //!
-//! So the record alone gives the hash, the memory and the expiry times of its key, also while a
+//! So the record alone gives the hash, the memory and the expiry times of its key, even while a
 //! worker thread has the tree.
 
 use std::borrow::Cow;

@@ -197,7 +197,7 @@ impl<'a> Item<'a> {
         if self.kind() == Kind::String { length() } else { 0 }
     }
 
-    /// The same item for another store.
+    /// Returns this item in the form in which another store can insert it.
     pub(in crate::fsm) fn shared(self) -> NewItem<'a> {
         let (name, value, form) = (self.name(), self.value(), self.form());
         let (deadline_ms, version) = (self.deadline_ms(), self.version());

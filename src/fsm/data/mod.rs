@@ -10,7 +10,7 @@
 //! | [`slots`], `prefetched` | the hash table that finds keys; the hashes of the keys that are looked up next |
 //! | [`expiry`] | the expiry index |
 //! | [`database`] | one database: a hash table, its expiry times and its totals |
-//! | [`walk`] | reading all items for a snapshot while writes go on |
+//! | [`walk`] | reading all items for a snapshot while writes continue |
 //! | [`store`], `objects` | all databases; taking values out for a call, and storing them again |
 
 pub mod database;

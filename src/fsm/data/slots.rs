@@ -345,7 +345,7 @@ impl Slots {
         ItemPosition { slot: key_hash.slot(), leaf, position: slot.leaves[leaf].entries.len() - 1 }
     }
 
-    /// Replaces the item at a position by one with the same name.
+    /// Replaces the item at a position with one with the same name.
     pub fn replace(&mut self, key_hash: KeyHash, found: ItemPosition, new_item: &NewItem) {
         let entry = &mut self.slots[found.slot].leaves[found.leaf].entries[found.position];
         *entry = Entry::new(key_hash, self.heap.replace(entry.item(), new_item));
@@ -397,7 +397,7 @@ impl Slots {
     }
 
     /// Returns the items of the next leaf that `snapshot` hasn't visited yet, marks the leaf as
-    /// visited, and moves the cursor behind it.
+    /// visited, and moves the cursor after it.
     pub fn next_unseen_leaf(
         &mut self,
         cursor: &mut Cursor,

@@ -1,4 +1,4 @@
-//! Reads all items for a snapshot while writes go on.
+//! Reads all items for a snapshot while writes continue.
 //!
 //! A walk goes through the hash tables, leaf by leaf. Before a write changes an item in a leaf that
 //! the walk hasn't reached yet, it hands the old item to the walk. Items whose version is later

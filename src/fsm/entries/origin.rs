@@ -1,4 +1,4 @@
-//! The origin of a forwarded write. From format 2 on, it stands before the proposal in the entry.
+//! The origin of a forwarded write. From format 2 on, it precedes the proposal in the entry.
 //!
 //! ```text
 //! origin | the byte 2 | node u128 | run u64 | number u64 |
@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut};
 const MARK: u8 = 2;
 const LENGTH: usize = 1 + 16 + 8 + 8;
 
-/// Identifies a forwarded write among all that any process has ever sent.
+/// Identifies a forwarded write among all writes that any process has ever sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin {
     /// The id of the node that has forwarded the write.

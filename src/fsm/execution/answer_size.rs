@@ -65,7 +65,7 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
 struct Sizes<'a> {
     view: &'a View<'a>,
     written: BTreeMap<Key, usize>,
-    /// The longest short value that a list has written. Any key may have got it.
+    /// The longest short value that a list has written. It may have been written to any key.
     longest_in_list: usize,
 }
 

@@ -173,7 +173,7 @@ impl Execution<'_> {
         Some(self.count_answer(answer))
     }
 
-    /// Opens the keys of a call and runs it. `place` is that of its only key, if it is known.
+    /// Opens the keys of a call and runs it. `place` is the place of its only key, if it is known.
     fn begin_call(&mut self, call: &Call, place: Option<Place>) -> Option<(Opened, Answer)> {
         // The random choices of a write follow from the stamp, the data and a script's seed. They
         // can't depend on the index, because the speculative state doesn't know which one the entry

@@ -40,7 +40,7 @@ pub struct Progress {
     /// What the calls of the entry may still use.
     pub(in crate::fsm) budget: Budget,
     pub(in crate::fsm) long_call: Option<LongCall>,
-    /// Whether the commands are those of a script. They have succeeded on the leader's speculative
+    /// Whether the commands come from a script. They have succeeded on the leader's speculative
     /// state, so no limit may stop them now.
     is_script: bool,
     /// The seed of the next random choice in a script; 0 if the entry has none.

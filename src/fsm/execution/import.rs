@@ -32,7 +32,7 @@ impl Execution<'_> {
     }
 
     /// Adds the failures in a step to the import's count, because its reply may be lost. Another
-    /// client's flush counts too, or an import could go on without the keys that it had copied.
+    /// client's flush counts too, or an import could continue without the keys that it had copied.
     pub(super) fn count_failures(&mut self, batch: &Batch, answers: &[Answer]) {
         fn has_failed(answer: &Answer) -> bool {
             match answer {

@@ -23,7 +23,7 @@ impl Opened {
     }
 }
 
-/// Long calls, with all that they need to run on another thread.
+/// Long calls, with everything that they need to run on another thread.
 #[derive(Debug)]
 pub struct Job {
     /// The calls, each with the position of its answer.
@@ -84,7 +84,7 @@ pub(in crate::fsm) enum LongCall {
 }
 
 impl LongCall {
-    /// Takes the job if no worker has got it yet.
+    /// Takes the job if no worker has taken it yet.
     pub(in crate::fsm) fn take_job(&mut self) -> Option<Box<Job>> {
         match std::mem::replace(self, Self::Running) {
             Self::Waiting(job) => return Some(job),

@@ -1,7 +1,8 @@
 //! The state machine as a shard: what it refuses, and how it applies the changes of its standing.
 //!
 //! A shard executes a command only on slots that it serves at that entry. No rule about routing is
-//! needed for safety: a node with an old map is refused, without effect, and tries again.
+//! needed for safety: a request that was routed by an outdated map is refused and has no effect,
+//! and its node tries again.
 
 use bytes::Bytes;
 
@@ -196,7 +197,7 @@ impl Fsm {
         let secret = Secret::decode(&mut reader)?;
         let users = Users::decode(&mut reader)?;
         if users.hash() != self.users.with_key_epoch(0).hash() {
-            // While the shard ran without authentication, any stranger may have obtained the node
+            // While the shard ran without authentication, any outsider may have obtained the node
             // key.
             let enables_auth = self.users.admits_any_node() && !users.admits_any_node();
             let epoch = if enables_auth { self.applied + 1 } else { self.users.key_epoch };

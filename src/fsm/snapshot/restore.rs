@@ -133,7 +133,7 @@ impl Check {
         Self { restore: Restore::of(head, Limits::default()), decoder, found: Default::default() }
     }
 
-    /// Hashes the items of a piece anew.
+    /// Hashes the items of a piece again.
     pub fn push(&mut self, piece: Bytes) -> Result<(), RestoreError> {
         self.push_and_see(piece, |_, _| ())
     }

@@ -50,7 +50,7 @@ pub fn any_command(rng: &mut SmallRng) -> Option<Command> {
 }
 
 /// One node applies each entry at once. The other makes jobs of most calls, takes snapshots all the
-/// time, and goes on from each of them.
+/// time, and continues from each of them.
 #[test]
 fn random_calls_never_panic_and_neither_jobs_nor_snapshots_change_a_result() {
     let mut succeeded = BTreeSet::new();

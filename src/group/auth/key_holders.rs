@@ -24,7 +24,8 @@ pub struct Recipient {
     pub address: String,
     /// Its name, if it isn't a member yet.
     pub newcomer: Option<String>,
-    /// Whether an administrator adds it. Any other node has to prove a key to get the ring.
+    /// Whether an administrator adds it. Any other node has to prove knowledge of a key to get the
+    /// ring.
     pub is_invited: bool,
 }
 

@@ -5,7 +5,7 @@
 //!
 //! 1. Only a leader changes a ring. It stamps the ring with its term and stores it before it hands
 //!    it out.
-//! 2. A node replaces its ring only by one with a higher stamp.
+//! 2. A node replaces its ring only with one with a higher stamp.
 //! 3. A leader drops the old key only when all members have stored the new one, in a ring of its
 //!    own term. So every later leader had the new key before it stamped a ring, and passes it on.
 
@@ -49,7 +49,8 @@ pub struct KeyRing {
     pub keys: Vec<NodeKey>,
     /// The [epoch](crate::acl::Users::key_epoch) for which the last key was generated.
     pub epoch: u64,
-    /// Whether format 2 is known to be committed, so that other nodes have to prove a key.
+    /// Whether format 2 is known to be committed, so that other nodes have to prove knowledge of a
+    /// key.
     pub is_demanded: bool,
     /// Whether the cluster had authentication when this was last known. It is used by a node that
     /// has no users yet.

@@ -88,7 +88,7 @@ impl Passwords {
         names
     }
 
-    /// Says why a password that was given at the start has no effect, if so.
+    /// Says why a password that was given at startup has no effect, if so.
     pub fn warning(&self, core: &Core) -> Option<String> {
         let tag = own_candidate(core).map(|(_, tag)| tag).or(self.tags.values().next().copied());
         if let Some(tag) = tag.filter(|_| awaits_password(core)) {

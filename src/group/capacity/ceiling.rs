@@ -41,7 +41,7 @@ impl Ceiling {
     }
 
     /// The size that the data set may reach by a write with this claim on the reserve. While keys
-    /// can be evicted, all writes count from the base, so that they go on below a lowered limit.
+    /// can be evicted, all writes count from the base, so that they continue below a lowered limit.
     pub fn bytes_for(&self, config: &Config, reserve: Reserve, can_evict: bool) -> u64 {
         if reserve == Reserve::Whole {
             return self.whole_bytes(config);

@@ -2,8 +2,8 @@
 //!
 //! The leader chooses the victims and proposes an entry that deletes them. A key that was written
 //! since it was chosen is *spared*, but only once while memory is lacking. Otherwise a busy key
-//! could never be evicted. Because the log decides, all replicas keep the same keys,
-//! although each has seen other clients.
+//! could never be evicted. Because the log decides, all nodes keep the same keys, although each has
+//! seen other clients.
 //!
 //! As in Redis, the choice is approximate. A *sample* is a few hundred keys from random leaves of the
 //! hash table, which keeps the [`Usage`] of each key beside its entry. The worst sixteenth of a sample
@@ -38,7 +38,8 @@ use crate::request::{
 const SAMPLE_KEYS: usize = 512;
 const KEYS_PER_VICTIM: usize = 16;
 
-/// The same numbers for keys with an expiry time. Those are sampled one by one, which takes longer.
+/// The size of a sample, and the keys per victim, if only keys with an expiry time are sampled.
+/// Such keys are sampled one by one, which takes longer.
 const VOLATILE_SAMPLE_KEYS: usize = 128;
 const VOLATILE_KEYS_PER_VICTIM: usize = 8;
 
@@ -287,7 +288,7 @@ impl Evictions {
             }
             let candidate = self.sample.pop();
             let Some(victim) = candidate.and_then(|it| self.victim_for(it, fsm)) else { continue };
-            // Followers may have read all keys, so the last sample gives a victim all the same.
+            // Followers may have read all keys, so the last sample gives a victim anyway.
             if self.read_elsewhere.remove(&victim.hash) && samples < MAX_SAMPLES {
                 self.note_use_of(&victim.key, fsm, now);
                 continue;
@@ -301,7 +302,7 @@ impl Evictions {
         }
     }
 
-    /// Replaces the sample by a new one.
+    /// Replaces the sample with a new one.
     fn take_sample(&mut self, fsm: &Fsm, now: Time) {
         let is_volatile = self.policy.is_volatile();
         let (most_keys, keys_per_victim) = match is_volatile {

@@ -4,10 +4,10 @@
 //! until it runs out of memory.
 //!
 //! A replica that catches up sees past states of the data set: the leader's last snapshot, and the
-//! entries behind it. The data set may have shrunk since. So if the leader is ahead of the state that
-//! didn't fit, the replica requests a snapshot of the present state, and serves again if that fits.
-//! It does so only once after each start. Otherwise a data set that swings around its limit would keep
-//! the leader writing snapshots.
+//! entries after it. The data set may have shrunk since. So if the leader is ahead of the state
+//! that didn't fit, the replica requests a snapshot of the present state, and serves again if that
+//! fits. It does so only once after each start. Otherwise a data set that swings around its limit
+//! would keep the leader writing snapshots.
 
 use super::settings::{held_bytes, with_tolerance};
 use crate::group::core::Core;

@@ -102,7 +102,8 @@ pub fn is_due(core: &Core, now: Now) -> bool {
     needs_more || (core.evictions.has_chosen() && !core.is_script_running)
 }
 
-/// After the inputs of a turn, chooses victims if memory is short, and proposes all that were chosen.
+/// After the inputs of a turn, chooses victims if memory is short, and proposes all victims that
+/// were chosen.
 pub fn evict(core: &mut Core, now: Now) {
     if is_due(core, now) {
         choose(core, now, 1, MAX_VICTIMS_PER_ENTRY);

@@ -206,8 +206,8 @@ impl DiskCheck {
         }
     }
 
-    /// Notes that a node has connected anew, perhaps as another process instance with an intact
-    /// disk. If the disk is still stale, that will be noticed again.
+    /// Notes that a node has reconnected, perhaps as another process instance with an intact disk.
+    /// If the disk is still stale, that will be noticed again.
     pub fn on_connected(&mut self, core: &mut Core, node: NodeId) {
         self.stale.entry(node).and_modify(|is_current| *is_current = false);
         if core.latest_format().has(Feature::RollbackCheck) {

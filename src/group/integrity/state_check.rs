@@ -1,9 +1,9 @@
-//! State checks: the leader compares the states of all replicas.
+//! State checks: the leader compares the states of all nodes.
 //!
-//! All replicas apply the same entries, so they should have the same state. A fault of the
-//! machine, or two versions that execute an entry differently, would make them differ without a
-//! trace. So each node keeps the hash of its state at every [`SAMPLE_EVERY`]th index, and the
-//! leader asks all members for it, one index at a time:
+//! All nodes apply the same entries, so they should have the same state. A fault of the machine, or
+//! two versions that execute an entry differently, would make them differ without a trace. So each
+//! node keeps the hash of its state at every [`SAMPLE_EVERY`]th index, and the leader asks all
+//! members for it, one index at a time:
 //!
 //! ```text
 //!  leader                          member
@@ -42,7 +42,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// a node's state.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long to wait before a message without effect is sent again.
+/// How long to wait before a message that has had no effect is sent again.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long members that don't answer can delay the verdict of one check. Several checks together
@@ -476,7 +476,7 @@ impl Agreement {
         }
     }
 
-    /// Starts anew after the state was replaced by a snapshot of the leader.
+    /// Starts over after the state was replaced by a snapshot of the leader.
     pub fn on_state_replaced(&mut self, core: &mut Core) {
         self.samples.clear();
         self.note_membership(core.raft.applied_membership());

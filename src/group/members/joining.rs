@@ -1,8 +1,8 @@
 //! Makes a node a member that a probe has found: as an additional one, or in the place of another.
 //!
-//! Two machines may have got the same name by mistake. So a node takes the place of a member with
-//! its name only if that has been silent for long, or if an operator has asked for it. A node without
-//! `--id` takes the place of the member at its address in the same way.
+//! Two machines may have been given the same name by mistake. So a node takes the place of a member
+//! with its name only if that has been silent for long, or if an operator has asked for it. A node
+//! without `--id` takes the place of the member at its address in the same way.
 //!
 //! The leader first connects to the address that the node has given. Otherwise an address with a
 //! typing error would become a voter that can't be reached.
@@ -228,7 +228,8 @@ pub fn explain_read_replica_format() -> String {
     )
 }
 
-/// Refuses to replace a member by the node at `address`, unless it has been silent for long enough.
+/// Refuses to replace a member with the node at `address`, unless it has been silent for long
+/// enough.
 fn await_silence(core: &Core, now: Time, node: NodeId, address: &str) -> Option<Step> {
     let (name, lost_after) = (core.raft.name_of(node), core.config.lost_after);
     // A member whose address leads to the new node is no longer running, however recently it has

@@ -17,9 +17,9 @@
 //!
 //! None of this changes a vote.
 //!
-//! The members report five times a second. A new leader hands over earlier than one that serves,
-//! because it serves nothing before it has applied its log. Later it has more to do than its
-//! followers, so under load each leader in turn might be a second behind.
+//! The members report five times a second. A new leader hands over leadership earlier than one that
+//! serves, because it serves nothing before it has applied its log. Later it has more to do than
+//! its followers, so under load each leader in turn might be a second behind.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,11 +34,13 @@ use crate::request::{Problem, Severity};
 /// A node with this much more to apply than another voter lets that one lead.
 const YIELD_AFTER: Duration = Duration::from_secs(1);
 
-/// The same for a leader that serves already. It has more to do than its followers, so under a heavy
-/// load each leader in turn might fall a second behind them.
+/// A leader that already serves hands over leadership only if it has this much more to apply than
+/// another voter. It has more to do than its followers, so under a heavy load each leader in turn
+/// might fall a second behind them.
 const HAND_OVER_AFTER: Duration = Duration::from_secs(3);
 
-/// The number of election timeouts between two attempts to hand over. Writes wait during each one.
+/// The number of election timeouts between two attempts to hand over leadership. Writes wait during
+/// each one.
 const TIMEOUTS_BETWEEN_HANDOVERS: u32 = 10;
 
 /// The time between two measurements.
@@ -272,7 +274,7 @@ impl Lag {
         }
     }
 
-    /// Whether another member has reported lately, and no problem that keeps it from serving.
+    /// Whether another member has reported recently, and no problem that keeps it from serving.
     pub fn seems_to_serve(&self, node: NodeId, now: Time) -> bool {
         let other = self.others.get(&node);
         other.is_some_and(|other| other.is_unfit_until <= now && now < other.is_in_touch_until)

@@ -11,7 +11,7 @@ use crate::group::messages::PeerMessage;
 use crate::group::requests::pending::{Step, refused};
 use crate::raft::{Change, ChangeError, InvalidChange, NodeId, Time};
 
-/// The reason why a leader can't hand over.
+/// The reason why a leader can't hand over leadership.
 pub const NO_SUCCESSOR: &str = "no other voter can lead now: check that the other voters \
     are running, are reachable and have disk space";
 
@@ -32,7 +32,7 @@ impl Removal {
         if remaining.is_empty() {
             return refused(InvalidChange::LastVoter.to_string());
         }
-        // A leader can't remove itself. It hands over, and the next leader removes it.
+        // A leader can't remove itself. It hands over leadership, and the next leader removes it.
         let successor = match core.raft.successor(now) {
             _ if node != core.raft.id() => None,
             None => return Step::Blocked(NO_SUCCESSOR.to_owned()),

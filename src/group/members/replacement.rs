@@ -1,4 +1,4 @@
-//! Replacing a member by another node.
+//! Replacing a member with another node.
 //!
 //! The new node is added as a learner, and the configuration says whose place it is to take. Every
 //! leader continues from that record, so a change of the leader leaves nothing half done. Once the
@@ -78,7 +78,7 @@ fn take_step(
     let is_learner = !core.raft.membership().is_voter(new);
     let responds = core.raft.heard_lately(old, now);
     if is_learner && responds && !is_requested {
-        // The old member wasn't lost after all, so two machines have got the same name.
+        // The old member wasn't lost after all, so two machines have been given the same name.
         let name = core.raft.name_of(old);
         let step = removal.advance(core, now, new);
         if matches!(step, Step::Proposed) {

@@ -1,6 +1,6 @@
 //! Stopping a node: a leader first hands leadership to another voter.
 //!
-//! The node goes on serving clients meanwhile. It refuses writes only if no other voter can take
+//! The node keeps serving clients meanwhile. It refuses writes only if no other voter can take
 //! over. Once another node leads and all pending requests have their replies, the process can exit.
 
 use std::time::Duration;

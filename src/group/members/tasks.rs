@@ -123,7 +123,7 @@ impl Tasks {
         self.0.push(Task { pending, goal, obstacle: None, has_effect: false });
     }
 
-    /// Forgets the `AwaitDurable` requests of a closed connection. Its other tasks go on.
+    /// Forgets the `AwaitDurable` requests of a closed connection. Its other tasks continue.
     pub fn drop_waits(&mut self, connection: u64) {
         self.0.retain(|it| {
             it.pending.ticket.connection != connection || is_admin(&it.pending.request)
@@ -165,8 +165,8 @@ impl Tasks {
         }
     }
 
-    /// Ends the tasks, because this node doesn't lead any more. The next leader can start
-    /// those anew that had no effect. Transfers that have started stay, until that leader is known.
+    /// Ends the tasks, because this node doesn't lead any more. The next leader can restart those
+    /// that had no effect. Transfers that have started stay, until that leader is known.
     pub fn release(&mut self, core: &mut Core) {
         let leader = core.raft.leader();
         for task in std::mem::take(&mut self.0) {

@@ -1,9 +1,9 @@
 //! Applies committed entries.
 //!
 //! The work per turn is limited, so that the node answers heartbeats and clients in time. A
-//! long entry takes several turns, also when the journal is replayed after a start. Until it is
+//! long entry takes several turns, even when the journal is replayed after a start. Until it is
 //! finished, Raft doesn't count it as applied, no read is served and no snapshot begins. Elections,
-//! replication and the journal go on.
+//! replication and the journal continue.
 //!
 //! Some work isn't split over turns: a command on one large string, an entry's conditions, and the
 //! reply to MGET or a transaction.

@@ -1,9 +1,9 @@
-//! The rule that a pipeline doesn't go on after one of its requests has failed for lack of time.
+//! The rule that a pipeline doesn't continue after one of its requests has failed for lack of time.
 //!
 //! Applications store something and then announce it, and rely on Redis to execute only a beginning
 //! of their pipeline. So after BUSY, CLUSTERDOWN or UNKNOWN, the writes that the node still holds
 //! for that connection are refused too, also those that its front end hasn't decoded yet. Requests
-//! that arrive later begin anew, because their client may have seen the error.
+//! that arrive later aren't affected, because their client may have seen the error.
 //!
 //! The reads among them are served if there is a leader. Otherwise they fail at once, or each part of
 //! a pipeline would wait a whole timeout.
@@ -51,7 +51,7 @@ impl Cutoff {
     #[inline]
     pub fn is_caused_by(reply: &Reply) -> bool {
         match reply {
-            // The layer for shards repeats a request that has met the wrong shard.
+            // The sharding layer repeats a request that has met the wrong shard.
             Reply::Error(ErrorKind::Busy, reason) => reason != ELSEWHERE,
             Reply::Error(ErrorKind::NoLeader, _) => true,
             // The other reason is a reply that was too large, whose request has been executed.
@@ -112,7 +112,7 @@ impl Cutoff {
         (self.fails(pending) && !has_leader).then(|| self.error.clone())
     }
 
-    /// The MOVED for a request, if that is behind the request that has got `first`.
+    /// The MOVED for a request, if that is behind the request that has received `first`.
     fn redirection_of(&self, pending: &PendingRequest, first: Moved<'_>) -> Option<Reply> {
         let Request::Run { batch, .. } = &pending.request else { return None };
         if !self.applies_to(pending) {

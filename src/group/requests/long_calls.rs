@@ -41,7 +41,7 @@ impl Work {
         Self { owner: Owner::Script, job }
     }
 
-    /// Returns the job if it is that of a script.
+    /// Returns the job if it belongs to a script.
     pub(in crate::group) fn into_script_job(self) -> Result<Box<Job>, Self> {
         if matches!(self.owner, Owner::Script) { Ok(self.job) } else { Err(self) }
     }

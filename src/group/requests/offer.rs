@@ -1,4 +1,4 @@
-//! The one question that the router asks about a request: can it go on now, and where?
+//! The one question that the router asks about a request: can it proceed now, and where?
 
 use super::pending::{PendingRequest, Route, Wait};
 use super::prepare::Prepared;

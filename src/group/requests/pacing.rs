@@ -1,5 +1,6 @@
-//! What the router needs of the group to pace a pipeline: the likely size of a reply, and a way to
-//! take back reads whose replies turn out to be larger.
+//! The group's support for backpressure on a pipeline. The router can ask for the likely size of a
+//! reply. If replies turn out to be larger, it can take waiting reads out of the group again, and
+//! pause them.
 
 use super::pending::PendingRequest;
 use super::reads::Read;
@@ -10,13 +11,15 @@ use crate::raft::{Index, Payload};
 use crate::request::{Batch, Command};
 
 impl Group {
-    /// Whether this node has applied all that a connection has written or seen.
+    /// Whether this node has applied every entry that a connection has written, or whose effects it
+    /// has seen.
     pub(crate) fn has_applied_all_of(&self, connection: u64) -> bool {
         let queue = self.queues.active.get(&connection);
         queue.is_none_or(|queue| queue.last_write <= self.core.applied)
     }
 
-    /// Estimates the size of the reply to a batch. [`Means`] explains the last two arguments.
+    /// Estimates the size of the reply to a batch of commands. `written_bytes` and `rows` are
+    /// explained at the fields of [`Means`] that have these names.
     #[inline]
     pub(crate) fn forecast_reply(
         &mut self,
@@ -32,7 +35,8 @@ impl Group {
         self.core.fsm.forecast_reply(batch, Means { written_bytes, rows, large_writes, is_loading })
     }
 
-    /// Looks at the entries that have joined the log since the last call, and aren't applied yet.
+    /// Records the large writes among the entries that were appended since the last call and aren't
+    /// applied yet.
     fn find_large_writes(&mut self) {
         let (raft, large_writes) = (&self.core.raft, &mut self.queues.large_writes);
         let applied = self.core.applied.index.0;
@@ -47,9 +51,10 @@ impl Group {
         }
     }
 
-    /// Removes the reads that wait here at the end of a connection's queue, and returns them in
-    /// order. `numbers` are those of the connection's requests without a reply, the newest first. A
-    /// read before any other request stays, because that may take effect at any time.
+    /// Removes a connection's newest requests, as far as they are reads that wait in the group, and
+    /// returns them in order. `numbers` are the sequence numbers of the connection's unanswered
+    /// requests, the newest first. A read stays if any other kind of request follows it, because
+    /// that later request may take effect at any time.
     pub(crate) fn take_back_last_reads(
         &mut self,
         connection: u64,
@@ -67,7 +72,7 @@ impl Group {
     }
 }
 
-/// Whether the reply to a command may have the content of a key, as those to GETEX and LPOP have.
+/// Whether the reply to a command may contain stored data, as the replies to GETEX and LPOP do.
 fn may_return_data(command: &Command) -> bool {
     match command {
         Command::Set { .. } => false,

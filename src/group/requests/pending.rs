@@ -75,7 +75,8 @@ pub struct PendingRequest {
     pub(crate) cost: Option<Box<Cost>>,
     /// Present while this write may be answered without an entry.
     pub(crate) shortcut: Option<Box<Shortcut>>,
-    /// Whether this write was appended or forwarded before, and has come back without effect.
+    /// Whether this write was appended or forwarded before, and was returned to its queue because
+    /// it had no effect.
     pub(crate) has_come_back: bool,
     /// Whether this read has already waited in the group, so that this node has agreed to serve it.
     pub(crate) was_accepted: bool,
@@ -173,7 +174,7 @@ pub enum Route {
     Refused(String),
 }
 
-/// The reason why the first request in the queue of a connection can't go on.
+/// The reason why the first request in the queue of a connection can't proceed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Wait {
     /// This node may have lost its disk, and waits to see whether its old cluster contacts it.
@@ -181,7 +182,7 @@ pub enum Wait {
     /// No leader can be reached.
     #[default]
     NoLeader,
-    /// The leader hands over to another node.
+    /// The leader hands leadership to another node.
     Handover,
     /// This node has just been elected, and hasn't applied the entries of earlier terms.
     NewTerm,

@@ -137,7 +137,7 @@ impl Reads {
 
     /// Makes those reads ready that need not wait for log time any more. `is_decided` tells whether
     /// that is true for a read. A read also waits if an earlier one of its connection does. The
-    /// result can change only when an entry is applied, so nothing is checked before.
+    /// result can change only when an entry is applied, so nothing is checked until then.
     pub fn release_by_log_time(&mut self, applied: EntryId, is_decided: impl Fn(&Read) -> bool) {
         if self.for_log_time.is_empty()
             || std::mem::replace(&mut self.log_time_checked_at, applied) == applied
@@ -207,7 +207,7 @@ impl Reads {
     }
 
     /// Removes the reads whose deadline has passed. `postponed` returns a later deadline for a read
-    /// that has to go on waiting.
+    /// that has to keep waiting.
     pub fn take_expired(
         &mut self,
         now: Time,

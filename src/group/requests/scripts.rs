@@ -105,7 +105,7 @@ pub struct Scripts {
     /// The term whose entries the speculative state contains.
     term: Term,
     running: Option<Running>,
-    /// The work of dry runs in this turn, and whether it is all that they may do.
+    /// The work of dry runs in this turn, and whether they have used up their allowance.
     tried_bytes: usize,
     has_tried_enough: bool,
     /// The job that waits for the worker, and whether the worker has one, perhaps of an ended batch.
@@ -113,7 +113,7 @@ pub struct Scripts {
     is_worker_busy: bool,
     /// Whether the running batch was continued in this turn.
     was_continued: bool,
-    /// Whether a batch could go on, but has to wait for the next turn.
+    /// Whether a batch could proceed, but has to wait for the next turn.
     wants_turn: bool,
     /// Whether no batch begins until the node has had the chance to propose its own entries. This
     /// also keeps new requests from overtaking the queued ones.
@@ -328,7 +328,7 @@ impl Scripts {
         }
     }
 
-    /// Ends the running batch, with its entry if it has one, and lets other writes go on.
+    /// Ends the running batch, with its entry if it has one, and lets other writes proceed.
     /// `is_certain` says that the entry will have the effect that the batch had on the speculative
     /// state.
     pub fn end(&mut self, core: &mut Core, entry: Option<EntryId>, is_certain: bool) {

@@ -213,7 +213,8 @@ impl Group {
         self.scripts.is_running() && !self.scripts.blocks(ticket)
     }
 
-    /// Whether a request is a write that can't go on in this turn, because of other requests' scripts.
+    /// Whether a request is a write that can't proceed in this turn, because of other requests'
+    /// scripts.
     pub(crate) fn waits_for_scripts(&self, pending: &PendingRequest) -> bool {
         let has_to_wait = match self.scripts.is_running() {
             true => self.scripts.blocks(pending.ticket),

@@ -6,7 +6,7 @@
 //! | connection numbers | source |
 //! |---|---|
 //! | from 0 | a client of this node |
-//! | from 2⁶⁰ | the layer for shards: one of its tasks, or a client of another shard |
+//! | from 2⁶⁰ | the sharding layer: one of its tasks, or a client of another shard |
 //! | from 2⁶² | this node itself, with one number for each purpose |
 //! | from 2⁶³ | a client of another node of this cluster |
 
@@ -27,7 +27,7 @@ pub struct Ticket {
 pub(crate) enum Source {
     /// A client of this node.
     Client,
-    /// The layer for shards, for one of its tasks or for a client of another shard.
+    /// The sharding layer, for one of its tasks or for a client of another shard.
     Shard,
     /// The empty reads by which this node catches up for its clients.
     CatchUp,
@@ -51,7 +51,7 @@ impl Ticket {
     /// The connection of [`Source::Subscriptions`].
     pub(crate) const SUBSCRIPTIONS: u64 = FIRST_OF_NODE + 3;
 
-    /// The layer for shards numbers its connections and its requests from here on.
+    /// The sharding layer numbers its connections and its requests from here on.
     pub(crate) const FIRST_OF_SHARDS: u64 = 1 << 60;
     /// The tasks of the server number their requests from here on. A catch-up for a client has the
     /// number of that client's connection, which is lower.
@@ -63,7 +63,7 @@ impl Ticket {
         Source::of(self.connection)
     }
 
-    /// Whether the layer for shards has given the request its number.
+    /// Whether the sharding layer has given the request its number.
     pub(crate) fn is_numbered_by_shards(self) -> bool {
         self.number >= Self::FIRST_OF_SHARDS
     }

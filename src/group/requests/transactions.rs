@@ -1,4 +1,5 @@
-//! The rule that a transaction is applied whole, or refused whole, if it meets one of our limits.
+//! The rule that a transaction is either applied or refused as a whole, if it meets one of our
+//! limits.
 //!
 //! Applying an entry can't be undone, so the leader decides this before the log. Most transactions
 //! are far below all limits by their [bounds](crate::fsm::costs::demand). The others get a dry run,
@@ -56,8 +57,8 @@ pub fn estimate(core: &mut Core, batch: &Batch, calls: &Calls) -> Cost {
     cost
 }
 
-/// Checks the reply that a transaction has got on the speculative state. Returns its refusal if it
-/// has exceeded a limit.
+/// Checks the reply that a transaction has received on the speculative state. Returns its refusal
+/// if it has exceeded a limit.
 pub fn check_reply(core: &Core, calls: &Calls, reply: &Reply) -> Result<(), Reply> {
     let limit_bytes = reply_limit_bytes(core, calls);
     // Without guards, a batch fails as a whole only because of the size of its answers.

@@ -14,7 +14,7 @@
 //! its reply until it has confirmed that it still leads. If its term ends first, the script runs again.
 //! EVAL_RO and its relatives are known in advance, so a follower treats them like the other writes.
 //!
-//! | a write is appended to the log all the same if | because |
+//! | a write is appended to the log anyway if | because |
 //! |---|---|
 //! | an earlier request of its connection is in flight | it has to take effect after that one |
 //! | it has waited for 100 ms | a follower that lags would be slower than the leader |

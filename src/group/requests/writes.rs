@@ -90,7 +90,7 @@ impl Writes {
     }
 
     /// Removes the writes whose outcome is known now that `entry` is applied. These are all writes
-    /// up to its index, and those of earlier terms behind it.
+    /// up to its index, and those of earlier terms after it.
     ///
     /// The write in `entry` itself is done. All the others had no effect, because another entry
     /// took their place: in any log, the entries behind a committed entry are of the same term or a
@@ -116,7 +116,7 @@ impl Writes {
     }
 
     /// Removes the writes that a snapshot up to `upto` may contain, and those of earlier terms
-    /// behind it. Their clients are told that the outcome is unknown, because this node doesn't
+    /// after it. Their clients are told that the outcome is unknown, because this node doesn't
     /// apply their entries one by one.
     pub fn take_skipped(&mut self, upto: EntryId) -> Vec<(EntryId, PendingWrite)> {
         self.take(|entry, _| entry.index <= upto.index || entry.term < upto.term)

@@ -29,7 +29,7 @@ const DISK_FULL: &str = "this node's disk has no room for a snapshot: back up fr
 
 #[derive(Debug, Clone, Copy)]
 enum Stage {
-    /// The node waits until it has applied all that was committed when the backup began.
+    /// The node waits until it has applied everything that was committed when the backup began.
     CatchingUp(ReadId),
     /// The backup needs a snapshot that covers this index.
     Preparing(Index),

@@ -45,7 +45,7 @@ impl Skip {
         self.target.take_if(|_| !lag.is_behind_leader());
     }
 
-    /// Decides anew while no snapshot is being received, and requests one if that is due.
+    /// Decides again while no snapshot is being received, and requests one if that is due.
     pub fn advance(&mut self, core: &mut Core, now: Time, lag: &Lag, may_request: bool) {
         self.target = None;
         let Some((since, waited)) = lag.overdue(core, now) else { return };

@@ -1,9 +1,9 @@
 //! Taking snapshots of this node's own state.
 //!
 //! When the journal has grown enough, or its entries have taken long enough, the state machine starts
-//! to hand out its keys in pieces, some per turn, while the node goes on applying entries. Only a few
-//! pieces wait for the disk at a time, so a slow disk delays the snapshot and nothing else. The file
-//! gets its final name once the journal is durable up to the snapshot's last entry.
+//! to hand out its keys in pieces, some per turn, while the node keeps applying entries. Only a few
+//! pieces wait for the disk at a time, so a slow disk delays the snapshot and nothing else. The
+//! file gets its final name once the journal is durable up to the snapshot's last entry.
 //!
 //! The old values that are kept only for the snapshot may take 256 MiB. Beyond that the snapshot is
 //! given up, and tried again after 5 seconds.

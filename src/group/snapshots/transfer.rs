@@ -58,7 +58,7 @@ struct Sending {
     what: SnapshotInfo,
     /// How far the file was sent. The first chunk doesn't count, unless it is the whole file.
     sent_bytes: u64,
-    /// Whether the follower has the snapshot. Then the journal still keeps the entries behind it,
+    /// Whether the follower has the snapshot. Then the journal still keeps the entries after it,
     /// until the follower has caught up with the entries in memory.
     has_arrived: bool,
     /// Whether the follower has requested the snapshot to replace a wrong state, or to skip its
@@ -229,7 +229,7 @@ impl Snapshots {
         core.raft.snapshot_ended(node);
     }
 
-    /// Ends all transfers. If this node's state `is_wrong`, it goes on receiving a snapshot.
+    /// Ends all transfers. If this node's state `is_wrong`, it keeps receiving a snapshot.
     pub fn give_up_transfers(&mut self, core: &mut Core, is_wrong: bool) {
         let nodes: Vec<NodeId> = self.sending.keys().copied().collect();
         nodes.into_iter().for_each(|node| self.end_sending(core, node));
@@ -411,7 +411,8 @@ impl Snapshots {
             SnapshotReport::Complete { meta, size_bytes, restore } => {
                 let last = meta.last;
                 self.refusal = None;
-                // If this node has got there by itself meanwhile, the file has replaced its own.
+                // If this node has reached that entry by itself meanwhile, the file has replaced
+                // its own.
                 if let Some(own) = self.own.newest.as_mut().filter(|own| own.last == last) {
                     own.size_bytes = size_bytes;
                 }

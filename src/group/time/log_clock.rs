@@ -2,7 +2,7 @@
 //!
 //! Each command in the log carries a stamp, the log time at which the leader proposed it. A key
 //! expires when an entry is applied whose stamp has reached the key's expiry time. So it expires at
-//! the same point of the log on every replica, whatever their clocks show.
+//! the same point of the log on every node, whatever their clocks show.
 //!
 //! The leader advances log time by its monotonic clock, so a jump of its wall clock doesn't change
 //! log time. It also corrects log time slowly towards its wall clock: by at most 1 second in 200
@@ -73,7 +73,7 @@ pub struct LogClock {
     pub leader_log_time: (Term, u64),
     /// The last reading that each voter has sent, with its term and when it arrived.
     pub readings: BTreeMap<NodeId, (Term, Time, ClockReading)>,
-    /// While this leader waits for a third guess: when it goes on without one.
+    /// The time at which this leader stops waiting for a third guess. `None` if it isn't waiting.
     pub undecided_until: Option<Time>,
     /// How far a majority says that this node's wall clock is ahead, if that is much.
     pub wall_error_ms: i64,

@@ -25,8 +25,8 @@ use crate::raft::{Envelope, Index, Message, NodeId, Time};
 /// The shortest time between two rounds of ticks that only delete expired keys.
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The same while too many disks are full. Each tick takes some of the space that is reserved for
-/// the log's own entries.
+/// The shortest time between two such rounds while too many disks are full. Each tick takes some of
+/// the space that is reserved for the log's own entries.
 const TICK_INTERVAL_IF_FULL: Duration = Duration::from_secs(1);
 
 /// The number of ticks that a round may have in any case. Each removes 64 keys, so a million keys

@@ -169,7 +169,7 @@ impl<'a> Reader<'a> {
             0xdc..=0xdf => self.unsigned(2 << (tag & 1)),
             _ => (tag & 31).into(),
         };
-        // SAFETY: The stack has room for this value, and for a tick or an error behind it.
+        // SAFETY: The stack has room for this value, and for a tick or an error after it.
         unsafe {
             luaL_checkstack(state, 4, c"too many results".as_ptr());
             self.steps += VALUE_STEPS;

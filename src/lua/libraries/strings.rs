@@ -1,4 +1,5 @@
-//! The replacements for Lua's functions that search and build strings.
+//! The replacements for Lua's functions that search and build strings. Unlike the originals, they
+//! count their steps and limit their buffers, so a script can't run for ever in them.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -12,7 +13,8 @@ use super::stack::raising;
 pub fn install(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
     let index = lua.load("local t, key = ... return t[key]").set_name("=gsub").into_function()?;
     let next = context.returning(lua, next_match)?;
-    // An iterator keeps its state in a table, because `mlua` has only a few references to give.
+    // An iterator keeps its state in a Lua table, because `mlua` allows Rust to hold only a limited
+    // number of references to Lua values.
     let gmatch = context.function(lua, move |call| {
         let state = call.lua.create_sequence_from([call.string(1)?, call.string(2)?])?;
         state.raw_push(0)?;
@@ -32,7 +34,7 @@ fn is_true(value: &Value) -> bool {
     !matches!(value, Value::Nil | Value::Boolean(false))
 }
 
-/// Runs `string.find` if the `positions` are wanted, and otherwise `string.match`.
+/// Runs `string.find` if `positions` is true, and otherwise `string.match`.
 fn search(call: &Call, positions: bool) -> Result {
     let (text, needle) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
     let (pattern, length) = (until_zero(&needle), text.len() as i64);
@@ -66,9 +68,11 @@ fn next_match(call: &mut Call) -> Result {
     matcher.captures(1, &found)
 }
 
-/// Runs `string.gsub`. The function `index` reads a table with its metamethods.
+/// Runs `string.gsub`. `index` is a Lua function that returns `t[key]`, so that a lookup in a table
+/// of replacements respects the table's metamethods.
 fn substitute(call: &mut Call, index: &Function) -> Result {
-    // Surplus arguments would use up the references of `mlua` while a callback runs.
+    // Each argument may hold one of the limited references of `mlua` while a callback runs. So the
+    // surplus arguments are dropped first.
     call.arguments.truncate(4);
     let (text, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
     let (pattern, anchored) = (until_zero(&pattern), pattern.starts_with(b"^"));
@@ -103,7 +107,8 @@ fn substitute(call: &mut Call, index: &Function) -> Result {
     call.results((out.finish()?, count))
 }
 
-/// Appends a replacement, with the match in place of `%0` and its captures for `%1` to `%9`.
+/// Appends the replacement text `template` to `out`. In it, `%0` stands for the whole match, and
+/// `%1` to `%9` stand for the captures.
 fn expand(
     out: &mut Buffer,
     mut template: &[u8],

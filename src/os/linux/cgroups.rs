@@ -50,7 +50,7 @@ struct LimitedCgroup {
 impl LimitedCgroup {
     fn free_bytes(&self) -> u64 {
         let stat = |word| number_in(&self.folder.join("memory.stat"), word);
-        // The second name is that of version 1.
+        // The second name is the one that cgroups v1 uses.
         let used_bytes = stat("anon").or_else(|| stat("total_rss")).unwrap_or(0);
         let shared_bytes = stat("total_shmem").or_else(|| stat("shmem")).unwrap_or(0);
         self.limit_bytes.saturating_sub(used_bytes + shared_bytes)

@@ -55,7 +55,8 @@ pub enum ReplyFormat {
     Health,
     /// `OK` for `/ready`, or 503.
     Ready,
-    /// The same for `/ready?reached`, and also 503 until all running voters have reached the node.
+    /// `OK` for `/ready?reached`, or 503. Unlike `/ready`, it is also 503 until all running voters
+    /// have reached the node.
     Reached,
 }
 

@@ -1,8 +1,8 @@
 //! Finds the request that a method and a path stand for.
 //!
 //! A [`Route`] is found from the head alone, because it decides how large the body can be. A request
-//! without a route gets its response once its body has arrived, so that the connection can go on. If
-//! that body is large, the response is sent at once and the connection is closed.
+//! without a route gets its response once its body has arrived, so that the connection can
+//! continue. If that body is large, the response is sent at once and the connection is closed.
 
 use std::borrow::Cow;
 
@@ -197,7 +197,7 @@ impl Route {
 }
 
 /// Returns an error for an unknown method, and for a body that isn't the whole, plain value. Storing
-/// a part or a compressed form as it is would replace the value by something that it never was.
+/// a part or a compressed form as it is would replace the value with something that it never was.
 fn check_method_and_body(head: &Head) -> Result<(), Response> {
     let has_body = matches!(head.method, "PUT" | "POST");
     let is_coded = |coding: &[u8]| !coding.is_empty() && !coding.eq_ignore_ascii_case(b"identity");

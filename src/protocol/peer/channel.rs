@@ -83,7 +83,7 @@ wire_enum! { Intent, "unknown intent of a connection";
 pub enum Step {
     /// The intent of the node that connects, and a proof for each of its keys.
     Open(Intent, Vec<Proof>),
-    /// The proofs of the node that accepts; none for a stranger.
+    /// The proofs of the node that accepts; none for an unauthenticated node.
     Proofs(Vec<Proof>),
     /// An encoded [`Welcome`](super::Welcome).
     Welcome(Bytes),
@@ -171,7 +171,7 @@ impl Binding {
             .concat()
     }
 
-    /// Derives it from the result of the key exchange, and from all that was sent before.
+    /// Derives it from the result of the key exchange, and from everything that was sent before.
     pub fn new(shared: &[u8], hello: &Hello, challenge: &[u8; 32], response: &[u8; 32]) -> Self {
         Self(mac(shared, &[b"raftcache handshake", challenge, response, &hello.encode()]))
     }

@@ -1,4 +1,4 @@
-//! Seeded fuzzing of the handshake and of key changes. It goes on for `FUZZ_SECONDS` if that is
+//! Seeded fuzzing of the handshake and of key changes. It continues for `FUZZ_SECONDS` if that is
 //! set, and begins with the seed `FUZZ_SEED`.
 
 #[cfg(test)]
@@ -119,7 +119,7 @@ mod tests {
                 input.extend_from_slice(piece);
             }
             assert!(receiver.open(&mut input) == Ok(Some(step.clone())));
-            // A stranger can encrypt whatever it likes.
+            // An attacker can encrypt whatever it likes.
             let hostile = sender.seal(damaged(rng, &step.encoded()));
             assert!(receiver.open(&mut hostile[..].into()) != Err(PeerError::Checksum));
             assert!(receiver.open(&mut sealed[..].into()).is_err(), "a repeated step");

@@ -24,8 +24,8 @@ const MAX_LINE_BYTES: usize = 64 << 10;
 /// The maximum number of arguments of a command. It is enough for an MSET of a million keys.
 const MAX_ARGUMENTS: usize = 1 << 21;
 
-/// An incomplete command is packed once it has this size. All that has arrived by then is copied
-/// and packed in one turn.
+/// An incomplete command is packed once it has this size. Everything that has arrived by then is
+/// copied and packed in one turn.
 const PACK_FROM_BYTES: usize = 128 << 10;
 
 /// Applies the parser's limits to the arguments of a command that has come by another protocol.

@@ -97,7 +97,7 @@ pub struct Health {
     pub survey: Option<Survey>,
 }
 
-/// All that a node knows about the shards, without asking any.
+/// Everything that a node knows about the shards, without asking any.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Overview {

@@ -44,13 +44,13 @@ impl Place {
         }
     }
 
-    /// Calls `see` for all that a batch needs.
+    /// Calls `see` for everything that a batch needs.
     pub fn each(batch: &Batch, see: &mut impl FnMut(Self)) {
         batch.guards.iter().for_each(|it| see(Self::of_key(it.key.db, &it.key.name)));
         batch.commands.iter().for_each(|command| Self::each_of(command, see));
     }
 
-    /// Calls `see` for all that a command needs.
+    /// Calls `see` for everything that a command needs.
     pub fn each_of(command: &Command, see: &mut impl FnMut(Self)) {
         command.each_key(&mut |key| see(Self::of_key(key.db, &key.name)));
         let whole = |db| if db == 0 { Self::Several } else { Self::First };

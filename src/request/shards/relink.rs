@@ -164,7 +164,7 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
 
     let find = |name: &str| all.iter().find(|candidate| candidate.name() == name);
     map.shards.retain(|shard| {
-        // A shard without slots in this map may have got some by a decision that only it has
+        // A shard without slots in this map may have gained some by a decision that only it has
         // received.
         let may_be_left_out = shard.stage == Stage::Gone || (is_forced && shard.slots.is_empty());
         !may_be_left_out || find(&shard.name).is_some()

@@ -10,7 +10,7 @@
 //! without an order.
 //!
 //! No attempt is held for a waiter at a read replica, because that may be slow or far away. Such a
-//! waiter has its place in the order, but stands in no queue.
+//! waiter has its place in the order, but isn't in any queue.
 //!
 //! The client of a held attempt may hang up too, and its element would be lost. So an attempt of
 //! another node is soon refused. That node repeats it while the client is there.

@@ -76,7 +76,8 @@ impl Waiter {
         Request::Run { batch, consistency: self.consistency, session: None }
     }
 
-    /// Whether it goes on beyond its deadline, because a busy leader has refused all its attempts.
+    /// Whether it continues beyond its deadline, because a busy leader has refused all its
+    /// attempts.
     pub fn outwaits_leader(&self) -> bool {
         self.was_busy && self.queries.is_empty() && self.deadline != Time::ZERO
     }

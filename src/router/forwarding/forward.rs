@@ -273,7 +273,8 @@ impl Forwarding {
                 Request::Transfer { to } if is_leader_named(group.raft(), to.as_deref()) => {
                     clients.reply(group, pending.ticket, Reply::Done);
                 }
-                // A leader never removes itself. It hands over, and leaves that to the next one.
+                // A leader never removes itself. It hands over leadership, and leaves that to the
+                // next leader.
                 Request::Leave { name } if group.is_member_called(sent.path.leader, name) => {
                     clients.requeue(group, pending);
                 }
@@ -367,7 +368,7 @@ fn later_deadline(
     (deadline > now).then_some(deadline)
 }
 
-/// Whether a request goes on waiting after this reply, because the leader doesn't know the outcome.
+/// Whether a request keeps waiting after this reply, because the leader doesn't know the outcome.
 fn may_learn_more(sent: &SentForward, reply: &Reply) -> bool {
     let Reply::Error(ErrorKind::Unknown, reason) = reply else { return false };
     // The leader has lost its majority, so the next one may still serve the read.

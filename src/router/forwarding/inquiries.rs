@@ -1,9 +1,9 @@
 //! What a leader remembers about forwarded requests, so that a broken link costs only a pause.
 //!
 //! A node that has lost its link to the leader doesn't know which of its requests have arrived. It
-//! may not simply send a write again, and without entries its own log can't tell. So it sends an
-//! [`Inquiry`], and the leader looks each request up. It keeps a *record* of each request that has
-//! arrived, in which it later stores the reply:
+//! may not simply send a write again, and without entries its own log doesn't show whether the
+//! write has arrived. So it sends an [`Inquiry`], and the leader looks each request up. It keeps a
+//! *record* of each request that has arrived, in which it later stores the reply:
 //!
 //! - *It has a record with a stored reply.* The leader repeats the reply.
 //! - *It has a record without a reply.* The reply will take the path of the inquiry. If the request

@@ -38,8 +38,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// If this node takes no turn for this long, its peers stop naming it.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The delay of `+switch-master`. ioredis gives up for good if that message arrives while it
-/// reconnects. A client that has moved by itself meanwhile has subscribed anew, and gets none.
+/// The delay of `+switch-master`. ioredis gives up permanently if that message arrives while it
+/// reconnects. A client that has moved by itself meanwhile has subscribed again, and gets none.
 const SWITCH_DELAY: Duration = Duration::from_secs(1);
 
 /// The node that this one names.

@@ -56,8 +56,8 @@ impl Starts {
     pub fn add(&mut self, sequence: u64) {
         let since_ms = match self.known_commit {
             Some(_) => None,
-            // The client may have got an earlier message already, from the node's previous process
-            // instance.
+            // The client may have received an earlier message already, from the node's previous
+            // process instance.
             None => self.started_ms.max(Some(self.wall_ms.saturating_sub(COMMIT_MARGIN_MS))),
         };
         self.waiting.push_back(Start { sequence, after: self.known_commit, since_ms });

@@ -1,4 +1,4 @@
-//! The topics of a connection, and how far the requests that add them have got.
+//! The topics of a connection, and the progress of the requests that add them.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub struct Asked {
     pub is_live: bool,
 }
 
-/// How far a request that adds topics has got.
+/// The progress of a request that adds topics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Stage {
     #[default]

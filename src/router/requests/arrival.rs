@@ -24,7 +24,7 @@ impl Router {
         claim: Claim,
     ) {
         let Clients { waiters, connections, .. } = &mut self.clients;
-        // A blocking command becomes a waiter, and only its attempts go on as requests.
+        // A blocking command becomes a waiter, and only its attempts proceed as requests.
         let is_behind = || connections.is_busy(ticket.connection);
         let attempt = waiters.add(ticket, &request, &claim, is_behind);
         let (request, timeout) = (attempt.unwrap_or(request), self.group.config().request_timeout);

@@ -2,15 +2,15 @@
 //!
 //! Once a write is in the log, the reads before it have to be served when it is applied, whatever
 //! their size. And once a request is forwarded, its reply will come. So the only place where a
-//! pipeline can wait for its client is before all that. The same place keeps one client from filling
-//! the node with writes, which would then be refused.
+//! pipeline can wait for its client is before its requests are appended or forwarded. The same
+//! place keeps one client from filling the node with writes, which would then be refused.
 //!
 //! When a request begins, its size and an estimate of its reply are charged to the *window* of its
 //! connection. While the window is full, further requests are *paused*, reads and writes alike.
 //!
 //! The front end is told the first paused request. It stops decoding, and *resumes* the connection
 //! once the client has taken the replies before that request. If these replies turn out to be small,
-//! the connection doesn't wait for that, and goes on as soon as its window has room.
+//! the connection doesn't wait for that, and proceeds as soon as its window has room.
 //!
 //! An estimate can be wrong, because other clients write too. So replies are also counted as they are
 //! made. If they exceed their estimates by a whole window, the reads that still wait in the group are
@@ -118,7 +118,7 @@ pub struct Window {
     excess_bytes: usize,
     /// The size of the replies during a pause that the client may not have taken yet.
     untaken_bytes: usize,
-    /// Whether the first paused request was resumed. The layer for shards may do that before the
+    /// Whether the first paused request was resumed. The sharding layer may do that before the
     /// earlier replies exist, so it has to last until that request begins.
     is_resumed: bool,
     /// The number of the paused request that the front end was last told; `None` without a pause.
@@ -254,8 +254,9 @@ impl Window {
         reads
     }
 
-    /// Whether paused requests may begin. Large writes go on when half of the window is free, which
-    /// keeps the log busy. Large replies have to be made first, because they correct the estimates.
+    /// Whether paused requests may begin. Large writes proceed when half of the window is free,
+    /// which keeps the log busy. Large replies have to be made first, because they correct the
+    /// estimates.
     pub fn can_go_on(&self) -> bool {
         !self.awaits_client()
             && self.charged.request_bytes < WINDOW_BYTES / 2

@@ -1,11 +1,11 @@
 //! Bundles: the small writes that follow each other in a pipeline travel as one request, and share an
 //! entry.
 //!
-//! Up to a third of the cost of a small write is that of its request and its entry. A bundle is refused
-//! or applied as a whole, so it takes only commands that would all have the same fate by themselves:
-//! each is valid and allowed, and none can be refused for lack of memory. Its keys get the same
-//! version. Therefore it takes only commands of Redis, whose replies name none. Its entry has a
-//! mark, so that `cached rewind` can stop between its writes.
+//! Up to a third of the cost of a small write is the overhead of its request and its entry. A
+//! bundle is refused or applied as a whole, so it takes only commands that would all have the same
+//! fate by themselves: each is valid and allowed, and none can be refused for lack of memory. Its
+//! keys get the same version. Therefore it takes only commands of Redis, whose replies name none.
+//! Its entry has a mark, so that `cached rewind` can stop between its writes.
 //!
 //! Writes form a bundle only if all of these rules hold:
 //!
@@ -88,7 +88,7 @@ impl Bundles {
         self.0.insert(*ticket, Bundle { count: count as u64, slots });
     }
 
-    /// Replaces the reply to each bundle by those to its commands.
+    /// Replaces the reply to each bundle with the replies to its commands.
     pub fn split(&mut self, replies: &mut Vec<(Ticket, Reply)>) {
         if self.0.is_empty() {
             return;

@@ -12,7 +12,7 @@
 //!
 //! Clients send READONLY by themselves in order to read from a replica, so their users haven't asked
 //! for stale data. Here it only exempts reads from MOVED. They stay linearizable until the node has
-//! given up on finding a leader, and at a read replica for good.
+//! given up on finding a leader, and at a read replica they always do.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! One record with all that the router knows about the requests of a connection.
+//! One record with everything that the router knows about the requests of a connection.
 //!
 //! The record has one queue, with the requests that have had no effect yet. A mark divides it:
 //!
@@ -8,9 +8,9 @@
 //! ```
 //!
 //! A *begun* request is charged to the [window](super::backpressure), and waits for the cluster.
-//! A *paused* one waits for room in that window. Only the request at the front can go on, so
-//! requests leave in the order of their numbers, and the work of a turn doesn't grow with the length
-//! of a pipeline.
+//! A *paused* one waits for room in that window. Only the request at the front can proceed, so
+//! requests leave in the order of their numbers, and the work of a turn doesn't grow with the
+//! length of a pipeline.
 
 use std::collections::VecDeque;
 
@@ -107,7 +107,7 @@ pub struct Connection {
     queue: VecDeque<Queued>,
     /// The number of begun requests, which is the position of the first paused one.
     mark: usize,
-    /// The reason why the first request didn't go on when it was last tried.
+    /// The reason why the first request didn't proceed when it was last tried.
     pub waits_for: Wait,
     /// Whether the connection is in the list of those that wait.
     pub is_listed: bool,

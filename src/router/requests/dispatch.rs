@@ -46,7 +46,7 @@ fn try_at_cluster_port(
     if let Some(offer) = try_to_redirect(group, now.time, pending, &mut view) {
         return offer;
     }
-    // A read replica is often cut off while the cluster goes on. Errors make its clients move.
+    // A read replica is often cut off while the cluster continues. Errors make its clients move.
     let accepts_stale = view.path.is_none()
         && view.monitor.has_given_up(now.time)
         && !group.raft().membership().is_read_replica(group.raft().id());
@@ -137,7 +137,7 @@ fn try_to_serve(
     if source == Source::Peer && reads_of(&pending.request).is_some() {
         pending.deadline = timeouts::gives_up_at(pending.arrived_at, pending.deadline);
     }
-    // All other reasons are those of the group.
+    // All other reasons come from the group.
     match group.offer(now, pending, &mut view) {
         Offer::Wait(Wait::NoLeader) if view.path.is_some() => Offer::Wait(Wait::OwnForwards),
         offer => offer,
@@ -299,7 +299,7 @@ impl Router {
             false => try_request(group, now, first, view),
         };
         if let Offer::Wait(reason) = offer {
-            // The new timeout is only for a request that goes on. One that stays has to fail at
+            // The new timeout is only for a request that proceeds. One that stays has to fail at
             // once if an earlier one does.
             first.arrived_at = arrived_at;
             first.deadline = deadline;
@@ -340,7 +340,7 @@ impl Router {
         }
     }
 
-    /// Tries the waiting requests of all connections. Returns whether any has gone on.
+    /// Tries the waiting requests of all connections. Returns whether any has proceeded.
     pub(in crate::router) fn dispatch_waiting(&mut self, now: Now) -> bool {
         let path = self.path();
         // Requests that an earlier leader hasn't executed return to their queues first.
@@ -349,7 +349,7 @@ impl Router {
 
         let is_any_waiting = self.clients.connections.loads.begun.count > 0;
         let is_stopped = self.are_queues_stopped();
-        // The first write that waits for memory is found anew in each pass.
+        // The first write that waits for memory is found again in each pass.
         if !is_any_waiting || !is_stopped {
             self.group.begin_retries();
         }
@@ -377,7 +377,8 @@ impl Router {
         !served.is_empty() || !outdated.is_empty()
     }
 
-    /// Whether no waiting request can go on before the end of a hold, the next leader or the next turn.
+    /// Whether no waiting request can proceed before the end of a hold, the next leader or the next
+    /// turn.
     fn are_queues_stopped(&self) -> bool {
         self.hold.is_some() || self.group.raft().is_transferring() || self.group.is_turn_full()
     }

@@ -1,7 +1,7 @@
 //! Holds back the requests of a node whose cluster may exist only because the node has lost its disk.
 //!
 //! The server decides when that is so. Only requests that the router answers by itself, such as
-//! those for the status, go on meanwhile. Any other could read or write the wrong data, or could
+//! those for the status, proceed meanwhile. Any other could read or write the wrong data, or could
 //! make the cluster a used one, which its node never leaves.
 
 use crate::raft::Time;

@@ -69,7 +69,7 @@ impl Start {
         if is_behind_own { Self::BehindOwn } else { Self::At(connection.progress_at) }
     }
 
-    /// Sets the deadline with which a request goes on now.
+    /// Sets the deadline with which a request proceeds now.
     pub fn apply(self, group: &Group, now: Time, pending: &mut PendingRequest) {
         let at = match self {
             Self::Fixed => return,

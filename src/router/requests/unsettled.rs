@@ -4,10 +4,12 @@
 //! kinds of writes get their reply earlier:
 //!
 //! - The leader has answered a forwarded write before this node has applied its entry.
-//! - The client was told that the outcome is unknown. Such a write may still take effect.
+//! - The client was told that the outcome is unknown. Such an *unknown write* may still take
+//!   effect.
 //!
-//! A write without effect waits for both kinds. A linearizable read waits for the second kind, if it
-//! names one of its keys. Otherwise a client could find its INCR missing, repeat it, and count twice.
+//! A write that changes nothing waits for both kinds. A linearizable read waits for the second
+//! kind, if it names one of its keys. Otherwise a client could find its INCR missing, repeat it,
+//! and count twice.
 //!
 //! An unknown write is settled by any later entry of this node's log if this node has appended it, and
 //! by any entry of a later term. But a forwarded one may still be on its way, or wait at the leader.
@@ -27,8 +29,9 @@ use crate::request::{Batch, Command, Consistency, Guard, Key, Many, Reply, Reque
 /// The pause after an empty write has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// A write that has come back counts as unsettled for this long after it was sent again. It gets a new
-/// id then, which no waiting write knows. The span is twice the longest wait of a write without effect.
+/// A write that was returned to its queue unexecuted counts as unsettled for this long after it was
+/// sent again. It gets a new id then, which no waiting write knows. The span is twice the longest
+/// wait of a write that changes nothing.
 const RESEND_SPAN: Duration = Duration::from_millis(200);
 
 /// An unknown write with more keys counts as a write of all keys, because noting each takes too long.
@@ -254,7 +257,8 @@ impl Unsettled {
             self.retry_at = now + RETRY_AFTER;
             return;
         }
-        // A read gets its read index only from now on. A write without effect may have an older one.
+        // A read gets its read index only from now on. A write that changes nothing may have an
+        // older one.
         if let Some((first, _)) = self.remove(connection).and_then(|unknown| unknown.forwards) {
             self.note_answered(first, seen);
         }

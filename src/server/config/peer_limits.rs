@@ -12,7 +12,8 @@ pub struct PeerLimits {
     /// Bytes that may wait to be written to the link for entries of a node. A single frame may
     /// exceed this.
     pub entries_queue_bytes: usize,
-    /// The same for a reply to a forwarded request. It can't be sent again later, as entries can.
+    /// The limit that replaces `entries_queue_bytes` for a reply to a forwarded request. Unlike an
+    /// entry, such a reply can't be sent again later.
     pub replies_queue_bytes: usize,
     /// Maximum number of connections that other nodes have opened.
     pub incoming_connections: usize,

@@ -87,7 +87,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Binds this node to `cluster` for good and starts the threads. Returns whether it has.
+    /// Binds this node to `cluster` permanently and starts the threads. Returns whether it has.
     pub fn adopt(&self, cluster: ClusterId) -> bool {
         let adopt = |Unjoined { disk, mut identity, segment_bytes }| {
             let config = wal_config(&identity, cluster, segment_bytes);

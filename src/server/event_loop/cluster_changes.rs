@@ -49,8 +49,8 @@ impl EventLoop {
         }
     }
 
-    /// Sets the data directory of a stopped node aside, and replaces the process by a new one with
-    /// the same arguments. That leaves no state of the old cluster.
+    /// Sets the data directory of a stopped node aside, and replaces the process with a new one
+    /// with the same arguments. That leaves no state of the old cluster.
     pub(super) fn start_over(&self) -> StartError {
         let dir = &self.settings.data_dir;
         let operator_files = &self.settings.extras.files;

@@ -9,12 +9,12 @@ use crate::server::config::{ServerConfig, Settings};
 use crate::server::error::StartError;
 use crate::server::system::{listen, os};
 
-/// The sockets for clients. They refuse connections until the front end starts, so that a client of
-/// a node that still reads its disk goes to another node at once.
+/// The sockets for clients. They refuse connections until the front end starts, so that a client
+/// tries another node at once while this one is still loading its data from disk.
 pub struct ClientPorts {
     /// The sockets of `--listen`.
     pub usual: Vec<TcpListener>,
-    /// The sockets of `--listen-cashe`.
+    /// The sockets of `--listen-cashe`, for the clients of another cache, which is named Cashe.
     pub cashe: Vec<TcpListener>,
     /// The sockets of `--listen-cluster`.
     pub cluster: Vec<TcpListener>,
@@ -23,7 +23,7 @@ pub struct ClientPorts {
 }
 
 impl ClientPorts {
-    /// Takes the addresses for clients.
+    /// Binds the addresses for clients, but doesn't accept connections yet.
     pub fn bind(settings: &Settings) -> Result<Self, StartError> {
         let usual = listen::bind("--listen", &settings.listen)?;
         let cluster = listen::bind("--listen-cluster", settings.extras.listen_cluster.as_slice())?;
@@ -60,7 +60,8 @@ impl ClientPorts {
         let dir = config.data_dir.clone();
         frontends[0].shared().disk_space.get_or_init(|| Box::new(move || os::disk_space(&dir)));
         frontends[0].shared().spread_ids(os::random_u128() as u64);
-        // With one thread for passwords, more front ends don't make guessing faster.
+        // All front ends share one thread that hashes passwords. So more front ends don't let an
+        // attacker guess passwords faster.
         let reporters: Vec<_> = frontends.iter().map(|it| it.sockets().reporter()).collect();
         let shared = Arc::clone(frontends[0].shared());
         let report = move |id| reporters[shared.front_end_of(id)](id);

@@ -121,7 +121,7 @@ pub(crate) fn release(disk: &StdDisk) -> io::Result<()> {
     disk.sync_dir()
 }
 
-/// Sets all other files aside, and replaces the seed by the files of `write`.
+/// Sets all other files aside, and replaces the seed with the files of `write`.
 fn replace_seed<T>(
     settings: &Settings,
     disk: &StdDisk,

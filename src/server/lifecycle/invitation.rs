@@ -5,7 +5,7 @@
 //!    (`change_cluster.rs`).
 //! 3. It starts as a new node, as if `--join` named the leader. So it is admitted by the usual
 //!    rules, and joins even if the request has timed out or the leader has changed.
-//! 4. The leader probes until it finds the new node, and then goes on with the request.
+//! 4. The leader probes until it finds the new node, and then continues with the request.
 //!
 //! A link of another cluster counts as an invitation without a proof, because that cluster has a
 //! member at this address. So does a probe of version 0.1, which knows no invitations.

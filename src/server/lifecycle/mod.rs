@@ -9,7 +9,7 @@
 //! | [`bootstrap`] | bootstraps one cluster with the nodes of `--join` |
 //! | [`join`] | asks a cluster to add this node |
 //! | [`invitation`], `change_cluster` | move a node from its own unused cluster into another one |
-//! | [`rebuild`], [`rebuild_approval`] | replace this node's data by a copy, once a leader agrees |
+//! | [`rebuild`], [`rebuild_approval`] | replace this node's data with a copy, once a leader agrees |
 //! | [`from_backup`], [`old_members`] | bootstrap a cluster from restored data, once the old one is gone |
 //! | `peer_hooks` | passes the requests of other nodes to these parts |
 //!

@@ -1,7 +1,7 @@
 //! Finds out whether members of a cluster still run, before a new cluster takes its place.
 //!
 //! A backup has no node key, and a password must not go to whatever has an old address by now. So
-//! the question only names the cluster's id, which strangers don't know. A node of that cluster
+//! the question only names the cluster's id, which outsiders don't know. A node of that cluster
 //! answers with its last entry. Version 0.1 doesn't know the question, and gets an ordinary client
 //! request instead.
 

@@ -97,7 +97,7 @@ pub fn show_change(change: &Change, key: Option<&Key>) -> String {
     fields.join("  ")
 }
 
-/// Quotes a name, and escapes all that a terminal wouldn't show as text.
+/// Quotes a name, and escapes everything that a terminal wouldn't show as text.
 fn quoted(name: &[u8]) -> String {
     let shown = &name[..name.len().min(SHOWN_BYTES)];
     let rest = if shown.len() < name.len() { "…" } else { "" };

@@ -35,7 +35,7 @@ pub(super) const TLS_FAILED: &str = "TLS failed";
 pub struct Opened {
     /// The connection.
     pub talk: Conversation,
-    /// Whether the other node has proved a node key.
+    /// Whether the other node has proved knowledge of a node key.
     pub is_proved: bool,
     /// Why the connection has no TLS; `None` if it has.
     pub tls_problem: Option<String>,
@@ -46,7 +46,8 @@ pub struct Opened {
 /// Why a link or a probe has failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
-    /// A node that has proved the key refuses this process, because another one has its identity.
+    /// A node that has proved knowledge of the key refuses this process, because another one has
+    /// its identity.
     #[error("{0}")]
     OtherRun(String),
     /// Any other reason, as a sentence for the operator.

@@ -1,4 +1,4 @@
-//! What the connections between nodes need of the code that gets a node into a cluster.
+//! What the connections between nodes need from the code that gets a node into a cluster.
 //!
 //! That code talks to other nodes through this folder, and also has to answer them. So the event
 //! loop passes it in as a [`Lifecycle`], and this folder doesn't import it.
@@ -22,7 +22,7 @@ pub(crate) struct Caller<'a> {
     pub source: IpAddr,
     /// The purpose of its connection.
     pub intent: Intent,
-    /// Whether it has proved a node key.
+    /// Whether it has proved knowledge of a node key.
     pub is_proved: bool,
 }
 

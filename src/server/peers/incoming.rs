@@ -1,12 +1,14 @@
 //! Receives the messages of other nodes.
 //!
 //! A connection has to pass the [handshake](super::auth::accept). Then its messages go
-//! to the replica, for as long as it has proved a node key that is still valid. If a message can't
-//! be decoded, the connection is closed and the log says why.
+//! to the event loop, for as long as the node key that it has proved to know is still valid. A node
+//! key is the secret that the members share. If a message can't be decoded, the connection is
+//! closed and the log says why.
 //!
 //! Each stage of the handshake has its own limit on the number of connections. Otherwise,
-//! strangers could keep the members out. The bytes of incomplete frames are limited for all
-//! connections together, because many connections with one large frame each could fill the memory.
+//! unauthenticated connections could use up the limit and keep the members out. The bytes of
+//! incomplete frames are limited for all connections together, because many connections with one
+//! large frame each could fill the memory.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -38,13 +40,16 @@ use crate::server::system::listen;
 /// Minimum space in the buffer for each read from the socket.
 const READ_BYTES: usize = 64 << 10;
 
-/// A connection that has received this many bytes waits for the next turn.
+/// After a connection has received this many bytes, it isn't read again until the next turn of the
+/// event loop.
 const TURN_BYTES: usize = 256 << 10;
 
-/// The buffer of a large frame reserves at most this many times the bytes that have arrived.
+/// Memory for the rest of a large frame is reserved only once that rest is at most this many times
+/// as large as the part that has arrived.
 const MAX_GROWTH: usize = 128;
 
-/// The request to close a connection. From the moment it is sent, no further message passes.
+/// The request to close a connection. From the moment it is sent, no further message of that
+/// connection is delivered.
 #[derive(Default)]
 pub struct CloseRequest {
     is_sent: Cell<bool>,
@@ -63,8 +68,9 @@ impl CloseRequest {
 struct Stage(RefCell<Vec<(IpAddr, oneshot::Sender<()>)>>);
 
 impl Stage {
-    /// Does the work of a connection, unless it is displaced. A full stage drops the oldest
-    /// connection of the source that has the most.
+    /// Runs `work`, a connection's part of this stage, unless a newer connection displaces it
+    /// first. If the stage is full, it drops the oldest connection of the IP address that has the
+    /// most connections in it.
     async fn run<T>(
         &self,
         limit: usize,
@@ -91,12 +97,18 @@ impl Stage {
     }
 }
 
-/// The places that the connections to one listener compete for.
+/// The stages of the handshake at one listener, and its established links. Each has room for a
+/// limited number of connections.
 struct Places {
+    /// Connections that haven't sent a byte yet.
     silent: Stage,
+    /// Connections whose TLS handshake or first message, the hello, is being read.
     greeting: Stage,
+    /// Connections that have sent a hello, but haven't proved that they know a node key.
     unproved: Stage,
+    /// Connections that have proved that they know a node key, and are finishing the handshake.
     proved: Stage,
+    /// One permit for each link that may be established.
     links: Arc<Semaphore>,
 }
 
@@ -180,7 +192,8 @@ async fn exchange(
     let outdated =
         async { while credentials.are_valid(peers) && changes.changed().await.is_ok() {} };
     let receive = async { peers.sockets.add(socket, move |it| reader.receive(it))?.ended().await };
-    // The reader checks the first two itself. This closes a connection on which nothing arrives.
+    // The reader itself checks for outdated credentials and for a request to close, but only when
+    // bytes arrive. The first two branches also close a connection on which nothing arrives.
     let ended = tokio::select! {
         biased;
         () = outdated => Err(LinkError::Outdated),
@@ -194,7 +207,8 @@ async fn exchange(
     ended
 }
 
-/// Replies to the hello of a trusted node. Returns `None` if it was only a probe.
+/// Replies to the hello of a node that has passed authentication. Returns `None` if the hello was
+/// only a probe, which asks who is at this address and opens no link.
 async fn welcome(
     talk: &mut Conversation,
     hello: &Hello,
@@ -227,8 +241,8 @@ async fn welcome(
     checked.map_err(|refusal| LinkError::Refused(name.to_string(), explain(hello, refusal, peers)))
 }
 
-/// Whether this very process has sent a hello. A copy of its data directory would run as another
-/// process instance.
+/// Whether the hello comes from this very process. The node id alone doesn't show that, because a
+/// process that runs on a copy of the data directory has the same one.
 fn is_own_process(hello: &Hello, peers: &Peers) -> bool {
     let own = peers.own();
     hello.sender.node == own.node && hello.sender.run == own.run
@@ -281,7 +295,7 @@ fn explain(hello: &Hello, refusal: Refusal, peers: &Peers) -> String {
     }
 }
 
-/// The facts by which a connection has shown that it belongs to a member.
+/// The credentials with which a connection has shown that it belongs to a member.
 struct Credentials {
     binding: Option<Binding>,
     has_tls: bool,
@@ -289,7 +303,8 @@ struct Credentials {
 }
 
 impl Credentials {
-    /// Whether they satisfy the keys and the TLS that the cluster requires now.
+    /// Whether the connection still meets the cluster's current requirements for the node key and
+    /// TLS.
     fn are_valid(&self, peers: &Peers) -> bool {
         let (ring, proofs) = (peers.access.ring(), self.proofs.borrow());
         let is_proved = self.binding.is_some_and(|it| it.verify(Side::Dialer, &ring, &proofs));
@@ -359,7 +374,8 @@ impl LinkReader {
         self.count(self.input.len())
     }
 
-    /// Reserves memory for the next read. The declared size of a frame alone reserves nothing.
+    /// Reserves memory for the next read. A frame's declared size is trusted only once enough of
+    /// the frame has arrived, so a header alone can't make this node reserve much memory.
     fn make_room(&mut self) {
         let arrived = self.input.len();
         let length = self.input.first_chunk().map_or(0, |&it| u32::from_le_bytes(it)) as usize;
@@ -373,7 +389,8 @@ impl LinkReader {
         self.input.reserve(if arrived >= FRAME_HEAD_BYTES { READ_BYTES } else { 1 });
     }
 
-    /// Updates the share of this connection, which now holds `now` bytes of an incomplete frame.
+    /// Records that this connection holds `now` bytes of an incomplete frame, and checks the limit
+    /// on the total of all connections.
     fn count(&mut self, now: usize) -> Result<(), LinkError> {
         let before = std::mem::replace(&mut self.partial_frame_bytes, now);
         let total = self.peers.partial_frame_bytes.get() + now - before;

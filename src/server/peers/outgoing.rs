@@ -373,7 +373,7 @@ fn end_reason(stream: &TcpStream) -> Option<String> {
     }
 }
 
-/// Replaces a reply that is too large by an error, so that the client gets an answer at all. The
+/// Replaces a reply that is too large with an error, so that the client gets an answer at all. The
 /// error says that the outcome is unknown, because a batch may have written something.
 fn without_reply(message: &PeerMessage) -> Option<PeerMessage> {
     let mut shorter = message.clone();

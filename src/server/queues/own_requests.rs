@@ -32,7 +32,7 @@ impl OwnRequests {
             .await
     }
 
-    /// Waits until this node has applied all that is committed. Returns whether a leader has
+    /// Waits until this node has applied everything that is committed. Returns whether a leader has
     /// confirmed that in time.
     pub async fn catch_up(&self) -> bool {
         matches!(self.ask(|connection| Input::CatchUp { connection }).await, Reply::Answers(_))

@@ -163,7 +163,7 @@ fn explain_bind(error: &io::Error) -> String {
     format!("{error}; {next_step}")
 }
 
-/// Replaces port 0 by the port that the system chose for the first listener.
+/// Replaces port 0 with the port that the system chose for the first listener.
 pub fn fill_in_port(address: &str, listeners: &[StdListener]) -> io::Result<String> {
     match listeners.first() {
         Some(first) => Ok(address::with_port(address, first.local_addr()?.port())),

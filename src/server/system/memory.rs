@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use super::os;
 
-/// The memory of the machine or, if that is less, of the container, as it was at the start.
+/// The memory of the machine or, if that is less, of the container, as it was at startup.
 pub fn system_bytes() -> u64 {
     static BYTES: LazyLock<u64> =
         LazyLock::new(|| os::machine_memory_bytes().min(os::container_memory_bytes()));

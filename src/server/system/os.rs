@@ -145,7 +145,7 @@ mod tests {
         assert_ne!(aside.is_leader(), here.is_leader());
     }
 
-    /// Cached and uncached writes can be mixed, also after the file was renamed.
+    /// Cached and uncached writes can be mixed, even after the file was renamed.
     #[test]
     fn cached_and_uncached_writes_go_to_the_same_file() {
         let temp = tempfile::tempdir().unwrap();

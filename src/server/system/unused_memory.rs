@@ -1,7 +1,8 @@
 //! Returns unused memory to the system.
 //!
-//! By itself, the allocator of glibc only returns memory behind the last block in use. It can be asked
-//! to return the rest, but that call blocks the event loop, for a tenth of a second per gigabyte.
+//! By itself, the allocator of glibc only returns memory after the last block in use. It can be
+//! asked to return the rest, but that call blocks the event loop, for a tenth of a second per
+//! gigabyte.
 //!
 //! So a large node works in slices first. It allocates the free memory piece by piece, gives the
 //! pages of each piece to the system, and frees all pieces at the end. The call that returns
@@ -108,7 +109,7 @@ async fn return_in_slices() {
     let mut pieces: Vec<Vec<u8>> = Vec::new();
     let Some(mut left_bytes) = os::mapped_bytes() else { return };
     for piece_bytes in PIECE_BYTES {
-        // Other threads may free memory meanwhile. The total keeps this from going on for ever.
+        // Other threads may free memory meanwhile. The total keeps this from continuing for ever.
         while left_bytes > 0 {
             left_bytes = left_bytes.saturating_sub(SLICE_BYTES as u64);
             let has_found_enough = take_slice(&mut pieces, piece_bytes);

@@ -55,7 +55,7 @@ impl Scatter {
         }]))
     }
 
-    /// Sends each shard its commands, in rounds: a refused part is split anew.
+    /// Sends each shard its commands, in rounds: a refused part is split again.
     async fn run(&mut self, cx: &TaskContext, commands: Vec<Command>) -> Outcome<Vec<Answer>> {
         let mut answers = vec![None; commands.len()];
         let end = cx.deadline();

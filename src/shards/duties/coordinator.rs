@@ -202,7 +202,7 @@ fn updated(old: &Map, reports: &Reports, problem: &str) -> Map {
 /// Updates a shard of the map `old` by its report. `is_spread` says that all shards have that map.
 fn update_shard(shard: &mut Shard, report: &Report, old: &Map, is_spread: bool) {
     shard.nodes.clone_from(&report.shard.nodes);
-    // The node that has answered may not have got the newest key yet.
+    // The node that has answered may not have received the newest key yet.
     if shard.keys.starts_with(&report.shard.keys) {
         shard.keys_are_spread |= is_spread;
     } else {

@@ -81,8 +81,8 @@ pub fn is_proof(group: &Group, testimony: &Testimony) -> bool {
     own.is_some_and(|own| own.doubt_after(testimony).is_some())
 }
 
-/// Fences this shard: it stops serving the slots that it may no longer own, according to another
-/// shard's view of it. If that fails, the next probe brings that view again.
+/// Fences this shard: it stops serving the slots that might no longer be its own, according to
+/// another shard's view of it. If that fails, the next probe brings that view again.
 pub async fn examine(cx: &TaskContext, testimony: Testimony) {
     // Most often this node merely lags behind its own shard.
     if cx.catch_up().await.is_err() {

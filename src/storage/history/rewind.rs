@@ -151,7 +151,7 @@ impl<F: DiskFile> History<F> {
     }
 
     /// Returns a state. Before each entry, `on_progress` gets the number of entries that are applied,
-    /// and the number of all that the state needs after its base.
+    /// and the total number of entries that the state needs after its base.
     pub(crate) fn rebuild(
         mut self,
         target: &Target,

@@ -131,8 +131,8 @@ pub enum Failure {
     /// The time of expiry is too far in the future to be represented.
     #[error("invalid expire time")]
     InvalidExpiry,
-    /// `IncrementFloat` of a value, or by a number, that is not a decimal number up to 10^20. The
-    /// same for a result above that.
+    /// `IncrementFloat` of a value, or by a number, that is not a decimal number up to 10^20. A
+    /// result above 10^20 gives this error, too.
     #[error("value is not a valid float")]
     NotAFloat,
     /// The new value would exceed the maximum length.

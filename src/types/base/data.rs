@@ -44,7 +44,7 @@ impl Content {
     }
 }
 
-/// All that a key holds.
+/// Everything that a key holds.
 #[derive(Debug, Clone)]
 pub struct Object {
     pub content: Content,
@@ -336,7 +336,7 @@ impl<'a> Data<'a> {
         *object = Some(Object { content, expiry_ms: object.take().and_then(|it| it.expiry_ms) });
     }
 
-    /// Replaces a key of any type by the result of a command, without an expiry time.
+    /// Replaces a key of any type with the result of a command, without an expiry time.
     pub fn store(&mut self, key: &[u8], kind: Kind, rows: Rows) {
         *self.object_mut(key) =
             Some(Object { content: Content::Rows(kind, rows), expiry_ms: None });

@@ -313,7 +313,7 @@ impl KeySpec {
 pub enum Extent {
     /// This many adjacent arguments are keys.
     Fixed(usize),
-    /// The keys go on to the last argument.
+    /// The keys extend to the last argument.
     Rest {
         /// The distance between two keys, in arguments.
         step: usize,
@@ -327,6 +327,6 @@ pub enum Extent {
     After(&'static str),
     /// The first half of the arguments after STREAMS are keys.
     Streams,
-    /// The keys go on to the argument before the last, which is a timeout.
+    /// The keys extend to the argument before the last, which is a timeout.
     AllButLast,
 }

@@ -66,14 +66,14 @@ pub struct Blocking {
     pub queries: fn(&Args, &[&[u8]]) -> Vec<Args>,
 }
 
-/// All that is known about a call.
+/// Everything that is known about a call.
 #[derive(Debug, Clone, Copy)]
 pub struct Definition {
     pub facts: Facts,
     pub code: Code,
     /// The first format that has the options in these arguments, if some are newer than the
     /// command. A cluster in an earlier format refuses the call. Its log may hold such arguments
-    /// all the same, so the function has to treat them as unknown there; see [`Data::format`].
+    /// anyway, so the function has to treat them as unknown there; see [`Data::format`].
     pub options_since: fn(&Args) -> Format,
     pub blocking: Option<Blocking>,
     /// For a blocked call that time alone can serve: a query on each key. The reply is the number

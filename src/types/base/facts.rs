@@ -116,8 +116,8 @@ pub enum Route {
     ImportState,
 }
 
-/// All that is known about a command apart from its code. [`Declaration`] is a part of the Rust
-/// API and can't gain a field, so new facts belong here.
+/// Everything that is known about a command apart from its code. [`Declaration`] is a part of the
+/// Rust API and can't gain a field, so new facts belong here.
 #[derive(Debug, Clone, Copy)]
 pub struct Facts {
     pub declaration: Declaration,

@@ -1,8 +1,9 @@
 //! The errors for limits that Redis doesn't have.
 //!
-//! A program that was written for Redis doesn't expect these errors, so it goes on as if the command
-//! had succeeded: it deletes the list that it couldn't read. Therefore each of them cancels the whole
-//! transaction or script. An error counts as that of a limit only if its text is declared here.
+//! A program that was written for Redis doesn't expect these errors, so it continues as if the
+//! command had succeeded: it deletes the list that it couldn't read. Therefore each of them cancels
+//! the whole transaction or script. An error counts as that of a limit only if its text is declared
+//! here.
 //!
 //! Sessions store the replies to writes, so the texts of calls are a part of the log's format.
 
@@ -43,7 +44,7 @@ limit_errors! {
     TOO_MANY_COMMAND_NAMES = "ERR too many names, the limit is 1022";
 }
 
-/// Whether an error is that of one of our limits.
+/// Whether an error says that one of our limits was exceeded.
 pub fn is_limit(error: &str) -> bool {
     ALL.contains(&error)
 }

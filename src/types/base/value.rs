@@ -165,7 +165,7 @@ impl Value {
         self.parts() <= MAX_PARTS && self.levels() <= MAX_LEVELS
     }
 
-    /// Shows the value and all its elements in order, also if it is packed.
+    /// Shows the value and all its elements in order, even if it is packed.
     pub(crate) fn each_token(&self, see: &mut impl FnMut(Token)) {
         let token = match self {
             Self::Null => Token::Null,

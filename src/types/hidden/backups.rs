@@ -1,4 +1,4 @@
-//! The time of the cluster's last backup, which every node shows, also after a restart.
+//! The time of the cluster's last backup, which every node shows, even after a restart.
 
 use crate::format::Format;
 use crate::types::Call;

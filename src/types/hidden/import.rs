@@ -78,7 +78,7 @@ pub fn follows(position: &[u8]) -> bool {
 pub enum Mode {
     /// It makes one copy of another server's data, none of which may be evicted meanwhile.
     Copy,
-    /// It adds the keys of a backup to a cluster that is in use, so eviction goes on.
+    /// It adds the keys of a backup to a cluster that is in use, so eviction continues.
     Merge,
     /// It follows its source, so no key expires or is evicted.
     Follow,
@@ -104,7 +104,7 @@ impl Mode {
         }
     }
 
-    /// Whether the import goes on as a replica of its source.
+    /// Whether the import continues as a replica of its source.
     pub fn follows(self) -> bool {
         matches!(self, Self::Follow | Self::FollowReadOnly)
     }

@@ -70,8 +70,8 @@ pub trait Sink {
 
     fn take(&mut self, part: Part) -> Outcome<()>;
 
-    /// Learns that a string or a block is too large. Without an error, the decoder goes on to the
-    /// end of the value, whose remaining parts are worthless.
+    /// Is called when a string or a block is too large. Without an error, the decoder continues to
+    /// the end of the value, whose remaining parts are worthless.
     fn lose(&mut self) -> Outcome<()> {
         Err(TOO_LARGE)
     }

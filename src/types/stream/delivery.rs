@@ -382,7 +382,7 @@ pub fn xreadgroup(args: &Args, data: &mut Data) -> Outcome {
         match parse_group_id(&args[key + read.keys.len()])? {
             Id::MAX => delivery.read_new(data, stream, &read),
             last => {
-                // Redis ignores CLAIM for this stream, and for all that follow it.
+                // Redis ignores CLAIM for this stream, and for all streams that follow it.
                 read.min_idle_ms = None;
                 delivery.read_again(data, stream, last, read.limit).map(Some)
             }

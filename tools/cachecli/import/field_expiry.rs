@@ -115,7 +115,7 @@ impl Hashes {
         let hash = self.0.entry((db, key.to_vec())).or_default();
         for (index, field) in fields.iter().enumerate() {
             let state = match (&reply, reply.elements().get(index).and_then(Reply::number)) {
-                // The transaction replaces this key by a hash.
+                // The transaction replaces this key with a hash.
                 (Reply::Error(text), _) if text.starts_with("WRONGTYPE") => State::Absent,
                 (Reply::Error(text), _) => return Err(Failure::Condition(text.clone())),
                 (_, Some(-2)) => State::Absent,

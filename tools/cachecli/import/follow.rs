@@ -171,7 +171,7 @@ impl<'a, 'b> Follower<'a, 'b> {
         }
     }
 
-    /// Copies the data, unless an earlier run has got to `place`, and then applies the stream.
+    /// Copies the data, unless an earlier run has reached `place`, and then applies the stream.
     pub fn run(mut self, place: Option<Place>) -> Result<(), Failure> {
         self.writer.check_libraries()?;
         let mut stream = match place {
@@ -215,7 +215,7 @@ impl<'a, 'b> Follower<'a, 'b> {
     }
 
     /// Sends the next step. It waits for the cluster only if the source has no more. The inner error
-    /// is that of the link.
+    /// is a failure of the link to the source.
     fn advance(&mut self, stream: &mut Stream) -> Result<io::Result<()>, Failure> {
         let offset_before = stream.place.offset;
         let read = stream.read(self.writer, TICK)?;
@@ -318,8 +318,8 @@ impl<'a, 'b> Follower<'a, 'b> {
         }
     }
 
-    /// Handles a source that can't continue at a place. `was_running` says that this process has got
-    /// that place from it.
+    /// Handles a source that can't continue at a place. `was_running` says that this process has
+    /// received that place from it.
     fn after_lost_place(
         &mut self,
         place: &Place,
@@ -336,8 +336,8 @@ impl<'a, 'b> Follower<'a, 'b> {
         let is_successor = !is_same && former_id == place.id && self.server.has_sentinels();
         self.watch.look(self.writer)?;
         let has_only_copies = self.writer.has_format_4 && self.watch.foreign_writes == 0;
-        // A failover can lose writes that the cluster has got. Like any replica, it then starts
-        // over with a full copy.
+        // A failover can lose writes that the cluster has received. Like any replica, it then
+        // starts over with a full copy.
         if is_successor && was_running && has_only_copies {
             warn(
                 "the new master can't continue where the old one has ended, so it is copied again",
@@ -408,7 +408,8 @@ impl<'a, 'b> Follower<'a, 'b> {
         stored >= sample.offset
     }
 
-    /// Whether the user has asked for the end, and the cluster has all that a quiet source has.
+    /// Whether the user has asked for the end, and the cluster has everything that a quiet source
+    /// has.
     fn has_ended(
         &mut self,
         stream: &mut Stream,
@@ -416,7 +417,8 @@ impl<'a, 'b> Follower<'a, 'b> {
         is_pressed: bool,
     ) -> Result<bool, Failure> {
         let has_deleted = std::mem::take(&mut self.writer.target.has_probed_living);
-        // The reply to a probe comes later than its deletion, so the stream may have gone on since.
+        // The reply to a probe comes later than its deletion, so the stream may have continued
+        // since.
         let deletion = || Write { command: "DEL".to_owned(), offset: stream.place.offset };
         let last_write = stream.last_write.take().or(has_deleted.then(deletion));
         let Some(ending) = &mut self.ending else {

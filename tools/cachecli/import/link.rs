@@ -12,7 +12,7 @@ use raftcache::tls::Session;
 const LINE_BYTES: u64 = 64 << 10;
 const MAX_DEPTH: usize = 16;
 
-/// A write that waits for this long takes the replies that have arrived, and then goes on.
+/// A write that waits for this long takes the replies that have arrived, and then continues.
 const WRITE_WAIT: Duration = Duration::from_millis(10);
 
 /// A reply, or a command of a replication stream.

@@ -1,4 +1,4 @@
-//! Asks the address of a followed source how far its replication stream has got.
+//! Asks the address of a followed source how far its replication stream has advanced.
 //!
 //! An open connection stays with its server when the address moves to another, as in a failover behind
 //! a DNS name or a proxy. The old master may keep running, and then looks like a quiet source. Only a

@@ -6,7 +6,7 @@
 //! MODE RUN STEP ID OFFSET DB      after the first copy of `--follow`: the place in the source's stream
 //! ```
 //!
-//! If only one database is taken, `db=FROM:TO` stands behind the step.
+//! If only one database is taken, `db=FROM:TO` follows the step.
 
 use std::fmt;
 

@@ -52,7 +52,7 @@ impl Stream {
 
     /// Fills a step with the commands that have arrived, or that begin within `wait`. It may send
     /// steps on the way, and then returns after about that time. It takes each transaction whole or
-    /// not at all. The inner error is that of the link.
+    /// not at all. The inner error is a failure of the link to the source.
     pub fn read(
         &mut self,
         writer: &mut Writer,

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use raftcache::request::call::rdb::{Key, downgraded};
 
 /// Removes the options without effect from XADD or XTRIM. Redis replicates `~` as `=`, but leaves a
-/// LIMIT behind it, which it accepts only from a master.
+/// LIMIT after it, which it accepts only from a master.
 pub fn exact_trim(mut args: Vec<&[u8]>) -> Vec<&[u8]> {
     let mut at = 2;
     while let Some(arg) = args.get(at) {

@@ -25,7 +25,7 @@ const TEMPORARY_TTL_MS: &[u8] = b"3600000";
 /// The keys of the source. Each is in exactly one of these counts.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct KeyCounts {
-    /// The keys that were sent, also if the cluster has refused them.
+    /// The keys that were sent, even if the cluster has refused them.
     pub sent: u64,
     pub expired: u64,
     /// The keys that the options don't select.

@@ -36,7 +36,7 @@ pub struct Terms<'a> {
 }
 
 impl Contact {
-    /// Asks a node, and goes on with any voter of its cluster.
+    /// Asks a node, and continues with any voter of its cluster.
     pub async fn new(options: &Options, mut client: Client) -> Result<Self, Error> {
         client.reach().await?;
         let report: Report = order(&mut client, Order::Report).await?;

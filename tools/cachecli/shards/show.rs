@@ -16,7 +16,7 @@ use crate::status::PATIENCE;
 const HEADER: [&str; 9] =
     ["name", "state", "slots", "voters", "leader", "keys", "memory", "limit", "largest slot"];
 
-/// The exit code if a shard doesn't serve. It is that of a refused write.
+/// The exit code if a shard doesn't serve. A refused write has the same exit code.
 const UNHEALTHY: u8 = 4;
 
 /// A shard of the map, and its answers.

@@ -18,7 +18,8 @@ impl Store {
         }
     }
 
-    /// Announces the end of a key that is about to be removed or replaced, if it has expired.
+    /// Records the notifications for a key's expiry, if the key has expired. It is called just
+    /// before the key is removed or replaced.
     #[cold]
     pub(super) fn notify_if_due(&mut self, db: u8, name: &[u8]) {
         let key = &Key { db, name: Bytes::copy_from_slice(name) };
@@ -26,6 +27,7 @@ impl Store {
         if item.end_ms() == item.deadline_ms() {
             self.notify('x', "expired", key);
         } else {
+            // The key's own expiry time hasn't come. It is gone because its last field has expired.
             self.notify('h', "hexpired", key);
             self.notify('g', "del", key);
         }

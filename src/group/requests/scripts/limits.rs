@@ -43,7 +43,7 @@ pub fn is_too_large(core: &Core, preview: &Preview) -> bool {
     preview.changes.peak_bytes > core.ceiling.room_for_speculation(&core.config, used_bytes)
 }
 
-/// Checks all that the running batch has changed so far.
+/// Checks everything that the running batch has changed so far.
 pub fn check_changes(core: &Core, preview: &Preview) -> Result<(), Stop> {
     let changes = &preview.changes;
     let exceeds = |what: String| {

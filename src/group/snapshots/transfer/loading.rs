@@ -1,7 +1,8 @@
-//! Replaces the state machine by a received snapshot, a few pieces in each turn.
+//! Replaces the state machine with a received snapshot, a few pieces in each turn.
 //!
-//! Meanwhile the node has the snapshot's users, answers PING with LOADING, votes, and stores up to
-//! 16 MiB of entries, but doesn't lead. Stale reads wait, and other requests go to the leader.
+//! While it loads, the node already uses the ACL users of the snapshot. It answers PING with
+//! LOADING, votes, and stores up to 16 MiB of entries, but doesn't lead. Stale reads wait, and
+//! other requests go to the leader.
 
 use bytes::Bytes;
 
@@ -12,7 +13,8 @@ use crate::group::snapshots::jobs::SnapshotJob;
 use crate::raft::{EntryId, Time};
 
 impl Snapshots {
-    /// Drops the state and begins to load that of a received snapshot, because Raft asks for it.
+    /// Drops the current state, and begins to load a received snapshot. It is called when Raft asks
+    /// for that snapshot to be restored.
     pub fn restore(&mut self, core: &mut Core, last: EntryId) {
         let fsm = self.loading.as_ref().expect("a snapshot comes with its head").stand_in();
         assert_eq!(fsm.applied(), last.index.0, "Raft asks for the snapshot that was received");
@@ -26,6 +28,8 @@ impl Snapshots {
         core.evictions.on_skipped(last);
     }
 
+    /// Adds pieces of the snapshot to the new state, and asks the disk thread for the next ones.
+    /// After the last piece, the new state becomes the state machine, unless it is damaged.
     pub(super) fn load(
         &mut self,
         core: &mut Core,

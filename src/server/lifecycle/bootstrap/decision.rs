@@ -64,7 +64,7 @@ pub enum Decision {
 
 /// Returns the next step of a node without a cluster, and the stage that it tells the others.
 /// `without` has the addresses that an operator has told this node to leave out. `caller` describes
-/// a member of a cluster that has called this node lately.
+/// a member of a cluster that has called this node recently.
 pub fn decide(
     own: Own,
     answers: &[Answer],

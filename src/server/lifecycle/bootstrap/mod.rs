@@ -10,8 +10,8 @@
 //!    ones. That binds it to nothing, so no node is stuck if the bootstrapping node is killed now.
 //! 3. When all have agreed, it writes the first entries, which name all voters. Until they are
 //!    durable, it sends nothing, and after a crash it starts as a new node.
-//! 4. It campaigns. Each voter is bound to the cluster by the first link that proves the key, like
-//!    any newcomer. From then on, that voter agrees to no other bootstrap.
+//! 4. It campaigns. Each voter is bound to the cluster by the first link that proves knowledge of
+//!    the key, like any newcomer. From then on, that voter agrees to no other bootstrap.
 //!
 //! A listed node that waits to join as a read replica takes no part in this, and joins afterwards.
 //!
@@ -318,7 +318,7 @@ impl Founder {
         Ok(())
     }
 
-    /// Replaces the empty replica by one that has read the journal of the new cluster.
+    /// Replaces the empty replica with one that has read the journal of the new cluster.
     fn replace_replica(&self, group: Group, ring: KeyRing) {
         let (settings, peers, cluster) = (&self.settings, &self.peers, ClusterId(ring.cluster));
         peers.access.observe(&group);
@@ -329,7 +329,7 @@ impl Founder {
         self.shared.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
         self.shared.has_log.set(true);
         peers.bind(cluster);
-        // The new replica has to be told all that the old one was told.
+        // The new replica has to be told everything that the old one was told.
         peers.inbox.submit(Input::ClockSynchronised(os::is_clock_synchronised()));
         peers.inbox.submit(Input::NodeKey(Box::new(KeyReport::Stored(ring))));
         if old.group().memory_limit() != settings.memory {

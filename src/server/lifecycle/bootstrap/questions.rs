@@ -185,7 +185,8 @@ pub async fn offer(
 ) -> io::Result<()> {
     let (hello, access) = (peers.hello(LinkClass::Urgent, Some(node)), &peers.access);
     let mut talk = open(address, &hello, Intent::Found, access, PATIENCE).await?.talk;
-    // A key from an earlier offer doesn't count, because a node may have got a password since.
+    // A key from an earlier offer doesn't count, because a node may have been given a password
+    // since.
     let (Step::Done, _) = log_in(&mut talk, access, !ring.is_closed).await? else {
         return Err(out_of_turn());
     };

@@ -75,8 +75,8 @@ impl ShardCalls {
         if may_be_lost != group.awaits_link() {
             inbox.submit(Input::AwaitLink(may_be_lost));
         }
-        // The layer of shards begins to refuse requests a turn after the group has got that input,
-        // and never sees those that already wait in the router.
+        // The sharding layer begins to refuse requests a turn after the group has received that
+        // input, and never sees those that already wait in the router.
         let is_in_effect = self.awaited_link.replace(group.awaits_link()) && group.awaits_link();
         (may_be_lost && !is_in_effect).then_some(Hold::Refuse)
     }

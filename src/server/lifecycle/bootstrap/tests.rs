@@ -189,7 +189,7 @@ fn a_restored_node_decides_by_the_answers() {
     let different = &standing(3, Restored { backup: 6, ..BACKUP }.stage(0));
     let (old, unled, same) =
         (&member(3, 7, true), &member(3, 7, false), &member(4, (1 << 64) | 5, true));
-    // The number is the time in milliseconds for which the node has got these answers.
+    // The number is the time in milliseconds for which the node has received these answers.
     let table: [(Restored, Nodes, u64, &str); 16] = [
         (BACKUP, &[], 0, "Found"),
         (BACKUP, &[&[agreed], &[&waiting(1, &[])]], 0, "Found"),

@@ -29,7 +29,7 @@ const PROVING_TIME: Duration = Duration::from_millis(100);
 /// The refusal of a node that can't pass on a request to join.
 pub const NOT_A_MEMBER: &str = "it is not a member of the cluster";
 
-/// The only refusal for a stranger, whatever its hello has guessed right.
+/// The only refusal for an unauthenticated node, whatever its hello has guessed right.
 pub const NO_COMMON_KEY: &str = "the nodes have no node key in common; if one belongs to another \
                                  cluster, start it with an empty data directory and --join";
 
@@ -85,7 +85,7 @@ pub struct Opening {
     /// The purpose of the connection.
     pub intent: Intent,
     proofs: Vec<Proof>,
-    /// Whether the other node has proved a node key.
+    /// Whether the other node has proved knowledge of a node key.
     pub is_proved: bool,
 }
 
@@ -230,7 +230,7 @@ async fn take_ring(
         return talk.fail(if is_new { IN_PLACE_OF_MEMBER } else { NO_COMMON_KEY }).await;
     }
     if needs_password {
-        // The sender could be a stranger that is guessing this node's password.
+        // The sender could be an attacker that is guessing this node's password.
         enrol::wait_for_turn(access).await;
         enrol::apply(talk, access, false).await?;
     } else {

@@ -135,7 +135,7 @@ pub async fn check_caller(talk: &mut Conversation, access: &Access) -> io::Resul
     check_application(talk, access, application).await
 }
 
-/// Limits the rate at which strangers can guess passwords.
+/// Limits the rate at which attackers can guess passwords.
 pub async fn wait_for_turn(access: &Access) {
     let _turn = access.admitting.lock().await;
     sleep(DELAY).await;

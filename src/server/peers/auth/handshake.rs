@@ -1,6 +1,7 @@
 //! A connection between nodes during its handshake: TLS, the key exchange, and encrypted steps.
 //!
-//! Any stranger can cause the costly cryptography of a handshake, so it runs on its own thread.
+//! Any unauthenticated connection can cause the costly cryptography of a handshake, so it runs on
+//! its own thread.
 
 use std::io;
 use std::sync::LazyLock;

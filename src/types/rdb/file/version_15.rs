@@ -1,7 +1,7 @@
 //! RDB version 15, which Redis 8.10 writes. It adds compact hashes, and changes nothing else.
 //!
 //! RESTORE runs when an entry is applied, so it has to refuse this version on all nodes alike, as
-//! version 0.4 does. The import therefore gives such a payload the version before.
+//! version 0.4 does. The import therefore gives such a payload the previous version number.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
