@@ -108,7 +108,7 @@ mutants: ## break every rule on purpose, one at a time, and check that a test no
 	cd '$(HOOKED)' && CARGO_TARGET_DIR='$(abspath $(TARGET))' \
 		$(SIM) --features mutants every_mutant -- --nocapture --test-threads=1
 
-# The unit tests run Lua on the stack of their thread. In the three replica tests, scripts pause on
+# The unit tests run Lua on the stack of their thread. In three `replicas` tests, scripts pause on
 # a stack of their own, wait for commands, and are dropped with their leader.
 memcheck: ## run the tests of Lua under valgrind, which finds invalid accesses and leaks
 ifeq ($(shell command -v valgrind),)

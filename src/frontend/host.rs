@@ -25,7 +25,7 @@ pub trait Host {
         ProcessUsage::default()
     }
 
-    /// The counts of the replica and the cluster format, for INFO and `/metrics`.
+    /// The counts of the router and the cluster format, for INFO and `/metrics`.
     fn counts(&self) -> Counts {
         Counts::default()
     }

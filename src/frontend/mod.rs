@@ -1,6 +1,6 @@
 //! The front end: the sockets and codecs of clients, and the counters about them.
 //!
-//! A [`Frontend`] exchanges plain data with the *ordering thread*, which runs the replica. The
+//! A [`Frontend`] exchanges plain data with the *ordering thread*, which runs the router. The
 //! server calls it when there is something to do.
 //!
 //! ```text
@@ -19,7 +19,7 @@
 //! *round* serves all woken connections. They all read before the first small reply is written, so
 //! a client with many connections is woken once for many replies.
 //!
-//! Messages from other nodes have to wait during a round. So each turn of the replica gives the
+//! Messages from other nodes have to wait during a round. So each turn of the router gives the
 //! clients a limited *budget* of work. A connection that has work left after a round is *deferred*:
 //! it continues in a later round, in the order in which connections were deferred. A request is
 //! never interrupted, so the budget may be exceeded by one request.

@@ -55,7 +55,7 @@ pub struct Common {
     pub is_stopping: bool,
     /// Counts and durations for `/metrics`.
     pub metrics: Metrics,
-    /// The counts of the replica at the last CONFIG RESETSTAT.
+    /// The counts of the router at the last CONFIG RESETSTAT.
     pub counts_at_reset: Counts,
     /// The counts for INFO. The numbers of clients are filled in only when it reads them.
     pub info: ClientCounts,

@@ -10,7 +10,7 @@ use crate::raft::ClusterId;
 use crate::request::security::{DEFAULT_USER, PasswordHash, SecurityChange};
 use crate::request::{Key, MemoryLimit};
 
-/// The settings of a replica.
+/// The settings of a group and its router.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The version that this node runs. Only tests set one other than the current version.

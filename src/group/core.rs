@@ -33,7 +33,7 @@ use crate::request::{Batch, ErrorKind, Reply};
 /// A member counts as silent if it hasn't responded to its leader for this long.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
 
-/// What this replica has done since its start, for the metrics.
+/// What this node has done since its start, for the metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Whether it serves clients. It doesn't if it can't trust its own state.

@@ -20,7 +20,7 @@ use crate::request::client_list::ClientList;
 use crate::request::tracking::Note;
 use crate::request::{Batch, MemoryLimit, Reply, Request};
 
-/// An event that a replica has to handle.
+/// An event that the router or its group has to handle.
 #[derive(Debug)]
 pub enum Input {
     /// A client has sent a request.

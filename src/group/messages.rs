@@ -12,7 +12,7 @@ use crate::raft::{ClusterId, EntryId, Envelope, Index, NodeId, Term};
 use crate::request::client_list::ClientList;
 use crate::request::{MemoryValues, Problem, Reply, Request};
 
-/// The messages between replicas.
+/// The messages between nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerMessage {
     /// A message of Raft.

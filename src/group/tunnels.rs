@@ -51,7 +51,7 @@ pub enum Tunnel {
     Dismissed(Testimony),
 }
 
-/// The part that a node has in a tunnel. Each end numbers its tunnels itself: the replica those that
+/// The part that a node has in a tunnel. Each end numbers its tunnels itself: the router those that
 /// it opens, and the caller those that it accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TunnelEnd {

@@ -400,7 +400,7 @@ impl Core {
         self.log = Log::new(meta.last);
         // The name of a new member is only in this configuration, so the log line comes after it.
         self.configurations = Configurations::new(meta.last.index, meta.membership.clone());
-        log::info!("{} replaces its log by a snapshot up to {}", self.own_name(), meta.last);
+        log::info!("{} replaces its log with a snapshot up to {}", self.own_name(), meta.last);
         self.hard_state.commit = meta.last.index;
         self.continue_from_snapshot(meta);
     }
@@ -409,7 +409,7 @@ impl Core {
     /// because it has everything that is in the snapshot and perhaps more. It was issued to the disk
     /// at least up to there.
     pub fn replace_state(&mut self, meta: SnapshotMeta) {
-        log::info!("{} replaces its state by a snapshot at {}", self.own_name(), meta.last);
+        log::info!("{} replaces its state with a snapshot at {}", self.own_name(), meta.last);
         self.configurations.applied(meta.last.index);
         self.continue_from_snapshot(meta);
     }

@@ -43,12 +43,12 @@ pub struct Leader {
     pub(super) last_own_read: ReadId,
     /// The time at which to send the next heartbeats.
     pub(super) heartbeat_due: Time,
-    /// The time of the next [`Leader::check_commit`].
-    pub(super) commit_check_due: Time,
-    /// The commit index at the last [`Leader::check_commit`], or the index of the no-op if that is
+    /// The time of the next [`Leader::sample_commit`].
+    pub(super) commit_sample_due: Time,
+    /// The commit index at the last [`Leader::sample_commit`], or the index of the no-op if that is
     /// larger.
-    pub(super) commit_at_last_check: Index,
-    /// The previous value of `commit_at_last_check`. A member counts as keeping up with the leader
+    pub(super) last_commit_sample: Index,
+    /// The previous value of `last_commit_sample`. A member counts as keeping up with the leader
     /// only if its log reaches this index.
     pub(super) earlier_commit: Index,
     /// The last time at which an entry was committed, or at which the log had no uncommitted entry.
@@ -84,8 +84,8 @@ impl Leader {
             rounds: Rounds::default(),
             last_own_read: ReadId(0),
             heartbeat_due: now,
-            commit_check_due: now,
-            commit_at_last_check: noop,
+            commit_sample_due: now,
+            last_commit_sample: noop,
             earlier_commit: noop,
             last_progress_at: now,
             others_stalled_at: Time::ZERO,
@@ -222,7 +222,7 @@ impl Leader {
         if self.cannot_make_progress(core, now) {
             log::warn!(
                 "{} stops leading, because its entries don't fit on the full disks of a majority. \
-                 Free space there",
+                 Free up space on those disks",
                 core.own_name()
             );
             core.terms_without_progress += 1;
@@ -233,7 +233,7 @@ impl Leader {
         {
             let (name, successor_name) = (core.own_name(), core.name_of(transfer.to));
             log::warn!(
-                "{successor_name} didn't take over leadership in time: {name} goes on leading"
+                "{successor_name} didn't take over leadership in time: {name} remains the leader"
             );
             self.transfer = None;
         }
@@ -283,7 +283,7 @@ impl Leader {
     pub fn advance(&mut self, core: &mut Core, now: Time, ready: &mut Ready) {
         self.advance_commit(core, now);
         self.serve_reads(core, now);
-        self.check_commit(core, now);
+        self.sample_commit(core, now);
         if now >= self.heartbeat_due {
             self.send_heartbeats(core, now);
         }
@@ -334,14 +334,14 @@ impl Leader {
 
     /// Records the commit index, and promotes a learner that keeps up with it. This happens six
     /// times per election timeout.
-    fn check_commit(&mut self, core: &mut Core, now: Time) {
-        if now < self.commit_check_due {
+    fn sample_commit(&mut self, core: &mut Core, now: Time) {
+        if now < self.commit_sample_due {
             return;
         }
-        self.commit_check_due = now + core.config.election_timeout_min / 6;
+        self.commit_sample_due = now + core.config.election_timeout_min / 6;
         // A new leader may not know yet that entries before its no-op are committed.
         let commit = core.commit().max(self.noop);
-        self.earlier_commit = std::mem::replace(&mut self.commit_at_last_check, commit);
+        self.earlier_commit = std::mem::replace(&mut self.last_commit_sample, commit);
         self.promote_learner(core, now);
     }
 

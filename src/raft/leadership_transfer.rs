@@ -178,7 +178,7 @@ impl Leader {
         if !self.can_take_over(core, to, now) {
             let (name, successor_name) = (core.own_name(), core.name_of(to));
             log::warn!(
-                "{successor_name} can't take over leadership any more: {name} goes on leading"
+                "{successor_name} can't take over leadership any more: {name} remains the leader"
             );
             self.transfer = None;
         } else if self.progress[&to].counted_match() == core.log.last().index {

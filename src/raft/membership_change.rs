@@ -114,8 +114,8 @@ impl Leader {
         let voters = core.voters().count();
         match self.change_membership(core, now, &Change::Promote(node), false) {
             Ok(_) if voters == 1 => log::warn!(
-                "a cluster of two nodes tolerates no failure: if one is lost for good, the other \
-                 can't remove it. Add a third node"
+                "a cluster of two nodes tolerates no failure: if one is lost permanently, the \
+                 other can't remove it. Add a third node"
             ),
             Ok(_) => {}
             Err(error) => log::debug!("{} can't join yet: {error}", core.name_of(node)),

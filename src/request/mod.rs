@@ -1,7 +1,7 @@
 //! What clients can ask of a node, and what it answers.
 //!
 //! All protocols (Redis, HTTP, text, binary) share these types. A codec translates the bytes of its
-//! protocol into a [`Request`], a replica executes it, and the codec translates the [`Reply`] back.
+//! protocol into a [`Request`], the node executes it, and the codec translates the [`Reply`] back.
 //! The types know no wire format, log or clock, so a new protocol needs only a new codec.
 //!
 //! # Reads and writes

@@ -1,9 +1,9 @@
 //! The router: it keeps the requests of each connection in order, and decides when each proceeds.
 //!
-//! A [`Router`] owns a [`Group`](crate::group::Group), and together they are a *replica*: a node
-//! without its sockets, disks and clocks. The server and the simulator run the same code, in turns.
-//! A turn takes all inputs that have arrived, reads the clocks once, and returns the effects.
-//! `turn.rs` lists its phases.
+//! A [`Router`] owns a [`Group`](crate::group::Group), and together they are a node's pure core:
+//! everything but its sockets, disks and clocks. The server and the simulator run the same code, in
+//! turns. A turn takes all inputs that have arrived, reads the clocks once, and returns the
+//! effects. `turn.rs` lists its phases.
 //!
 //! ```text
 //!  clients --Request--> +--------+ --offer----------------> +-------+ --DiskWrite--> disk
@@ -85,7 +85,7 @@
 //! - *No overtaking.* A write that changes nothing is decided only after the writes that this node
 //!   has appended or forwarded before it. A read follows those writes of its keys at this node
 //!   whose outcome is unknown.
-//! - *Outcome.* An error says whether the request had no effect, or may have had one. The replica
+//! - *Outcome.* An error says whether the request had no effect, or may have had one. The router
 //!   never repeats a request that may have had an effect. It may repeat one that had none, such as
 //!   a write that a node refused because it doesn't lead.
 //! - *Deadline.* Each request gets a reply within the request timeout, even without a majority.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::blocking::fairness::Seniority;
+use super::blocking::fairness::WaiterOrder;
 use super::blocking::waiters::Waiters;
 use super::forwarding::forward::Forwarding;
 use super::forwarding::relay::{Path, Pathfinder};
@@ -46,10 +46,10 @@ impl Router {
     /// Creates the router for a group.
     pub fn new(group: Group) -> Self {
         let seed = group.raft().seed();
-        let (waiters, seniority) = (Waiters::new(seed), Seniority::new(seed));
+        let (waiters, waiter_order) = (Waiters::new(seed), WaiterOrder::new(seed));
         Self {
             forwarding: Forwarding::new(seed),
-            clients: Clients { waiters, seniority, ..Clients::default() },
+            clients: Clients { waiters, waiter_order, ..Clients::default() },
             group,
             pathfinder: Pathfinder::default(),
             timeouts: Timeouts::default(),

@@ -52,7 +52,7 @@ impl Router {
         // Health reports and messages for subscribers come this late, because they have to reflect
         // everything that this turn has done.
         let mut effects = self.group.end_turn(now, turn);
-        self.keep_house(now, &mut effects);
+        self.report_and_deliver(now, &mut effects);
 
         // Nothing adds a reply or a message after this.
         self.collect_effects(now, &mut effects);
@@ -64,10 +64,10 @@ impl Router {
     fn begin_turn(&mut self, now: Now) {
         self.clients.waiters.now = now.time;
         self.clients.connections.now = now.time;
-        self.clients.seniority.wake_at = None;
+        self.clients.waiter_order.wake_at = None;
         // A write that had no effect, and waits to be sent to the next leader, may still take
         // effect. So it stays unsettled during that wait; see `requests/unsettled.rs`.
-        if self.clients.connections.loads.begun.resends > 0 {
+        if self.clients.connections.loads.waiting.resends > 0 {
             self.clients.unsettled.note_resend(now.time);
         }
         let commit = self.group.raft().commit().max(self.forwarding.highest_applied);
@@ -106,9 +106,9 @@ impl Router {
         self.inbox = inbox;
 
         // The sharding layer hands back the inputs that this shard has to handle itself.
-        let of_shards = self.shards.inputs(&self.group);
-        self.clients.waiters.look_ahead(&of_shards);
-        of_shards.into_iter().for_each(|input| self.take_input(now, input));
+        let shard_inputs = self.shards.inputs(&self.group);
+        self.clients.waiters.look_ahead(&shard_inputs);
+        shard_inputs.into_iter().for_each(|input| self.take_input(now, input));
 
         // Requests that backpressure has paused may now be able to begin: their client may have
         // read its replies, or the replies of the last turn may have made room in its connection's
@@ -135,11 +135,11 @@ impl Router {
             }
             Input::LinkLost(node) => {
                 self.clients.peers.set_reachable(self.group.raft(), node, false);
-                self.pathfinder.doubt(&self.group, node);
+                self.pathfinder.note_link_failure(&self.group, node);
                 self.group.step(now, input);
             }
             Input::PeerDisconnected(node) => {
-                self.pathfinder.doubt(&self.group, node);
+                self.pathfinder.note_link_failure(&self.group, node);
                 self.group.step(now, input);
             }
             _ => self.group.step(now, input),
@@ -165,7 +165,7 @@ impl Router {
     fn close(&mut self, now: Now, connection: u64) {
         // A client may send writes and hang up without waiting for their replies. So its queued
         // writes are tried once more before the queue is dropped.
-        self.hurry(now, connection);
+        self.flush_waiting_writes(now, connection);
         self.clients.connections.close(connection);
         self.clients.cluster_clients.close(connection);
         self.bundles.close(connection);
@@ -173,7 +173,7 @@ impl Router {
         // The following state is kept apart from the connection. It is indexed by key or by
         // channel, so that applying an entry can find the clients that it affects.
         self.clients.waiters.remove(connection, self.group.applied());
-        self.clients.seniority.remove(connection);
+        self.clients.waiter_order.remove(connection);
         self.clients.trackers.close(connection);
         self.clients.watches.close(connection);
         self.subscribers.close(connection);
@@ -244,7 +244,7 @@ impl Router {
 
     /// Does the work that isn't part of any request: reports on health, and delivers pub/sub
     /// messages.
-    fn keep_house(&mut self, now: Now, effects: &mut Effects) {
+    fn report_and_deliver(&mut self, now: Now, effects: &mut Effects) {
         if self.monitor.end_turn(&self.group, now.time, self.path().is_some()) {
             self.group.fix_memory_limit();
             self.group.check_role();
@@ -273,7 +273,7 @@ impl Router {
         effects.paused = clients.connections.end_turn(group, &effects.replies);
         self.bundles.split(&mut effects.replies);
 
-        effects.drained &= clients.connections.loads.begun.count == 0
+        effects.drained &= clients.connections.loads.waiting.count == 0
             && !clients.connections.is_any_due()
             && forwarding.sent.len() == 0
             && forwarding.delayed.wake_at().is_none();
@@ -289,20 +289,20 @@ impl Router {
     }
 
     /// Returns the time at which the next turn is due: the earliest of the router's own deadlines
-    /// and `of_group`, which is the group's next deadline.
-    fn wake_at(&self, now: Time, of_group: Option<Time>) -> Option<Time> {
+    /// and `group_wake_at`, which is the group's next deadline.
+    fn wake_at(&self, now: Time, group_wake_at: Option<Time>) -> Option<Time> {
         let Self { group, clients, forwarding, .. } = self;
         if clients.connections.is_any_due() {
             return Some(now);
         }
         let mut earliest = EarliestDeadline::default();
-        earliest.note_any(of_group);
+        earliest.note_any(group_wake_at);
         earliest.note_any(self.timeouts.wake_at(group, &clients.connections, now));
         earliest.note_any(forwarding.sent.deadline());
         earliest.note_any(forwarding.delayed.wake_at());
         earliest.note_any(self.pathfinder.wake_at());
         earliest.note_any(clients.waiters.wake_at(group));
-        earliest.note_any(clients.seniority.wake_at);
+        earliest.note_any(clients.waiter_order.wake_at);
         earliest.note_any(clients.unsettled.wake_at(now));
         earliest.at()
     }

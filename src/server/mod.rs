@@ -1,11 +1,11 @@
 //! The server: the event loop, threads, clocks, files, and the links to other nodes.
 //!
 //! Begin here to see how a node runs. The server decides nothing about data: it hands requests and
-//! messages to the [`router`](crate::router) and carries out what the replica asks for.
+//! messages to the [`router`](crate::router) and carries out what it asks for.
 //!
 //! # Threads
 //!
-//! One thread runs the event loop. It owns the replica. On a small machine it also runs the
+//! One thread runs the event loop. It owns the router. On a small machine it also runs the
 //! [`frontend`](crate::frontend), which serves the clients, so a request needs no switch between
 //! threads. With `--io-threads`, several front ends have a thread each. The links to other nodes
 //! stay on the thread of the event loop. Three more threads do work that would block it: one writes

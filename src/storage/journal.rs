@@ -55,7 +55,7 @@ pub struct JournalWorker<D: Disk> {
     unrecorded_snapshot: Option<EntryId>,
     /// How long to wait before a full disk is tried again.
     full_retry: Duration,
-    /// The free space that was last reported to the replica.
+    /// The free space that was last reported to the group.
     reported_room_bytes: u64,
     idle_work: IdleWork,
     written_bytes: usize,
@@ -87,7 +87,7 @@ impl<D: Disk> JournalWorker<D> {
         }
     }
 
-    /// Reports the size of the log and the free space. The replica needs both when it starts;
+    /// Reports the size of the log and the free space. The group needs both when it starts;
     /// later, the worker reports changes by itself.
     pub fn report_space(&mut self, report: &mut impl FnMut(Input)) {
         let (journal_bytes, room_bytes) = self.next_report();
@@ -255,7 +255,7 @@ impl<D: Disk> JournalWorker<D> {
         Ok(())
     }
 
-    /// The size of the log and the free space, for the next report to the replica.
+    /// The size of the log and the free space, for the next report to the group.
     fn next_report(&mut self) -> (u64, u64) {
         self.reported_room_bytes = self.room_bytes();
         (self.wal.log_bytes(), self.reported_room_bytes)

@@ -9,7 +9,7 @@
 //!
 //! ```text
 //!              +---JournalJob---> JournalWorker -----Input-----------+
-//!  replica ----+                        | Wal, snapshot files        +--> replica
+//!  group ------+                        | Wal, snapshot files        +--> group
 //!              +---SnapshotJob--> SnapshotWorker ----SnapshotReport--+
 //! ```
 //!

@@ -61,7 +61,7 @@ fn check_index<F: DiskFile>(reader: &SnapshotReader<F>, fsm: &Fsm) -> Result<()>
     Ok(())
 }
 
-/// Passes a report on to the replica.
+/// Passes a report on to the group.
 type Report<'a> = dyn FnMut(SnapshotReport) + 'a;
 
 /// A snapshot that is being sent: its last entry, and its open file.

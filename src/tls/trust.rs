@@ -54,7 +54,7 @@ impl Trust {
     pub fn begin(&self, address: &str) -> io::Result<Session> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
-        let name = name.map_err(|_| io::Error::other(format!("{host:?} is no host name")))?;
+        let name = name.map_err(|_| io::Error::other(format!("{host:?} is not a host name")))?;
         ClientConnection::new(Arc::clone(&self.0), name).map(Session::new).map_err(io::Error::other)
     }
 }

@@ -1,5 +1,5 @@
 // The script of the page at /ui. Once a second it reads /status, /shards, /metrics and /slowlog of
-// the node that served it. All that comes from the node enters the page as text, never as markup.
+// the node that served it. Everything from the node enters the page as text, never as markup.
 /* global document, location, Text */
 
 /**
@@ -32,7 +32,7 @@ const SLOW_REQUEST_CHARS = 160;
 /** @type {[RegExp, string][]} Remedies for the warnings that don't end in their own. */
 const REMEDIES = [
   [/^the leader doesn't hear/, "Read the log of each such member, and start it again. If it runs, check its peer port."],
-  [/^no leader/, "Start the members that are down, and check their peer ports. If a majority is lost for good, run “cached recover”."],
+  [/^no leader/, "Start the members that are down, and check their peer ports. If a majority is lost permanently, run “cached recover”."],
   [/^not serving/, "Read this node's log. If its data differs, it copies the leader's by itself; start the members that are down."],
   [/can't resolve/, "Correct the name in DNS, or that member's --peer-advertise."],
   [/^(?!.*between the shards).*(certificate|unencrypted)/, "Check the certificates and the TLS flags of the members that are named."],
@@ -138,11 +138,11 @@ function verdict(status, layout) {
   const failed = layout?.shards.filter(({ health }) => SHARD_STATES[health]?.[0] === "bad") ?? [];
   if (failed.length > 0) {
     const subject = failed.length === 1 ? `Shard ${failed[0].name} doesn't` : `${failed.length} shards don't`;
-    return ["bad", `${subject} serve`, "Requests for those slots are refused. The other shards go on."];
+    return ["bad", `${subject} serve`, "Requests for those slots are refused. The other shards keep serving."];
   }
   const margin = spare === null ? "It hasn't reported how many nodes may fail."
     : spare === 0 ? "There is no spare voter: the next failure may stop writes."
-    : `${spare} of ${voters.length} voters may fail, and writes go on.`;
+    : `${spare} of ${voters.length} voters may fail, and writes continue.`;
   const headline = warnings.length > 0 ? "The cluster needs attention"
     : spare === 0 ? "The cluster works, but no node may fail" : "The cluster is healthy";
   // Of the other shards, a node knows only whether they serve.

@@ -2,7 +2,7 @@
 //! it may request at once. They use short time limits, and wait for the node's reaction for as long
 //! as it takes.
 //!
-//! Each test uses a front end with real sockets, and takes the place of the replica.
+//! Each test uses a front end with real sockets, and takes the place of the router.
 
 use std::cell::RefCell;
 use std::io::ErrorKind;

@@ -1,8 +1,8 @@
-//! Tests of the connections between nodes: what they carry, what they refuse, and what the replica
+//! Tests of the connections between nodes: what they carry, what they refuse, and what the router
 //! is told when messages are lost.
 //!
-//! Each node uses the server's own code between its sockets and its replica, and the test takes the
-//! place of the replica. All nodes run on one thread, as the parts of a server do.
+//! Each node uses the server's own code between its sockets and its router, and the test takes the
+//! place of the router. All nodes run on one thread, as the parts of a server do.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -54,9 +54,9 @@ struct Node {
     address: String,
     accepting: JoinHandle<()>,
     arrived: RefCell<VecDeque<Input>>,
-    /// The versions of the connected nodes, as the replica would know them.
+    /// The versions of the connected nodes, as the router would know them.
     versions: RefCell<BTreeMap<NodeId, Program>>,
-    /// The replica's verdict on every process instance of another node.
+    /// The router's verdict on every process instance of another node.
     verdict: Rc<Cell<RunVerdict>>,
 }
 
@@ -144,7 +144,7 @@ impl Node {
         }
     }
 
-    /// Returns the next input that the replica would receive.
+    /// Returns the next input that the router would receive.
     async fn next_input(&self) -> Input {
         timeout(TIMEOUT, async {
             loop {
@@ -616,7 +616,7 @@ fn a_full_queue_drops_messages_and_reports_it_once() {
             a.send(B, append(last, 1 << 20));
             tokio::task::yield_now().await;
         }
-        // The last message was dropped. These are dropped as well, and the replica isn't told
+        // The last message was dropped. These are dropped as well, and the router isn't told
         // again.
         for more in 0..100 {
             a.send(B, append(last + more, 1 << 20));
@@ -639,7 +639,7 @@ fn a_full_queue_drops_messages_and_reports_it_once() {
                 assert_ne!(stream.read_buf(&mut input).await.unwrap(), 0);
             }
         }
-        // The queue is empty now, so the replica learns that further messages were dropped.
+        // The queue is empty now, so the router learns that further messages were dropped.
         assert!(matches!(a.next_input().await, Input::LinkLost(B)));
         a.send(
             B,

@@ -1,5 +1,5 @@
-//! A simulated cluster: real replicas with simulated disks, clocks and network. A test lets time
-//! pass by the millisecond, and decides which messages are lost.
+//! A simulated cluster: real routers and groups with simulated disks, clocks and network. A test
+//! lets time pass by the millisecond, and decides which messages are lost.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

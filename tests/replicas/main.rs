@@ -1,4 +1,4 @@
-//! Tests of whole clusters of replicas. Network, disks and clocks are simulated: each test lets
+//! Tests of whole clusters. Network, disks and clocks are simulated: each test lets
 //! time pass by the millisecond, and decides which messages are lost. See [`cluster`].
 
 #![expect(clippy::unwrap_used, reason = "a test fails where a step fails")]

@@ -170,7 +170,7 @@ fn a_dead_one_does_not_delay_the_state_checks_of_the_voters() {
 fn wrong_clocks_of_read_replicas_move_no_expiry_time() {
     let (mut cluster, [leader, ..]) = with_two_replicas();
     cluster.wall_ahead_ms.extend([id(4), id(5)].map(|node| (node, 3_600_000)));
-    // The voters' clocks disagree with each other, so those of the replicas would decide.
+    // The voters' clocks disagree with each other, so those of the read replicas would decide.
     cluster.wall_ahead_ms.extend([(id(1), 0), (id(2), 20_000), (id(3), -20_000)]);
     cluster.run_ms(5000);
     assert_eq!(cluster.nodes[&leader].router.group().fsm().wall_offset_ms(), 0);

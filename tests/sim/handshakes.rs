@@ -19,7 +19,7 @@ pub fn instance_of(epoch: u64, reads: Format) -> Run {
 }
 
 impl Process {
-    /// Tells the replica about a process when its first message arrives. The messages of one that
+    /// Tells the router about a process when its first message arrives. The messages of one that
     /// has exited may arrive after those of its successor.
     pub fn note_connection(&mut self, node: NodeId, epoch: u64, reads: Format, is_live: bool) {
         let is_new = |&(known, _): &(u64, _)| known < epoch || (known > epoch && is_live);

@@ -99,7 +99,7 @@ impl Invariants {
         self.paused_until.get(&number).is_some_and(|&until| until >= since)
     }
 
-    /// Fails the test if a replica stops serving without a reason.
+    /// Fails the test if a node stops serving without a reason.
     pub fn fault(&mut self, number: usize, machine: &Machine, fault: Option<String>) {
         let has_reason = machine.state_fault != StateFault::None || machine.is_copy;
         if let Some(fault) = fault.filter(|_| !has_reason) {

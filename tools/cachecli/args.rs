@@ -334,7 +334,7 @@ pub enum Command {
         #[arg(num_args = 0..=1, default_missing_value = "5m")]
         wait: Option<Duration>,
     },
-    /// Copy all data into a file while writes go on, or check such a file
+    /// Copy all data into a file while writes continue, or check a backup
     ///
     /// The backup holds every write that was acknowledged before the command began. `cached
     /// restore` creates a new cluster from it.
@@ -377,7 +377,7 @@ pub enum Command {
         #[arg(value_parser = node)]
         name: String,
     },
-    /// Remove a member for good
+    /// Remove a member permanently
     Leave {
         /// The member's name, or one of its addresses
         #[arg(value_parser = node)]
@@ -406,7 +406,7 @@ pub enum Command {
         #[arg(long)]
         yes: bool,
     },
-    /// Raise the cluster format for good, once all nodes are new
+    /// Raise the cluster format permanently, once all nodes are new
     ///
     /// All nodes have to run the new version. This can't be undone.
     Upgrade {

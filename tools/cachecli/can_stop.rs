@@ -239,7 +239,9 @@ async fn survey_until(
                 let survey = Survey::take(&session.options, members, ends).await;
                 *warnings = survey.warnings();
                 match survey.check_can_stop(name) {
-                    Ok(()) => return Ok(done(&format!("the cluster goes on without {name}"))),
+                    Ok(()) => {
+                        return Ok(done(&format!("the cluster keeps working without {name}")));
+                    }
                     Err((reason, true)) => Failure::Condition(reason),
                     Err((reason, false)) => return Err(Failure::Condition(reason)),
                 }

@@ -45,7 +45,7 @@ fn node(text: &str) -> Result<Node, String> {
     let is_host = |host: &&str| ServerName::try_from(host.trim_start_matches("*.")).is_ok();
     let mut hosts: Vec<_> = split_list(hosts).collect();
     if let Some(wrong) = hosts.iter().find(|host| !is_host(host)) {
-        return Err(format!("{wrong:?} is no host name or IP address; write it without a port"));
+        return Err(format!("{wrong:?} is not a host name or IP address; write it without a port"));
     }
     hosts.extend([name, "localhost", "127.0.0.1", "::1"].into_iter().filter(is_host));
     hosts.sort_unstable();

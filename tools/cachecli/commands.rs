@@ -161,7 +161,7 @@ impl Session {
             return false;
         };
         if address != current {
-            eprintln!("cachecli: {current} doesn't answer; going on with {address}");
+            eprintln!("cachecli: {current} doesn't answer; continuing with {address}");
             self.options.addr.retain(|known| *known != address);
             self.options.addr.insert(0, address);
             self.client = self.options.client(&self.options.addr).with_session();

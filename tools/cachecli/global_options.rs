@@ -13,7 +13,7 @@ pub fn check(options: &Options, command: &Command) -> Result<(), Failure> {
     let has_other_db = options.db != 0;
     let reason = match command {
         Command::Backup(_) if has_other_db => {
-            "a backup has all databases, so leave --db out; `export --db N` writes one"
+            "a backup has all databases, so leave --db out; to save only one, use `export --db N`"
         }
         Command::Call { words, .. }
             if has_other_db && words[0].eq_ignore_ascii_case(b"flushall") =>
@@ -21,7 +21,7 @@ pub fn check(options: &Options, command: &Command) -> Result<(), Failure> {
             "flushall empties all databases, so leave --db out; `flushdb --db N` empties one"
         }
         Command::Import(plan) if options.key_hex && plan.has_patterns() => {
-            "a pattern isn't given in hexadecimal digits, so leave --key-hex out"
+            "--key-hex doesn't apply to patterns, so leave --key-hex out and write them as text"
         }
         _ => return Ok(()),
     };

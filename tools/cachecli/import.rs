@@ -95,7 +95,7 @@ pub struct Import {
     /// Overwrite keys and functions that exist
     #[arg(long)]
     replace: bool,
-    /// Go on as a replica of the source until Ctrl-C. The cluster must have no keys
+    /// Continue as a replica of the source until Ctrl-C. The cluster must have no keys
     #[arg(long, conflicts_with_all = ["replace", "matched", "excluded", "shard"])]
     follow: bool,
     /// With --follow, refuse the writes of clients with READONLY until the import is finished
@@ -131,7 +131,7 @@ pub struct Import {
     /// Its private key (PEM)
     #[arg(long, value_name = "FILE", requires = "source_cert")]
     source_key: Option<PathBuf>,
-    /// End an import that can't go on, and keep what it has written
+    /// End an import that can't continue, and keep what it has written
     #[arg(long, conflicts_with_all = ["source", "follow", "replace", "verify"])]
     finish: bool,
 }

@@ -158,7 +158,7 @@ fn for_terminal(text: &[u8]) -> Vec<u8> {
             let value = text.strip_suffix(b"\n").unwrap_or(text);
             let start = value[..value.len().min(SHOWN_BYTES)].escape_ascii();
             format!(
-                "{start}\n({} bytes that are no text; --output raw > FILE saves them)\n",
+                "{start}\n({} bytes that are not text; --output raw > FILE saves them)\n",
                 value.len()
             )
             .into()
@@ -234,7 +234,10 @@ mod tests {
         assert_eq!(shown(b"a\xff\n").lines().next(), Some("a\\xff"));
         assert_eq!(shown(b"a\xff\n\n").lines().next(), Some("a\\xff\\n"));
         let binary = shown(&[&[0xff; 4999][..], b"\n"].concat());
-        assert!(binary.len() < 2000 && binary.contains("(4999 bytes that are no text"), "{binary}");
+        assert!(
+            binary.len() < 2000 && binary.contains("(4999 bytes that are not text"),
+            "{binary}"
+        );
     }
 
     #[test]

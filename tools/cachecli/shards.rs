@@ -34,7 +34,8 @@ pub enum Plan {
         /// Don't ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Also if a shard has no room for its keys, so that it evicts some or stops the moves
+        /// Proceed even if a shard has no room for its keys, so that it evicts some or stops the
+        /// moves
         #[arg(long)]
         force: bool,
     },
@@ -42,8 +43,8 @@ pub enum Plan {
     Remove {
         /// The name of the shard
         name: String,
-        /// Also if the other shards have no room for its keys. This moves slots of more than 64 MiB
-        /// too, and drops a dead shard that has no slots
+        /// Proceed even if the other shards have no room for its keys. This moves slots of more
+        /// than 64 MiB too, and drops a dead shard that has no slots
         #[arg(long)]
         force: bool,
     },

@@ -96,7 +96,7 @@ impl Pipeline {
                 log::warn!(
                     "the plain lines of {cx} go to the text protocol, in which SET has no \
                      options; if they are meant for Redis, as with redis-cli --pipe, send \
-                     them again behind the line SELECT 0, or use --plain-lines redis"
+                     them again after the line SELECT 0, or use --plain-lines redis"
                 );
             });
         }

@@ -64,7 +64,7 @@ pub struct Metrics {
 pub struct Durations {
     /// Time from the proposal of an entry to its application, for the slowest entry of each turn.
     pub commit: Histogram,
-    /// Time that the replica took for each turn in which it applied entries.
+    /// Time that this node took for each turn in which it applied entries.
     pub apply: Histogram,
     /// Duration of the longest turn of the event loop, in nanoseconds.
     pub longest_turn_ns: Arc<AtomicU64>,
@@ -224,7 +224,7 @@ impl Metrics {
         );
         let entries = "Time from the proposal of an entry on this node until it is applied, for \
                        the slowest entry of each turn";
-        let turns = "Time that the replica took for each turn in which it applied entries";
+        let turns = "Time that this node took for each turn in which it applied entries";
         let syncs = "Time to write and fsync a batch of the write-ahead log";
         for (name, help, histogram) in [
             ("commit_duration", entries, &of_node.commit),
@@ -234,10 +234,10 @@ impl Metrics {
             registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
         }
         let reads =
-            "Time from reading a request until its reply, for requests that the replica executed";
+            "Time from reading a request until its reply, for requests that the router handled";
         let durations = self.request_durations.clone();
         registry.register_with_unit("request_duration", reads, Unit::Seconds, durations);
-        let help = "Duration of the longest turn of the event loop since the start";
+        let help = "Duration of the longest turn of the event loop since startup";
         let longest = Duration::from_nanos(of_node.longest_turn_ns.load(Ordering::Relaxed));
         seconds(registry, "longest_turn", help, longest.as_secs_f64());
     }
@@ -357,7 +357,7 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
         ("forwarded", "Requests forwarded to the leader, including repetitions", counts.forwarded),
         (
             "expired_keys",
-            "Expired keys that this node has removed, also while it replayed its log",
+            "Expired keys that this node has removed, including while it replayed its log",
             counts.expired,
         ),
         ("evicted_keys", "Keys that this node has evicted as the leader", counts.evicted),
@@ -512,7 +512,7 @@ mod tests {
             let words = file.split(|it| !is_in_name(it));
             let names: Vec<_> = words.filter(|word| word.starts_with("raftcache_")).collect();
             assert!(names.len() > 10);
-            names.iter().for_each(|name| assert!(known.contains(name), "{name} is no metric"));
+            names.iter().for_each(|name| assert!(known.contains(name), "{name} is not a metric"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A front end whose sockets are buffers, and whose replica is a state machine that executes
+//! A front end whose sockets are buffers, and whose router is a state machine that executes
 //! requests at once.
 
 use std::collections::{BTreeMap, VecDeque};

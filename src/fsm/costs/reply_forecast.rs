@@ -98,7 +98,7 @@ impl LargeWrites {
 }
 
 /// What the estimate for one request may use.
-pub(crate) struct Means<'a> {
+pub(crate) struct ForecastContext<'a> {
     /// The most that the client's earlier writes may still add to a value. The estimate raises it by
     /// the writes of its request.
     pub written_bytes: &'a mut usize,
@@ -115,19 +115,19 @@ pub(crate) struct Means<'a> {
 impl Fsm {
     /// Estimates the size of the reply to a batch, in bytes.
     #[inline]
-    pub(crate) fn forecast_reply(&self, batch: &Batch, mut means: Means<'_>) -> usize {
+    pub(crate) fn forecast_reply(&self, batch: &Batch, mut context: ForecastContext<'_>) -> usize {
         let mut bytes = 0;
         for command in batch.commands.iter().flat_map(Command::steps) {
             match command {
-                Command::Set { value, .. } => *means.written_bytes += value.len(),
-                _ => bytes += self.forecast_command(command, &mut means),
+                Command::Set { value, .. } => *context.written_bytes += value.len(),
+                _ => bytes += self.forecast_command(command, &mut context),
             }
         }
         bytes
     }
 
-    fn forecast_command(&self, command: &Command, means: &mut Means<'_>) -> usize {
-        let view = (!means.is_loading && !self.is_applying()).then(|| self.view(0));
+    fn forecast_command(&self, command: &Command, context: &mut ForecastContext<'_>) -> usize {
+        let view = (!context.is_loading && !self.is_applying()).then(|| self.view(0));
         let sizes = Sizes(view.as_ref());
         let (reply_bytes, copied_bytes) = match command {
             Command::Get(key) => (Some(sizes.of_string(key)), 0),
@@ -139,19 +139,19 @@ impl Fsm {
             Command::Call(call) if call.is_script() => {
                 let bytes = sizes.of_keys(call.named_keys()).clamp(SCRIPT_BYTES.0, SCRIPT_BYTES.1);
                 // A sum would throttle scripts by each other, although most of them write little.
-                *means.written_bytes = bytes.max(*means.written_bytes);
-                return *means.written_bytes;
+                *context.written_bytes = bytes.max(*context.written_bytes);
+                return *context.written_bytes;
             }
             Command::Call(call) if call.is_write() => sizes.of_write(call),
-            Command::Call(call) => (Some(sizes.of_read(call, means.rows.as_deref_mut())), 0),
+            Command::Call(call) => (Some(sizes.of_read(call, context.rows.as_deref_mut())), 0),
             _ => (None, 0),
         };
         let returns_data = reply_bytes.is_some();
-        let mut reply_bytes = reply_bytes.map_or(0, |bytes| bytes.max(*means.written_bytes));
-        if means.rows.is_some() && returns_data {
-            reply_bytes = reply_bytes.max(means.large_writes.bytes_for(command));
+        let mut reply_bytes = reply_bytes.map_or(0, |bytes| bytes.max(*context.written_bytes));
+        if context.rows.is_some() && returns_data {
+            reply_bytes = reply_bytes.max(context.large_writes.bytes_for(command));
         }
-        *means.written_bytes += copied_bytes + growth_of(command) as usize;
+        *context.written_bytes += copied_bytes + growth_of(command) as usize;
         reply_bytes
     }
 }

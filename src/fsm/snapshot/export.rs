@@ -80,7 +80,7 @@ impl Export {
         if let (Some(writer), Some(all)) = (&mut self.writer, &self.libraries)
             && standing.as_ref().is_none_or(Standing::is_first)
         {
-            writer.add(HIDDEN, functions::HIDDEN[0].as_bytes(), all).expect("it is no hash");
+            writer.add(HIDDEN, functions::HIDDEN[0].as_bytes(), all).expect("it is not a hash");
         }
         Ok((self.writer, standing))
     }

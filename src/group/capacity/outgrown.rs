@@ -3,9 +3,9 @@
 //! The cluster doesn't hold back writes for a read replica, so that would otherwise apply entries
 //! until it runs out of memory.
 //!
-//! A replica that catches up sees past states of the data set: the leader's last snapshot, and the
+//! A node that catches up sees past states of the data set: the leader's last snapshot, and the
 //! entries after it. The data set may have shrunk since. So if the leader is ahead of the state
-//! that didn't fit, the replica requests a snapshot of the present state, and serves again if that
+//! that didn't fit, the node requests a snapshot of the present state, and serves again if that
 //! fits. It does so only once after each start. Otherwise a data set that swings around its limit
 //! would keep the leader writing snapshots.
 

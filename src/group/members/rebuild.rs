@@ -53,7 +53,7 @@ impl Rebuild {
         let others: Vec<_> = membership.voters().filter(|&voter| Some(voter) != node).collect();
         let majority = membership.voters().count() / 2 + 1;
         if others.len() < majority {
-            return refused(format!("the voters are no majority without {:?}", self.name));
+            return refused(format!("the voters are not a majority without {:?}", self.name));
         }
         let needs_all = self.reason == RebuildReason::Damaged && node.iter().all(needs_data);
         let needed = if needs_all { others.len() } else { majority.min(others.len()) };

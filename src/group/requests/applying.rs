@@ -1,7 +1,7 @@
 //! Remembers which entry a thread applies, so that a panic can name it.
 //!
 //! A committed entry that makes one node panic does that to all, and again at each start. The
-//! operator then needs its index. Nothing in the replica reads this.
+//! operator then needs its index. Neither the router nor the group reads this.
 
 use std::cell::Cell;
 

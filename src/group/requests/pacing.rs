@@ -5,7 +5,7 @@
 use super::pending::PendingRequest;
 use super::reads::Read;
 use super::ticket::Ticket;
-use crate::fsm::costs::reply_forecast::Means;
+use crate::fsm::costs::reply_forecast::ForecastContext;
 use crate::group::group::Group;
 use crate::raft::{Index, Payload};
 use crate::request::{Batch, Command};
@@ -19,7 +19,7 @@ impl Group {
     }
 
     /// Estimates the size of the reply to a batch of commands. `written_bytes` and `rows` are
-    /// explained at the fields of [`Means`] that have these names.
+    /// explained at the fields of [`ForecastContext`] that have these names.
     #[inline]
     pub(crate) fn forecast_reply(
         &mut self,
@@ -32,7 +32,8 @@ impl Group {
             self.find_large_writes();
         }
         let large_writes = &self.queues.large_writes;
-        self.core.fsm.forecast_reply(batch, Means { written_bytes, rows, large_writes, is_loading })
+        let context = ForecastContext { written_bytes, rows, large_writes, is_loading };
+        self.core.fsm.forecast_reply(batch, context)
     }
 
     /// Records the large writes among the entries that were appended since the last call and aren't

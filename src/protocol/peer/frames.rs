@@ -150,7 +150,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
         PeerMessage::Raft { envelope, clock } => {
             assert!(
                 envelope.from == endpoints.from && envelope.to == endpoints.to,
-                "a replica sends only its own messages, on the link to their receiver"
+                "a node sends only its own messages, on the link to their receiver"
             );
             envelope.message.encode_after(buffer, |buffer, kind| {
                 buffer.put_u8(kind);

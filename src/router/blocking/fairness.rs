@@ -80,7 +80,7 @@ struct Waiter {
 
 /// The waiters whose attempts the leader has seen, by the numbers of their connections here.
 #[derive(Debug, Default)]
-pub struct Seniority {
+pub struct WaiterOrder {
     waiters: HashMap<u64, Waiter, FixedState>,
     queues: WaitQueues,
     /// The waiters without an attempt, in the order in which they end.
@@ -94,7 +94,7 @@ pub struct Seniority {
     pub wake_at: Option<Time>,
 }
 
-impl Seniority {
+impl WaiterOrder {
     pub fn new(seed: u64) -> Self {
         Self { queues: WaitQueues::new(seed), ..Self::default() }
     }

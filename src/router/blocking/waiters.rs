@@ -3,8 +3,8 @@
 //! A waiter touches the data only by *attempts*, which are ordinary requests. Any reply but nil ends
 //! its command. After the first nil, it joins a queue of each of its keys. When a key changes, the
 //! *query* of each queue counts the waiters that the key can serve, and the oldest ones make another
-//! attempt. The leader orders the attempts of all nodes; see [`seniority`](super::fairness). A waiter
-//! that loses against another node keeps its place.
+//! attempt. The leader orders the attempts of all nodes; see [`fairness`](super::fairness). A
+//! waiter that loses against another node keeps its place.
 //!
 //! An XREAD takes nothing, so it is answered right after the entry that it waits for. A later attempt
 //! would miss what the next entries delete.

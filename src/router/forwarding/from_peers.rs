@@ -43,7 +43,7 @@ impl Router {
                 if let PeerMessage::Report(report) = &message
                     && report.silent.contains(&group.raft().id())
                 {
-                    pathfinder.doubt(group, from);
+                    pathfinder.note_link_failure(group, from);
                 }
                 let old_leader = (group.raft().term(), group.raft().leader());
                 group.step(now, Input::Peer { from, message });

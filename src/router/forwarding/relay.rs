@@ -76,7 +76,7 @@ impl Pathfinder {
     }
 
     /// Notes that messages between this node and another may be lost.
-    pub fn doubt(&mut self, group: &Group, node: NodeId) {
+    pub fn note_link_failure(&mut self, group: &Group, node: NodeId) {
         if group.raft().leader() == Some(node) {
             self.begin_search(group);
         } else if let Some(search) = &mut self.search {

@@ -108,7 +108,7 @@ impl Router {
         // A change of subscriptions travels on a connection of the node's own. It must not overtake
         // the client's earlier requests there.
         if let Some(changes) = changes_of(request) {
-            self.hurry(now, ticket.connection);
+            self.flush_waiting_writes(now, ticket.connection);
             let own = self.subscribers.change(&self.group, now.time, ticket, changes);
             let Some((ticket, request)) = own else { return };
             return self.accept_new(now, ticket, request, Claim::OF_NODE);

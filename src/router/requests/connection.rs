@@ -32,7 +32,9 @@ pub struct Load {
 /// The sums over the queues of all connections.
 #[derive(Debug, Default)]
 pub struct Loads {
-    pub begun: Load,
+    /// The requests that have begun, and wait for the cluster.
+    pub waiting: Load,
+    /// The requests that wait for room in their connection's window.
     pub paused: Load,
 }
 
@@ -158,9 +160,9 @@ impl Connection {
     /// Adds a begun request. It is usually the newest, but one that is sent again gets its old place.
     pub fn add_waiting(&mut self, loads: &mut Loads, pending: PendingRequest) {
         let queued = Queued::of(pending);
-        loads.begun.add(&queued);
+        loads.waiting.add(&queued);
         let place = self.insert(queued, 0, self.mark);
-        debug_assert!(self.is_in_order_at(place), "a begun request is behind a paused one");
+        debug_assert!(self.is_in_order_at(place), "a begun request is after a paused one");
         self.mark += 1;
     }
 
@@ -192,7 +194,7 @@ impl Connection {
         let queued = self.queue.pop_front().expect("the mark is within the queue");
         debug_assert!(self.first().is_none_or(|next| queued.pending.ticket <= next.ticket));
         self.mark -= 1;
-        loads.begun.remove(&queued);
+        loads.waiting.remove(&queued);
         queued.pending
     }
 
@@ -223,7 +225,7 @@ impl Connection {
             if is_paused {
                 loads.paused.remove(&queued);
             } else {
-                loads.begun.remove(&queued);
+                loads.waiting.remove(&queued);
                 self.mark -= 1;
             }
             taken.push(queued.pending);

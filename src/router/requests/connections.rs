@@ -53,7 +53,7 @@ impl Connections {
     /// Whether a connection has a request that has begun, and waits.
     #[inline]
     pub fn has_waiting(&self, id: u64) -> bool {
-        self.loads.begun.count > 0 && self.get(id).is_some_and(Connection::has_waiting)
+        self.loads.waiting.count > 0 && self.get(id).is_some_and(Connection::has_waiting)
     }
 
     /// Whether a connection has a request in its queue, begun or paused.
@@ -183,7 +183,7 @@ impl Connections {
     /// Notes that a request of another node has ended without a failure.
     #[inline]
     pub fn note_progress(&mut self, ticket: Ticket) {
-        if self.loads.begun.count > 0
+        if self.loads.waiting.count > 0
             && let Some(connection) = self.table.get_mut(&ticket.connection)
             && connection.first().is_some_and(|first| ticket < first.ticket)
         {

@@ -18,7 +18,7 @@ use crate::group::{Group, Now, Origin, Source, Ticket};
 use crate::raft::{NodeId, Time};
 use crate::request::shards::moved::Moved;
 use crate::request::{Consistency, Reply, Request};
-use crate::router::blocking::fairness::Seniority;
+use crate::router::blocking::fairness::WaiterOrder;
 use crate::router::blocking::waiters::Waiters;
 use crate::router::forwarding::forward::Forwarding;
 use crate::router::forwarding::ids::ReceivedForwards;
@@ -152,7 +152,7 @@ struct View<'a> {
     forwarded: Forwarded,
     forwarding: &'a Forwarding,
     received: &'a ReceivedForwards,
-    seniority: &'a mut Seniority,
+    waiter_order: &'a mut WaiterOrder,
     unsettled: &'a mut Unsettled,
     cluster_clients: &'a mut ClusterClients,
     waiters: &'a Waiters,
@@ -183,7 +183,7 @@ impl Caller for View<'_> {
 
     fn has_older_waiter(&mut self, group: &Group, now: Now, pending: &PendingRequest) -> bool {
         let node = || self.received.origin_of(pending.ticket).map(|origin| origin.node);
-        self.seniority.holds(group, now.time, pending, node)
+        self.waiter_order.holds(group, now.time, pending, node)
     }
 }
 
@@ -212,9 +212,9 @@ impl Router {
             }
             Some(Hold::Refuse) => return clients.reply(group, ticket, hold::refusal()),
         }
-        let begun = clients.connections.loads.begun;
-        let count = begun.count + forwarding.sent.len();
-        let bytes = begun.bytes + forwarding.sent.bytes() + clients.unsettled.bytes();
+        let waiting = clients.connections.loads.waiting;
+        let count = waiting.count + forwarding.sent.len();
+        let bytes = waiting.bytes + forwarding.sent.bytes() + clients.unsettled.bytes();
         // An empty write frees memory, so the limits don't hold it up.
         let load = if ticket.source() == Source::Settling { (0, 0) } else { (count, bytes) };
         if let Err((kind, reason)) = group.admit(&pending.request, load) {
@@ -238,7 +238,7 @@ impl Router {
         // If the path has come back in this turn, the request must not overtake lost ones.
         forwarding.inquire(group, clients, now.time, path);
         let forwarded = forwarding.of(&clients.connections, pending.ticket.connection);
-        let Clients { received, seniority, unsettled, cluster_clients, waiters, .. } = clients;
+        let Clients { received, waiter_order, unsettled, cluster_clients, waiters, .. } = clients;
         let is_held = self.hold.is_some();
         let view = View {
             is_held,
@@ -246,7 +246,7 @@ impl Router {
             forwarded,
             forwarding,
             received,
-            seniority,
+            waiter_order,
             unsettled,
             cluster_clients,
             waiters,
@@ -268,7 +268,13 @@ impl Router {
     fn dispatch_first(&mut self, now: Now, id: u64, path: Option<Path>) -> bool {
         let Self { group, clients, forwarding, .. } = self;
         let Clients {
-            connections, waiters, received, seniority, unsettled, cluster_clients, ..
+            connections,
+            waiters,
+            received,
+            waiter_order,
+            unsettled,
+            cluster_clients,
+            ..
         } = clients;
         let Some(connection) = connections.get_mut(id) else { return false };
         let Some(first) = connection.first() else { return false };
@@ -288,7 +294,7 @@ impl Router {
             forwarded,
             forwarding,
             received,
-            seniority,
+            waiter_order,
             unsettled,
             cluster_clients,
             waiters,
@@ -347,7 +353,7 @@ impl Router {
         self.forwarding.settle(&self.group, &mut self.clients, path.map(|path| path.term));
         self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);
 
-        let is_any_waiting = self.clients.connections.loads.begun.count > 0;
+        let is_any_waiting = self.clients.connections.loads.waiting.count > 0;
         let is_stopped = self.are_queues_stopped();
         // The first write that waits for memory is found again in each pass.
         if !is_any_waiting || !is_stopped {
@@ -366,7 +372,7 @@ impl Router {
         self.clients.connections.move_back(&served);
 
         // These attempts have kept their places during the pass, so that no younger one got ahead.
-        let outdated = std::mem::take(&mut self.clients.seniority.outdated);
+        let outdated = std::mem::take(&mut self.clients.waiter_order.outdated);
         for &ticket in &outdated {
             let taken =
                 self.clients.connections.take_of(ticket.connection, |it| it.ticket == ticket);
@@ -409,7 +415,7 @@ impl Router {
 
     /// Tries the waiting writes of a connection now. Those that wait to do without an entry are
     /// appended to the log. This precedes whatever passes the queue or ends it.
-    pub(in crate::router) fn hurry(&mut self, now: Now, id: u64) {
+    pub(in crate::router) fn flush_waiting_writes(&mut self, now: Now, id: u64) {
         let Clients { connections, waiters, .. } = &mut self.clients;
         let Some(connection) = connections.get_mut(id) else { return };
         let mut has_write = false;

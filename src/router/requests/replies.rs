@@ -18,7 +18,7 @@ use crate::raft::{EntryId, NodeId, Time};
 use crate::request::client_list::ClientList;
 use crate::request::shards::moved::Moved;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
-use crate::router::blocking::fairness::Seniority;
+use crate::router::blocking::fairness::WaiterOrder;
 use crate::router::blocking::waiters::Waiters;
 use crate::router::forwarding::ids::{ReceivedForwards, Sender};
 use crate::router::forwarding::inquiries::{COMMIT_NOTICE, NOTICE_SPAN, StoredReplies};
@@ -33,7 +33,7 @@ pub struct Clients {
     pub connections: Connections,
     pub cluster_clients: ClusterClients,
     pub waiters: Waiters,
-    pub seniority: Seniority,
+    pub waiter_order: WaiterOrder,
     pub trackers: Trackers,
     pub watches: Watches,
     pub unsettled: Unsettled,
@@ -82,7 +82,7 @@ impl Clients {
                 }
                 Output::SteppedDown => {
                     self.stored_replies = StoredReplies::default();
-                    self.seniority.clear();
+                    self.waiter_order.clear();
                     self.refuse_waiting(group, is_from_peer, &no_leader());
                 }
                 Output::Unavailable(error) => self.refuse_waiting(group, |_| true, &error),
@@ -193,7 +193,7 @@ impl Clients {
     /// Passes a reply to whatever has made the request.
     #[inline]
     fn deliver(&mut self, ticket: Ticket, reply: Reply, applied: EntryId) {
-        self.seniority.on_reply(ticket, &reply);
+        self.waiter_order.on_reply(ticket, &reply);
         match ticket.source() {
             Source::Peer => self.deliver_to_peer(ticket, reply, applied),
             Source::Settling => {

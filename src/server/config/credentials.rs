@@ -67,8 +67,8 @@ impl Credentials {
                 let password = Password::of_file(value.as_encoded_bytes());
                 if password.0 != value.as_encoded_bytes() {
                     log::warn!(
-                        "{PASSWORD_VARIABLE} has a line end or a byte order mark, which is no part \
-                         of the password: clients have to log in without it"
+                        "{PASSWORD_VARIABLE} has a line end or a byte order mark, which is not \
+                         part of the password: clients have to log in without it"
                     );
                 }
                 password

@@ -179,7 +179,7 @@ pub struct Flags {
     #[arg(help_heading = "Cluster")]
     pub bootstrap: BootstrapFlag,
 
-    /// Replace this node's data by a fresh copy.
+    /// Replace this node's data with a fresh copy.
     ///
     /// The copy comes from the cluster of --join, once its leader agrees. The old data is moved
     /// aside, not deleted. This works once, and then again after a start without the flag.

@@ -31,7 +31,7 @@ impl<T> Amount<T> {
 pub struct HistoryFlags {
     /// How far back `cached rewind` can go.
     ///
-    /// With 24h, the node keeps its old log and a few snapshots for a day, also with data that was
+    /// With 24h, the node keeps its old log and a few snapshots for a day, including data that was
     /// deleted since. Default: off, which keeps only the log since the last snapshot but one.
     #[arg(long, env = "CACHED_HISTORY", value_name = "TIME", value_parser = duration_or_off)]
     #[arg(help_heading = "Memory and disk")]

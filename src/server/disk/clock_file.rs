@@ -1,4 +1,4 @@
-//! Stores log time together with the readings of the machine's clocks, and tells the replica
+//! Stores log time together with the readings of the machine's clocks, and tells the group
 //! whether the kernel considers the wall clock synchronised.
 //!
 //! ```text
@@ -27,7 +27,7 @@ use crate::wal::{Disk, DiskFile, StdDisk};
 /// The name of the file.
 pub(crate) const NAME: &str = "log-time";
 
-/// The time between two looks at the replica. The first note is written at the first chance.
+/// The time between two looks at the group. The first note is written at the first chance.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// The time between two notes.

@@ -19,7 +19,7 @@ impl EventLoop {
     pub(super) fn take_bootstrap_requests(&mut self) {
         let users = self.peers.access.users();
         self.inputs.retain_mut(|input| {
-            // The requests of clients that lack the permission stay, so that the replica refuses
+            // The requests of clients that lack the permission stay, so that the router refuses
             // them.
             if let Input::Request { ticket, request, claim } = input
                 && claim.check(&users, request).is_ok()

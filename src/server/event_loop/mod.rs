@@ -1,4 +1,4 @@
-//! The event loop: it owns the replica, starts all tasks, and runs the turns.
+//! The event loop: it owns the router, starts all tasks, and runs the turns.
 //!
 //! This folder may use all others of the server. They reach it only through the
 //! [`queues`](super::queues). It must not block while the node serves.
@@ -14,7 +14,7 @@
 //! sockets of clients and of other nodes. Other threads interrupt it by ringing the bell.
 //!
 //! The event loop works in *turns*. A turn takes all inputs that have arrived, reads the clock
-//! once, passes the inputs to the replica, and carries out the [`Effects`] that the replica
+//! once, passes the inputs to the router, and carries out the [`Effects`] that the router
 //! returns: it queues jobs for the disk threads, sends messages to other nodes, and hands replies
 //! to the front end.
 //!
@@ -32,7 +32,7 @@
 //! 3. If this node leads, its lease is valid, and no earlier request of the client is pending, it
 //!    answers a read at once. Any other request goes into the front end's queue of inputs, with a
 //!    ticket: the numbers of the connection and of the request.
-//! 4. The next turn gives the request to the replica. A follower forwards it to the leader. The
+//! 4. The next turn gives the request to the router. A follower forwards it to the leader. The
 //!    leader appends a write to its log, and sends it to the disk thread and to the followers.
 //! 5. The disk thread and the followers report that they have fsynced the entry. Once a majority
 //!    has, a later turn applies the entry and returns the reply with the ticket.
@@ -369,7 +369,7 @@ impl EventLoop {
         self.stop_by = Some(Instant::now() + STOP_TIMEOUT);
     }
 
-    /// Passes all inputs to the replica and carries out its effects.
+    /// Passes all inputs to the router and carries out its effects.
     fn turn(&mut self) -> Result<Effects, StartError> {
         let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
         // This comes first, because the front ends serve some reads as soon as they take them.

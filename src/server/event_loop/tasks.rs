@@ -1,6 +1,6 @@
 //! The asynchronous tasks of the event loop's thread, such as handshakes, joins and periodic checks.
 //!
-//! They share the replica with the event loop, so they run on its thread, between two turns. Their
+//! They share the router with the event loop, so they run on its thread, between two turns. Their
 //! sockets, timers and signals are watched by tokio on another thread, which rings the bell of the
 //! event loop when a task can continue. So tokio has no part in the path of a request.
 

@@ -18,7 +18,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashSet;
 use parking_lot::Mutex;
 
-use super::replica_view::View;
+use super::node_view::View;
 use crate::frontend::{Frontend, Output, Shared, Sockets, Wake};
 use crate::group::requests::pending::reads_of;
 use crate::group::{Input, READ_REPLY_BYTES_PER_TURN, ReadPermit, Ticket};

@@ -1,11 +1,11 @@
 //! The front ends as the event loop sees them: one on its own thread, or several on I/O threads.
 //!
-//! This folder owns the ports for clients and the I/O threads. Only `replica_view` lets a front end
-//! read from the replica, and only on the thread of the event loop.
+//! This folder owns the ports for clients and the I/O threads. Only `node_view` lets a front end
+//! read from the router, and only on the thread of the event loop.
 
 mod io_threads;
+mod node_view;
 pub mod ports;
-mod replica_view;
 
 use std::io;
 use std::time::{Duration, Instant};

@@ -5,7 +5,7 @@
 //!
 //! | part | what it does |
 //! |---|---|
-//! | [`start`] | opens the data directory and builds the replica |
+//! | [`start`] | opens the data directory and builds the group |
 //! | [`bootstrap`] | bootstraps one cluster with the nodes of `--join` |
 //! | [`join`] | asks a cluster to add this node |
 //! | [`invitation`], `change_cluster` | move a node from its own unused cluster into another one |

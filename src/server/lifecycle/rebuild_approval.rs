@@ -1,6 +1,6 @@
 //! Both sides of the question whether a node may set its data aside.
 //!
-//! The node asks on the port for nodes, as a newcomer would, because its own replica may not run,
+//! The node asks on the port for nodes, as a newcomer would, because its own group may not run,
 //! or may belong to another cluster. The member passes the question on to its leader.
 
 use std::io;
@@ -230,7 +230,7 @@ async fn agree_in_format_1(
     };
     match member {
         Some(member) if member.voter && status.members.iter().filter(|it| it.voter).count() < 3 => {
-            Err(format!("the voters are no majority without {:?}", member.name))
+            Err(format!("the voters are not a majority without {:?}", member.name))
         }
         Some(member) => done(call(Request::Leave { name: member.name.clone() }).await),
         None => Ok(()),

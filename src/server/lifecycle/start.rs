@@ -1,4 +1,4 @@
-//! Opens the data directory and builds the replica from it.
+//! Opens the data directory and builds the group from it.
 
 use std::io;
 use std::path::Path;
@@ -26,7 +26,7 @@ use crate::wal::{Identity, StdDisk, SystemCalls, Wal, WalError};
 
 /// The parts that a node starts with.
 pub struct Started {
-    /// The replica, with the state that was on the disk.
+    /// The group, with the state that was on the disk.
     pub group: Group,
     /// The journal, if the node is a member of a cluster.
     pub journal: Option<Wal<StdDisk>>,
@@ -120,7 +120,7 @@ pub fn open(settings: &Settings) -> Result<Started, StartError> {
             (Recovered::default(), Fsm::new(Limits::default()), None)
         }
     };
-    let group = replica(settings, own.node, own.cluster, recovered, fsm, newest_snapshot);
+    let group = build_group(settings, own.node, own.cluster, recovered, fsm, newest_snapshot);
     if keys.ring.is_demanded && keys.ring.keys.is_empty() && !is_only_member(&group) {
         log::warn!(
             "{}: the file node-key is missing, so the members have to admit this node again; if \
@@ -143,17 +143,17 @@ pub fn found(
     let (node, founder) =
         (identity.node, Identity { cluster: Some(cluster), founder: true, ..identity });
     founder.save(&disk)?;
-    Ok(first_replica(settings, node, recover(settings, &disk, founder, cluster, voters, format)?))
+    Ok(first_group(settings, node, recover(settings, &disk, founder, cluster, voters, format)?))
 }
 
-/// Builds the replica of a node that has just bootstrapped its cluster.
-pub(super) fn first_replica(
+/// Builds the group of a node that has just bootstrapped its cluster.
+pub(super) fn first_group(
     settings: &Settings,
     node: NodeId,
     opened: storage::Opened<StdDisk>,
 ) -> (Wal<StdDisk>, Group) {
     let storage::Opened { wal, recovered, fsm, newest_snapshot } = opened;
-    let group = replica(settings, node, Some(wal.cluster()), recovered, fsm, newest_snapshot);
+    let group = build_group(settings, node, Some(wal.cluster()), recovered, fsm, newest_snapshot);
     (wal, group)
 }
 
@@ -204,7 +204,7 @@ pub(super) fn first_member(config: &ServerConfig) -> Member {
     }
 }
 
-fn replica(
+fn build_group(
     settings: &Settings,
     node: NodeId,
     cluster: Option<ClusterId>,

@@ -78,7 +78,7 @@ impl Restore {
     }
 }
 
-/// Prepare a new cluster after a majority is lost for good.
+/// Prepare a new cluster after a majority is lost permanently.
 ///
 /// Writes that only the lost nodes had are lost, although they were acknowledged. Stop one member
 /// that is left, and run this on it. If others still run, the command names the one with the latest

@@ -66,7 +66,7 @@ fn describe_left_out(before: Moment, index: Index, writes: &[Change]) -> String 
         1 => format!("the backup will end before entry {index}, which has this write:\n"),
         count => format!(
             "cached: warning: the backup will end before entry {index}, and lack all {count} writes \
-             of that entry; repeat those that were no mistake:\n"
+             of that entry; repeat those that were not a mistake:\n"
         ),
     };
     let lines =
@@ -137,7 +137,7 @@ impl Rewind {
             ));
         }
         let Some(name) = self.file.file_name().and_then(|name| name.to_str()) else {
-            return Err(format!("{file} is no usable name for a file"));
+            return Err(format!("{file} is not a usable file name"));
         };
         let folder = self.file.with_file_name(".").canonicalize();
         let folder = folder.map_err(|error| format!("cannot create {file}: {error}"))?;

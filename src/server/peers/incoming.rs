@@ -99,7 +99,7 @@ impl Stage {
 
 /// The stages of the handshake at one listener, and its established links. Each has room for a
 /// limited number of connections.
-struct Places {
+struct ConnectionQuotas {
     /// Connections that haven't sent a byte yet.
     silent: Stage,
     /// Connections whose TLS handshake or first message, the hello, is being read.
@@ -116,16 +116,16 @@ struct Places {
 pub async fn accept(listener: TcpListener, peers: Rc<Peers>) {
     let links = Arc::new(Semaphore::new(peers.limits.incoming_connections));
     let [silent, greeting, unproved, proved] = Default::default();
-    let places = Rc::new(Places { silent, greeting, unproved, proved, links });
+    let quotas = Rc::new(ConnectionQuotas { silent, greeting, unproved, proved, links });
     let serve = |stream, source: SocketAddr| {
-        tokio::task::spawn_local(serve(stream, source.ip(), Rc::clone(&peers), Rc::clone(&places)));
+        tokio::task::spawn_local(serve(stream, source.ip(), Rc::clone(&peers), Rc::clone(&quotas)));
     };
     listen::accept(listener, serve).await;
 }
 
-async fn serve(stream: TcpStream, source: IpAddr, peers: Rc<Peers>, places: Rc<Places>) {
+async fn serve(stream: TcpStream, source: IpAddr, peers: Rc<Peers>, quotas: Rc<ConnectionQuotas>) {
     let subject = format!("closed a connection from {source} to the port for nodes");
-    match exchange(stream, source, &peers, &places).await {
+    match exchange(stream, source, &peers, &quotas).await {
         Ok(()) => {}
         Err(LinkError::Io(error)) if error.kind() != io::ErrorKind::PermissionDenied => {
             log::debug!("{subject}: {error}");
@@ -141,27 +141,27 @@ async fn exchange(
     stream: TcpStream,
     source: IpAddr,
     peers: &Rc<Peers>,
-    places: &Places,
+    quotas: &ConnectionQuotas,
 ) -> Result<(), LinkError> {
     configure_socket(&stream, peers.limits.stall_timeout)?;
     let (limit, mut first) = (peers.limits.unidentified_connections, [0]);
     let first_byte = timeout(peers.limits.hello_timeout, stream.peek(&mut first));
-    places.silent.run(limit, source, first_byte).await?.map_err(|_| LinkError::Unidentified)??;
+    quotas.silent.run(limit, source, first_byte).await?.map_err(|_| LinkError::Unidentified)??;
     let greeting = accept::greet(stream, first[0], peers);
-    let (mut talk, hello) = places.greeting.run(limit, source, greeting).await??;
+    let (mut talk, hello) = quotas.greeting.run(limit, source, greeting).await??;
     let opening = accept::open(&mut talk, &hello, source, peers);
-    let opening = places.unproved.run(limit, source, opening).await??;
+    let opening = quotas.unproved.run(limit, source, opening).await??;
     if opening.intent == Intent::Tunnel {
         let admission = tunnels::admit(&mut talk, &hello, peers);
-        let sender = places.unproved.run(limit, source, admission).await??;
+        let sender = quotas.unproved.run(limit, source, admission).await??;
         return Ok(tunnels::serve(talk, sender, &hello, peers).await?);
     }
-    let stage = if opening.is_proved { &places.proved } else { &places.unproved };
+    let stage = if opening.is_proved { &quotas.proved } else { &quotas.unproved };
     let handshake = async {
         let Some(proofs) = accept::check(&mut talk, &hello, opening, source, peers).await? else {
             return Ok::<_, LinkError>(None);
         };
-        let link = welcome(&mut talk, &hello, source, peers, places).await?;
+        let link = welcome(&mut talk, &hello, source, peers, quotas).await?;
         Ok(link.map(|link| (talk, hello, proofs, link)))
     };
     let accepted = stage.run(limit, source, handshake).await??;
@@ -214,9 +214,9 @@ async fn welcome(
     hello: &Hello,
     source: IpAddr,
     peers: &Peers,
-    places: &Places,
+    quotas: &ConnectionQuotas,
 ) -> Result<Option<(Endpoints, OwnedSemaphorePermit)>, LinkError> {
-    let permit = Arc::clone(&places.links).try_acquire_owned().map_err(|_| Refusal::TooMany);
+    let permit = Arc::clone(&quotas.links).try_acquire_owned().map_err(|_| Refusal::TooMany);
     let with_permit = |link: Option<Endpoints>| link.map(|link| Ok((link, permit?))).transpose();
     let mut checked = peers.check_hello(hello).and_then(with_permit);
     if matches!(checked, Ok(Some(_))) {
@@ -253,7 +253,7 @@ fn is_own_process(hello: &Hello, peers: &Peers) -> bool {
 enum LinkError {
     #[error("it didn't say in time which node it belongs to")]
     Unidentified,
-    #[error("it hasn't said which node it belongs to, and too many others haven't either")]
+    #[error("too many handshakes are in progress, so a newer connection has displaced it")]
     Displaced,
     #[error("it lacks the node key or the TLS that the cluster now requires")]
     Outdated,
@@ -262,8 +262,9 @@ enum LinkError {
     #[error("refused node {0}: {1}")]
     Refused(String, String),
     #[error(
-        "this node has reached itself at the address of {0}. That ends once it has replaced that \
-         member; if both are to stay, give each its own --peer-advertise"
+        "this node has reached itself at the address of {0}. This is expected until it has \
+         replaced that member; if both nodes should be members, give each its own \
+         --peer-advertise"
     )]
     ReachedItself(String),
     #[error(transparent)]

@@ -96,7 +96,7 @@ pub struct Peers {
     pub access: Rc<Access>,
     /// Handles what other nodes send about bootstrapping, invitations and rebuilds.
     pub(crate) lifecycle: Box<dyn Lifecycle>,
-    /// Returns whether the replica admits a process instance of a node.
+    /// Returns whether the group admits a process instance of a node.
     pub run_verdict: Box<dyn Fn(NodeId, Run) -> RunVerdict>,
     /// The sockets from which the event loop reads. They need its poll before a node connects.
     pub sockets: Sockets,
@@ -261,7 +261,7 @@ impl Peers {
         self.update_links();
     }
 
-    /// Waits until the replica has decided whether it admits this process instance of a node.
+    /// Waits until the group has decided whether it admits this process instance of a node.
     pub async fn admit_run(&self, peer: &Peer) -> Result<(), Refusal> {
         let give_up_at = Instant::now() + VERDICT_TIMEOUT;
         loop {
@@ -414,7 +414,7 @@ impl Peers {
         let from = hello.sender.node;
         let (program, run) = (hello.sender.program.clone(), hello.sender.run);
         self.close_instances(from, |it| it != run);
-        // The replica knows one version per node, so this closes connections that named another.
+        // The group knows one version per node, so this closes connections that named another.
         let mut announced = self.announced.borrow_mut();
         let has_changed = announced.get(&from).is_some_and(|known| known.program != program);
         for (&(node, class), old) in self.incoming.borrow().iter() {

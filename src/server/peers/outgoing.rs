@@ -5,8 +5,8 @@
 //! The link's task connects, writes what didn't fit into the socket and the further pieces of a
 //! large frame, and notices when the connection breaks.
 //!
-//! Every frame is either sent, in order, or followed by an [`Input::LinkLost`], so that the replica
-//! can repeat what matters. If the queue is full, frames are dropped. The replica is told when the
+//! Every frame is either sent, in order, or followed by an [`Input::LinkLost`], so that the router
+//! can repeat what matters. If the queue is full, frames are dropped. The router is told when the
 //! first one is dropped, and once more when the queue is empty again, if further ones were dropped.
 //! So a slow node doesn't cause a flood of repetitions. Only the reply to a client's request isn't
 //! dropped then: a short error replaces it.
@@ -192,7 +192,7 @@ impl Link {
         state.output.pause();
         if state.queued_bytes() == 0 {
             self.idle.notify_one();
-            // The replica knows only of the first dropped frame.
+            // The router knows only of the first dropped frame.
             if std::mem::take(&mut state.dropped) > 1 {
                 self.peers.inbox.submit(Input::LinkLost(self.to));
             }
@@ -350,7 +350,7 @@ impl Link {
         }
     }
 
-    /// Drops the queued frames and tells the replica. Returns whether the link is closed.
+    /// Drops the queued frames and tells the router. Returns whether the link is closed.
     fn reset(&self) -> bool {
         let mut state = self.state.borrow_mut();
         *state = State::new(state.closing);

@@ -97,7 +97,7 @@ pub fn dispatch(peers: &Rc<Peers>, standing: Option<&Arc<Standing>>, events: Vec
     }
 }
 
-/// Does the work of a tunnel until either side ends it, and then tells the replica.
+/// Does the work of a tunnel until either side ends it, and then tells the router.
 async fn until_closed(
     peers: &Peers,
     id: u64,
@@ -260,7 +260,7 @@ async fn carry(
     }
 }
 
-/// Moves the frames of one tunnel between its socket and the replica.
+/// Moves the frames of one tunnel between its socket and the router.
 struct Carrier {
     peers: Rc<Peers>,
     id: u64,
@@ -272,7 +272,7 @@ struct Carrier {
 
 impl Carrier {
     fn serve(&mut self, socket: &mut Socket) -> io::Result<Progress> {
-        // The replica may have closed the tunnel, and its task may not have run since.
+        // The router may have closed the tunnel, and its task may not have run since.
         if !self.peers.tunnels.outputs.borrow().contains_key(&self.id) {
             return Ok(Progress::Ended);
         }

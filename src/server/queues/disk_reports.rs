@@ -8,7 +8,7 @@ use super::bell::Bell;
 use crate::group::{CanWait, Input};
 use crate::wal::WalError;
 
-/// An input for the replica, or an error. After an error, the disk can't be relied on any more, so
+/// An input for the group, or an error. After an error, the disk can't be relied on any more, so
 /// the process has to exit at once.
 pub type Report = Result<Input, WalError>;
 

@@ -20,7 +20,7 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Queues an input for the replica and requests a turn, unless the input can wait. Tasks that
+    /// Queues an input for the router and requests a turn, unless the input can wait. Tasks that
     /// are ready run before that turn, so their inputs share it.
     pub fn submit(&self, input: Input) {
         if !self.needs_turn() && self.can_wait.get().covers(&input) {

@@ -20,7 +20,7 @@ pub struct OwnRequests {
 }
 
 impl OwnRequests {
-    /// Passes requests to the replica through this inbox.
+    /// Passes requests to the router through this inbox.
     pub fn new(inbox: Rc<Inbox>) -> Self {
         Self { inbox, last_number: Cell::new(0), waiting: RefCell::default() }
     }

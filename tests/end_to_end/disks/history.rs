@@ -255,8 +255,8 @@ fn both_commands_show_the_writes_that_share_an_entry_with_a_mistake() {
     let index: u64 = field(&mistake, 0).parse().unwrap();
     let said = rewind(&index.to_string());
     let listed = format!(
-        "before entry {index}, and lack all 3 writes of that entry; repeat those that were no \
-         mistake:\n  incrby  db0  \"n\"\n  rpush  db0  \"jobs\"\n  del  db0  \"n\"\n"
+        "before entry {index}, and lack all 3 writes of that entry; repeat those that were not \
+         a mistake:\n  incrby  db0  \"n\"\n  rpush  db0  \"jobs\"\n  del  db0  \"n\"\n"
     );
     assert!(said.contains(&listed), "{said}");
     assert!(said.contains(&format!("applied 0 of {} entries\n", index - 1)), "{said}");

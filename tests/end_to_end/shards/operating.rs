@@ -102,11 +102,11 @@ fn status_can_stop_and_upgrade_ask_the_nodes_of_all_shards() {
     let nodes: Vec<Value> = serde_json::from_str(&status).unwrap();
     assert!(nodes.iter().map(|it| &it["shard"]).eq(&["first", "first", "first", "b", "b", "b"]));
     shards.says("cachecli upgrade", 0, "the newest");
-    shards.says("cachecli can-stop node5 --wait 60s", 0, "goes on");
+    shards.says("cachecli can-stop node5 --wait 60s", 0, "keeps working");
 
     shards.all.nodes[3].kill9();
     shards.says("cachecli can-stop node5", 4, "would stop");
-    shards.says("cachecli --addr $5 can-stop node1 --wait 60s", 0, "goes on");
+    shards.says("cachecli --addr $5 can-stop node1 --wait 60s", 0, "keeps working");
     shards.leader(1);
     shards.says("cachecli status", 0, "warning: b/node4");
     shards.all.nodes[4].kill9();

@@ -134,8 +134,8 @@ fn join(answers: &[Answer]) -> Option<Decision> {
         [] => return None,
         [_] if !led.is_empty() => Decision::Join(led),
         [only] => Decision::Wait(format!(
-            "{only}, which has no majority: start its members; if most are lost for good, run \
-             `cached recover --unsafe-new-cluster --data-dir DIR` on one that is left"
+            "{only}, which has no majority: start its members; if most are lost permanently, \
+             run `cached recover --unsafe-new-cluster --data-dir DIR` on one that is left"
         )),
         _ => Decision::Wait(format!(
             "{}, so this node joins neither: name only one cluster in --join",
@@ -201,7 +201,7 @@ fn voters(
 fn called(caller: Option<&str>, way_in: &str) -> Option<String> {
     Some(format!(
         "{} calls this node. To join that cluster, {way_in}; to bootstrap a new one, stop its \
-         nodes for good, and wait {HOLD_FOR:?}",
+         nodes permanently, and wait {HOLD_FOR:?}",
         caller?
     ))
 }

@@ -127,7 +127,7 @@ impl Shared {
         self.warning.take();
     }
 
-    /// Follows the replica after a turn, and adds this module's replies and its warnings to the
+    /// Follows the router after a turn, and adds this module's replies and its warnings to the
     /// replies of that turn.
     pub fn end_turn(&self, group: &Group, replies: &mut Vec<(Ticket, Reply)>) {
         self.has_log.set(!group.raft().membership().is_empty());
@@ -318,18 +318,18 @@ impl Founder {
         Ok(())
     }
 
-    /// Replaces the empty replica with one that has read the journal of the new cluster.
+    /// Replaces the empty router with one whose group has read the journal of the new cluster.
     fn replace_replica(&self, group: Group, ring: KeyRing) {
         let (settings, peers, cluster) = (&self.settings, &self.peers, ClusterId(ring.cluster));
         peers.access.observe(&group);
         let mut old = self.router.replace(Router::new(group));
-        // A turn at a time far enough ahead makes all requests that wait in the old replica time
+        // A turn at a time far enough ahead makes all requests that wait in the old router time
         // out.
         let late = || Now { time: os::now().time + 2 * settings.request_timeout, ..os::now() };
         self.shared.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
         self.shared.has_log.set(true);
         peers.bind(cluster);
-        // The new replica has to be told everything that the old one was told.
+        // The new router has to be told everything that the old one was told.
         peers.inbox.submit(Input::ClockSynchronised(os::is_clock_synchronised()));
         peers.inbox.submit(Input::NodeKey(Box::new(KeyReport::Stored(ring))));
         if old.group().memory_limit() != settings.memory {

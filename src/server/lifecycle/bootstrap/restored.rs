@@ -106,7 +106,7 @@ impl Founder {
         stored.await.map_err(io::Error::other)?;
         if !self.shared.is_stopping.get()
             && let Some(group) =
-                self.journal.begin(|_| Ok(start::first_replica(&self.settings, node, opened)))
+                self.journal.begin(|_| Ok(start::first_group(&self.settings, node, opened)))
         {
             self.replace_replica(group, ring);
         }

@@ -49,7 +49,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// Starts with the key file of a data directory, and tells the replica its ring.
+    /// Starts with the key file of a data directory, and tells the group its ring.
     pub fn new(settings: &Settings, disk: StdDisk, saved: KeyFile, inbox: Rc<Inbox>) -> Self {
         let access = Self {
             tls: settings.tls.clone().filter(|tls| tls.serves_nodes()),
@@ -339,7 +339,7 @@ mod tests {
         let tasks = tokio::task::LocalSet::new();
         tokio::select! {
             () = tasks.run_until(strangers) => {}
-            input = replica => panic!("a stranger has reached the replica: {input:?}"),
+            input = replica => panic!("a stranger has reached the router: {input:?}"),
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::server::peers::Peers;
 use crate::server::peers::dial::{Opened, explain_failure, open};
 use crate::server::system::os;
 
-/// The time between two looks at the replica.
+/// The time between two looks at the group.
 const INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs for as long as the node does.

@@ -140,8 +140,8 @@ impl Restored {
             false => "",
         };
         Some(Restoring::Wait(format!(
-            "members of {which} still answer: {}. To replace that cluster, stop its nodes for \
-             good{repeat}; to keep it, {TAKE_BACK}{copy}",
+            "members of {which} still answer: {}. To replace that cluster, stop its nodes \
+             permanently{repeat}; to keep it, {TAKE_BACK}{copy}",
             members.join(", ")
         )))
     }
@@ -151,7 +151,8 @@ impl Restored {
         if self.is_held && refusal(answers).is_none() {
             return Some(format!(
                 "this node has seen another cluster working, which may have newer data. If that is \
-                 gone for good, repeat `cached restore` or `cached recover`; to keep it, {TAKE_BACK}"
+                 gone permanently, repeat `cached restore` or `cached recover`; to keep it, \
+                 {TAKE_BACK}"
             ));
         }
         let others = nodes(answers).filter_map(|(Answer { address, .. }, node)| match &node.stage {

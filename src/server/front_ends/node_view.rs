@@ -1,4 +1,4 @@
-//! Gives a front end its view of the replica and of the system.
+//! Gives a front end its view of the router and of the system.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const VIEW_AGE: Duration = Duration::from_millis(50);
 /// If a view is this old, the event loop hangs, and clients should use another node.
 const OUTDATED_AFTER: Duration = Duration::from_secs(2);
 
-/// A front end on the thread of the replica can read the data between two turns.
+/// A front end on the thread of the router can read the data between two turns.
 impl Host for Router {
     fn seed(&self) -> u64 {
         os::random_u128() as u64
@@ -72,7 +72,7 @@ impl Host for Router {
     }
 }
 
-/// The state of the replica after its last turn, for front ends on other threads.
+/// The state of the router after its last turn, for front ends on other threads.
 #[derive(Clone, Default)]
 pub struct View {
     counts: Counts,
