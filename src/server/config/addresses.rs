@@ -46,13 +46,18 @@ pub fn refuse_password(flag: &str, addresses: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads an address to join, which may be written as a URL.
+/// Reads an address to join, which may be written as a URL. Without a port it has the default
+/// one, as in `cachecli --addr`.
 pub fn parse_join_address(address: &str) -> Result<String, String> {
     let address = without_scheme(address);
     if address.contains("://") {
         return Err(format!("--join: {address:?} is not HOST:PORT; only http:// may precede it"));
     }
-    let address = parse_address("--join", address)?;
+    // A number alone is a port without its host, and gets an error that says so.
+    let is_number = address.bytes().all(|byte| byte.is_ascii_digit());
+    let lacks_port = address.ends_with(']') || (!address.contains(':') && !is_number);
+    let port = if lacks_port { ":3001" } else { "" };
+    let address = parse_address("--join", &format!("{address}{port}"))?;
     Ok(match address.strip_prefix("0.0.0.0:").or(address.strip_prefix(':')) {
         Some(port) => format!("127.0.0.1:{port}"),
         None => address,

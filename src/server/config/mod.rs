@@ -280,7 +280,8 @@ mod tests {
         let join = |value| parse(&["--join", value]).unwrap().join;
         assert_eq!(join("a:1,http://b:2/"), ["a:1", "b:2"]);
         assert_eq!(join(":3001"), ["127.0.0.1:3001"]);
-        assert!(parse(&["--join", "a"]).unwrap_err().contains("--join"));
+        assert_eq!(join("a,10.0.0.1,[::1]"), ["a:3001", "10.0.0.1:3001", "[::1]:3001"]);
+        assert!(parse(&["--join", "3001"]).unwrap_err().contains("--join"));
         assert!(parse(&["--rebuild"]).unwrap_err().contains("--join"));
         let config = parse(&["--peer-listen", ":4001", "--bootstrap", "never"]).unwrap();
         assert_eq!(config.peer_advertise, "0.0.0.0:4001");
