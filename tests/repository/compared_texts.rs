@@ -214,9 +214,9 @@ pub fn literals(source: &str) -> Vec<String> {
             rest = token.split_once('\n').unwrap_or_default().1;
         } else if token.starts_with("/*") {
             rest = token.split_once("*/").unwrap().1;
-        } else if token.starts_with("'\"'") {
+        } else if let Some(after) = token.strip_prefix("'\"'") {
             // A quote as a character doesn't begin a string.
-            rest = &token[3..];
+            rest = after;
         } else if !token.starts_with('"') {
             rest = &token[1..];
         } else if before.ends_with("r#") {

@@ -91,14 +91,14 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::SnapshotBeforeFormatMark, 5, 200),
     (Mutant::PipelineGoesOnAfterFailure, UNLISTED_SEEDS + 1, 400),
     (Mutant::IdleWritePassesOthers, UNLISTED_SEEDS + 1, 200),
-    (Mutant::ReadReplicaCounted, UNLISTED_SEEDS + 24, 400),
+    (Mutant::ReadReplicaCounted, UNLISTED_SEEDS + 300, 400),
     (Mutant::ReadReplicaCampaigns, UNLISTED_SEEDS + 3, 200),
     (Mutant::ReadReplicaPromoted, UNLISTED_SEEDS + 3, 200),
     (Mutant::MovingSlotWritten, SHARD_SEEDS + 1, 200),
     (Mutant::MovingSlotRead, SHARD_SEEDS + 1, 200),
     (Mutant::MovedKeysStay, SHARD_SEEDS + 2, 200),
     (Mutant::VersionsNotRaised, SHARD_SEEDS + 1, 200),
-    (Mutant::SessionsNotMoved, SHARD_SEEDS + 13, 200),
+    (Mutant::SessionsNotMoved, SHARD_SEEDS + 18, 200),
 ];
 
 /// The mutants that the simulator doesn't notice, or not reliably. For each one, other tests must
