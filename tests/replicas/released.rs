@@ -70,6 +70,9 @@ const VERSION_0_2: Release = Release {
 /// The archive of a build with format 4.
 const VERSION_0_4: &str = "f5051f0-shards";
 
+/// The archive of a build with format 5.
+const VERSION_0_5: &str = "e376d82-shards";
+
 /// The wall clocks at the first start: after the data was written, and before its first expiry
 /// time.
 const WALL_MS: u64 = 1_800_000_000_000;
@@ -443,6 +446,7 @@ fn the_data_and_the_backup_of_the_first_build_with_format_3_are_whole() {
 }
 
 /// Checks an archive that describes itself: in its own format, after the upgrade, and after a restart.
+/// An archive of the newest format needs no upgrade, so it is only restarted.
 fn assert_whole_before_and_after_the_upgrade(name: &str, format: Format, shards: usize) {
     let dir = unpack(name);
     let assert_whole = |nodes: &mut Nodes, format| {
@@ -455,8 +459,10 @@ fn assert_whole_before_and_after_the_upgrade(name: &str, format: Format, shards:
     };
     let mut nodes = Nodes::start(dir.path(), format);
     assert_whole(&mut nodes, format);
-    nodes.upgrade(format);
-    assert_whole(&mut nodes, Format::NEWEST);
+    if format < Format::NEWEST {
+        nodes.upgrade(format);
+        assert_whole(&mut nodes, Format::NEWEST);
+    }
     drop(nodes);
 
     assert_whole(&mut Nodes::start(dir.path(), Format::NEWEST), Format::NEWEST);
@@ -492,11 +498,53 @@ fn the_data_of_version_0_4_is_whole_before_and_after_the_upgrade() {
     assert_whole_before_and_after_the_upgrade(VERSION_0_4, Format::V4, 2);
 }
 
+/// This archive has the shards `first` and `b`, with the same kinds of data as that of version 0.4.
+/// Its read replica has to give the same replies as the voters.
+///
+/// | node | role |
+/// |---|---|
+/// | `n1` to `n3` | The initial voters of `first`. `n1` has a history with entries of bundles. |
+/// | `n4` | The only node of `b`. |
+/// | `n5` | A read replica of `first`, which has joined before the snapshots. |
+/// | `n6` | A voter of `first`. It has joined as a read replica after the snapshots, and was promoted. |
+#[test]
+fn the_data_of_version_0_5_is_whole_before_and_after_the_upgrade() {
+    assert_whole_before_and_after_the_upgrade(VERSION_0_5, Format::V5, 2);
+}
+
+/// The role of `n5` comes from the snapshots, and that of `n6` from the write-ahead log.
+#[test]
+fn the_read_replica_and_the_promoted_voter_of_version_0_5_keep_their_roles() {
+    let dir = unpack(VERSION_0_5);
+    let mut nodes = Nodes::start(dir.path(), Format::V5);
+    nodes.run_until("the nodes have caught up", |node| node.router.group().is_current());
+    // A leader would promote an ordinary learner within this time.
+    for _ in 0..5000 {
+        nodes.run_one_ms();
+    }
+
+    let mut members_of_first = 0;
+    for node in nodes.nodes.values() {
+        if node.map().unwrap().first() != node.cluster.0 {
+            continue;
+        }
+        members_of_first += 1;
+        let membership = node.router.group().raft().applied_membership();
+        let (replica, _) = membership.by_name("n5").unwrap();
+        let (promoted, _) = membership.by_name("n6").unwrap();
+        assert_eq!(membership.read_replicas(), &BTreeSet::from([replica]));
+        assert!(!membership.is_voter(replica));
+        assert!(membership.is_voter(promoted));
+        assert_eq!(membership.voters().count(), 4);
+    }
+    assert_eq!(members_of_first, 5);
+}
+
 /// Restored shards serve no keys until `cachecli` relinks them, which `make upgrades` tries. But a
 /// snapshot only loads if its keys have the hash that the release has stored.
 #[test]
 fn the_backups_of_shards_have_each_slot_and_each_key_once() {
-    for name in ["f89a6c44-shards", VERSION_0_4] {
+    for name in ["f89a6c44-shards", VERSION_0_4, VERSION_0_5] {
         assert_backups_of_shards_are_whole(&unpack(name));
     }
 }

@@ -558,6 +558,29 @@ fn the_history_of_version_0_4_reaches_to_before_its_flushall() {
     says(&cluster, &format!("rm -r n1/history && {rewind} again"), 1, "doesn't reach");
 }
 
+/// The keys `flushed:0` to `flushed:24` were written in one pipeline, before a FLUSHALL.
+#[test]
+fn the_history_of_version_0_5_is_rewound_into_a_bundle_and_to_before_its_flushall() {
+    let cluster = Cluster::one(&[]);
+    let root = env!("CARGO_MANIFEST_DIR");
+    shell(&cluster, &format!("tar -xf {root}/tests/replicas/released-e376d82-shards.tar.gz"), 0);
+
+    let write = find(&cluster, "n1", "--key flushed:10");
+    let place = field(&write, 0);
+    assert!(place.contains('.'), "the write isn't within a bundle: {write}");
+    let rewind = format!("cached rewind --data-dir n1 --before {place}");
+    says(&cluster, &format!("{rewind} within && cachecli import within"), 0, "imported 10 keys");
+    assert_eq!(shell(&cluster, "cachecli call get flushed:9", 0), "9\n");
+    shell(&cluster, "cachecli flushall", 0);
+
+    let flush = find(&cluster, "n1", "--command flushall");
+    let index = field(&flush, 0);
+    let rewind = format!("cached rewind --data-dir n1 --before {index}");
+    says(&cluster, &format!("{rewind} before && cachecli import before"), 0, "imported 25 keys");
+    assert_eq!(shell(&cluster, "cachecli call get flushed:24", 0), "24\n");
+    says(&cluster, &format!("rm -r n1/history && {rewind} again"), 1, "doesn't reach");
+}
+
 #[test]
 fn eviction_goes_on_while_a_backup_is_imported_and_after_the_tool_has_died() {
     let cluster = Cluster::one(&["--max-memory-policy=allkeys-lru"]);
