@@ -292,6 +292,7 @@ fn a_small_one_requests_only_one_snapshot_and_serves_after_a_restart_with_less_d
         cluster.run_ms(5000);
     }
     assert_eq!(snapshots_written(&cluster, leader), written);
+    assert_eq!(cluster.nodes[&small].files.begun, 1, "it doesn't fetch that snapshot again");
     assert_eq!(error(&cluster.call(small, 1, get("k1"))).0, ErrorKind::NotServing);
 
     fill(&mut cluster, 1);
