@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::entry::{EntryId, Index, NodeId, Term};
 use super::membership::Membership;
+use super::progress::Progress;
 use super::raft::{Raft, Role};
 use super::ready::Fault;
 use super::time::Time;
@@ -22,12 +23,11 @@ impl Raft {
     pub fn has_replicated_all(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let last = self.last().index;
+        let is_served =
+            |progress: &Progress| progress.next > last || progress.batch_until.is_some();
         self.commit() == last
             && leader.transfer.is_none()
-            && leader
-                .progress
-                .values()
-                .all(|progress| progress.next > last || progress.batch_until.is_some())
+            && leader.progress.values().all(is_served)
     }
 
     /// This node's id.

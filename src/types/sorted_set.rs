@@ -465,7 +465,7 @@ fn zrandmember(args: &Args, data: &Data) -> Outcome {
         if is_single { (1, false) } else { random_count(args, "withscores")? };
     let mut chosen = random_rows(data, data.get(&args[1], SortedSet)?, wanted)?.map(entry);
     if is_single {
-        data.bulk(chosen.next().map(|it| it.0))
+        data.bulk(chosen.next().map(|(member, _)| member))
     } else {
         reply(data, chosen, with_scores)
     }

@@ -11,7 +11,7 @@ use raftcache::protocol::{Codec, Decoded, Limits};
 /// A longer README hides the first commands from a new user.
 const README_LINES: usize = 150;
 
-fn root() -> &'static Path {
+pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 

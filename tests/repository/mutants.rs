@@ -6,13 +6,11 @@ use std::path::Path;
 
 use raftcache::mutants::{ALL, Mutant};
 
+use crate::docs::root;
+
 #[path = "../mutants/patch.rs"]
 #[expect(dead_code, reason = "only `make mutants` calls its `main`")]
 mod patch;
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
 
 fn names(text: &str, mutant: Mutant) -> bool {
     let name_at_start = |rest: &str| {

@@ -7,6 +7,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::docs::root;
+
 /// Layers that must be functions of their inputs.
 const PURE: [&str; 19] = [
     "src/encoding.rs",
@@ -144,10 +146,6 @@ const FOLDERS: [(&str, &str); 8] = [
     ),
     ("lua/libraries", "stack call pattern strings bit structs message_pack json wide_integers"),
 ];
-
-fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-}
 
 /// Returns all Rust files of the project.
 pub fn all_sources() -> impl Iterator<Item = PathBuf> {

@@ -129,8 +129,8 @@ impl Fsm {
     /// Fences the slots that may have another owner according to another shard's view, so that this
     /// shard stops serving them. The node that has proposed the view may have lagged, so only the
     /// standing at this entry decides.
-    fn fence_if_stale(&mut self, own: &Standing, testimony: &Testimony) {
-        if let Some(doubt) = own.doubt_after(testimony) {
+    fn fence_if_stale(&mut self, own: &Standing, view: &Testimony) {
+        if let Some(doubt) = own.doubt_after(view) {
             let mut new = own.clone();
             new.marks.doubt = Some(doubt);
             self.replace_standing(own, &new);

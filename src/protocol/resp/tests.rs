@@ -322,7 +322,8 @@ fn a_reply_in_tokens_is_the_value_of_the_reply_in_resp3() {
         &["ACL", "SETUSER", "app"],
     ];
     let local = local.iter().map(|&args| (args, vec![Answer::Done]));
-    for (args, given) in exchanges().into_iter().map(|it| (it.0, it.2)).chain(local) {
+    let exchanged = exchanges().into_iter().map(|(args, _, given, ..)| (args, given));
+    for (args, given) in exchanged.chain(local) {
         let [resp3, tokens] = [Dialect::Resp3, Dialect::Tokens].map(|dialect| {
             let (mut codec, mut output) = (codec(), BytesMut::new());
             codec.session.state.dialect = dialect;

@@ -355,9 +355,10 @@ impl Subscribers {
     ) {
         self.deliver(group, clients);
         if !self.sent.is_empty() {
-            let own =
-                Vec::from_iter(clients.replies.extract_if(.., |it| it.0.connection == CONNECTION));
-            own.into_iter().for_each(|(it, reply)| self.on_reply(clients, now, it.number, reply));
+            let own = clients.replies.extract_if(.., |(ticket, _)| ticket.connection == CONNECTION);
+            for (ticket, reply) in Vec::from_iter(own) {
+                self.on_reply(clients, now, ticket.number, reply);
+            }
         }
         if now >= self.deadlines_due_at {
             self.deadlines_due_at = now + INTERVAL;

@@ -146,7 +146,9 @@ async fn exchange(
     configure_socket(&stream, peers.limits.stall_timeout)?;
     let (limit, mut first) = (peers.limits.unidentified_connections, [0]);
     let first_byte = timeout(peers.limits.hello_timeout, stream.peek(&mut first));
-    quotas.silent.run(limit, source, first_byte).await?.map_err(|_| LinkError::Unidentified)??;
+    let in_time = quotas.silent.run(limit, source, first_byte).await?;
+    let peeked = in_time.map_err(|_| LinkError::Unidentified)?;
+    peeked?;
     let greeting = accept::greet(stream, first[0], peers);
     let (mut talk, hello) = quotas.greeting.run(limit, source, greeting).await??;
     let opening = accept::open(&mut talk, &hello, source, peers);

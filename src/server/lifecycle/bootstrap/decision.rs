@@ -293,10 +293,10 @@ fn compare(own: Own, answers: &[Answer], expected: &[u128]) -> Option<Decision> 
         }
     }
     let first = expected.first().filter(|&&first| first != own.node);
-    let founder = nodes(answers).find(|(_, node)| Some(&node.node) == first);
-    let founder =
-        founder.map(|(it, _)| format!("{} will bootstrap the cluster; see its log", it.address));
-    unready.or(founder).map(Decision::Agree)
+    let bootstrapping = nodes(answers).find(|(_, node)| Some(&node.node) == first);
+    let reason_to_wait = bootstrapping
+        .map(|(answer, _)| format!("{} will bootstrap the cluster; see its log", answer.address));
+    unready.or(reason_to_wait).map(Decision::Agree)
 }
 
 /// The data that a node holds as a member of its cluster.
