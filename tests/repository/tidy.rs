@@ -417,7 +417,9 @@ fn names_a_system(line: &str) -> bool {
         "\"/proc/",
         "\"/sys/",
     ];
-    let is_condition = ["unix", "windows", "target_"].iter().any(|word| line.contains(word));
+    // A condition on the CPU holds for all operating systems alike.
+    let without_cpu = line.replace("target_arch", "");
+    let is_condition = ["unix", "windows", "target_"].iter().any(|word| without_cpu.contains(word));
     (line.contains("cfg") && is_condition) || OF_SYSTEMS.iter().any(|name| line.contains(name))
 }
 
@@ -439,6 +441,7 @@ fn names_of_systems_are_found() {
         "use std::os::fd::AsRawFd;",
         "#[cfg(not(windows))]",
         "if cfg!(target_os = \"linux\") {",
+        "#[cfg(all(target_arch = \"x86_64\", target_env = \"gnu\"))]",
         "use tokio::signal::unix::signal;",
         "read_to_string(\"/proc/self/status\")",
     ] {

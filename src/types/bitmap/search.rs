@@ -1,5 +1,10 @@
 //! Counts and finds bits in a piece of a string, a machine word at a time.
 
+#![cfg_attr(
+    target_arch = "x86_64",
+    expect(unsafe_code, reason = "an instruction is used after the CPU was asked for it")
+)]
+
 use std::ops::Range;
 
 /// Some bits of a string that lie in one chunk.
@@ -32,7 +37,7 @@ impl<'a> Piece<'a> {
 
     /// The number of bits that are 1.
     pub fn count_ones(&self) -> usize {
-        // Counting all bytes lets a full chunk consist of whole blocks.
+        // It is faster to count whole words, and then to subtract the bits outside the piece.
         let mut outside = (self.bytes[0] & !self.first_mask).count_ones();
         if let [_, .., last] = self.bytes {
             outside += (last & !self.last_mask).count_ones();
@@ -56,47 +61,36 @@ impl<'a> Piece<'a> {
     }
 }
 
-/// Counts the bits that are 1, by the method of Harley and Seal.
-///
-/// The baseline of x86-64 has no instruction that counts bits, so counting a word is slow. Instead,
-/// a binary counter for each bit position adds the words up, and only its overflow is counted.
+/// Counts the bits that are 1, with the fastest code that this CPU can run.
 fn count_ones(bytes: &[u8]) -> usize {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("popcnt") {
+        // SAFETY: the CPU has the instruction.
+        return unsafe { count_with_popcnt(bytes) };
+    }
+    count_by_words(bytes)
+}
+
+/// The baseline of x86-64 lacks the instruction that counts bits, so the compiler uses it only
+/// where it is told to. Without it, counting takes more than twice as long.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "popcnt")]
+fn count_with_popcnt(bytes: &[u8]) -> usize {
+    count_by_words(bytes)
+}
+
+/// This is inlined so that it is compiled with the instructions that its caller may use.
+#[inline(always)]
+fn count_by_words(bytes: &[u8]) -> usize {
     let (words, last_bytes) = bytes.as_chunks::<8>();
-    let (blocks, _) = words.as_chunks::<LANES>().0.as_chunks::<8>();
-    let last_words = &words[blocks.len() * 8 * LANES..];
-    let [mut ones, mut twos, mut fours] = [[0; LANES]; 3];
-    let mut eights = 0;
-    for block in blocks {
-        let load = |at: usize| block[at].map(u64::from_ne_bytes);
-        let mut add_four = |at: usize| {
-            let first = add(&mut ones, load(at), load(at + 1));
-            let second = add(&mut ones, load(at + 2), load(at + 3));
-            add(&mut twos, first, second)
-        };
-        let (first, second) = (add_four(0), add_four(4));
-        eights += count_in(add(&mut fours, first, second));
+    let mut ones = 0;
+    for &word in words {
+        ones += u64::from_ne_bytes(word).count_ones() as usize;
     }
-    let in_blocks = 8 * eights + 4 * count_in(fours) + 2 * count_in(twos) + count_in(ones);
-    let in_words = count_in(last_words.iter().copied().map(u64::from_ne_bytes));
-    in_blocks + in_words + count_in(last_bytes.iter().copied().map(u64::from))
-}
-
-/// The number of words that are added side by side, so that the compiler uses vector instructions.
-const LANES: usize = 4;
-
-/// Adds the bits of `a` and `b` to those of `sum`, each position by itself. Returns the carries.
-fn add(sum: &mut [u64; LANES], a: [u64; LANES], b: [u64; LANES]) -> [u64; LANES] {
-    let mut carries = [0; LANES];
-    for lane in 0..LANES {
-        let odd = a[lane] ^ b[lane];
-        carries[lane] = a[lane] & b[lane] | odd & sum[lane];
-        sum[lane] ^= odd;
+    for byte in last_bytes {
+        ones += byte.count_ones() as usize;
     }
-    carries
-}
-
-fn count_in(words: impl IntoIterator<Item = u64>) -> usize {
-    words.into_iter().map(|word| word.count_ones() as usize).sum()
+    ones
 }
 
 /// The position of the first byte that differs from `skipped`.
