@@ -78,12 +78,12 @@ pub struct TlsFlags {
     pub tls: TlsMode,
 }
 
-/// Whether clients have to use TLS.
+/// Whether connections have to use TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum TlsMode {
-    /// Clients may connect with TLS or without.
+    /// Connections are accepted with TLS or without.
     Optional,
-    /// A client without TLS gets an error.
+    /// A connection without TLS is refused.
     Only,
 }
 

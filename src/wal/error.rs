@@ -17,9 +17,8 @@ pub type Result<T, E = WalError> = std::result::Result<T, E>;
 pub enum WalError {
     /// The disk doesn't hold what was written and synced. Nothing on it was changed.
     #[error(
-        "{file}: damaged at byte {offset}{}: {what}; refusing to guess what it held. \
-         To rebuild this node from its peers: {REBUILD}",
-        index.map_or(String::new(), |index| format!(" (log index {index})"))
+        "{}; refusing to guess what it held. To rebuild this node from its peers: {REBUILD}",
+        describe_damage(file, *offset, *index, what)
     )]
     Damaged {
         /// The path of the file.
@@ -111,6 +110,21 @@ impl WalError {
     pub(crate) fn damaged(file: String, offset: u64, what: impl ToString) -> Self {
         Self::Damaged { file, offset, index: None, what: what.to_string() }
     }
+
+    /// The message without the advice to rebuild the node, for a node that is doing that already.
+    pub(crate) fn without_rebuild_advice(&self) -> String {
+        match self {
+            Self::Damaged { file, offset, index, what } => {
+                describe_damage(file, *offset, *index, what)
+            }
+            other => other.to_string(),
+        }
+    }
+}
+
+fn describe_damage(file: &str, offset: u64, index: Option<Index>, what: &str) -> String {
+    let index = index.map_or(String::new(), |index| format!(" (log index {index})"));
+    format!("{file}: damaged at byte {offset}{index}: {what}")
 }
 
 /// Turns the error of a file operation into a [`WalError`]. The path is only built if there is an

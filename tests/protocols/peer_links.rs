@@ -376,7 +376,7 @@ fn a_hello_for_another_node_is_refused() {
         for (from, to) in [(A, NodeId(3)), (B, B)] {
             let error =
                 dial(&b.address, &hello(from, CLUSTER, Some(to)), TIMEOUT).await.unwrap_err();
-            assert!(error.contains("another node is there, n2"), "{error}");
+            assert!(error.contains("has a new disk; its incarnation is n2"), "{error}");
         }
         let mut other = hello(A, CLUSTER, Some(B)).encode();
         other[8] = 9;

@@ -104,7 +104,7 @@ impl Encryption {
             State::Unknown if input.starts_with(&[FIRST_BYTE]) => self.acceptor.begin()?,
             State::Unknown => {
                 if self.acceptor.tls.is_only() && !input.starts_with(JOIN_QUESTION.as_bytes()) {
-                    self.acceptor.log_refusal("it doesn't use TLS, which --tls only requires", cx);
+                    self.acceptor.log_refusal("it doesn't use TLS, but --tls=only is set", cx);
                     pipeline.output.buffer = refusal(&std::mem::take(input), 400, ONLY_TLS);
                     pipeline.is_closing = true;
                 }

@@ -132,7 +132,9 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ForeignCluster(theirs) => write!(f, "it belongs to another cluster, {theirs}"),
-            Self::WrongAddressee(theirs) => write!(f, "another node is there, {theirs}"),
+            Self::WrongAddressee(theirs) => {
+                write!(f, "it is another node, or has a new disk; its incarnation is {theirs}")
+            }
             Self::UnknownVersion => {
                 write!(f, "it does not know version {VERSION} of the peer protocol")
             }

@@ -21,10 +21,11 @@ pub struct CredentialFlags {
     /// A file with the password; or set CACHED_PASSWORD.
     ///
     /// A new cluster requires all clients to authenticate with it, and a new node joins with it.
+    /// For `cached reset-password`, it is the new password.
     #[arg(long, env = "CACHED_PASSWORD_FILE", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
 
-    /// The administrator that the password belongs to.
+    /// The user that the password belongs to.
     #[arg(long, env = "CACHED_USER", value_name = "NAME", default_value = DEFAULT_USER)]
     pub user: String,
 }

@@ -48,8 +48,8 @@ impl KeyFile {
             _ => Err(io::Error::new(
                 ErrorKind::InvalidData,
                 format!(
-                    "the file {NAME} is damaged: copy it from another member, or delete it and start \
-                 with an administrator's password"
+                    "the file {NAME} is damaged: copy it from another member, or delete it and \
+                     start with the password of a user with +join"
                 ),
             )),
         }

@@ -79,12 +79,12 @@ impl TurnTimer {
             log::debug!("longest_turn_us={}", took.as_micros());
         }
         if let Some((longest, turns)) = self.report(now, took) {
+            let how_often = if turns == 1 { "once".to_owned() } else { format!("{turns} times") };
             log::warn!(
-                "the event loop was busy for up to {} ms at a time ({turns} turns took more than {} \
-                 ms), so other nodes and clients had to wait; if this repeats, look for large \
-                 requests (SLOWLOG GET) or use a faster machine",
+                "the event loop was busy for too long {how_often}, for up to {} ms, so other nodes \
+                 and clients had to wait; if this repeats, look for large requests (SLOWLOG GET) \
+                 or use a faster machine",
                 longest.as_millis(),
-                LONG_TURN.as_millis(),
             );
         }
     }

@@ -63,7 +63,11 @@ pub fn open(settings: &mut Settings) -> Result<(Started, bool), StartError> {
     let started = match start::open(settings) {
         Ok(started) if is_asked && started.journal.is_some() => return Ok((started, true)),
         Err(error) if is_asked && needs_rebuild(&error) => {
-            log::warn!("{}: {error}", settings.name);
+            let cause = match &error {
+                StartError::Journal(error) => error.without_rebuild_advice(),
+                other => other.to_string(),
+            };
+            log::warn!("{}: {cause}", settings.name);
             let disk = StdDisk::open(&dir).map_err(unusable)?;
             await_approval(settings, &disk, RebuildReason::Unusable).map_err(unusable)?;
             set_aside::put_aside(&dir, &settings.extras.files)
@@ -72,10 +76,10 @@ pub fn open(settings: &mut Settings) -> Result<(Started, bool), StartError> {
             drop(disk);
             start::open(settings)?
         }
-        Err(error @ StartError::Journal(WalError::Damaged { .. })) if settings.repair => {
-            if let Err(reason) = repair(settings, &error) {
+        Err(StartError::Journal(damage @ WalError::Damaged { .. })) if settings.repair => {
+            if let Err(reason) = repair(settings, &damage) {
                 log::warn!("{}: this node can't repair itself: {reason}", settings.name);
-                return Err(error);
+                return Err(damage.into());
             }
             settings.rebuild = true;
             start::open(settings)?
@@ -110,7 +114,7 @@ pub fn mark(config: &ServerConfig) -> io::Result<()> {
     rebuilt::note_name(dir, &config.name)
 }
 
-fn repair(settings: &Settings, damage: &StartError) -> io::Result<()> {
+fn repair(settings: &Settings, damage: &WalError) -> io::Result<()> {
     let dir = &settings.data_dir;
     let keys = KeyFile::load(dir)?.unwrap_or_default();
     if !keys.ring.is_demanded || keys.addresses.is_empty() {
@@ -121,7 +125,8 @@ fn repair(settings: &Settings, damage: &StartError) -> io::Result<()> {
     }
     let disk = StdDisk::open(dir)?;
     await_approval(settings, &disk, RebuildReason::Damaged)?;
-    log::warn!("{}: repairing this node from the others, because of this: {damage}", settings.name);
+    let cause = damage.without_rebuild_advice();
+    log::warn!("{}: repairing this node from its peers, because of this: {cause}", settings.name);
     // The files move within the directory, so that the mark is there at every moment.
     mark(settings)?;
     let old = set_aside::move_aside(dir, &settings.extras.files)?;

@@ -104,7 +104,9 @@ pub(super) async fn dial_member(
             return Ok((opened, found));
         }
         let name = found.name.escape_debug();
-        Err(DialError::Failed(format!("another node is at {address}, {name}")))
+        Err(DialError::Failed(format!(
+            "{address} answers as {name}, but it is another node, or has a new disk"
+        )))
     });
     let socket = dialled.as_ref().ok().map(|(opened, _)| match &opened.talk.stream {
         Stream::Left(socket) => socket,

@@ -105,6 +105,9 @@ fn a_rebuild_and_a_repair_keep_the_role_without_the_flag() {
     fs::remove_file(node.data_dir.join("journal-0000000000000001")).unwrap();
     node.start();
     node.wait_log("repairing this node");
+    let log = node.log();
+    let announcement = log.lines().find(|line| line.contains("repairing this node")).unwrap();
+    assert!(!announcement.contains("--rebuild"), "a repair needs no rebuild: {announcement}");
     wait_ready(node);
     wait_roles(&cluster, "voter voter replica");
     assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "v");

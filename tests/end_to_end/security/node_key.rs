@@ -122,7 +122,7 @@ fn only_the_password_of_an_administrator_admits_a_node() {
     for (user, password, said) in [
         ("default", "", "has no password"),
         ("default", "wrong", "password is wrong"),
-        ("ops", "one", "lacks @admin"),
+        ("ops", "one", "lacks +join"),
     ] {
         let number = cluster.add_joining();
         let node = &mut cluster.nodes[number];

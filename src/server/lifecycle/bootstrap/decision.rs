@@ -265,7 +265,9 @@ fn silence(answers: &[Answer], without: &[String]) -> Option<String> {
     });
     let reasons = reasons.join("; ");
     if 2 * silent.len() >= answers.len() {
-        Some(format!("{reasons}; bootstrapping needs most nodes of --join: start them"))
+        Some(format!(
+            "{reasons}; start every node of --join; even `cachecli found` needs most nodes"
+        ))
     } else if is_forced_elsewhere || silent.iter().all(|it| without.contains(&it.address)) {
         None
     } else {

@@ -1,4 +1,4 @@
-//! Gives the node key to a node that has an administrator's password.
+//! Gives the node key to a node that has the password of a user with the permission `+join`.
 //!
 //! Members store only hashes, so SPAKE2 runs on the hash. It shows the newcomer that the member
 //! knows the hash, and lets neither side test more than one guess for each of its messages. But the
@@ -30,9 +30,9 @@ const DELAY: Duration = Duration::from_millis(50);
 const STEP_TIME: Duration = Duration::from_millis(20);
 
 const NO_PASSWORD: &str = "the cluster requires authentication, and the node has no password: give \
-                           it an administrator's in CACHED_PASSWORD or --password-file";
+                           it that of a user with +join in CACHED_PASSWORD or --password-file";
 
-const WRONG_PASSWORD: &str = "the node's password is wrong, or its user lacks @admin: correct \
+const WRONG_PASSWORD: &str = "the node's password is wrong, or its user lacks +join: correct \
                               CACHED_PASSWORD, --password-file or CACHED_USER";
 
 const UNPROVED: &str = "the cluster has proved neither the key nor the password of the node: name \
