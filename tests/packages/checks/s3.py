@@ -18,8 +18,9 @@ def start_s3(test: unittest.TestCase) -> Path:
     bucket = Path("s3/bucket").resolve()
     bucket.mkdir(parents=True)
     program = Path(os.environ["TARGET"], "servers/rclone/bin/rclone")
-    # Without its cache, the server also shows the files that a test puts into the folder.
-    flags = "--addr=10.0.0.254:9000", "--auth-key=KEY,SECRET", "--dir-cache-time=0s", "--quiet"
+    # The server's cache expires faster than a client starts, so it also shows the files that a test
+    # puts into the folder. With a time of 0, its timer would spin and starve the requests.
+    flags = "--addr=10.0.0.254:9000", "--auth-key=KEY,SECRET", "--dir-cache-time=20ms", "--quiet"
     server = subprocess.Popen([program, "serve", "s3", *flags, "--config=", "s3"])
     test.addCleanup(server.wait)
     test.addCleanup(server.kill)
