@@ -12,6 +12,8 @@ DOCKER_BUILDKIT=0 docker build --quiet --file source/tools/dist/Containerfile \
     --tag dist-a --tag dist-b --tag dist-c source
 expect 'rclone v' docker run --rm --entrypoint rclone dist-a version
 
+# The guest's disk is discarded, so the nodes' logs are the only record of a failure.
+trap '(($? == 0)) || compose logs --tail 30' EXIT
 compose up --detach --no-build
 wait_for cachecli seed --keys 100
 expect dist_a docker inspect --format '{{range .Mounts}}{{.Name}}{{end}}' dist-a-1
