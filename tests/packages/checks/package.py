@@ -79,6 +79,8 @@ class Package(Network):
                 mount -t overlay -o lowerdir=/$folder,upperdir=$folder,workdir=$folder.work layer /$folder
             done
             mount -t tmpfs run /run; mkdir -p /run/systemd/system; rm -f /usr/sbin/policy-rc.d
+            # Otherwise, every call of dpkg indexes the host's man pages, which can take minutes.
+            rm -f /var/lib/man-db/auto-update
             cp {BUILT}/raftcache_{VERSION}_*.deb /run
             install {self.work}/systemctl /usr/bin
             printf '#!/bin/sh\\nexec {self.work}/ssh-"$@"' >/usr/bin/ssh; chmod +x /usr/bin/ssh
