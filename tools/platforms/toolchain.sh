@@ -58,7 +58,7 @@ start_wine() {
     fi
 }
 
-# Ends all processes of that Wine, and of no other.
+# Kills all processes of that Wine, and of no other.
 stop_wine() {
     wineserver --kill || true
     wineserver --wait

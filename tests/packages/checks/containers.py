@@ -362,7 +362,7 @@ class Chart(Cluster):
         self.assertTrue(self.pods["cache-0"].probe("liveness"))
         self.settle("passwordSecret=")
 
-    def test_a_closed_cluster_grows_and_shrinks(self) -> None:
+    def test_a_cluster_with_authentication_grows_and_shrinks(self) -> None:
         self.create_secrets()
         values = "tls.secret=cache-tls,backup.claim=backups"
         self.settle(values)
@@ -401,7 +401,7 @@ class Chart(Cluster):
         [backup] = Path("backups").glob("cache-???.backup")
         self.assertIn("100 keys", run("cachecli", "backup", "--check", backup))
 
-    def test_a_closed_cluster_gains_and_loses_shards(self) -> None:
+    def test_a_cluster_with_authentication_gains_and_loses_shards(self) -> None:
         self.create_secrets()
         values = "tls.secret=cache-tls,backup.claim=backups"
         self.settle(values)
@@ -539,7 +539,7 @@ class Majority(Network):
 
 
 class Compose(Cluster):
-    def test_the_services_found_a_cluster(self) -> None:
+    def test_the_services_bootstrap_a_cluster(self) -> None:
         services = yaml.safe_load(run("docker-compose", "--file", DIST / "compose.yaml", "config"))[
             "services"
         ]

@@ -121,12 +121,12 @@ class Package(Network):
 
     def undo_a_flush(self) -> None:
         self.sh("a", "cachecli set session:1 kept; cachecli flushall")
-        find, rewind, put_back = commands_in(
+        find, rewind, restore = commands_in(
             block("disasters.md", "Data was deleted by mistake", "console")
         )
         wait_for("the flush", lambda: self.sh(*find))
         index = self.sh(*find).split()[0]
-        self.follow([(rewind[0], re.sub(r"\d+", index, rewind[1])), put_back])
+        self.follow([(rewind[0], re.sub(r"\d+", index, rewind[1])), restore])
         self.assertEqual(self.sh("a", "cachecli scan"), "session:1\n")
 
     def serve(self, *words: str) -> None:
@@ -177,7 +177,7 @@ class Package(Network):
         self.wait_for_three_voters()
         self.assertEqual(self.sh("a", "cachecli get session:1"), "kept\n")
 
-    def test_the_commands_of_the_manual_make_and_run_a_closed_cluster(self) -> None:
+    def test_the_commands_of_the_manual_make_and_run_a_secured_cluster(self) -> None:
         self.install()
         a = partial(self.sh, "a")
         self.assertIn(": 100001 keys", a("cachecli backup --check cache.backup"))

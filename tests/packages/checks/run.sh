@@ -9,7 +9,7 @@ for name in "${@:?name a check}"; do
     if [[ $name == clients ]]; then
         bash tests/packages/checks/clients.sh
     else
-        # When the check ends, the system ends all processes of its namespace.
+        # When the check exits, the kernel kills all processes of its namespace.
         unshare --net --mount --pid --mount-proc --kill-child \
             "$TARGET/linters/python/bin/python" -B "tests/packages/checks/$name.py"
     fi

@@ -79,7 +79,7 @@ run_guest() {
     grep -q '^All checks have passed' "$work/output"
 }
 
-# When the script ends, the system ends all processes of its namespace.
+# When the script exits, the kernel kills all processes of its namespace.
 run_kubernetes() {
     run_build_stage
     mkdir "$work/kubernetes"

@@ -20,7 +20,7 @@ for name in $(compgen -e | grep -Ei '^AWS_|_PROXY$'); do unset "$name"; done
 # shellcheck source=tests/packages/hosts/expect.sh
 source "$here/../expect.sh"
 
-# start PROGRAM ARGUMENT…: runs a server until this script ends.
+# start PROGRAM ARGUMENT…: runs a server until this script exits.
 start() { "$@" &>"$logs/$1" </dev/null & }
 
 create_network() {
@@ -39,7 +39,7 @@ create_network() {
     mount --bind resolv.conf /etc/resolv.conf
 }
 
-# All parts of Kubernetes share one certificate, which has all rights.
+# All parts of Kubernetes share one certificate, which has all permissions.
 create_credentials() {
     local new=(openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc)
     "${new[@]}" -subj /CN=authority -keyout ca.key -out ca.crt
@@ -82,7 +82,7 @@ start_machines() {
     mkdir memory
     mount -t tmpfs -o size=15G memory memory
     mke2fs -q -t ext4 -d job job.disk 2G >/dev/null
-    # A kernel keeps its memory in TMPDIR, and signals its whole process group when it ends.
+    # A kernel keeps its memory in TMPDIR, and signals its whole process group when it exits.
     for number in "${machines[@]}"; do
         TMPDIR=$PWD/memory setsid linux.uml mem=5G \
             "ubd0=root$number.cow,$TARGET/hosts/disk" "ubd1=job$number.cow,job.disk" \

@@ -1,4 +1,4 @@
-"""A client of the chart's service, which uses the password and the authority in the current folder.
+"""A client of the chart's service, which uses the password and the CA in the current folder.
 
 `writes.py write` writes until it gets SIGTERM, and adds each acknowledged key to the file
 `acknowledged`. `writes.py verify` fails unless the cluster has all of those keys.
