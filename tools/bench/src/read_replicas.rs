@@ -49,12 +49,27 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let flags = ["--snapshot-log-bytes", "8mb", "--segment-bytes", "8mb"];
     let mut cluster =
         Cluster::start(&settings.binaries, &settings.dir.join("replicas"), 3, &flags)?;
-    cluster.server.run_all(&filling(0..settings.keys, STORED_BYTES))?;
+    fill_until_compacted(settings, &cluster)?;
     cluster.wait_until_ready()?;
     let follower = (cluster.server.leader + 1) % 3;
     cluster.server.nodes[follower].kill();
     let states = [State::Paused, State::Distant, State::Fetching];
     states.into_iter().map(|state| measure_row(settings, &mut cluster, state)).collect()
+}
+
+/// Writes all keys, and repeats that until the leader has deleted the start of its log. Before that,
+/// a new node would catch up without a snapshot.
+fn fill_until_compacted(settings: &Settings, cluster: &Cluster) -> Outcome<()> {
+    let server = &cluster.server;
+    let began = Instant::now();
+    while began.elapsed() < PATIENCE {
+        server.run_all(&filling(0..settings.keys, STORED_BYTES))?;
+        // A node keeps its log since the older of its two newest snapshots.
+        if metric(server.addresses[server.leader], "raftcache_snapshots_written_total")? >= 2 {
+            return Ok(());
+        }
+    }
+    Err(format!("the leader hasn't written two snapshots within {PATIENCE:?}").into())
 }
 
 fn measure_row(settings: &Settings, cluster: &mut Cluster, state: State) -> Outcome<Row> {
@@ -105,8 +120,11 @@ fn median_us(
     let (began, mut medians) = (Instant::now(), Vec::new());
     while medians.is_empty() || !is_over(began.elapsed()) {
         let tally = run(server.speaks, &[server.addresses[server.leader]], &work)?;
-        if !tally.errors.is_empty() || began.elapsed() > PATIENCE {
+        if !tally.errors.is_empty() {
             return Err(format!("the measurement has failed; errors: {:?}", tally.errors).into());
+        }
+        if began.elapsed() > PATIENCE {
+            return Err(format!("the read replica has no snapshot after {PATIENCE:?}").into());
         }
         medians.push(tally.writes.value_at_quantile(0.5) as f64 / 1000.0);
     }
