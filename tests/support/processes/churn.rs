@@ -16,6 +16,10 @@ use super::{Cluster, Node, PATIENCE, User, eventually};
 /// Number of keys that are written or read in one batch.
 const AT_ONCE: usize = 500;
 
+/// The most bytes of values in one batch. On a busy machine, a batch of several MB takes longer
+/// than a short request timeout every time that it is sent.
+const BATCH_BYTES: usize = 256 << 10;
+
 /// Flags for files so small that they are compacted within a test.
 pub const COMPACTING: [&str; 4] = ["--segment-bytes", "200000", "--snapshot-log-bytes", "200000"];
 
@@ -47,7 +51,8 @@ impl Data {
 
     /// Splits the keys into batches.
     fn numbers(&self) -> impl Iterator<Item = std::ops::Range<usize>> {
-        let (keys, step) = (self.keys, AT_ONCE.min((4 << 20) / self.value_bytes.max(1)).max(1));
+        let keys = self.keys;
+        let step = (BATCH_BYTES / self.value_bytes.max(1)).clamp(1, AT_ONCE);
         (0..keys).step_by(step).map(move |from| from..keys.min(from + step))
     }
 
