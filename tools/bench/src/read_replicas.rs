@@ -61,15 +61,16 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
 /// a new node would catch up without a snapshot.
 fn fill_until_compacted(settings: &Settings, cluster: &Cluster) -> Outcome<()> {
     let server = &cluster.server;
-    let began = Instant::now();
-    while began.elapsed() < PATIENCE {
+    let fill_and_count_snapshots = || {
         server.run_all(&filling(0..settings.keys, STORED_BYTES))?;
-        // A node keeps its log since the older of its two newest snapshots.
-        if metric(server.addresses[server.leader], "raftcache_snapshots_written_total")? >= 2 {
-            return Ok(());
-        }
-    }
-    Err(format!("the leader hasn't written two snapshots within {PATIENCE:?}").into())
+        metric(server.addresses[server.leader], "raftcache_snapshots_written_total")
+    };
+    // A node keeps its log since the older of its two newest snapshots.
+    wait_for("the leader's second snapshot", || match fill_and_count_snapshots() {
+        Ok(0 | 1) => None,
+        Ok(_) => Some(Ok(())),
+        Err(error) => Some(Err(error)),
+    })?
 }
 
 fn measure_row(settings: &Settings, cluster: &mut Cluster, state: State) -> Outcome<Row> {
