@@ -81,22 +81,39 @@ impl Logs {
 
     /// Checks a write of a node. `log_time_ms` is the log time up to which it had applied entries.
     pub fn check_write(&mut self, node: NodeId, write: &DiskWrite, log_time_ms: u64) {
-        let held = self.held.entry(node).or_default();
         if let Some(base) = &write.base {
-            // Entries behind the snapshot stay if they continue it.
-            match held.get(&base.last.index.0) == Some(&base.last) {
-                true => *held = held.split_off(&base.last.index.0),
-                false => *held = BTreeMap::from([(base.last.index.0, base.last)]),
-            }
+            self.install_snapshot(node, base.last);
         }
         self.append(node, &write.entries, log_time_ms);
-        // Replaced entries may be lost as soon as the disk gets the write.
-        let held = &self.held[&node];
-        let first = write.entries.first().map_or(u64::MAX, |entry| entry.id.index.0);
+        if let Some(first) = write.entries.first() {
+            self.allow_loss_from(node, first.id.index.0);
+        }
+    }
+
+    /// Notes that a node's log now begins with a snapshot, which ends with the entry `last`.
+    fn install_snapshot(&mut self, node: NodeId, last: EntryId) {
+        let index = last.index.0;
+        let own_entry = self.held.entry(node).or_default().get(&index).copied();
+        // A snapshot is committed, so a log that conflicts with it can never be, from there on.
+        if own_entry.is_some_and(|own| own != last) {
+            self.allow_loss_from(node, index);
+        }
+        // Entries behind the snapshot stay if they continue it.
+        let held = self.held.entry(node).or_default();
+        match own_entry == Some(last) {
+            true => *held = held.split_off(&index),
+            false => *held = BTreeMap::from([(index, last)]),
+        }
+    }
+
+    /// Notes that a write replaces a node's entries from the index `first` on. They may be lost as
+    /// soon as the disk gets the write.
+    fn allow_loss_from(&mut self, node: NodeId, first: u64) {
         if let Some(last) = self.acknowledged.get_mut(&node)
             && last.index.0 >= first
         {
-            *last = held.range(..first).next_back().map_or(EntryId::ZERO, |(_, &id)| id);
+            let before = self.held[&node].range(..first).next_back();
+            *last = before.map_or(EntryId::ZERO, |(_, &id)| id);
         }
     }
 

@@ -539,6 +539,11 @@ fn a_cluster_may_form_late_if_the_snapshot_for_its_last_node_keeps_arriving() {
 }
 
 #[test]
+fn a_snapshot_may_replace_the_longer_log_of_a_former_leader_just_before_a_crash() {
+    assert!(!run(2_001_798_755_131_584, false).failed);
+}
+
+#[test]
 fn a_seed_always_gives_the_same_run() {
     for seed in [4711, SHARD_SEEDS + 4, LOAD_SEEDS + 3] {
         println!("seed {seed}");
