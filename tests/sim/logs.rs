@@ -93,17 +93,18 @@ impl Logs {
     /// Notes that a node's log now begins with a snapshot, which ends with the entry `last`.
     fn install_snapshot(&mut self, node: NodeId, last: EntryId) {
         let index = last.index.0;
-        let own_entry = self.held.entry(node).or_default().get(&index).copied();
-        // A snapshot is committed, so a log that conflicts with it can never be, from there on.
-        if own_entry.is_some_and(|own| own != last) {
-            self.allow_loss_from(node, index);
-        }
-        // Entries behind the snapshot stay if they continue it.
         let held = self.held.entry(node).or_default();
-        match own_entry == Some(last) {
-            true => *held = held.split_off(&index),
-            false => *held = BTreeMap::from([(index, last)]),
+        match held.get(&index) {
+            // The entries after the snapshot continue it, so they stay.
+            Some(&own) if own == last => {
+                *held = held.split_off(&index);
+                return;
+            }
+            // The snapshot is committed, so the entries that conflict with it never will be.
+            Some(_) => self.allow_loss_from(node, index),
+            None => {}
         }
+        self.held.insert(node, BTreeMap::from([(index, last)]));
     }
 
     /// Notes that a write replaces a node's entries from the index `first` on. They may be lost as
