@@ -1,6 +1,12 @@
-//! Completes addresses whose host or port is unspecified, such as `:3001` or `0.0.0.0:3001`.
+//! Completes addresses whose host or port is unspecified, such as `:3001` or `0.0.0.0:3001`. [`Url`]
+//! reads the addresses that users write.
+
+mod url;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+
+pub(crate) use url::with_brackets;
+pub use url::{CLIENT_PORT, Scheme, Url, UrlError};
 
 /// Fills in `ip` if the address has no host, or an unspecified one such as `0.0.0.0`.
 pub fn with_host(address: &str, ip: IpAddr) -> String {

@@ -755,3 +755,39 @@ fn a_variable_that_is_nearly_known_gets_a_warning_without_its_value() {
         assert_eq!(stderr_with(name), "", "{name}");
     }
 }
+
+#[test]
+fn a_url_chooses_the_database_and_is_never_overruled() {
+    let fakes = cluster(1);
+    let url = |path: &str| format!("redis://{}{path}", fakes[0].address);
+    let at = |addresses: &str, args: &[&str]| run_with(command(addresses, args), b"");
+
+    assert_eq!(at(&url("/3"), &["set", "k", "v"]).code, 0);
+    assert_eq!(at(&url(""), &["get", "k"]).code, 1);
+    assert_eq!(at(&url(""), &["get", "k", "--db", "3"]).stdout, "v\n");
+    assert_eq!(at(&url("/3"), &["get", "k", "--db", "3"]).stdout, "v\n");
+
+    for (addresses, args) in [
+        (url("/3"), &["del", "k", "--db", "0"][..]),
+        (url("/3,") + &url("/4"), &["del", "k"]),
+        (url("/16"), &["del", "k"]),
+        (url("/259"), &["del", "k"]),
+        (url("?db=3"), &["del", "k"]),
+        (url("/3"), &["flushall"]),
+    ] {
+        assert_eq!(at(&addresses, args).code, 2, "{addresses} {args:?}");
+    }
+    assert_eq!(at(&url("/3"), &["get", "k"]).stdout, "v\n");
+}
+
+#[test]
+fn dash_p_is_the_port_before_the_command_and_data_after_it() {
+    let fakes = cluster(1);
+    let (_reserved, other) = unused_address();
+    let (_, port) = fakes[0].address.rsplit_once(':').unwrap();
+    let stdout = |args: &[&str]| run_with(command(&other, args), b"").stdout;
+
+    assert_eq!(stdout(&["-p", port, "set", "k", "-p"]), "OK\n");
+    assert_eq!(stdout(&[&format!("-p{port}"), "get", "k"]), "-p\n");
+    assert_eq!(stdout(&["-p", port, "--db", "0", "mget", "k", "-p", "--output=raw"]), "k\t-p\n");
+}

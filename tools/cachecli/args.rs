@@ -9,13 +9,14 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{
     Arg, ArgMatches, Args as Group, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
 };
-use raftcache::client::{Trust, without_scheme};
+use raftcache::client::Trust;
 use raftcache::command_line;
 use raftcache::format::LONG_VERSION;
 use raftcache::request::operation;
 use raftcache::server::config::variables;
 use raftcache::units::{self, duration};
 
+use crate::addresses::{self, Endpoint, List, list, node};
 use crate::backup::Backup;
 use crate::cert::Cert;
 use crate::export::Export;
@@ -23,11 +24,6 @@ use crate::import::Import;
 use crate::login::{Login, LoginFlags};
 use crate::passwd::Passwd;
 use crate::{data_words, import, login, shards};
-
-/// The port of an address that names none. It is the default of `cached --listen`.
-const DEFAULT_PORT: u16 = 3001;
-
-const NO_LOGIN: &str = "an address has no login: use --user and CACHECLI_PASSWORD";
 
 /// The variables that are read by name.
 const VARIABLES_WITHOUT_FLAG: [&str; 5] = [
@@ -42,6 +38,12 @@ const VARIABLES_WITHOUT_FLAG: [&str; 5] = [
 #[derive(Debug, Parser)]
 #[command(name = "cachecli", version = LONG_VERSION)]
 pub struct Args {
+    /// The port, before the command as in redis-cli
+    ///
+    /// It replaces the port of each address.
+    // After the command, `-p` may be data, so this option isn't global.
+    #[arg(short)]
+    port: Option<u16>,
     #[command(flatten)]
     pub options: Options,
     /// Whether the command's data looks like a login of `redis-cli`.
@@ -61,54 +63,12 @@ impl Args {
         let arranged = data_words::arrange(&program, std::env::args_os().collect())?;
         let mut args: Self = command_line::parse(crate::help::arrange(program), &arranged.args)?;
         args.may_have_password = arranged.may_have_password;
-        args.options.addr = args.options.address_lists.concat();
-        args.options.db = args.options.chosen_db.unwrap_or(0);
+
+        let endpoints = args.options.address_lists.concat();
+        addresses::apply(&endpoints, args.port, &mut args.options)
+            .map_err(|reason| clap::Error::raw(ErrorKind::ArgumentConflict, reason + "\n"))?;
         Ok(args)
     }
-}
-
-/// Returns the rest of an address whose scheme asks for TLS.
-pub fn without_tls_scheme(text: &str) -> Option<&str> {
-    text.strip_prefix("rediss://").or(text.strip_prefix("https://"))
-}
-
-/// Reads `HOST:PORT`, `HOST`, `:PORT`, `PORT`, or a URL of one of them.
-pub fn address(text: &str) -> Result<String, String> {
-    if let Some(rest) = without_tls_scheme(text) {
-        return Ok(format!("rediss://{}", address(rest)?));
-    }
-    if text.contains(['@', '?']) {
-        return Err(NO_LOGIN.to_owned());
-    }
-    let host = without_scheme(text);
-    let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    let has_none = !host.is_empty() && (!host.contains(':') || host.ends_with(']'));
-    match (has_port, has_none) {
-        (true, _) => Ok(text.to_owned()),
-        _ if host.parse::<u16>().is_ok() => Ok(format!("127.0.0.1:{host}")),
-        (_, true) => Ok(format!("{host}:{DEFAULT_PORT}")),
-        _ => Err("write HOST:PORT, like 127.0.0.1:3001".to_owned()),
-    }
-}
-
-/// Reads the name or address of a node. A password in it would show in replies and in logs.
-fn node(text: &str) -> Result<String, String> {
-    let has_login = text.split_once(':').is_some_and(|(_, rest)| rest.contains(['@', '?']));
-    if has_login { Err(NO_LOGIN.to_owned()) } else { Ok(text.to_owned()) }
-}
-
-/// The elements of one value of an option. The name keeps clap from taking them for several values.
-type List = Vec<String>;
-
-/// Reads a list of addresses, each with the function `element`.
-fn list(text: &str, element: fn(&str) -> Result<String, String>) -> Result<List, String> {
-    // The list is also checked as a whole, because a password may contain a comma or a space.
-    node(text)?;
-    let elements = command_line::split_list(text).map(element).collect::<Result<List, _>>()?;
-    if elements.is_empty() {
-        return Err("write HOST:PORT, like 127.0.0.1:3001".to_owned());
-    }
-    Ok(elements)
 }
 
 /// Keys and values may be any bytes that the shell can pass, not only UTF-8.
@@ -122,16 +82,16 @@ pub struct Options {
     /// Client addresses of nodes, with commas or spaces
     ///
     /// Any node serves any command; if one fails, the next is tried. Without a port it is 3001; a
-    /// port alone is on this machine.
+    /// port alone is on this machine. A URL such as redis://HOST:PORT/2 also chooses the database.
     #[arg(
         long = "addr",
         global = true,
         env = "CACHECLI_ADDR",
         value_name = "ADDR",
-        value_parser = |text: &str| list(text, address),
+        value_parser = |text: &str| list(text, Endpoint::parse),
         default_value = "127.0.0.1:3001"
     )]
-    address_lists: Vec<List>,
+    address_lists: Vec<List<Endpoint>>,
     /// The addresses of all those lists.
     #[arg(skip)]
     pub addr: Vec<String>,
@@ -401,7 +361,7 @@ pub enum Command {
         /// Addresses of that list, with commas or spaces. Their nodes must never have held data
         #[arg(long, required = true, value_name = "HOST:PORT")]
         #[arg(value_parser = |text: &str| list(text, node))]
-        without: Vec<List>,
+        without: Vec<List<String>>,
         /// Don't ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -599,23 +559,6 @@ mod tests {
     fn the_definition_is_consistent() {
         Args::command().debug_assert();
         Line::command().debug_assert();
-    }
-
-    #[test]
-    fn an_address_needs_no_port() {
-        for (text, expected) in [
-            ("cache1", "cache1:3001"),
-            ("[::1]", "[::1]:3001"),
-            ("http://cache1/", "cache1:3001"),
-            (":3002", ":3002"),
-            ("3002", "127.0.0.1:3002"),
-            ("http://cache1:80/", "http://cache1:80/"),
-        ] {
-            assert_eq!(address(text), Ok(expected.to_owned()), "{text}");
-        }
-        for wrong in ["", "cache1:", "cache1:99999", "::1:x", "rediss://app:secret@cache1:1"] {
-            assert!(address(wrong).is_err(), "{wrong}");
-        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use raftcache::request::{
 };
 use serde_json::{Value, json};
 
-use crate::args::{Command, Options, Output, TlsPolicy, Words, without_tls_scheme};
+use crate::args::{Command, Options, Output, TlsPolicy, Words};
 use crate::failover::KnownMembers;
 use crate::output::{self, Shown, item_json};
 use crate::{
@@ -459,11 +459,6 @@ impl Options {
 
     /// Loads the login, and the CAs if an option or the scheme of an address asks for TLS.
     pub fn prepare(&mut self) -> Result<(), Failure> {
-        for address in &mut self.addr {
-            if let Some(rest) = without_tls_scheme(address) {
-                (*address, self.tls) = (rest.to_owned(), true);
-            }
-        }
         let named = self.tls_ca.as_ref().map(Trust::authority);
         self.trust = named.or_else(|| self.tls.then(Trust::system)).transpose()?;
         self.login = self.login_flags.load()?;

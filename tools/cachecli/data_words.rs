@@ -35,8 +35,7 @@ pub struct Arranged {
 /// take for short options. Refuses a line in which `-h` could be a key or a request for help.
 pub fn arrange(program: &Command, mut args: Vec<OsString>) -> Result<Arranged, clap::Error> {
     let unchanged = |args| Ok(Arranged { args, may_have_password: false });
-    let start = usize::from(!program.is_no_binary_name_set());
-    let Some(&name_at) = word_positions(&[program], &args, start).first() else {
+    let Some(name_at) = command_position(program, &args) else {
         return unchanged(args);
     };
     if program.find_subcommand(&args[name_at]).is_none() && is_call(&args[name_at]) {
@@ -59,6 +58,20 @@ pub fn arrange(program: &Command, mut args: Vec<OsString>) -> Result<Arranged, c
     let may_have_password = words[first_dash..words.len() - 1].contains(&OsStr::new("-a"));
     let args = with_separator(&[program, command], &args, positions[first_dash]);
     Ok(Arranged { args, may_have_password })
+}
+
+/// The position of the command's name. Besides long options, `-p PORT` may come before it.
+fn command_position(program: &Command, args: &[OsString]) -> Option<usize> {
+    let start = usize::from(!program.is_no_binary_name_set());
+    let mut positions = word_positions(&[program], args, start).into_iter();
+    loop {
+        let at = positions.next()?;
+        if args[at] == "-p" {
+            positions.next();
+        } else if !args[at].as_encoded_bytes().starts_with(b"-p") {
+            return Some(at);
+        }
+    }
 }
 
 fn is_call(name: &OsStr) -> bool {

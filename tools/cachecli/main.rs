@@ -10,6 +10,7 @@
 mod stderr;
 
 mod across;
+mod addresses;
 mod args;
 mod backup;
 mod bench;

@@ -21,7 +21,7 @@ mod show;
 
 pub use orders::{client_of, hold, map_at, overview_at};
 
-use crate::args::address;
+use crate::addresses::address;
 use crate::commands::{Failure, Outcome, Session};
 
 #[derive(Debug, Clone, clap::Subcommand)]

@@ -1,7 +1,6 @@
-//! Reads the addresses in flags.
+//! Checks that the addresses in flags have the parts that each flag needs, and no others.
 
-use crate::address::has_password;
-use crate::client::without_scheme;
+use crate::address::{CLIENT_PORT, Url, has_password};
 use crate::command_line::split_list;
 use crate::raft::Membership;
 
@@ -48,44 +47,51 @@ pub fn refuse_password(flag: &str, addresses: &str) -> Result<(), String> {
 
 /// Reads an address to join, which may be written as a URL. Without a port it has the default
 /// one, as in `cachecli --addr`.
-pub fn parse_join_address(address: &str) -> Result<String, String> {
-    let address = without_scheme(address);
-    if address.contains("://") {
-        return Err(format!("--join: {address:?} is not HOST:PORT; only http:// may precede it"));
+pub fn parse_join_address(text: &str) -> Result<String, String> {
+    const FLAG: &str = "--join";
+    let mut url = parse_url(FLAG, text)?;
+    if url.host == "0.0.0.0" {
+        url.host.clear();
     }
-    // A number alone is a port without its host, and gets an error that says so.
-    let is_number = address.bytes().all(|byte| byte.is_ascii_digit());
-    let lacks_port = address.ends_with(']') || (!address.contains(':') && !is_number);
-    let port = if lacks_port { ":3001" } else { "" };
-    let address = parse_address("--join", &format!("{address}{port}"))?;
-    Ok(match address.strip_prefix("0.0.0.0:").or(address.strip_prefix(':')) {
-        Some(port) => format!("127.0.0.1:{port}"),
-        None => address,
-    })
+
+    let address = url.plain_address().map_err(|error| invalid(FLAG, text, error))?;
+    check_length(FLAG, address)
 }
 
 /// Checks that an address is `HOST:PORT`. The host may be empty, which means all addresses of this
 /// machine. An IPv6 address gets its brackets.
-pub fn parse_address(flag: &str, address: &str) -> Result<String, String> {
-    refuse_password(flag, address)?;
-    let wrong = |advice: String| format!("{flag}: {address:?} is not HOST:PORT; {advice}");
-    let is_port = |text: &str| text.parse::<u16>().is_ok();
-    let (host, port) = address.rsplit_once(':').ok_or_else(|| {
-        let default = if flag.starts_with("--peer") { 4001 } else { 3001 };
-        wrong(match is_port(address) {
-            true => format!("write 127.0.0.1:{address}, for example"),
-            false => format!("add a port, as in {address}:{default}"),
-        })
-    })?;
-    if !is_port(port) {
-        return Err(wrong("a port is a number up to 65535".to_owned()));
+pub fn parse_address(flag: &str, text: &str) -> Result<String, String> {
+    let Url { scheme, login, host, port, .. } = parse_url(flag, text)?;
+    if scheme.is_some() || login.is_some() {
+        return Err(invalid(flag, text, "this flag takes no URL"));
     }
-    if address.len() > Membership::TEXT_LIMIT_BYTES {
-        return Err(format!(
-            "{flag}: the address is too long, the maximum is {} bytes",
-            Membership::TEXT_LIMIT_BYTES
-        ));
+
+    let Some(port) = port else {
+        let usual = if flag.starts_with("--peer") { 4001 } else { CLIENT_PORT };
+        return Err(invalid(flag, text, format!("add a port, as in {host}:{usual}")));
+    };
+    check_length(flag, format!("{host}:{port}"))
+}
+
+fn parse_url(flag: &str, text: &str) -> Result<Url, String> {
+    refuse_password(flag, text)?;
+
+    // A node doesn't guess the host of a port, because `a:3001,3002` hardly means this machine.
+    if text.parse::<u16>().is_ok() {
+        return Err(invalid(flag, text, format!("write 127.0.0.1:{text}, for example")));
     }
-    let lacks_brackets = host.contains(':') && !host.starts_with('[');
-    Ok(if lacks_brackets { format!("[{host}]:{port}") } else { address.to_owned() })
+    Url::parse(text).map_err(|error| invalid(flag, text, error))
+}
+
+fn invalid(flag: &str, text: &str, advice: impl std::fmt::Display) -> String {
+    format!("{flag}: {text:?} is not HOST:PORT; {advice}")
+}
+
+/// Refuses an address that the cluster couldn't store.
+fn check_length(flag: &str, address: String) -> Result<String, String> {
+    let limit = Membership::TEXT_LIMIT_BYTES;
+    if address.len() > limit {
+        return Err(format!("{flag}: the address is too long, the maximum is {limit} bytes"));
+    }
+    Ok(address)
 }

@@ -278,7 +278,10 @@ mod tests {
     #[test]
     fn join_addresses_may_be_urls() {
         let join = |value| parse(&["--join", value]).unwrap().join;
-        assert_eq!(join("a:1,http://b:2/"), ["a:1", "b:2"]);
+        assert_eq!(join("a:1,http://b:2/,redis://c:3"), ["a:1", "b:2", "c:3"]);
+        for wrong in ["redis://a:1/2", "rediss://a:1"] {
+            assert!(parse(&["--join", wrong]).unwrap_err().contains("write only HOST:PORT"));
+        }
         assert_eq!(join(":3001"), ["127.0.0.1:3001"]);
         assert_eq!(join("a,10.0.0.1,[::1]"), ["a:3001", "10.0.0.1:3001", "[::1]:3001"]);
         assert!(parse(&["--join", "3001"]).unwrap_err().contains("--join"));

@@ -9,6 +9,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use percent_encoding::percent_decode_str;
+use raftcache::address::{Scheme, Url};
 use raftcache::client::{Error, Trust, dialled};
 use raftcache::command_line;
 
@@ -95,28 +96,23 @@ pub struct Server {
 
 impl Server {
     /// Reads `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`. Returns `None` for the name of a file.
-    pub fn parse(url: &str, plan: &Import) -> Result<Option<Self>, Failure> {
+    pub fn parse(text: &str, plan: &Import) -> Result<Option<Self>, Failure> {
+        const REDIS_PORT: u16 = 6379;
+        if !text.contains("://") {
+            return Ok(None);
+        }
+
         let wrong = || Failure::Usage("write the source as redis://USER:PASSWORD@HOST:PORT".into());
-        let asks_for_tls = plan.source_ca.is_some() || plan.source_cert.is_some();
-        let (trust, rest) = match url.split_once("://") {
-            None => return Ok(None),
-            Some(("redis" | "valkey", rest)) if !asks_for_tls => (None, rest),
-            Some(("redis" | "rediss" | "valkey" | "valkeys", rest)) => {
-                (Some(trust_of(plan)?), rest)
-            }
-            Some(_) => return Err(wrong()),
-        };
-        let (login, host) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (host, db) = match host.split_once('/') {
-            None => (host, None),
-            Some((host, "")) => (host, None),
-            Some((host, db)) => (host, Some(db.parse().map_err(|_| wrong())?)),
-        };
-        let address = match host.rsplit_once(':').filter(|_| !host.ends_with(']')) {
-            _ if host.is_empty() || host.contains('?') => return Err(wrong()),
-            Some((_, port)) => port.parse::<u16>().map(|_| host.to_owned()).map_err(|_| wrong())?,
-            None => format!("{host}:6379"),
-        };
+        let url = Url::parse(text).map_err(|_| wrong())?;
+        if url.scheme != Some(Scheme::Redis) || url.host.is_empty() {
+            return Err(wrong());
+        }
+        let address = url.address(REDIS_PORT);
+
+        let is_tls = url.is_tls || plan.source_ca.is_some() || plan.source_cert.is_some();
+        let trust = if is_tls { Some(trust_of(plan)?) } else { None };
+
+        let login = url.login.as_deref().unwrap_or_default();
         let decode = |text| percent_decode_str(text).collect::<Vec<u8>>();
         let variable = command_line::variable(SOURCE_PASSWORD);
         let login = match (login.split_once(':'), variable) {
@@ -125,7 +121,7 @@ impl Server {
             (None, None) => [Vec::new(), decode(login)],
         };
         let login = login.into_iter().skip_while(Vec::is_empty).collect();
-        Ok(Some(Self { address, db, trust, login, sentinels: None, wanted: None }))
+        Ok(Some(Self { address, db: url.db, trust, login, sentinels: None, wanted: None }))
     }
 
     /// A node of the cluster itself, whose keys are read for a comparison.

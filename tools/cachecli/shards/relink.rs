@@ -15,7 +15,8 @@ use tokio::time::sleep;
 use super::contact::Contact;
 use super::orders::{PATIENCE, PAUSE, client_of, order_once};
 use super::refused;
-use crate::args::{Options, address};
+use crate::addresses::address;
+use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
 use crate::output::{Shown, size};
 
