@@ -57,6 +57,8 @@ pub struct Raft {
     pub(super) abstains: bool,
     /// Number of elections that this node has started since the process started.
     pub(super) elections: u64,
+    /// The last term whose leader this node has logged as a follower.
+    logged_term: Option<Term>,
     invariants: Invariants,
 }
 
@@ -66,7 +68,15 @@ impl Raft {
         let core = Core::new(config, recovered, now);
         let role = Role::Follower(Follower::default());
         let invariants = Invariants::default();
-        Self { core, role, fault: None, abstains: false, elections: 0, invariants }
+        Self {
+            core,
+            role,
+            fault: None,
+            abstains: false,
+            elections: 0,
+            logged_term: None,
+            invariants,
+        }
     }
 
     /// Handles a message from another node.
@@ -174,7 +184,18 @@ impl Raft {
                 return false;
             }
         }
+
+        self.log_new_leader(from);
         true
+    }
+
+    /// Logs the leader once per term. A node that joins waits until it knows the leader's name.
+    fn log_new_leader(&mut self, leader: NodeId) {
+        let term = self.core.term();
+        if self.logged_term != Some(term) && self.core.membership().get(leader).is_some() {
+            self.logged_term = Some(term);
+            log::info!("the leader is {} (term {term})", self.core.name_of(leader));
+        }
     }
 
     /// Appends a command to the log. [`Raft::next_committed`] returns its entry once it is

@@ -12,6 +12,9 @@ impl Raft {
     /// some entries and votes, but applies nothing and doesn't lead.
     pub fn set_loading(&mut self, now: Time, is_loading: bool) {
         self.core.is_loading = is_loading;
+        if is_loading && matches!(self.role, Role::Leader(_)) {
+            log::info!("{} stops leading, because it loads a snapshot", self.core.own_name());
+        }
         if is_loading && !matches!(self.role, Role::Follower(_)) {
             self.become_follower(now, self.core.term(), None);
         }

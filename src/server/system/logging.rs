@@ -61,7 +61,8 @@ pub fn start(level: LevelFilter, path: Option<PathBuf>) -> io::Result<()> {
     let target = Target::Pipe(Box::new(ToQueue { since: Instant::now(), waited: Duration::ZERO }));
     // The logger takes every message, so that CONFIG SET has to change only the level of `log`.
     let mut logger = env_logger::Builder::new();
-    logger.filter_level(LevelFilter::Trace).format_target(false).target(target).init();
+    logger.format_timestamp_millis().format_target(false);
+    logger.filter_level(LevelFilter::Trace).target(target).init();
     log::set_max_level(level);
     Ok(())
 }
@@ -164,8 +165,10 @@ fn own_line(message: &str) -> String {
     format!("[{} WARN ] {message}\n", now())
 }
 
-fn now() -> jiff::Timestamp {
-    jiff::Timestamp::from_second((os::now().wall_ms / 1000).cast_signed()).unwrap_or_default()
+/// The time in RFC 3339, with milliseconds.
+fn now() -> String {
+    let time = jiff::Timestamp::from_millisecond(os::now().wall_ms.cast_signed());
+    format!("{:.3}", time.unwrap_or_default())
 }
 
 /// Converts whole lines. An indented one continues its message. One without a time and a level is
@@ -175,7 +178,7 @@ fn to_json(text: &str) -> String {
     for line in text.replace("\n    ", " ").lines() {
         let head = line.strip_prefix('[').and_then(|rest| rest.split_once("] "));
         let parts = head.and_then(|(head, message)| Some((head.split_once(' ')?, message)));
-        let now = now().to_string();
+        let now = now();
         let ((time, level), message) = parts.unwrap_or(((&now, "error"), line));
         let level = level.trim().to_ascii_lowercase();
         json += &format!(

@@ -56,3 +56,42 @@ fn a_log_that_is_not_read_loses_lines_but_does_not_stop_the_node() {
     drop(child.stdin.take());
     child.wait().expect("the node exits when its input is closed");
 }
+
+#[test]
+fn each_node_logs_each_leader_and_a_leader_why_it_stops() {
+    let mut cluster = Cluster::of(3, &[]);
+    let wait_until_logged = |cluster: &Cluster| {
+        let leader = cluster.wait_leader();
+        let status = cluster.nodes[leader].user().status().unwrap();
+        let line = format!("the leader is {} (term {})", status.name, status.term);
+        for follower in [1, 2].map(|step| &cluster.nodes[(leader + step) % 3]) {
+            follower.wait_log(&line);
+            assert_eq!(follower.log().matches(&line).count(), 1);
+        }
+        leader
+    };
+
+    // The leader sleeps through an election.
+    let first = wait_until_logged(&cluster);
+    cluster.nodes[first].pause();
+    cluster.wait_serving((first + 1) % 3);
+    cluster.nodes[first].resume();
+    cluster.nodes[first].wait_log("stops leading, because ");
+
+    let second = wait_until_logged(&cluster);
+    assert!(cluster.nodes[second].sigterm().success());
+    cluster.nodes[second].wait_log("stops leading, because it has asked node");
+}
+
+#[test]
+fn times_are_rfc_3339_with_milliseconds() {
+    for (format, before_time) in [("text", "["), ("json", r#""time":""#)] {
+        let cluster = Cluster::one(&["--log-format", format]);
+        cluster.nodes[0].wait_log("serving on");
+
+        let log = cluster.nodes[0].log();
+        let (_, rest) = log.split_once(before_time).unwrap();
+        let time = rest.split([' ', '"']).next().unwrap();
+        assert_eq!(time, format!("{:.3}", time.parse::<jiff::Timestamp>().unwrap()));
+    }
+}
