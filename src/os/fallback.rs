@@ -17,6 +17,11 @@ pub const CLOCK_COUNTS_SLEEP: bool = false;
 
 pub const LIST_LISTENERS: &str = "netstat -an";
 
+/// Does nothing, because an accepted socket has all keepalive settings of its listener.
+pub fn inherit_keep_alive(_listener: &SockRef<'_>, _accepted: &SockRef<'_>) -> io::Result<()> {
+    Ok(())
+}
+
 /// The microseconds since the first call, plus one.
 pub fn monotonic_micros() -> u64 {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);

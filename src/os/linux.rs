@@ -101,16 +101,14 @@ pub fn return_blocks_at_once(block_bytes: usize) {
 pub fn return_blocks_at_once(_block_bytes: usize) {}
 
 /// Returns all memory to the system that the allocator holds but doesn't use.
-#[cfg(target_env = "gnu")]
 pub fn return_free_memory() {
     // SAFETY: the call takes a number and no pointer, and may run beside other threads.
-    unsafe { libc::malloc_trim(0) };
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0)
+    };
     mimalloc::collect(true);
 }
-
-/// Other allocators return memory by themselves, or can't be asked to.
-#[cfg(not(target_env = "gnu"))]
-pub fn return_free_memory() {}
 
 /// Gives the pages of a block back to the system, a few at a time. While the system unmaps a whole
 /// block with its pages, other threads can't get memory from it for milliseconds.
@@ -135,6 +133,11 @@ pub unsafe fn release_pages(block: *mut u8, bytes: usize) {
 /// Raises the limit on open files as far as allowed. Returns it, or `None` if there is none.
 pub fn raise_descriptor_limit() -> Option<u64> {
     super::unix::raise_descriptor_limit_to(None)
+}
+
+/// Does nothing, because an accepted socket has all keepalive settings of its listener.
+pub fn inherit_keep_alive(_listener: &SockRef<'_>, _accepted: &SockRef<'_>) -> io::Result<()> {
+    Ok(())
 }
 
 /// Limits how long sent data may remain unacknowledged. Without this, data that has left the queue

@@ -10,7 +10,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::Duration;
 
-use socket2::SockRef;
+use socket2::{SockRef, TcpKeepalive};
 
 use super::DiskSpace;
 pub use super::fallback::{
@@ -83,6 +83,14 @@ pub fn reserve(file: &File, end: u64, bytes: u64) -> io::Result<bool> {
         return if error.kind() == io::ErrorKind::StorageFull { Err(error) } else { Ok(false) };
     }
     file.set_len(end + bytes).map(|()| true)
+}
+
+/// Gives an accepted socket the idle time of its listener's keepalive, which it doesn't inherit here.
+pub fn inherit_keep_alive(listener: &SockRef<'_>, accepted: &SockRef<'_>) -> io::Result<()> {
+    if !listener.keepalive()? {
+        return Ok(());
+    }
+    accepted.set_tcp_keepalive(&TcpKeepalive::new().with_time(listener.tcp_keepalive_time()?))
 }
 
 /// Limits how long sent data may remain unacknowledged before the connection breaks.

@@ -46,6 +46,8 @@ use unix as family;
 use {windows as family, windows as system};
 
 // Files and their durability.
+pub(crate) use family::is_read_only;
+pub use family::sync_backup;
 pub(crate) use family::{file_id, is_unlinked, open_directory, read_exact_at, sync_file, unlock};
 pub use family::{is_standard_output, remove_file, rename, try_lock, write_all_at};
 pub use system::is_open_here_only;
@@ -60,10 +62,10 @@ pub(crate) use family::{
 pub use unix::user_and_group;
 
 // Sockets.
-pub use family::SHORT_READ_EMPTIES_SOCKET;
+pub use family::{REFUSAL_DELAY, SHORT_READ_EMPTIES_SOCKET};
 pub(crate) use family::{bind, descriptor, keep_alive};
-pub(crate) use system::LIST_LISTENERS;
 pub use system::limit_unacknowledged;
+pub(crate) use system::{LIST_LISTENERS, inherit_keep_alive};
 
 // Processes, their signals and their arguments.
 pub(crate) use family::start_over;
@@ -141,6 +143,16 @@ pub enum Lock {
 /// Makes the names in a directory durable: those that were created, renamed or removed.
 pub fn sync_directory(dir: &Path) -> io::Result<()> {
     open_directory(dir)?.sync_all()
+}
+
+/// Like [`sync_directory`], for the folder of a backup, which may be on a file server.
+pub fn sync_backup_directory(dir: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, Unsupported};
+    match sync_backup(&open_directory(dir)?) {
+        // Some network file systems have no fsync for folders, and leave the names to their server.
+        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
+        synced => synced,
+    }
 }
 
 /// Gives the pages of a vector's unused capacity back to the system.

@@ -31,6 +31,21 @@ pub fn sync_file(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_data()
 }
 
+/// Syncs a backup as far as its file system allows. On macOS, many file servers refuse the full sync
+/// that also flushes the disk's cache, but take the plain one.
+pub fn sync_backup(file: &File) -> io::Result<()> {
+    match file.sync_all() {
+        Err(error) if error.raw_os_error() == Some(libc::ENOTSUP) => Ok(rustix::fs::fsync(file)?),
+        synced => synced,
+    }
+}
+
+/// Whether a path lies on a file system that is mounted read-only.
+pub fn is_read_only(path: &Path) -> bool {
+    let read_only = rustix::fs::StatVfsMountFlags::RDONLY;
+    rustix::fs::statvfs(path).is_ok_and(|mount| mount.f_flag.contains(read_only))
+}
+
 /// Fills `into` from an offset. It is an error if the file is too short.
 pub fn read_exact_at(file: &File, into: &mut [u8], offset: u64) -> io::Result<()> {
     file.read_exact_at(into, offset)
@@ -80,8 +95,14 @@ pub(crate) fn file_id(path: &Path) -> io::Result<FileId> {
 
 /// Whether a path leads to the file or pipe that is the standard output of this process.
 pub fn is_standard_output(path: &Path) -> bool {
-    let stdout = io::stdout().as_fd().try_clone_to_owned().and_then(|it| File::from(it).metadata());
-    stdout.is_ok_and(|stdout| file_id(path).is_ok_and(|id| id == id_of(stdout)))
+    let Ok(id) = file_id(path) else { return false };
+
+    // On macOS, the paths that lead to a descriptor have another device than the descriptor itself.
+    if file_id(Path::new("/dev/fd/1")).is_ok_and(|by_path| by_path == id) {
+        return true;
+    }
+    let stdout = io::stdout().as_fd().try_clone_to_owned().map(File::from);
+    stdout.and_then(|file| file.metadata()).is_ok_and(|metadata| id_of(metadata) == id)
 }
 
 /// The number of a user.
@@ -198,6 +219,9 @@ pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
 /// Whether a poll reports a socket again after a read has returned fewer bytes than it had room
 /// for. That saves the further read which would fail with `WouldBlock`.
 pub const SHORT_READ_EMPTIES_SOCKET: bool = true;
+
+/// The time that the system takes to report a refused connection.
+pub const REFUSAL_DELAY: Duration = Duration::ZERO;
 
 /// Binds a new socket to an address, even if connections of an earlier process still linger there.
 pub fn bind(new: impl Fn() -> io::Result<Socket>, address: SocketAddr) -> io::Result<Socket> {

@@ -20,9 +20,9 @@ use windows_sys::core::BOOL;
 
 use super::DiskSpace;
 pub use super::fallback::{
-    boot_id, container_memory_bytes, is_clock_synchronised, is_open_here_only, mapped_bytes,
-    monotonic_micros, open_direct, overwrite_in_place, prefer_to_be_killed, raise_descriptor_limit,
-    release_pages, return_blocks_at_once, return_free_memory, zeros_from,
+    boot_id, container_memory_bytes, inherit_keep_alive, is_clock_synchronised, is_open_here_only,
+    mapped_bytes, monotonic_micros, open_direct, overwrite_in_place, prefer_to_be_killed,
+    raise_descriptor_limit, release_pages, return_blocks_at_once, return_free_memory, zeros_from,
 };
 pub use acl::*;
 pub use files::*;
@@ -35,6 +35,16 @@ pub const CLOCK_COUNTS_SLEEP: bool = true;
 /// Turns the result of a call that returns false on failure into its error.
 fn check(succeeded: BOOL) -> io::Result<()> {
     if succeeded == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Syncs a backup. File servers take the same call as local disks.
+pub fn sync_backup(file: &std::fs::File) -> io::Result<()> {
+    file.sync_all()
+}
+
+/// Returns false, because no writable directory lies below a read-only one of the same volume.
+pub fn is_read_only(_path: &Path) -> bool {
+    false
 }
 
 /// Windows limits the handles of a process only by its memory.

@@ -252,6 +252,7 @@ fn create_durably(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) ->
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => break,
             // The top of the tree is read-only on macOS, so it has no new names.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => break,
+            Err(_) if os::is_read_only(parent) => break,
             other => other?,
         }
     }

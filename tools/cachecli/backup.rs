@@ -241,13 +241,13 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
     };
     let rename = |parts: &[Part]| {
         let (files, mut names) = (files.lock(), vec![path.clone()]);
-        files.iter().try_for_each(File::sync_all)?;
+        files.iter().try_for_each(os::sync_backup)?;
         if is_dir || files.len() > 1 {
             names = parts.iter().map(|it| path.join(file_name(it.name()))).collect();
         }
         if !is_dir && files.len() > 1 {
             fs::create_dir(path)?;
-            os::sync_directory(&path.with_file_name("."))?;
+            os::sync_backup_directory(&path.with_file_name("."))?;
         }
         names.iter().try_for_each(|name| refuse_if_in_use(name))?;
         for (number, name) in names.iter().enumerate() {
@@ -256,7 +256,7 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
             }
             os::rename(&temporary(number), name)?;
         }
-        os::sync_directory(&names[0].with_file_name(".")).map(|()| names)
+        os::sync_backup_directory(&names[0].with_file_name(".")).map(|()| names)
     };
     let store = |parts: &[Part]| {
         if is_dir && parts[0].standing.is_none() {

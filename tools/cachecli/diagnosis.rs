@@ -5,13 +5,14 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use raftcache::client::Error;
+use raftcache::os::REFUSAL_DELAY;
 use raftcache::server::lifecycle::join::speaks_resp;
 use tokio::time::timeout;
 
 use crate::args::Options;
 
 /// How long to wait for each answer. What is at the address may answer nothing.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1).saturating_add(REFUSAL_DELAY);
 
 /// Returns a sentence about what is at this address, or `None` if it is a node, or if that can't be
 /// found out.

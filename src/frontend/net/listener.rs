@@ -14,6 +14,8 @@ use std::time::Duration;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 
+use crate::os;
+
 /// Pause after a connection could not be accepted, usually because the process has no file
 /// descriptor left.
 pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -43,9 +45,16 @@ pub struct Accepted {
 }
 
 impl Accepted {
-    fn new(stream: TcpStream, client: SocketAddr, closing: &Closing) -> io::Result<Self> {
+    fn new(
+        listener: &TcpListener,
+        stream: TcpStream,
+        client: SocketAddr,
+        closing: &Closing,
+    ) -> io::Result<Self> {
         // Without this, the system delays small replies to fill a packet.
         stream.set_nodelay(true)?;
+        os::inherit_keep_alive(&listener.into(), &(&stream).into())?;
+
         let addresses = (client, stream.local_addr()?);
         let (stream, closing) = (Some(stream), Arc::clone(closing));
         Ok(Self { stream, addresses, has_left: false, closing, front_end: Arc::default() })
@@ -142,7 +151,8 @@ fn run(mut poll: Poll, listeners: &[TcpListener], hand_over: impl Fn(Accepted)) 
         timeout = (timeout == Some(Duration::ZERO)).then_some(BUSY_TIME);
         // The listeners alternate, so that a busy one doesn't starve another.
         for listener in listeners {
-            match listener.accept().map(|(stream, from)| Accepted::new(stream, from, &closing)) {
+            let prepare = |(stream, from)| Accepted::new(listener, stream, from, &closing);
+            match listener.accept().map(prepare) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
                 Err(error) => {
                     let ms = ACCEPT_RETRY_DELAY.as_millis();

@@ -16,6 +16,9 @@ use super::check;
 /// for. On Windows, mio does so only after one of its own calls has failed with `WouldBlock`.
 pub const SHORT_READ_EMPTIES_SOCKET: bool = false;
 
+/// The time that the system takes to report a refused connection. Windows first tries it again.
+pub const REFUSAL_DELAY: Duration = Duration::from_secs(2);
+
 pub const LIST_LISTENERS: &str = "netstat -ano";
 
 fn set_option(socket: &Socket, level: i32, name: i32, value: u32) -> io::Result<()> {

@@ -243,8 +243,9 @@ mod tests {
         listener.set_nonblocking(false).unwrap();
         let accepted = listener.accept().unwrap().0;
         let socket = SockRef::from(&accepted);
+        os::inherit_keep_alive(&SockRef::from(&listener), &socket).unwrap();
         assert!(socket.keepalive().unwrap());
-        #[cfg(target_os = "linux")]
+        #[cfg(any(target_os = "linux", target_os = "macos"))]
         assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(300));
     }
 

@@ -1,19 +1,20 @@
 //! A blocking connection that speaks RESP2, to the source of an import or to a node.
+//!
+//! Its socket doesn't block, and it waits with a poll. The timeouts of a blocking socket wouldn't do,
+//! because on Windows they leave the connection in an unknown state.
 
 use std::io::{self, BufRead, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
+use mio::{Events, Interest, Poll, Token};
 use raftcache::client::Trust;
 use raftcache::tls::Session;
 
 /// The limits of a reply: of a line, and of the levels of its lists.
 const LINE_BYTES: u64 = 64 << 10;
 const MAX_DEPTH: usize = 16;
-
-/// A write that waits for this long takes the replies that have arrived, and then continues.
-const WRITE_WAIT: Duration = Duration::from_millis(10);
 
 /// A reply, or a command of a replication stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,7 +107,9 @@ pub fn encode(args: &[&[u8]], output: &mut Vec<u8>) {
 }
 
 pub struct Link {
-    socket: TcpStream,
+    socket: mio::net::TcpStream,
+    poll: Poll,
+    events: Events,
     tls: Option<Session>,
     timeout: Duration,
     received: Vec<u8>,
@@ -128,10 +131,15 @@ impl Link {
         }
         let (socket, tls) = (socket?, trust.map(|trust| trust.begin(address)).transpose()?);
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(timeout))?;
-        socket.set_write_timeout(Some(WRITE_WAIT))?;
+        socket.set_nonblocking(true)?;
+
+        let mut socket = mio::net::TcpStream::from_std(socket);
+        let poll = Poll::new()?;
+        poll.registry().register(&mut socket, Token(0), Interest::READABLE)?;
         Ok(Self {
             socket,
+            poll,
+            events: Events::with_capacity(2),
             tls,
             timeout,
             received: vec![0; 64 << 10],
@@ -143,9 +151,8 @@ impl Link {
     }
 
     /// Changes the timeout of each read and write.
-    pub fn set_timeout(&mut self, timeout: Duration) -> io::Result<()> {
+    pub fn set_timeout(&mut self, timeout: Duration) {
         self.timeout = timeout;
-        self.socket.set_read_timeout(Some(timeout))
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -164,38 +171,57 @@ impl Link {
                     bytes = &bytes[count..];
                     advanced_at = Instant::now();
                 }
-                Err(error) if !is_wait(&error) => return Err(error),
-                Err(_) if advanced_at.elapsed() > self.timeout => {
-                    return Err(ErrorKind::TimedOut.into());
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    while self.take_arrived()? {}
+                    let left = self.timeout.saturating_sub(advanced_at.elapsed());
+                    self.wait(Interest::READABLE | Interest::WRITABLE, left)?;
                 }
-                Err(_) => while self.take_arrived()? {},
+                Err(error) => return Err(error),
             }
         }
         Ok(())
     }
 
-    /// Takes bytes from the socket, and waits for some if there are none.
-    fn take_from_socket(&mut self) -> io::Result<()> {
-        loop {
-            match self.socket.read(&mut self.received) {
-                Ok(0) => return Err(io::Error::other("it closed the connection")),
-                Ok(count) => {
-                    self.unread.extend_from_slice(&self.received[..count]);
-                    return Ok(());
-                }
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if is_wait(&error) => return Err(ErrorKind::TimedOut.into()),
-                Err(error) => return Err(error),
-            }
+    /// Waits until the socket may be ready, for at most the time that is left. Fails if none is left.
+    fn wait(&mut self, interest: Interest, left: Duration) -> io::Result<()> {
+        if left.is_zero() {
+            return Err(ErrorKind::TimedOut.into());
+        }
+
+        self.poll.registry().reregister(&mut self.socket, Token(0), interest)?;
+        match self.poll.poll(&mut self.events, Some(left)) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => Ok(()),
+            polled => polled,
         }
     }
 
     /// Takes bytes from the socket without waiting. Returns whether there were any.
     fn take_arrived(&mut self) -> io::Result<bool> {
-        self.socket.set_nonblocking(true)?;
-        let taken = self.take_from_socket();
-        self.socket.set_nonblocking(false)?;
-        has_come(taken)
+        match self.socket.read(&mut self.received) {
+            Ok(0) => Err(io::Error::other("it closed the connection")),
+            Ok(count) => {
+                self.unread.extend_from_slice(&self.received[..count]);
+                Ok(true)
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads until there is input. Fails if the socket stays silent for this long.
+    fn fill_input(&mut self, timeout: Duration) -> io::Result<()> {
+        while self.input.is_empty() {
+            if let Some(error) = self.failure.take() {
+                return Err(error);
+            }
+
+            let started_at = Instant::now();
+            while self.unread.is_empty() && !self.take_arrived()? {
+                self.wait(Interest::READABLE, timeout.saturating_sub(started_at.elapsed()))?;
+            }
+            self.decrypt()?;
+        }
+        Ok(())
     }
 
     /// Turns the bytes from the socket into input.
@@ -233,46 +259,16 @@ impl Link {
 
     /// Whether input has arrived, or arrives within this time.
     pub fn has_input(&mut self, wait: Duration) -> io::Result<bool> {
-        if !self.input.is_empty() {
-            return Ok(true);
+        match self.fill_input(wait) {
+            Err(error) if error.kind() == ErrorKind::TimedOut => Ok(false),
+            filled => filled.map(|()| true),
         }
-        if wait.is_zero() {
-            if !self.unread.is_empty() || self.take_arrived()? {
-                self.decrypt()?;
-            }
-            return Ok(!self.input.is_empty());
-        }
-        self.socket.set_read_timeout(Some(wait))?;
-        let filled = self.fill_buf().map(drop);
-        self.socket.set_read_timeout(Some(self.timeout))?;
-        has_come(filled)
-    }
-}
-
-/// Whether an operation on a socket has only run out of time, or was interrupted.
-fn is_wait(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
-}
-
-/// Turns the timeout of a read into false.
-fn has_come(read: io::Result<()>) -> io::Result<bool> {
-    match read {
-        Err(error) if error.kind() == ErrorKind::TimedOut => Ok(false),
-        other => other.map(|()| true),
     }
 }
 
 impl BufRead for Link {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        while self.input.is_empty() {
-            if let Some(error) = self.failure.take() {
-                return Err(error);
-            }
-            if self.unread.is_empty() {
-                self.take_from_socket()?;
-            }
-            self.decrypt()?;
-        }
+        self.fill_input(self.timeout)?;
         Ok(&self.input)
     }
 
@@ -285,5 +281,32 @@ impl BufRead for Link {
 impl Read for Link {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.fill_buf()?.read(into).inspect(|&count| self.consume(count))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_link_survives_its_timeouts_and_takes_replies_while_it_writes() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let mut link = Link::open(&address, None, Duration::from_secs(60)).unwrap();
+        let (echo, _) = listener.accept().unwrap();
+        std::thread::spawn(move || io::copy(&mut &echo, &mut &echo));
+
+        assert!(!link.has_input(Duration::ZERO).unwrap());
+        assert!(!link.has_input(Duration::from_millis(5)).unwrap());
+
+        // This exceeds the buffers of both directions, so the server stops reading for a while.
+        let value = Vec::from_iter(0..251).repeat(200_000);
+        let reply = link.ask(&[&value]).unwrap();
+        assert!(reply.strings() == [&value]);
+
+        link.set_timeout(Duration::from_millis(5));
+        assert_eq!(link.receive().unwrap_err().kind(), ErrorKind::TimedOut);
     }
 }

@@ -161,7 +161,7 @@ impl Server {
     pub fn connect(&self, timeout: Duration) -> io::Result<Link> {
         let Some(wanted) = &self.wanted else { return self.log_in(&self.address, timeout) };
         let mut link = self.find(wanted)?;
-        link.set_timeout(timeout)?;
+        link.set_timeout(timeout);
         Ok(link)
     }
 
