@@ -24,6 +24,7 @@ fn main() -> ExitCode {
         error.exit()
     });
     if let Some(command) = command {
+        panics::abort_process();
         print_warnings();
         match command.run() {
             Ok(next_step) if next_step.is_empty() => {}
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
         return fail(&format!("cannot write to {} (--log-file): {error}", file.display()));
     }
     panics::explain_in_log(flags.data_dir.clone());
+    panics::abort_process();
     for warning in variables::warnings_of_node() {
         log::warn!("{warning}");
     }

@@ -186,6 +186,10 @@ impl Host for Caller {
             Ok(spec) => spec,
             Err(text) => return error(text),
         };
+        debug_assert!(
+            self.run.setting.planted_panic.as_deref() != Some(&args[0]),
+            "a test has planted a panic in this command"
+        );
         if spec.has(Flags::NO_SCRIPT) {
             return error("ERR This Redis command is not allowed from script");
         }

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, Yielder};
 
@@ -52,6 +53,8 @@ pub struct Setting {
     pub format: Format,
     /// Whether memory was full at the beginning.
     pub is_full: bool,
+    /// The name of a command that is to panic, in a test.
+    pub planted_panic: Option<Bytes>,
 }
 
 /// The value with which the stack is resumed.

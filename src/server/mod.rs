@@ -85,6 +85,7 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
     system::os::warn_about_missing_statistics(&settings.data_dir);
     system::recent_blocks::renew();
     let runtime = Runtime::start()?;
+    system::panics::spawn_planted(&runtime.handle);
     let local = LocalSet::new();
     let _context = (runtime.handle.enter(), local.enter());
     let result = EventLoop::start(&settings, started, asks_for_rebuild, clients, nodes).and_then(

@@ -41,10 +41,12 @@ mod upgrade;
 use std::process::ExitCode;
 
 use raftcache::os::SHORT_READ_EMPTIES_SOCKET;
+use raftcache::server::system::panics;
 
 use args::Args;
 
 fn main() -> ExitCode {
+    panics::abort_process();
     raftcache::mutants::read_choice();
     env_logger::init();
     let mut args = Args::read().unwrap_or_else(|error| args::with_tip(error).exit());
@@ -58,6 +60,8 @@ fn main() -> ExitCode {
         .enable_all()
         .build()
         .expect("a runtime with one thread can always be built");
+    panics::spawn_planted(runtime.handle());
+
     let mut session = commands::Session::new(&args.options);
     let Some(mut command) = args.command else { return prompt::run(&runtime, &mut session).into() };
     if args.may_have_password {

@@ -411,6 +411,7 @@ fn setting_of(
         run: (core.raft.id().0, core.config.run.0),
         format: core.fsm.format(),
         is_full: false,
+        planted_panic: core.config.planted_panic.as_ref().map(|key| key.name.clone()),
     }
 }
 

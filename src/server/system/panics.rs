@@ -1,4 +1,7 @@
-//! Adds to the message of a panic which entry was being applied, and what the operator can do.
+//! Makes a panic end the process, and adds to its message what the operator can do.
+//!
+//! No profile has `panic = "abort"`. Lua raises its errors with `longjmp`, which on Windows unwinds
+//! the Rust frames in between, so there each error of a script would abort the node.
 
 use std::path::PathBuf;
 
@@ -6,10 +9,29 @@ use super::logging;
 use crate::group::requests::applying::Applying;
 use crate::request::Key;
 
-/// The variable with the key of a planted panic. Only a build with debug assertions reads it.
+/// The variable with the name of a planted panic. Only a build with debug assertions reads it.
 const PLANTED: &str = "RAFTCACHE_PLANTED_PANIC";
 
-/// The key whose write is to make this node panic, in a test.
+/// Makes each panic abort the process, after the hooks that were set before have run.
+///
+/// Without this, tokio and mlua would catch a panic, and the program would go on without a task or
+/// with a half-changed state.
+pub fn abort_process() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::abort();
+    }));
+}
+
+/// Spawns a task that panics, if a test has planted a panic with the name `task`.
+pub fn spawn_planted(runtime: &tokio::runtime::Handle) {
+    if planted() == Some(Key::new("task")) {
+        runtime.spawn(async { panic!("a test has planted a panic in this task") });
+    }
+}
+
+/// The name of a key whose write is to make this node panic in a test, or of a script's command.
 pub(crate) fn planted() -> Option<Key> {
     std::env::var(PLANTED).ok().filter(|_| cfg!(debug_assertions)).map(Key::new)
 }
