@@ -283,6 +283,22 @@ pub async fn stop_signal() -> io::Result<()> {
     }
 }
 
+/// Waits until the terminal is closed. Under `nohup`, it waits for ever.
+pub async fn hangup_signal() -> io::Result<()> {
+    // SAFETY: the struct holds only numbers. Without a new action, the call only fills it.
+    let action = unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut action);
+        action
+    };
+    if action.sa_sigaction == libc::SIG_IGN {
+        return std::future::pending().await;
+    }
+
+    signal(SignalKind::hangup())?.recv().await;
+    Ok(())
+}
+
 /// Keeps SIGHUP, SIGUSR1 and SIGUSR2 from terminating the process. Scripts that rotate logs send
 /// them.
 pub fn survive_signals() {

@@ -64,6 +64,11 @@ pub async fn stop_signal() -> io::Result<()> {
     Ok(())
 }
 
+/// Waits for ever, because [`stop_signal`] also reports a closed console.
+pub async fn hangup_signal() -> io::Result<()> {
+    std::future::pending().await
+}
+
 /// Does nothing, because Windows has no signals for rotating logs.
 pub fn survive_signals() {}
 

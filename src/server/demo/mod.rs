@@ -1,8 +1,9 @@
 //! `cached demo`: shows the main promise from start to end.
 //!
-//! A cluster takes writes, loses its leader without warning, still has every acknowledged write, and
-//! is complete again. Each step checks what it shows, so the demo is also a test.
+//! Clients write while the leader is killed, and then each acknowledged write is read back. The demo
+//! fails if one is missing, so it is also a test.
 
+mod clients;
 mod nodes;
 
 use std::io::Write;
@@ -11,15 +12,17 @@ use std::time::Duration;
 use clap::{Parser, value_parser};
 
 use super::system::os;
-use crate::client::Client;
-use crate::request::Key;
+use clients::{WRITERS, Writers, Written};
 use nodes::Nodes;
 
-/// The number of values that are written before the leader is killed.
-const VALUES: usize = 10;
+/// At least this many writes are acknowledged before the leader is killed, and as many afterwards.
+const WRITES: usize = 500;
 
-/// The key that is written while the killed node is away.
-const MEANWHILE: &str = "written_meanwhile";
+/// The most nodes whose addresses are shown, so that the story fits on one screen.
+const SHOWN_NODES: usize = 5;
+
+/// The exit code of a process whose terminal was closed.
+const HUNG_UP: i32 = 129;
 
 /// The exit code of a process that Ctrl-C has interrupted.
 const INTERRUPTED: i32 = 130;
@@ -50,20 +53,22 @@ impl Demo {
         let runtime = runtime.map_err(|error| format!("cannot start the demo: {error}"))?;
         let patience = Duration::from_secs(self.patience_s.into());
         let mut nodes = Nodes::prepare(self.nodes.into(), &self.host, patience)?;
+
         let outcome = runtime.block_on(async {
             tokio::select! {
                 // The handlers of signals have to exist before the first node does.
                 biased;
-                Ok(()) = os::stop_signal() => None,
-                outcome = tell_story(&mut nodes) => Some(outcome),
+                Ok(()) = os::stop_signal() => Err(INTERRUPTED),
+                Ok(()) = os::hangup_signal() => Err(HUNG_UP),
+                outcome = tell_story(&mut nodes) => Ok(outcome),
             }
         });
         match outcome {
-            Some(Ok(())) => Ok(String::new()),
-            Some(Err(why)) => Err(format!("the demo failed: {why}\n{}", nodes.ends_of_logs())),
-            None => {
+            Ok(Ok(())) => Ok(String::new()),
+            Ok(Err(why)) => Err(format!("the demo failed: {why}\n{}", nodes.ends_of_logs())),
+            Err(exit_code) => {
                 drop(nodes);
-                std::process::exit(INTERRUPTED)
+                std::process::exit(exit_code)
             }
         }
     }
@@ -74,99 +79,68 @@ fn say(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-fn heading(text: impl std::fmt::Display) {
-    say(format_args!("\n== {text}"));
+async fn tell_story(nodes: &mut Nodes) -> Result<(), String> {
+    start_cluster(nodes).await?;
+
+    say(format!("\n== {WRITERS} clients write while the leader is killed"));
+    let writers = Writers::start(nodes);
+    let killed = nodes.wait_for_writes(|| writers.acknowledged() >= WRITES).await?;
+    nodes.kill(killed);
+    let before_kill = writers.acknowledged();
+    let name = Nodes::name(killed);
+    say(format!("The leader {name} is killed without warning, after {before_kill} writes."));
+
+    let has_majority = nodes.count() >= 3;
+    if !has_majority {
+        say(format!("No majority is left, so the clients wait while {name} starts again."));
+        nodes.start(killed)?;
+    }
+    let leader = nodes.wait_for_writes(|| writers.acknowledged() >= before_kill + WRITES).await?;
+    let written = writers.stop();
+    let pause_ms = written.longest_pause_after(before_kill).as_millis();
+    say(format!("{} leads now. Writes paused for {pause_ms} ms.", Nodes::name(leader)));
+
+    say("\n== Every acknowledged write has to be there");
+    say(format!("{} writes were acknowledged.", written.count()));
+    read_back(nodes, leader, &written).await?;
+
+    if has_majority {
+        say(format!("\n== {name} starts again, and catches up"));
+        nodes.start(killed)?;
+        nodes.wait_until_complete().await?;
+        read_back(nodes, killed, &written).await?;
+    }
+
+    nodes.stop_all().await?;
+    say("\nNo acknowledged write was lost. Done.");
+    Ok(())
 }
 
-async fn tell_story(nodes: &mut Nodes) -> Result<(), String> {
-    let (count, dir) = (nodes.count(), nodes.dir().display().to_string());
-    match count {
-        1 => heading(format!("A node, with its data in {dir}")),
-        _ => heading(format!("A cluster of {count} nodes, with their data in {dir}")),
-    }
+/// Starts all nodes, and waits until they are voters.
+async fn start_cluster(nodes: &mut Nodes) -> Result<(), String> {
+    let count = nodes.count();
+    say(format!("== A cluster of {count} starts in {}", nodes.dir().display()));
     for number in 0..count {
         nodes.start(number)?;
-        say(format!("{} serves on {}", Nodes::name(number), nodes.address(number)));
-    }
-    let leader = nodes.wait_until_complete().await?;
-    let name = Nodes::name(leader);
-    say(format!("{name} leads."));
-
-    heading(
-        "Ten values are written through the leader. Each is on the disks of a majority before it \
-         is acknowledged",
-    );
-    let mut written = Vec::from_iter((0..VALUES).map(|n| (format!("K_{n}"), format!("V_{n}"))));
-    write(nodes, leader, &written).await?;
-
-    match count {
-        1 => heading("The values are read back"),
-        _ => heading("They are read from a follower: every node returns the latest values"),
-    }
-    let follower = (leader + 1) % count;
-    read(nodes, follower, &written).await?;
-
-    heading(format!("The leader {name} is killed without warning"));
-    nodes.kill(leader);
-
-    // The survivors are a majority only in a cluster of three or more.
-    if count >= 3 {
-        let successor = nodes.wait_for_leader().await?;
-        say(format!("{} leads now.", Nodes::name(successor)));
-
-        heading("No acknowledged write is lost, and new writes succeed");
-        read(nodes, follower, &written).await?;
-        written.push((MEANWHILE.to_owned(), format!("{name} was away")));
-        write(nodes, successor, &written[VALUES..]).await?;
-    }
-
-    heading(format!("{name} starts again with its old data"));
-    nodes.start(leader)?;
-    nodes.wait_until_complete().await?;
-    read(nodes, leader, &written).await?;
-
-    heading("The cluster is complete again");
-    for (number, status) in nodes.statuses().await {
-        let (name, address, role) = (&status.name, nodes.address(number), status.role.name());
-        let (term, keys) = (status.term, status.keys);
-        say(format!("{name}  {address}  {role:<8}  term {term}  {keys} keys"));
-    }
-
-    heading("All nodes stop");
-    nodes.stop_all().await?;
-    say("Done.");
-    Ok(())
-}
-
-/// Writes keys and values through a node.
-async fn write(nodes: &Nodes, number: usize, pairs: &[(String, String)]) -> Result<(), String> {
-    say(format!("written through {} at {}", Nodes::name(number), nodes.address(number)));
-    // With a session, the client may repeat a write whose reply it has missed.
-    let mut client = client_of(nodes, number).with_session();
-    for (key, value) in pairs {
-        let result = client.set(Key::new(key.clone()), value.clone().into()).await;
-        result.map_err(|error| format!("cannot write {key}: {error}"))?;
-        say(format!("{key} = {value}"));
-    }
-    Ok(())
-}
-
-/// Reads keys from a node, and fails unless they have these values.
-async fn read(nodes: &Nodes, number: usize, pairs: &[(String, String)]) -> Result<(), String> {
-    say(format!("read from {} at {}", Nodes::name(number), nodes.address(number)));
-    let mut client = client_of(nodes, number);
-    for (key, value) in pairs {
-        let result = client.get(Key::new(key.clone())).await;
-        let found = result.map_err(|error| format!("cannot read {key}: {error}"))?;
-        let found = found.map(|item| item.value);
-        if found.as_deref() != Some(value.as_bytes()) {
-            return Err(format!("{key} was acknowledged as {value:?}, but is now {found:?}"));
+        if number < SHOWN_NODES {
+            say(format!("{} serves on {}", Nodes::name(number), nodes.address(number)));
         }
-        say(format!("{key} = {value}"));
     }
+    if count > SHOWN_NODES {
+        say("The other nodes have the next ports.");
+    }
+
+    nodes.wait_until_complete().await?;
     Ok(())
 }
 
-fn client_of(nodes: &Nodes, number: usize) -> Client {
-    Client::new([nodes.address(number)]).with_timeout(nodes.patience())
+/// Reads all acknowledged writes from a node, and fails if one is missing.
+async fn read_back(nodes: &Nodes, number: usize, written: &Written) -> Result<(), String> {
+    let name = Nodes::name(number);
+    let values = written.read(nodes.address(number), nodes.patience()).await;
+    let values = values.map_err(|error| format!("cannot read from {name}: {error}"))?;
+
+    written.check(&values).map_err(|loss| format!("{name} {loss}"))?;
+    say(format!("{} were read back from {name}.", values.len()));
+    Ok(())
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
+use crate::address::with_brackets;
 use crate::client::Client;
 use crate::request::{RoleName, Status};
 use crate::server::config::EXIT_WITH_STDIN;
@@ -50,13 +51,14 @@ pub(super) struct Nodes {
 impl Nodes {
     /// Finds ports and creates a directory for this many nodes. `patience` limits each wait.
     pub fn prepare(count: usize, host: &str, patience: Duration) -> Result<Self, String> {
-        let first_port = find_ports(host, 2 * count)
+        let host = with_brackets(host);
+        let first_port = find_ports(&host, 2 * count)
             .map_err(|error| format!("cannot listen on {host} (--host): {error}"))?;
         let dir = std::env::temp_dir().join(format!("raftcache-demo.{:016x}", random()));
         os::create_private_dir(&dir)
             .map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
         let processes = std::iter::repeat_with(|| None).take(count).collect();
-        Ok(Self { dir, host: host.to_owned(), first_port, processes, patience })
+        Ok(Self { dir, host, first_port, processes, patience })
     }
 
     pub fn count(&self) -> usize {
@@ -165,7 +167,7 @@ impl Nodes {
     }
 
     /// The number and the status of each running node that replies.
-    pub async fn statuses(&self) -> Vec<(usize, Status)> {
+    async fn statuses(&self) -> Vec<(usize, Status)> {
         let mut found = Vec::new();
         for number in (0..self.count()).filter(|&number| self.processes[number].is_some()) {
             let mut client = Client::new([self.address(number)]).with_timeout(STATUS_TIMEOUT);
@@ -176,9 +178,12 @@ impl Nodes {
         found
     }
 
-    /// Waits until a running node leads, and returns its number.
-    pub async fn wait_for_leader(&mut self) -> Result<usize, String> {
-        self.wait_for("another leader", |_, _| true).await
+    /// Waits until a running node leads and the clients have written enough. Returns the leader.
+    pub async fn wait_for_writes(
+        &mut self,
+        are_enough: impl Fn() -> bool,
+    ) -> Result<usize, String> {
+        self.wait_for("acknowledged writes", |_, _| are_enough()).await
     }
 
     /// Waits until all nodes are voters and have applied the leader's log. Returns the leader.
