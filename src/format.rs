@@ -20,9 +20,20 @@ use crate::encoding::{Malformed, Reader, put_bytes};
 /// The version of this binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// Whether this binary checks debug assertions. Those of `cargo build` and `cargo test` do. They are
+/// also hardly optimized, and so several times slower than a release.
+pub const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
+
+/// What a debug build says about itself, behind the name of the program.
+pub const DEBUG_BUILD_WARNING: &str = "is a debug build, which is several times slower than a \
+    release; for speed, use `make cluster` or `cargo build --release`";
+
 /// The version with its commit and the date of that commit, as `--version` prints it.
-pub const LONG_VERSION: &str =
-    concat!(env!("CARGO_PKG_VERSION"), " (", env!("RAFTCACHE_SOURCE"), ")");
+pub const LONG_VERSION: &str = if IS_DEBUG_BUILD {
+    concat!(env!("CARGO_PKG_VERSION"), " (", env!("RAFTCACHE_SOURCE"), ") debug build")
+} else {
+    concat!(env!("CARGO_PKG_VERSION"), " (", env!("RAFTCACHE_SOURCE"), ")")
+};
 
 /// The maximum length of a version that another node reports.
 const VERSION_LIMIT_BYTES: usize = 64;

@@ -54,6 +54,7 @@ pub use crate::old_paths::server::*;
 pub use config::{Flags, ServerConfig};
 pub use error::StartError;
 
+use crate::format::{DEBUG_BUILD_WARNING, IS_DEBUG_BUILD};
 use event_loop::EventLoop;
 use event_loop::tasks::Runtime;
 use front_ends::ports::ClientPorts;
@@ -81,6 +82,9 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
         clients.usual.iter().chain(&clients.cashe).chain(&nodes).flat_map(TcpListener::local_addr);
     for warning in bound.filter_map(|it| system::listen::exposure(it, started.requires_login())) {
         log::warn!("{warning}");
+    }
+    if IS_DEBUG_BUILD {
+        log::warn!("this {DEBUG_BUILD_WARNING}");
     }
     system::os::warn_about_missing_statistics(&settings.data_dir);
     system::recent_blocks::renew();

@@ -9,6 +9,7 @@ use bytes::BytesMut;
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::{Error, dialled};
+use raftcache::format::{DEBUG_BUILD_WARNING, IS_DEBUG_BUILD};
 use raftcache::protocol::{Limits, binary::encode_request};
 use raftcache::request::{Command, ErrorKind, Key, Request};
 use raftcache::server::system::os;
@@ -17,6 +18,7 @@ use serde_json::{Value, json};
 
 use crate::args::{Bench, Options, Protocol};
 use crate::commands::{Failure, Outcome};
+use crate::import::{Info, Server};
 use crate::load::binary::Binary;
 use crate::load::resp::{Resp, put_command};
 use crate::load::wire::{Reply, Wire};
@@ -82,7 +84,26 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
             eprintln!("cachecli: warning: some of the keys {PREFIX}* were not removed: {error}");
         }
     }
-    Ok(report(plan, &measured?))
+
+    let tally = measured?;
+    warn_of_debug_builds(options);
+    Ok(report(plan, &tally))
+}
+
+/// Warns if a slow build of this tool or of the first node that answers has spoilt the figures.
+fn warn_of_debug_builds(options: &Options) {
+    if IS_DEBUG_BUILD {
+        eprintln!("cachecli: warning: this tool {DEBUG_BUILD_WARNING}");
+    }
+
+    for address in &options.addr {
+        let link = Server::of_node(options, address).connect(options.timeout());
+        let Ok(reply) = link.and_then(|mut link| link.ask(&[b"INFO", b"server"])) else { continue };
+        if Info::of(&reply).is_some_and(|info| info.text("raftcache_debug_build") == "1") {
+            eprintln!("cachecli: warning: the node at {address} {DEBUG_BUILD_WARNING}");
+        }
+        return;
+    }
 }
 
 fn measure(plan: &Bench, load: &Plan<'_>, prepares: bool) -> Result<Tally, Failure> {

@@ -60,7 +60,7 @@ use crate::shards::client_of;
 use follow::Follower;
 use position::{Place, Position};
 use selection::{Selection, Share};
-use server::{Info, Server};
+pub use server::{Info, Server};
 use source::{Kind, Source, Stop};
 use target::Target;
 use writer::{KeyCounts, Writer};
