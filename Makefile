@@ -35,7 +35,7 @@ VALGRIND  = valgrind --quiet --error-exitcode=1 --exit-on-first-error=yes --leak
             --show-leak-kinds=definite --errors-for-leak-kinds=definite
 MEMCHECK  = $(CARGO) test --locked --config "target.'cfg(all())'.runner = '$(VALGRIND)'"
 # The commit of the release that this version has to run beside, and where its build is kept.
-RELEASE   = eec5430d
+RELEASE   = 59781395
 RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
 # .ci/install puts Redis, Valkey, Helm and Traefik here.
 SERVERS   = $(abspath $(TARGET))/servers
@@ -136,7 +136,7 @@ endif
 clients: build ## run the installed Redis and HTTP clients against a cluster; ONLY='curl django' selects some
 	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' PATH="$$PATH:$(SERVERS)/traefik/bin" bash tests/compatibility/third_party/run.sh $(ONLY)
 
-upgrades: ## run this version beside the last release, or beside RELEASE=f89a6c44, a436f22 or d5b30b7
+upgrades: ## run this version beside the last release, or beside RELEASE=eec5430d, f89a6c44, a436f22 or d5b30b7
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
 	RELEASED='$(RELEASED)' $(CARGO) test --locked --test end_to_end upgrades::from_$(RELEASE) -- --ignored --nocapture --test-threads=1
 	$(if $(filter eec5430d,$(RELEASE)),RELEASED='$(RELEASED)' $(CARGO) test --locked --test compatibility import::backlogs -- --ignored)
@@ -160,6 +160,7 @@ verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) soak MINUTES=5 SHARDS=1
 	FUZZ_SECONDS=60 $(CARGO) test --locked --lib types::rdb
 	$(OPTIMIZED) --test end_to_end the_longest_commands_cause_no_election -- --ignored
+	$(MAKE) upgrades RELEASE=eec5430d
 	$(MAKE) upgrades RELEASE=f89a6c44
 	$(MAKE) upgrades RELEASE=a436f22
 	$(MAKE) upgrades RELEASE=d5b30b7

@@ -1,6 +1,6 @@
 //! Pins the texts that another process compares, or that count for the state hash.
 //!
-//! A cluster may run the last release, commit `eec5430d`, beside this version, and old tools may talk
+//! A cluster may run the last release, commit `59781395`, beside this version, and old tools may talk
 //! to new nodes. A reworded text still passes the tests that run one version, because both sides
 //! share its constant. So the tables here have their own copy of each text.
 //!

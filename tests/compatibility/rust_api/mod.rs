@@ -59,6 +59,7 @@ macro_rules! reexports {
 
 mod added_in_0_3;
 mod added_in_0_4;
+mod added_in_0_5;
 mod binary;
 mod client;
 mod request;

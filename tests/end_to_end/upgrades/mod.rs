@@ -4,6 +4,7 @@
 //! `shards`.
 
 mod application;
+mod from_59781395;
 mod from_a436f22;
 mod from_d5b30b7;
 mod from_eec5430d;
@@ -43,6 +44,13 @@ struct Release {
     format: Format,
     /// Checks that a node serves an application which uses the features of that format.
     assert_works: fn(&Node),
+}
+
+impl Release {
+    /// Whether this version has a later format, so that there is something to upgrade.
+    fn has_older_format(&self) -> bool {
+        self.format < Format::NEWEST
+    }
 }
 
 /// The text that describes a node of an earlier version as too old for the newest format.

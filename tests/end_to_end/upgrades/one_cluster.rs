@@ -28,12 +28,14 @@ pub(super) fn go_forward_and_back(release: &Release) {
     let back = rollout.roll(&old);
     rollout.expect([release.version; 3], release.format.0);
     rollout.cluster.nodes.iter().for_each(release.assert_works);
-    let (again, upgrade) = (rollout.roll(new), rollout.upgrade());
+
+    let mut steps =
+        vec![("forward", forward), ("back", back), ("forward again", rollout.roll(new))];
+    if release.has_older_format() {
+        steps.push(("upgrade", rollout.upgrade()));
+    }
     rollout.cluster.nodes.iter().for_each(release.assert_works);
-    assert_cost_no_more(
-        &restart,
-        &[("forward", forward), ("back", back), ("forward again", again), ("upgrade", upgrade)],
-    );
+    assert_cost_no_more(&restart, &steps);
 }
 
 /// Lets each version send its snapshot to the other, and checks that the upgrade is refused.
@@ -45,8 +47,10 @@ pub(super) fn rebuild_each_other(release: &Release) {
         cli(CACHECLI, &rollout.cluster.nodes[0], &format!("transfer node{}", rebuilt + 1), 0);
         for node in &rollout.cluster.nodes {
             (release.assert_works)(node);
-            let refusal = cli(CACHECLI, node, "upgrade", 4);
-            assert!(refusal.contains(&too_old(release.version)), "{refusal}");
+            if release.has_older_format() {
+                let refusal = cli(CACHECLI, node, "upgrade", 4);
+                assert!(refusal.contains(&too_old(release.version)), "{refusal}");
+            }
         }
     }
     rollout.expect([release.version, VERSION, release.version], release.format.0);

@@ -88,12 +88,14 @@ pub(super) fn move_slots_between_versions(release: &Release) {
     roll(release, &mut shards, SECOND, &old, &load);
     roll(release, &mut shards, FIRST, new, &load);
     move_all_slots_and_back(&shards);
-    let refusal = shards.cli(4, "upgrade");
-    assert!(refusal.contains(&format!("shard b reads {}", release.format)), "{refusal}");
+    if release.has_older_format() {
+        let refusal = shards.cli(4, "upgrade");
+        assert!(refusal.contains(&format!("shard b reads {}", release.format)), "{refusal}");
+    }
     wait_for_format(&shards.all.nodes, release.format);
 
     roll(release, &mut shards, SECOND, new, &load);
-    assert!(shards.cli(0, "upgrade").contains(&upgraded()));
+    assert_eq!(shards.cli(0, "upgrade").contains(&upgraded()), release.has_older_format());
     wait_for_format(&shards.all.nodes, Format::NEWEST);
     load.wait_for(1100);
     verify(release, &shards, &load.stop());
@@ -118,7 +120,7 @@ pub(super) fn move_slots_between_formats(release: &Release) {
     move_slots_to_and_from(release, &shards, &shards.all.nodes[third]);
 
     roll(release, &mut shards, FIRST, new, &load);
-    assert!(shards.cli(0, "upgrade").contains(&upgraded()));
+    assert_eq!(shards.cli(0, "upgrade").contains(&upgraded()), release.has_older_format());
     wait_for_format(&shards.all.nodes[..third], Format::NEWEST);
     verify(release, &shards, &load.stop());
 }
@@ -128,15 +130,17 @@ pub(super) fn add_a_new_shard(release: &Release) {
     let mut shards = start(1);
     let third = start_third(&mut shards, Path::new(CACHED));
     let add = format!("shards add --yes {}", shards.all.nodes[third].address);
-    let refusal = shards.cli(4, &add);
-    assert!(refusal.contains(&format!("it has {}", Format::NEWEST)), "{refusal}");
-    assert!(refusal.contains(&format!("the cluster has {}", release.format)), "{refusal}");
-    for node in &mut shards.all.nodes[..third] {
-        node.program = CACHED.into();
-        node.restart();
+    if release.has_older_format() {
+        let refusal = shards.cli(4, &add);
+        assert!(refusal.contains(&format!("it has {}", Format::NEWEST)), "{refusal}");
+        assert!(refusal.contains(&format!("the cluster has {}", release.format)), "{refusal}");
+        for node in &mut shards.all.nodes[..third] {
+            node.program = CACHED.into();
+            node.restart();
+        }
+        (0..third).for_each(|node| shards.all.wait_serving(node));
+        shards.cli(0, "upgrade");
     }
-    (0..third).for_each(|node| shards.all.wait_serving(node));
-    shards.cli(0, "upgrade");
     shards.cli(0, &add);
     shards.all.nodes.iter().for_each(release.assert_works);
 }

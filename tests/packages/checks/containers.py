@@ -23,7 +23,9 @@ from s3 import start_s3
 
 DIST = ROOT / "tools/dist"
 IMAGE = dict(re.findall(r"^([A-Z]+) (.*)", (DIST / "Containerfile").read_text(), re.MULTILINE))
-RELEASE = "eec5430d"
+RELEASE = "59781395"
+# Helm would take the commit alone for a number.
+RELEASED_IMAGE = f"raftcache:{RELEASE}"
 
 
 def render(*values: str, chart: Path = DIST / "chart", release: str = "cache") -> dict[str, Object]:
@@ -106,7 +108,7 @@ class Pod(Container):
             for it in self.spec["env"]
         }
         super().__init__(variables, mounts)
-        if self.spec["image"] == RELEASE:
+        if self.spec["image"] == RELEASED_IMAGE:
             self.path = f"{os.environ['TARGET']}/released/{RELEASE}:{self.path}"
 
     def expanded(self, field: str) -> list[str]:
@@ -281,7 +283,7 @@ class Chart(Cluster):
         self.create_secrets()
         values = "tls.secret=cache-tls,backup.claim=backups"
         self.chart = released_chart()
-        self.settle(values, f"image={RELEASE}")
+        self.settle(values, f"image={RELEASED_IMAGE}")
         self.pods["cache-0"].exec("cachecli seed --keys 100")
         before = self.objects
 
@@ -289,7 +291,7 @@ class Chart(Cluster):
         defaults = Path("chart/values.yaml").read_text()
         shutil.copytree(DIST / "chart", "chart", dirs_exist_ok=True)
         Path("chart/values.yaml").write_text(defaults)
-        self.update(values, f"image={RELEASE}", "--is-upgrade")
+        self.update(values, f"image={RELEASED_IMAGE}", "--is-upgrade")
         self.assertEqual(self.objects.keys(), before.keys())
         for name, field in itertools.product(before, ("selector", "volumeClaimTemplates")):
             self.assertEqual(self.objects[name]["spec"].get(field), before[name]["spec"].get(field))

@@ -1,0 +1,65 @@
+//! This version beside version 0.5, which has format 5.
+
+use super::*;
+
+const RELEASE: Release = Release {
+    version: "0.5.0",
+    format: Format::V5,
+    assert_works: application::assert_works_in_format_4,
+};
+
+#[test]
+#[ignore = "needs version 0.5: run `make upgrades`"]
+fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
+    one_cluster::go_forward_and_back(&RELEASE);
+}
+
+#[test]
+#[ignore = "needs version 0.5: run `make upgrades`"]
+fn each_version_rebuilds_a_node_of_the_other() {
+    one_cluster::rebuild_each_other(&RELEASE);
+}
+
+#[test]
+#[ignore = "needs version 0.5: run `make upgrades`"]
+fn both_versions_bootstrap_a_cluster_with_a_password_together_and_change_its_node_key() {
+    (0..2).for_each(bootstrap_together);
+}
+
+#[test]
+#[ignore = "needs version 0.5: run `make upgrades`"]
+fn a_new_cluster_admits_an_old_node_only_if_that_reads_its_format() {
+    if RELEASE.has_older_format() {
+        return assert_new_cluster_refuses(RELEASE.version);
+    }
+
+    let mut cluster = Cluster::one(&[]);
+    let node = cluster.add_joining();
+    cluster.nodes[node].program = released("cached");
+    cluster.nodes[node].start();
+    cluster.wait_voter(node);
+}
+
+#[test]
+#[ignore = "needs version 0.5: run `make upgrades`"]
+fn slots_move_between_both_versions_under_load_until_all_shards_are_upgraded() {
+    shards::move_slots_between_versions(&RELEASE);
+}
+
+#[test]
+#[ignore = "needs version 0.5: run `make upgrades`"]
+fn a_shard_in_the_newest_format_exchanges_slots_with_shards_of_the_release() {
+    shards::move_slots_between_formats(&RELEASE);
+}
+
+#[test]
+#[ignore = "needs version 0.5: run `make upgrades`"]
+fn a_shard_that_this_version_has_bootstrapped_is_added_once_all_have_its_format() {
+    shards::add_a_new_shard(&RELEASE);
+}
+
+#[test]
+#[ignore = "needs version 0.5: run `make upgrades`"]
+fn this_version_restores_and_relinks_each_shard_from_a_backup_of_the_release() {
+    shards::restore_each_shard(&RELEASE);
+}
