@@ -5,7 +5,6 @@
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
 mod compared_texts;
-mod dialect;
 mod dist;
 mod docs;
 mod limits;

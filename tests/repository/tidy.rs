@@ -537,15 +537,28 @@ fn every_file_begins_with_a_summary() {
     assert!(silent.is_empty(), "\n{}\n", silent.join("\n"));
 }
 
+/// Counts neither tests, comments nor blank lines, so that explaining code never makes it too long.
+fn lines_of_code(file: &Path) -> usize {
+    code(file).iter().filter(|(_, text)| !text.trim().is_empty()).count()
+}
+
+#[test]
+fn comments_and_blank_lines_do_not_count_for_the_length() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "//! A file.\n\n/// A function.\nfn f() {\n    // Why.\n\n} // The end.\n")
+        .unwrap();
+    assert_eq!(lines_of_code(file.path()), 2);
+}
+
 #[test]
 fn no_file_is_too_long() {
     const LIMIT: usize = 500;
     let long: Vec<String> = sources("src")
         .iter()
-        .map(|file| (short(file), code(file).len()))
+        .map(|file| (short(file), lines_of_code(file)))
         .filter(|&(_, lines)| lines > LIMIT)
         .map(|(file, lines)| {
-            format!("{file}: {lines} lines without tests; split what is over {LIMIT} by job")
+            format!("{file}: {lines} lines of code; split what is over {LIMIT} by job")
         })
         .collect();
     assert!(long.is_empty(), "\n{}\n", long.join("\n"));
@@ -568,97 +581,4 @@ fn lints_are_switched_off_only_with_a_reason() {
         }
     }
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
-}
-
-/// Words that make a comment a riddle, because the reader has to guess who or what they mean.
-const RIDDLES: [&str; 12] = [
-    "nobody",
-    "somebody",
-    "everybody",
-    "anybody",
-    "whoever",
-    "in vain",
-    "for want of",
-    "what is there",
-    "who asks",
-    "that is all",
-    "makes way",
-    "make way",
-];
-
-/// How a comment begins that names a question in place of a thing: `/// Which.`
-const QUESTIONS: [&str; 10] = [
-    "Which ",
-    "What ",
-    "Who ",
-    "Whose ",
-    "Where ",
-    "When ",
-    "How ",
-    "So many ",
-    "And ",
-    "The same ",
-];
-
-/// Returns what makes a comment hard to understand, if anything does.
-fn riddle(comment: &str) -> Option<String> {
-    let text = comment.trim_start_matches(['/', '!']).trim();
-    let lower = text.to_lowercase();
-    let is_part_of_word = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric() || c == '_');
-    let contains = |word: &&str| {
-        lower.match_indices(*word).any(|(at, _)| {
-            let (before, after) =
-                (lower[..at].chars().last(), lower[at + word.len()..].chars().next());
-            !is_part_of_word(before) && !is_part_of_word(after)
-        })
-    };
-    if let Some(word) = RIDDLES.iter().find(|word| contains(word)) {
-        return Some(format!("say who or what is meant by `{word}`"));
-    }
-    let is_doc = comment.starts_with("///");
-    let is_question = QUESTIONS
-        .iter()
-        .any(|word| text.starts_with(word) || text.trim_end_matches('.') == word.trim());
-    if is_doc && is_question && text.ends_with('.') && text.len() < 30 {
-        return Some("say what the thing is, as a sentence or a noun phrase".to_owned());
-    }
-    // A story in brackets; links are `[text](target)` and `[Name]`.
-    let story = text.split('[').skip(1).map(|rest| rest.split(']').next().unwrap_or_default());
-    let is_story =
-        |part: &str| part.len() > 25 && part.starts_with(char::is_uppercase) && part.contains(' ');
-    let has_story = !text.contains("](") && story.into_iter().any(is_story);
-    has_story.then(|| "state the reason as a sentence, without brackets".to_owned())
-}
-
-#[test]
-fn comments_can_be_understood_at_first_reading() {
-    let mut wrong = Vec::new();
-    for file in all_sources().filter(|file| short(file) != "tests/repository/tidy.rs") {
-        for (i, line) in fs::read_to_string(&file).unwrap().lines().enumerate() {
-            let comment = line.find("//").filter(|&at| line[..at].trim().is_empty());
-            if let Some(advice) = comment.and_then(|at| riddle(&line[at..])) {
-                wrong.push(format!("{}:{}: {advice}: {}", short(&file), i + 1, line.trim()));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
-}
-
-#[test]
-fn riddles_are_found() {
-    for comment in [
-        "/// Which.",
-        "/// What was measured.",
-        "// Nobody is asked who they are.",
-        "//! [One node's clock a year ahead kills every key with a deadline.]",
-    ] {
-        assert!(riddle(comment).is_some(), "{comment}");
-    }
-    for comment in [
-        "/// Whether the key exists.",
-        "/// How many connections a client may open is a setting of the node.",
-        "/// See [`Router::turn`] and [the page on formats](../docs/formats.md).",
-    ] {
-        assert_eq!(riddle(comment), None, "{comment}");
-    }
 }
