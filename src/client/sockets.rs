@@ -57,6 +57,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "its sockets refuse and drop only on Linux")]
     async fn addresses_that_refuse_or_drop_packets_only_delay_a_connection() {
         let sockets = [(); 3].map(|()| TcpSocket::new_v4().unwrap());
         sockets.iter().for_each(|it| it.bind(([127, 0, 0, 1], 0).into()).unwrap());

@@ -9,7 +9,7 @@ use super::candidate::{Candidate, PreCandidate};
 use super::config::Config;
 use super::core::Core;
 use super::durability::{Recovered, WriteSeq};
-use super::entry::{Entry, EntryId, Index, NodeId, Payload};
+use super::entry::{Entry, EntryId, Index, NodeId, Payload, Term};
 use super::follower::Follower;
 use super::invariants::Invariants;
 use super::leader::Leader;

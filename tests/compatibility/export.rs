@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use raftcache::format::Format;
 use serde_json::Value;
 
 use crate::differential::{REDIS_8, Redis, Release, VALKEY_9, ask, elements, follower};
-use crate::support::processes::{Cluster, eventually};
+use crate::support::processes::{Cluster, cachecli_command, eventually};
 use crate::support::resp_client::{Reply, RespClient};
 
 pub const LIBRARY: &str =
     "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
 
 fn export(address: &str, file: &Path, flags: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-    command.env_clear().args(["--addr", address, "export"]).arg(file).args(flags).output().unwrap()
+    let mut command = cachecli_command();
+    command.args(["--addr", address, "export"]).arg(file).args(flags).output().unwrap()
 }
 
 /// Sends commands that are separated by semicolons, and that have to succeed.

@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 
 use crate::differential::{REDIS_8, Redis, ask, elements};
-use crate::support::processes::{Cluster, PATIENCE, eventually};
+use crate::support::processes::{Cluster, PATIENCE, cachecli_command, eventually};
 use crate::support::resp_client::RespClient;
 
 const METRICS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/docs/metrics.md");
@@ -20,8 +19,8 @@ const TABLE_HEAD: &str = "| metric | type | labels | meaning |\n|---|---|---|---
 /// Returns `/metrics` of a node at which every metric has a value.
 fn all_metrics() -> String {
     let certs = tempfile::tempdir().unwrap();
-    let mut cert = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-    cert.env_clear().args(["cert", "node", "--dir"]).arg(certs.path());
+    let mut cert = cachecli_command();
+    cert.args(["cert", "node", "--dir"]).arg(certs.path());
     assert!(cert.output().unwrap().status.success());
     let certificate = format!("--tls-cert={}/node.crt", certs.path().display());
     let key = format!("--tls-key={}/node.key", certs.path().display());

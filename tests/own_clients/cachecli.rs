@@ -7,6 +7,10 @@ use raftcache::format::Format;
 use raftcache::request::ErrorKind;
 
 use crate::fake_node::{Fake, Mode, cluster, unused_address};
+use crate::support::processes::cachecli_command;
+
+/// The timeout of a run that has to give up on a hung node. All others have one that never expires.
+const GIVING_UP: &str = "--timeout-ms=3000";
 
 /// The exit code and output of one run.
 #[derive(Debug)]
@@ -17,8 +21,12 @@ struct Ran {
 }
 
 fn command(addresses: &str, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-    command.env_clear().env("CACHECLI_ADDR", addresses).args(["--timeout-ms", "500"]).args(args);
+    let mut command = cachecli_command();
+    command.env("CACHECLI_ADDR", addresses);
+    if !args.contains(&GIVING_UP) {
+        command.arg("--timeout-ms=60000");
+    }
+    command.args(args);
     command
 }
 
@@ -183,7 +191,7 @@ fn status_is_one_table_over_all_nodes() {
     let fakes = cluster(3);
     prints(&fakes, &["set", "a", "1"], 0);
     fakes[2].set_mode(Mode::Hang);
-    let table = prints(&fakes[..1], &["status"], 0);
+    let table = prints(&fakes[..1], &[GIVING_UP, "status"], 0);
     let rows: Vec<Vec<_>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(
         rows[0].join(" "),
@@ -201,9 +209,9 @@ fn status_is_one_table_over_all_nodes() {
         table.contains(&format!("warning: n3: unreachable: {}: ", fakes[2].address)),
         "{table}"
     );
-    let json = prints(&fakes[..1], &["status", "--output", "json"], 0);
+    let json = prints(&fakes[..1], &[GIVING_UP, "status", "--output", "json"], 0);
     assert!(json.contains("\"lag\":3") && json.contains("\"role\":\"unreachable\""), "{json}");
-    let members = prints(&fakes[..1], &["members"], 0);
+    let members = prints(&fakes[..1], &[GIVING_UP, "members"], 0);
     assert!(members.lines().nth(1).unwrap().ends_with("voter  leader  0.2.7    1"), "{members}");
     for (command, columns) in [("status", 11), ("members", 5)] {
         let raw = prints(&fakes[..1], &[command, "--output", "raw"], 0);
@@ -318,7 +326,7 @@ fn runset_writes_through_the_leader_and_runget_reads_from_a_follower() {
     let leader = format!("written through the leader n1 at {}\n", fakes[0].address);
     assert_eq!(ran.stderr, leader);
     fakes[1].set_mode(Mode::Hang);
-    let ran = run(&fakes[..1], &["runget"]);
+    let ran = run(&fakes[..1], &[GIVING_UP, "runget"]);
     assert_eq!((ran.code, ran.stdout), (0, ten_lines()));
     assert_eq!(ran.stderr, format!("read from n3 at {}\n", fakes[2].address));
 }
@@ -572,7 +580,7 @@ fn endless_input_is_refused_at_a_limit() {
 #[test]
 fn the_prompt_goes_on_with_another_member_of_the_same_cluster() {
     let fakes = cluster(3);
-    let mut prompt = command(&fakes[0].address, &[]);
+    let mut prompt = command(&fakes[0].address, &[GIVING_UP]);
     let mut child = prompt.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let (mut stdin, stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
     let mut lines = BufReader::new(stdout).lines();
@@ -612,9 +620,11 @@ fn the_history_is_private_and_has_no_passwords() {
     let file = home.path().join(".cachecli_history");
     std::fs::write(&file, "").unwrap();
     // Only typed lines have a history, so `script` gives the prompt a terminal.
-    let mut prompt = Command::new("script");
-    prompt.args(["--quiet", "--command", env!("CARGO_BIN_EXE_cachecli"), "/dev/null"]);
-    prompt.env_clear().env("CACHECLI_ADDR", &fakes[0].address).env("TERM", "dumb");
+    let Some(script) = crate::support::tools::find("script") else { return };
+    let mut prompt = crate::support::processes::command_for(script);
+    let quoted = concat!("'", env!("CARGO_BIN_EXE_cachecli"), "'");
+    prompt.args(["--quiet", "--command", quoted, "/dev/null"]).env("SHELL", "/bin/sh");
+    prompt.env("CACHECLI_ADDR", &fakes[0].address).env("TERM", "dumb");
     prompt.env("HOME", home.path());
     let lines = "AUTH pw\nacl setuser a >pw\nhello 3 auth a pw\npw\npasswd pw\nauth 'pw\n\
                  get a --password pw\nget a\nstatus -a pw\ndel b -a pw\nquit\n";

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::{Command as Process, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use raftcache::client::Error;
@@ -12,7 +12,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use crate::logins::{add_node_with_auth, cli};
-use crate::support::processes::{Cluster, User};
+use crate::support::processes::{Cluster, User, cachecli_command};
 use crate::support::resp_client::{self, RespClient};
 use crate::templates;
 
@@ -227,8 +227,8 @@ fn cachecli_prints_messages_until_its_node_dies() {
     let mut cluster = Cluster::empty(&[]);
     let (address, ca) = add_node_with_auth(&mut cluster, true);
     let start = |line: &str| {
-        let mut command = Process::new(env!("CARGO_BIN_EXE_cachecli"));
-        command.env_clear().env("CACHECLI_PASSWORD", "secret").args(line.split(' '));
+        let mut command = cachecli_command();
+        command.env("CACHECLI_PASSWORD", "secret").args(line.split(' '));
         command.args(["--addr", &address, "--tls-ca", &ca]);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let first = BufReader::new(child.stderr.as_mut().unwrap()).lines().next();

@@ -1,21 +1,20 @@
 //! Tests logins of the Rust client and of `cachecli` with real nodes.
 
 use std::fs::{self, File};
-use std::process::Command as Process;
 use std::sync::mpsc::{TryRecvError, channel};
 
 use raftcache::client::{Error, Trust};
 use raftcache::request::security::{Rule, SecurityChange};
 use raftcache::request::{Command, ErrorKind, Key, Request};
 
-use crate::support::processes::{Cluster, User, eventually};
+use crate::support::processes::{Cluster, User, cachecli_command, eventually};
 
 /// Runs `cachecli` in the cluster's directory, and checks its exit code and a part of its output.
 /// As in a shell, `NAME=value` sets a variable, and `<file` is the standard input.
 #[track_caller]
 pub fn cli(cluster: &Cluster, line: &str, code: i32, expected: &str) -> String {
-    let mut command = Process::new(env!("CARGO_BIN_EXE_cachecli"));
-    command.current_dir(&cluster.dir).env_clear().env("CACHECLI_ADDR", &cluster.nodes[0].address);
+    let mut command = cachecli_command();
+    command.current_dir(&cluster.dir).env("CACHECLI_ADDR", &cluster.nodes[0].address);
     for word in line.split(' ') {
         match (word.split_once('='), word.strip_prefix('<')) {
             (Some((name, value)), _) if name.starts_with("CACHE") => command.env(name, value),

@@ -12,8 +12,8 @@ fn key(name: &str) -> Key {
     Key::new(name.to_owned())
 }
 
-/// The timeout of a client that is meant to give up on a node.
-const SHORT: Duration = Duration::from_millis(500);
+/// The timeout of a client that is meant to give up on a node. The next node has to answer within it.
+const SHORT: Duration = Duration::from_secs(3);
 
 /// A client whose timeout no working node misses.
 fn client(fakes: &[Fake]) -> Client {

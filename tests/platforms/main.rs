@@ -11,75 +11,16 @@
 mod support;
 
 use std::fs;
-use std::process::Command;
 
 use raftcache::client::Client;
 use raftcache::request::Consistency::Linearizable;
-use support::processes::churn::noise;
+use support::processes::churn::{SMALL_FILES, noise};
 use support::processes::load::Load;
-use support::processes::{CACHED, Cluster, Node, eventually, tested};
+use support::processes::{CACHED, Cluster, Node, eventually, run, send_signal, tested};
 use support::resp_client::RespClient;
-
-/// With these flags, a few large writes make a node rename and delete segments and snapshots.
-const SMALL_FILES: [&str; 4] = ["--segment-bytes", "1mb", "--snapshot-log-bytes", "1mb"];
-
-/// Runs one of the two binaries, checks its exit code, and returns all that it has printed.
-fn run(binary: &str, args: &[&str], code: i32) -> String {
-    let output = Command::new(tested(binary)).args(args).output().unwrap();
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{binary} {args:?}: {text}");
-    text
-}
 
 fn path_in(cluster: &Cluster, name: &str) -> String {
     cluster.dir.path().join(name).display().to_string()
-}
-
-/// Writes until every running node has deleted the oldest segment that it has now.
-fn compact(cluster: &Cluster) {
-    let oldest = |node: &Node| {
-        let paths = fs::read_dir(&node.data_dir).unwrap().map(|entry| entry.unwrap().path());
-        paths.filter(|path| path.to_str().unwrap().contains("journal-0")).min().unwrap()
-    };
-    let segments = Vec::from_iter(cluster.nodes.iter().filter(|it| it.is_running()).map(oldest));
-    let mut user = cluster.user();
-    eventually("the oldest segments are deleted", || {
-        user.set("large", noise(300_000, 1)).map_err(|error| error.to_string())?;
-        segments.iter().find(|path| path.exists()).map_or(Ok(()), |it| Err(format!("{it:?}")))
-    });
-}
-
-#[test]
-fn the_demo_tells_its_story_with_any_number_of_nodes() {
-    for (nodes, reads) in [("1", 2), ("2", 2), ("3", 3)] {
-        let story = run("cached", &["demo", "--nodes", nodes], 0);
-        // The key is shown once more when it is written.
-        assert_eq!(story.matches("K_9 = V_9").count(), reads + 1, "{story}");
-        assert_eq!(story.contains("leads now"), nodes == "3", "{story}");
-        assert!(story.ends_with("Done.\n"), "{story}");
-    }
-    assert!(run("cached", &["demo", "--nodes", "0"], 2).contains("--nodes"));
-}
-
-#[test]
-fn no_acknowledged_write_is_lost_to_kills_and_restarts() {
-    let mut cluster = Cluster::of(3, &SMALL_FILES);
-    let load = Load::start(&cluster, "key", 2);
-    for _ in 0..3 {
-        let leader = cluster.wait_leader();
-        cluster.nodes[leader].kill9();
-        // The killed node then has to install a snapshot.
-        compact(&cluster);
-        cluster.nodes[leader].start();
-        cluster.wait_caught_up();
-    }
-    load.wait_for(50);
-    let written = load.stop();
-    cluster.nodes.iter_mut().for_each(Node::kill9);
-    cluster.nodes.iter_mut().for_each(Node::start);
-    cluster.wait_leader();
-    written.verify(&mut cluster.user(), Linearizable);
-    cluster.assert_equal_state_hashes();
 }
 
 #[test]
@@ -108,7 +49,9 @@ fn interrupt(node: &Node) {
     });
     let ids = Vec::from_iter(processes.map(|process| process.file_name()));
     assert_eq!(ids.len(), 2, "{ids:?}");
-    assert!(Command::new("kill").arg("-INT").args(ids).status().unwrap().success());
+    for id in ids {
+        send_signal(id.to_str().unwrap().parse().unwrap(), "-INT");
+    }
 }
 
 #[test]
@@ -152,6 +95,10 @@ fn scripts_have_the_same_numbers_and_errors_everywhere() {
         let reply = client.ask(&["EVAL", &format!("return {expression}"), "0"]);
         assert_eq!(reply.text(), format!("${expected}"), "{expression}");
     }
+
+    // An error that no `pcall` catches crosses the frames of Rust on its way out.
+    let reply = client.ask(&["EVAL", "return redis.call('LPOP', 'k')", "0"]).text();
+    assert!(reply.starts_with("-WRONGTYPE"), "{reply}");
 }
 
 /// On Windows, a socket that wasn't read until it was empty is never reported again.
@@ -217,7 +164,7 @@ fn two_systems_form_one_cluster_and_open_each_others_directories() {
             let result = cluster.user().ask(transfer);
             if cluster.wait_leader() == number { Ok(()) } else { Err(format!("{result:?}")) }
         });
-        compact(&cluster);
+        cluster.outrun_absent_nodes();
         cluster.nodes[number].program = binaries[(number + 1) % 2].clone();
         cluster.nodes[number].restart();
         cluster.wait_caught_up();

@@ -410,8 +410,7 @@ fn compare_with_model(client: &'static dyn Client, batches: &[Vec<Command>]) {
 }
 
 proptest! {
-    // A failure prints its input. Turn that into a test of its own.
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(crate::properties::cases(256))]
 
     #[test]
     fn all_protocols_agree_with_the_state_machine(batches in vec(any_commands(), 1..12)) {
@@ -421,11 +420,7 @@ proptest! {
 
 proptest! {
     // Most random byte streams end early with an error, so this takes many cases.
-    #![proptest_config(ProptestConfig {
-        cases: 8192,
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(crate::properties::cases(8192))]
 
     #[test]
     fn it_does_not_matter_how_requests_are_cut(

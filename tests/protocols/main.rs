@@ -18,6 +18,8 @@ mod client_limits;
 mod codecs;
 mod http;
 mod peer_links;
+#[path = "../support/properties.rs"]
+mod properties;
 mod resp;
 mod suite;
 #[expect(dead_code, reason = "other suites use the rest")]
@@ -64,7 +66,11 @@ impl Connection {
                 return taken;
             }
             let mut piece = [0; 64 << 10];
-            let count = self.stream.read(&mut piece).expect("the node answers");
+            let count = match self.stream.read(&mut piece) {
+                // A read with a timeout ends like this if the process was suspended.
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                read => read.expect("the node answers"),
+            };
             assert!(
                 count > 0,
                 "{} closes the connection: {}",

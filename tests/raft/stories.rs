@@ -342,7 +342,8 @@ fn every_script_has_the_recorded_output() {
     paths.sort();
     for path in paths {
         let name = path.file_name().expect("each script is a file").to_string_lossy().into_owned();
-        if only.as_ref().is_none_or(|only| *only == name) {
+        // File managers and editors leave hidden files, such as `.DS_Store`.
+        if !name.starts_with('.') && only.as_ref().is_none_or(|only| *only == name) {
             eprintln!("script {name}");
             goldenscript::run(&mut Script::default(), &path).expect("the script can be read");
         }

@@ -373,8 +373,8 @@ impl Nodes {
 fn unpack(name: &str) -> TempDir {
     let (dir, root) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
     let archive = format!("{root}/tests/replicas/released-{name}.tar.gz");
-    let tar = std::process::Command::new("tar").args(["-xf", &archive]).current_dir(&dir).status();
-    assert!(tar.is_ok_and(|it| it.success()), "can't unpack {archive}: install tar and gzip");
+    let decompressed = flate2::read::GzDecoder::new(std::fs::File::open(archive).unwrap());
+    tar::Archive::new(decompressed).unpack(&dir).unwrap();
     dir
 }
 

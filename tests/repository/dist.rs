@@ -5,6 +5,8 @@ use std::process::Command;
 
 use raftcache::server::Flags;
 
+use crate::tools::find_version;
+
 const CACHED: &str = env!("CARGO_BIN_EXE_cached");
 
 fn read(path: &str) -> String {
@@ -54,15 +56,19 @@ fn man_pages_and_completions_are_made_from_the_flags() {
 
 #[test]
 fn systemd_accepts_the_service_and_finds_it_hardened() {
+    // The output begins like "systemd 252".
+    let has_offline = |text: &str| text.split_whitespace().nth(1) >= Some("250");
+    let Some(tool) = find_version("systemd-analyze", "in version 250 or later", has_offline) else {
+        return;
+    };
+
     let folder = tempfile::tempdir().unwrap();
-    let unit = read("dist/cached.service").replace("=/usr/bin/cached", &format!("={CACHED}"));
+    let unit = read("dist/cached.service").replace("=/usr/bin/cached", &format!("=\"{CACHED}\""));
     fs::write(folder.path().join("cached.service"), unit).unwrap();
     for check in ["verify", "security --offline=true --threshold=20"] {
-        let mut command = Command::new("systemd-analyze");
+        let mut command = Command::new(&tool);
         command.args(check.split(' ')).arg("./cached.service").current_dir(folder.path());
-        let Ok(output) = command.arg("--man=no").output() else {
-            return crate::tools::skip("systemd-analyze is not installed");
-        };
+        let output = command.arg("--man=no").output().unwrap();
         // systemd only warns about a setting that it doesn't know, and names the file then.
         let is_clean = !String::from_utf8_lossy(&output.stderr).contains("cached.service");
         assert!(output.status.success() && is_clean, "{output:?}");

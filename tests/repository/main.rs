@@ -11,5 +11,6 @@ mod limits;
 mod mutants;
 mod scripts;
 mod tidy;
+#[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/tools.rs"]
 mod tools;

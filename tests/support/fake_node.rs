@@ -4,6 +4,7 @@
 //! make it refuse requests or lose replies. Each runs on a thread of its own, so that tests may wait
 //! for child processes.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,8 +14,9 @@ use raftcache::fsm::{self, Action, Fsm, Proposal};
 use raftcache::protocol::binary::BinaryCodec;
 use raftcache::protocol::{Codec, Decoded};
 use raftcache::request::*;
+use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 /// How a fake node treats requests.
@@ -73,13 +75,18 @@ pub fn cluster(count: usize) -> Vec<Fake> {
     (1..=count).map(|number| start(&state, number)).collect()
 }
 
-/// Reserves an address at which no server listens. Until the socket is dropped, no other test can
+/// Reserves an address that refuses connections. Until the sockets are dropped, no other test can
 /// get the port.
-pub fn unused_address() -> (TcpSocket, String) {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let address = socket.local_addr().unwrap().to_string();
-    (socket, address)
+pub fn unused_address() -> ([Socket; 2], String) {
+    let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.bind(&any_port.into()).unwrap();
+    let address = socket.local_addr().unwrap().as_socket().unwrap().to_string();
+
+    // On macOS, a socket that is only bound would drop the packets. So it connects to another one.
+    let other = Socket::from(std::net::TcpListener::bind(any_port).unwrap());
+    socket.connect(&other.local_addr().unwrap()).unwrap();
+    ([socket, other], address)
 }
 
 fn start(state: &Arc<Mutex<State>>, number: usize) -> Fake {

@@ -1,6 +1,6 @@
 //! A simple RESP client for tests. Replies are trees.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -86,7 +86,8 @@ impl RespClient {
 
     /// Whether the server has closed the connection without sending anything more.
     pub fn is_closed(&mut self) -> bool {
-        matches!(self.stream.read(&mut [0]), Ok(0) | Err(_))
+        let is_timeout = |kind| matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut);
+        self.stream.read_exact(&mut [0]).is_err_and(|error| !is_timeout(error.kind()))
     }
 
     pub fn ask(&mut self, args: &[&str]) -> Reply {

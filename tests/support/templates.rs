@@ -35,6 +35,8 @@ pub static ALL: LazyLock<Vec<Template>> = LazyLock::new(|| {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/differential/types");
     let mut files: Vec<_> =
         std::fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).collect();
+    // File managers and editors leave hidden files, such as `.DS_Store`.
+    files.retain(|file| !file.file_name().unwrap().as_encoded_bytes().starts_with(b"."));
     files.sort();
     files.iter().flat_map(|file| parse(&std::fs::read_to_string(file).unwrap())).collect()
 });

@@ -523,7 +523,7 @@ fn damage_journal(places: &[(u64, u64, u64, u8)]) -> (FaultyDisk, Recovered) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(crate::properties::cases(300))]
 
     /// After idle work the mark covers everything, so recovery has to return all of it or refuse.
     #[test]

@@ -8,4 +8,6 @@ mod damage;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/faulty_disk.rs"]
 mod faulty_disk;
+#[path = "../support/properties.rs"]
+mod properties;
 mod rewind;

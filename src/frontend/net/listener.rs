@@ -194,7 +194,7 @@ mod tests {
         }
         for mut client in clients {
             client.set_read_timeout(Some(PATIENCE)).unwrap();
-            assert_eq!(client.read(&mut [0]).unwrap(), 0);
+            assert_eq!(client.read_to_end(&mut Vec::new()).unwrap(), 0);
         }
         let _waiting = connect();
         assert_eq!(woken.iter().take(MAX_QUEUED).count(), MAX_QUEUED);

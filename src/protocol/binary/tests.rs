@@ -774,8 +774,7 @@ fn peek_keys_finds_the_keys_of_gets() {
 }
 
 proptest! {
-    // A failure prints its input. Turn that into a test of its own.
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(crate::properties::cases(256))]
 
     #[test]
     fn requests_survive_encoding_and_decoding(request in any_request()) {

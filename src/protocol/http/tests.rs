@@ -1185,8 +1185,7 @@ fn deliver(bytes: &[u8], sizes: &[usize]) -> (Vec<Decoded>, bool) {
 }
 
 proptest! {
-    // A failure prints its input. Turn that into a test of its own.
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(crate::properties::cases(256))]
 
     #[test]
     fn chunks_of_any_size_make_the_same_body(

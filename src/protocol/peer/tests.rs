@@ -524,6 +524,8 @@ fn a_message() -> impl Strategy<Value = PeerMessage> {
 }
 
 proptest! {
+    #![proptest_config(crate::properties::cases(256))]
+
     #[test]
     fn messages_survive_encoding_and_decoding(message in a_message()) {
         prop_assert_eq!(decoded(&encoded(&message)), Ok(Some(message)));

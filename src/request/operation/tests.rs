@@ -112,7 +112,7 @@ fn unknown_numbers_and_unsuitable_parts_are_refused() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(4000))]
+    #![proptest_config(crate::properties::cases(4000))]
 
     /// A panic here would stop every node, and again at each start.
     #[test]

@@ -347,6 +347,6 @@ mod tests {
         assert!(client.read(&mut [0]).is_err());
         threads.exchange.has_begun.set(()).unwrap();
         client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        assert_eq!(client.read(&mut [0]).unwrap(), 1);
+        client.read_exact(&mut [0]).unwrap();
     }
 }

@@ -2,10 +2,9 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 
 use super::{REDIS_8, Redis, ask, elements, follower};
-use crate::support::processes::Cluster;
+use crate::support::processes::{Cluster, cachecli_command};
 use crate::support::resp_client::{Reply, RespClient};
 
 /// The arity, key positions, categories and key specifications in a reply of COMMAND.
@@ -101,7 +100,7 @@ fn increx_is_offered_by_http_and_cachecli() {
     assert!(http("POST", "/none/k", "").starts_with("404"));
 
     let cachecli = |line: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+        let mut command = cachecli_command();
         let ran = command.args(["--addr", &address]).args(line.split(' ')).output().unwrap();
         format!("{} {}", ran.status.code().unwrap(), String::from_utf8(ran.stdout).unwrap())
     };

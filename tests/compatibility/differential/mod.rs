@@ -17,14 +17,17 @@ pub mod values;
 
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::{Duration, Instant};
 
 use stream::Stream;
 
 use raftcache::format::Format;
 
-use crate::support::processes::{Cluster, eventually, has_many_loopback_addresses};
+use crate::support::processes::{
+    Cluster, cachecli_command, eventually, has_many_loopback_addresses,
+};
 use crate::support::resp_client::{Reply, RespClient, command};
-use crate::support::tools::skip;
+use crate::support::tools::find_version;
 
 /// Number of commands in a sequence. Each sequence begins with empty databases.
 const COMMANDS_PER_SEQUENCE: u64 = 2000;
@@ -32,6 +35,7 @@ const COMMANDS_PER_SEQUENCE: u64 = 2000;
 /// The name of a server, and the start of its version.
 pub type Release = (&'static str, &'static str);
 
+const REDIS_7: Release = ("redis", "7.0.");
 pub const REDIS_8: Release = ("redis", "8.8.");
 pub const VALKEY_9: Release = ("valkey", "9.1.");
 
@@ -44,10 +48,10 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Returns `None` if the machine has no `redis-server`.
+    /// Returns `None` if the machine has no Redis 7.0.
     fn start() -> Option<Self> {
         // The limit for values is the same as that of a node.
-        Self::run("redis-server", &["--proto-max-bulk-len", "16777216"])
+        Self::run(REDIS_7, &["--proto-max-bulk-len", "16777216"])
     }
 
     /// Starts a release that `.ci/install` has installed, or that is in `PATH`.
@@ -56,23 +60,14 @@ impl Redis {
     }
 
     /// Like [`Redis::of`], with further flags.
-    pub fn with_flags((name, version): Release, flags: &[&str]) -> Option<Self> {
-        let installed = format!("{}/../servers/{name}/bin", env!("CARGO_TARGET_TMPDIR"));
-        let folders = format!("{installed}:{}", std::env::var("PATH").unwrap());
-        let mut binaries = folders.split(':').map(|folder| format!("{folder}/{name}-server"));
-        let Some(binary) = binaries.find(|binary| {
-            let output = Command::new(binary).arg("--version").output();
-            output.is_ok_and(|it| {
-                String::from_utf8_lossy(&it.stdout).contains(&format!("v={version}"))
-            })
-        }) else {
-            skip(&format!("{name}-server {version}x is not installed; run .ci/install"));
-            return None;
-        };
-        Self::run(&binary, &[flags, &["--locale-collate", "C"]].concat())
+    pub fn with_flags(release: Release, flags: &[&str]) -> Option<Self> {
+        Self::run(release, &[flags, &["--locale-collate", "C"]].concat())
     }
 
-    fn run(binary: &str, flags: &[&str]) -> Option<Self> {
+    fn run((name, version): Release, flags: &[&str]) -> Option<Self> {
+        let fits = |text: &str| text.contains(&format!("v={version}"));
+        let binary = find_version(&format!("{name}-server"), &format!("as {version}x"), fits)?;
+
         // Each test process has an address of its own, so that all its ports are free. Its clusters
         // use the addresses that end in 1 to 254.
         static NEXT_PORT: AtomicU16 = AtomicU16::new(7001);
@@ -90,8 +85,7 @@ impl Redis {
             .args(["--port", &port.to_string(), "--bind", &host, "--save", ""])
             .stdout(Stdio::null())
             .spawn()
-            .inspect_err(|error| skip(&format!("{binary} cannot be run: {error}")))
-            .ok()?;
+            .unwrap();
         let redis = Self { process, address: format!("{host}:{port}"), _directory: directory };
         eventually("redis-server answers", || {
             std::net::TcpStream::connect(&redis.address).map_err(|error| error.to_string())
@@ -129,16 +123,20 @@ fn seeds() -> std::ops::Range<u64> {
     first..first + number("COMMANDS", 20_000) / COMMANDS_PER_SEQUENCE
 }
 
-/// Whether a reply is the same as that of Redis, or differs only in an allowed way.
-fn matches_redis(args: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
+/// Whether a reply is the same as that of Redis, or differs only in an allowed way. The two
+/// servers have executed each command at most `skew` apart.
+fn matches_redis(args: &[Vec<u8>], ours: &Reply, theirs: &Reply, skew: Duration) -> bool {
     if ours == theirs {
         return true;
     }
     let name = String::from_utf8_lossy(&args[0]).to_uppercase();
+
+    // A TTL has the skew twice: from the command that sets it, and from the one that reads it.
+    let tolerance_s = 2 + (2 * skew).as_secs() as i64;
     match (name.as_str(), ours, theirs) {
         // Both servers have their own clock.
-        ("TTL" | "EXPIRETIME", ..) => is_close(ours, theirs, 2),
-        ("PTTL" | "PEXPIRETIME", ..) => is_close(ours, theirs, 2000),
+        ("TTL" | "EXPIRETIME", ..) => is_close(ours, theirs, tolerance_s),
+        ("PTTL" | "PEXPIRETIME", ..) => is_close(ours, theirs, 1000 * tolerance_s),
         // A node refuses LCS for long values.
         ("LCS", Reply::Line(b'-', ours), _) if ours.starts_with(b"ERR the product of both") => true,
         // An error can quote bytes that aren't text. Redis shows them up to the first zero, a node
@@ -199,7 +197,7 @@ fn sorted(replies: &[Reply]) -> Vec<String> {
 struct QueuedCommands(Vec<Vec<Vec<u8>>>);
 
 impl QueuedCommands {
-    fn compare(&mut self, args: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
+    fn compare(&mut self, args: &[Vec<u8>], ours: &Reply, theirs: &Reply, skew: Duration) -> bool {
         let is_queued = |reply: &Reply| reply.text() == "+QUEUED";
         if is_queued(theirs) {
             self.0.push(args.to_vec());
@@ -212,14 +210,14 @@ impl QueuedCommands {
                 ours.len() == theirs.len()
                     && queued.len() == ours.len()
                     && (queued.iter().zip(ours).zip(theirs))
-                        .all(|((w, o), t)| matches_redis(w, o, t))
+                        .all(|((w, o), t)| matches_redis(w, o, t, skew))
             }
             _ => {
                 let ends = ["EXEC", "DISCARD", "RESET"].into_iter().any(is_command);
                 if ends && !theirs.text().starts_with("-ERR") {
                     self.0.clear();
                 }
-                matches_redis(args, ours, theirs)
+                matches_redis(args, ours, theirs, skew)
             }
         }
     }
@@ -233,16 +231,19 @@ fn compare(seed: u64, ours: &str, theirs: &str) {
     }
     let (mut stream, mut queue, mut before) =
         (Stream::new(seed), QueuedCommands::default(), Vec::new());
+    let mut skew = Duration::ZERO;
     for _ in 0..COMMANDS_PER_SEQUENCE / 20 {
         let commands: Vec<_> = (0..20).map(|_| stream.next()).collect();
         let pipeline: Vec<u8> = commands.iter().flat_map(|args| command(args)).collect();
+        let sent_at = Instant::now();
         ours.send(&pipeline);
         theirs.send(&pipeline);
         for args in commands {
             let (our, their) = (ours.receive(), theirs.receive());
+            skew = skew.max(sent_at.elapsed());
             let shown: Vec<_> = args.iter().map(|arg| arg.escape_ascii().to_string()).collect();
             before.push(format!("{} -> {}", shown.join(" "), their.text()));
-            if !queue.compare(&args, &our, &their) {
+            if !queue.compare(&args, &our, &their, skew) {
                 let tail = before.len().saturating_sub(40);
                 panic!("seed {seed}:\n{}\nours: {}", before[tail..].join("\n"), our.text());
             }
@@ -289,7 +290,7 @@ fn no_command_for_queues_messages_or_scripts_is_missing() {
 fn cachecli_bench_measures_a_redis() {
     let Some(redis) = Redis::start() else { return };
     let bench = ["bench", "--protocol", "resp", "--keys", "500", "--duration", "200ms"];
-    let mut cachecli = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+    let mut cachecli = cachecli_command();
     let output = cachecli.args(["--addr", &redis.address]).args(bench).output().unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success() && stdout.contains("GET ") && !stdout.contains("missing"));

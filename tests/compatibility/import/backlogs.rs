@@ -1,7 +1,6 @@
 //! Backlogs whose commands exceed a limit together, although each of them fits.
 
 use std::path::Path;
-use std::process::Command;
 
 use raftcache::format::Format;
 
@@ -9,7 +8,7 @@ use super::{Import, import, server, url, wait_for};
 use crate::differential::values::{exact, pipeline};
 use crate::differential::{REDIS_8, Redis, ask};
 use crate::export::{numbered, run};
-use crate::support::processes::{CACHED, Cluster};
+use crate::support::processes::{CACHED, Cluster, cachecli_command};
 use crate::support::resp_client::RespClient;
 
 /// An unoptimised node needs seconds for the largest steps.
@@ -32,8 +31,8 @@ fn shards(binary: &Path, count: usize) -> Cluster {
         cluster.nodes[number].flags.push(format!("--shard=s{number}"));
         cluster.nodes[number].start();
         cluster.nodes[number].wait_warning("shards add");
-        let mut add = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-        add.env_clear().args(["--addr", &cluster.nodes[0].address, "shards", "add", "--yes"]);
+        let mut add = cachecli_command();
+        add.args(["--addr", &cluster.nodes[0].address, "shards", "add", "--yes"]);
         let output = add.arg(&cluster.nodes[number].address).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }

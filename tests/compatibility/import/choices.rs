@@ -1,10 +1,9 @@
 //! The flags that choose keys and databases, and `import --verify`.
 
-use std::process::Command;
-
 use super::{Import, fill_large, import, node, save, server, url, wait_for};
 use crate::differential::{REDIS_8, ask};
 use crate::export::{LIBRARY, contents, fill, run};
+use crate::support::processes::cachecli_command;
 
 /// The databases and names of all keys.
 fn names(address: &str) -> Vec<String> {
@@ -54,8 +53,8 @@ fn export_obeys_the_database_and_other_commands_refuse_it() {
     let (cluster, address, mut ours) = node(&[]);
     run(&mut ours, "SET zero 1; SELECT 2; SET two 1");
     let exit_code = |line: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-        command.env_clear().current_dir(&cluster.dir).args(["--addr", &address]);
+        let mut command = cachecli_command();
+        command.current_dir(&cluster.dir).args(["--addr", &address]);
         command.args(line.split(' ')).output().unwrap().status.code()
     };
     for line in ["--db 2 backup f", "--db 2 flushall", "--key-hex import f --match 6b"] {
@@ -120,11 +119,20 @@ fn a_large_key_arrives_whole_or_leaves_the_old_one_as_it_was() {
 
 #[test]
 fn a_key_that_has_expired_in_the_file_does_not_replace_a_living_one() {
-    let Some((_theirs, mut client)) = server(REDIS_8, &[]) else { return };
+    let flags = ["--enable-debug-command", "yes"];
+    let Some((_theirs, mut client)) = server(REDIS_8, &flags) else { return };
     let (_cluster, address, mut ours) = node(&[]);
-    run(&mut client, "SET text old PX 1500; SADD set old; PEXPIRE set 1500");
-    run(&mut client, "HSETEX hash PX 1500 FIELDS 2 f old g old");
+
+    // Without active expiry, Redis saves these keys however late it gets to that.
+    run(&mut client, "DEBUG SET-ACTIVE-EXPIRE 0");
+    run(&mut client, "SET text outdated PX 5; SADD set outdated; PEXPIRE set 5");
+    run(&mut client, "HSETEX hash PX 5 FIELDS 2 f outdated g outdated");
+    run(&mut client, "CONFIG SET rdbcompression no");
     let file = save(&mut client);
+    let saved = std::fs::read(&file).unwrap();
+    assert_eq!(String::from_utf8_lossy(&saved).matches("outdated").count(), 4);
+
+    run(&mut client, "DEBUG SET-ACTIVE-EXPIRE 1");
     wait_for(&mut client, "EXISTS text set hash", ":0");
     run(&mut ours, "MSET text new set new hash new");
     import(&address, &[file.to_str().unwrap(), "--replace"]).ends(0, &["imported 0 keys"]);

@@ -1,13 +1,12 @@
 //! Each key of a source is in exactly one count, also when it is compared in parts.
 
-use std::process::Command;
-
 use serde_json::Value;
 
 use super::doubles::{bulk, page, payload, scripted};
 use super::{fill_large, import, node, save, server, url, wait_for};
 use crate::differential::{REDIS_8, ask};
 use crate::export::{fill, numbered, run};
+use crate::support::processes::cachecli_command;
 
 /// The counts of imported, expired, filtered and left-out keys in the JSON of an import.
 fn counts_in(log: &str) -> [u64; 4] {
@@ -50,8 +49,8 @@ fn the_keys_of_a_backup_that_have_expired_since_are_counted() {
     let (cluster, address, mut ours) = node(&[]);
     let backup = cluster.dir.path().join("backup");
     run(&mut ours, "MSET lasting 1 other 1; SET session 1 PX 5000");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-    command.env_clear().args(["--addr", &address, "backup"]).arg(&backup);
+    let mut command = cachecli_command();
+    command.args(["--addr", &address, "backup"]).arg(&backup);
     assert!(command.output().unwrap().status.success());
     // On a slow machine, the key may be gone before the backup is taken.
     let was_saved = ask(&mut ours, "EXISTS session").integer() == Some(1);

@@ -20,7 +20,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use crate::differential::values::{exact, pipeline};
 use crate::differential::{REDIS_8, Redis, Release, VALKEY_9, ask, follower};
 use crate::export::{LIBRARY, contents, fill, numbered, run};
-use crate::support::processes::{Cluster, eventually};
+use crate::support::processes::{Cluster, cachecli_command, eventually, send_signal};
 use crate::support::resp_client::RespClient;
 
 /// A running `cachecli import`, whose output goes to a file.
@@ -29,9 +29,8 @@ struct Import(Child, tempfile::NamedTempFile);
 impl Import {
     fn start(address: &str, words: &[&str], stdin: impl Into<Stdio>) -> Self {
         let log = tempfile::NamedTempFile::new().unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-        command.env_clear().args(["--addr", address, "import"]).args(words).stdin(stdin);
-        command.envs(std::env::vars().filter(|(name, _)| name == "RAFTCACHE_MUTANT"));
+        let mut command = cachecli_command();
+        command.args(["--addr", address, "import"]).args(words).stdin(stdin);
         let output = || log.as_file().try_clone().unwrap();
         Self(command.stdout(output()).stderr(output()).spawn().unwrap(), log)
     }
@@ -52,9 +51,7 @@ impl Import {
     }
 
     fn signal(&self, name: &str) {
-        assert!(
-            Command::new("kill").args([name, &self.0.id().to_string()]).status().unwrap().success()
-        );
+        send_signal(self.0.id(), name);
     }
 
     #[track_caller]
@@ -276,16 +273,9 @@ fn a_damaged_file_writes_nothing_and_a_damaged_stream_says_what_it_wrote() {
     fs::write(&file, &intact).unwrap();
     import(ours, &[file.to_str().unwrap(), "--match", "other"]).ends(4, &["--replace"]);
     let backup = cluster.dir.path().join("backup");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+    let mut command = cachecli_command();
     assert!(
-        command
-            .env_clear()
-            .args(["--addr", ours, "backup"])
-            .arg(&backup)
-            .output()
-            .unwrap()
-            .status
-            .success()
+        command.args(["--addr", ours, "backup"]).arg(&backup).output().unwrap().status.success()
     );
     import(ours, &[backup.to_str().unwrap(), "--replace"]).ends(4, &["taken during an import"]);
     cluster.nodes[0].wait_warning("an import is unfinished");
@@ -317,8 +307,8 @@ fn two_shards_take_an_import_follow_a_server_and_are_exported() {
     let ([first, second], dir) =
         (&[0, 1].map(|it| cluster.nodes[it].address.clone()), cluster.dir.path().to_owned());
     let cli = |line: String| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-        let output = command.env_clear().current_dir(&dir).args(line.split(' ')).output().unwrap();
+        let mut command = cachecli_command();
+        let output = command.current_dir(&dir).args(line.split(' ')).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
     };
     cli(format!("--addr {first} shards add --yes {second}"));

@@ -1,12 +1,11 @@
 //! The kinds of sources: those that are stale or only a part, and the usual ones of production.
 
 use std::fs;
-use std::process::Command;
 
 use super::{assert_same, import, node, replicate, save, server, url, wait_for};
 use crate::differential::{REDIS_8, Redis, ask};
 use crate::export::{numbered, run};
-use crate::support::processes::has_many_loopback_addresses;
+use crate::support::processes::{cachecli_command, has_many_loopback_addresses};
 use crate::support::resp_client::RespClient;
 use crate::support::tools::skip;
 
@@ -66,8 +65,8 @@ fn a_source_that_asks_for_a_client_certificate_gets_one() {
     // A node that isn't started leaves its port free.
     let secure = address.replace(":3001", ":3002");
     let (host, port) = secure.split_once(':').unwrap();
-    let mut cert = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-    cert.env_clear().args(["cert", &format!("redis={host}"), "--dir", &file("")]);
+    let mut cert = cachecli_command();
+    cert.args(["cert", &format!("redis={host}"), "--dir", &file("")]);
     assert!(cert.output().unwrap().status.success());
     let [ca, certificate, key] = &["ca.crt", "redis.crt", "redis.key"].map(file);
     let flags = ["--tls-ca-cert-file", ca, "--tls-cert-file", certificate, "--tls-key-file", key];

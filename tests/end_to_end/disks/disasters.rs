@@ -5,7 +5,6 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::Command;
 
 use bytes::{Bytes, BytesMut};
 use raftcache::protocol::binary::BinaryCodec;
@@ -16,17 +15,18 @@ use raftcache::wal::{SnapshotWriter, StdDisk};
 
 use crate::support::processes::churn::noise;
 use crate::support::processes::load::Load;
-use crate::support::processes::{CACHED, Cluster, Node, contents, eventually};
+use crate::support::processes::{CACHED, Cluster, Node, command_for, contents, eventually};
+use crate::support::tools;
 
 const SMALL: [&str; 2] = ["--segment-bytes", "1mb"];
 
 /// Runs a line of the shell in the cluster's directory, and returns all that it prints. `cachecli`
 /// asks the first node, and `$2` and `$3` are the addresses of the others.
 pub fn shell(cluster: &Cluster, line: &str, exit: i32) -> String {
-    let path = format!("{}:/usr/bin:/bin", Path::new(CACHED).parent().unwrap().display());
-    let mut command = Command::new("bash");
-    command.current_dir(&cluster.dir).env_clear().env("PATH", path);
-    command.envs(std::env::vars_os().filter(|(name, _)| name == "RAFTCACHE_MUTANT"));
+    let programs = Path::new(CACHED).parent().unwrap();
+    let path = format!("{}:{}", programs.display(), tools::search_path().display());
+    let mut command = command_for("bash");
+    command.current_dir(&cluster.dir).env("PATH", path).env("LC_ALL", "C");
     command.env("CACHECLI_ADDR", &cluster.nodes[0].address);
     command.args(["-o", "pipefail", "-c", line, "bash"]).args(cluster.addresses());
     let output = command.output().unwrap();
@@ -142,7 +142,9 @@ fn a_copy_runs_beside_its_password_protected_original_with_or_without_its_users(
     let admin = "cachecli --password-file password";
     shell(&cluster, &format!("{admin} set k v"), 0);
     assert!(shell(&cluster, "cachecli backup f", 4).contains("NOAUTH"));
-    assert_eq!(shell(&cluster, "ls -d f f.*", 2).matches("No such file").count(), 2);
+    for entry in fs::read_dir(&cluster.dir).unwrap() {
+        assert_ne!(entry.unwrap().path().file_prefix().unwrap(), "f", "no file remains");
+    }
 
     // The original doesn't need a password to say that it still runs.
     shell(&cluster, &format!("{admin} backup - | cached restore - --data-dir node2"), 0);

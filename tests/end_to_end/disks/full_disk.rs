@@ -7,6 +7,7 @@ use raftcache::request::{Consistency, ErrorKind, RoleName};
 use crate::support::processes::churn::{COMPACTING, Data};
 use crate::support::processes::disk::is_permitted;
 use crate::support::processes::{Cluster, Node, eventually};
+use crate::support::tools;
 
 /// The size of the disk.
 const DISK: &str = "8m";
@@ -74,10 +75,13 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
 #[test]
 fn a_node_reads_and_restarts_on_each_supported_file_system_when_it_is_full() {
     for kind in ["btrfs", "ext4", "xfs"] {
+        if tools::find(&format!("mkfs.{kind}")).is_none() {
+            continue;
+        }
         let mut cluster = Cluster::empty(&["--segment-bytes", "1mb"]);
         cluster.add();
         if !cluster.nodes[0].use_file_system(kind) {
-            println!("skipped: {kind} needs root, a loop device and mkfs.{kind}");
+            tools::skip_for_kernel(&format!("{kind} needs root, a loop device and its driver"));
             continue;
         }
         cluster.nodes[0].start();

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::Command;
 
 use raftcache::request::{Consistency, Key};
 use raftcache::storage::{self, backup};
@@ -16,7 +15,7 @@ use crate::support::processes::disk::is_permitted;
 use crate::support::processes::load::Load;
 use crate::support::processes::{CACHED, Cluster, Node, cached, contents, eventually};
 use crate::support::resp_client::RespClient;
-use crate::support::tools::skip;
+use crate::support::tools;
 
 /// The flags for small segments, many snapshots, and a history.
 const KEEPING: [&str; 3] =
@@ -310,8 +309,8 @@ fn has_first_segment(node: &Node) -> bool {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "it preloads a library in the way of Linux")]
 fn a_node_prunes_its_history_by_age_only_while_its_clock_agrees_with_the_cluster() {
-    if Command::new("faketime").arg("--version").output().is_err() {
-        return skip("faketime is not installed");
+    if tools::find("faketime").is_none() {
+        return;
     }
     let mut cluster = Cluster::of(3, &KEEPING);
     (0..3).for_each(|_| compact(&cluster, &cluster.nodes[2]));
@@ -319,7 +318,7 @@ fn a_node_prunes_its_history_by_age_only_while_its_clock_agrees_with_the_cluster
     // used. The timestamps of files aren't faked.
     let script = format!(
         "#!/bin/sh\nexport LD_PRELOAD=$(faketime now printenv LD_PRELOAD)\n\
-         FAKETIME=+30d DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 exec {CACHED} \"$@\"\n"
+         FAKETIME=+30d DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 exec '{CACHED}' \"$@\"\n"
     );
     shell(&cluster, &format!("cat >ahead <<'END'\n{script}END\nchmod +x ahead"), 0);
     cluster.nodes[2].program = cluster.dir.path().join("ahead");
@@ -365,12 +364,10 @@ fn a_received_snapshot_leaves_a_gap_with_the_states_on_both_sides_in_reach() {
     cluster.wait_caught_up();
     cluster.nodes[2].sigterm();
     let missed = cluster.user().set("missed", "v").unwrap();
-    // The leader keeps its log for a silent member, up to a limit.
-    for _ in 0..4 {
-        cluster.nodes[..2].iter().for_each(|node| compact(&cluster, node));
-    }
+    SOME.write(&mut cluster.user(), 1);
+    cluster.outrun_absent_nodes();
     cluster.nodes[2].start();
-    cluster.nodes[2].wait_restored();
+    cluster.wait_restored(2);
     let late = cluster.user().set("late", "v").unwrap();
     compact(&cluster, &cluster.nodes[2]);
 
@@ -466,13 +463,12 @@ fn a_rewind_that_would_take_the_memory_of_the_node_is_refused() {
 }
 
 #[test]
+#[cfg_attr(not(debug_assertions), ignore = "only a debug build plants panics")]
 fn a_cluster_that_panics_in_the_middle_of_a_batch_comes_back_with_all_acknowledged_writes() {
-    if !cfg!(debug_assertions) {
-        return;
-    }
     let mut cluster = Cluster::of(3, &COMPACTING);
     let planted = cluster.dir.path().join("planted");
-    let script = format!("#!/bin/sh\nRAFTCACHE_PLANTED_PANIC=poison exec {CACHED} \"$@\"\n");
+    let script =
+        format!("#!/bin/sh\nulimit -c 0\nRAFTCACHE_PLANTED_PANIC=poison exec '{CACHED}' \"$@\"\n");
     shell(&cluster, &format!("cat >planted <<'END'\n{script}END\nchmod +x planted"), 0);
     for number in 0..3 {
         cluster.nodes[number].program.clone_from(&planted);
@@ -524,7 +520,7 @@ fn the_directories_of_all_releases_are_rewound_and_their_backups_imported() {
     for (name, has_backup) in [("d5b30b7", false), ("a436f22", true), ("f89a6c44", true)] {
         let archive =
             format!("{}/tests/replicas/released-{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-        shell(&cluster, &format!("mkdir {name} && tar -C {name} -xf {archive}"), 0);
+        shell(&cluster, &format!("mkdir {name} && tar -C {name} -xf '{archive}'"), 0);
         let reach =
             shell(&cluster, &format!("cached history --data-dir {name}/n1 2>&1 >/dev/null"), 0);
         let last = reach.lines().next().unwrap().rsplit(' ').next().unwrap();

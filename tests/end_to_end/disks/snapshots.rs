@@ -7,6 +7,8 @@ use raftcache::request::{
     Answer, Batch, Command, Condition, Consistency, Expiry, Key, Reply, Request, SessionStamp, Ttl,
 };
 
+use crate::faults::network::{Cut, Network};
+use crate::faults::transfers::{HALF_WAY, LARGE};
 use crate::serving::many_nodes::{all_agree, random_below};
 use crate::support::processes::churn::{COMPACTING, Churn, Data};
 use crate::support::processes::load::Load;
@@ -19,9 +21,6 @@ const HOT: Data = Data { name: "hot", keys: 400, value_bytes: 600 };
 
 /// More data than fits into the log.
 const MUCH: Data = Data { name: "much", keys: 20_000, value_bytes: 60 };
-
-/// Sending a snapshot of this data takes some time.
-const LARGE: Data = Data { name: "large", keys: 480, value_bytes: 100_000 };
 
 /// The data is overwritten a hundred times. It must not use more of the disk than a few times its
 /// size, and a restart must find all of it.
@@ -100,16 +99,14 @@ fn nodes_that_need_deleted_log_get_a_snapshot() {
     MUCH.write(&mut user, 0);
     let load = Load::start(&cluster, "load", WRITERS);
     let churn = Churn::start(&cluster, HOT);
-    // The leader keeps up to 16 MiB of its log in memory, so this has to be more.
-    churn.wait_for(80);
-    cluster.wait_compacted();
+    cluster.outrun_absent_nodes();
     cluster.nodes[follower].start();
-    cluster.nodes[follower].wait_restored();
+    cluster.wait_restored(follower);
     load.wait_for(100);
     let newcomer = cluster.add_joining();
     cluster.nodes[newcomer].start();
     cluster.wait_voter(newcomer);
-    cluster.nodes[newcomer].wait_restored();
+    cluster.wait_restored(newcomer);
     load.wait_for(100);
     churn.stop();
     let written = load.stop();
@@ -125,31 +122,24 @@ fn nodes_that_need_deleted_log_get_a_snapshot() {
     written.verify(&mut cluster.nodes[newcomer].user(), Consistency::Stale);
 }
 
-/// Starts three nodes with much data, and a new one that has received a part of a snapshot.
-fn start_transfer() -> (Cluster, Load, usize) {
-    let mut cluster = Cluster::of(3, &COMPACTING);
-    let mut user = cluster.user();
-    for round in 0..2 {
-        LARGE.write(&mut user, round);
-    }
-    // There has to be some log behind the snapshots, and its beginning has to be deleted.
-    for round in 2.. {
-        if cluster.nodes.iter().all(|node| node.is_compacted()) {
-            break;
-        }
-        assert!(round < 10, "the log isn't compacted");
-        LARGE.write(&mut user, 1);
-    }
+/// Starts three nodes with much data, and a new one whose snapshot the network has stopped halfway.
+fn start_transfer() -> (Cluster, Network, Load, usize) {
+    let (mut cluster, mut network) = Network::around(3, &COMPACTING);
+    LARGE.write(&mut cluster.user(), 1);
+    cluster.outrun_absent_nodes();
+
     let newcomer = cluster.add_joining();
+    network.put_before(&mut cluster.nodes[newcomer]);
+    network.cut_incoming(newcomer, Cut::SnapshotsAt(HALF_WAY));
     let load = Load::start(&cluster, "load", WRITERS);
     cluster.nodes[newcomer].start();
     cluster.nodes[newcomer].wait_receiving();
-    (cluster, load, newcomer)
+    (cluster, network, load, newcomer)
 }
 
 fn finish_and_check(cluster: &Cluster, load: Load, newcomer: usize) {
     cluster.wait_voter(newcomer);
-    cluster.nodes[newcomer].wait_restored();
+    cluster.wait_restored(newcomer);
     load.wait_for(50);
     let written = load.stop();
     all_agree(cluster, &written);
@@ -159,25 +149,27 @@ fn finish_and_check(cluster: &Cluster, load: Load, newcomer: usize) {
 
 #[test]
 fn a_new_node_that_is_killed_while_it_receives_a_snapshot_still_joins() {
-    let (mut cluster, load, newcomer) = start_transfer();
+    let (mut cluster, network, load, newcomer) = start_transfer();
     for _ in 0..3 {
         cluster.nodes[newcomer].kill9();
         load.wait_for(20);
         cluster.nodes[newcomer].start();
         cluster.nodes[newcomer].wait_receiving();
     }
+    network.heal();
     finish_and_check(&cluster, load, newcomer);
 }
 
 #[test]
 fn a_new_node_joins_although_the_leader_that_sends_the_snapshot_is_killed() {
-    let (mut cluster, load, newcomer) = start_transfer();
+    let (mut cluster, network, load, newcomer) = start_transfer();
     let (leader, _) = cluster
         .statuses()
         .into_iter()
         .find(|(_, status)| status.role == raftcache::request::RoleName::Leader)
         .expect("there is a leader");
     cluster.nodes[leader].kill9();
+    network.heal();
     // The remaining nodes are a majority.
     load.wait_for(20);
     cluster.wait_voter(newcomer);
@@ -252,12 +244,12 @@ fn expiry_times_and_sessions_are_in_a_snapshot() {
     cluster.wait_leader();
     (0..3).for_each(|node| cluster.wait_serving(node));
     as_before(&mut cluster.user());
-    compact(&cluster);
+    cluster.outrun_absent_nodes();
 
     let newcomer = cluster.add_joining();
     cluster.nodes[newcomer].start();
     cluster.wait_voter(newcomer);
-    cluster.nodes[newcomer].wait_restored();
+    cluster.wait_restored(newcomer);
     as_before(&mut cluster.nodes[newcomer].user());
     cluster.assert_equal_state_hashes();
 

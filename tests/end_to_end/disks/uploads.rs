@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use jiff::{SignedDuration, Timestamp};
 
 use super::disasters::shell;
 use crate::support::processes::Cluster;
-use crate::support::tools::skip;
+use crate::support::tools::find;
 
 /// The command that uploads a backup to the folder `place`.
 const UPLOAD: &str = "cachecli backup local --upload $PWD/place";
@@ -18,10 +17,7 @@ const UPLOAD: &str = "cachecli backup local --upload $PWD/place";
 /// Starts a node with an empty folder `place` beside it, unless one of these tools is missing.
 fn start_with(tools: &[&str]) -> Option<Cluster> {
     for tool in tools {
-        if Command::new(tool).arg("--version").output().is_err() {
-            skip(&format!("{tool} is not installed"));
-            return None;
-        }
+        find(tool)?;
     }
     let cluster = Cluster::one(&[]);
     shell(&cluster, "mkdir place", 0);

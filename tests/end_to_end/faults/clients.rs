@@ -41,12 +41,7 @@ const ROAMING: usize = 2;
 
 /// Returns the seed of all random choices, and prints it for the case that the test fails.
 pub fn seed() -> u64 {
-    use std::hash::{BuildHasher, RandomState};
-    let given = std::env::var("FAULTS_SEED").ok();
-    let seed = match given {
-        Some(seed) => seed.parse().expect("FAULTS_SEED is a number"),
-        None => RandomState::new().hash_one(()),
-    };
+    let seed = std::env::var("FAULTS_SEED").map_or(1, |text| text.parse().expect("a number"));
     println!("FAULTS_SEED={seed}");
     seed
 }

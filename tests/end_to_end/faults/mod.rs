@@ -10,7 +10,7 @@ mod damage;
 mod full_disks;
 #[path = "../../sim/checkers/linearizability.rs"]
 mod linearizability;
-mod network;
+pub mod network;
 mod partitions;
 mod pauses;
-mod transfers;
+pub mod transfers;

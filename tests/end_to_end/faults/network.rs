@@ -66,7 +66,7 @@ impl Network {
         for number in 0..count {
             let node = if number == 0 { cluster.add() } else { cluster.add_joining() };
             network.put_before(&mut cluster.nodes[node]);
-            cluster.nodes[node].start();
+            cluster.nodes[node].start_afresh();
             cluster.wait_serving(node);
             cluster.wait_voter(node);
         }

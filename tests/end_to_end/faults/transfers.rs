@@ -10,14 +10,10 @@ use crate::support::processes::Cluster;
 use crate::support::processes::churn::{COMPACTING, Data};
 
 /// A snapshot of this data is sent in several chunks of 1 MiB.
-const LARGE: Data = Data { name: "large", keys: 80, value_bytes: 100_000 };
-
-/// After this many rounds of writes, the leader no longer holds the whole log in memory, where it
-/// keeps 16 MiB.
-const ROUNDS: u64 = 4;
+pub const LARGE: Data = Data { name: "large", keys: 80, value_bytes: 100_000 };
 
 /// The size of two and a half chunks.
-const HALF_WAY: usize = 5 << 19;
+pub const HALF_WAY: usize = 5 << 19;
 
 struct Transfer {
     cluster: Cluster,
@@ -36,10 +32,8 @@ fn start_transfer() -> Transfer {
     let receiver = (leader + 1) % 3;
     clients.wait_at(receiver, 50);
     cluster.nodes[receiver].kill9();
-    for round in 0..ROUNDS {
-        LARGE.write(&mut cluster.user_from(leader), round);
-    }
-    cluster.wait_compacted();
+    LARGE.write(&mut cluster.user_from(leader), 0);
+    cluster.outrun_absent_nodes();
     network.cut_incoming(receiver, Cut::SnapshotsAt(HALF_WAY));
     cluster.nodes[receiver].start();
     cluster.nodes[receiver].wait_receiving();
@@ -49,10 +43,10 @@ fn start_transfer() -> Transfer {
 impl Transfer {
     fn completes(self) {
         self.network.heal();
-        self.cluster.nodes[self.receiver].wait_restored();
+        self.cluster.wait_restored(self.receiver);
         finish_and_check(&self.cluster, self.clients);
         let mut user = self.cluster.nodes[self.receiver].user();
-        LARGE.verify(&mut user, ROUNDS - 1, Consistency::Stale);
+        LARGE.verify(&mut user, 0, Consistency::Stale);
     }
 }
 

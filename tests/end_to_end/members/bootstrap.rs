@@ -1,7 +1,6 @@
 //! Nodes with the same `--join` list bootstrap exactly one cluster.
 
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::Command;
 use std::{fs, io, thread};
 
 use raftcache::format::{Format, Program};
@@ -15,7 +14,7 @@ use raftcache::server::peers::auth::enrol::log_in;
 use raftcache::server::peers::dial::open;
 use raftcache::wal::{Identity, StdDisk};
 
-use crate::support::processes::{Cluster, Node, PATIENCE, eventually};
+use crate::support::processes::{Cluster, Node, PATIENCE, cachecli_command, eventually};
 
 const PASSWORD: &str = "right";
 
@@ -161,7 +160,7 @@ fn emptied_nodes_do_not_bootstrap_while_their_cluster_contacts_them() {
 fn only_nodes_with_the_same_password_bootstrap_a_cluster_with_authentication_over_tls() {
     let mut cluster = listed(3);
     let dir = cluster.dir.path().join("certs");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+    let mut command = cachecli_command();
     assert!(command.args(["cert", "any", "--dir"]).arg(&dir).output().unwrap().status.success());
     for node in &mut cluster.nodes {
         let files = [("cert", "any.crt"), ("key", "any.key"), ("ca", "ca.crt")];

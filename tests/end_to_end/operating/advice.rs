@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use super::operators::ask;
-use crate::support::processes::{Cluster, eventually};
+use crate::support::processes::{Cluster, cachecli_command, eventually};
 use crate::support::resp_client::{Reply, RespClient};
 
 fn help_of(binary: &str) -> String {
@@ -42,7 +42,7 @@ fn http_and_cachecli_give_the_same_advice() {
     socket.write_all(b"POST /v1/commands/sync HTTP/1.0\r\nContent-Length: 0\r\n\r\n").unwrap();
     let response = std::io::read_to_string(socket).unwrap();
     assert!(response.contains(" 404 ") && response.contains("`cachecli export`"), "{response}");
-    let mut tool = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+    let mut tool = cachecli_command();
     let output = tool.args(["--addr", address, "REPLICAOF", "no", "one"]).output().unwrap();
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(2) && error.contains("--join"), "{error}");
@@ -53,7 +53,7 @@ fn cachecli_escapes_the_control_characters_of_an_error() {
     let cluster = Cluster::one(&[]);
     let script = "return redis.error_reply('ERR \\27[2Jcleared')";
     for words in [&["get", "\x1b[2Jcleared"][..], &["eval", script, "0"]] {
-        let mut tool = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+        let mut tool = cachecli_command();
         let output = tool.args(["--addr", &cluster.nodes[0].address]).args(words).output().unwrap();
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(error.contains("\\u{1b}[2Jcleared") && !error.contains('\x1b'), "{error:?}");

@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use crate::support::processes::{Cluster, cached, eventually};
+use crate::support::processes::{Cluster, cached, eventually, send_signal};
 use crate::support::resp_client::{RespClient, command};
 
 #[test]
@@ -39,8 +39,7 @@ fn a_log_that_is_not_read_loses_lines_but_does_not_stop_the_node() {
     let mut child = start.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("a node");
     cluster.wait_serving(0);
     // Without a log file, this signal does nothing.
-    let hangup = Command::new("kill").args(["-HUP", &child.id().to_string()]).status();
-    assert!(hangup.expect("kill runs").success());
+    send_signal(child.id(), "-HUP");
     let mut client = RespClient::to(&node.address);
     for number in 0..2000 {
         client.send(&command(&["DEBUG".into(), "LOG".into(), format!("{number:1000}").into()]));

@@ -1,6 +1,8 @@
 //! What an operator types and reads: the start of a node, its log, and `cachecli`.
 
 mod advice;
+mod builds;
+mod demo;
 mod hosts;
 mod logs;
 pub mod operators;

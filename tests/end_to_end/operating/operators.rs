@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use crate::serving::text_and_http::get;
-use crate::support::processes::{Cluster, Node, eventually};
+use crate::support::processes::{Cluster, Node, cachecli_command, eventually};
 use crate::support::resp_client::{Reply, RespClient};
 
 /// Connects a client and sends a first command.
@@ -304,15 +304,21 @@ fn wait_counts_nodes_that_have_fsynced() {
 fn debug_sleep_delays_only_its_own_client() {
     let cluster = Cluster::one(&[]);
     let [mut sleeper, mut other] = [(); 2].map(|()| wire(&cluster.nodes[0]));
+
+    // This client sleeps until the test ends, so all that follows happens during its sleep.
+    let mut long_sleeper = wire(&cluster.nodes[0]);
+    long_sleeper.send(b"DEBUG SLEEP 3600\r\nSET k late\r\n");
+    wait_until_listed(&mut other, &["cmd=debug|sleep"]);
+    assert_reply(&mut other, "EXISTS k", ":0");
+
     let begun = Instant::now();
     sleeper.send(b"DEBUG SLEEP 0.3\r\nSET k v\r\n");
-    wait_until_listed(&mut other, &["cmd=debug|sleep"]);
     assert_eq!([sleeper.receive().text(), sleeper.receive().text()], ["+OK", "+OK"]);
     assert!(begun.elapsed() >= Duration::from_millis(300));
     assert_reply(&mut other, "DEBUG SLEEP x", "-ERR DEBUG SLEEP takes 0 to 3600 seconds");
     assert_reply(&mut other, "DEBUG SET-ACTIVE-EXPIRE 0", "+OK");
     assert_reply(&mut other, "DEBUG LOG \u{1b}[31mhello", "+OK");
-    assert!(cluster.nodes[0].log().contains("DEBUG LOG: \\x1b[31mhello"));
+    cluster.nodes[0].wait_log("DEBUG LOG: \\x1b[31mhello");
     assert_reply(&mut other, "DEBUG JMAP", "-ERR unknown subcommand 'JMAP'. Try DEBUG HELP.");
     assert_reply(&mut other, "CLUSTER INFO", "-ERR This instance has cluster support disabled");
     assert_reply(&mut other, "FUNCTION FLUSH", "+OK");
@@ -454,7 +460,7 @@ fn a_follower_tells_how_well_its_cluster_is() {
     let (asked, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let (mut wire, address) = (wire(&cluster.nodes[asked]), cluster.nodes[asked].address.clone());
     let status = || {
-        let mut cachecli = std::process::Command::new(env!("CARGO_BIN_EXE_cachecli"));
+        let mut cachecli = cachecli_command();
         let output = cachecli.args(["--addr", &address, "status"]).output().expect("cachecli runs");
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
         (output.status.code(), printed)

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use clap::CommandFactory;
 use raftcache::server::Flags;
 
-use crate::support::processes::{Cluster, Node, User, cached, contents, eventually};
+use crate::support::processes::{
+    Cluster, Node, User, cachecli_command, cached, contents, eventually,
+};
 
 /// Runs a command until it exits. If the node keeps running, it exits together with this test.
 fn run(mut command: Command) -> Output {
@@ -264,7 +266,7 @@ fn the_log_may_lie_in_a_new_or_restored_data_directory() {
     node.flags.push(format!("--log-file={}/logs/cached.log", node.data_dir.display()));
     node.start();
     cluster.wait_serving(0);
-    let mut save = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+    let mut save = cachecli_command();
     save.args(["--addr", &cluster.nodes[0].address, "backup"]).arg(&backup);
     assert!(run(save).status.success());
     let (mut restore, dir) = (cached(), tempfile::tempdir().expect("a directory"));

@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::rc::Rc;
 
 use raftcache::format::Program;
@@ -19,7 +18,9 @@ use spake2::{Ed25519Group, Identity, Spake2};
 use tokio::task::LocalSet;
 
 use crate::support::processes::load::Load;
-use crate::support::processes::{Cluster, Node, PATIENCE, cached, contents, eventually};
+use crate::support::processes::{
+    Cluster, Node, PATIENCE, cachecli_command, cached, contents, eventually,
+};
 
 pub const PASSWORD: &str = "right";
 
@@ -293,7 +294,7 @@ fn a_running_cluster_changes_over_to_tls() {
     let mut cluster = Cluster::of(3, &[]);
     let dir = cluster.dir.path().to_owned();
     for ca in ["ours", "theirs"] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+        let mut command = cachecli_command();
         command.args(["cert", "any", "--dir", ca]).current_dir(&dir).output().unwrap();
     }
     let certify = |node: &mut Node, ca: &str| {

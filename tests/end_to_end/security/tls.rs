@@ -5,17 +5,16 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
-use std::process::Command;
 
 use raftcache::client::{Error, Trust};
 use raftcache::request::SecurityChange;
 
-use crate::support::processes::{Cluster, PATIENCE, User, contents, eventually};
+use crate::support::processes::{Cluster, PATIENCE, User, cachecli_command, contents, eventually};
 
 /// Runs `cachecli` in the directory of the cluster, checks its exit code, and returns its output.
 fn cachecli(cluster: &Cluster, line: &str, exit: i32) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-    command.current_dir(&cluster.dir).env_clear().env("CACHECLI_ADDR", &cluster.nodes[0].address);
+    let mut command = cachecli_command();
+    command.current_dir(&cluster.dir).env("CACHECLI_ADDR", &cluster.nodes[0].address);
     let output = command.env("SSL_CERT_FILE", "a/ca.crt").args(line.split(' ')).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(output.status.code(), Some(exit), "{line}: {text}");

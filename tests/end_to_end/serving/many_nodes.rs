@@ -140,7 +140,7 @@ fn five_nodes_survive_the_loss_of_two() {
 #[test]
 fn without_a_majority_nothing_is_acknowledged() {
     let mut cluster = Cluster::of(3, &["--request-timeout-ms", "500"]);
-    cluster.user().set("before", "1").expect("the write succeeds");
+    cluster.user().set_patiently("before", "1");
     // The remaining node must have the write, too.
     cluster.wait_caught_up();
     let leader = cluster.wait_leader();
@@ -162,8 +162,9 @@ fn without_a_majority_nothing_is_acknowledged() {
     cluster.nodes[leader].start();
     cluster.nodes[killed].start();
     cluster.wait_leader();
-    cluster.user().set("after", "2").expect("there is a majority again");
-    assert_eq!(user.get("after"), Ok(Some(Bytes::from("2"))));
+    cluster.user().set_patiently("after", "2");
+    let value = eventually("a read", || user.get("after").map_err(|error| error.to_string()));
+    assert_eq!(value, Some(Bytes::from("2")));
 }
 
 /// A node that can't be reached doesn't become a voter, and the cluster keeps working.

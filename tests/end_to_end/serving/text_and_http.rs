@@ -321,7 +321,7 @@ fn http_accepts_values_up_to_the_limit() {
 #[test]
 fn without_a_majority_text_and_http_return_errors() {
     let mut cluster = Cluster::of(3, &["--request-timeout-ms", "500"]);
-    cluster.user().set("k", "v").expect("the write succeeds");
+    cluster.user().set_patiently("k", "v");
     cluster.wait_caught_up();
     let [leader, left, other] = roles(&cluster);
     cluster.nodes[leader].kill9();

@@ -10,7 +10,7 @@ mod operating;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::support::processes::{Cluster, Node, eventually};
+use crate::support::processes::{Cluster, Node, cachecli_command, eventually};
 use crate::support::resp_client::RespClient;
 
 /// The nodes of all shards, in one directory. The shards after the first are named `b`, `c` and so on.
@@ -48,7 +48,7 @@ impl Shards {
                 node.join.clone_from(&list);
                 node.flags.push(format!("--listen-cluster={}", cluster_address(node)));
                 node.flags.extend((name > 'a').then(|| format!("--shard={name}")));
-                node.start();
+                node.start_afresh();
             }
         }
         let shards = Self { all, size };
@@ -76,8 +76,8 @@ impl Shards {
 
     /// Prepares `cachecli` with these arguments, for the first shard.
     pub fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-        command.env_clear().env("CACHECLI_ADDR", self.all.addresses()[..self.size].join(","));
+        let mut command = cachecli_command();
+        command.env("CACHECLI_ADDR", self.all.addresses()[..self.size].join(","));
         command.args(line.split(' '));
         command
     }

@@ -1,6 +1,7 @@
 //! This version beside version 0.5, which has format 5.
 
 use super::*;
+use crate::support::processes::churn::SMALL_FILES;
 
 const RELEASE: Release = Release {
     version: "0.5.0",
@@ -38,6 +39,48 @@ fn a_new_cluster_admits_an_old_node_only_if_that_reads_its_format() {
     cluster.nodes[node].program = released("cached");
     cluster.nodes[node].start();
     cluster.wait_voter(node);
+}
+
+#[test]
+#[ignore = "needs version 0.5: run `make upgrades`"]
+fn a_read_replica_of_each_version_follows_a_leader_of_the_other_and_is_promoted() {
+    let (old, new) = (released("cached"), PathBuf::from(CACHED));
+    for (of_leader, of_replica) in [(&old, &new), (&new, &old)] {
+        // The release bootstraps the cluster, so that both versions read its format.
+        let mut cluster = Cluster::empty(&SMALL_FILES);
+        cluster.add();
+        cluster.nodes[0].program.clone_from(&old);
+        cluster.nodes[0].start();
+        cluster.wait_serving(0);
+        application::install(&cluster.nodes[0]);
+        cluster.nodes[0].program.clone_from(of_leader);
+        cluster.nodes[0].restart();
+        cluster.outrun_absent_nodes();
+
+        let replica = cluster.add_joining();
+        cluster.nodes[replica].program.clone_from(of_replica);
+        cluster.nodes[replica].flags.push("--read-replica".to_owned());
+        cluster.nodes[replica].start();
+        cluster.wait_restored(replica);
+
+        // Nodes compare their state hashes every 1,024 entries.
+        let load = Load::start(&cluster, "load", 4);
+        load.wait_for(1100);
+        (RELEASE.assert_works)(&cluster.nodes[replica]);
+        let listed = cluster.user().ask(async |client| client.read_replicas().await);
+        assert_eq!(listed.unwrap().len(), 1);
+
+        eventually("the read replica is promoted", || {
+            let promoted = cluster.user().ask(async |client| client.promote("node2".into()).await);
+            promoted.map_err(|error| error.to_string())
+        });
+        cluster.wait_voter(replica);
+        let written = load.stop();
+        for node in &cluster.nodes {
+            written.verify(&mut node.user(), Consistency::Linearizable);
+            assert!(!node.log().contains(" ERROR"), "{} has logged an error", node.name);
+        }
+    }
 }
 
 #[test]

@@ -12,10 +12,9 @@ mod from_f89a6c44;
 mod one_cluster;
 mod shards;
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use raftcache::format::{Format, VERSION};
@@ -26,7 +25,9 @@ use serde_json::Value;
 
 use crate::support::processes::churn::COMPACTING;
 use crate::support::processes::load::{Load, Written};
-use crate::support::processes::{CACHED, Cluster, Node, PATIENCE, cached, contents, eventually};
+use crate::support::processes::{
+    CACHED, Cluster, Node, PATIENCE, cached, command_for, contents, eventually,
+};
 use crate::support::resp_client::RespClient;
 
 const CACHECLI: &str = env!("CARGO_BIN_EXE_cachecli");
@@ -70,7 +71,7 @@ fn released(binary: &str) -> PathBuf {
 /// Runs `cachecli`, checks its exit code, and returns all that it has printed.
 #[track_caller]
 fn cli(binary: impl AsRef<Path>, node: &Node, args: &str, code: i32) -> String {
-    let output = Command::new(binary.as_ref())
+    let output = command_for(binary.as_ref())
         .args(["--addr", &node.address])
         .args(args.split(' '))
         .output()
@@ -78,13 +79,6 @@ fn cli(binary: impl AsRef<Path>, node: &Node, args: &str, code: i32) -> String {
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{args}: {text}");
     text
-}
-
-fn http_get(node: &Node, path: &str) -> String {
-    let (mut stream, mut response) = (TcpStream::connect(&node.address).unwrap(), String::new());
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
-    stream.read_to_string(&mut response).unwrap();
-    response
 }
 
 /// Sends requests in RESP on a new connection, and returns a reader of the replies.
@@ -305,7 +299,7 @@ impl Rollout {
             ("/status", format!(r#""cluster_format":{newest}"#)),
             ("/metrics", format!("raftcache_cluster_format {newest}")),
         ] {
-            let response = http_get(&self.cluster.nodes[0], path);
+            let response = self.cluster.nodes[0].http_get(path);
             assert!(response.contains(&expected), "{response}");
         }
         for node in 0..3 {
@@ -325,23 +319,11 @@ impl Rollout {
     fn rebuild_from_snapshot(&mut self, leader: usize, rebuilt: usize, binary: PathBuf) {
         self.under_load(|cluster, _| {
             cli(CACHECLI, &cluster.nodes[leader], &format!("transfer node{}", leader + 1), 0);
-            // This is more than the leader keeps of its log, in memory or on disk, so it has to send
-            // a snapshot.
-            let mut user = cluster.user();
-            for _ in 0..200 {
-                eventually("a write", || {
-                    user.set("filler", vec![7; 100_000]).map_err(|error| error.to_string())
-                });
-            }
+            cluster.outrun_absent_nodes();
             cluster.nodes[rebuilt].kill9();
             cluster.nodes[rebuilt].program = binary;
             cluster.rebuild(rebuilt);
-            let metrics = http_get(&cluster.nodes[rebuilt], "/metrics");
-            assert!(
-                metrics.lines().any(|line| line.starts_with("raftcache_snapshots_installed_total")
-                    && !line.ends_with(" 0")),
-                "{metrics}"
-            );
+            cluster.wait_restored(rebuilt);
         });
     }
 

@@ -5,13 +5,14 @@ use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache::raft::{self, NodeId};
 use raftcache::request::{Consistency, Key};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-use super::{Cluster, Node, PATIENCE, User, eventually};
+use super::{Cluster, Node, User, eventually};
 
 /// Number of keys that are written or read in one batch.
 const AT_ONCE: usize = 500;
@@ -22,6 +23,9 @@ const BATCH_BYTES: usize = 256 << 10;
 
 /// Flags for files so small that they are compacted within a test.
 pub const COMPACTING: [&str; 4] = ["--segment-bytes", "200000", "--snapshot-log-bytes", "200000"];
+
+/// With these flags, a few large writes make a node rename and delete segments and snapshots.
+pub const SMALL_FILES: [&str; 4] = ["--segment-bytes", "1mb", "--snapshot-log-bytes", "1mb"];
 
 /// Bytes that keep their size in a compressed snapshot.
 pub fn noise(bytes: usize, seed: u64) -> Vec<u8> {
@@ -181,37 +185,63 @@ impl Node {
         });
     }
 
-    /// Waits until the node has installed a snapshot of the leader.
-    pub fn wait_restored(&self) {
-        eventually(&format!("{} continues from a snapshot", self.name), || {
-            let restored = self.log().contains("has installed the snapshot at");
-            if restored { Ok(()) } else { Err("not yet".to_owned()) }
+    /// Waits until the node has received a part of a snapshot, whose rest the test has to hold back.
+    pub fn wait_receiving(&self) {
+        eventually(&format!("{} receives a snapshot", self.name), || {
+            // A node that answers has deleted the unfinished files of its last process.
+            self.user().status().map_err(|error| error.to_string())?;
+            assert!(!self.has_installed_snapshot(), "the transfer wasn't held back");
+
+            let files = self.files("snapshot-");
+            let begun = |(name, bytes): &(String, u64)| name.ends_with(".tmp") && *bytes > 1 << 20;
+            if files.iter().any(begun) { Ok(()) } else { Err(format!("{files:?}")) }
         });
     }
 
-    /// Waits until the node has received a part of a snapshot. It checks without a pause, because
-    /// the transfer is short.
-    pub fn wait_receiving(&self) {
-        let start = Instant::now();
-        loop {
-            let files = self.files("snapshot-");
-            let begun = |(name, bytes): &(String, u64)| name.ends_with(".tmp") && *bytes > 1 << 20;
-            if files.iter().any(begun) {
-                return;
-            }
-            assert!(
-                !self.log().contains("has installed the snapshot at"),
-                "the transfer ended before the test could see it"
-            );
-            assert!(start.elapsed() < PATIENCE, "no snapshot arrives: {files:?}");
-        }
+    /// Whether the running process has installed a snapshot of another node.
+    fn has_installed_snapshot(&self) -> bool {
+        let metrics = self.http_get("/metrics");
+        let count = |line| str::strip_prefix(line, "raftcache_snapshots_installed_total ");
+        metrics.lines().find_map(count).unwrap_or_else(|| panic!("{metrics}")) != "0"
     }
 }
 
 impl Cluster {
-    /// Waits until all running nodes have compacted their logs.
-    pub fn wait_compacted(&self) {
-        self.nodes.iter().filter(|node| node.is_running()).for_each(Node::wait_compacted);
+    /// Writes until the running nodes have the next entries neither in memory nor on disk. A node
+    /// that is absent now then needs a snapshot. The keys stay as they were.
+    pub fn outrun_absent_nodes(&self) {
+        let mut user = self.user();
+        let filler = Bytes::from(vec![7; BATCH_BYTES]);
+        let mut write = || user.set_patiently("filler", filler.clone());
+
+        // Deleted segments alone prove nothing, because a leader also sends entries from memory.
+        let tail_bytes = raft::Config::new(NodeId(1), 0).log_tail_bytes;
+        write();
+        self.wait_caught_up();
+        let running = self.nodes.iter().filter(|node| node.is_running());
+        let newest = |node: &Node| node.data_dir.join(node.files("journal-0").pop().unwrap().0);
+        let segments = Vec::from_iter(running.map(newest));
+        for _ in 0..=tail_bytes / BATCH_BYTES {
+            write();
+        }
+
+        eventually("the segments with those entries are deleted", || {
+            write();
+            let kept = segments.iter().find(|path| path.exists());
+            kept.map_or(Ok(()), |path| Err(format!("{path:?}")))
+        });
+        eventually("the filler is deleted", || {
+            let deleted = user.ask(async |client| client.delete(Key::new("filler")).await);
+            deleted.map_err(|error| error.to_string())
+        });
+    }
+
+    /// Waits until a node has caught up, and fails at once if it has needed no snapshot for that.
+    pub fn wait_restored(&self, number: usize) {
+        self.wait_serving(number);
+        self.wait_caught_up();
+        let node = &self.nodes[number];
+        assert!(node.has_installed_snapshot(), "{} has caught up from the log", node.name);
     }
 
     /// Checks that all nodes have the same state. No client may write at the same time.

@@ -1,7 +1,7 @@
 //! Small disks that can be filled up.
 //!
 //! Each is a file system in memory, in a mount namespace of its own. This needs no privileges on
-//! systems that let users create namespaces. On others, the tests say so and pass. A disk with a real
+//! systems that let users create namespaces. On others, the tests are skipped. A disk with a real
 //! file system is an image on a loop device, which only root can mount.
 //!
 //! An idle process keeps the namespace, so the files survive when the node is killed. This process
@@ -13,12 +13,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use super::{Cluster, Node};
+use crate::support::tools;
 
 /// Whether a node can have a disk of its own here.
 pub fn is_permitted() -> bool {
-    let is_missing = |tool| Command::new(tool).arg("--version").output().is_err();
-    if is_missing("unshare") || is_missing("nsenter") {
-        crate::support::tools::skip("unshare and nsenter are not installed");
+    if tools::find("unshare").is_none() || tools::find("nsenter").is_none() {
         return false;
     }
     let dir = tempfile::tempdir().expect("a directory");
@@ -27,7 +26,7 @@ pub fn is_permitted() -> bool {
         inside.is_ok_and(|status| status.success())
     });
     if !permitted {
-        println!("skipped: this system doesn't let users create mount namespaces");
+        tools::skip_for_kernel("this system doesn't let users create mount namespaces");
     }
     permitted
 }

@@ -14,8 +14,10 @@
 //! with a deadline that only a broken cluster misses. If a test fails, the logs of all nodes are
 //! printed.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::net::TcpListener;
+use std::io::{self, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
@@ -101,6 +103,13 @@ impl User {
         self.ask(async |client| client.set(key, value).await)
     }
 
+    /// Repeats a write until it is acknowledged. This is for the setup of a test whose short request
+    /// timeout is meant for later requests.
+    pub fn set_patiently(&mut self, key: &str, value: impl Into<Bytes>) -> u64 {
+        let value = value.into();
+        eventually("a write", || self.set(key, value.clone()).map_err(|error| error.to_string()))
+    }
+
     pub fn get(&mut self, key: &str) -> Result<Option<Bytes>, Error> {
         let key = Key::new(key.to_owned());
         let item = self.ask(async |client| client.get(key).await)?;
@@ -175,9 +184,20 @@ impl Node {
     }
 
     pub fn start(&mut self) {
+        self.start_with_variables(&[]);
+    }
+
+    /// Starts a node at an address that no cluster has had, so it needn't listen for calls first.
+    /// Tests of bootstraps and of lost disks use [`Node::start`].
+    pub fn start_afresh(&mut self) {
+        self.start_with_variables(&[("RAFTCACHE_NO_LISTENING", "1")]);
+    }
+
+    pub fn start_with_variables(&mut self, variables: &[(&str, &str)]) {
         assert!(self.process.is_none(), "{} is running already", self.name);
         let log = File::options().create(true).append(true).open(&self.log).expect("a log file");
         let mut command = self.command();
+        command.envs(variables.iter().copied());
         command.env("CACHED_EXIT_WITH_STDIN", "1").env("CACHED_IO_THREADS", self.io_threads());
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
         os::make_stoppable(&mut command);
@@ -213,9 +233,7 @@ impl Node {
 
     /// Sends a signal, which is named as for `kill`, such as `-HUP`.
     pub fn signal(&self, signal: &str) {
-        let pid = self.pid().to_string();
-        let sent = Command::new("kill").args([signal, &pid]).status();
-        assert!(sent.expect("the command kill exists").success(), "{} accepts {signal}", self.name);
+        send_signal(self.pid(), signal);
     }
 
     /// Suspends the process with SIGSTOP. It can't notice this.
@@ -258,6 +276,14 @@ impl Node {
     /// A client that connects only to this node.
     pub fn user(&self) -> User {
         User::new([&self.address])
+    }
+
+    /// Returns the whole response to a GET of HTTP.
+    pub fn http_get(&self, path: &str) -> String {
+        let mut stream = TcpStream::connect(&self.address).expect("the node listens");
+        stream.set_read_timeout(Some(PATIENCE)).expect("the socket is open");
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).expect("a request");
+        io::read_to_string(stream).expect("a response")
     }
 
     /// The log since the first start of the node.
@@ -303,19 +329,61 @@ impl Node {
     }
 }
 
-/// The command `cached`, without the variables that are set for the tests.
+/// The command `cached`; see [`command_for`].
 pub fn cached() -> Command {
-    command_for(Path::new(CACHED))
+    command_for(tested("cached"))
 }
 
-fn command_for(binary: &Path) -> Command {
-    let mut command = Command::new(binary);
+/// The command `cachecli`; see [`command_for`].
+pub fn cachecli_command() -> Command {
+    command_for(tested("cachecli"))
+}
+
+/// A command without the user's variables for our programs. All others stay, because a system may
+/// need them: without `SystemRoot`, Windows opens no socket.
+pub fn command_for(program: impl AsRef<OsStr>) -> Command {
+    const PREFIXES: [&str; 4] = ["CACHED_", "CACHECLI_", "RCLONE_", "RUST_LOG"];
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("CACHED_") {
+        let upper_case = name.to_string_lossy().to_uppercase();
+        if PREFIXES.iter().any(|prefix| upper_case.starts_with(prefix)) {
             command.env_remove(name);
         }
     }
     command
+}
+
+/// Runs one of the two binaries, checks its exit code, and returns all that it has printed.
+#[track_caller]
+pub fn run(binary: &str, args: &[&str], code: i32) -> String {
+    let output = command_for(tested(binary)).args(args).output().unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{binary} {args:?}: {text}");
+    text
+}
+
+/// Sends a signal to a process. It is named as for `kill`, such as `-HUP`.
+#[cfg(unix)]
+pub fn send_signal(process: u32, name: &str) {
+    use rustix::process::{Pid, Signal, kill_process};
+    let signal = match name {
+        "-CONT" => Signal::CONT,
+        "-HUP" => Signal::HUP,
+        "-INT" => Signal::INT,
+        "-KILL" => Signal::KILL,
+        "-STOP" => Signal::STOP,
+        "-TERM" => Signal::TERM,
+        "-USR1" => Signal::USR1,
+        "-USR2" => Signal::USR2,
+        _ => panic!("{name} is no known signal"),
+    };
+    let process = Pid::from_raw(process.cast_signed()).expect("a process id");
+    kill_process(process, signal).expect("the process exists");
+}
+
+#[cfg(not(unix))]
+pub fn send_signal(_process: u32, name: &str) {
+    panic!("this system has no signal {name}");
 }
 
 /// A cluster with its own loopback address.
@@ -352,7 +420,7 @@ impl Cluster {
     pub fn one(flags: &[&str]) -> Self {
         let mut cluster = Self::empty(flags);
         cluster.add();
-        cluster.nodes[0].start();
+        cluster.nodes[0].start_afresh();
         cluster.wait_serving(0);
         cluster
     }
@@ -369,7 +437,7 @@ impl Cluster {
         if format < Format::NEWEST {
             cluster.nodes[0].write_first_entries(format);
         }
-        cluster.nodes[0].start();
+        cluster.nodes[0].start_afresh();
         cluster.wait_serving(0);
         for _ in 1..count {
             let node = cluster.add_joining();
@@ -532,8 +600,14 @@ impl Drop for Cluster {
 /// Waits until one more cluster may run. It may do so for as long as the file is open. No two running
 /// clusters get the same number.
 fn wait_for_permit() -> (usize, File) {
+    // A user can't open the files of another. On Windows, each has its own temporary directory.
+    #[cfg(unix)]
+    let (user, _) = os::user_and_group();
+    #[cfg(not(unix))]
+    let user = 0;
+
     let open = |number| {
-        let path = std::env::temp_dir().join(format!("raftcache-tests-{number}.lock"));
+        let path = std::env::temp_dir().join(format!("raftcache-tests-{user}-{number}.lock"));
         // Windows doesn't lock a file that is open only for appending.
         (
             number,

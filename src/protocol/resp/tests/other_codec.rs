@@ -173,7 +173,7 @@ fn assert_parsed(bytes: &[u8], args: &[Vec<u8>], cut: usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(crate::properties::cases(256))]
 
     #[test]
     fn commands_of_the_library_are_parsed(args in vec(any_bytes(), 1..8), cut in any::<prop::sample::Index>()) {

@@ -35,6 +35,9 @@ use crate::server::system::os;
 /// would have been called by then.
 const LISTEN_FOR: Duration = Duration::from_millis(1500);
 
+/// The variable by which a test spares a node that time. Only a build with debug assertions reads it.
+const NO_LISTENING: &str = "RAFTCACHE_NO_LISTENING";
+
 /// The last connection from a member of another cluster.
 struct Call {
     cluster: ClusterId,
@@ -59,7 +62,9 @@ pub(crate) struct Calls {
 impl Calls {
     /// Begins the time for which the node listens. Its port for nodes has to be open.
     pub(super) fn begin_listening(&self) {
-        self.listens_until.set(os::now().time + LISTEN_FOR);
+        let is_spared = cfg!(debug_assertions) && std::env::var_os(NO_LISTENING).is_some();
+        let duration = if is_spared { Duration::ZERO } else { LISTEN_FOR };
+        self.listens_until.set(os::now().time + duration);
     }
 
     /// Whether a cluster that knows this address may not have had the time to call yet.
