@@ -2,6 +2,8 @@
 #
 # Every variable can be set on the command line: make cluster PORT_BASE=5001
 
+.DEFAULT_GOAL = help
+
 NODES     = 3
 SHARDS    = 1
 HOST      = 127.0.0.1
@@ -12,8 +14,13 @@ PEER_BASE = 4001
 DATA      = data
 SEEDS     = 1000
 CARGO     = cargo
-# dev builds fastest and release runs fastest. test reuses the binaries of `make test`.
+# dev builds fastest and release runs fastest. optimized lies between them, and is the default of the
+# commands that run nodes. test reuses the binaries of `make test`.
 PROFILE   = dev
+run runfollower1 runfollower2 cluster: PROFILE = optimized
+node%: PROFILE = optimized
+# The tiers of tests that `make test-all` runs.
+TIERS     = first second
 
 TARGET    = $(or $(CARGO_TARGET_DIR),target)
 BIN       = $(TARGET)/$(if $(filter dev test,$(PROFILE)),debug,$(PROFILE))
@@ -39,14 +46,17 @@ RELEASE   = 59781395
 RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
 # .ci/install puts Redis, Valkey, Helm and Traefik here.
 SERVERS   = $(abspath $(TARGET))/servers
-# A shell on macOS allows only 256 open files, which is too few for the tests.
-MORE_FILES = $(if $(filter Darwin,$(shell uname)),ulimit -S -n 8192;)
+# Any build of cachecli serves `runset` and `runget`. Unless PROFILE is given, they take the newest.
+BUILT_CLI = $(if $(filter file,$(origin PROFILE)),$(shell ls -t '$(TARGET)'/*/cachecli 2>/dev/null | head -n 1))
+CLI       = '$(or $(BUILT_CLI),$(BIN)/cachecli)' --addr $(ADDRESSES:%,=%)
+BUILD     = $(CARGO) build --locked --profile $(PROFILE) --bins
+FRESH_SEED = $(shell date +%s)000
 LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
-.PHONY: help demo test build dist install run runfollower1 runfollower2 runset runget cluster \
-        clean clean-data check lint fix bench bench-build bench-release instructions sim mutants soak \
-        clients upgrades memcheck verify hosts platforms
+.PHONY: help demo test test-all build build-nodes dist install run runfollower1 runfollower2 \
+        runset runget cluster clean clean-data check lint fix bench bench-build bench-release \
+        instructions sim mutants soak clients upgrades memcheck verify hosts platforms
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -54,12 +64,19 @@ help: ## list the commands
 demo: build ## start a cluster, kill its leader, and show that nothing is lost
 	@'$(BIN)/cached' demo --nodes '$(NODES)' --host '$(HOST)' $(if $(PATIENCE),--patience-s '$(PATIENCE)')
 
-test: ## run the test suites; `make verify` has the long checks
-	@# Tests with real processes mostly wait, so more of them run at once than there are cores.
-	$(MORE_FILES) RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(getconf _NPROCESSORS_ONLN) + 2))} $(CARGO) test --locked
+test: ## run the first tier of tests, which is quick and needs no further tools
+	@CARGO='$(CARGO)' bash tools/test.sh first
+	@echo '`make test-all` also runs the second tier, with many more real processes and seeds.'
+
+test-all: ## run both tiers of tests; `make verify` has the long checks
+	@CARGO='$(CARGO)' bash tools/test.sh $(TIERS)
 
 build: ## build cached and cachecli
-	$(CARGO) build --locked --profile $(PROFILE) --bins
+	$(BUILD)
+
+# Make runs a target only once, and `make demo cluster` needs two profiles.
+build-nodes:
+	$(BUILD)
 
 # A second make keeps `make build dist` from packing the binaries of another profile.
 dist: PROFILE = release
@@ -70,25 +87,25 @@ dist: ## build a tarball and a .deb in target/dist
 install: ## fetch the dependencies
 	$(CARGO) fetch --locked
 
-run: build ## run node1 in this terminal
+run: build-nodes ## run node1 in this terminal
 	@$(SETTINGS) bash tools/node.sh 1
 
-runfollower1: build ## run node2 in this terminal
+runfollower1: build-nodes ## run node2 in this terminal
 	@$(SETTINGS) bash tools/node.sh 2
 
-runfollower2: build ## run node3 in this terminal
+runfollower2: build-nodes ## run node3 in this terminal
 	@$(SETTINGS) bash tools/node.sh 3
 
-node%: build ## run any node in this terminal: make node5 NODES=5
+node%: build-nodes ## run any node in this terminal: make node5 NODES=5
 	@$(SETTINGS) bash tools/node.sh $*
 
-runset: build ## write K_0 to K_9 through the leader
-	@$(BIN)/cachecli --addr $(ADDRESSES:%,=%) runset
+runset: $(if $(BUILT_CLI),,build) ## write K_0 to K_9 through the leader
+	@$(CLI) runset
 
-runget: build ## read K_0 to K_9 from a follower
-	@$(BIN)/cachecli --addr $(ADDRESSES:%,=%) runget
+runget: $(if $(BUILT_CLI),,build) ## read K_0 to K_9 from a follower
+	@$(CLI) runget
 
-cluster: build ## run all nodes in this terminal until Ctrl-C; SHARDS=2 runs two shards
+cluster: build-nodes ## run all nodes in this terminal until Ctrl-C; SHARDS=2 runs two shards
 	@$(SETTINGS) bash tools/cluster.sh
 
 clean: ## remove all build results
@@ -98,7 +115,7 @@ clean-data: ## delete the data of the nodes
 	rm -rf '$(DATA)'
 
 sim: ## simulate SEEDS clusters with faults, and SHARD_SEEDS with shards; SEED=7 VERBOSE=1 repeats one and prints its events
-	SEEDS=$(SEEDS) FIRST=$(or $(FIRST),$(shell date +%s)000) \
+	SEEDS=$(SEEDS) FIRST=$(or $(FIRST),$(FRESH_SEED)) \
 		$(SIM) seeds -- --nocapture
 
 mutants: ## break every rule on purpose, one at a time, and check that a test notices
@@ -148,12 +165,14 @@ hosts: dist ## run the package under systemd, the image under Docker and the cha
 platforms: ## run clippy for macOS, and test a build for Windows under Wine; ONLY=windows selects one
 	tools/platforms/run.sh $(or $(ONLY),macos windows)
 
-check: lint test ## check format, lints, documentation and tests; changes no file
+check: lint test-all ## check format, lints, documentation and tests; changes no file
 	$(CARGO) test --locked $(COMPARISON)
 	$(CARGO) test --locked $(SOAK)
 
 verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) sim SEEDS=2000 SHARD_SEEDS=5000
+	$(MAKE) test-all PROPTEST_RNG_SEED=$(FRESH_SEED) FAULTS_SEED=$(FRESH_SEED) FUZZ_SEED=$(FRESH_SEED)
+	bash tools/paused.sh $(MAKE) test
 	$(MAKE) mutants
 	$(MAKE) memcheck
 	$(MAKE) platforms
@@ -175,6 +194,8 @@ lint: ## check only format, lints and documentation
 	$(CARGO) fmt --check --manifest-path tools/bench/Cargo.toml
 	$(CARGO) fmt --check --manifest-path tools/soak/Cargo.toml
 	$(CARGO) clippy --locked --all-targets -- -D warnings
+	@# That leaves out the second tier of tests.
+	$(CARGO) clippy --locked --test '*' -- -D warnings
 	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
 	$(CARGO) clippy --locked --all-targets $(COMPARISON) -- -D warnings
 	$(CARGO) clippy --locked --all-targets $(SOAK) -- -D warnings
@@ -182,6 +203,7 @@ lint: ## check only format, lints and documentation
 
 fix: ## format the code, and fix what the lints can fix
 	$(CARGO) clippy --locked --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --locked --test '*' --fix --allow-dirty --allow-staged
 	$(CARGO) fmt
 	$(CARGO) fmt --manifest-path tools/bench/Cargo.toml
 	$(CARGO) fmt --manifest-path tools/soak/Cargo.toml

@@ -36,21 +36,23 @@ fi
 if ((SHARDS > 1)); then add_shards "$SHARDS"; fi
 
 echo
+echo "In another terminal, begin with:"
+printf '    export PATH=%q:"$PATH"\n\n' "$(cd "$(dirname "$CACHECLI")" && pwd)"
 for number in $(seq $((NODES * SHARDS))); do
     cat <<END
 node$number   process ${pids[$number]}
-    $CACHECLI --addr $(client_address "$number") set greeting hello
-    $CACHECLI --addr $(client_address "$number") get greeting
+    cachecli --addr $(client_address "$number") set greeting hello
+    cachecli --addr $(client_address "$number") get greeting
     kill -9 ${pids[$number]}
 END
 done
 echo
 if ((SHARDS > 1)); then
-    echo "The shards:  $CACHECLI --addr $(all_addresses) shards"
+    echo "The shards:  cachecli --addr $(all_addresses) shards"
     echo "As a client of Redis Cluster:  redis-cli -c -u redis://$(cluster_address 1)"
 fi
 cat <<END
-All nodes:   $CACHECLI --addr $(all_addresses) status
+All nodes:   cachecli --addr $(all_addresses) status
 The cluster of $((NODES * SHARDS)) is ready. Ctrl-C stops it.
 END
 

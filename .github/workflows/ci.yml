@@ -7,7 +7,7 @@ on:
     branches: [main]
     tags: ["v*"]
   pull_request:
-  # New advisories appear without a commit.
+  # New advisories appear without a commit, and new seeds find new faults.
   schedule:
     - cron: "17 4 * * 1"
 
@@ -40,7 +40,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 22
       - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -62,10 +62,10 @@ jobs:
         include:
           - runner: macos-15
             demo: make demo PROFILE=test
-            test: make test
+            test: make test-all
           - runner: windows-2025
             demo: cargo run --locked --profile test -- demo
-            test: cargo test --locked --no-fail-fast
+            test: bash tools/test.sh first second
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     env:
@@ -78,6 +78,37 @@ jobs:
       - run: ${{ matrix.demo }}
       # With CI=true, a test would fail if it lacks a tool, such as Redis or systemd.
       - run: CI=false ${{ matrix.test }}
+
+  # The simulator and the soak take their seeds from the clock, and print them.
+  weekly:
+    if: github.event_name == 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [make sim SEEDS=4000 SHARD_SEEDS=2000, make mutants, make soak MINUTES=60]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 22
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - name: Install the tools of the tests
+        run: |
+          apt-get update
+          apt-get install --yes --no-install-recommends python3-venv
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          .ci/install
+      - run: ${{ matrix.command }}
 
   dependencies:
     runs-on: ubuntu-24.04

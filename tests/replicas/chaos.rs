@@ -468,7 +468,7 @@ fn random_faults_lose_no_write_and_repeat_none() {
         run(seed);
         return;
     }
-    let count = setting("SEEDS").unwrap_or(40);
+    let count = setting("SEEDS").unwrap_or(4);
     let mut sums = [0; 4];
     for seed in 1..=count {
         sums.iter_mut().zip(run(seed)).for_each(|(sum, count)| *sum += count);

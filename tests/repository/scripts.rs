@@ -1,5 +1,5 @@
-//! Tests how the scripts in `tools` choose the flags of a node. `.ci/run` tests that they start
-//! and stop whole clusters.
+//! Tests how the Makefile and the scripts in `tools` choose builds, flags and suites. `.ci/run` tests
+//! that they start and stop whole clusters.
 
 use std::fs;
 use std::path::Path;
@@ -82,17 +82,73 @@ fn the_number_of_nodes_is_checked() {
 /// works if it repeats them.
 #[test]
 fn hints_repeat_the_variables_of_make() {
-    let mut make = Command::new("make");
-    make.current_dir(env!("CARGO_MANIFEST_DIR"));
-    // Otherwise this `make` would use the variables of the `make check` that runs the test.
-    make.env_remove("MAKEFLAGS").env_remove("MAKELEVEL");
-    make.args(["--no-print-directory", "--dry-run", "node5", "NODES=5", "PORT_BASE=5001"]);
-    let output = make.output().unwrap();
-    let stdout = String::from_utf8(output.stdout).unwrap();
+    let stdout = planned(Path::new("target"), "node5 NODES=5 PORT_BASE=5001");
     let line = stdout.lines().last().unwrap();
     let (_, said) = line.split_once("OVERRIDES='").unwrap();
     let (said, script) = said.split_once("' ").unwrap();
     let mut said: Vec<_> = said.split(' ').collect();
     said.sort_unstable();
     assert_eq!((said, script), (vec!["NODES=5", "PORT_BASE=5001"], "bash tools/node.sh 5"));
+}
+
+/// Returns the commands that `make` would run with this folder for its builds.
+fn planned(target: &Path, args: &str) -> String {
+    let mut make = Command::new("make");
+    make.current_dir(env!("CARGO_MANIFEST_DIR")).env("CARGO_TARGET_DIR", target);
+    // Otherwise this `make` would use the variables of the `make check` that runs the test.
+    make.env_remove("MAKEFLAGS").env_remove("MAKELEVEL");
+    let output =
+        make.args(["--no-print-directory", "--dry-run"]).args(args.split(' ')).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn nodes_run_an_optimized_build_unless_another_is_named() {
+    for (args, profile, folder) in [
+        ("cluster", "optimized", "optimized"),
+        ("run", "optimized", "optimized"),
+        ("runfollower2", "optimized", "optimized"),
+        ("node3", "optimized", "optimized"),
+        ("demo cluster", "optimized", "optimized"),
+        ("demo", "dev", "debug"),
+        ("cluster PROFILE=test", "test", "debug"),
+        ("node3 PROFILE=release", "release", "release"),
+    ] {
+        let commands = planned(Path::new("built"), args);
+        assert!(commands.contains(&format!("--profile {profile} ")), "{args}: {commands}");
+        assert!(commands.contains(&format!("'built/{folder}/cached'")), "{args}: {commands}");
+    }
+}
+
+#[test]
+fn runset_and_runget_build_only_if_there_is_no_cachecli() {
+    let temp = tempfile::tempdir().unwrap();
+    let target = temp.path().join("my target");
+    assert!(planned(&target, "runset").contains("cargo build"));
+
+    fs::create_dir_all(target.join("optimized")).unwrap();
+    fs::write(target.join("optimized/cachecli"), "").unwrap();
+    let commands = planned(&target, "runset runget");
+    assert!(!commands.contains("cargo build"), "{commands}");
+    assert_eq!(commands.matches("my target/optimized/cachecli'").count(), 2, "{commands}");
+    assert!(planned(&target, "runget PROFILE=release").contains("release/cachecli'"));
+}
+
+#[test]
+fn the_summary_counts_a_skipped_test_once_and_a_failure_stops_no_suite() {
+    let temp = tempfile::tempdir().unwrap();
+    let cargo = "echo \"$SEEDS $*\"; test $# != 3 && exit
+        printf 'skipped: a::b: no mkfs.%s\\n' xfs btrfs >&2
+        echo 'test result: FAILED. 5 passed; 1 failed; 0 ignored'; exit 101";
+    fs::write(temp.path().join("cargo"), cargo).unwrap();
+
+    let mut script = Command::new("bash");
+    script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/test.sh")).args(["first", "second"]);
+    script.env("CARGO", format!("bash {}/cargo", temp.path().display())).env_remove("SEEDS");
+    let output = script.output().unwrap();
+
+    let said = String::from_utf8(output.stdout).unwrap();
+    assert!(said.ends_with("\n4 passed, 1 failed, 1 skipped\n"), "{said}");
+    assert!(said.contains("--test end_to_end") && said.contains("\n100 test"), "{said}");
+    assert_eq!(output.status.code(), Some(1));
 }

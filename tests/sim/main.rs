@@ -500,7 +500,7 @@ fn every_check_passes_for_all_seeds() {
         assert!(!outcome.failed, "the seed failed; repeat it: make sim SEED={seed} VERBOSE=1");
         return;
     }
-    let count = setting("SEEDS").unwrap_or(100);
+    let count = setting("SEEDS").unwrap_or(5);
     let first = setting("FIRST").unwrap_or(UNLISTED_SEEDS + 1);
     let (mut failed, counts) = run_all(first, count);
     let shard_count = setting("SHARD_SEEDS").unwrap_or(count.div_ceil(10));

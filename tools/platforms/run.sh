@@ -13,13 +13,19 @@ source tools/platforms/toolchain.sh
 
 step() { printf '\n==== %s\n' "$*"; }
 
+# lint TARGET FLAG…: --all-targets leaves out the second tier of tests, so that needs a second run.
+lint() {
+    cargo clippy --locked --all-targets --target "$1" -- -D warnings "${@:2}"
+    cargo clippy --locked --test '*' --target "$1" -- -D warnings "${@:2}"
+}
+
 check_macos() {
     local target=aarch64-apple-darwin
     step 'clippy for macOS'
     add_target $target check
     # Clippy links nothing, so the C code of the dependencies needs no compiler for macOS.
     CC_aarch64_apple_darwin=true CXX_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true \
-        cargo clippy --locked --all-targets --target $target -- -D warnings
+        lint $target
 }
 
 check_windows() {
@@ -28,12 +34,12 @@ check_windows() {
     .ci/install windows
     add_target $target build
     # For this target, clippy overlooks the `const` in a `thread_local!`.
-    cargo clippy --locked --all-targets --target $target -- -D warnings \
-        -A clippy::missing_const_for_thread_local
-    cargo build --locked --bins --target $target
+    lint $target -A clippy::missing_const_for_thread_local
+    # This is the profile of `cargo install`. Whether Lua can raise an error depends on it.
+    cargo build --locked --release --bins --target $target
     start_wine
     trap stop_wine EXIT
-    wrap_programs "$tools/../$target/debug"
+    wrap_programs "$tools/../$target/release"
 
     # Only the library's tests need optimised code. The profile dev builds several times as fast.
     step 'the unit tests under Wine'
@@ -44,9 +50,9 @@ check_windows() {
     # These tests run on Linux, and their nodes under Wine. CI=true lets none of them be skipped.
     export TESTED_PROGRAMS=$tools/programs CI=true
     step 'the demo, kills and restarts, and a cluster of mixed systems under Wine'
-    cargo test --locked --profile dev --test platforms -- --include-ignored --test-threads=1
+    cargo test --locked --test smoke --test platforms -- --include-ignored --test-threads=1
     step 'the comparison with Redis under Wine'
-    cargo test --locked --profile dev --test compatibility differential:: -- --test-threads=1
+    cargo test --locked --test compatibility differential:: -- --test-threads=1
 }
 
 for part in "$@"; do

@@ -64,8 +64,7 @@ stop_wine() {
     wineserver --wait
 }
 
-# wrap_programs FOLDER: makes scripts that run the two programs in this folder under Wine. They need
-# no variables, because some tests clear those.
+# wrap_programs FOLDER: makes scripts that run the two programs in this folder under Wine.
 wrap_programs() {
     local program
     mkdir -p "$tools/programs"

@@ -1,0 +1,60 @@
+#!/usr/bin/env bash
+# test.sh TIER…: runs these tiers of tests, and ends with one summary of them.
+#
+#   first    what plain `cargo test` runs
+#   second   the suites that Cargo.toml marks with `test = false`, and more seeds of the others
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+# Tests with real processes mostly wait, so more of them run at once than there are cores.
+export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((${NUMBER_OF_PROCESSORS:-$(getconf _NPROCESSORS_ONLN)} + 2))}
+# A shell on macOS allows only 256 open files, which is too few for the tests.
+if [[ $(uname) == Darwin ]]; then ulimit -S -n 8192; fi
+
+log=$(mktemp)
+trap 'rm -f "$log"' EXIT
+code=0
+
+# CARGO may have arguments, such as a toolchain.
+read -ra cargo <<<"${CARGO:-cargo}"
+cargo_test() {
+    "${cargo[@]}" test --locked --no-fail-fast "$@" 2>&1 | tee -a "$log" || code=1
+}
+
+run_second_tier() {
+    local name suites=()
+    while read -r name; do
+        suites+=(--test "$name")
+    done < <(awk -F '"' '/^\[\[test\]\]/ { getline; print $2 }' Cargo.toml)
+
+    cargo_test "${suites[@]}"
+    SEEDS=${SEEDS:-40} cargo_test --test replicas chaos::
+    SEEDS=${SEEDS:-100} cargo_test --test sim all_seeds
+}
+
+# Rust's test harness counts a test that lacks its tool as passed. Such a test has printed a line.
+print_summary() {
+    awk -v code="$code" '
+        /^test result: / { passed += $4; failed += $6 }
+        match($0, /skipped: [^ ]+: .*/) {
+            line = substr($0, RSTART)
+            print line
+            split(line, words, " ")
+            if (!seen[words[2]]++) skipped++
+        }
+        END {
+            if (code && !failed) print "A suite did not build, or has crashed."
+            printf "%d passed, %d failed, %d skipped\n", passed - skipped, failed, skipped
+        }
+    ' "$log"
+}
+
+for tier in "$@"; do
+    case $tier in
+        first) cargo_test ;;
+        second) run_second_tier ;;
+        *) echo "$tier: the tiers are first and second." >&2; exit 2 ;;
+    esac
+done
+print_summary
+exit "$code"
