@@ -48,7 +48,7 @@ RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
 SERVERS   = $(abspath $(TARGET))/servers
 # Any build of cachecli serves `runset` and `runget`. Unless PROFILE is given, they take the newest.
 BUILT_CLI = $(if $(filter file,$(origin PROFILE)),$(shell ls -t '$(TARGET)'/*/cachecli 2>/dev/null | head -n 1))
-CLI       = '$(or $(BUILT_CLI),$(BIN)/cachecli)' --addr $(ADDRESSES:%,=%)
+CLI       = $(if $(BUILT_CLI),'$(BUILT_CLI)',$(BUILD) && '$(BIN)/cachecli') --addr $(ADDRESSES:%,=%)
 BUILD     = $(CARGO) build --locked --profile $(PROFILE) --bins
 FRESH_SEED = $(shell date +%s)000
 LAST      = $(shell expr $(NODES) - 1)
@@ -99,10 +99,10 @@ runfollower2: build-nodes ## run node3 in this terminal
 node%: build-nodes ## run any node in this terminal: make node5 NODES=5
 	@$(SETTINGS) bash tools/node.sh $*
 
-runset: $(if $(BUILT_CLI),,build) ## write K_0 to K_9 through the leader
+runset: ## write K_0 to K_9 through the leader
 	@$(CLI) runset
 
-runget: $(if $(BUILT_CLI),,build) ## read K_0 to K_9 from a follower
+runget: ## read K_0 to K_9 from a follower
 	@$(CLI) runget
 
 cluster: build-nodes ## run all nodes in this terminal until Ctrl-C; SHARDS=2 runs two shards
@@ -173,6 +173,7 @@ verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) sim SEEDS=2000 SHARD_SEEDS=5000
 	$(MAKE) test-all PROPTEST_RNG_SEED=$(FRESH_SEED) FAULTS_SEED=$(FRESH_SEED) FUZZ_SEED=$(FRESH_SEED)
 	bash tools/paused.sh $(MAKE) test
+	$(MAKE) demo PROFILE=optimized
 	$(MAKE) mutants
 	$(MAKE) memcheck
 	$(MAKE) platforms

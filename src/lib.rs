@@ -137,6 +137,9 @@ extern crate self as raftcache;
 #[path = "../tests/support/faulty_disk.rs"]
 mod faulty_disk;
 #[cfg(test)]
+#[path = "../tests/support/ports.rs"]
+mod ports;
+#[cfg(test)]
 #[path = "../tests/support/properties.rs"]
 mod properties;
 #[cfg(test)]

@@ -35,7 +35,7 @@ run_second_tier() {
 # Rust's test harness counts a test that lacks its tool as passed. Such a test has printed a line.
 print_summary() {
     awk -v code="$code" '
-        /^test result: / { passed += $4; failed += $6 }
+        /^test result: / { passed += $4; failed += $6; ignored += $8 }
         match($0, /skipped: [^ ]+: .*/) {
             line = substr($0, RSTART)
             print line
@@ -43,6 +43,7 @@ print_summary() {
             if (!seen[words[2]]++) skipped++
         }
         END {
+            if (ignored) print ignored " more are meant for other commands or systems, and were ignored."
             if (code && !failed) print "A suite did not build, or has crashed."
             printf "%d passed, %d failed, %d skipped\n", passed - skipped, failed, skipped
         }

@@ -46,7 +46,7 @@ use unix as family;
 use {windows as family, windows as system};
 
 // Files and their durability.
-pub(crate) use family::is_read_only;
+pub(crate) use family::is_sealed;
 pub use family::sync_backup;
 pub(crate) use family::{file_id, is_unlinked, open_directory, read_exact_at, sync_file, unlock};
 pub use family::{is_standard_output, remove_file, rename, try_lock, write_all_at};
@@ -147,12 +147,7 @@ pub fn sync_directory(dir: &Path) -> io::Result<()> {
 
 /// Like [`sync_directory`], for the folder of a backup, which may be on a file server.
 pub fn sync_backup_directory(dir: &Path) -> io::Result<()> {
-    use io::ErrorKind::{InvalidInput, Unsupported};
-    match sync_backup(&open_directory(dir)?) {
-        // Some network file systems have no fsync for folders, and leave the names to their server.
-        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
-        synced => synced,
-    }
+    sync_backup(&open_directory(dir)?)
 }
 
 /// Gives the pages of a vector's unused capacity back to the system.

@@ -40,10 +40,12 @@ pub fn sync_backup(file: &File) -> io::Result<()> {
     }
 }
 
-/// Whether a path lies on a file system that is mounted read-only.
-pub fn is_read_only(path: &Path) -> bool {
+/// Whether a directory can have no new names, like the root of macOS. On Linux, a read-only mount
+/// doesn't prove that: systemd shows a service the parents of its new directory that way.
+pub fn is_sealed(dir: &Path) -> bool {
     let read_only = rustix::fs::StatVfsMountFlags::RDONLY;
-    rustix::fs::statvfs(path).is_ok_and(|mount| mount.f_flag.contains(read_only))
+    cfg!(target_os = "macos")
+        && rustix::fs::statvfs(dir).is_ok_and(|mount| mount.f_flag.contains(read_only))
 }
 
 /// Fills `into` from an offset. It is an error if the file is too short.

@@ -43,7 +43,7 @@ pub fn sync_backup(file: &std::fs::File) -> io::Result<()> {
 }
 
 /// Returns false, because no writable directory lies below a read-only one of the same volume.
-pub fn is_read_only(_path: &Path) -> bool {
+pub fn is_sealed(_dir: &Path) -> bool {
     false
 }
 

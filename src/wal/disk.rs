@@ -243,16 +243,15 @@ fn create_durably(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) ->
     let path = path.canonicalize()?;
     let device = os::file_id(&path)?.device;
     for parent in path.ancestors().skip(1) {
-        if os::file_id(parent)?.device != device {
+        if os::file_id(parent)?.device != device || os::is_sealed(parent) {
             break;
         }
         match sync(parent) {
             // This user can't read the directories from here on up, so the operator has to make
             // their names durable.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => break,
-            // The top of the tree is read-only on macOS, so it has no new names.
+            // A read-only part of the tree has no new names.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => break,
-            Err(_) if os::is_read_only(parent) => break,
             other => other?,
         }
     }

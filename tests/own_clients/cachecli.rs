@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 use raftcache::format::Format;
 use raftcache::request::ErrorKind;
 
-use crate::fake_node::{Fake, Mode, cluster, unused_address};
+use crate::fake_node::{Fake, Mode, cluster};
+use crate::ports::unused_address;
 use crate::support::processes::cachecli_command;
 
 /// The timeout of a run that has to give up on a hung node. All others have one that never expires.

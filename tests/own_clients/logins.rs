@@ -170,7 +170,7 @@ fn status_does_not_trust_an_empty_node_on_whether_tls_is_required() {
     let admin = "--tls-ca ca.crt --password-file password";
     cli(&cluster, &format!("{admin} tls require"), 0, "required");
     cli(&cluster, &format!("{admin} status"), 0, "TLS between nodes: required");
-    let (_socket, silent) = crate::fake_node::unused_address();
+    let (_socket, silent) = crate::ports::unused_address();
     let node = &mut cluster.nodes[0];
     node.kill9();
     fs::remove_dir_all(&node.data_dir).unwrap();

@@ -8,6 +8,8 @@ mod calls;
 mod fake_node;
 mod logins;
 mod other_languages;
+#[path = "../support/ports.rs"]
+mod ports;
 mod rust;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]

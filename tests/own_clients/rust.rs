@@ -6,7 +6,8 @@ use ::bytes::Bytes;
 use raftcache::client::{Client, Error, SetOutcome};
 use raftcache::request::*;
 
-use crate::fake_node::{Fake, Mode, cluster, unused_address};
+use crate::fake_node::{Fake, Mode, cluster};
+use crate::ports::unused_address;
 
 fn key(name: &str) -> Key {
     Key::new(name.to_owned())

@@ -4,7 +4,6 @@
 //! make it refuse requests or lose replies. Each runs on a thread of its own, so that tests may wait
 //! for child processes.
 
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,7 +13,6 @@ use raftcache::fsm::{self, Action, Fsm, Proposal};
 use raftcache::protocol::binary::BinaryCodec;
 use raftcache::protocol::{Codec, Decoded};
 use raftcache::request::*;
-use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -73,20 +71,6 @@ pub fn cluster(count: usize) -> Vec<Fake> {
     let state = State { data, now_ms: 1, members: Vec::new(), format: Format::V1 };
     let state = Arc::new(Mutex::new(state));
     (1..=count).map(|number| start(&state, number)).collect()
-}
-
-/// Reserves an address that refuses connections. Until the sockets are dropped, no other test can
-/// get the port.
-pub fn unused_address() -> ([Socket; 2], String) {
-    let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-    socket.bind(&any_port.into()).unwrap();
-    let address = socket.local_addr().unwrap().as_socket().unwrap().to_string();
-
-    // On macOS, a socket that is only bound would drop the packets. So it connects to another one.
-    let other = Socket::from(std::net::TcpListener::bind(any_port).unwrap());
-    socket.connect(&other.local_addr().unwrap()).unwrap();
-    ([socket, other], address)
 }
 
 fn start(state: &Arc<Mutex<State>>, number: usize) -> Fake {

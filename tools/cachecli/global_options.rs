@@ -13,12 +13,14 @@ pub fn check(options: &Options, command: &Command) -> Result<(), Failure> {
     let has_other_db = options.db != 0;
     let reason = match command {
         Command::Backup(_) if has_other_db => {
-            "a backup has all databases, so leave --db out; to save only one, use `export --db N`"
+            "a backup has all databases, so name none with --db or in the address; \
+             to save only one, use `export --db N`"
         }
         Command::Call { words, .. }
             if has_other_db && words[0].eq_ignore_ascii_case(b"flushall") =>
         {
-            "flushall empties all databases, so leave --db out; `flushdb --db N` empties one"
+            "flushall empties all databases, so name none with --db or in the address; \
+             `flushdb --db N` empties one"
         }
         Command::Import(plan) if options.key_hex && plan.has_patterns() => {
             "--key-hex doesn't apply to patterns, so leave --key-hex out and write them as text"

@@ -48,8 +48,8 @@ const LONGEST_WAIT: Duration = Duration::from_secs(2);
 /// reach this node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum time for each attempt to find out what is at an address.
-pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time for each attempt to find out what is at an address. No unit test means it to expire.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 1 });
 
 /// Number of different results that are logged, once each.
 const MAX_LOGGED_OUTCOMES: usize = 64;
@@ -375,9 +375,7 @@ mod tests {
     #[test]
     fn an_unreachable_join_address_is_explained() {
         run(async {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = listener.local_addr().unwrap().to_string();
-            drop(listener);
+            let (_reserved, address) = crate::ports::unused_address();
             let outcome =
                 joiner(address.clone(), MembershipStatus::default).ask(0).await.unwrap_err();
             for part in ["no member answers", &address, "this node keeps trying", "--join"] {

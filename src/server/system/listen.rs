@@ -209,8 +209,12 @@ mod tests {
         let listeners = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap();
         let address = listeners[0].local_addr().unwrap();
         let connect = || TcpStream::connect_timeout(&address, Duration::from_secs(30));
-        let connected: Result<Vec<_>, _> = (0..500).map(|_| connect()).collect();
-        assert_eq!(connected.unwrap().len(), 500);
+
+        // Before Linux 5.4, the kernel allows a backlog of only 128 by default.
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap_or_default();
+        let count = allowed.trim().parse().unwrap_or(128).min(500);
+        let connected: Result<Vec<_>, _> = (0..count).map(|_| connect()).collect();
+        assert_eq!(connected.unwrap().len(), count);
     }
 
     #[test]

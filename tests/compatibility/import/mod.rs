@@ -12,7 +12,7 @@ mod versions;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use raftcache::request::call::rdb::{Converter, Product};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
@@ -176,12 +176,10 @@ fn all_types_arrive_from_servers_and_files() {
 
         let file = save(&mut client);
         let packed = cluster.dir.path().join("dump.rdb.gz");
-        Command::new("gzip")
-            .arg("-c")
-            .arg(&file)
-            .stdout(File::create(&packed).unwrap())
-            .status()
-            .unwrap();
+        let mut gzip =
+            flate2::write::GzEncoder::new(File::create(&packed).unwrap(), Default::default());
+        std::io::copy(&mut File::open(&file).unwrap(), &mut gzip).unwrap();
+        gzip.finish().unwrap();
         import(&ours, &[packed.to_str().unwrap(), "--replace"]).ends(0, &[]);
         assert_same(&ours, &theirs);
         clear();

@@ -118,9 +118,18 @@ fn write_durably(folder: &Path, path: &str, mut content: impl Read) -> io::Resul
         let mut file = os::create_new(&target, Readers::Owner)?;
         io::copy(&mut content, &mut file)?;
         os::sync_backup(&file)?;
-        parents.iter().copied().chain([folder]).try_for_each(os::sync_backup_directory)
+        parents.iter().copied().chain([folder]).try_for_each(sync_folder)
     };
     write().map_err(|error| io::Error::other(cannot("write", &target, error)))
+}
+
+fn sync_folder(folder: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, Unsupported};
+    match os::sync_backup_directory(folder) {
+        // Some network file systems have no fsync for folders, and leave the names to their server.
+        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
+        synced => synced,
+    }
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ impl Selection {
         }
         let Some(used) = used.filter(|used| used.len() <= 1) else {
             let reason = "--db takes one database of the source, which may have keys in several: \
-                          name it with --source-db";
+                          name it with --source-db. A database in --addr counts as --db";
             return Err(Failure::Usage(reason.to_owned()));
         };
         self.source_db = Some(used.first().copied().unwrap_or(0));
