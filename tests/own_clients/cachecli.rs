@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
-use raftcache::format::Format;
+use raftcache::format::{DEBUG_BUILD_WARNING, Format};
 use raftcache::request::ErrorKind;
 
 use crate::fake_node::{Fake, Mode, cluster};
@@ -370,7 +370,8 @@ fn bench_prints_latencies_and_a_histogram() {
     assert_eq!(header, ["ops/s", "min", "p50", "p99", "p99.9", "max"]);
     assert!(ran.stdout.contains("\nGET latency\n") && ran.stdout.contains('█'), "{ran:?}");
     assert!(!ran.stdout.contains("wrong"), "{ran:?}");
-    assert_eq!(ran.stderr, "", "the progress bar needs a terminal");
+    let warning = format!("cachecli: warning: this tool {DEBUG_BUILD_WARNING}\n");
+    assert_eq!(ran.stderr.replace(&warning, ""), "", "the progress bar needs a terminal");
     let json = prints(&fakes, &[&BENCH[..], &["--output", "json"]].concat(), 0);
     assert!(json.contains("\"wrong\":0") && json.contains("\"p99.9_us\":"), "{json}");
 }
@@ -686,6 +687,8 @@ fn the_help_is_printed_only_if_it_was_asked_for() {
         assert!(ran.code == 0 && ran.stdout.contains("Usage:"), "{line}: {ran:?}");
     }
     for line in [
+        "-h localhost -p 3001 set k v",
+        "-p 3001 -h localhost set k v",
         "get -hot",
         "get k -hot",
         "set -help v",
@@ -801,4 +804,11 @@ fn dash_p_is_the_port_before_the_command_and_data_after_it() {
     assert_eq!(stdout(&["-p", port, "set", "k", "-p"]), "OK\n");
     assert_eq!(stdout(&[&format!("-p{port}"), "get", "k"]), "-p\n");
     assert_eq!(stdout(&["-p", port, "--db", "0", "mget", "k", "-p", "--output=raw"]), "k\t-p\n");
+
+    for late in [&["del", "k", "-p", port][..], &["get", "k", "-p", port], &["status", "-p", port]]
+    {
+        let ran = run(&fakes, late);
+        assert!(ran.stderr.contains("put -p before the command"), "{ran:?}");
+    }
+    assert_eq!(run(&fakes, &["del", "k", "--", "-p", port]).stderr.find("warning"), None);
 }

@@ -539,6 +539,7 @@ pub fn with_tip(mut error: clap::Error) -> clap::Error {
             "a key without --ttl never expires".to_owned()
         }
         _ if error.kind() != ErrorKind::UnknownArgument => return error,
+        "-p" | "--port" => "for a port, put -p before the command".to_owned(),
         "ex" | "px" => "to let the key expire, add --ttl 10s".to_owned(),
         "nx" | "xx" | "keepttl" => {
             format!("the option is --{}", argument.to_ascii_lowercase().replace("keep", "keep-"))

@@ -24,6 +24,12 @@ password, change it, and use CACHECLI_PASSWORD. If it is data, put -- before -a"
 const HELP_OR_DATA: &str = "\
 -h is followed by more words: for help, write it last; if it is a key, put -- before it\n";
 
+const HELP_OR_HOST: &str = "-h asks for help, and takes no host: write --addr HOST:PORT\n";
+
+const PORT_WARNING: &str = "\
+cachecli: warning: -p and the number after it are sent as data. For a port, put -p before the \
+command. If it is data, put -- before -p";
+
 /// A command line as clap has to get it.
 pub struct Arranged {
     pub args: Vec<OsString>,
@@ -32,12 +38,23 @@ pub struct Arranged {
 }
 
 /// Puts `call` before a command of Redis that `program` lacks, and `--` before data that clap would
-/// take for short options. Refuses a line in which `-h` could be a key or a request for help.
+/// take for short options. Refuses a line in which `-h` could be a key, a host or a request for help.
 pub fn arrange(program: &Command, mut args: Vec<OsString>) -> Result<Arranged, clap::Error> {
     let unchanged = |args| Ok(Arranged { args, may_have_password: false });
     let Some(name_at) = command_position(program, &args) else {
         return unchanged(args);
     };
+
+    // The help has the exit code 0, so a script for `redis-cli` would take its command for done.
+    if let [flag, next, ..] = &args[name_at..]
+        && flag == "-h"
+        && !next.as_encoded_bytes().starts_with(b"-")
+        && program.find_subcommand(next).is_none()
+        && !is_call(next)
+    {
+        return Err(clap::Error::raw(ErrorKind::InvalidValue, HELP_OR_HOST));
+    }
+
     if program.find_subcommand(&args[name_at]).is_none() && is_call(&args[name_at]) {
         args.insert(name_at, "call".into());
     }
@@ -55,6 +72,12 @@ pub fn arrange(program: &Command, mut args: Vec<OsString>) -> Result<Arranged, c
     let Some(first_dash) = data.find(|&i| is_like_short_option(words[i])) else {
         return unchanged(args);
     };
+
+    let is_port = |word: &OsStr| word.to_str().is_some_and(|text| text.parse::<u16>().is_ok());
+    if words[first_dash..].windows(2).any(|pair| pair[0] == "-p" && is_port(pair[1])) {
+        eprintln!("{PORT_WARNING}");
+    }
+
     let may_have_password = words[first_dash..words.len() - 1].contains(&OsStr::new("-a"));
     let args = with_separator(&[program, command], &args, positions[first_dash]);
     Ok(Arranged { args, may_have_password })

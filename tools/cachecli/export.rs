@@ -36,6 +36,11 @@ pub fn run(options: &Options, Export { file, server }: &Export) -> Outcome {
         Some(Server::Redis) => Dialect::Redis,
         Some(Server::Valkey) => Dialect::Valkey,
     };
+
+    // A URL often ends in /0 out of habit.
+    if let Some(db) = options.chosen_db {
+        eprintln!("cachecli: only database {db} is exported, because --db or the address names it");
+    }
     backup::on_own_thread(|| backup::save(options, file, Product::Rdb(dialect)))
 }
 
