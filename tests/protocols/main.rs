@@ -143,7 +143,7 @@ struct Nodes {
 impl Nodes {
     fn start() -> Self {
         let cluster = Cluster::of(3, &[]);
-        let leader = cluster.wait_leader();
+        let leader = cluster.hold_leader();
         let address = |number: usize| cluster.nodes[number % 3].address.clone();
         let [leader, follower, other] = [leader, leader + 1, leader + 2].map(address);
         Self { leader, follower, other, _cluster: cluster }

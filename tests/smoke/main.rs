@@ -17,20 +17,13 @@ use raftcache::request::Consistency::Linearizable;
 use raftcache::request::ErrorKind;
 use support::processes::churn::SMALL_FILES;
 use support::processes::load::Load;
-use support::processes::{Cluster, Node, PATIENCE, eventually, run};
+use support::processes::{Cluster, Node, PATIENCE, run};
 use support::resp_client::RespClient;
 
 /// Runs a test at a follower of three nodes, whose timeouts no busy machine reaches.
 fn at_a_follower(test: impl FnOnce(&Node)) {
     let cluster = Cluster::of(3, &[&SMALL_FILES[..], &["--request-timeout-ms=60000"]].concat());
-    eventually("the election timeout is raised", || {
-        let mut client = RespClient::to(&cluster.nodes[0].address);
-        let reply = client.ask(&["CONFIG", "SET", "election-timeout-ms", "10000"]).text();
-        if reply == "+OK" { Ok(()) } else { Err(reply) }
-    });
-    cluster.wait_caught_up();
-
-    let leader = cluster.wait_leader();
+    let leader = cluster.hold_leader();
     test(&cluster.nodes[(leader + 1) % 3]);
     assert_eq!(cluster.wait_leader(), leader, "the node has remained a follower");
 }

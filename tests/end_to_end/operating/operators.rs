@@ -329,7 +329,7 @@ fn debug_sleep_delays_only_its_own_client() {
 #[test]
 fn object_idletime_at_a_follower_sees_the_writes_before_it_in_a_pipeline() {
     let cluster = Cluster::of(3, &[]);
-    let mut client = wire(&cluster.nodes[(cluster.wait_leader() + 1) % 3]);
+    let mut client = wire(&cluster.nodes[(cluster.hold_leader() + 1) % 3]);
     for number in 0..20 {
         client.send(format!("SET k{number} v\r\nOBJECT IDLETIME k{number}\r\n").as_bytes());
         assert_eq!(client.receive().text(), "+OK");

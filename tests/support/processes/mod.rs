@@ -36,6 +36,7 @@ use raftcache::wal::{self, Identity, StdDisk};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
+use super::resp_client::RespClient;
 use disk::Disk;
 
 pub mod churn;
@@ -558,6 +559,17 @@ impl Cluster {
                 Some((_, other)) => Err(format!("{other:?} does not follow {}", leader.name)),
             }
         })
+    }
+
+    /// Raises the election timeout so far that a busy machine causes no election. Returns the leader.
+    pub fn hold_leader(&self) -> usize {
+        eventually("the election timeout is raised", || {
+            let mut client = RespClient::to(&self.nodes[0].address);
+            let reply = client.ask(&["CONFIG", "SET", "election-timeout-ms", "10000"]).text();
+            if reply == "+OK" { Ok(()) } else { Err(reply) }
+        });
+        self.wait_caught_up();
+        self.wait_leader()
     }
 
     /// Waits until all running nodes have applied everything that is committed now.
