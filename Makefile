@@ -88,16 +88,16 @@ install: ## fetch the dependencies
 	$(CARGO) fetch --locked
 
 run: build-nodes ## run node1 in this terminal
-	@$(SETTINGS) bash tools/node.sh 1
+	@exec env $(SETTINGS) bash tools/node.sh 1
 
 runfollower1: build-nodes ## run node2 in this terminal
-	@$(SETTINGS) bash tools/node.sh 2
+	@exec env $(SETTINGS) bash tools/node.sh 2
 
 runfollower2: build-nodes ## run node3 in this terminal
-	@$(SETTINGS) bash tools/node.sh 3
+	@exec env $(SETTINGS) bash tools/node.sh 3
 
 node%: build-nodes ## run any node in this terminal: make node5 NODES=5
-	@$(SETTINGS) bash tools/node.sh $*
+	@exec env $(SETTINGS) bash tools/node.sh $*
 
 runset: ## write K_0 to K_9 through the leader
 	@$(CLI) runset
@@ -106,7 +106,7 @@ runget: ## read K_0 to K_9 from a follower
 	@$(CLI) runget
 
 cluster: build-nodes ## run all nodes in this terminal until Ctrl-C; SHARDS=2 runs two shards
-	@$(SETTINGS) bash tools/cluster.sh
+	@exec env $(SETTINGS) bash tools/cluster.sh
 
 clean: ## remove all build results
 	$(CARGO) clean
