@@ -24,15 +24,18 @@ A key or value is bytes, or str for its UTF-8; `Key(name, db)` is a key of anoth
 Times are in milliseconds. The `version` of an absent key is 0. If a write in a pipeline has to
 be sent again, it may take effect after the writes behind it.
 
-A client is for one thread. It has no connection pool and doesn't wait for a leader.
+Threads can share a client; their requests take turns. In a forked process, and in a copy, it opens
+a connection and a session of its own. It has no connection pool and doesn't wait for a leader.
 """
 
 from __future__ import annotations
 
+import os
 import selectors
 import socket
 import ssl
 import struct
+import threading
 import time
 from collections import namedtuple
 from contextlib import suppress
@@ -590,6 +593,24 @@ class _Attempt:
         return expired and self.request is not self.asked
 
 
+_forks = 0
+
+
+def _count_fork() -> None:
+    global _forks
+    _forks += 1
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_count_fork)
+
+
+def _process() -> tuple[int, int]:
+    """Identifies this process. Neither part suffices: the system may give an id out again, and a
+    server that forks in C may call no hooks."""
+    return os.getpid(), _forks
+
+
 class Client:
     """A client for the nodes at these addresses, each `host:port`.
 
@@ -611,6 +632,16 @@ class Client:
         self._timeout_s, self._stamps_writes = timeout_s, session
         self._session, self._sequence = None, 0
         self._effects: dict[Union[str, bytes], int] = {}
+        self._owner = _process()
+        self._locks: dict[tuple[int, int], Any] = {}
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Leaves out of a copy or a pickle what only one client may use."""
+        return {**self.__dict__, "_connection": None, "_session": None, "_locks": {}}
+
+    def _lock(self) -> Any:
+        """The lock of this process. That of a parent may be held by a thread that wasn't forked."""
+        return self._locks.setdefault(_process(), threading.RLock())
 
     def __enter__(self) -> Client:
         return self
@@ -619,9 +650,10 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        if self._connection:
-            self._connection.close()
-        self._connection = None
+        with self._lock():
+            if self._connection:
+                self._connection.close()
+            self._connection = None
 
     def call(self, request: Request) -> Any:
         """Executes one request. Returns its result, or raises its error."""
@@ -651,6 +683,18 @@ class Client:
         """Sends all requests before it waits for the first reply. Returns the outcome of each;
         errors are returned, not raised."""
         attempts = [_Attempt(request) for request in requests]
+        with self._lock():
+            # If two processes shared a session, the cluster would take the writes of one for
+            # repetitions of the other's, and acknowledge them without executing them.
+            if self._owner != _process():
+                self.close()
+                self._session = None
+                self._owner = _process()
+
+            self._settle(attempts)
+        return [attempt.outcome for attempt in attempts]
+
+    def _settle(self, attempts: list[_Attempt]) -> None:
         # An idle session may have expired. Then the writes are sent again with a new one.
         for _ in range(2):
             try:
@@ -670,7 +714,6 @@ class Client:
             self._session = None
             for attempt in expired:
                 attempt.request, attempt.settled = attempt.asked, False
-        return [attempt.outcome for attempt in attempts]
 
     def _stamp(self, attempts: list) -> None:
         for attempt in _unsettled(attempts):

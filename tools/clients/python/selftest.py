@@ -9,7 +9,9 @@ Every line of binary_golden.txt must have an entry here, and every entry a line,
 can change without the other.
 """
 
+import copy
 import os
+import pickle
 import socket
 import sys
 import threading
@@ -357,12 +359,30 @@ def logins(address, ca):
     assert "mismatch" in str(error_of(Client([os.environ["MISNAMED_NODE"]], tls_ca=ca).ping))
 
 
+def copies(address):
+    """Each copy of a client has to execute its own writes."""
+    cache = Client([address], session=True)
+    cache.set("copies", "0")
+    for number, make in enumerate([copy.copy, copy.deepcopy, lambda it: pickle.loads(pickle.dumps(it))]):
+        expect("a copy", make(cache).incr("copies"), number + 1)
+    if not hasattr(os, "fork"):
+        return
+
+    for number in (4, 5, 6):
+        child = os.fork()
+        if child == 0:
+            os._exit(cache.incr("copies"))
+        expect("a worker", os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), number)
+    expect("the parent", cache.incr("copies"), 7)
+
+
 if __name__ == "__main__":
     print("golden bytes:", golden())
     failover()
     print("failing over: ok")
     if sys.argv[1:2] == ["--live"]:
         live(sys.argv[2])
+        copies(sys.argv[2])
         print("live: ok at", sys.argv[2])
     if "LOSING_PROXY" in os.environ:
         losing = Client([os.environ["LOSING_PROXY"], sys.argv[2]], session=True)
