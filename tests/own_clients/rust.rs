@@ -436,3 +436,14 @@ async fn a_write_that_may_have_run_stays_unknown_after_a_denial() {
         assert_eq!(increments(&fakes).await, 1);
     }
 }
+
+#[tokio::test]
+async fn no_number_of_a_database_clears_all_of_them() {
+    let fakes = cluster(1);
+    let mut client = client(&fakes);
+    client.set(key("a"), "1".into()).await.unwrap();
+
+    let cleared = client.clear(Some(255)).await;
+    assert!(matches!(cleared, Err(Error::Refused(ErrorKind::Invalid, _))), "{cleared:?}");
+    assert!(client.exists(key("a")).await.unwrap());
+}

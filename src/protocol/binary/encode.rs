@@ -241,6 +241,8 @@ impl Writer<'_> {
                 self.key(key)?;
                 self.output.put_i64_le(*by);
             }
+            // This number of a database would be read as all of them.
+            Command::Clear { db: Some(ALL_DATABASES) } => return Err(ProtocolError::Unspoken),
             Command::Clear { db } => self.output.put_u8(db.unwrap_or(ALL_DATABASES)),
             Command::Call(call) => {
                 self.output.put_slice(&[op::CALL, call.db()]);

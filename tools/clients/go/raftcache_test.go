@@ -480,3 +480,10 @@ func TestAScriptWhoseReplyIsLostIsNotSentAgain(t *testing.T) {
 	_, err := New(Options{Session: true}, proxy, *liveAddress).RunCall(0, "EVAL", os.Getenv("COUNTING_SCRIPT"), "0")
 	failsWith(t, err, "outcome unknown")
 }
+
+func TestAnUnknownEffectIsRefused(t *testing.T) {
+	_, err := New(Options{}).Do(Command(0, Linearizable, AnyEffect+1, "PING"))
+	if !isRefused(err, Invalid) {
+		t.Fatal(err)
+	}
+}

@@ -309,6 +309,10 @@ const (
 // Command is any command of Redis, for a pipeline; see Client.RunCall. It is refused as
 // GreaterEffect if it does more than e allows.
 func Command(db byte, c Consistency, e Effect, words ...string) *Request {
+	if e > AnyEffect {
+		return &Request{refused: &Refused{Invalid, fmt.Sprintf("there is no effect %d", e)}}
+	}
+
 	fields := []any{bool(c), byte(e), db, raw(binary.LittleEndian.AppendUint32(nil, uint32(len(words))))}
 	for _, word := range words {
 		fields = append(fields, []byte(word))

@@ -34,7 +34,7 @@ import fs from 'node:fs';
 import net from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { connect as connectTls, createSecureContext } from 'node:tls';
-import { promisify } from 'node:util';
+import { promisify, types } from 'node:util';
 
 /** The result of `ttl` for a key without a deadline. */
 export const NO_DEADLINE = -1n;
@@ -204,20 +204,67 @@ class Request {
   }
 }
 
+// JavaScript converts nearly any value into a number or into bytes, and ignores surplus options and arguments. So
+// without the checks below, a slip would become another request.
+
+/** @type {(value: unknown) => bigint} */
+function whole(value) {
+  const isDigits = typeof value === 'string' && /^\s*[+-]?\d+\s*$/.test(value);
+  if (typeof value === 'bigint' || Number.isInteger(value) || isDigits) return BigInt(value);
+  throw new (typeof value === 'number' ? RangeError : TypeError)(`expected an integer, not this ${typeof value}`);
+}
+
+/** @type {(what: string, value: unknown) => boolean} */
+function isSet(what, value) {
+  if (![true, false, 1, 0, null, undefined].includes(value)) throw new TypeError(`${what} has to be a boolean`);
+  return Boolean(value);
+}
+
+/** @type {(value: any) => boolean} */
+const isBytes = (value) =>
+  typeof value === 'string' || types.isAnyArrayBuffer(value) || value?.BYTES_PER_ELEMENT === 1;
+
+/** @type {<T>(options: T, names: string[]) => T} */
+function only(options, names) {
+  const expected = `expected an object with some of ${names.join(', ')}`;
+  if (Object.prototype.toString.call(options) !== '[object Object]') throw new TypeError(expected);
+
+  const unknown = Object.keys(options).find((name) => !names.includes(name) && options[name] !== undefined);
+  if (unknown !== undefined) throw new TypeError(`${unknown} is unknown; ${expected}`);
+  return options;
+}
+
+/** @type {(value: unknown) => unknown[]} */
+function pair(value) {
+  if (!Array.isArray(value) || value.length !== 2) throw new TypeError('expected an array of two elements');
+  return value;
+}
+
+/** @type {(name: string, args: unknown[], most: number) => unknown[]} */
+function atMost(name, args, most) {
+  // `keys.map(request.get)` also passes the index and the array.
+  const [first, index, array] = args;
+  if (args.length === 3 && Array.isArray(array) && array[index] === first) return [first];
+
+  if (args.slice(most).some((arg) => arg !== undefined)) throw new TypeError(`too many arguments for ${name}`);
+  return args;
+}
+
 function integer(bytes, write, value) {
   const buffer = Buffer.alloc(bytes);
   buffer[write](value);
   return buffer;
 }
-const u8 = (value) => integer(1, 'writeUInt8', Number(value));
+const u8 = (value) => integer(1, 'writeUInt8', Number(whole(value)));
 const u32 = (value) => integer(4, 'writeUInt32LE', value);
-const i32 = (value) => integer(4, 'writeInt32LE', value);
-const u64 = (value) => integer(8, 'writeBigUInt64LE', BigInt(value));
-const i64 = (value) => integer(8, 'writeBigInt64LE', BigInt(value));
+const i32 = (value) => integer(4, 'writeInt32LE', Number(whole(value)));
+const u64 = (value) => integer(8, 'writeBigUInt64LE', whole(value));
+const i64 = (value) => integer(8, 'writeBigInt64LE', whole(value));
 
 const tooLarge = (what, size, limit) => new Refused('invalid', `a ${what} of ${size}; the limit is ${limit}`);
 
 function data(what, value) {
+  if (!isBytes(value)) throw new TypeError(`a ${what} has to be a string or a Buffer`);
   const bytes = Buffer.from(value);
   if (bytes.length > LIMITS[what]) throw tooLarge(what, bytes.length, LIMITS[what]);
   return Buffer.concat([u32(bytes.length), bytes]);
@@ -229,13 +276,16 @@ function counted(things, encode) {
 }
 
 function keyOf(key) {
-  const { name, db = 0 } = typeof key === 'string' || key instanceof Uint8Array ? { name: key } : key;
+  const { name, db = 0 } = typeof key !== 'object' || isBytes(key) ? { name: key } : only(key, ['name', 'db']);
   return Buffer.concat([u8(db), data('key', name)]);
 }
 
 /** Encodes the option that was given. At most one may be given. */
 function either(options, encoders, otherwise) {
-  const given = Object.keys(encoders).filter((name) => options[name] !== undefined && options[name] !== false);
+  // An encoder without a parameter belongs to a boolean option.
+  const isGiven = (name) =>
+    (encoders[name].length === 0 ? isSet(name, options[name]) : ![undefined, false].includes(options[name]));
+  const given = Object.keys(encoders).filter(isGiven);
   if (given.length > 1) throw new TypeError(`only one of ${given.join(', ')}`);
   return given.length === 0 ? otherwise : encoders[given[0]](options[given[0]]);
 }
@@ -253,8 +303,11 @@ const condition = (options) => either(options, {
   ifVersion: (version) => Buffer.concat([u8(4), u64(version)]),
 }, u8(0));
 
+/** @type {(options: { stale?: boolean }) => Buffer} */
+const consistency = (options) => u8(isSet('stale', only(options, ['stale']).stale) ? 1 : 0);
+
 const reading = (opcode, form, options, ...fields) =>
-  new Request([opcode], [u8(options.stale ?? false), ...fields], form, READ);
+  new Request([opcode], [consistency(options), ...fields], form, READ);
 const writing = (opcode, form, ...fields) => new Request([opcode], fields, form, WRITE);
 const asking = (opcode, form, kind, ...fields) => new Request([0x1f, opcode], fields, form, kind);
 
@@ -266,13 +319,16 @@ export const request = {
   /** Returns `{ value, version }`, or null if the key is absent. */
   get: (key, options = {}) => reading(0x11, item, options, keyOf(key)),
   /** Returns `{ stored, version }`. Options: ttlMs, atMs, keepTtl; nx, xx, ifValue, ifVersion. */
-  set: (key, value, options = {}) =>
-    writing(0x12, stored, keyOf(key), data('value', value), expiry(options), condition(options)),
+  set: (key, value, options = {}) => {
+    only(options, ['ttlMs', 'atMs', 'keepTtl', 'nx', 'xx', 'ifValue', 'ifVersion']);
+    return writing(0x12, stored, keyOf(key), data('value', value), expiry(options), condition(options));
+  },
   /** Returns whether the key existed. */
   delete: (key) => writing(0x13, flag, keyOf(key)),
   exists: (key, options = {}) => reading(0x14, flag, options, keyOf(key)),
   /** Returns whether the key existed. Options: ttlMs, or atMs, a Unix time. A time in the past deletes the key. */
   expire: (key, options) => {
+    only(options, ['ttlMs', 'atMs']);
     if (options.ttlMs === undefined && options.atMs === undefined) throw new TypeError('one of ttlMs and atMs');
     return writing(0x15, flag, keyOf(key), expiry(options));
   },
@@ -286,14 +342,20 @@ export const request = {
   mget: (keys, options = {}) => reading(0x1a, listOf(keys.map(() => item)), options, counted(keys, keyOf)),
   /** Returns `{ stored, version }` for each `[key, value]`. All are written at the same moment. */
   mset: (pairs) => {
-    const fields = counted(pairs, ([key, value]) => Buffer.concat([keyOf(key), data('value', value)]));
+    const fields = counted(pairs.map(pair), ([key, value]) => Buffer.concat([keyOf(key), data('value', value)]));
     // Without pairs it changes nothing, so nodes handle it as a read.
     return new Request([0x1b], [fields], listOf(pairs.map(() => stored)), pairs.length > 0 ? WRITE : READ);
   },
   /** Returns the number of keys in a database. */
   count: (db = 0, options = {}) => reading(0x1c, number, options, u8(db)),
   /** Deletes all keys of a database, or of all databases if it is null. */
-  clear: (db) => writing(0x1d, nothing, u8(db ?? 0xff)),
+  clear: (...args) => {
+    // A variable that is undefined by mistake must not mean all databases.
+    const [db] = args;
+    if (args.length === 0 || db === null) return writing(0x1d, nothing, u8(0xff));
+    if (whole(db) === 0xffn) throw new RangeError('there is no database 255; null means all databases');
+    return writing(0x1d, nothing, u8(db));
+  },
   /**
    * Executes commands together, and returns a list of their results. A command that had no effect has a Refused
    * there. A guard is `[key, version]`; if one doesn't hold, the whole batch is refused as "guard failed".
@@ -306,17 +368,18 @@ export const request = {
     };
     const guard = ([key, version]) => Buffer.concat([keyOf(key), u64(version)]);
     const kind = commands.some((one) => one.kind === WRITE) ? WRITE : READ;
-    const fields = [u8(options.stale ?? false), counted(guards, guard), counted(commands, command)];
+    const fields = [consistency(options), counted(guards.map(pair), guard), counted(commands, command)];
     return new Request([0x1e], fields, listOf(commands.map((one) => one.form)), kind);
   },
   /**
    * Any command of Redis, for a pipeline; see `runCall`. It is refused if it does more than `effect` allows: 0 reads,
    * 1 also writes keys, and 2 does anything but is never repeated.
    */
-  command: (words, { db = 0, stale = false, effect = 1 } = {}) => {
+  command: (words, options = {}) => {
+    const { db = 0, stale, effect = 1 } = only(options, ['db', 'stale', 'effect']);
     if (words.length > LIMITS.words) throw tooLarge('command', words.length, LIMITS.words);
     const values = words.map((word) => data('value', ['number', 'bigint'].includes(typeof word) ? `${word}` : word));
-    const fields = [u8(stale), u8(effect), u8(db), u32(words.length), Buffer.concat(values)];
+    const fields = [consistency({ stale }), u8(effect), u8(db), u32(words.length), Buffer.concat(values)];
     return asking(0x20, callResult, EFFECTS[effect], ...fields);
   },
   /** Returns the number of a new session. Unused sessions expire. */
@@ -342,6 +405,17 @@ export const request = {
   classicJoin: (name, peerAddress) =>
     new Request([0x03], [data('name', name), data('name', peerAddress)], nothing, ONCE, true),
 };
+
+/** The functions with optional arguments, which `length` doesn't count, and the number of all their arguments. */
+const MOST_ARGUMENTS = {
+  get: 2, set: 3, exists: 2, ttl: 2, incr: 2, mget: 2, count: 2, clear: 1, batch: 3, command: 2, transfer: 1,
+  classicSet: 3,
+};
+for (const [name, make] of Object.entries(request)) {
+  // A function without arguments can serve as any callback.
+  const most = MOST_ARGUMENTS[name] ?? make.length;
+  if (most > 0) request[name] = (...args) => make(...atMost(name, args, most));
+}
 
 // ---- The client --------------------------------------------------------------
 
@@ -513,6 +587,9 @@ export class Client {
   #queue = []; #busy = false; #effects = new Map();
 
   constructor(addresses, options = {}) {
+    if (typeof addresses === 'string') throw new TypeError('the addresses have to be an array');
+    only(options, ['timeoutMs', 'session', 'user', 'password', 'tls', 'tlsCa']);
+
     const { timeoutMs = 5000, session: stampsWrites = false, user, password, tls, tlsCa } = options;
     if (user || password) this.#login = request.auth(user || 'default', password ?? '');
     const ca = tlsCa === undefined ? undefined : fs.readFileSync(tlsCa);
@@ -542,7 +619,10 @@ export class Client {
    * A script whose reply is lost is never sent again, and throws OutcomeUnknown. One that ends with an error keeps its
    * earlier writes.
    */
-  async runCall(words, options = {}) {
+  async runCall(...args) {
+    const [words, options = {}] = atMost('runCall', args, 2);
+    only(options ?? {}, ['db', 'stale', 'effect']);
+
     const name = `${words[0]}`.toLowerCase();
     // A command counts as a read until a node has said that it does more.
     for (let effect = this.#effects.get(name) ?? 0; ; effect += 1) {
@@ -558,6 +638,7 @@ export class Client {
   /** Sends all requests before it waits for a reply. Returns the outcome of each; errors are returned, not thrown. */
   pipeline(requests) {
     return new Promise((resolve) => {
+      if (!requests.every((one) => one?.encode)) throw new TypeError('create each request with `request`');
       const attempts = requests.map((one) => new Attempt(one));
       this.#queue.push({ attempts, done: () => resolve(attempts.map((attempt) => attempt.outcome)) });
       if (!this.#busy) this.#work();

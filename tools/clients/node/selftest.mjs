@@ -334,7 +334,34 @@ async function logins({ CLOSED_NODE: node, CLOSED_NODE_CA: ca, MISNAMED_NODE: mi
   await assert.rejects(new Client([misnamed], { tlsCa: ca }).ping(), /does not match/);
 }
 
+/** A slip must not become another request. */
+async function slips() {
+  const cache = new Client([]);
+  for (const slip of [
+    () => cache.set('k', 'v', { NX: true }), () => cache.set('k', 'v', 'PX', 9, 'NX'), () => cache.set('k', 'v', 60),
+    () => cache.set('k', 'v', { db: 3 }), () => cache.set('k', 'v', { nx: 'false' }), () => cache.set('k', ['x']),
+    () => cache.set('k', new Uint16Array([300])), () => cache.set('k', 'v', { ttlMs: true }),
+    () => cache.get('k', { db: 3 }), () => cache.get({ name: 'k', DB: 3 }), () => cache.get({ name: 'k', db: 1.5 }),
+    () => cache.delete('a', 'b'), () => cache.delete('k', { db: 3 }), () => cache.expire('k', { ttlMs: '' }),
+    () => cache.expire('k', { ttlMs: 9, nx: true }), () => cache.incr('k', 1, { db: 3 }), () => cache.mset(['ab']),
+    () => cache.clear({ db: 3 }), () => cache.clear('session:*'), () => cache.clear(undefined), () => cache.clear(255),
+    () => cache.runCall(['FLUSHDB'], 3), () => cache.runCall(['DEL', ['a']]), () => cache.pipeline([['GET', 'k']]),
+    () => new Client('host:1'), () => new Client([], { db: 3 }),
+  ]) {
+    await assert.rejects(async () => slip(), { name: /TypeError|RangeError/ }, `${slip}`);
+  }
+
+  for (const [loose, exact] of [
+    [['k'].map(ask.get)[0], ask.get('k')], [ask.clear('3'), ask.clear(3)], [ask.clear(), ask.clear(null)],
+    [ask.set('k', 'v', { ttlMs: '9', nx: 1, xx: null }), ask.set('k', 'v', { ttlMs: 9n, nx: true })],
+    [ask.set('k', new Uint8Array([118]).buffer, undefined), ask.set('k', 'v')],
+  ]) {
+    assert.deepEqual(loose.encode(), exact.encode());
+  }
+}
+
 console.log('golden bytes:', golden());
+await slips();
 await failover();
 console.log('failing over: ok');
 if (process.argv[2] === '--live') {

@@ -38,6 +38,7 @@ import struct
 import threading
 import time
 from collections import namedtuple
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Callable, Iterable, NamedTuple, Optional, Union
 
@@ -261,8 +262,32 @@ class Request(NamedTuple):
         return _outcome(self.form, status, payload)
 
 
+def _to_bytes(data: Any, what: str) -> bytes:
+    """`bytes()` alone would turn the number 5 into five zero bytes."""
+    if isinstance(data, str):
+        return data.encode()
+    with suppress(TypeError):
+        if hasattr(data, "__bytes__") or memoryview(data).ndim > 0:
+            return bytes(data)
+    raise TypeError(f"a {what} has to be str or bytes, not {type(data).__name__}")
+
+
+def _several(things: Iterable[Any], what: str) -> list[Any]:
+    """`list()` alone would split a single string into its letters."""
+    if isinstance(things, (str, bytes, bytearray, Key)):
+        raise TypeError(f"{what} have to be a list or a tuple, not {type(things).__name__}")
+    return list(things)
+
+
+def _number(number: int, what: str) -> int:
+    """`struct` refuses other types by itself, but takes True for 1."""
+    if isinstance(number, bool):
+        raise TypeError(f"{what} has to be an int, not a bool")
+    return number
+
+
 def _data(data: Union[str, bytes], limit: int, what: str) -> bytes:
-    data = data.encode() if isinstance(data, str) else bytes(data)
+    data = _to_bytes(data, what)
     if len(data) > limit:
         raise Refused("invalid", f"a {what} of {len(data)} bytes; the limit is {limit}")
     return struct.pack("<I", len(data)) + data
@@ -270,7 +295,7 @@ def _data(data: Union[str, bytes], limit: int, what: str) -> bytes:
 
 def _key(key: Union[str, bytes, Key]) -> bytes:
     key = key if isinstance(key, Key) else Key(key)
-    return struct.pack("<B", key.db) + _data(key.name, KEY_BYTES, "key")
+    return struct.pack("<B", _number(key.db, "db")) + _data(key.name, KEY_BYTES, "key")
 
 
 def _value(value: Union[str, bytes]) -> bytes:
@@ -291,9 +316,9 @@ def _expiry(ttl_ms: Optional[int], at_ms: Optional[int], keep_ttl: bool) -> byte
     if (ttl_ms is not None) + (at_ms is not None) + keep_ttl > 1:
         raise ValueError("at most one of ttl_ms, at_ms and keep_ttl")
     if ttl_ms is not None:
-        return struct.pack("<BQ", 2, ttl_ms)
+        return struct.pack("<BQ", 2, _number(ttl_ms, "ttl_ms"))
     if at_ms is not None:
-        return struct.pack("<BQ", 3, at_ms)
+        return struct.pack("<BQ", 3, _number(at_ms, "at_ms"))
     return b"\1" if keep_ttl else b"\0"
 
 
@@ -303,7 +328,7 @@ def _condition(nx: bool, xx: bool, if_value: Any, if_version: Optional[int]) -> 
     if if_value is not None:
         return b"\3" + _value(if_value)
     if if_version is not None:
-        return struct.pack("<BQ", 4, if_version)
+        return struct.pack("<BQ", 4, _number(if_version, "if_version"))
     return b"\1" if nx else b"\2" if xx else b"\0"
 
 
@@ -369,13 +394,14 @@ def incr(key, by: int = 1) -> Request:
 
 def mget(keys: Iterable, *, stale: bool = False) -> Request:
     """Returns an `Item` or None for each key, all read at the same moment."""
-    keys = [_key(key) for key in keys]
+    keys = [_key(key) for key in _several(keys, "keys")]
     return _read(0x1A, _count(keys) + b"".join(keys), _list([_item] * len(keys)), stale)
 
 
 def mset(pairs: Union[dict, Iterable]) -> Request:
     """Returns a `SetResult` for each pair. All are written at the same moment."""
-    pairs = list(pairs.items() if isinstance(pairs, dict) else pairs)
+    pairs = pairs.items() if isinstance(pairs, Mapping) else pairs
+    pairs = [_several(pair, "a key and its value") for pair in pairs]
     fields = b"".join(_key(key) + _value(value) for key, value in pairs)
     # Without pairs it changes nothing, so nodes handle it as a read.
     kind = WRITE if pairs else READ
@@ -384,19 +410,21 @@ def mset(pairs: Union[dict, Iterable]) -> Request:
 
 def count(db: int = 0, *, stale: bool = False) -> Request:
     """Returns the number of keys in the database."""
-    return _read(0x1C, bytes([db]), _i64, stale)
+    return _read(0x1C, bytes([_number(db, "db")]), _i64, stale)
 
 
 def clear(db: Optional[int]) -> Request:
     """Deletes all keys of a database, or of all databases if `db` is None."""
-    return _write(0x1D, bytes([0xFF if db is None else db]), _nothing)
+    if db == 0xFF:
+        raise ValueError("there is no database 255; None means all databases")
+    return _write(0x1D, bytes([0xFF if db is None else _number(db, "db")]), _nothing)
 
 
 def batch(commands: Iterable, guards: Iterable = (), *, stale: bool = False) -> Request:
     """Executes commands together, and returns a list of their results. A command that had no
     effect has a `Refused` there. `guards` are pairs of a key and the version that it must have;
     if one has another, the whole batch is refused as "guard failed"."""
-    commands, guards = list(commands), list(guards)
+    commands, guards = list(commands), [_several(guard, "a key and its version") for guard in guards]
     fields = _count(guards) + b"".join(_key(key) + struct.pack("<Q", v) for key, v in guards)
     fields += _count(commands)
     for command in commands:
@@ -416,7 +444,7 @@ def command(*words: Union[str, bytes, float], db: int = 0, stale: bool = False,
     if len(words) > CALL_WORDS:
         raise Refused("invalid", f"{len(words)} words; the limit is {CALL_WORDS}")
     values = (_value(str(word) if isinstance(word, (int, float)) else word) for word in words)
-    fields = struct.pack("<BBBI", stale, effect, db, len(words)) + b"".join(values)
+    fields = struct.pack("<BBBI", stale, effect, _number(db, "db"), len(words)) + b"".join(values)
     return _admin(0x20, fields, _result, _EFFECTS[effect])
 
 
@@ -627,7 +655,7 @@ class Client:
                  tls: bool = False, tls_ca: Optional[str] = None):  # fmt: skip
         self._login = _auth(user or "default", password or "") if user or password else None
         self._tls = ssl.create_default_context(cafile=tls_ca) if tls or tls_ca is not None else None
-        self._addresses = list(addresses)
+        self._addresses = _several(addresses, "addresses")
         self._at, self._connection = 0, None
         self._timeout_s, self._stamps_writes = timeout_s, session
         self._session, self._sequence = None, 0

@@ -359,6 +359,26 @@ def logins(address, ca):
     assert "mismatch" in str(error_of(Client([os.environ["MISNAMED_NODE"]], tls_ca=ca).ping))
 
 
+def arguments():
+    """A slip must not become another request."""
+    for code in [
+        "rc.set('k', 5)", "rc.set('k', 0)", "rc.set('k', True)", "rc.set('k', [1, 2])", "rc.get(7)",
+        "rc.set('k', 'v', if_value=0)", "rc.set('k', 'v', ttl_ms=True)", "rc.expire('k', False)",
+        "rc.delete([])", "rc.mget('ab')", "rc.mset(['ab', 'cd'])", "rc.batch([], [Key('k', 3)])",
+        "rc.clear(False)", "rc.clear(255)", "rc.command('DEL', [1])", "Client('host:1')",
+        "Client([], password=1234)",
+    ]:  # fmt: skip
+        try:
+            eval(code)
+        except (TypeError, ValueError):
+            continue
+        raise AssertionError(f"{code} was accepted")
+
+    for value in (b"v", bytearray(b"v"), memoryview(b"v")):
+        expect("bytes", rc.set("k", value).encode(), rc.set("k", "v").encode())
+    expect("an iterator", rc.mset(zip("k", "v")).encode(), rc.mset({"k": "v"}).encode())
+
+
 def copies(address):
     """Each copy of a client has to execute its own writes."""
     cache = Client([address], session=True)
@@ -378,6 +398,7 @@ def copies(address):
 
 if __name__ == "__main__":
     print("golden bytes:", golden())
+    arguments()
     failover()
     print("failing over: ok")
     if sys.argv[1:2] == ["--live"]:
