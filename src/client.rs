@@ -284,31 +284,33 @@ impl Client {
     /// the beginning is tried once more at the end, because its node may have restarted.
     async fn run(&mut self, calls: &mut [PendingCall]) {
         for _ in 0..self.addresses.len() + usize::from(self.is_connected()) {
-            match self.take_or_connect().await {
-                Ok(mut connection) => {
-                    if self.exchange(&mut connection, calls).await {
-                        self.connection = Some(connection);
-                    }
-                }
+            let serves = match self.take_or_connect().await {
+                Ok(connection) => self.exchange(connection, calls).await,
                 Err(Error::Unreachable(reason)) => {
-                    unsettled(calls).for_each(|call| call.note_unreachable(&reason))
+                    unsettled(calls).for_each(|call| call.note_unreachable(&reason));
+                    false
                 }
                 // All nodes have the same users, so the next one would refuse the login too.
                 Err(error) => {
                     return unsettled(calls).for_each(|call| call.note_error(error.clone()));
                 }
-            }
+            };
             give_up_before_last_write(calls);
-            if unsettled(calls).next().is_none() {
+
+            // Even if no request may be sent again, the next one avoids a node that has failed.
+            let is_done = unsettled(calls).next().is_none();
+            if !serves || !is_done {
+                self.use_next_address();
+            }
+            if is_done {
                 return;
             }
-            self.use_next_address();
         }
     }
 
-    /// Sends all requests that are still to be sent, and receives their replies. Returns whether
-    /// the connection can be used again.
-    async fn exchange(&self, connection: &mut Connection, calls: &mut [PendingCall]) -> bool {
+    /// Sends all requests that are still to be sent, and receives their replies. Keeps the connection
+    /// if it can be used again. Returns whether the node has answered, and can serve.
+    async fn exchange(&mut self, mut connection: Connection, calls: &mut [PendingCall]) -> bool {
         for call in unsettled(calls) {
             let sent = match &call.frame {
                 Frame::Request(request) => connection.send(request, &self.limits),
@@ -319,13 +321,20 @@ impl Client {
                 call.is_settled = true;
             }
         }
-        let (mut failure, mut needs_login) = (None, false);
+
+        let mut failure = None;
+        let mut needs_login = false;
+        let mut cannot_serve = false;
         for call in unsettled(calls) {
             if failure.is_none() {
                 let extensions = if call.is_repeatable() { 0 } else { self.extensions };
-                match self.receive_from(connection, call.wait(), extensions).await {
+                match self.receive_from(&mut connection, call.wait(), extensions).await {
                     Ok(reply) => {
                         needs_login |= matches!(reply, Reply::Error(ErrorKind::NoAuth, _));
+                        cannot_serve |= matches!(
+                            reply,
+                            Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _)
+                        );
                         call.note_reply(reply);
                         continue;
                     }
@@ -334,9 +343,13 @@ impl Client {
             }
             call.note_lost(failure.as_deref().unwrap_or_default());
         }
+
         // A login is valid only as long as its user is. The next call logs in again, on a new
         // connection.
-        failure.is_none() && !needs_login
+        if failure.is_none() && !needs_login {
+            self.connection = Some(connection);
+        }
+        failure.is_none() && !cannot_serve
     }
 
     /// Waits for a reply, for the timeout and `wait`. Then it waits for up to `extensions` further

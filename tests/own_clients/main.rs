@@ -7,10 +7,14 @@ mod calls;
 #[path = "../support/fake_node.rs"]
 mod fake_node;
 mod logins;
+#[expect(dead_code, reason = "other suites use the rest")]
+#[path = "../end_to_end/faults/network.rs"]
+mod network;
 mod other_languages;
 #[path = "../support/ports.rs"]
 mod ports;
 mod rust;
+mod scenarios;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]
 mod support;

@@ -14,9 +14,9 @@ use crate::logins;
 use crate::support::processes::Cluster;
 use crate::support::tools::skip;
 
-/// How to run the self-test of a client.
-struct Client {
-    folder: &'static str,
+/// How to run the self-test of a client, and its driver for the scenarios.
+pub struct Client {
+    pub folder: &'static str,
     tool: &'static str,
     /// The argument that prints the tool's version.
     version: &'static str,
@@ -25,6 +25,8 @@ struct Client {
     needs: &'static str,
     /// Arguments of the self-test, without the node's address at the end.
     test: &'static [&'static str],
+    /// The arguments that start the driver.
+    pub driver: &'static [&'static str],
 }
 
 const PYTHON: Client = Client {
@@ -34,6 +36,7 @@ const PYTHON: Client = Client {
     probe: &["-c", "import sys; sys.exit(sys.version_info < (3, 9))"],
     needs: "Python 3.9",
     test: &["-B", "selftest.py", "--live"],
+    driver: &["-B", "../../../tests/own_clients/drivers/driver.py"],
 };
 
 const GO: Client = Client {
@@ -44,6 +47,7 @@ const GO: Client = Client {
     probe: &["list", "."],
     needs: "Go 1.19",
     test: &["test", "-count=1", "-v", ".", "-args", "-live"],
+    driver: &["run", "../../../tests/own_clients/drivers/driver.go"],
 };
 
 const NODE: Client = Client {
@@ -53,15 +57,19 @@ const NODE: Client = Client {
     probe: &["-e", "process.exit(parseInt(process.versions.node) < 18 ? 1 : 0)"],
     needs: "Node 18",
     test: &["selftest.mjs", "--live"],
+    driver: &["../../../tests/own_clients/drivers/driver.mjs"],
 };
 
+pub const ALL: [Client; 3] = [PYTHON, GO, NODE];
+
 impl Client {
-    fn command(&self, args: &[&str]) -> Command {
+    pub fn command(&self, args: &[&str]) -> Command {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut command = Command::new(self.tool);
         command.current_dir(root.join("tools/clients").join(self.folder)).args(args);
         // Without these, Go's settings could make it download a toolchain or modules.
         command.env("GOTOOLCHAIN", "local").env("GOPROXY", "off").env("GOFLAGS", "-mod=readonly");
+        command.env("PYTHONPATH", ".");
         command
     }
 
@@ -82,9 +90,16 @@ impl Client {
         }
     }
 
+    /// Whether this client can be tested. If not, the test counts as skipped.
+    pub fn is_available(&self) -> bool {
+        let Some(why) = self.obstacle() else { return true };
+        skip(&format!("the client in tools/clients/{}: {why}", self.folder));
+        false
+    }
+
     fn test(&self) {
-        if let Some(why) = self.obstacle() {
-            return skip(&format!("the client in tools/clients/{}: {why}", self.folder));
+        if !self.is_available() {
+            return;
         }
         let mut cluster = Cluster::one(&[]);
         let (closed, ca) = logins::add_node_with_auth(&mut cluster, true);

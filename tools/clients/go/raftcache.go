@@ -262,6 +262,7 @@ func (c *Client) run(attempts []*attempt) {
 		rounds++
 	}
 	for ; rounds > 0 && len(unsettled(attempts)) > 0; rounds-- {
+		hasFailed := false
 		if err := c.connect(); isRefused(err, WrongPassword) {
 			// All nodes have the same users, so the next one would refuse the login too.
 			for _, a := range unsettled(attempts) {
@@ -272,15 +273,23 @@ func (c *Client) run(attempts []*attempt) {
 			for _, a := range unsettled(attempts) {
 				a.unreached(err.Error())
 			}
-		} else if err := c.conn.exchange(unsettled(attempts), c.options.Timeout); err != nil {
-			c.disconnect()
+		} else {
+			sent := unsettled(attempts)
+			hasFailed = c.conn.exchange(sent, c.options.Timeout) != nil
+			for _, a := range sent {
+				hasFailed = hasFailed || cannotServe(a.outcome.Err)
+			}
 		}
-		if len(unsettled(attempts)) > 0 {
+
+		// Even if no request may be sent again, the next one avoids a node that has failed.
+		if hasFailed || len(unsettled(attempts)) > 0 {
 			c.disconnect()
 			c.at = (c.at + 1) % len(c.addresses)
 		}
 	}
 }
+
+func cannotServe(err error) bool { return isRefused(err, NoLeader) || isRefused(err, NotServing) }
 
 func (c *Client) connect() error {
 	if c.conn != nil && !c.conn.needsLogin && c.conn.isClean() {
@@ -407,7 +416,7 @@ func (a *attempt) answered(outcome Outcome) {
 	case *OutcomeUnknown:
 		a.uncertain, anotherMayDo = true, true
 	case *Refused:
-		anotherMayDo = err.Kind == NoLeader || err.Kind == NotServing
+		anotherMayDo = cannotServe(err)
 	}
 	a.settled = !(a.repeatable() && anotherMayDo)
 	a.failed(outcome.Err)

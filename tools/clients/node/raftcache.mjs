@@ -524,6 +524,9 @@ class Connection {
   }
 }
 
+/** @type {(outcome: any) => boolean} */
+const cannotServe = (outcome) => ['no leader', 'not serving'].includes(outcome?.kind);
+
 /** A request, and what came of it at the addresses tried so far. */
 class Attempt {
   /** Whether an attempt may have taken effect. Then only a result is certain. */
@@ -549,7 +552,7 @@ class Attempt {
     if (!(result instanceof CacheError)) return;
     const unknown = result instanceof OutcomeUnknown;
     this.uncertain ||= unknown;
-    const anotherMayDo = unknown || ['no leader', 'not serving'].includes(result.kind);
+    const anotherMayDo = unknown || cannotServe(result);
     this.settled = !(this.repeatable && anotherMayDo);
     this.failed(result);
   }
@@ -701,18 +704,24 @@ export class Client {
    */
   async #run(attempts) {
     for (let left = this.#addresses.length + (this.#connection === null ? 0 : 1); left > 0; left -= 1) {
+      let hasFailed = false;
       try {
         await this.#connect();
-        await this.#exchange(unsettled(attempts));
+        hasFailed = !await this.#exchange(unsettled(attempts));
       } catch (error) {
         // All nodes have the same users, so the next one would refuse the login too.
         if (error instanceof Refused) unsettled(attempts).forEach((one) => one.giveUp(error));
         const why = `${this.#addresses[this.#at]}: ${error.message}`;
         unsettled(attempts).forEach((attempt) => attempt.unreached(why));
       }
-      if (unsettled(attempts).length === 0) return;
-      this.close();
-      this.#at = (this.#at + 1) % this.#addresses.length;
+
+      // Even if no request may be sent again, the next one avoids a node that has failed.
+      const isDone = unsettled(attempts).length === 0;
+      if (hasFailed || !isDone) {
+        this.close();
+        this.#at = (this.#at + 1) % this.#addresses.length;
+      }
+      if (isDone) return;
     }
   }
 
@@ -725,6 +734,7 @@ export class Client {
     this.#connection = connection;
   }
 
+  /** Returns whether the node has answered, and can serve. */
   async #exchange(sent) {
     const connection = this.#connection;
     connection.send(sent.map((attempt) => attempt.request));
@@ -740,6 +750,7 @@ export class Client {
     }
     // A login ends with its user. The next call logs in again, on a new connection.
     if (sent.some((attempt) => attempt.outcome?.kind === 'no auth')) this.close();
+    return why === null && !sent.some((attempt) => cannotServe(attempt.outcome));
   }
 }
 

@@ -602,7 +602,7 @@ class _Attempt:
             return
         unknown = isinstance(outcome, OutcomeUnknown)
         self.uncertain |= unknown
-        another_may_do = unknown or outcome.kind in ("no leader", "not serving")
+        another_may_do = unknown or _cannot_serve(outcome)
         self.settled = not (self.repeatable() and another_may_do)
         self.failed(outcome)
 
@@ -765,6 +765,7 @@ class Client:
         """Tries each address once, until every request is settled. The address of an existing
         connection is tried once more at the end, because its node may have restarted."""
         for _ in range(len(self._addresses) + (self._connection is not None)):
+            serves = False
             try:
                 # If this call is interrupted, the connection is dropped with its unread replies.
                 connection = self._take_connection()
@@ -777,11 +778,14 @@ class Client:
                 for attempt in _unsettled(attempts):
                     attempt.unreached(f"{self._addresses[self._at]}: {error}")
             else:
-                self._exchange(connection, attempts)
+                serves = self._exchange(connection, attempts)
+
+            # Even if no request may be sent again, the next one avoids a node that has failed.
+            if not serves or _unsettled(attempts):
+                self.close()
+                self._at = (self._at + 1) % len(self._addresses)
             if not _unsettled(attempts):
                 return
-            self.close()
-            self._at = (self._at + 1) % len(self._addresses)
 
     def _take_connection(self) -> _Connection:
         connection, self._connection = self._connection, None
@@ -794,7 +798,8 @@ class Client:
             connection.log_in(self._login)
         return connection
 
-    def _exchange(self, connection: _Connection, attempts: list) -> None:
+    def _exchange(self, connection: _Connection, attempts: list) -> bool:
+        """Returns whether the node has answered, and can serve."""
         sent, why = _unsettled(attempts), None
         for attempt in sent:
             connection.send(attempt.request)
@@ -812,6 +817,11 @@ class Client:
         # A login ends with its user. The next call logs in again, on a new connection.
         if any(_is_refused(attempt.outcome, "no auth") for attempt in sent):
             self.close()
+        return why is None and not any(_cannot_serve(attempt.outcome) for attempt in sent)
+
+
+def _cannot_serve(outcome: Any) -> bool:
+    return _is_refused(outcome, "no leader") or _is_refused(outcome, "not serving")
 
 
 def _is_refused(outcome: Any, kind: str) -> bool:
