@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs each client into a new project outside the checkout, by the command in the manual, and lets
-# a program write a key with it. ONLY selects some languages.
+# Installs each client into a new project outside the checkout, by the commands in its README, and runs
+# the example there. ONLY selects some languages.
 set -euo pipefail
 checkout=$PWD
 work=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-clients.XXXXXX")
@@ -12,23 +12,32 @@ start_node 1 >"$work/log"
 wait_for "the node" all_ready
 address=$(client_address 1)
 
-# Runs the manual's command that begins with this program.
-install_with() {
-    local command
-    command=$(grep -oP "\`\\K$1 [^\`]*CHECKOUT[^\`]*" "$checkout/src/docs/deploy.md")
-    eval "${command//CHECKOUT/${checkout@Q}}" >/dev/null
+# Prints the block of code in the client's README that is marked with this name.
+block() {
+    awk -v start='```'"$1" '$0 == "```" { inside = 0 } inside; $0 == start { inside = 1 }' \
+        "$checkout/tools/clients/$language/README.md" | sed "s/127\.0\.0\.1:300[1-3]/$address/g"
+}
+
+install_client() {
+    local commands
+    commands=$(block sh)
+    eval "${commands//CHECKOUT/${checkout@Q}}" >/dev/null
 }
 
 check_python() {
     python3 -m venv environment
-    PATH=$PWD/environment/bin:$PATH install_with pip
-    environment/bin/python -c "from raftcache import Client; Client(['$address']).set('python', 'works')"
+    PATH=$PWD/environment/bin:$PATH install_client
+    block python >example.py
+    environment/bin/python example.py >printed
 }
 
 check_node() {
     local tools=$TARGET/linters/node/node_modules
     echo '{}' >package.json
-    install_with npm
+    install_client
+    block js >example.mjs
+    node example.mjs >printed
+
     cat >main.mts <<END
 import { Client, CacheError, request } from 'raftcache';
 const cache = new Client(['$address'], { session: true });
@@ -53,32 +62,17 @@ END
 check_go() {
     export GOTOOLCHAIN=local GOPROXY=off
     go mod init example 2>/dev/null
-    install_with go
-    cat >main.go <<END
-package main
-
-import "raftcache"
-
-func main() {
-	raftcache.New(raftcache.Options{}, "$address").Set(raftcache.K("go"), []byte("works"), raftcache.SetOptions{})
-}
-END
-    go run .
+    install_client
+    block go >main.go
+    go run . >printed
 }
 
 check_rust() {
     cargo init --quiet --vcs none --name example
     cp "$checkout/Cargo.lock" .
-    install_with cargo
-    cargo add --quiet tokio
-    cat >src/main.rs <<END
-#[tokio::main(flavor = "current_thread")]
-async fn main() {
-    let mut client = raftcache::client::Client::new(["$address"]);
-    client.set(raftcache::request::Key::new("rust"), "works".into()).await.unwrap();
-}
-END
-    cargo run --quiet --target-dir "$TARGET/clients/rust-alone"
+    install_client
+    block rust >src/main.rs
+    cargo run --quiet --target-dir "$TARGET/clients/rust-alone" >printed
     if cargo tree | grep mlua; then return 1; fi
 }
 
@@ -86,6 +80,7 @@ for language in ${ONLY:-python node go rust}; do
     mkdir "$work/$language"
     cd "$work/$language"
     "check_$language"
-    [[ $(cli get "$language") == works ]]
+    [[ $(<printed) == 'hello, visitor 1' && $(cli hget user:1 name) == Ada ]]
+    cli flushall >/dev/null
     echo "The client for $language can be installed, and works."
 done
