@@ -812,3 +812,38 @@ fn dash_p_is_the_port_before_the_command_and_data_after_it() {
     }
     assert_eq!(run(&fakes, &["del", "k", "--", "-p", port]).stderr.find("warning"), None);
 }
+
+#[test]
+fn a_list_selects_its_database() {
+    let fakes = cluster(1);
+    let lines = "\u{feff}SELECT 3\r\nset k three\nselect '0'\nset k zero\ncall select 3\nget k\n";
+    let ran = run_with(command(&fakes[0].address, &[]), lines.as_bytes());
+
+    assert_eq!((ran.code, &*ran.stdout), (0, "OK\nOK\nOK\nOK\nOK\nthree\n"), "{ran:?}");
+    assert_eq!(prints(&fakes, &["get", "k"], 0), "zero\n");
+}
+
+#[test]
+fn a_list_ends_at_a_line_that_would_have_changed_the_later_ones() {
+    let fakes = cluster(1);
+    prints(&fakes, &["set", "precious", "data"], 0);
+    for (line, code) in [
+        ("QUIT", 0),
+        ("\u{feff}exit", 0),
+        ("SELECT 16", 2),
+        ("select 3 # the cache", 2),
+        ("MULTI", 2),
+        ("watch precious", 2),
+        ("AUTH reader secret", 2),
+        ("RESET", 2),
+        ("set note 'first line", 2),
+        (r#"set note "a\tb \" first line"#, 2),
+    ] {
+        let lines = format!("{line}\ndel precious\n");
+        let ran = run_with(command(&fakes[0].address, &[]), lines.as_bytes());
+
+        assert_eq!(ran.code, code, "{line}: {ran:?}");
+        assert_eq!(ran.stderr.contains("the list ends here"), code != 0, "{line}: {ran:?}");
+        assert_eq!(prints(&fakes, &["get", "precious"], 0), "data\n", "{line}");
+    }
+}

@@ -1,20 +1,23 @@
 //! The interactive prompt. It takes the commands of the command line, one per line, and also
 //! reads them from a file or a pipe.
 
+mod state_lines;
+
 use std::io::{BufRead, IsTerminal, Read};
 use std::path::PathBuf;
 
 use raftcache::command_line::variable;
 use raftcache::protocol::Limits;
 use raftcache::protocol::calls::{declaration_of, needs_resp};
-use raftcache::request::Category;
+use raftcache::request::{Category, DATABASES};
 use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 use tokio::runtime::Runtime;
 
 use crate::args::{Command, Line};
-use crate::commands::Session;
+use crate::commands::{Failure, Session, done};
 use crate::{data_words, input};
+use state_lines::{Effect, effect_of};
 
 /// The exit code for a line that is no valid command.
 const WRONG_USAGE: u8 = 2;
@@ -47,14 +50,23 @@ fn run_list(runtime: &Runtime, session: &mut Session) -> u8 {
             );
             return worst.max(WRONG_USAGE);
         }
-        if line.is_empty() || is_quit(&line) {
+
+        // Editors on Windows begin a file with an invisible byte order mark.
+        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
+        let effect = effect_of(line);
+        if line.is_empty() || effect == Effect::Quit {
             break;
         }
-        let exit = execute(runtime, session, &line);
+
+        let exit = execute(runtime, session, line, effect);
         if exit != 0 {
             eprintln!("cachecli: line {number} has failed with exit code {exit}");
         }
         worst = worst.max(exit);
+        if exit != 0 && effect != Effect::Nothing {
+            eprintln!("cachecli: the list ends here, because the next lines depend on that one");
+            break;
+        }
     }
     worst
 }
@@ -74,14 +86,22 @@ fn converse(runtime: &Runtime, session: &mut Session) -> u8 {
     let mut exit = 0;
     println!("Type help for the commands, exit to leave.");
     loop {
-        match editor.readline("cache> ") {
-            Ok(line) if is_quit(line.as_bytes()) => break,
+        let prompt = match session.options.db {
+            0 => "cache> ".to_owned(),
+            db => format!("cache[{db}]> "),
+        };
+        match editor.readline(&prompt) {
             Ok(line) if line.trim().is_empty() => {}
             Ok(line) => {
-                if !may_hold_password(&line) {
+                let effect = effect_of(line.as_bytes());
+                if effect == Effect::Quit {
+                    break;
+                }
+
+                if matches!(effect, Effect::Select(Some(_))) || !may_hold_password(&line) {
                     let _ = editor.add_history_entry(&line);
                 }
-                exit = execute(runtime, session, line.as_bytes());
+                exit = execute(runtime, session, line.as_bytes(), effect);
             }
             // Ctrl-C discards the line, but stays in the prompt.
             Err(ReadlineError::Interrupted) => {}
@@ -91,10 +111,6 @@ fn converse(runtime: &Runtime, session: &mut Session) -> u8 {
     // The editor gives the file the mode 0600.
     let _ = history.map(|file| editor.save_history(&file));
     exit
-}
-
-fn is_quit(line: &[u8]) -> bool {
-    matches!(line.trim_ascii(), b"quit" | b"exit")
 }
 
 /// Commands for administrators, such as ACL SETUSER, take passwords. People also type AUTH, paste a
@@ -117,10 +133,25 @@ fn history_file() -> Option<PathBuf> {
     Some(PathBuf::from(home).join(".cachecli_history"))
 }
 
-fn execute(runtime: &Runtime, session: &mut Session, line: &[u8]) -> u8 {
+/// Executes `select`, which acts like `--db` for the following lines.
+fn select(session: &mut Session, db: Option<u8>) -> u8 {
     let output = session.options.output;
-    // Editors on Windows begin a file with an invisible byte order mark.
-    let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+    let Some(db) = db else {
+        let reason = format!("select takes one database, from 0 to {}", DATABASES - 1);
+        return Failure::Usage(reason).print(output);
+    };
+
+    session.options.db = db;
+    session.options.chosen_db = Some(db);
+    done("OK").print(output)
+}
+
+fn execute(runtime: &Runtime, session: &mut Session, line: &[u8], effect: Effect) -> u8 {
+    if let Effect::Select(db) = effect {
+        return select(session, db);
+    }
+
+    let output = session.options.output;
     if line.trim_ascii().is_empty() {
         return 0;
     }
