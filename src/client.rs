@@ -81,6 +81,9 @@ pub struct Client {
     addresses: Vec<String>,
     /// The index of the address that is connected, or that is tried next.
     address_index: usize,
+    /// Whether the next request avoids that address. It is set while a request is in flight, so it
+    /// stays set if the node fails, and if the caller gives up on it.
+    is_suspect: bool,
     connection: Option<Connection>,
     timeout: Duration,
     /// The number of further timeouts for a write that can't be sent again.
@@ -102,6 +105,7 @@ impl Client {
         Self {
             addresses: addresses.into_iter().map(|address| dialled(address.as_ref())).collect(),
             address_index: 0,
+            is_suspect: false,
             connection: None,
             timeout: DEFAULT_TIMEOUT,
             extensions: DEFAULT_EXTENSIONS,
@@ -156,7 +160,8 @@ impl Client {
         self
     }
 
-    /// The address that is connected, or that is tried next.
+    /// The address that is connected, or that is tried next. After a failed request that couldn't be
+    /// sent again, it is the address at which that has failed.
     pub fn address(&self) -> &str {
         self.addresses.get(self.address_index).map_or("", String::as_str)
     }
@@ -284,33 +289,28 @@ impl Client {
     /// the beginning is tried once more at the end, because its node may have restarted.
     async fn run(&mut self, calls: &mut [PendingCall]) {
         for _ in 0..self.addresses.len() + usize::from(self.is_connected()) {
-            let serves = match self.take_or_connect().await {
+            match self.take_or_connect().await {
                 Ok(connection) => self.exchange(connection, calls).await,
                 Err(Error::Unreachable(reason)) => {
-                    unsettled(calls).for_each(|call| call.note_unreachable(&reason));
-                    false
+                    unsettled(calls).for_each(|call| call.note_unreachable(&reason))
                 }
                 // All nodes have the same users, so the next one would refuse the login too.
                 Err(error) => {
                     return unsettled(calls).for_each(|call| call.note_error(error.clone()));
                 }
-            };
-            give_up_before_last_write(calls);
-
-            // Even if no request may be sent again, the next one avoids a node that has failed.
-            let is_done = unsettled(calls).next().is_none();
-            if !serves || !is_done {
-                self.use_next_address();
             }
-            if is_done {
+            give_up_before_last_write(calls);
+            if unsettled(calls).next().is_none() {
                 return;
             }
+            self.use_next_address();
         }
     }
 
     /// Sends all requests that are still to be sent, and receives their replies. Keeps the connection
-    /// if it can be used again. Returns whether the node has answered, and can serve.
-    async fn exchange(&mut self, mut connection: Connection, calls: &mut [PendingCall]) -> bool {
+    /// if it can be used again.
+    async fn exchange(&mut self, mut connection: Connection, calls: &mut [PendingCall]) {
+        self.is_suspect = true;
         for call in unsettled(calls) {
             let sent = match &call.frame {
                 Frame::Request(request) => connection.send(request, &self.limits),
@@ -349,7 +349,7 @@ impl Client {
         if failure.is_none() && !needs_login {
             self.connection = Some(connection);
         }
-        failure.is_none() && !cannot_serve
+        self.is_suspect = failure.is_some() || cannot_serve;
     }
 
     /// Waits for a reply, for the timeout and `wait`. Then it waits for up to `extensions` further
@@ -386,14 +386,20 @@ impl Client {
     /// Takes the connection out of the client, or opens a new one. If the caller drops a call
     /// halfway, its unread replies are dropped together with the connection.
     async fn take_or_connect(&mut self) -> Result<Connection, Error> {
+        if self.is_suspect {
+            self.use_next_address();
+        }
         if let Some(connection) = self.connection.take()
             && connection.is_clean().await
         {
             return Ok(connection);
         }
+
+        self.is_suspect = true;
         let mut connection = self.open().await.map_err(Error::Unreachable)?;
-        self.log_in(&mut connection).await?;
-        Ok(connection)
+        let logged_in = self.log_in(&mut connection).await;
+        self.is_suspect = false;
+        logged_in.map(|()| connection)
     }
 
     async fn open(&self) -> Result<Connection, String> {
@@ -431,6 +437,7 @@ impl Client {
 
     fn use_next_address(&mut self) {
         self.connection = None;
+        self.is_suspect = false;
         self.address_index = (self.address_index + 1) % self.addresses.len().max(1);
     }
 
@@ -458,8 +465,11 @@ impl Client {
         let Some(mut connection) = self.connection.take() else {
             return Err(Error::Unknown("the connection was lost".to_owned()));
         };
+
+        self.is_suspect = true;
         let reply =
             self.receive_from(&mut connection, Duration::ZERO, 0).await.map_err(Error::Unknown)?;
+        self.is_suspect = false;
         self.connection = Some(connection);
         match reply {
             Reply::Error(ErrorKind::Unknown, reason) => Err(Error::Unknown(reason)),

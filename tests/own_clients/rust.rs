@@ -447,3 +447,20 @@ async fn no_number_of_a_database_clears_all_of_them() {
     assert!(matches!(cleared, Err(Error::Refused(ErrorKind::Invalid, _))), "{cleared:?}");
     assert!(client.exists(key("a")).await.unwrap());
 }
+
+#[tokio::test]
+async fn a_client_leaves_a_node_on_which_its_caller_has_given_up() {
+    let fakes = cluster(2);
+    fakes[0].set_mode(Mode::Hang);
+    let soon = Duration::from_millis(50);
+
+    let mut caller = client(&fakes);
+    assert!(tokio::time::timeout(soon, caller.call(set("1"))).await.is_err());
+    caller.call(set("2")).await.unwrap();
+
+    let mut sender = client(&fakes);
+    sender.send(&set("3")).await.unwrap();
+    assert!(tokio::time::timeout(soon, sender.receive()).await.is_err());
+    sender.send(&set("4")).await.unwrap();
+    sender.receive().await.unwrap();
+}

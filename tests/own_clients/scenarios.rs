@@ -39,7 +39,7 @@ impl Writer {
         let mut keys = vec![self.key.as_str(); count];
         match &mut self.driver {
             Driver::Rust(user) => concurrently(&mut keys, |key| {
-                let mut user = user.lock().unwrap();
+                let mut user = Mutex::lock(user).unwrap();
                 match user.ask(async |client| client.run_call(0, &["INCR", key]).await) {
                     Ok(Value::Integer(number)) => number.to_string(),
                     Err(Error::Unknown(_)) => "unknown".to_owned(),

@@ -10,7 +10,7 @@ use crate::commands::Failure;
 /// Checks `--db` and `--key-hex`. The other global options need no check, because they take effect
 /// in every command that connects to a node.
 pub fn check(options: &Options, command: &Command) -> Result<(), Failure> {
-    let has_other_db = options.db != 0;
+    let has_other_db = options.chosen_db.is_some_and(|db| db != 0);
     let reason = match command {
         Command::Backup(_) if has_other_db => {
             "a backup has all databases, so name none with --db or in the address; \

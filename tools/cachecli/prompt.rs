@@ -133,7 +133,8 @@ fn history_file() -> Option<PathBuf> {
     Some(PathBuf::from(home).join(".cachecli_history"))
 }
 
-/// Executes `select`, which acts like `--db` for the following lines.
+/// Executes `select`. Commands on all databases, such as `export`, are limited to one only if
+/// `--db` has asked for that.
 fn select(session: &mut Session, db: Option<u8>) -> u8 {
     let output = session.options.output;
     let Some(db) = db else {
@@ -142,7 +143,9 @@ fn select(session: &mut Session, db: Option<u8>) -> u8 {
     };
 
     session.options.db = db;
-    session.options.chosen_db = Some(db);
+    if let Some(chosen) = &mut session.options.chosen_db {
+        *chosen = db;
+    }
     done("OK").print(output)
 }
 

@@ -26,13 +26,14 @@ pub enum Effect {
 
 /// This also reads lines that are no valid command, so it ignores quotes around words.
 pub fn effect_of(line: &[u8]) -> Effect {
-    if ends_within_quotes(line) {
+    // An apostrophe in a comment opens no quote.
+    if !line.trim_ascii().starts_with(b"#") && ends_within_quotes(line) {
         return Effect::Other;
     }
 
-    let text = String::from_utf8_lossy(line).to_ascii_lowercase();
-    let words = text.split_whitespace().map(|word| word.trim_matches(['"', '\'', ';']));
-    let words = words.skip_while(|word| *word == "call" || word.starts_with("--"));
+    let text = String::from_utf8_lossy(line).to_ascii_lowercase().replace(';', " ");
+    let words = text.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
+    let words = words.skip_while(|word| ["call", "--key-hex"].contains(word));
     let words = Vec::from_iter(words.take(LEADING_WORDS));
 
     match words[..] {
@@ -40,6 +41,8 @@ pub fn effect_of(line: &[u8]) -> Effect {
         ["quit" | "exit", ..] => Effect::Quit,
         ["select", number] => Effect::Select(number.parse().ok().filter(|&db| db < DATABASES)),
         ["select", ..] => Effect::Select(None),
+        // An option such as `--db 3`, or a count of `redis-cli`, may hide any command behind it.
+        [first, ..] if first.starts_with('-') || first.parse::<u64>().is_ok() => Effect::Other,
         _ if changes_connection(&words) => Effect::Other,
         _ => Effect::Nothing,
     }

@@ -481,9 +481,14 @@ func TestAScriptWhoseReplyIsLostIsNotSentAgain(t *testing.T) {
 	failsWith(t, err, "outcome unknown")
 }
 
-func TestAnUnknownEffectIsRefused(t *testing.T) {
-	_, err := New(Options{}).Do(Command(0, Linearizable, AnyEffect+1, "PING"))
-	if !isRefused(err, Invalid) {
-		t.Fatal(err)
+func TestWrongArgumentsAreRefused(t *testing.T) {
+	for _, q := range []*Request{
+		Command(0, Linearizable, AnyEffect+1, "PING"),
+		Set(K("lock"), nil, SetOptions{Expiry: After(60)}),
+		Batch(Linearizable, nil, Expire(K("lock"), After(60))),
+	} {
+		if _, err := New(Options{}).Do(q); !isRefused(err, Invalid) {
+			t.Fatal(err)
+		}
 	}
 }

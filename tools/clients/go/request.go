@@ -64,6 +64,11 @@ func build(head []byte, f form, k kind, fields ...any) *Request {
 			q.data("name", []byte(field), nameBytes)
 		case []byte:
 			q.data("value", field, valueBytes)
+		case Expiry:
+			if field.isTooShort {
+				q.refused = &Refused{Invalid, "an expiry below 1 ms; give it a unit, as in 60 * time.Second"}
+			}
+			q.fields = append(q.fields, field.encoded()...)
 		case raw:
 			q.fields = append(q.fields, field...)
 		}
@@ -125,23 +130,25 @@ func Get(key Key, c Consistency) *Request { return reading(0x11, item, c, key) }
 
 // Expiry says when a key expires. The zero value means never.
 type Expiry struct {
-	kind byte
-	ms   uint64
+	kind       byte
+	ms         uint64
+	isTooShort bool
 }
 
 // Keep keeps the deadline that the key has.
 var Keep = Expiry{kind: 1}
 
 // After lets the key expire this long after the write takes effect, in whole milliseconds.
+// A fraction of one is refused, because it usually lacks its unit, as in After(60).
 func After(d time.Duration) Expiry {
 	if d < 0 {
 		d = 0
 	}
-	return Expiry{2, uint64(d.Milliseconds())}
+	return Expiry{kind: 2, ms: uint64(d.Milliseconds()), isTooShort: 0 < d && d < time.Millisecond}
 }
 
 // At lets the key expire at a time of the cluster's clock.
-func At(t time.Time) Expiry { return Expiry{3, uint64(t.UnixMilli())} }
+func At(t time.Time) Expiry { return Expiry{kind: 3, ms: uint64(t.UnixMilli())} }
 
 func (e Expiry) encoded() raw {
 	if e.kind < 2 {
@@ -177,7 +184,7 @@ type SetOptions struct {
 
 // Set returns a SetResult. It removes an earlier deadline, unless the expiry is Keep.
 func Set(key Key, value []byte, o SetOptions) *Request {
-	fields := []any{key, value, o.Expiry.encoded(), o.Condition.kind}
+	fields := []any{key, value, o.Expiry, o.Condition.kind}
 	switch o.Condition.kind {
 	case 3:
 		fields = append(fields, o.Condition.value)
@@ -194,7 +201,7 @@ func Delete(key Key) *Request { return writing(0x13, truth, key) }
 func Exists(key Key, c Consistency) *Request { return reading(0x14, truth, c, key) }
 
 // Expire returns a bool: whether the key existed. A time in the past deletes it.
-func Expire(key Key, e Expiry) *Request { return writing(0x15, truth, key, e.encoded()) }
+func Expire(key Key, e Expiry) *Request { return writing(0x15, truth, key, e) }
 
 // Persist returns a bool: whether the key had a deadline.
 func Persist(key Key) *Request { return writing(0x17, truth, key) }

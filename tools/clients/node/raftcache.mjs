@@ -216,16 +216,20 @@ function whole(value) {
 
 /** @type {(what: string, value: unknown) => boolean} */
 function isSet(what, value) {
-  if (![true, false, 1, 0, null, undefined].includes(value)) throw new TypeError(`${what} has to be a boolean`);
+  if (value && ![true, 1, what.toUpperCase()].includes(value)) throw new TypeError(`${what} has to be a boolean`);
   return Boolean(value);
 }
 
 /** @type {(value: any) => boolean} */
 const isBytes = (value) =>
-  typeof value === 'string' || types.isAnyArrayBuffer(value) || value?.BYTES_PER_ELEMENT === 1;
+  typeof value === 'string' || types.isAnyArrayBuffer(value) || value?.BYTES_PER_ELEMENT === 1
+  || value?.type === 'Buffer';
 
 /** @type {<T>(options: T, names: string[]) => T} */
 function only(options, names) {
+  // This allows `isWanted && { ttlMs }`.
+  if (options === false) return options;
+
   const expected = `expected an object with some of ${names.join(', ')}`;
   if (Object.prototype.toString.call(options) !== '[object Object]') throw new TypeError(expected);
 
@@ -242,9 +246,10 @@ function pair(value) {
 
 /** @type {(name: string, args: unknown[], most: number) => unknown[]} */
 function atMost(name, args, most) {
-  // `keys.map(request.get)` also passes the index and the array.
-  const [first, index, array] = args;
-  if (args.length === 3 && Array.isArray(array) && array[index] === first) return [first];
+  // `keys.map(request.get)` and `forEach` also pass the index and the collection.
+  const [first, index, all] = args;
+  const isCallback = Array.isArray(all) ? all[index] === first : all instanceof Set && index === first;
+  if (args.length === 3 && isCallback) return [first];
 
   if (args.slice(most).some((arg) => arg !== undefined)) throw new TypeError(`too many arguments for ${name}`);
   return args;
@@ -276,15 +281,18 @@ function counted(things, encode) {
 }
 
 function keyOf(key) {
-  const { name, db = 0 } = typeof key !== 'object' || isBytes(key) ? { name: key } : only(key, ['name', 'db']);
-  return Buffer.concat([u8(db), data('key', name)]);
+  const { name, db } = typeof key !== 'object' || isBytes(key) ? { name: key } : only(key, ['name', 'db']);
+  return Buffer.concat([u8(db ?? 0), data('key', name)]);
 }
+
+/** @type {(option: unknown) => boolean} */
+const isAbsent = (option) => option === undefined || option === false;
 
 /** Encodes the option that was given. At most one may be given. */
 function either(options, encoders, otherwise) {
   // An encoder without a parameter belongs to a boolean option.
   const isGiven = (name) =>
-    (encoders[name].length === 0 ? isSet(name, options[name]) : ![undefined, false].includes(options[name]));
+    (encoders[name].length === 0 ? isSet(name, options[name]) : !isAbsent(options[name]));
   const given = Object.keys(encoders).filter(isGiven);
   if (given.length > 1) throw new TypeError(`only one of ${given.join(', ')}`);
   return given.length === 0 ? otherwise : encoders[given[0]](options[given[0]]);
@@ -329,7 +337,7 @@ export const request = {
   /** Returns whether the key existed. Options: ttlMs, or atMs, a Unix time. A time in the past deletes the key. */
   expire: (key, options) => {
     only(options, ['ttlMs', 'atMs']);
-    if (options.ttlMs === undefined && options.atMs === undefined) throw new TypeError('one of ttlMs and atMs');
+    if (isAbsent(options.ttlMs) && isAbsent(options.atMs)) throw new TypeError('one of ttlMs and atMs');
     return writing(0x15, flag, keyOf(key), expiry(options));
   },
   /** Returns whether the key had a deadline. */
@@ -347,7 +355,7 @@ export const request = {
     return new Request([0x1b], [fields], listOf(pairs.map(() => stored)), pairs.length > 0 ? WRITE : READ);
   },
   /** Returns the number of keys in a database. */
-  count: (db = 0, options = {}) => reading(0x1c, number, options, u8(db)),
+  count: (db = 0, options = {}) => reading(0x1c, number, options, u8(db ?? 0)),
   /** Deletes all keys of a database, or of all databases if it is null. */
   clear: (...args) => {
     // A variable that is undefined by mistake must not mean all databases.
@@ -376,10 +384,10 @@ export const request = {
    * 1 also writes keys, and 2 does anything but is never repeated.
    */
   command: (words, options = {}) => {
-    const { db = 0, stale, effect = 1 } = only(options, ['db', 'stale', 'effect']);
+    const { db, stale, effect = 1 } = only(options, ['db', 'stale', 'effect']);
     if (words.length > LIMITS.words) throw tooLarge('command', words.length, LIMITS.words);
     const values = words.map((word) => data('value', ['number', 'bigint'].includes(typeof word) ? `${word}` : word));
-    const fields = [consistency({ stale }), u8(effect), u8(db), u32(words.length), Buffer.concat(values)];
+    const fields = [consistency({ stale }), u8(effect), u8(db ?? 0), u32(words.length), Buffer.concat(values)];
     return asking(0x20, callResult, EFFECTS[effect], ...fields);
   },
   /** Returns the number of a new session. Unused sessions expire. */

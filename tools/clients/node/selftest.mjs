@@ -346,7 +346,7 @@ async function slips() {
     () => cache.expire('k', { ttlMs: 9, nx: true }), () => cache.incr('k', 1, { db: 3 }), () => cache.mset(['ab']),
     () => cache.clear({ db: 3 }), () => cache.clear('session:*'), () => cache.clear(undefined), () => cache.clear(255),
     () => cache.runCall(['FLUSHDB'], 3), () => cache.runCall(['DEL', ['a']]), () => cache.pipeline([['GET', 'k']]),
-    () => new Client('host:1'), () => new Client([], { db: 3 }),
+    () => new Client('host:1'), () => new Client([], { db: 3 }), () => cache.expire('k', { ttlMs: false }),
   ]) {
     await assert.rejects(async () => slip(), { name: /TypeError|RangeError/ }, `${slip}`);
   }
@@ -354,6 +354,7 @@ async function slips() {
   for (const [loose, exact] of [
     [['k'].map(ask.get)[0], ask.get('k')], [ask.clear('3'), ask.clear(3)], [ask.clear(), ask.clear(null)],
     [ask.set('k', 'v', { ttlMs: '9', nx: 1, xx: null }), ask.set('k', 'v', { ttlMs: 9n, nx: true })],
+    [ask.set({ name: 'k', db: null }, Buffer.from('v').toJSON(), false), ask.set('k', 'v')],
     [ask.set('k', new Uint8Array([118]).buffer, undefined), ask.set('k', 'v')],
   ]) {
     assert.deepEqual(loose.encode(), exact.encode());

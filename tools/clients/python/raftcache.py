@@ -30,6 +30,7 @@ a connection and a session of its own. It has no connection pool and doesn't wai
 
 from __future__ import annotations
 
+import itertools
 import os
 import selectors
 import socket
@@ -38,7 +39,7 @@ import struct
 import threading
 import time
 from collections import namedtuple
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Set
 from contextlib import suppress
 from typing import Any, Callable, Iterable, NamedTuple, Optional, Union
 
@@ -279,6 +280,13 @@ def _several(things: Iterable[Any], what: str) -> list[Any]:
     return list(things)
 
 
+def _pair(pair: Iterable[Any], what: str) -> list[Any]:
+    """Unpacking alone would take the names of a dict, or a set in any order."""
+    if isinstance(pair, (Mapping, Set)):
+        raise TypeError(f"{what} have to be a tuple, not {type(pair).__name__}")
+    return _several(pair, what)
+
+
 def _number(number: int, what: str) -> int:
     """`struct` refuses other types by itself, but takes True for 1."""
     if isinstance(number, bool):
@@ -401,7 +409,7 @@ def mget(keys: Iterable, *, stale: bool = False) -> Request:
 def mset(pairs: Union[dict, Iterable]) -> Request:
     """Returns a `SetResult` for each pair. All are written at the same moment."""
     pairs = pairs.items() if isinstance(pairs, Mapping) else pairs
-    pairs = [_several(pair, "a key and its value") for pair in pairs]
+    pairs = [_pair(pair, "a key and its value") for pair in pairs]
     fields = b"".join(_key(key) + _value(value) for key, value in pairs)
     # Without pairs it changes nothing, so nodes handle it as a read.
     kind = WRITE if pairs else READ
@@ -424,7 +432,7 @@ def batch(commands: Iterable, guards: Iterable = (), *, stale: bool = False) -> 
     """Executes commands together, and returns a list of their results. A command that had no
     effect has a `Refused` there. `guards` are pairs of a key and the version that it must have;
     if one has another, the whole batch is refused as "guard failed"."""
-    commands, guards = list(commands), [_several(guard, "a key and its version") for guard in guards]
+    commands, guards = list(commands), [_pair(guard, "a key and its version") for guard in guards]
     fields = _count(guards) + b"".join(_key(key) + struct.pack("<Q", v) for key, v in guards)
     fields += _count(commands)
     for command in commands:
@@ -658,7 +666,7 @@ class Client:
         self._addresses = _several(addresses, "addresses")
         self._at, self._connection = 0, None
         self._timeout_s, self._stamps_writes = timeout_s, session
-        self._session, self._sequence = None, 0
+        self._session: Optional[tuple[int, Iterator[int]]] = None
         self._effects: dict[Union[str, bytes], int] = {}
         self._owner = _process()
         self._locks: dict[tuple[int, int], Any] = {}
@@ -747,9 +755,10 @@ class Client:
         for attempt in _unsettled(attempts):
             if self._stamps_writes and attempt.request.kind == WRITE:
                 if self._session is None:
-                    self._session, self._sequence = self._open_session(), 0
-                self._sequence += 1
-                attempt.request = stamped(self._session, self._sequence, attempt.asked)
+                    self._session = self._open_session(), itertools.count(1)
+                # A signal handler may write too, so a number is taken in a single step.
+                session, numbers = self._session
+                attempt.request = stamped(session, next(numbers), attempt.asked)
 
     def _open_session(self) -> int:
         attempt = _Attempt(open_session())
@@ -773,17 +782,19 @@ class Client:
                 # All nodes have the same users, so the next one would refuse the login too.
                 for attempt in _unsettled(attempts):
                     attempt.failed(error)
-                return
+                    attempt.settled = True
+                serves = True
             except (OSError, ValueError) as error:
                 for attempt in _unsettled(attempts):
                     attempt.unreached(f"{self._addresses[self._at]}: {error}")
             else:
                 serves = self._exchange(connection, attempts)
-
-            # Even if no request may be sent again, the next one avoids a node that has failed.
-            if not serves or _unsettled(attempts):
-                self.close()
-                self._at = (self._at + 1) % len(self._addresses)
+            finally:
+                # The next request avoids a node that has failed, even if no request may be sent
+                # again, or if the caller has interrupted the wait.
+                if not serves or _unsettled(attempts):
+                    self.close()
+                    self._at = (self._at + 1) % len(self._addresses)
             if not _unsettled(attempts):
                 return
 

@@ -366,7 +366,7 @@ def arguments():
         "rc.set('k', 'v', if_value=0)", "rc.set('k', 'v', ttl_ms=True)", "rc.expire('k', False)",
         "rc.delete([])", "rc.mget('ab')", "rc.mset(['ab', 'cd'])", "rc.batch([], [Key('k', 3)])",
         "rc.clear(False)", "rc.clear(255)", "rc.command('DEL', [1])", "Client('host:1')",
-        "Client([], password=1234)",
+        "Client([], password=1234)", "rc.mset([{'key': 'a', 'value': 'b'}])",
     ]:  # fmt: skip
         try:
             eval(code)
