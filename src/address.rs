@@ -5,6 +5,7 @@ mod url;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
+#[cfg(feature = "server")]
 pub(crate) use url::with_brackets;
 pub use url::{CLIENT_PORT, Scheme, Url, UrlError};
 

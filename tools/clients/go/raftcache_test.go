@@ -381,7 +381,7 @@ func TestLive(t *testing.T) {
 		t.Fatal("ttl", left, err)
 	}
 	expect(t, "persist", []bool{must(cache.Persist(a)), must(cache.Persist(a))}, []bool{true, false})
-	expect(t, "expire", []bool{must(cache.Expire(a, After(time.Minute))), must(cache.Expire(b, After(1)))}, []bool{true, false})
+	expect(t, "expire", []bool{must(cache.Expire(a, After(time.Minute))), must(cache.Expire(b, After(time.Millisecond)))}, []bool{true, false})
 	expect(t, "nx, xx", []bool{put(a, "2", Expiry{}, IfAbsent), put(b, "2", Expiry{}, IfPresent)}, []bool{false, false})
 	// The key expires and stays absent.
 	put(b, "short", After(50*time.Millisecond), Condition{})
