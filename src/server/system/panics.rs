@@ -1,6 +1,6 @@
 //! Makes a panic end the process, and adds to its message what the operator can do.
 //!
-//! No profile has `panic = "abort"`. Lua raises its errors with `longjmp`, which on Windows unwinds
+//! No profile has `panic = "abort"`. Lua raises its errors with `longjmp`, which with MSVC unwinds
 //! the Rust frames in between, so there each error of a script would abort the node.
 
 use std::path::PathBuf;
