@@ -81,9 +81,10 @@
 //! | `server/event_loop/mod.rs` | A turn takes the queue. |
 //! | `router/requests/bundles.rs` | In a pipeline, the request joins the small writes around it. |
 //! | `router/requests/arrival.rs` | It is charged to the window of its connection, and gets its deadline. |
-//! | `router/requests/dispatch.rs` | It gets its route. |
-//! | `group/requests/prepare.rs` | Its cost is estimated, and it is admitted. |
-//! | `group/requests/submit.rs` | It gets its log time, and takes its place in the queue of its connection. |
+//! | `router/requests/dispatch.rs`, `router/requests/stages.rs` | It is next in its connection, and nothing holds it back. |
+//! | `group/admission/offer.rs` | It passes the stages of admission, beginning with its route. |
+//! | `group/admission/prepare.rs` | Its cost is estimated, and it is admitted. |
+//! | `group/admission/propose.rs` | It gets its log time, and takes its place in the queue of its connection. |
 //! | `group/core.rs` | It is proposed to Raft. |
 //!
 //! # Where does it happen?
@@ -95,17 +96,17 @@
 //! | When is an entry committed? | `raft/leader.rs`, `raft/quorum.rs` |
 //! | How does a leader serve reads without asking the others? | `raft/lease.rs`, `group/requests/lease_reads.rs` |
 //! | When is a write on disk? | [`wal`], `storage/journal.rs` |
-//! | What happens when the disk is full? | [`wal`] notices it; a leader hands over (`raft/leadership_transfer.rs`); only if a majority is full, `group/capacity/admission.rs` refuses writes |
+//! | What happens when the disk is full? | [`wal`] notices it; a leader hands over (`raft/leadership_transfer.rs`); only if a majority is full, `group/admission/memory.rs` refuses writes |
 //! | What does a node do with a damaged journal? | `wal/recovery.rs` finds the damage; `server/lifecycle/rebuild.rs` and `group/members/rebuild.rs` decide on a repair |
 //! | What does a command do? | on a collection, the file of its type in `types/`; otherwise `fsm/execution/execute.rs` |
 //! | How does a long command avoid an election? | `fsm/execution/call.rs`, `group/requests/long_calls.rs` |
-//! | How does a script run? | `group/requests/scripts.rs`, on the speculative state of `fsm/costs/preview.rs`; `lua/calls.rs` has its commands |
+//! | How does a script run? | `group/speculation/scripts.rs`, on the speculative state of `fsm/speculative/preview.rs`; `lua/calls.rs` has its commands |
 //! | How does a blocked client get its element? | `router/blocking/waiters.rs` |
 //! | How does a message reach its subscribers? | `types/hidden/subscriptions.rs`, `router/pubsub/subscribers.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
 //! | When does a key expire? | `group/time/log_clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/time/ticks.rs` advance an idle log |
-//! | When does a write wait, or get OOM? | `group/capacity/admission.rs`, by the cost from `fsm/costs/forecast.rs` or from `group/requests/scripts/dry_run.rs` |
-//! | Why is a transaction that exceeds a limit refused as a whole? | `group/requests/transactions.rs`, by the bounds of `fsm/costs/demand.rs` or by a dry run |
+//! | When does a write wait, or get OOM? | `group/admission/memory.rs`, by the cost from `fsm/costs/forecast.rs` or from `group/speculation/dry_run.rs` |
+//! | Why is a transaction that exceeds a limit refused as a whole? | `group/admission/transactions.rs`, by the bounds of `fsm/costs/demand.rs` or by a dry run |
 //! | Which keys are evicted when memory is full? | `group/capacity/victims.rs`, `group/capacity/eviction.rs`, `request/eviction.rs` |
 //! | Where does the memory limit come from? | `group/capacity/settings.rs`, `fsm/entries/memory.rs` |
 //! | How do clients find their node? | `router/health/sentinel.rs` names a master; `router/requests/cluster_port.rs` redirects to the leader |

@@ -2,6 +2,10 @@
 //!
 //! Our own code uses today's paths. A public item that moves gets a line here.
 
+pub mod costs {
+    pub use crate::fsm::speculative::preview;
+}
+
 pub mod disk {
     pub use crate::server::disk::acknowledged_file as evidence_file;
 }
@@ -11,11 +15,12 @@ pub mod event_loop {
 }
 
 pub mod fsm {
-    pub use crate::fsm::costs::{estimate, preview};
+    pub use crate::fsm::costs::estimate;
     pub use crate::fsm::data::{expiry, form, hash, hasher, heap, item, key_hash, slots, walk};
     pub use crate::fsm::entries::{limits, memory, origin};
     pub use crate::fsm::execution::{answer_size, edit, operation};
     pub use crate::fsm::sessions::reply;
+    pub use crate::fsm::speculative::preview;
 
     #[doc(hidden)]
     pub mod call {

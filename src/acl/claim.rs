@@ -22,6 +22,9 @@ pub struct Claim {
     pub login: Login,
     /// The commands.
     pub calls: Calls,
+    /// Whether the sender has sent READONLY at the cluster port, so that a follower serves its reads.
+    /// This concerns only the sender's own node, and isn't sent to others.
+    pub follows_readonly: bool,
 }
 
 /// The commands of which a request was made.
@@ -54,7 +57,12 @@ impl Calls {
 
 impl Claim {
     /// The claim of a request that a node makes itself.
-    pub const OF_NODE: Self = Self { login: Login::ANONYMOUS, calls: Calls::Exempt };
+    pub const OF_NODE: Self = Self::new(Login::ANONYMOUS, Calls::Exempt);
+
+    /// The claim of a sender that has called these commands.
+    pub const fn new(login: Login, calls: Calls) -> Self {
+        Self { login, calls, follows_readonly: false }
+    }
 
     /// The call and the timeout of a request that may block. A transaction never does.
     #[inline]

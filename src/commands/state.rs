@@ -116,7 +116,9 @@ impl Exec {
 pub struct ConnectionSettings {
     pub db: u8,
     pub name: Bytes,
-    /// It is stale after READONLY. At the cluster port, the router decides what that means.
+    /// Whether the client has sent READONLY.
+    pub is_readonly: bool,
+    /// It is stale after READONLY, except at the cluster port.
     pub consistency: Consistency,
     /// The switches CLIENT NO-EVICT and NO-TOUCH, which only CLIENT LIST shows.
     pub no_evict: bool,
@@ -199,8 +201,7 @@ impl State {
     /// absent. Such a key has no version, so only the node can notice that it has existed meanwhile.
     pub fn guards_absent_key(&self) -> bool {
         let Some(transaction) = &self.transaction else { return false };
-        let is_stale =
-            transaction.previous_settings.consistency == Consistency::Stale && !self.knows_slots();
+        let is_stale = transaction.previous_settings.consistency == Consistency::Stale;
         !is_stale && self.watched.iter().any(|guard| guard.version == 0)
     }
 

@@ -8,9 +8,7 @@ use super::reply::shape::ReplyShape;
 use super::state::{Exec, Queued, State, Transaction};
 use crate::acl::Calls;
 use crate::request::syntax::CommandError;
-use crate::request::{
-    Batch, Category, Command, Consistency, Guard, Key, MAX_PARTS, MAX_WATCHED_KEYS, Request,
-};
+use crate::request::{Batch, Category, Command, Guard, Key, MAX_PARTS, MAX_WATCHED_KEYS, Request};
 use crate::types::base::limit_errors;
 use crate::types::hidden::import;
 use crate::types::{Args, Flags, commands};
@@ -105,7 +103,7 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
     // After READONLY, a lagging node would check an administrator's commands against outdated
     // permissions.
     let administers = |it: &Transaction| {
-        it.previous_settings.consistency == Consistency::Stale
+        it.previous_settings.is_readonly
             && it.calls.iter().any(|(command, _)| command.is_in(Category::Admin))
     };
     if call.state.transaction.as_ref().is_some_and(administers) && call.node.catch_up().is_pending()

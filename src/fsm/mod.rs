@@ -58,7 +58,8 @@
 //! | `sharding/` | the slots that a shard serves, and the data of those that move |
 //! | [`apply`], `query`, `without_effect` | applying an entry, at once or in parts; answering a read, and a write that would change nothing |
 //! | [`snapshot`] | encoding the state, restoring it, and exporting it as an RDB file |
-//! | [`costs`] | what a request will cost, and the speculative state on which scripts and dry runs work |
+//! | [`costs`] | what a request will cost |
+//! | [`speculative`] | the state on which scripts and dry runs work |
 
 pub mod apply;
 pub mod costs;
@@ -69,6 +70,7 @@ mod query;
 pub mod sessions;
 pub(crate) mod sharding;
 pub mod snapshot;
+pub mod speculative;
 mod state;
 #[cfg(test)]
 mod tests;

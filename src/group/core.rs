@@ -125,9 +125,9 @@ pub struct Core {
     pub counts: Counts,
     pub keys: KeyHolders,
     pub leads: bool,
-    /// Whether a script or a dry run holds back other writes. No other command may be proposed
-    /// then.
-    pub is_script_running: bool,
+    /// The request whose scripts or dry run hold back other writes. No other command may be proposed
+    /// meanwhile.
+    pub log_holder: Option<Ticket>,
     /// The events that the router wants.
     pub interests: Interests,
     /// Whether a snapshot has replaced the state since the router last took them.
@@ -163,7 +163,7 @@ impl Core {
             counts: Counts::default(),
             keys: KeyHolders::default(),
             leads: false,
-            is_script_running: false,
+            log_holder: None,
             interests: Interests::default(),
             has_gap: false,
             fault: None,
@@ -257,15 +257,16 @@ impl Core {
         self.raft.format().unwrap_or(self.fsm.format())
     }
 
-    /// Proposes an entry that is stamped with the current log time. Returns its id and the size of
-    /// its command.
-    pub fn propose(&mut self, now: Now, action: Action) -> Result<(EntryId, usize), ProposeError> {
-        if self.is_script_running {
-            return Err(ProposeError::LogFull);
+    /// Proposes an entry of the node's own, which is stamped with the current log time. Returns
+    /// `None` if the log takes no entry now.
+    pub fn propose(&mut self, now: Now, action: Action) -> Option<EntryId> {
+        if self.log_holder.is_some() {
+            return None;
         }
         let proposal = Proposal { stamp_ms: self.log_time_ms(now), action };
         let is_bundle = false;
-        self.append(None, proposal, is_bundle).map(|(entry, command)| (entry, command.len()))
+        let (entry, _) = self.append(None, proposal, is_bundle).ok()?;
+        Some(entry)
     }
 
     /// Proposes an entry that has its stamp already, with the origin of a forwarded write. No other

@@ -21,15 +21,15 @@ use super::requests::apply::Applier;
 use super::requests::interests::Interests;
 use super::requests::listener::Listener;
 use super::requests::queues::ConnectionQueues;
-use super::requests::scripts::Scripts;
 use super::snapshots::jobs::SnapshotInfo;
 use super::snapshots::transfer::Snapshots;
+use super::speculation::running::Speculation;
 use super::time::log_clock::Now;
 use super::time::offset::WallClocks;
 use super::time::ticks;
 use crate::format::Feature;
 use crate::fsm::Fsm;
-use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
+use crate::raft::{Message, NodeId, Raft, Ready, Role, Term, Time};
 use crate::request::event::Event;
 use crate::request::shards::FIRST_NAME;
 use crate::request::{ErrorKind, MemoryChange, Reply};
@@ -41,7 +41,7 @@ const RECLAIM_KEYS_PER_TURN: usize = 256;
 pub struct Group {
     pub(super) core: Core,
     pub(super) queues: ConnectionQueues,
-    pub(super) scripts: Scripts,
+    pub(super) speculation: Speculation,
     pub(super) tasks: Tasks,
     pub(super) replacements: Replacements,
     pub(super) snapshots: Snapshots,
@@ -85,7 +85,7 @@ impl Group {
             disk_check: DiskCheck::new(&mut core),
             core,
             queues: ConnectionQueues::default(),
-            scripts: Scripts::default(),
+            speculation: Speculation::default(),
             tasks: Tasks::default(),
             replacements: Replacements::default(),
             snapshots,
@@ -166,7 +166,7 @@ impl Group {
                 self.snapshots.on_report(core, &mut self.agreement, now, report)
             }
             Input::Worked(work) => match work.into_script_job() {
-                Ok(job) => self.scripts.on_worked(job),
+                Ok(job) => self.speculation.on_worked(job),
                 Err(work) => {
                     let done = self.queues.long_calls.on_done(&mut core.fsm, now.time, work);
                     done.into_iter().for_each(|(ticket, reply)| core.reply(ticket, reply));
@@ -319,7 +319,7 @@ impl Group {
         ticks::tick(core, &self.queues.reads, now);
         victims::evict(core, now);
         core.backlog.forecast.end_turn();
-        self.scripts.on_decided();
+        self.speculation.on_decided();
         Turn { ready: core.raft.ready(now.time), has_more_work: false }
     }
 
@@ -384,11 +384,11 @@ impl Group {
     pub(crate) fn end_turn(&mut self, now: Now, Turn { ready, has_more_work }: Turn) -> Effects {
         let core = &mut self.core;
         let has_more_work = core.fsm.reclaim(RECLAIM_KEYS_PER_TURN) || has_more_work;
-        if self.scripts.is_turn_full() {
+        if self.speculation.is_turn_full() {
             core.draft.keep();
         }
         let has_more_work = core.draft.end_turn() || has_more_work;
-        let has_more_work = self.scripts.end_turn(core, RECLAIM_KEYS_PER_TURN) || has_more_work;
+        let has_more_work = self.speculation.end_turn(core, RECLAIM_KEYS_PER_TURN) || has_more_work;
         let has_more_work = victims::is_due(core, now) || has_more_work;
         let has_more_work =
             (core.raft.has_new_reads() && core.raft.fault().is_none()) || has_more_work;
@@ -469,5 +469,39 @@ impl Group {
     /// Whether this node refuses writes, because it stops and no other voter can take over.
     pub(crate) fn refuses_writes(&self) -> bool {
         self.stopping == Some(Stopping::NoSuccessor)
+    }
+
+    /// Ends the requests whose deadline has passed.
+    pub(crate) fn expire(&mut self, now: Time) {
+        self.queues.expire(&mut self.core, now);
+        self.tasks.expire(&mut self.core, now);
+        self.snapshots.backups.expire(&mut self.core, now);
+    }
+
+    #[inline]
+    pub(crate) fn has_output(&self) -> bool {
+        !self.core.outputs.is_empty()
+    }
+
+    /// Removes the oldest output.
+    pub(crate) fn next_output(&mut self) -> Option<Output> {
+        self.core.outputs.pop_front()
+    }
+
+    /// Whether this node executes the requests that were forwarded to the leader of this term. A
+    /// node that refuses writes also refuses reads, because they may follow such a write.
+    pub(crate) fn serves_as_leader(&self, term: Term) -> bool {
+        let leads = self.core.leads && self.core.raft.term() == term && !self.refuses_writes();
+        leads && self.core.fault.is_none()
+    }
+
+    /// Whether the messages of a node are ignored, because its version is too old.
+    pub(crate) fn ignores(&self, node: NodeId) -> bool {
+        upgrade::cannot_read(&self.core, node, self.core.fsm.format())
+    }
+
+    /// Whether a message may be sent, given the version of its receiver.
+    pub(crate) fn may_send(&self, to: NodeId, message: &PeerMessage) -> bool {
+        upgrade::may_send(&self.core, to, message)
     }
 }

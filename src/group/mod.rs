@@ -5,20 +5,22 @@
 //! same code. The [`router`](crate::router) owns it and runs it in turns. Begin there to follow a
 //! write, a read or a failover through both modules.
 //!
-//! The group knows a client only by the number of its connection, whose requests take effect in
-//! order. It doesn't know whether that client is connected to this node or to another. Outcomes and
-//! messages go into one queue, from which the router takes them. The group calls back only while it
-//! applies entries: to ask for the forwarded write of the next one, and after one that has recorded
-//! events.
+//! The group knows a client by the number of its connection, whose requests take effect in order.
+//! That number also tells whether the client is connected to this node, which then has to repeat a
+//! write whose entry is replaced. Outcomes and messages go into one queue, from which the router
+//! takes them. The group calls back through two traits: `Caller` while it is offered a request, and
+//! `Listener` while it applies entries.
 //!
 //! # Files and folders
 //!
 //! | place | content |
 //! |---|---|
 //! | `group`, `status` | the steps of a turn, which pass each input to its part; what operators are told |
-//! | `requests/` | the order of requests, serving reads, proposing and applying writes |
+//! | `admission/` | whether a request can proceed, and whether a write may enter the log |
+//! | `speculation/` | scripts and dry runs, which run before they have an entry |
+//! | `requests/` | the order of admitted requests, serving reads and applying writes |
 //! | [`time`] | log time, the ticks that make keys expire, and the offset to the wall clocks |
-//! | [`capacity`] | whether there is room for a write, and which keys are evicted |
+//! | [`capacity`] | how much room there is for writes, and which keys are evicted |
 //! | `snapshots/` | taking, sending and receiving snapshots; backups |
 //! | `members/` | joining, replacing, removing and stopping nodes; upgrades |
 //! | [`integrity`] | noticing a wrong state, a stale disk, or a clone |
@@ -31,6 +33,7 @@
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/design.md"))]
 
+pub(crate) mod admission;
 mod auth;
 pub mod capacity;
 mod config;
@@ -44,6 +47,7 @@ mod messages;
 mod pushes;
 pub(crate) mod requests;
 mod snapshots;
+mod speculation;
 mod status;
 pub mod time;
 mod tunnels;

@@ -121,7 +121,7 @@ impl Run {
 
     /// Checks the caller's permissions for a command, and for the batch that was built from it.
     pub fn check(&self, command: &'static Declaration, batch: &Batch) -> Result<(), Denial> {
-        let claim = Claim { login: self.setting.login, calls: Calls::One(command) };
+        let claim = Claim::new(self.setting.login, Calls::One(command));
         claim.check_batch(&self.setting.users, batch)
     }
 

@@ -179,6 +179,11 @@ pub trait Codec {
         Calls::Implied
     }
 
+    /// Whether the client has sent READONLY at the cluster port.
+    fn follows_readonly(&self) -> bool {
+        false
+    }
+
     /// Whether the reply to the last request has to be encoded before the next one is decoded.
     fn awaits_reply(&self) -> bool {
         false

@@ -103,6 +103,10 @@ impl Codec for RespCodec {
         self.session.calls()
     }
 
+    fn follows_readonly(&self) -> bool {
+        self.session.state.settings.is_readonly && self.session.state.knows_slots()
+    }
+
     fn awaits_reply(&self) -> bool {
         self.session.awaits_reply()
     }

@@ -1,6 +1,7 @@
 //! Lets the group apply entries, and tells the parts of the router that listen what these did.
 
 use super::forwarding::forward::Forwarding;
+use super::outbox::Outbox;
 use super::requests::replies::Clients;
 use super::router::Router;
 use crate::group::requests::interests::Interests;
@@ -22,7 +23,7 @@ impl Listener for WhileApplying<'_> {
     }
 
     fn after_entry(&mut self, state: &mut BetweenEntries<'_>) {
-        self.clients.waiters.serve_readers(state, &mut self.clients.replies);
+        self.clients.waiters.serve_readers(state, &mut self.clients.outbox.replies);
     }
 }
 
@@ -48,7 +49,7 @@ impl Router {
         subscribers.find_gaps(group, now, &mut events);
         clients.waiters.on_events(&events);
         clients.watches.on_events(&events, group.applied().index);
-        let Clients { trackers, pushes, closed, .. } = clients;
+        let Clients { trackers, outbox: Outbox { pushes, closed, .. }, .. } = clients;
         trackers.on_events(&events, closed);
         trackers.send(|connection| subscribers.is_subscriber(connection), pushes, closed);
         forwarding.delayed.release(clients, now, group.applied());

@@ -36,13 +36,14 @@
 //! - An earlier request of its connection is in the queue.
 //! - It is *paused*, because its connection has too much in flight, or the client hasn't taken its
 //!   replies. See `requests/backpressure`.
-//! - It is the first, and `try_request` in `requests/dispatch` has answered with a `Wait`:
+//! - It is the first, and a stage has answered with a `Wait`. `try_request` in `requests/stages`
+//!   lists the router's stages, and ends with those of `group/admission/offer`:
 //!
 //! | it waits for | `Wait` |
 //! |---|---|
 //! | a leader that can take it | `NoLeader`, `Handover`, `NewTerm`, `Retry` |
 //! | this node to know its cluster | `Bootstrap`, `Format`, `Users`, `Certificates` |
-//! | earlier requests of its connection, whose order could otherwise be lost | `OwnForwards`, `OwnWrite`, `OwnReads` |
+//! | earlier requests of its connection, whose order could otherwise be lost | `OwnForwards`, `OwnWrite`, `OwnReads`, `Redirection` |
 //! | requests of other connections that have to come first | `UnknownWrite`, `EarlierWrites`, `OlderWaiter` |
 //! | its read index, if it is a write that changes nothing | `ReadIndex` |
 //! | room at the leader | `Backlog`, `Memory`, `Script` |
@@ -99,6 +100,7 @@
 //! |---|---|
 //! | `router` | the state, and what the server can ask between turns |
 //! | `turn`, `listeners` | the phases of a turn, and what the router does while entries are applied |
+//! | `outbox` | the replies and messages of a turn |
 //! | `requests` | the way of a request, from its arrival to its reply |
 //! | `forwarding` | requests that a follower passes on to the leader |
 //! | `blocking` | clients in a blocking command |
@@ -110,6 +112,7 @@ mod blocking;
 mod forwarding;
 mod health;
 mod listeners;
+mod outbox;
 mod pubsub;
 mod requests;
 #[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]

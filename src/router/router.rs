@@ -101,7 +101,7 @@ impl Router {
 
     /// What this node knows about the other members.
     pub fn health(&self, now: Time) -> Health {
-        self.monitor.health(&self.group, &self.clients.peers, now)
+        self.monitor.health(&self.group, &self.clients.remote.peers, now)
     }
 
     /// Whether a stopping node has to keep its connections for now. Many clients of Redis Cluster
@@ -122,7 +122,7 @@ impl Router {
 
     /// Takes the other members with which this node has been connected in both directions.
     pub(crate) fn set_linked(&mut self, now: Time, linked: &[NodeId]) {
-        self.monitor.note_linked(&self.group, &self.clients.peers, now, linked);
+        self.monitor.note_linked(&self.group, &self.clients.remote.peers, now, linked);
     }
 
     /// Takes the time from which on the node's history has all states, or 0 if there is none.
@@ -135,7 +135,11 @@ impl Router {
         let warning = readiness::warning(self.group.raft(), self.path(), &self.health(now.time));
         status.warnings.extend(warning);
         status.warnings.extend(self.shards.warnings(&self.group));
-        status.warnings.extend(self.monitor.warnings(&self.group, &self.clients.peers, now.time));
+        status.warnings.extend(self.monitor.warnings(
+            &self.group,
+            &self.clients.remote.peers,
+            now.time,
+        ));
         status
     }
 

@@ -80,9 +80,9 @@ impl Router {
         // From now on a key may be in another shard, and only the sharding layer can send requests
         // there. So that layer takes over the blocked clients.
         if news.begins_routing {
-            let Clients { waiters, trackers, closed, connections, .. } = &mut self.clients;
+            let Clients { waiters, trackers, outbox, connections, .. } = &mut self.clients;
             waiters.requests().for_each(|pending| self.shards.adopt(pending));
-            trackers.on_events(&[Event::Gap], closed);
+            trackers.on_events(&[Event::Gap], &mut outbox.closed);
             self.shards.await_unrouted(connections.busy());
         }
     }
@@ -134,7 +134,7 @@ impl Router {
                 self.group.step(now, input);
             }
             Input::LinkLost(node) => {
-                self.clients.peers.set_reachable(self.group.raft(), node, false);
+                self.clients.remote.peers.set_reachable(self.group.raft(), node, false);
                 self.pathfinder.note_link_failure(&self.group, node);
                 self.group.step(now, input);
             }
@@ -207,7 +207,7 @@ impl Router {
         let Self { group, clients, pathfinder, .. } = self;
         group.update_role(now);
         clients.take_outputs(group);
-        pathfinder.advance(group, now.time, &mut clients.messages);
+        pathfinder.advance(group, now.time, &mut clients.outbox.messages);
         self.dispatch_waiting(now)
     }
 
@@ -215,7 +215,7 @@ impl Router {
     fn expire(&mut self, now: Time) {
         let Self { group, clients, forwarding, timeouts, .. } = self;
         // If this node lags, the error of a request that times out names that as the cause.
-        clients.peers.is_lagging = group.is_lagging_follower(now);
+        clients.remote.peers.is_lagging = group.is_lagging_follower(now);
         // The oldest requests are checked first, because their failure also ends the later requests
         // of their connection.
         group.expire(now);
@@ -227,9 +227,9 @@ impl Router {
     /// Tries the blocked clients and the waiting requests once more. Returns whether any request
     /// has made progress.
     fn retry(&mut self, now: Now) -> bool {
-        let Clients { waiters, replies, unsettled, .. } = &mut self.clients;
+        let Clients { waiters, outbox, unsettled, .. } = &mut self.clients;
         unsettled.note_applied(self.group.applied());
-        let attempts = waiters.advance(&self.group, now, replies);
+        let attempts = waiters.advance(&self.group, now, &mut outbox.replies);
         let mut has_moved = !attempts.is_empty();
         for (ticket, attempt, claim) in attempts {
             self.accept_new(now, ticket, attempt, claim);
@@ -251,23 +251,17 @@ impl Router {
         }
         let Self { group, clients, .. } = self;
         clients.take_outputs(group);
-        self.monitor.report(group, now.time, &mut clients.messages);
+        self.monitor.report(group, now.time, &mut clients.outbox.messages);
         self.subscribers.end_turn(group, clients, now.time, &mut effects.wake_at);
-        effects.peer_addresses = clients.peers.changed_addresses(group.raft());
+        effects.peer_addresses = clients.remote.peers.changed_addresses(group.raft());
     }
 
     /// Adds the router's replies and messages to the effects of the group.
     fn collect_effects(&mut self, now: Now, effects: &mut Effects) {
         let Self { group, clients, forwarding, .. } = self;
-        effects.pushes = std::mem::take(&mut clients.pushes);
-        effects.closed = std::mem::take(&mut clients.closed);
-        effects.client_lists = std::mem::take(&mut clients.lists);
-        effects.messages = std::mem::take(&mut clients.messages);
+        clients.outbox.empty_into(effects);
         effects.messages.retain(|(to, message)| group.may_send(*to, message));
 
-        // The next turn will probably have about as many replies.
-        let next = Vec::with_capacity(clients.replies.len());
-        effects.replies = std::mem::replace(&mut clients.replies, next);
         // Backpressure counts a bundle as one request. So the bundle's reply is counted first, and
         // only then split into the replies to its commands.
         effects.paused = clients.connections.end_turn(group, &effects.replies);

@@ -30,7 +30,7 @@ use super::errors::{Outcome, unreachable};
 use super::ledger::Ledger;
 use super::net::{Net, Paused};
 use super::route::{Client, Finish, KnownSession, Way};
-use super::task::{Principal, Target, Task, TaskContext, poll, with_call};
+use super::task::{Principal, Target, Task, TaskContext, poll, run_call};
 use crate::group::Ticket;
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::{PendingRequest, is_one_entry};
@@ -347,7 +347,7 @@ impl Connection {
             }
             Finish::Pinned(call) => {
                 ledger.remove(net, &pending);
-                pending.request = with_call(&pending.request, call);
+                pending.request = run_call(call);
                 ledger.add(net, &pending);
                 self.client.has_ids = true;
             }

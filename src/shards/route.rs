@@ -6,7 +6,7 @@ use super::compound::{common, import, preparations, split, subscriptions, whole}
 use super::errors::{Outcome, refused, unreachable, withheld};
 use super::messages::{awaits_subscription, shard_to_await};
 use super::net::Net;
-use super::task::{Target, Task, TaskContext};
+use super::task::{Target, Task, TaskContext, run_call};
 use crate::acl::{Calls, Claim};
 use crate::commands;
 use crate::fsm::entries::import_step::step_of;
@@ -245,13 +245,7 @@ impl Client {
             return None;
         }
         let (call, _) = claim.blocking_call(request)?;
-        let batch = Batch::of(Command::Call(call.last_ids(Pinned::BeforeAttempt)?));
-        // At the cluster port, a follower serves the query only after READONLY, and linearizably.
-        let consistency = match request {
-            Request::Run { consistency, .. } if self.knows_slots => *consistency,
-            _ => Consistency::Linearizable,
-        };
-        let query = Request::Run { batch, consistency, session: None };
+        let query = run_call(call.last_ids(Pinned::BeforeAttempt)?);
         let call = call.clone();
         Some(Way::task(async move |cx| {
             preparations::pin_ids(cx, target, call, query).await.map(Finish::Pinned)

@@ -53,13 +53,6 @@ pub fn run_call(call: Call) -> Request {
     Request::run(Command::Call(call))
 }
 
-/// The request for a call that takes the place of the one in `request`. It keeps the consistency, by
-/// which the cluster port knows a read after READONLY.
-pub fn with_call(request: &Request, call: Call) -> Request {
-    let Request::Run { consistency, .. } = *request else { return run_call(call) };
-    Request::Run { batch: Batch::of(Command::Call(call)), consistency, session: None }
-}
-
 pub fn answers_of(reply: Reply) -> Outcome<Vec<Answer>> {
     if let Reply::Answers(answers) = reply { Ok(answers) } else { Err(reply) }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::files::Files;
 use crate::old_version::{is_too_new, release};
+use raftcache::acl::Claim;
 use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
 use raftcache::group::{
@@ -398,9 +399,19 @@ impl Cluster {
 
     /// Sends a client's request to a node. The result identifies its reply.
     pub fn send(&mut self, node: NodeId, connection: u64, request: Request) -> (NodeId, Ticket) {
+        self.send_with_claim(node, connection, request, Claim::default())
+    }
+
+    pub fn send_with_claim(
+        &mut self,
+        node: NodeId,
+        connection: u64,
+        request: Request,
+        claim: Claim,
+    ) -> (NodeId, Ticket) {
         self.last_number += 1;
         let ticket = Ticket { connection, number: self.last_number };
-        let input = Input::Request { ticket, request, claim: Default::default() };
+        let input = Input::Request { ticket, request, claim };
         self.nodes.get_mut(&node).expect("the node runs").inbox.push(input);
         (node, ticket)
     }

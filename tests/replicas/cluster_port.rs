@@ -69,6 +69,18 @@ fn send_as(
     (node, ticket)
 }
 
+/// Sends a GET of a client that has sent READONLY.
+fn send_after_readonly(cluster: &mut Cluster, node: NodeId, key: &str) -> (NodeId, Ticket) {
+    let calls = Calls::One(find_declaration(b"get").unwrap());
+    let claim = Claim { calls, follows_readonly: true, ..Claim::default() };
+    cluster.send_with_claim(node, CLIENT, get(key), claim)
+}
+
+fn read_after_readonly(cluster: &mut Cluster, node: NodeId, key: &str) -> Option<String> {
+    let asked = send_after_readonly(cluster, node, key);
+    value(&cluster.wait_for(asked))
+}
+
 fn transfer(cluster: &mut Cluster, to: NodeId) {
     let request = Request::Transfer { to: Some(format!("node{}", to.0)) };
     assert_eq!(cluster.call(to, 99, request), Reply::Done);
@@ -201,7 +213,7 @@ fn a_write_behind_one_with_an_unknown_outcome_is_refused_and_not_redirected() {
 fn all_that_was_read_behind_a_moved_gets_moved_even_if_the_leader_is_lost() {
     let (mut cluster, [leader, follower, _]) = start();
     let first = cluster.send(follower, CLIENT, set("a", "1"));
-    let own_read = cluster.send(follower, CLIENT, stale("a"));
+    let own_read = send_after_readonly(&mut cluster, follower, "a");
     let announcement = cluster.send(follower, CLIENT, call("PUBLISH news a"));
     for asked in [first, own_read, announcement] {
         assert_eq!(cluster.wait_for(asked), moved("a", leader));
@@ -237,7 +249,7 @@ fn a_write_that_was_in_flight_does_not_overtake_a_redirected_one() {
 #[test]
 fn a_new_leader_serves_at_once_a_connection_that_has_only_read_there() {
     let (mut cluster, [old, new, _]) = start();
-    assert_eq!(value(&cluster.call(new, CLIENT, stale("k"))), None);
+    assert_eq!(read_after_readonly(&mut cluster, new, "k"), None);
     cluster.send(old, 99, Request::Transfer { to: Some(format!("node{}", new.0)) });
     cluster.run_until("the new leader", |it| it.leader() == Some(new));
     assert!(is_stored(&cluster.call(new, CLIENT, set("k", "v"))));
@@ -320,7 +332,7 @@ fn a_read_after_readonly_sees_every_acknowledged_write() {
     for round in 0..20 {
         let written = round.to_string();
         assert!(is_stored(&cluster.call(leader, CLIENT, set("k", &written))));
-        assert_eq!(value(&cluster.call(follower, CLIENT, stale("k"))), Some(written));
+        assert_eq!(read_after_readonly(&mut cluster, follower, "k"), Some(written));
     }
 }
 
@@ -334,18 +346,17 @@ fn a_read_after_readonly_waits_for_an_election_and_is_stale_only_without_any_lea
     cluster.crash_process(leader);
     cluster.run_ms(2);
     assert_eq!(value(&cluster.call(follower, USUAL, stale("k"))).as_deref(), Some("old"));
-    assert_eq!(value(&cluster.call(follower, CLIENT, stale("k"))).as_deref(), Some("new"));
+    assert_eq!(read_after_readonly(&mut cluster, follower, "k").as_deref(), Some("new"));
 
     cluster.crash_process(third);
     cluster.run_ms(1000);
     let counts = Batch::of(Command::Count { db: 0 });
     let info = Request::Run { batch: counts, consistency: Consistency::Stale, session: None };
-    let asked = send_as(&mut cluster, follower, 1000, "info", info);
+    let asked = cluster.send(follower, CLIENT, info);
     cluster.run_ms(2);
     assert!(matches!(cluster.reply(asked), Some(Reply::Answers(_))), "INFO needs no leader");
     cluster.run_ms(2000);
-    let asked = send_as(&mut cluster, follower, 1001, "get", stale("k"));
-    assert_eq!(value(&cluster.wait_for(asked)).as_deref(), Some("new"));
+    assert_eq!(read_after_readonly(&mut cluster, follower, "k").as_deref(), Some("new"));
 }
 
 #[test]

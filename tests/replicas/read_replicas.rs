@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raftcache::acl::Claim;
 use raftcache::format::Format;
 use raftcache::group::Input;
 use raftcache::raft::{Membership, NodeId, Role};
@@ -76,7 +77,9 @@ fn while_it_is_cut_off_it_serves_only_stale_reads_and_never_campaigns() {
     assert_eq!(value(&cluster.call(id(4), 2, stale("precious"))).as_deref(), Some("right"));
     // Clients of Redis Cluster send READONLY by themselves.
     cluster.input(id(4), Input::ClusterClient(3));
-    assert_eq!(error(&cluster.call(id(4), 3, stale("precious"))).0, ErrorKind::NoLeader);
+    let claim = Claim { follows_readonly: true, ..Claim::default() };
+    let asked = cluster.send_with_claim(id(4), 3, get("precious"), claim);
+    assert_eq!(error(&cluster.wait_for(asked)).0, ErrorKind::NoLeader);
     for _ in 0..3000 {
         cluster.run_ms(1);
         assert!(matches!(cluster.raft(id(4)).role(), Role::Follower(_)));

@@ -98,9 +98,9 @@ const COMPARISONS: &[Comparison] = &[
         texts: &[
             (StartsWith("MOVED {} {}"), "src/request/shards/moved.rs"),
             (StartsWith("READONLY "), "src/fsm/entries/import_step.rs"),
-            (StartsWith("OOM "), "src/group/requests/prepare.rs"),
-            (StartsWith("OOM "), "src/group/requests/scripts/limits.rs"),
-            (StartsWith("CROSSSLOT "), "src/group/requests/scripts/limits.rs"),
+            (StartsWith("OOM "), "src/group/admission/prepare.rs"),
+            (StartsWith("OOM "), "src/group/speculation/limits.rs"),
+            (StartsWith("CROSSSLOT "), "src/group/speculation/limits.rs"),
         ],
     },
     Comparison {

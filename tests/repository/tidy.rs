@@ -87,7 +87,8 @@ const FOLDERS: [(&str, &str); 8] = [
          execution/view execution/answer_size execution/job execution/execute execution/edit \
          execution/operation execution/call execution/notify execution/import state \
          sharding/hidden sharding/moves sharding/maps sharding/shard apply query without_effect snapshot \
-         costs/growth costs/sizes costs/demand costs/estimate costs/forecast costs/changes costs/preview costs/reply_forecast costs/checks",
+         costs/sizes costs/demand costs/forecast costs/calls costs/strings costs/growth costs/estimate \
+         costs/replies costs/checks speculative/changes speculative/preview",
     ),
     (
         "shards",
@@ -107,20 +108,22 @@ const FOLDERS: [(&str, &str); 8] = [
          members/replacement members/lookup members/joining members/read_replicas members/rebuild members/upgrade \
          members/tasks members/lag integrity/hash_majority integrity/state_check capacity/outgrown snapshots/take snapshots/backups \
          snapshots/skip snapshots/transfer \
-         capacity/victims capacity/admission requests/deadlines requests/queues time/ticks \
-         requests/apply requests/scripts requests/transactions requests/prepare group status requests/committed \
-         requests/lease_reads requests/without_entry requests/pacing requests/submit requests/offer",
+         capacity/victims admission/memory requests/deadlines requests/queues time/ticks \
+         requests/apply speculation/limits speculation/running speculation/scripts speculation/dry_run \
+         speculation/at_follower group status requests/committed requests/lease_reads requests/pacing \
+         requests/order admission/arrival admission/route admission/without_entry admission/transactions \
+         admission/estimate admission/prepare admission/propose admission/offer",
     ),
     (
         "router",
-        "forwarding/id_map requests/hold forwarding/peers forwarding/relay requests/cluster_port requests/bundles \
+        "outbox forwarding/id_map requests/hold forwarding/peers forwarding/relay requests/cluster_port requests/bundles \
          health/problems health/readiness \
          requests/backpressure requests/connection requests/connections requests/unsettled \
          blocking/wait_queues blocking/idle_entries blocking/waiter blocking/waiters blocking/fairness \
-         tracking/trackers tracking/watches forwarding/ids forwarding/inquiries requests/replies \
+         tracking/trackers tracking/watches forwarding/ids forwarding/inquiries forwarding/remote requests/replies \
          requests/timeouts pubsub/delivery pubsub/topics pubsub/held_messages pubsub/starts \
          pubsub/subscribers health/sentinel tracking/delayed_replies forwarding/forward router listeners \
-         requests/dispatch requests/arrival forwarding/from_peers turn",
+         requests/stages requests/dispatch requests/arrival forwarding/from_peers turn",
     ),
     (
         "frontend",

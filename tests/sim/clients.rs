@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use raftcache::acl::Claim;
 use raftcache::fsm::{self, Origin, Proposal};
 use raftcache::group::{Input, PeerMessage, Ticket};
 use raftcache::raft::{Entry, Payload};
@@ -206,7 +207,7 @@ impl Client {
             Act::GetMortal => vec![get(&MORTAL)],
             Act::DeleteMortal => vec![Command::Delete(key(MORTAL))],
         };
-        let stale = matches!(act, Act::GetStale(_));
+        let stale = matches!(act, Act::GetStale(_)) && !self.knows_slots;
         Request::Run {
             batch: Batch::all(commands),
             consistency: if stale { Consistency::Stale } else { Consistency::Linearizable },
@@ -238,6 +239,14 @@ impl World {
     pub fn client_of(&self, ticket: Ticket) -> Option<usize> {
         let number = (ticket.connection >> 32).checked_sub(1)? as usize;
         (number < self.clients.len()).then_some(number)
+    }
+
+    /// The claim of a request. At the cluster port, READONLY is a mark and no consistency.
+    pub fn claim_of(&self, ticket: Ticket) -> Claim {
+        let client = self.client_of(ticket).map(|number| &self.clients[number]);
+        let waiting = client.filter(|client| client.knows_slots).and_then(|it| it.waiting.as_ref());
+        let follows_readonly = matches!(waiting, Some(Waiting { act: Act::GetStale(_), .. }));
+        Claim { follows_readonly, ..Claim::default() }
     }
 
     pub fn client_delivered(&mut self, ticket: Ticket) {

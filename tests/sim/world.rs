@@ -1134,8 +1134,10 @@ impl World {
             self.client_delivered(ticket);
             match self.try_serve_read(machine, ticket, &request) {
                 Some(reply) => self.reply(ticket, reply),
-                None => self
-                    .input(machine, Input::Request { ticket, request, claim: Default::default() }),
+                None => self.input(
+                    machine,
+                    Input::Request { ticket, request, claim: self.claim_of(ticket) },
+                ),
             }
         } else if let Some(client) = self.client_of(ticket) {
             self.client_disconnected(client, ticket);

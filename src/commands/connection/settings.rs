@@ -102,12 +102,17 @@ commands! {
     /// Allows stale reads on this connection.
     "READONLY"
     "readonly" 1 [LOCAL NO_SCRIPT NEEDS_RESP] [Fast Connection] => |call| {
-        call.state.settings.consistency = Consistency::Stale;
+        call.state.settings.is_readonly = true;
+        // Clients of Redis Cluster send this by themselves, so their users haven't asked for stale data.
+        if !call.state.knows_slots() {
+            call.state.settings.consistency = Consistency::Stale;
+        }
         call.ok()
     };
     /// Makes the reads of this connection linearizable again.
     "READWRITE"
     "readwrite" 1 [LOCAL NO_SCRIPT NEEDS_RESP] [Fast Connection] => |call| {
+        call.state.settings.is_readonly = false;
         call.state.settings.consistency = Consistency::Linearizable;
         call.ok()
     };

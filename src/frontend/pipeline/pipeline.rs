@@ -251,7 +251,9 @@ impl Pipeline {
             // EXEC has to catch up with the writes after this WATCH, even if they arrived together.
             client.gate.is_caught_up = None;
         }
-        let claim = Claim { login: client.gate.login, calls };
+        let follows_readonly =
+            self.codec.as_ref().is_some_and(|(_, codec)| codec.follows_readonly());
+        let claim = Claim { login: client.gate.login, calls, follows_readonly };
         let number = self.replies.add_slot(Some(&request), label, requested_at);
         let follows_read = matches!(permit, ReadPermit::Granted(_));
         if is_paused {

@@ -11,16 +11,13 @@ use std::collections::VecDeque;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
-use super::growth::growth_of;
 use crate::collection::{Kind, Rows};
 use crate::encoding::digest;
-use crate::format::{Feature, Format};
 use crate::fsm::data::form::Form;
-use crate::fsm::data::item::{DEADLINE_BYTES, Item};
+use crate::fsm::data::item::Item;
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
-use crate::fsm::execution::edit::WHOLE_STRING_BYTES;
-use crate::request::{Command, Key, Verb};
+use crate::request::Key;
 
 /// No bound for a key or a command is higher, so that sums of bounds can't overflow.
 pub const MAX_BYTES: u64 = 1 << 40;
@@ -33,7 +30,7 @@ pub const SMALL_BYTES: u64 = 4096;
 pub const LEAST_ROW_BYTES: u64 = 13;
 
 /// Stands for every key, in the note of an MSET that has too many keys to note them one by one.
-const ANY_KEY: u64 = 0;
+pub(super) const ANY_KEY: u64 = 0;
 
 /// Upper bounds on a value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -222,62 +219,12 @@ impl Sizes {
         self.by_key.get(&key_hash).copied().unwrap_or_default()
     }
 
-    /// Notes what a command without nested ones does to its keys. The caller notes that of a call.
-    pub fn follow(&mut self, store: &Store, format: Format, command: &Command) {
-        let likely_bytes = growth_of(command);
-        let bytes = likely_bytes + DEADLINE_BYTES;
-        let expected = Addition { likely_bytes, ..Addition::default() };
-        match command {
-            Command::Set { key, .. } if likely_bytes >= SMALL_BYTES => {
-                self.note_replacement(key, Bound::of_string(bytes), expected);
-            }
-            Command::Append { key, value } => {
-                let added = Addition {
-                    bytes: in_chunks(bytes),
-                    string_bytes: value.len() as u64,
-                    extension_bytes: split_bytes(&self.of(store, key), format, bytes),
-                    ..expected
-                };
-                self.note(key, Change { added, ..Change::default() });
-            }
-            // The string keeps its length or ends with the new part, however often that is written.
-            Command::SetRange { key, offset, value } => {
-                let end = u64::from(*offset) + value.len() as u64;
-                let value = Bound { bytes: in_chunks(bytes), ..Bound::of_string(end) };
-                let extension_bytes = split_bytes(&self.of(store, key), format, bytes);
-                self.note_replacement(key, value, Addition { extension_bytes, ..expected });
-            }
-            Command::Rename { from, to, .. } | Command::Copy { from, to, .. } => {
-                let source = self.of(store, from);
-                let likely_bytes =
-                    source.likely_bytes.saturating_sub(self.of(store, to).likely_bytes);
-                self.note_replacement(to, source.most, Addition { likely_bytes, ..expected });
-            }
-            Command::Operation(operation) if operation.is_write() => {
-                let added = Addition { bytes, string_bytes: bytes, ..expected };
-                for key in operation.keys() {
-                    self.note(key, Change { added, ..Change::default() });
-                }
-            }
-            Command::Many(many) if many.verb() == Verb::Set => {
-                let [_, longest_value] = many.longest();
-                let replacement = Some(Bound::of_string(longest_value as u64));
-                self.note_hash(ANY_KEY, Change { replacement, ..Change::default() });
-            }
-            _ => {}
-        }
-    }
-
-    fn note_replacement(&mut self, key: &Key, value: Bound, added: Addition) {
-        self.note(key, Change { added, longest_row_bytes: 0, replacement: Some(value) });
-    }
-
     /// Notes a change of a key by the batch that is being estimated.
     pub fn note(&mut self, key: &Key, change: Change) {
         self.note_hash(hash_of(key), change);
     }
 
-    fn note_hash(
+    pub(super) fn note_hash(
         &mut self,
         key_hash: u64,
         Change { added, longest_row_bytes, replacement }: Change,
@@ -327,22 +274,6 @@ impl Sizes {
             pending.replacement = Bound::default();
         }
     }
-}
-
-/// The most memory that these bytes of a string take in chunks.
-pub fn in_chunks(bytes: u64) -> u64 {
-    bytes + bytes / 4
-}
-
-/// The most memory that a string gains by being split into chunks, when a part of it is written.
-pub fn split_bytes(size: &Size, format: Format, part_bytes: u64) -> u64 {
-    // Before format 4, a write joins the chunks, and the format may be raised before the next one.
-    let whole_bytes = if format.has(Feature::ChunkedStrings) {
-        size.whole_string_bytes
-    } else {
-        size.most.string_bytes
-    };
-    if whole_bytes + part_bytes > WHOLE_STRING_BYTES as u64 { whole_bytes / 4 } else { 0 }
 }
 
 fn hash_of(key: &Key) -> u64 {

@@ -5,7 +5,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::calls::{any_command, node};
 use super::*;
-use crate::fsm::costs::preview::{Delay, Preview};
+use crate::fsm::speculative::preview::{Delay, Preview};
 
 /// Applies a part of the next entry.
 pub fn apply_some(fsm: &mut Fsm, log: &[Proposal], rng: &mut SmallRng) {

@@ -8,8 +8,9 @@ use super::key_holders::{KeyReport, Recipient};
 use super::key_ring::{KeyChange, KeyRing, Stamp};
 use crate::format::Feature;
 use crate::group::core::Core;
-use crate::group::requests::pending::{Route, Step, Wait, refused};
+use crate::group::requests::pending::{NotTaken, Stage, Step, Wait, refused};
 use crate::raft::{NodeId, Time};
+use crate::request::ErrorKind;
 
 /// The time after which a failed visit, or a check of a certificate, is repeated.
 const VISIT_INTERVAL: Duration = Duration::from_millis(500);
@@ -157,11 +158,11 @@ pub fn warning(core: &Core) -> Option<String> {
     ))
 }
 
-/// The route of a request to require TLS, on the leader. It would cut off a member without a
+/// Checks a request to require TLS, on the leader. It would cut off a member without a
 /// working certificate.
-pub fn route_require_tls(core: &Core) -> Route {
+pub fn check_certificates(core: &Core) -> Stage {
     if core.keys.ring.is_none() || core.users().requires_tls {
-        return Route::Local;
+        return Ok(());
     }
     let mut problems = Vec::new();
     if !core.config.has_certificate {
@@ -169,15 +170,16 @@ pub fn route_require_tls(core: &Core) -> Route {
     }
     for node in others(core) {
         let Some((_, visit)) = core.keys.visits.get(&node) else {
-            return Route::Wait(Wait::Certificates);
+            return Err(Wait::Certificates.into());
         };
         let problem = visit.tls_problem.as_ref();
         problems.extend(problem.map(|problem| format!("{} ({problem})", core.raft.name_of(node))));
     }
-    joined(problems).map_or(Route::Local, |names| {
-        Route::Refused(format!(
-            "these members have shown no working certificate: {names}; start them with \
-             --tls-cert, --tls-key and --tls-ca"
-        ))
-    })
+
+    let Some(names) = joined(problems) else { return Ok(()) };
+    let reason = format!(
+        "these members have shown no working certificate: {names}; start them with --tls-cert, \
+         --tls-key and --tls-ca"
+    );
+    Err(NotTaken::error(ErrorKind::Refused, reason))
 }

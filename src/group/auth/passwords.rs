@@ -49,7 +49,7 @@ impl Passwords {
         let decides = core.leads && core.fsm.standing().is_none_or(|own| own.is_first());
         if decides && self.offered <= core.applied && self.differing(core, tag).is_empty() {
             let change = SecurityChange::OfferPassword(password);
-            if let Ok((entry, _)) = core.propose(now, Action::Secure { change, by: None }) {
+            if let Some(entry) = core.propose(now, Action::Secure { change, by: None }) {
                 self.offered = entry;
             }
         }

@@ -1,18 +1,16 @@
-//! Whether there is room for a write: memory, the leader's backlog, full disks, and eviction.
+//! The room for writes: the memory limit, the leader's backlog, and eviction.
 //!
-//! This folder reads the data set, and may delay or refuse a write. It deletes keys and changes
+//! Admission compares the cost of a write with what this folder counts. It deletes keys and changes
 //! settings only through the log, so that all nodes do the same.
 //!
 //! | file | content |
 //! |---|---|
-//! | `admission` | the verdict on a write: admit it, let it wait, give it a dry run, or refuse it |
 //! | `backlog` | the growth and the work of the entries that the leader hasn't applied |
 //! | `ceiling` | how far each kind of write may take the data set beyond its limit |
 //! | `victims`, [`eviction`], [`key_usage`] | when keys are evicted; which ones; how much each is used |
 //! | `settings` | the limit and the policy of the cluster |
 //! | `outgrown` | what a read replica does if its machine is too small |
 
-pub(super) mod admission;
 pub(super) mod backlog;
 pub(super) mod ceiling;
 pub mod eviction;

@@ -108,7 +108,7 @@ impl Memory {
         } else if self.proposed > core.applied {
             return;
         } else if let Some(settings) = self.new_settings(core) {
-            let Ok((entry, _)) = core.propose(now, Action::UpdateMemory(settings)) else { return };
+            let Some(entry) = core.propose(now, Action::UpdateMemory(settings)) else { return };
             self.proposed = entry;
         }
         self.next = (core.raft.term(), now.time + INTERVAL);

@@ -61,7 +61,7 @@ fn may_choose(core: &Core) -> bool {
     // The entries of earlier leaders may delete the same keys.
     let is_current = leader.noop() <= core.applied.index;
     let can_propose =
-        core.evictions.can_propose() && !core.raft.is_transferring() && !core.is_script_running;
+        core.evictions.can_propose() && !core.raft.is_transferring() && core.log_holder.is_none();
     // Ticks are about to free the memory of the expired keys, so live ones need not go for it.
     let awaits_expiry = is_any_due(core);
     // Sessions can't be evicted. If they fill the memory alone, it helps nothing to evict keys.
@@ -99,7 +99,7 @@ pub fn is_due(core: &Core, now: Now) -> bool {
         && is_short_of_memory(core)
         && may_choose(core)
         && core.raft.majority_has_room(now.time);
-    needs_more || (core.evictions.has_chosen() && !core.is_script_running)
+    needs_more || (core.evictions.has_chosen() && core.log_holder.is_none())
 }
 
 /// After the inputs of a turn, chooses victims if memory is short, and proposes all victims that
@@ -115,8 +115,8 @@ pub fn evict(core: &mut Core, now: Now) {
 fn propose(core: &mut Core, now: Now) {
     let Some(batch) = core.evictions.batch() else { return };
     let proposed = core.propose(now, Action::Run { batch, session: None });
-    if proposed.is_err() {
+    if proposed.is_none() {
         core.evictions.no_victims_at = Some(core.applied);
     }
-    core.evictions.on_proposed(proposed.ok().map(|(entry, _)| entry));
+    core.evictions.on_proposed(proposed);
 }

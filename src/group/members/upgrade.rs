@@ -21,9 +21,9 @@ use crate::format::{Feature, Format, Program};
 use crate::group::auth::key_rotation::await_members;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
-use crate::group::requests::pending::{Route, Step, Wait, refused};
+use crate::group::requests::pending::{NotTaken, Stage, Step, Wait, refused};
 use crate::raft::{Index, Message, NodeId, Time};
-use crate::request::{Reply, Request, Upgrade};
+use crate::request::{ErrorKind, Reply, Request, Upgrade};
 
 /// How long an upgrade waits for a member's disk, before its proposal and again after it.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -82,36 +82,43 @@ pub fn explain_too_old(core: &Core, node: NodeId, format: Format) -> Option<Stri
     program_of(core, node)?.explain_too_old(&core.raft.name_of(node), format)
 }
 
-/// Holds back or refuses a request that another node might not understand. `None` if the
-/// request can take its usual route.
-pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
+/// Whether a request changes settings that each node has for itself, as in format 1.
+pub fn configures_own_node(core: &Core, request: &Request) -> bool {
+    matches!(request, Request::Configure(_))
+        && !core.latest_format().has(Feature::ClusterSettings)
+        && core.is_current()
+}
+
+/// Holds back or refuses a request that another node might not understand.
+#[inline]
+pub fn check_format(core: &Core, request: &Request) -> Stage {
+    let refuse = |reason: String| Err(NotTaken::error(ErrorKind::Refused, reason));
     match request {
-        // In format 1, each node has its own memory settings.
-        Request::Configure(change)
-            if !core.latest_format().has(Feature::ClusterSettings) && core.is_current() =>
-        {
-            let refusal =
-                || Route::Refused(explain_format(core, Feature::ClusterSettings.first_format()));
-            Some(change.election_timeout.map_or(Route::Local, |_| refusal()))
+        Request::Configure(change) if configures_own_node(core, request) => {
+            match change.election_timeout {
+                Some(_) => refuse(explain_format(core, Feature::ClusterSettings.first_format())),
+                None => Ok(()),
+            }
         }
-        Request::Configure(_) if core.fsm.memory_settings().is_none() => {
-            Some(Route::Wait(Wait::Format))
-        }
+        Request::Configure(_) if core.fsm.memory_settings().is_none() => Err(Wait::Format.into()),
         _ if core.fsm.format() < Format::NEWEST && request.format() > core.fsm.format() => {
             let needed = request.format();
             // A node that has just started or joined may not have applied the cluster's format yet.
             if needed <= core.latest_format() || !core.is_current() {
-                return Some(Route::Wait(Wait::Format));
+                return Err(Wait::Format.into());
             }
-            Some(Route::Refused(explain_format(core, needed)))
+            refuse(explain_format(core, needed))
         }
         // Version 0.1 would close the connection on which this request is forwarded.
-        Request::Upgrade { .. } => match core.raft.leader()? {
-            leader if program_of(core, leader).is_none() => Some(Route::Wait(Wait::Format)),
-            leader => explain_too_old(core, leader, Feature::FormatEntries.first_format())
-                .map(Route::Refused),
-        },
-        _ => None,
+        Request::Upgrade { .. } => {
+            let Some(leader) = core.raft.leader() else { return Ok(()) };
+            if program_of(core, leader).is_none() {
+                return Err(Wait::Format.into());
+            }
+            let needed = Feature::FormatEntries.first_format();
+            explain_too_old(core, leader, needed).map_or(Ok(()), refuse)
+        }
+        _ => Ok(()),
     }
 }
 
@@ -158,7 +165,7 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     if let Some(step) = await_members(core) {
         return step;
     }
-    if core.is_script_running {
+    if core.log_holder.is_some() {
         return Step::Wait;
     }
     match core.raft.propose_format(to) {

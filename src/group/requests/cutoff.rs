@@ -106,7 +106,10 @@ impl Cutoff {
 
     /// The error for a write or a read that is about to begin, if it must not.
     pub fn refusal_at_start(&self, pending: &PendingRequest, has_leader: bool) -> Option<Reply> {
-        if linearizable_reads_of(&pending.request).is_none() || self.is_redirection() {
+        // After READONLY, a read may be served even without a leader.
+        let needs_leader =
+            linearizable_reads_of(&pending.request).is_some() && !pending.claim.follows_readonly;
+        if !needs_leader || self.is_redirection() {
             return self.refusal_of(pending);
         }
         (self.fails(pending) && !has_leader).then(|| self.error.clone())

@@ -37,7 +37,7 @@ enum Owner {
 }
 
 impl Work {
-    pub(super) fn of_script(job: Box<Job>) -> Self {
+    pub(in crate::group) fn of_script(job: Box<Job>) -> Self {
         Self { owner: Owner::Script, job }
     }
 

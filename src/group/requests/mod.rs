@@ -1,8 +1,7 @@
-//! The way of a request through the group: from `offer`, by `prepare` and `submit`, through the
-//! queue of its connection, to `apply`.
+//! The way of an admitted request: through the queue of its connection to `apply`.
 //!
-//! This folder proposes the writes of clients, serves their reads, and applies committed entries to
-//! the state machine. It hands outcomes to the router, and knows a connection only by its number.
+//! This folder serves the reads of clients, and applies committed entries to the state machine. It
+//! hands outcomes to the router, and knows a connection only by its number.
 
 pub(super) mod apply;
 pub(crate) mod applying;
@@ -15,15 +14,10 @@ pub(super) mod large_entry;
 pub(super) mod lease_reads;
 pub(crate) mod listener;
 pub(super) mod long_calls;
-pub(crate) mod offer;
+mod order;
 pub(super) mod pacing;
 pub(crate) mod pending;
-pub(super) mod prepare;
 pub(super) mod queues;
 pub(super) mod reads;
-pub(super) mod scripts;
-pub(super) mod submit;
 pub(crate) mod ticket;
-pub(super) mod transactions;
-pub(super) mod without_entry;
 pub(super) mod writes;

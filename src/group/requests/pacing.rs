@@ -5,7 +5,7 @@
 use super::pending::PendingRequest;
 use super::reads::Read;
 use super::ticket::Ticket;
-use crate::fsm::costs::reply_forecast::ForecastContext;
+use crate::fsm::costs::replies::ForecastContext;
 use crate::group::group::Group;
 use crate::raft::{Index, Payload};
 use crate::request::{Batch, Command};

@@ -17,6 +17,11 @@ pub const TOO_MANY_PENDING: &str = "too many pending requests, not applied: retr
 /// The reason for an error after which a retry may have a second effect.
 pub const OUTCOME_UNKNOWN: &str = "may or may not have been applied";
 
+/// The error for a request that had no effect, and that another leader can execute.
+pub fn no_leader() -> Reply {
+    Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned())
+}
+
 /// A lower bound for the deadlines of a set of requests.
 ///
 /// Removing a request doesn't raise the bound, so a check may find that no deadline has passed.
@@ -78,8 +83,6 @@ pub struct PendingRequest {
     /// Whether this write was appended or forwarded before, and was returned to its queue because
     /// it had no effect.
     pub(crate) has_come_back: bool,
-    /// Whether this read has already waited in the group, so that this node has agreed to serve it.
-    pub(crate) was_accepted: bool,
 }
 
 impl PendingRequest {
@@ -95,7 +98,6 @@ impl PendingRequest {
             cost: None,
             shortcut: None,
             has_come_back: false,
-            was_accepted: false,
         }
     }
 
@@ -124,13 +126,12 @@ impl PendingRequest {
         let claim = std::mem::take(&mut self.claim);
         Self {
             arrived_at: self.arrived_at,
-            was_accepted: self.was_accepted,
             ..Self::new(self.ticket, request, claim, self.deadline)
         }
     }
 }
 
-/// The state of a write that may still be answered [without an entry](super::without_entry).
+/// The state of a write that may still be answered without an entry.
 #[derive(Debug, Clone)]
 pub(crate) struct Shortcut {
     /// The id of the reads that have arrived with it.
@@ -162,16 +163,37 @@ pub struct Reclaimed {
     pub reads: Vec<PendingRequest>,
 }
 
-/// Where a request is handled next.
-pub enum Route {
-    /// On this node.
-    Local,
-    /// On the leader, which is another node.
-    Leader,
-    /// In the queue of its connection, for this reason.
+/// The result of a stage of admission.
+pub type Stage<T = ()> = Result<T, NotTaken>;
+
+/// The reason why the group hasn't taken a request. The request has had no effect.
+#[derive(Debug)]
+pub enum NotTaken {
+    /// It has to be offered again in each turn. Later requests of its connection wait too.
     Wait(Wait),
-    /// Nowhere: it is refused for this reason.
-    Refused(String),
+    /// It gets this reply.
+    Answered(Reply),
+    /// It has to go to the leader, which is another node.
+    Forward,
+}
+
+impl NotTaken {
+    /// Ends a request with an error.
+    pub fn error(kind: ErrorKind, reason: impl Into<String>) -> Self {
+        Self::Answered(Reply::Error(kind, reason.into()))
+    }
+}
+
+impl From<Wait> for NotTaken {
+    fn from(reason: Wait) -> Self {
+        Self::Wait(reason)
+    }
+}
+
+impl From<Reply> for NotTaken {
+    fn from(reply: Reply) -> Self {
+        Self::Answered(reply)
+    }
 }
 
 /// The reason why the first request in the queue of a connection can't proceed.
@@ -188,6 +210,8 @@ pub enum Wait {
     NewTerm,
     /// The leader has just refused the request.
     Retry,
+    /// Its connection was just redirected, and further requests may be on their way from the client.
+    Redirection,
     /// This node hasn't applied the format or the settings that the request needs.
     Format,
     /// This node is new, and doesn't know the cluster's users yet.
@@ -235,6 +259,14 @@ pub enum Step {
 /// Finishes a request with an error.
 pub fn refused(reason: impl Into<String>) -> Step {
     Step::Finished(Reply::Error(ErrorKind::Refused, reason.into()))
+}
+
+/// The batch of a request, if it has one.
+pub fn batch_of(request: &Request) -> Option<&Batch> {
+    match request {
+        Request::Run { batch, .. } => Some(batch),
+        _ => None,
+    }
 }
 
 /// The batch of a request that only reads.

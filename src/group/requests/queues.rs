@@ -17,7 +17,7 @@ use super::ticket::{Source, Ticket};
 use super::writes::PendingWrite;
 use crate::acl::Claim;
 use crate::format::Feature;
-use crate::fsm::costs::reply_forecast::LargeWrites;
+use crate::fsm::costs::replies::LargeWrites;
 use crate::group::core::Core;
 use crate::group::effects::{Outcome, Output};
 use crate::group::time::log_clock::Now;

@@ -48,8 +48,7 @@ impl Read {
     pub fn into_request(self) -> PendingRequest {
         let consistency = self.read_id.map_or(Consistency::Stale, |_| Consistency::Linearizable);
         let request = Request::Run { batch: self.batch, consistency, session: None };
-        let pending = PendingRequest::new(self.ticket, request, self.claim, self.deadline);
-        PendingRequest { was_accepted: true, ..pending }
+        PendingRequest::new(self.ticket, request, self.claim, self.deadline)
     }
 
     /// The request that lets the leader serve this read.

@@ -95,7 +95,7 @@ impl WallClocks {
             if error_ms.unsigned_abs() > AGREEMENT_MS { error_ms } else { 0 };
         if let Some(offset_ms) = agreed_far_off(core, trusted.into_iter())
             && self.proposed <= core.applied
-            && let Ok((entry, _)) = core.propose(now, Action::SetWallOffset(offset_ms))
+            && let Some(entry) = core.propose(now, Action::SetWallOffset(offset_ms))
         {
             self.proposed = entry;
         }

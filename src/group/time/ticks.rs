@@ -108,7 +108,7 @@ pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
 
 /// Proposes ticks if keys are due, or if a read waits for a log time that no entry in the log has.
 pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
-    if !core.leads || core.clock.undecided_until.is_some() || core.is_script_running {
+    if !core.leads || core.clock.undecided_until.is_some() || core.log_holder.is_some() {
         return;
     }
     let log_time = core.log_time_ms(now);
@@ -135,7 +135,7 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     }
     core.clock.ticked_at = now.time;
     for _ in 0..count {
-        if let Ok((entry, _)) = core.propose(now, Action::Tick) {
+        if let Some(entry) = core.propose(now, Action::Tick) {
             core.clock.last_tick = entry.index;
         }
     }
@@ -161,7 +161,7 @@ fn next_tick_ms(core: &Core) -> Option<u64> {
 
 /// The time at which this leader has to propose the next tick.
 pub fn next_tick_at(core: &Core, now: Now) -> Option<Time> {
-    if !core.leads || core.is_script_running {
+    if !core.leads || core.log_holder.is_some() {
         return None;
     }
     let due_at = core.clock.time_of(now, next_tick_ms(core)?)?;

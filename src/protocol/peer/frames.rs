@@ -213,7 +213,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
     }
 }
 
-pub(super) fn encode_claim(Claim { login, calls }: &Claim, buffer: &mut Vec<u8>) {
+pub(super) fn encode_claim(Claim { login, calls, .. }: &Claim, buffer: &mut Vec<u8>) {
     (login.user, login.password.map_or(0, u64::from)).encode(buffer);
     match calls {
         Calls::Implied => buffer.put_u8(0),
@@ -246,7 +246,7 @@ pub(super) fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
         3 => Some(Calls::Exempt),
         _ => return Err(Malformed("unknown kind of calls")),
     };
-    Ok(Claim { login, calls: calls.unwrap_or(Calls::Implied) })
+    Ok(Claim::new(login, calls.unwrap_or(Calls::Implied)))
 }
 
 fn encode_state(said: StateMessage, buffer: &mut Vec<u8>) {

@@ -38,7 +38,7 @@ use super::inquiries::{COMMIT_NOTICE, NOTICE_SPAN};
 use super::relay::{self, Path};
 use crate::format::Feature;
 use crate::group::requests::pending::{
-    OUTCOME_UNKNOWN, PendingRequest, Reclaimed, is_one_entry, is_retryable, reads_of,
+    OUTCOME_UNKNOWN, PendingRequest, Reclaimed, is_one_entry, is_retryable, no_leader, reads_of,
 };
 use crate::group::{Author, Forward, Group, Inquiry, LeaderReply, Outcome, PeerMessage};
 use crate::raft::{Index, NodeId, Raft, Term, Time};
@@ -46,7 +46,7 @@ use crate::request::bytes::LIST_LIMIT;
 use crate::request::{ErrorKind, Reply, Request};
 use crate::router::requests::connection::Forwarded;
 use crate::router::requests::connections::Connections;
-use crate::router::requests::replies::{Clients, no_leader};
+use crate::router::requests::replies::Clients;
 use crate::router::requests::timeouts::Start;
 use crate::router::requests::unsettled::Whereabouts;
 use crate::router::tracking::delayed_replies::DelayedReplies;
@@ -131,7 +131,7 @@ impl Forwarding {
         self.sent.insert(SentForward { id, pending, path, bytes, is_traced, is_committed: false });
         let forward = Forward { id, term: path.term, timeout, connection, request, author };
         let message = relay::address(path.leader, path.relay, PeerMessage::Forward(forward));
-        clients.messages.push(message);
+        clients.outbox.messages.push(message);
     }
 
     /// Asks the leader about all requests of its term if the path is new or is back, and otherwise
@@ -162,7 +162,11 @@ impl Forwarding {
         }
         if !ids.is_empty() {
             let inquiry = Inquiry { term, run: group.config().run, was_cut_off: has_changed, ids };
-            clients.messages.push(relay::address(leader, relay, PeerMessage::Inquiry(inquiry)));
+            clients.outbox.messages.push(relay::address(
+                leader,
+                relay,
+                PeerMessage::Inquiry(inquiry),
+            ));
         }
     }
 

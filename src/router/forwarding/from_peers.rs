@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use super::ids::Sender;
-use crate::group::requests::pending::PendingRequest;
+use crate::group::requests::pending::{PendingRequest, no_leader};
 use crate::group::{Forward, Input, Now, PeerMessage};
 use crate::raft::NodeId;
 use crate::request::{ErrorKind, Reply, Request};
-use crate::router::requests::replies::no_leader;
 use crate::router::router::Router;
 
 impl Router {
     pub(in crate::router) fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
         let Self { group, clients, pathfinder, monitor, shards, .. } = self;
-        clients.peers.set_reachable(group.raft(), from, true);
+        clients.remote.peers.set_reachable(group.raft(), from, true);
         monitor.on_message(group.raft(), now.time, from, &message);
         match message {
             PeerMessage::Forward(_)
@@ -24,17 +23,19 @@ impl Router {
             PeerMessage::PassedOn(sender, inner) => {
                 self.on_forwarding(now, sender, Some(from), *inner);
             }
-            PeerMessage::PassOn(to, inner) => clients.pass_on(group, from, to, inner),
+            PeerMessage::PassOn(to, inner) => {
+                clients.remote.pass_on(group, from, to, inner, &mut clients.outbox)
+            }
             PeerMessage::Clients(list) => {
                 if group.raft().membership().contains(from) {
                     shards.hold_clients(from, Arc::clone(&list));
-                    clients.lists.push((from, list));
+                    clients.outbox.lists.push((from, list));
                 }
             }
             PeerMessage::Sentinel(report) => self.sentinel.on_report(group.raft(), from, report),
             PeerMessage::RelayQuestion => {
                 let offer = pathfinder.offer(group, now.time, from);
-                clients.messages.extend(offer.map(|offer| (from, offer)));
+                clients.outbox.messages.extend(offer.map(|offer| (from, offer)));
             }
             PeerMessage::RelayOffer { leader, term } => {
                 pathfinder.on_offer(group, from, leader, term);
@@ -76,7 +77,8 @@ impl Router {
                 forwarding.on_reply(group, clients, now.time, (from, id), answer);
             }
             PeerMessage::Inquiry(inquiry) => {
-                clients.answer_inquiry(group, now.time, from, relay, &inquiry);
+                let outbox = &mut clients.outbox;
+                clients.remote.answer_inquiry(group, now.time, from, relay, &inquiry, outbox);
             }
             _ => unreachable!("the decoder lets a relay pass on nothing else"),
         }
@@ -86,17 +88,17 @@ impl Router {
     fn on_forward(&mut self, now: Now, from: NodeId, relay: Option<NodeId>, forward: Forward) {
         use Request::{Members, Ping, Status, Usage, Version};
         let is_stranger = relay.is_some() && !self.group.raft().membership().contains(from);
-        if is_stranger || !self.clients.received.note_if_new(from, relay, &forward) {
+        if is_stranger || !self.clients.remote.received.note_if_new(from, relay, &forward) {
             return;
         }
         let leads = self.group.serves_as_leader(forward.term);
-        if leads && !self.clients.stored_replies.admit(from, &forward) {
+        if leads && !self.clients.remote.stored_replies.admit(from, &forward) {
             return;
         }
         let Forward { id, timeout, connection, request, author, .. } = forward;
         let (claim, run) = author.map(|author| (author.claim, author.run)).unzip();
         let ticket =
-            self.clients.received.insert(Sender { node: from, run, id, relay }, connection);
+            self.clients.remote.received.insert(Sender { node: from, run, id, relay }, connection);
         let error = match request {
             _ if !leads => no_leader(),
             Ping | Status | Members | Version | Usage(_) => {

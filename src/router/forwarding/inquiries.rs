@@ -164,9 +164,9 @@ impl StoredReplies {
 mod tests {
     use super::*;
     use crate::group::Author;
+    use crate::group::requests::pending::no_leader;
     use crate::raft::{EntryId, Term};
     use crate::request::{ErrorKind, Request};
-    use crate::router::requests::replies::no_leader;
 
     const NODE: NodeId = NodeId(1);
 

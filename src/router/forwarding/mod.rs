@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `forward` | sends requests, and finds their outcomes |
 //! | `from_peers` | receives the messages of other nodes, and the requests that they forward |
+//! | `remote` | replies to those requests and to inquiries, and passes messages on as a relay |
 //! | `ids` | the requests without a reply, on the sender and on the receiver |
 //! | `id_map` | the map in which they are kept |
 //! | `inquiries` | what the leader remembers about forwarded requests, in case a link breaks |
@@ -17,3 +18,4 @@ pub(super) mod ids;
 pub(super) mod inquiries;
 pub(super) mod peers;
 pub(super) mod relay;
+pub(super) mod remote;

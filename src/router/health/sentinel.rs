@@ -26,6 +26,8 @@ use crate::raft::{NodeId, Raft, Time};
 use crate::request::sentinel::{Directory, Listed, SWITCH_CHANNEL, host_and_port};
 use crate::request::{Availability, MemberInfo, Severity};
 use crate::router::forwarding::peers::Peers;
+use crate::router::forwarding::remote::Remote;
+use crate::router::outbox::Outbox;
 use crate::router::pubsub::delivery::Audiences;
 use crate::router::requests::replies::Clients;
 
@@ -98,7 +100,7 @@ impl Sentinel {
         group: &Group,
         monitor: &mut Monitor,
         audiences: &Audiences,
-        Clients { peers, pushes, messages, .. }: &mut Clients,
+        Clients { remote: Remote { peers, .. }, outbox: Outbox { pushes, messages, .. }, .. }: &mut Clients,
         now: Time,
     ) {
         let (raft, leader) = (group.raft(), group.raft().leader());

@@ -271,7 +271,7 @@ impl Subscribers {
     }
 
     fn disconnect(&mut self, clients: &mut Clients, connection: u64) {
-        clients.closed.push(connection);
+        clients.outbox.closed.push(connection);
         self.close(connection);
     }
 
@@ -355,7 +355,10 @@ impl Subscribers {
     ) {
         self.deliver(group, clients);
         if !self.sent.is_empty() {
-            let own = clients.replies.extract_if(.., |(ticket, _)| ticket.connection == CONNECTION);
+            let own = clients
+                .outbox
+                .replies
+                .extract_if(.., |(ticket, _)| ticket.connection == CONNECTION);
             for (ticket, reply) in Vec::from_iter(own) {
                 self.on_reply(clients, now, ticket.number, reply);
             }
@@ -366,8 +369,8 @@ impl Subscribers {
             late.into_iter().for_each(|(_, pending)| self.give_up(clients, pending, None));
         }
         self.starts.drop_ended(|sequence| !self.pending.contains_key(&sequence));
-        clients.pushes.append(&mut self.pushes);
-        clients.replies.append(&mut self.replies);
+        clients.outbox.pushes.append(&mut self.pushes);
+        clients.outbox.replies.append(&mut self.replies);
         if self.backlog.len() + self.pending.len() + self.removals.len() > 0 {
             let at = if self.backlog.is_empty() { self.deadlines_due_at } else { now };
             *wake_at = Some(wake_at.map_or(at, |other| other.min(at)));

@@ -1,9 +1,9 @@
 //! Handles the requests of this node's own clients, from their arrival until they are accepted.
 
-use super::replies::{Clients, no_leader};
+use super::replies::Clients;
 use super::timeouts::Start;
 use crate::acl::Claim;
-use crate::group::requests::pending::{PendingRequest, TOO_MANY_PENDING};
+use crate::group::requests::pending::{PendingRequest, TOO_MANY_PENDING, no_leader};
 use crate::group::{Now, Ticket};
 use crate::request::call::pubsub::changes_of;
 use crate::request::{ErrorKind, Reply, Request};
@@ -125,7 +125,7 @@ impl Router {
             Request::ReadReplicas => Reply::Members(self.group.read_replicas()),
             Request::Problems => Reply::Problems(self.monitor.all_problems(
                 &self.group,
-                &self.clients.peers,
+                &self.clients.remote.peers,
                 now.time,
             )),
             Request::Version => Reply::Version(Box::new(self.group.version())),

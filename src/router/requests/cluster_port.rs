@@ -24,7 +24,7 @@ use crate::group::Group;
 use crate::group::requests::pending::PendingRequest;
 use crate::raft::{NodeId, Raft, Time};
 use crate::request::shards::moved::{cluster_address, first_slot};
-use crate::request::{Category, Command, Consistency, Request};
+use crate::request::{Category, Command, Request};
 use crate::router::forwarding::relay::Path;
 use crate::types::Flags;
 
@@ -90,11 +90,7 @@ pub fn address_of(group: &Group, node: NodeId) -> Option<String> {
 /// The slot that a MOVED names for a request; `None` if any node serves the request.
 pub fn slot_to_redirect(pending: &PendingRequest) -> Option<usize> {
     let PendingRequest { request, claim, .. } = pending;
-    let Request::Run { batch, consistency, .. } = request else { return None };
-    // A read that backpressure has taken out of the group no longer shows that it follows READONLY.
-    if pending.was_accepted {
-        return None;
-    }
+    let Request::Run { batch, .. } = request else { return None };
     // This node has served the WATCH. A client that repeated only the transaction at another node
     // would lose that protection.
     if !batch.guards.is_empty() {
@@ -102,7 +98,7 @@ pub fn slot_to_redirect(pending: &PendingRequest) -> Option<usize> {
     }
     // rueidis fills its cache with transactions that only read, and doesn't follow a MOVED in reply
     // to EXEC.
-    let serves_reads = *consistency == Consistency::Stale || matches!(claim.calls, Calls::Many(_));
+    let serves_reads = claim.follows_readonly || matches!(claim.calls, Calls::Many(_));
     // A script, or a read of very many keys, counts as a write because it may go through the log.
     let only_reads = |command: &Command| match command {
         Command::Call(call) if call.definition().has(Flags::READ_ONLY) => true,
@@ -114,27 +110,6 @@ pub fn slot_to_redirect(pending: &PendingRequest) -> Option<usize> {
     first_slot(batch)
 }
 
-/// Whether a request accepts stale data only because its client has sent READONLY.
-pub fn follows_readonly(PendingRequest { request, claim, .. }: &PendingRequest) -> bool {
-    let Request::Run { batch, consistency: Consistency::Stale, .. } = request else { return false };
-    // The counts of INFO and the empty reads of a waiter are always stale, and need no leader.
-    let counts = |command: &Command| {
-        matches!(command, Command::Count { .. } | Command::CountExpiring { .. })
-    };
-    let is_of_node = batch.guards.is_empty()
-        && batch.commands.iter().all(counts)
-        && matches!(claim.calls, Calls::One(_))
-        && !is_declared_read(&claim.calls);
-    !is_of_node
-}
-
 fn is_declared_read(calls: &Calls) -> bool {
     matches!(calls, Calls::One(command) if command.is_in(Category::Read))
-}
-
-/// Changes the consistency of a batch.
-pub fn set_consistency(pending: &mut PendingRequest, new: Consistency) {
-    if let Request::Run { consistency, .. } = &mut pending.request {
-        *consistency = new;
-    }
 }

@@ -5,6 +5,7 @@
 //! | `bundles` | joins the small writes of a pipeline into one request |
 //! | `arrival` | begins or pauses a client's request, and answers those that need no cluster |
 //! | `dispatch` | hands a request to the group or to the leader, or lets it wait |
+//! | `stages` | decides which of these three it is |
 //! | `cluster_port` | redirects the clients of Redis Cluster to the leader, and keeps their reads linearizable |
 //! | `connection`, `connections` | the record of a connection with its queue, and the table of all records |
 //! | `backpressure` | limits how much a connection has in flight |
@@ -22,5 +23,6 @@ pub(super) mod connections;
 pub(super) mod dispatch;
 pub(super) mod hold;
 pub(super) mod replies;
+mod stages;
 pub(super) mod timeouts;
 pub(super) mod unsettled;

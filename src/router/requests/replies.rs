@@ -1,29 +1,22 @@
 //! Turns outcomes into replies. The client of a request is a connection of this node, or another
 //! node that has forwarded it.
 
-use std::sync::Arc;
-
 use super::cluster_port::ClusterClients;
 use super::connections::Connections;
 use super::unsettled::{Unsettled, Whereabouts};
-use crate::format::Feature;
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::{
-    NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, Wait, is_one_entry,
+    NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, Wait, is_one_entry, no_leader,
 };
-use crate::group::{
-    Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, SharedPush, Source, Ticket,
-};
-use crate::raft::{EntryId, NodeId, Time};
-use crate::request::client_list::ClientList;
+use crate::group::{Group, LeaderReply, Outcome, Output, Source, Ticket};
+use crate::raft::EntryId;
 use crate::request::shards::moved::Moved;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 use crate::router::blocking::fairness::WaiterOrder;
 use crate::router::blocking::waiters::Waiters;
-use crate::router::forwarding::ids::{ReceivedForwards, Sender};
-use crate::router::forwarding::inquiries::{COMMIT_NOTICE, NOTICE_SPAN, StoredReplies};
-use crate::router::forwarding::peers::Peers;
-use crate::router::forwarding::relay;
+use crate::router::forwarding::inquiries::StoredReplies;
+use crate::router::forwarding::remote::Remote;
+use crate::router::outbox::Outbox;
 use crate::router::tracking::trackers::Trackers;
 use crate::router::tracking::watches::Watches;
 
@@ -37,16 +30,8 @@ pub struct Clients {
     pub trackers: Trackers,
     pub watches: Watches,
     pub unsettled: Unsettled,
-    pub received: ReceivedForwards,
-    pub stored_replies: StoredReplies,
-    pub peers: Peers,
-    pub replies: Vec<(Ticket, Reply)>,
-    pub pushes: Vec<SharedPush>,
-    /// The connections that have to be closed.
-    pub closed: Vec<u64>,
-    pub messages: Vec<(NodeId, PeerMessage)>,
-    /// The named connections that other members have reported.
-    pub lists: Vec<(NodeId, Arc<ClientList>)>,
+    pub remote: Remote,
+    pub outbox: Outbox,
 }
 
 impl Clients {
@@ -70,8 +55,10 @@ impl Clients {
                     self.tell(ticket, Outcome::Reply(error), applied);
                 }
                 Output::Ended(ticket, outcome, applied) => self.tell(ticket, outcome, applied),
-                Output::Message(to, message) => self.messages.push((to, *message)),
-                Output::FormerMember(node, address) => self.peers.note_former_member(node, address),
+                Output::Message(to, message) => self.outbox.messages.push((to, *message)),
+                Output::FormerMember(node, address) => {
+                    self.remote.peers.note_former_member(node, address)
+                }
                 // A node that has forwarded a request sends it to the next leader itself.
                 Output::Returned(pending) if is_from_peer(pending.ticket) => {
                     self.reply(group, pending.ticket, no_leader());
@@ -81,7 +68,7 @@ impl Clients {
                     self.unsettled.note_unknown(ticket, &batch, Whereabouts::Appended(entry));
                 }
                 Output::SteppedDown => {
-                    self.stored_replies = StoredReplies::default();
+                    self.remote.stored_replies = StoredReplies::default();
                     self.waiter_order.clear();
                     self.refuse_waiting(group, is_from_peer, &no_leader());
                 }
@@ -116,61 +103,13 @@ impl Clients {
         self.connections.queue(pending, Some(Wait::NoLeader));
     }
 
-    /// Tells a node the outcome of its requests, as far as that is known yet. Only the leader of
-    /// their term can have a record of each one that has arrived.
-    pub fn answer_inquiry(
-        &mut self,
-        group: &Group,
-        now: Time,
-        from: NodeId,
-        relay: Option<NodeId>,
-        inquiry: &Inquiry,
-    ) {
-        if !group.serves_as_leader(inquiry.term) || !group.raft().membership().contains(from) {
-            return;
-        }
-        self.received.redirect(from, relay, inquiry);
-        let refusal = LeaderReply { reply: no_leader(), applied: group.applied() };
-        for (id, answer) in self.stored_replies.answer(from, inquiry, &refusal) {
-            let reply = PeerMessage::ForwardReply { id, answer };
-            self.messages.push(relay::address(from, relay, reply));
-        }
-        if !group.fsm().format().has(Feature::CommitNotices) {
-            return;
-        }
-        for ticket in group.committed_writes_due_by(now + NOTICE_SPAN) {
-            if let Some(id) = self.received.id_in(ticket, from, inquiry) {
-                let answer = LeaderReply { reply: COMMIT_NOTICE, applied: group.applied() };
-                let notice = PeerMessage::ForwardReply { id, answer };
-                self.messages.push(relay::address(from, relay, notice));
-            }
-        }
-    }
-
-    /// Passes a forwarded request, an inquiry or a reply on, as a relay.
-    pub fn pass_on(&mut self, group: &Group, from: NodeId, to: NodeId, inner: Box<PeerMessage>) {
-        let raft = group.raft();
-        if to == raft.id() || !(raft.membership().contains(to) || raft.leader() == Some(to)) {
-            return;
-        }
-        // A second copy could reach a later process of the leader. That one would refuse it, and so
-        // claim that it had no effect.
-        let is_new = match &*inner {
-            PeerMessage::Forward(forward) => self.received.note_if_new(from, Some(to), forward),
-            _ => true,
-        };
-        if is_new {
-            self.messages.push((to, PeerMessage::PassedOn(from, inner)));
-        }
-    }
-
     pub fn reply(&mut self, group: &Group, ticket: Ticket, reply: Reply) {
         self.tell(ticket, Outcome::Reply(reply), group.applied());
     }
 
     /// Tells a client the outcome of its request, which ended when this entry was `applied`.
     pub fn tell(&mut self, ticket: Ticket, outcome: Outcome, applied: EntryId) {
-        let error = |kind, reason| Reply::Error(kind, self.peers.with_cause(reason));
+        let error = |kind, reason| Reply::Error(kind, self.remote.peers.with_cause(reason));
         let reply = match outcome {
             Outcome::Reply(reply) => reply,
             Outcome::Unknown => error(ErrorKind::Unknown, OUTCOME_UNKNOWN),
@@ -201,12 +140,12 @@ impl Clients {
             }
             _ if self.waiters.has(ticket) => {
                 if let Some(reply) = self.waiters.on_reply(ticket.connection, reply, applied) {
-                    self.replies.push((ticket, reply));
+                    self.outbox.replies.push((ticket, reply));
                 }
             }
             _ => {
                 self.watches.on_reply(ticket, &reply, applied.index);
-                self.replies.push((ticket, reply));
+                self.outbox.replies.push((ticket, reply));
             }
         }
     }
@@ -215,11 +154,7 @@ impl Clients {
         if !Cutoff::is_caused_by(&reply) {
             self.connections.note_progress(ticket);
         }
-        let Some(sender) = self.received.remove(ticket) else { return };
-        let answer = LeaderReply { reply, applied };
-        self.stored_replies.note_reply(sender, &answer);
-        let Sender { node, id, relay, .. } = sender;
-        self.messages.push(relay::address(node, relay, PeerMessage::ForwardReply { id, answer }));
+        self.remote.reply(ticket, LeaderReply { reply, applied }, &mut self.outbox);
     }
 }
 
@@ -230,9 +165,4 @@ fn is_from_peer(ticket: Ticket) -> bool {
 /// Whether a reply exceeds what the other nodes accept.
 fn is_too_large_to_forward(group: &Group, reply: &Reply) -> bool {
     reply.size_bytes() > max_answer_bytes(group.fsm().format())
-}
-
-/// The error for a request that had no effect, and that another leader can execute.
-pub fn no_leader() -> Reply {
-    Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned())
 }

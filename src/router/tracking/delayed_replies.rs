@@ -36,7 +36,7 @@ impl DelayedReplies {
             |delayed: &mut Delayed| delayed.answer.applied <= applied || delayed.until <= now;
         while let Some(Delayed { ticket, answer, .. }) = self.0.pop_front_if(is_due) {
             if answer.applied > applied {
-                clients.pushes.extend(clients.trackers.invalidate_unseen(ticket));
+                clients.outbox.pushes.extend(clients.trackers.invalidate_unseen(ticket));
             }
             clients.tell(ticket, Outcome::Reply(answer.reply), answer.applied);
         }

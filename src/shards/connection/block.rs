@@ -4,7 +4,7 @@ use crate::group::Ticket;
 use crate::group::requests::pending::PendingRequest;
 use crate::raft::Time;
 use crate::request::Request;
-use crate::shards::task::with_call;
+use crate::shards::task::run_call;
 use crate::types::Unblock;
 
 /// A blocking command, which is always the last request of its connection.
@@ -26,6 +26,6 @@ impl Block {
             return None;
         }
         let shortened = call.with_timeout(self.ends_at.max(now).since(now))?;
-        Some(with_call(&pending.request, shortened))
+        Some(run_call(shortened))
     }
 }

@@ -8,25 +8,18 @@
 //! The dry run of a batch that tests versions, flushes, or reads keys that it doesn't name waits
 //! until the whole log is applied. The speculative state predicts only the values of named keys.
 
-use super::{Running, Scripts, time_limit};
+use super::running::{DryRunState, Running, Speculation, time_limit};
 use crate::fsm::costs::forecast::{Basis, Cost};
-use crate::fsm::costs::preview::Delay;
-use crate::fsm::costs::preview::dry_run::{self, DryRun};
+use crate::fsm::speculative::preview::Delay;
+use crate::fsm::speculative::preview::dry_run::{self, DryRun};
 use crate::group::core::Core;
+use crate::group::requests::pending::Stage;
 use crate::group::requests::ticket::Ticket;
 use crate::group::time::log_clock::Now;
 use crate::request::{Batch, Reply, SessionStamp};
 
 /// Dry runs get the work of this many turns in one turn, which takes about as long as scripts get.
 const TURNS_OF_WORK: usize = 8;
-
-/// The state of a dry run.
-pub(super) struct DryRunState {
-    run: DryRun,
-    /// The cost by the estimate, which is the result if the dry run takes too long.
-    estimate: Cost,
-    has_begun: bool,
-}
 
 /// The result of a dry run.
 pub enum Tried {
@@ -40,23 +33,20 @@ pub enum Tried {
     TooLarge,
 }
 
-impl Scripts {
-    /// Holds back other writes for the dry run of a batch. [`Self::may_begin`] has to allow that.
+impl Speculation {
+    /// Holds back other writes for the dry run of a batch.
     pub fn begin_dry_run(
         &mut self,
         core: &mut Core,
         ticket: Ticket,
         batch: &Batch,
         estimate: Cost,
-    ) {
+    ) -> Stage {
+        self.check_turn()?;
         let estimate = Cost { basis: Basis::Final, ..estimate };
-        let dry_run = DryRunState { run: DryRun::of(batch), estimate, has_begun: false };
-        self.begin(core, Running { dry_run: Some(dry_run), ..Running::new(ticket) });
-    }
-
-    /// Whether the running batch is a dry run.
-    pub fn is_trying(&self) -> bool {
-        self.running.as_ref().is_some_and(|running| running.dry_run.is_some())
+        let state = DryRunState { run: DryRun::of(batch), estimate, stamp_ms: None };
+        self.begin(core, ticket, Running::DryRun(state));
+        Ok(())
     }
 
     /// Continues the dry run of a batch. Returns `None` if it needs another turn.
@@ -67,39 +57,40 @@ impl Scripts {
         batch: &Batch,
         session: Option<SessionStamp>,
     ) -> Option<Tried> {
-        let Self { running, preview, .. } = self;
-        let Running { dry_run, ran_at, spent, stamp_ms, .. } = running.as_mut()?;
-        let dry_run = dry_run.as_mut()?;
-        self.was_continued = true;
-        if let Some(at) = ran_at.take() {
-            *spent += now.time.since(at);
-        }
-        if !dry_run.has_begun {
+        let Self { running: Some(Running::DryRun(dry_run)), stopwatch, turn, preview, .. } = self
+        else {
+            unreachable!("the dry run has begun")
+        };
+        turn.was_continued = true;
+        stopwatch.resume(now.time);
+        if dry_run.stamp_ms.is_none() {
             preview.release(&core.fsm);
-            *stamp_ms = preview.begin(&core.fsm, core.log_time_ms(now))?;
-            dry_run.has_begun = true;
+            dry_run.stamp_ms = preview.begin(&core.fsm, core.log_time_ms(now));
         }
+        let stamp_ms = dry_run.stamp_ms?;
+
         // A retry would run on its own effects, and could be refused although it has succeeded. Its
         // first attempt may be pending, but the dry run waits for that because it has the same keys.
         let is_retry = session.is_some_and(|stamp| core.fsm.is_retry(stamp));
         if is_retry || dry_run::is_skipped(&core.fsm, batch) {
             return Some(Tried::Skipped);
         }
-        if *spent >= time_limit(core) || !DryRun::is_possible(batch) {
+        if stopwatch.spent >= time_limit(core) || !DryRun::is_possible(batch) {
             return Some(Tried::GivenUp(dry_run.estimate));
         }
+
         let turn_bytes = core.config.applied_bytes_per_turn;
         let reply = loop {
-            if self.has_tried_enough {
-                *ran_at = Some(now.time);
-                self.wants_turn = true;
+            if turn.has_tried_enough {
+                stopwatch.ran_at = Some(now.time);
+                turn.wants_next = true;
                 return None;
             }
             let work_before = preview.changes.work_bytes + preview.changes.opening_bytes;
             let result = preview.dry_run(&core.fsm, &mut dry_run.run, turn_bytes);
-            self.tried_bytes +=
+            turn.tried_bytes +=
                 preview.changes.work_bytes + preview.changes.opening_bytes - work_before;
-            self.has_tried_enough = self.tried_bytes >= turn_bytes.saturating_mul(TURNS_OF_WORK);
+            turn.has_tried_enough = turn.tried_bytes >= turn_bytes.saturating_mul(TURNS_OF_WORK);
             match result {
                 Ok(reply) => break reply,
                 // The result of the last command may be larger, because nothing follows it.
@@ -108,20 +99,21 @@ impl Scripts {
                 }
                 Err(Delay::Pause) => {}
                 Err(Delay::Wait) => {
-                    *ran_at = self.is_worker_busy.then_some(now.time);
+                    stopwatch.ran_at = self.is_worker_busy.then_some(now.time);
                     return None;
                 }
                 Err(Delay::Job(job)) => {
                     self.job = Some(job);
-                    *ran_at = Some(now.time);
+                    stopwatch.ran_at = Some(now.time);
                     return None;
                 }
             }
         };
+
         if !preview.is_reliable(&core.fsm, &dry_run.run, core.raft.last().index.0 + 1) {
             return Some(Tried::GivenUp(dry_run.estimate));
         }
         let cost = preview.changes.cost(dry_run.estimate.reserve);
-        Some(Tried::Measured { cost, reply, stamp_ms: *stamp_ms })
+        Some(Tried::Measured { cost, reply, stamp_ms })
     }
 }

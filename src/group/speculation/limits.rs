@@ -1,7 +1,7 @@
 //! The checks that stop a script: on each command that it calls, and on the sum of its changes.
 
-use crate::fsm::costs::preview::Preview;
 use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out};
+use crate::fsm::speculative::preview::Preview;
 use crate::group::core::Core;
 use crate::group::members::upgrade::explain_format;
 use crate::lua::Stop;

@@ -15,7 +15,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::limits::check_commands;
-use super::{Scripts, place_of, setting_of, slice_of};
+use super::running::{Speculation, slice_of};
+use super::scripts::{place_of, setting_of};
 use crate::group::core::Core;
 use crate::group::requests::pending::PendingRequest;
 use crate::group::time::log_clock::Now;
@@ -33,22 +34,14 @@ const COLD_FACTOR: u32 = 5;
 /// to the leader.
 const PAUSE_AFTER_STOP: Duration = Duration::from_secs(1);
 
-/// What a follower remembers of its earlier scripts.
-#[derive(Debug, Default)]
-pub(super) struct Attempts {
-    /// Whether the last script has run to its end, and so has left a Lua state.
-    is_warm: bool,
-    paused_until: Time,
-}
-
-impl Scripts {
+impl Speculation {
     /// Whether a batch is a single read-only script, and this node would try it now.
     pub fn may_run_at_follower(&self, core: &Core, now: Time, batch: &Batch) -> bool {
         let [Command::Call(call)] = &batch.commands[..] else { return false };
         call.definition().has(Flags::READ_ONLY)
             && batch.guards.is_empty()
             && !core.leads
-            && !self.is_running()
+            && core.log_holder.is_none()
             && now >= self.attempts.paused_until
     }
 

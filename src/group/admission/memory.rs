@@ -1,9 +1,7 @@
-//! Admission: whether a write may enter the log now, has to wait, or is refused.
+//! Whether there is room for a write: in memory, in the leader's backlog, and on the disks.
 //!
-//! The leader decides this before the log, because applying an entry never fails: all nodes have to
-//! get the same result, and the reply of a script is already in its entry. It checks the [`Cost`]
-//! of the write together with its [backlog](super::backlog). A write waits only for what will
-//! happen without it: entries are applied, keys expire, or keys are evicted.
+//! The leader checks the [`Cost`] of the write together with its backlog. A write waits only for
+//! what will happen without it: entries are applied, keys expire, or keys are evicted.
 //!
 //! The memory of a victim counts as free only when its eviction is applied, because a victim that
 //! is written meanwhile stays.
@@ -15,9 +13,9 @@
 //! | A write whose bound doesn't fit gets a dry run. | Its true growth is then known. |
 //! | Behind a write that waits for memory, all writes that add data wait too. | They would take the memory that is freed for it. |
 
-use super::victims;
 use crate::fsm::Growth;
 use crate::fsm::costs::forecast::{Basis, Cost, Reserve};
+use crate::group::capacity::victims;
 use crate::group::core::Core;
 use crate::group::requests::pending::NO_LEADER;
 use crate::group::time::log_clock::Now;

@@ -1,9 +1,8 @@
 //! What a script or a dry run has done to the speculative state ([`super::preview`]), and the
 //! commands for its entry.
 
-use super::forecast::{Basis, Cost, Reserve};
-use super::growth::Growth;
 use crate::format::{Feature, Format};
+use crate::fsm::costs::forecast::{Basis, Cost, Growth, Reserve};
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::request::many::Packer;
 use crate::request::{Answer, Batch, Command, Key, Reply, Verb};

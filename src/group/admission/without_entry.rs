@@ -27,13 +27,12 @@
 
 use std::time::Duration;
 
-use super::pending::{PendingRequest, Shortcut, Wait};
-use super::prepare::ScriptReply;
 use crate::acl::Calls;
 use crate::fsm::costs::growth::growth_bytes;
 use crate::fsm::without_effect::always_has_effect;
 use crate::group::capacity::victims;
 use crate::group::group::Group;
+use crate::group::requests::pending::{KeptReply, NotTaken, PendingRequest, Shortcut, Stage, Wait};
 use crate::group::time::log_clock::Now;
 use crate::raft::{ReadId, Time};
 use crate::request::{Batch, Reply, Request};
@@ -41,15 +40,9 @@ use crate::request::{Batch, Reply, Request};
 /// The longest time for which a write waits to be answered without an entry.
 const LONGEST_WAIT: Duration = Duration::from_millis(100);
 
-/// The next step of a write.
-pub enum Next {
-    /// It ends with this reply.
-    Reply(Reply),
-    /// It waits in the queue.
-    Wait(Wait),
-    /// It is appended to the log, like any other write.
-    Log,
-}
+/// A larger reply of a script doesn't wait in the queue. A connection keeps at most one there, which
+/// then takes no more memory than its output buffer.
+const MAX_KEPT_BYTES: usize = 16 << 10;
 
 impl Group {
     /// Returns the shortcut for a request of an own client that has just arrived, if it can have one.
@@ -75,34 +68,34 @@ impl Group {
     }
 
     /// Decides on a write that is next in its connection, and that this node could propose or forward.
+    /// It passes this stage if it needs an entry.
+    ///
     /// `awaits_forward` tells whether a forwarded write up to an id is still unsettled.
     pub(super) fn try_shortcut(
         &mut self,
         now: Now,
         pending: &mut PendingRequest,
         awaits_forward: impl FnOnce(u64) -> bool,
-    ) -> Next {
+    ) -> Stage {
         let PendingRequest {
             request: Request::Run { batch, .. }, shortcut: Some(shortcut), ..
         } = &*pending
         else {
-            return Next::Log;
+            return Ok(());
         };
         if shortcut.kept.is_some() {
             return self.release_kept_reply(now, pending);
         }
         // A script keeps its shortcut, because only running it shows whether it changes anything.
         if batch.has_script() && self.core.leads {
-            return Next::Log;
+            return Ok(());
         }
-        let next = match self.may_answer(now, pending, batch) {
-            true => self.answer_or_wait(now, pending, batch, shortcut, awaits_forward),
-            false => Next::Log,
-        };
-        if matches!(next, Next::Log) {
-            pending.shortcut = None;
+
+        if self.may_answer(now, pending, batch) {
+            self.answer_or_wait(now, pending, batch, shortcut, awaits_forward)?;
         }
-        next
+        pending.shortcut = None;
+        Ok(())
     }
 
     /// Decides on a batch that seems to change nothing.
@@ -113,34 +106,35 @@ impl Group {
         batch: &Batch,
         shortcut: &Shortcut,
         awaits_forward: impl FnOnce(u64) -> bool,
-    ) -> Next {
+    ) -> Stage {
         // After a longer wait, as through an election, an earlier write may have been sent again
         // under an id that the shortcut doesn't know.
         let is_late = now.time >= shortcut.until;
         if is_late {
-            return Next::Log;
+            return Ok(());
         }
+
         let follows_unsettled =
             self.core.applied < shortcut.last_appended || awaits_forward(shortcut.last_forward);
         let is_current =
             self.is_confirmed(shortcut.read_id) || self.core.raft.can_serve_reads(now.time);
-        let is_due = is_current && !follows_unsettled;
-        let lacks_time = is_due && batch.has_script() && !self.scripts.may_begin();
-        if is_due && !lacks_time {
-            return self.reply_without_effect(now, pending, batch).map_or(Next::Log, Next::Reply);
+        if is_current && !follows_unsettled {
+            if batch.has_script() {
+                self.speculation.check_turn()?;
+            }
+            let reply = self.reply_without_effect(now, pending, batch);
+            return reply.map_or(Ok(()), |reply| Err(NotTaken::Answered(reply)));
         }
-        if lacks_time {
-            return Next::Wait(Wait::Script);
-        }
+
         // Both waits run side by side, so that the write needs no second round trip.
         if !is_current {
             self.ask_for_read_index(shortcut.read_id);
         }
         if follows_unsettled {
             self.poll_commit_index();
-            return Next::Wait(Wait::EarlierWrites);
+            return Err(Wait::EarlierWrites.into());
         }
-        Next::Wait(Wait::ReadIndex)
+        Err(Wait::ReadIndex.into())
     }
 
     /// Makes a follower learn of commits before the next heartbeat, with one question at a time.
@@ -150,51 +144,55 @@ impl Group {
         }
     }
 
-    /// Says what may become of the reply to a batch, if its scripts turn out to change nothing.
-    pub(super) fn script_reply(&self, now: Now, pending: &PendingRequest) -> ScriptReply {
-        match &pending.shortcut {
-            Some(shortcut) if self.is_next_in_queue(pending) => {
-                // The speculative state contains all entries of the log, so they needn't be
-                // applied.
-                if self.is_confirmed(shortcut.read_id) || self.core.raft.has_read_lease(now.time) {
-                    ScriptReply::IsDue
-                } else {
-                    ScriptReply::MustWait
-                }
-            }
-            _ => ScriptReply::NeedsEntry,
+    /// Answers a batch whose scripts have changed nothing, or keeps its reply until this node has
+    /// confirmed that it leads. Hands the reply back if it needs an entry.
+    pub(super) fn try_shortcut_after_scripts(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+        reply: Reply,
+    ) -> Stage<Reply> {
+        let is_next = self.is_next_in_queue(pending);
+        let Some(shortcut) = pending.shortcut.as_mut().filter(|_| is_next) else {
+            return Ok(reply);
+        };
+        // The speculative state contains all entries of the log, so they needn't be applied.
+        let is_due = self.is_confirmed(shortcut.read_id) || self.core.raft.has_read_lease(now.time);
+        if !is_due && reply.size_bytes() > MAX_KEPT_BYTES {
+            return Ok(reply);
         }
+
+        self.speculation.finish_without_effect(&mut self.core);
+        if is_due {
+            return Err(NotTaken::Answered(reply));
+        }
+        shortcut.kept = Some(KeptReply { reply, term: self.core.raft.term() });
+        self.ask_for_read_index(shortcut.read_id);
+        Err(Wait::ReadIndex.into())
     }
 
-    /// Asks for the read index of a write whose scripts have just run, if it keeps their reply.
-    pub(super) fn confirm_kept_reply(&mut self, pending: &PendingRequest) {
-        if let Some(&Shortcut { read_id, kept: Some(_), .. }) = pending.shortcut.as_deref() {
-            self.ask_for_read_index(read_id);
-        }
-    }
-
-    fn release_kept_reply(&mut self, now: Now, pending: &mut PendingRequest) -> Next {
+    fn release_kept_reply(&mut self, now: Now, pending: &mut PendingRequest) -> Stage {
         let mut shortcut = pending.shortcut.take().expect("the caller has found a kept reply");
         let kept = shortcut.kept.take().expect("the caller has found a kept reply");
         // A later leader's read index may include entries that the script hasn't seen.
         let is_valid = self.core.leads && self.core.raft.term() == kept.term;
         if is_valid && self.is_confirmed(shortcut.read_id) {
-            return Next::Reply(kept.reply);
+            return Err(NotTaken::Answered(kept.reply));
         }
         if is_valid && now.time < shortcut.until {
             self.ask_for_read_index(shortcut.read_id);
             shortcut.kept = Some(kept);
             pending.shortcut = Some(shortcut);
-            return Next::Wait(Wait::ReadIndex);
+            return Err(Wait::ReadIndex.into());
         }
-        Next::Log
+        Ok(())
     }
 
     /// Whether a batch seems to change nothing, and this node may answer it from its applied state.
     fn may_answer(&self, now: Now, pending: &PendingRequest, batch: &Batch) -> bool {
         let core = &self.core;
         let seems_without_effect = || match batch.has_script() {
-            true => self.scripts.may_run_at_follower(core, now.time, batch),
+            true => self.speculation.may_run_at_follower(core, now.time, batch),
             false => core.fsm.seems_without_effect(batch),
         };
         self.is_next_in_queue(pending)
@@ -228,7 +226,7 @@ impl Group {
         pending: &PendingRequest,
         batch: &Batch,
     ) -> Option<Reply> {
-        let Self { core, queues, scripts, .. } = self;
+        let Self { core, queues, speculation, .. } = self;
         let growth_bytes = if batch.has_script() { 0 } else { growth_bytes(batch) };
         let has_memory = growth_bytes == 0
             || victims::can_evict(core)
@@ -240,7 +238,7 @@ impl Group {
         let leader_time_ms = if core.leads { 0 } else { core.clock.leader_log_time.1 };
         let until_ms = core.log_time_ms(now).max(leader_time_ms);
         if batch.has_script() {
-            return scripts.run_at_follower(core, now, pending, batch, until_ms);
+            return speculation.run_at_follower(core, now, pending, batch, until_ms);
         }
         let short_rows = core.config.short_rows();
         let reply = queues.long_calls.try_write(&core.fsm, batch, until_ms, short_rows)?;

@@ -10,15 +10,14 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::growth::growth_of;
+use super::strings::growth_of;
 use crate::fsm::data::item::Item;
 use crate::fsm::entries::command::{Action, Proposal};
 use crate::fsm::execution::view::View;
 use crate::fsm::state::Fsm;
 use crate::request::command::offsets_between;
 use crate::request::{Access, Batch, Call, Command, Key, Many, Verb};
-use crate::types::Args;
-use crate::types::Content;
+use crate::types::{Args, Content};
 
 /// The size that stands for a reply that would take too long to measure. Sums of it can't overflow.
 const HUGE_BYTES: usize = 64 << 20;

@@ -1,0 +1,72 @@
+//! The checks that a request passes once, when it arrives.
+
+use crate::acl::Users;
+use crate::group::capacity::victims;
+use crate::group::core::Core;
+use crate::group::group::Group;
+use crate::group::requests::pending::{TOO_MANY_PENDING, is_retryable};
+use crate::request::{ErrorKind, Request};
+
+/// With less room for keys, eviction may fail to make room for several small writes at once.
+const LEAST_EVICTABLE_BYTES: u64 = 8 << 20;
+
+impl Group {
+    /// Checks a new request. Returns an error if it is invalid, or if this node can't handle it at
+    /// the moment. The number and the bytes of the requests in the router count for the limits.
+    /// A join request may start a probe already here.
+    pub(crate) fn admit(
+        &mut self,
+        request: &Request,
+        (count, bytes): (usize, usize),
+    ) -> Result<(), (ErrorKind, String)> {
+        if let Some(fault) = &self.core.fault {
+            return Err((ErrorKind::NotServing, fault.clone()));
+        }
+        if self.refuses_writes() && !is_retryable(request) {
+            let reason = "this node is stopping, not applied: use another node";
+            return Err((ErrorKind::NoLeader, reason.to_owned()));
+        }
+        let is_full = count + self.pending_requests() >= self.core.config.max_pending_requests
+            || bytes + self.queues.reads.bytes() >= self.core.config.max_pending_bytes;
+        if is_full || self.tasks.is_too_many(request) {
+            let reason = TOO_MANY_PENDING;
+            return Err((ErrorKind::Busy, reason.to_owned()));
+        }
+        match request {
+            Request::Run { batch, .. } => {
+                self.core.fsm.check(batch).map_err(|reason| (ErrorKind::Invalid, reason))
+            }
+            Request::Secure(change) => {
+                Users::check_size(change).map_err(|reason| (ErrorKind::Invalid, reason))
+            }
+            Request::Leave { name } | Request::Replace { old: name, .. } if name.is_empty() => {
+                Err((ErrorKind::Invalid, "the name of the member to remove is missing".to_owned()))
+            }
+            Request::Promote { name } if name.is_empty() => {
+                Err((ErrorKind::Invalid, "the name of the member to promote is missing".to_owned()))
+            }
+            Request::Found { .. } => {
+                let reason = "this node isn't waiting to bootstrap a cluster: name a node that is";
+                Err((ErrorKind::Refused, reason.to_owned()))
+            }
+            // Without a leader, a join request may come from a member whose address has changed.
+            // This node then connects to the new address at once, because electing a leader may
+            // take that member's vote.
+            Request::Join { peer_address, .. } if self.core.raft.leader().is_none() => {
+                self.core.probe(peer_address.clone(), None);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether no small write will be refused for lack of memory, whatever is pending. That is so far
+    /// below the limit, and in a cache that can evict any key.
+    pub(crate) fn has_memory_for_small_writes(&self) -> bool {
+        let Core { fsm, config, .. } = &self.core;
+        let can_always_evict = victims::is_allowed(&self.core)
+            && !config.memory.eviction.is_volatile()
+            && fsm.sessions_bytes() + LEAST_EVICTABLE_BYTES <= config.memory.bytes;
+        can_always_evict || fsm.fits(2 * config.max_pending_bytes as u64, 0, config.memory.bytes)
+    }
+}

@@ -1,0 +1,28 @@
+//! Admission: whether a request can proceed now, and whether a write may enter the log.
+//!
+//! The leader decides this before the log, because applying an entry never fails: all nodes have to
+//! get the same result, and the reply of a script is already in its entry.
+//!
+//! [`offer`] lists the stages. Each either passes the request on, or says why it is
+//! [not taken](super::requests::pending::NotTaken). A request that has to wait stays in the router's
+//! queue, where it has had no effect, and passes all stages again in the next turn.
+//!
+//! | file | job |
+//! |---|---|
+//! | `arrival` | refuses a new request that is invalid, or for which the node has no room |
+//! | `route` | finds the node that executes a request |
+//! | `without_entry` | answers a write that changes nothing |
+//! | `prepare` | admits a write by its estimate, or after its scripts or its dry run |
+//! | `estimate`, `transactions` | the cost of a write, and whether a transaction may exceed a limit |
+//! | `memory` | compares a cost with the memory, the backlog and the disks |
+//! | `propose` | appends an admitted write to the log, or starts another request |
+
+mod arrival;
+mod estimate;
+pub(super) mod memory;
+pub(crate) mod offer;
+mod prepare;
+mod propose;
+pub(crate) mod route;
+mod transactions;
+mod without_entry;

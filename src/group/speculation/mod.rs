@@ -1,0 +1,22 @@
+//! Runs a batch before it is in the log: its scripts, or a dry run.
+//!
+//! The batch runs at one stamp on the [speculative state](crate::fsm::speculative), which has the
+//! keys as they will be once the whole log is applied. Meanwhile its request is the *log holder*: no
+//! other command is proposed, so its entry is applied to exactly the state that the batch saw.
+//!
+//! While a batch takes several turns, its request and all other writes wait in the router's queue. If
+//! the request leaves the queue in another way, as at its deadline, the batch ends without effect.
+//!
+//! | file | job |
+//! |---|---|
+//! | `running` | the state: begins and ends the running batch, and limits its share of a turn |
+//! | `scripts` | runs the scripts of a batch, and makes an entry of their effects |
+//! | `dry_run` | measures a batch without scripts |
+//! | `at_follower` | runs a read-only script on a follower's applied state |
+//! | `limits` | the checks that stop a script |
+
+mod at_follower;
+pub(super) mod dry_run;
+mod limits;
+pub(super) mod running;
+pub(super) mod scripts;

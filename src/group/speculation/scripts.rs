@@ -1,0 +1,276 @@
+//! Runs a batch with scripts at the end of the leader's log, and makes an entry of its effects.
+//!
+//! A batch that only reads gets an entry too if it may have seen uncommitted writes; otherwise it is
+//! answered without one.
+//!
+//! A script pauses after 4 ms, so that the node serves heartbeats and reads. Its entry holds SPOP
+//! itself, and a seed. Each random choice that changes a set advances the seed, so the script and
+//! the entry choose alike, although the entry lacks the commands without effect. Long sequences of
+//! deletes are packed into lists. A script whose source nears its eviction renews it in its own
+//! entry.
+
+use std::hash::BuildHasher;
+use std::rc::Rc;
+
+use foldhash::quality::FixedState;
+
+use super::limits::{OUT_OF_MEMORY, check_changes, check_commands};
+use super::running::{Running, ScriptState, Speculation, slice_of, time_limit};
+use crate::acl::Calls;
+use crate::format::Feature;
+use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
+use crate::fsm::costs::growth::argument_bytes;
+use crate::fsm::speculative::preview::{Delay, Preview};
+use crate::fsm::{Action, Proposal, to_wall_ms};
+use crate::group::admission::memory::check_log;
+use crate::group::core::Core;
+use crate::group::requests::pending::{NotTaken, PendingRequest, Stage, Wait};
+use crate::group::time::log_clock::Now;
+use crate::lua::Stop;
+use crate::lua::clock::ScriptClock;
+use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
+use crate::request::bytes::encode_reply;
+use crate::request::shards::{ELSEWHERE, Place, elsewhere};
+use crate::request::{Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Request, Value};
+
+impl Speculation {
+    /// Begins a batch with scripts, which holds back other writes. `is_full` says that there is no
+    /// memory for writes that add data.
+    pub fn begin_scripts(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+        is_full: bool,
+    ) -> Stage {
+        self.check_turn()?;
+        check_batch(pending, batch)?;
+        check_log(core, now, argument_bytes(batch))
+            .map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
+        self.open_stack(core, batch)?;
+
+        self.count += 1;
+        let random = FixedState::with_seed(core.raft.seed()).hash_one(self.count);
+        let seed = if core.fsm.format().has(Feature::ScriptSeeds) { random.max(1) } else { 0 };
+        let state = ScriptState { is_full, seed, ..ScriptState::default() };
+        self.begin(core, pending.ticket, Running::Script(state));
+        Ok(())
+    }
+
+    /// Creates the stack at its first use. The error is the reply to the batch that needs it.
+    pub(super) fn open_stack(&mut self, core: &Core, batch: &Batch) -> Result<(), Reply> {
+        if self.stack.is_some() {
+            return Ok(());
+        }
+        let Some(interpreter) = core.config.interpreter else {
+            return Err(Reply::Error(ErrorKind::Invalid, "this node runs no scripts".to_owned()));
+        };
+        let stack = Stack::new(interpreter).map_err(|stop| refusal(batch, stop))?;
+        self.stack.insert(stack).slice.left.set(slice_of(core));
+        Ok(())
+    }
+
+    /// Continues the batch with scripts, and returns its reply. It may need further turns.
+    pub fn continue_scripts(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+    ) -> Stage<Reply> {
+        self.turn.was_continued = true;
+        let reply = self.run(core, now, pending, batch).map_err(|stop| refusal(batch, stop))?;
+        reply.ok_or(NotTaken::Wait(Wait::Script))
+    }
+
+    /// Whether the finished batch has changed nothing, and its reply rests on the applied state alone.
+    pub fn needs_no_entry(&self, batch: &Batch) -> bool {
+        let changes = &self.preview.changes;
+        let rests_on_log = changes.rests_on_log || self.clock.was_read.get();
+        changes.is_empty() && batch.guards.is_empty() && !rests_on_log
+    }
+
+    /// Makes the entry of the finished batch. Returns it with its cost, or the reply if it can't be made.
+    pub fn proposal(
+        &mut self,
+        core: &mut Core,
+        batch: &Batch,
+        reply: &Reply,
+    ) -> Result<(Proposal, Cost), Reply> {
+        let Some(Running::Script(running)) = &self.running else {
+            unreachable!("the batch holds back other writes")
+        };
+        proposal_of(core, &mut self.preview, batch, running, reply).map_err(|it| refusal(batch, it))
+    }
+
+    /// Serves the needs of the stack, until the batch has its reply or has to wait.
+    fn run(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+    ) -> Result<Option<Reply>, Stop> {
+        let Self {
+            running: Some(Running::Script(running)),
+            stack: Some(stack),
+            stopwatch,
+            preview,
+            clock,
+            ..
+        } = self
+        else {
+            unreachable!("the batch is admitted")
+        };
+        let limit = time_limit(core);
+        stopwatch.resume(now.time);
+        stack.slice.read();
+        loop {
+            let is_done = matches!(running.need, Some(Need::Batch(_)));
+            if !is_done && stack.slice.is_over() {
+                stopwatch.spent += slice_of(core);
+                stopwatch.ran_at = Some(now.time + slice_of(core));
+                self.turn.wants_next = true;
+                return Ok(None);
+            }
+            let with = match &mut running.need {
+                None => {
+                    preview.release(&core.fsm);
+                    let Some(stamp_ms) = preview.begin(&core.fsm, core.log_time_ms(now)) else {
+                        return Ok(None);
+                    };
+                    if core.fsm.refuses(batch) {
+                        return Err(Stop(ELSEWHERE.to_owned()));
+                    }
+                    running.place = place_of(core, batch);
+                    running.stamp_ms = stamp_ms;
+                    preview.seed = running.seed;
+                    clock.was_read.set(false);
+                    let setting = setting_of(core, pending, stamp_ms, clock);
+                    let setting = Setting { is_full: running.is_full, ..setting };
+                    Resume::Begin(batch.commands.clone(), setting)
+                }
+                // Lua may need further turns to free the script's memory.
+                Some(Need::Turn | Need::Reply(_)) if stopwatch.spent >= limit => {
+                    let text = format!(
+                        "ERR the script ran for more than {limit:?}, not applied: split its work \
+                         into several calls, or raise --request-timeout-ms"
+                    );
+                    Resume::With(Err(Stop(text)))
+                }
+                Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
+                Some(Need::Reply(commands)) => {
+                    check_commands(core, commands, running.place)?;
+                    match preview.run(&core.fsm, commands, core.config.applied_bytes_per_turn) {
+                        Ok(reply) => {
+                            check_changes(core, preview)?;
+                            if !commands.is_write() {
+                                core.evictions.note_use(
+                                    &commands.commands,
+                                    &mut core.fsm,
+                                    now.time,
+                                );
+                            }
+                            Resume::With(Ok(reply))
+                        }
+                        Err(Delay::Pause) => continue,
+                        Err(Delay::Wait) => {
+                            stopwatch.ran_at = self.is_worker_busy.then_some(now.time);
+                            return Ok(None);
+                        }
+                        Err(Delay::Job(job)) => {
+                            self.job = Some(job);
+                            stopwatch.ran_at = Some(now.time);
+                            return Ok(None);
+                        }
+                    }
+                }
+                Some(Need::Batch(result)) => {
+                    let answers = std::mem::replace(result, Ok(Vec::new()))?;
+                    return Ok(Some(Reply::Answers(answers)));
+                }
+            };
+            running.need = Some(stack.resume(with));
+        }
+    }
+}
+
+/// Refuses a batch in which no script can run.
+fn check_batch(pending: &PendingRequest, batch: &Batch) -> Stage {
+    let invalid = |reason| Err(NotTaken::error(ErrorKind::Invalid, reason));
+    if matches!(pending.request, Request::Run { session: Some(_), .. }) {
+        return invalid("a script can't be a write of a session");
+    }
+    // The speculative state doesn't have the versions that the other commands would test and return.
+    if batch.commands.len() > 1 && pending.claim.calls == Calls::Implied {
+        return invalid("a script has to be alone in its batch");
+    }
+    if batch.work() > MAX_PARTS {
+        return invalid("too many keys for a transaction with a script");
+    }
+    Ok(())
+}
+
+/// The only data that the scripts of a batch may use, if there are shards.
+pub(super) fn place_of(core: &Core, batch: &Batch) -> Option<Place> {
+    core.fsm.is_sharded().then(|| Place::of(batch).max(Place::First))
+}
+
+/// The setting of a request's scripts, if they run at this log time and memory isn't full.
+pub(super) fn setting_of(
+    core: &Core,
+    pending: &PendingRequest,
+    stamp_ms: u64,
+    clock: &Rc<ScriptClock>,
+) -> Setting {
+    Setting {
+        users: core.users().clone(),
+        login: pending.claim.login,
+        unix_ms: to_wall_ms(stamp_ms, core.fsm.wall_offset_ms()),
+        clock: Rc::clone(clock),
+        run: (core.raft.id().0, core.config.run.0),
+        format: core.fsm.format(),
+        is_full: false,
+        planted_panic: core.config.planted_panic.as_ref().map(|key| key.name.clone()),
+    }
+}
+
+fn proposal_of(
+    core: &mut Core,
+    Preview { changes, .. }: &mut Preview,
+    original: &Batch,
+    &ScriptState { stamp_ms, seed, .. }: &ScriptState,
+    answers: &Reply,
+) -> Result<(Proposal, Cost), Stop> {
+    let mut reply = Vec::new();
+    encode_reply(&mut reply, answers);
+    let commands = changes.take_commands();
+    let batch = Batch { guards: original.guards.clone(), commands };
+    if batch.size_bytes() + reply.len() > MAX_ENTRY_BYTES {
+        return Err(too_large());
+    }
+    // The growth is known, but later estimates need to know which keys have it.
+    let estimate = core.backlog.forecast.cost(&core.fsm, &batch, Measuring::NEVER);
+    let reserve =
+        if changes.drains() { Reserve::Whole } else { estimate.reserve.max(Reserve::Half) };
+    let uses_random =
+        |command: &Command| matches!(command, Command::Call(it) if it.definition().uses_random);
+    let seed = if batch.commands.iter().any(uses_random) { seed } else { 0 };
+    let action = Action::Scripted { batch, reply: reply.into(), seed };
+    Ok((Proposal { stamp_ms, action }, changes.cost(reserve)))
+}
+
+/// The reply to a batch whose scripts have added more than there is memory for.
+pub fn out_of_memory(batch: &Batch) -> Reply {
+    refusal(batch, Stop(OUT_OF_MEMORY.to_owned()))
+}
+
+/// The reply to a batch that was stopped. A transaction fails as a whole.
+fn refusal(batch: &Batch, Stop(text): Stop) -> Reply {
+    match batch.commands.len() {
+        _ if text == ELSEWHERE => elsewhere(),
+        1 => Reply::Answers(vec![Answer::Value(Value::Error(text))]),
+        _ => Reply::Error(ErrorKind::Refused, text.trim_start_matches("ERR ").to_owned()),
+    }
+}

@@ -1,0 +1,190 @@
+//! Decides what becomes of the next request of a connection. The router's own stages come first,
+//! and then those of the group.
+
+use super::cluster_port::{self, ClusterClients};
+use super::connection::Forwarded;
+use super::connections::Connections;
+use super::timeouts;
+use super::unsettled::Unsettled;
+use crate::group::admission::offer::Caller;
+use crate::group::admission::route::Position;
+use crate::group::requests::pending::{PendingRequest, Stage, Wait, reads_of};
+use crate::group::{Group, Now, Origin, Source, Ticket};
+use crate::raft::Time;
+use crate::request::shards::moved::Moved;
+use crate::request::{Consistency, Request};
+use crate::router::blocking::fairness::WaiterOrder;
+use crate::router::blocking::waiters::Waiters;
+use crate::router::forwarding::forward::Forwarding;
+use crate::router::forwarding::ids::ReceivedForwards;
+use crate::router::forwarding::relay::Path;
+use crate::router::health::readiness::Monitor;
+use crate::router::router::Router;
+
+/// Offers the next request of a connection to the group, unless the router holds it back.
+#[inline]
+pub fn try_request(
+    group: &mut Group,
+    now: Now,
+    pending: &mut PendingRequest,
+    mut view: View,
+) -> Stage {
+    // This node may have lost its disk, so its data may be that of the wrong cluster.
+    if view.is_held {
+        return Err(Wait::Bootstrap.into());
+    }
+    if view.cluster_clients.has(pending.ticket.connection) {
+        redirect(group, now.time, pending, &mut view)?;
+        fall_back_to_stale(group, now.time, pending, &view);
+    }
+    // Without this pause, a request would circle until the next leader is known.
+    if now.time < pending.not_before {
+        return Err(Wait::Retry.into());
+    }
+
+    // A client that reads a key after UNKNOWN has to learn whether its write has taken effect.
+    let source = pending.ticket.source();
+    if source.is_own_client() && view.unsettled.holds_back(&pending.request) {
+        return Err(Wait::UnknownWrite.into());
+    }
+    // A read also waits in the group, and its BUSY has to reach the follower in time too.
+    if source == Source::Peer && reads_of(&pending.request).is_some() {
+        pending.deadline = timeouts::gives_up_at(pending.arrived_at, pending.deadline);
+    }
+
+    group.offer(now, pending, &view.position(), &mut view)
+}
+
+/// Answers a request at the [cluster port](cluster_port) with MOVED, or lets it wait for that. It
+/// passes this stage if this node serves it.
+#[inline(never)]
+fn redirect(group: &Group, now: Time, pending: &mut PendingRequest, view: &mut View) -> Stage {
+    let ticket = pending.ticket;
+    let leader = cluster_port::live_leader(group.raft(), now, view.path);
+    let leads = group.raft().leader() == Some(group.raft().id());
+    let since = if leads { pending.arrived_at } else { now };
+    let recent = view.cluster_clients.redirection_at(since, ticket.connection);
+    if leader.is_none() && recent.is_none() {
+        return Ok(());
+    }
+    // A blocked client keeps its place among the waiters.
+    if view.waiters.is_queued(ticket) {
+        return Ok(());
+    }
+    let Some(slot) = cluster_port::slot_to_redirect(pending) else { return Ok(()) };
+
+    let of_leader = leader.and_then(|leader| cluster_port::address_of(group, leader));
+    let address = match recent {
+        // The former leader would send the client back here. So it repeats the request at this node,
+        // once the requests that were on their way have arrived.
+        Some(last) if leads && now < last.until => {
+            pending.not_before = last.until;
+            return Err(Wait::Redirection.into());
+        }
+        Some(_) if leads => cluster_port::address_of(group, group.raft().id()),
+        _ => of_leader.clone().or(recent.map(|last| last.address.clone())),
+    };
+    let Some(address) = &address else { return Ok(()) };
+
+    // An earlier write may still end with an unknown outcome, and then this request must not be
+    // repeated. Or it may come back, and then it has to be redirected first.
+    if view.forwarded.count > 0 {
+        return Err(Wait::OwnForwards.into());
+    }
+    if group.has_pending_write(ticket.connection) {
+        return Err(Wait::OwnWrite.into());
+    }
+    // The leader doesn't know that a write of this key may still be on its way.
+    if view.unsettled.holds_back(&pending.request) {
+        return Err(Wait::UnknownWrite.into());
+    }
+
+    if let Some(address) = of_leader {
+        view.cluster_clients.note_redirection(now, ticket.connection, address);
+    }
+    Err(Moved { slot, address }.reply().into())
+}
+
+/// Lets a read after READONLY accept stale data, once the node has given up on finding a leader.
+fn fall_back_to_stale(group: &Group, now: Time, pending: &mut PendingRequest, view: &View) {
+    // A read replica is often cut off while the cluster continues. Errors make its clients move.
+    let accepts_stale = pending.claim.follows_readonly
+        && view.path.is_none()
+        && view.monitor.has_given_up(now)
+        && !group.raft().membership().is_read_replica(group.raft().id());
+    if accepts_stale && let Request::Run { consistency, .. } = &mut pending.request {
+        *consistency = Consistency::Stale;
+    }
+}
+
+/// The state of the router, as far as it concerns one request.
+pub struct View<'a> {
+    is_held: bool,
+    path: Option<Path>,
+    /// The forwarded requests of its connection.
+    forwarded: Forwarded,
+    forwarding: &'a Forwarding,
+    received: &'a ReceivedForwards,
+    waiter_order: &'a mut WaiterOrder,
+    unsettled: &'a mut Unsettled,
+    cluster_clients: &'a mut ClusterClients,
+    waiters: &'a Waiters,
+    monitor: &'a Monitor,
+}
+
+impl View<'_> {
+    #[inline]
+    fn position(&self) -> Position {
+        let leader = match self.path {
+            Some(path) if self.forwarded.may_follow(path) => Ok(path.leader),
+            Some(_) => Err(Wait::OwnForwards),
+            None => Err(Wait::NoLeader),
+        };
+        Position {
+            leader,
+            is_relayed: self.path.is_some_and(|path| path.relay.is_some()),
+            follows_forward: self.forwarded.count > 0,
+        }
+    }
+}
+
+impl Caller for View<'_> {
+    fn origin(&self, ticket: Ticket) -> Option<Origin> {
+        self.received.origin_of(ticket)
+    }
+
+    fn awaits_forward(&mut self, now: Now, id: u64) -> bool {
+        self.unsettled.has_forward_through(now.time, id)
+            || self.forwarding.sent.has_write_through(id)
+    }
+
+    fn has_older_waiter(&mut self, group: &Group, now: Now, pending: &PendingRequest) -> bool {
+        let node = || self.received.origin_of(pending.ticket).map(|origin| origin.node);
+        self.waiter_order.holds(group, now.time, pending, node)
+    }
+}
+
+impl Router {
+    /// Divides the router into the group, the queues, and the view for a connection's next request.
+    #[inline]
+    pub(super) fn split_for(
+        &mut self,
+        connection: u64,
+        path: Option<Path>,
+    ) -> (&mut Group, &mut Connections, View<'_>) {
+        let clients = &mut self.clients;
+        let view = View {
+            is_held: self.hold.is_some(),
+            path,
+            forwarded: self.forwarding.of(&clients.connections, connection),
+            forwarding: &self.forwarding,
+            received: &clients.remote.received,
+            waiter_order: &mut clients.waiter_order,
+            unsettled: &mut clients.unsettled,
+            cluster_clients: &mut clients.cluster_clients,
+            waiters: &clients.waiters,
+            monitor: &self.monitor,
+        };
+        (&mut self.group, &mut clients.connections, view)
+    }
+}
