@@ -53,10 +53,12 @@ impl Format {
     pub const V4: Self = Self(4);
     /// The format that version 0.5 has added.
     pub const V5: Self = Self(5);
+    /// The format that version 0.6 has added.
+    pub const V6: Self = Self(6);
     /// The lowest valid format.
     pub const OLDEST: Self = Self::V1;
     /// The highest format that this version reads. New clusters start with it.
-    pub const NEWEST: Self = Self::V5;
+    pub const NEWEST: Self = Self::V6;
 
     /// Whether this format has a feature.
     ///
@@ -76,6 +78,7 @@ impl Format {
             Self::V3 => "0.3 or later",
             Self::V4 => "0.4 or later",
             Self::V5 => "0.5 or later",
+            Self::V6 => "0.6 or later",
             _ => "a later version",
         }
     }
@@ -275,6 +278,12 @@ features! {
     SentinelReports = V5,
     /// A member can be a read replica, which stays a learner until an operator promotes it.
     ReadReplicas = V5,
+
+    // Version 0.6 has added these.
+    /// The versions and the session ids of a new cluster count from the time of its first write.
+    SerialBase = V6,
+    /// A script from another shard has a write id, and its entry stores its reply under that id.
+    ScriptWriteIds = V6,
 }
 
 /// The binary that a node runs: its version, and the formats that it reads.

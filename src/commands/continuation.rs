@@ -11,7 +11,7 @@ use super::reply::shape;
 use super::reply::writer::Writer;
 use super::state::State;
 use crate::request::shards::moved::Moved;
-use crate::request::{Consistency, Guard, Reply, Request};
+use crate::request::{Consistency, Reply, Request};
 
 /// Replaces a reply that exceeds the limit. The command has been executed.
 pub const REPLY_TOO_LARGE: &str = "UNKNOWN done, but the reply is too large to send";
@@ -48,18 +48,15 @@ pub fn write(
         }
         (Continuation::Watch(keys), Reply::Answers(answers)) => {
             for (key, answer) in keys.into_iter().zip(answers) {
-                state.watched.push(Guard { key, version: Part::NONE.of(answer).answer.version() });
+                state.watched.add(key, Part::NONE.of(answer).answer.version());
             }
             state.publish_description(node);
             out.ok();
         }
         // The client goes to the other node without an UNWATCH, and may use this connection again later.
         (Continuation::Watch(_), _) if Moved::of(reply).is_some() => shape::write_error(reply, out),
-        (Continuation::Watch(keys), Reply::Error(..)) => {
-            // A client may pipeline WATCH and EXEC without looking at this error. With a
-            // version that no key has, EXEC returns nil.
-            let guard = |key| Guard { key, version: u64::MAX };
-            state.watched.extend(keys.into_iter().map(guard));
+        (Continuation::Watch(_), _) => {
+            state.watched.has_failed = true;
             shape::write_error(reply, out);
         }
         (Continuation::Info(write, None), Reply::Status(status)) => {

@@ -60,6 +60,7 @@ pub mod table;
 mod tests;
 mod transaction;
 mod unknown;
+mod watched;
 
 #[cfg(feature = "server")]
 pub(crate) use connection::clients::client_line;

@@ -216,7 +216,11 @@ impl Session {
         };
         // Each argument may become a command of the state machine, which takes more memory.
         let usual = 2 * self.limits.batch_commands + 16;
-        if count > usual && spec.verb.is_none() && spec.call.is_none() {
+        if count > usual
+            && spec.verb.is_none()
+            && spec.call.is_none()
+            && !transaction::is_watch(spec)
+        {
             return Err(format!("ERR {count} arguments exceed the limit of {usual}").into());
         }
         Ok(spec)
@@ -386,8 +390,7 @@ impl Session {
     /// The memory of the commands that wait, and of the keys that are watched or gathered.
     pub fn buffered_bytes(&self) -> usize {
         let queued = self.state.transaction.as_ref().map_or(0, Transaction::memory_bytes);
-        let watched = self.state.watched.iter();
-        let watched: usize = watched.map(|guard| size_of_val(guard) + guard.key.name.len()).sum();
+        let watched = self.state.watched.memory_bytes();
         let gathered = match self.pending.back().map(|pending| &pending.continuation) {
             Some(Continuation::Then(bytes, _)) => *bytes,
             _ => 0,

@@ -9,10 +9,11 @@ use super::context::node_context::{ClientDescription, NodeContext};
 use super::known_scripts::sources::LoadedSources;
 use super::reply::shape::ReplyShape;
 use super::reply::writer::Dialect;
+use super::watched::Watched;
 use crate::acl::Calls;
 use crate::request::call::pubsub::Topic;
 use crate::request::tracking::Mode;
-use crate::request::{Answer, Command, Consistency, Declaration, Guard, Reply};
+use crate::request::{Answer, Command, Consistency, Declaration, Reply};
 use crate::types::Args;
 pub use crate::types::hidden::scripts::REDIS_VERSION;
 
@@ -147,8 +148,7 @@ pub struct State {
     pub settings: ConnectionSettings,
     pub reply_mode: ReplyMode,
     pub transaction: Option<Transaction>,
-    /// The keys that WATCH has read, with their versions.
-    pub watched: Vec<Guard>,
+    pub watched: Watched,
     pub tracking: Option<Box<Tracking>>,
     /// The number of reads that were announced for tracking.
     pub tracked_reads: u64,
@@ -175,7 +175,7 @@ impl State {
             settings: ConnectionSettings::default(),
             reply_mode: ReplyMode::On,
             transaction: None,
-            watched: Vec::new(),
+            watched: Watched::default(),
             tracking: None,
             tracked_reads: 0,
             subscriptions: BTreeSet::new(),
@@ -202,7 +202,7 @@ impl State {
     pub fn guards_absent_key(&self) -> bool {
         let Some(transaction) = &self.transaction else { return false };
         let is_stale = transaction.previous_settings.consistency == Consistency::Stale;
-        !is_stale && self.watched.iter().any(|guard| guard.version == 0)
+        !is_stale && self.watched.has_absent_key()
     }
 
     /// Whether the client expects only messages, as a subscriber does in RESP2.

@@ -1,5 +1,7 @@
 //! MULTI, WATCH and EXEC, and the queue of a transaction. `exec.rs` writes the replies.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::peek::Part;
@@ -8,7 +10,7 @@ use super::reply::shape::ReplyShape;
 use super::state::{Exec, Queued, State, Transaction};
 use crate::acl::Calls;
 use crate::request::syntax::CommandError;
-use crate::request::{Batch, Category, Command, Guard, Key, MAX_PARTS, MAX_WATCHED_KEYS, Request};
+use crate::request::{Batch, Category, Command, Key, MAX_PARTS, Request, USUAL_WATCHED_KEYS};
 use crate::types::base::limit_errors;
 use crate::types::hidden::import;
 use crate::types::{Args, Flags, commands};
@@ -75,28 +77,43 @@ fn watch(call: &mut Invocation<'_>) -> PlanResult {
     if call.state.is_in_transaction() {
         return Err("ERR WATCH inside MULTI is not allowed".into());
     }
-    let too_many = || Err(format!("ERR more than {MAX_WATCHED_KEYS} keys are watched").into());
-    // Checked first, because each key is compared with all keys before it.
-    if call.len() > 1 + MAX_WATCHED_KEYS {
-        return too_many();
+    let keys = keys_to_watch(call).inspect_err(|_| call.state.watched.has_failed = true)?;
+
+    let mut reads = Vec::from_iter(keys.iter().map(|key| Part::NONE.read(call, key.clone())));
+    let total = call.state.watched.len() + keys.len();
+    if total > USUAL_WATCHED_KEYS.max(keys.len())
+        && let Some(key) = keys.first()
+    {
+        reads.push(Command::Exists(key.clone()));
     }
-    let mut keys = Vec::new();
-    for i in 1..call.len() {
-        // A copy, because a slice would keep the whole input buffer in memory.
-        let (db, name) = (call.state.settings.db, Bytes::copy_from_slice(&call[i]));
-        let key = Key { db, name };
-        let is_watched = |guard: &Guard| guard.key == key;
-        if !keys.contains(&key) && !call.state.watched.iter().any(is_watched) {
-            keys.push(key);
-        }
-        // The keys of earlier WATCH commands count as well.
-        if keys.len() + call.state.watched.len() > MAX_WATCHED_KEYS {
-            return too_many();
-        }
-    }
-    let reads = keys.iter().map(|key| Part::NONE.read(call, key.clone())).collect();
     let request = batch_request(reads, call.state.settings.consistency);
     Ok(Plan::Request((request, Continuation::Watch(keys))))
+}
+
+/// Returns the keys of a WATCH that aren't watched yet, if a transaction has room for them.
+fn keys_to_watch(call: &Invocation<'_>) -> Result<Vec<Key>, CommandError> {
+    let max_bytes = call.limits.request_bytes;
+    let too_many = || {
+        Err(format!(
+            "ERR the watched keys exceed the limit of {MAX_PARTS} keys or {max_bytes} bytes"
+        )
+        .into())
+    };
+    if call.len() > 1 + MAX_PARTS {
+        return too_many();
+    }
+
+    // A slice of a name would keep the whole input buffer in memory.
+    let watched = &call.state.watched;
+    let key_at = |i| Key { db: call.state.settings.db, name: Bytes::copy_from_slice(&call[i]) };
+    let keys =
+        BTreeSet::from_iter((1..call.len()).map(key_at).filter(|key| !watched.contains(key)));
+
+    let name_bytes: usize = keys.iter().map(|key| key.name.len()).sum();
+    if watched.len() + keys.len() > MAX_PARTS || watched.name_bytes() + name_bytes > max_bytes {
+        return too_many();
+    }
+    Ok(keys.into_iter().collect())
 }
 
 fn exec(call: &mut Invocation<'_>) -> PlanResult {
@@ -116,17 +133,22 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
         return Ok(Plan::Pending);
     }
     let transaction = call.state.transaction.take().ok_or("ERR EXEC without MULTI")?;
-    let guards = std::mem::take(&mut call.state.watched);
     let after = std::mem::replace(&mut call.state.settings, transaction.previous_settings);
     let settings = (after != call.state.settings).then_some(after);
     if transaction.failed {
+        call.state.watched.clear();
         return Err("EXECABORT Transaction discarded because of previous errors.".into());
     }
+    if call.state.watched.has_failed {
+        call.state.watched.clear();
+        return call.reply(|out| out.null_array());
+    }
+
     // The group checks the permissions for MULTI and EXEC too.
     let own = COMMANDS.iter().filter(|spec| matches!(spec.name, "multi" | "exec"));
     let calls = own.map(|spec| (&spec.declaration, 0)).chain(transaction.calls);
     call.state.calls = Calls::Many(calls.collect::<Vec<_>>().into());
-    let batch = Batch { guards, commands: transaction.commands };
+    let batch = Batch { guards: call.state.watched.take_guards(), commands: transaction.commands };
     let consistency = call.state.settings.consistency;
     let request = Request::Run { batch, consistency, session: None };
     let exec =
@@ -137,6 +159,11 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
 /// Whether a command is MULTI.
 pub fn is_multi(spec: &Spec) -> bool {
     spec.name == "multi"
+}
+
+/// Whether a command is WATCH.
+pub fn is_watch(spec: &Spec) -> bool {
+    spec.name == "watch"
 }
 
 /// Queues a command. If its arguments are invalid, the error becomes its reply in EXEC, as in
@@ -256,6 +283,8 @@ pub fn reject(state: &mut State, args: &Args, error: CommandError) -> CommandErr
     }
     if let Some(transaction) = &mut state.transaction {
         transaction.failed = true;
+    } else if args.is(0, "watch") {
+        state.watched.has_failed = true;
     }
     error
 }

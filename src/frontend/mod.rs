@@ -189,6 +189,11 @@ impl<S: Sockets> Frontend<S> {
         self.common().peer_address = address.to_owned();
     }
 
+    /// Sets the time for which the requests of a failed socket may still begin.
+    pub fn set_request_timeout(&mut self, timeout: Duration) {
+        self.common().request_timeout = timeout;
+    }
+
     /// Makes Redis clients at these addresses of the node speak Redis Cluster.
     pub fn set_cluster_addresses(&mut self, addresses: Vec<SocketAddr>) {
         self.common().cluster_addresses = addresses;

@@ -5,6 +5,7 @@ mod closing;
 mod encrypted;
 mod fake;
 mod logins;
+mod outcomes;
 mod outputs;
 mod plain_lines;
 mod serving;

@@ -69,6 +69,8 @@ pub struct Common {
     pub statistics: Statistics,
     /// The command of Redis that a session has found in the request that is being decoded.
     pub decoded_command: Option<&'static str>,
+    /// The time for which the requests of a failed socket may still begin.
+    pub request_timeout: Duration,
     /// The addresses at which clients speak the dialect of Cashe.
     pub cashe_addresses: Vec<SocketAddr>,
     /// The addresses at which they speak Redis Cluster.

@@ -59,18 +59,22 @@ impl Fsm {
                     Some(stamp) => self.run_once(index, batch, *stamp, max_bytes)?,
                 }
             }
-            Action::Scripted { batch, reply, seed } => {
+            Action::Scripted { batch, reply, seed, write_id } => {
                 self.last_work_bytes = 0;
                 if !self.is_applying() {
                     self.unfinished = Some(self.begin_entry(Progress::of_script(*seed)));
                     self.advance_log_time(proposal.stamp_ms);
                 }
-                match self.run(index, batch, None, max_bytes)? {
+                let reply = match self.run(index, batch, None, max_bytes)? {
                     Reply::GuardFailed => Reply::GuardFailed,
                     _ => decode_reply(&mut Reader::new(reply.clone())).unwrap_or_else(|_| {
                         Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned())
                     }),
+                };
+                if let Some(stamp) = write_id {
+                    self.record_script(index, *stamp, &reply);
                 }
+                reply
             }
             Action::Secure { change, .. } => {
                 self.advance_log_time(proposal.stamp_ms);
@@ -106,7 +110,7 @@ impl Fsm {
                 }
                 self.change_shard(change, max_bytes)?
             }
-            // The ids of all sessions are indexes of the first shard.
+            // The ids of all sessions come from the first shard.
             Action::OpenSession(_) if self.standing().is_some_and(|it| !it.is_first()) => {
                 self.advance_log_time(proposal.stamp_ms);
                 elsewhere()
@@ -121,8 +125,9 @@ impl Fsm {
             Action::OpenSession(user) => {
                 self.advance_log_time(proposal.stamp_ms);
                 let limits = &self.limits.sessions;
-                self.sessions.open(index, *user, self.log_time_ms, limits, self.format);
-                Reply::SessionOpened { session: index }
+                let session = self.serial_at(index);
+                self.sessions.open(session, index, *user, self.log_time_ms, limits, self.format);
+                Reply::SessionOpened { session }
             }
         };
         if self.sessions.ended > 0 {
@@ -240,6 +245,7 @@ impl Fsm {
 
     /// Advances log time, and removes some of the keys and sessions that have expired.
     fn advance_log_time(&mut self, stamp_ms: u64) {
+        self.set_base_at_first_write(stamp_ms);
         self.log_time_ms = self.log_time_ms.max(stamp_ms);
         let now_ms = self.log_time_ms.saturating_sub(self.store.grace_ms);
         self.last_expired_count = self.store.remove_due(now_ms, MAX_EXPIRED_PER_ENTRY);
@@ -273,6 +279,20 @@ impl Fsm {
             SessionDecision::OutcomeUnknown(reason) => return error(ErrorKind::Unknown, reason),
         };
         self.run(index, batch, record_as, max_bytes)
+    }
+
+    /// Stores the reply of a script in its deduplication table. The leader has checked that the
+    /// table isn't sealed. If it has expired since, the entry still has its effect, because later
+    /// scripts have seen that.
+    fn record_script(&mut self, index: u64, stamp: SessionStamp, reply: &Reply) {
+        let limits = &self.limits.sessions;
+
+        // This marks the table as used. One that is idle already can still be sealed, and must then
+        // list the script.
+        self.sessions.decide(stamp, index, self.log_time_ms, limits);
+        if self.sessions.accepts_write_id(stamp) {
+            self.sessions.record(stamp, reply, limits, self.format);
+        }
     }
 
     /// Begins or continues a batch. The first call says for which write the reply is recorded.

@@ -55,6 +55,7 @@
 //! | [`sessions`] | executing a repeated write only once, and the replies that are kept for this |
 //! | [`execution`] | what commands do to the data |
 //! | `state` | the struct [`Fsm`], which holds the data, the sessions, the users and the settings |
+//! | `serial` | the numbers of entries that no other cluster gives out |
 //! | `sharding/` | the slots that a shard serves, and the data of those that move |
 //! | [`apply`], `query`, `without_effect` | applying an entry, at once or in parts; answering a read, and a write that would change nothing |
 //! | [`snapshot`] | encoding the state, restoring it, and exporting it as an RDB file |
@@ -67,6 +68,7 @@ pub mod data;
 pub mod entries;
 pub mod execution;
 mod query;
+pub(crate) mod serial;
 pub mod sessions;
 pub(crate) mod sharding;
 pub mod snapshot;

@@ -1,7 +1,9 @@
 //! Sessions: a write that a client sends twice is executed only once.
 //!
-//! A log entry opens a session, and the entry's index is the session's id. So an id is never used
-//! twice. The writes of a session are numbered from 1, and several of them can be pending at once,
+//! A log entry opens a session, and the entry's serial number is the session's id. So an id is
+//! never used twice, not even by a cluster that is set up afresh.
+//!
+//! The writes of a session are numbered from 1, and several of them can be pending at once,
 //! in any order. Their numbers may differ by at most the window:
 //!
 //! ```text
@@ -240,16 +242,17 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// Opens a session. Its id is the index of the entry that opens it.
+    /// Opens a session with the entry at `index`.
     pub fn open(
         &mut self,
+        id: u64,
         index: u64,
         owner: u64,
         now_ms: u64,
         limits: &SessionLimits,
         format: Format,
     ) {
-        self.insert(index, Arc::new(Session { owner, ..Session::new(index, now_ms) }));
+        self.insert(id, Arc::new(Session { owner, ..Session::new(index, now_ms) }));
         self.evict(owner, limits, format);
     }
 

@@ -11,6 +11,7 @@
 //!          | from format 2 on, unless it is 0: the byte 2, wall offset i64 |
 //!          | from format 2 on, if there are any: the byte 3, memory settings |
 //!          | from format 2 on, if it was set: the byte 4, election timeout in ms u32 |
+//!          | from format 6 on, unless it is 0: the byte 5, base of serial numbers u64 |
 //!          | from format 2 on, if they were ever changed: users, owners of sessions |
 //! piece    | number of items u32 | item …
 //! item     | database u8 | expiry time in ms u64 | version u64 |
@@ -46,6 +47,7 @@ use super::data::item::Item;
 use super::data::walk::{Piece, SnapshotProgress, encode_item};
 use super::entries::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use super::entries::memory::MemorySettings;
+use super::serial::most_entries_in;
 use super::sessions::Sessions;
 use super::state::{Fsm, contents_hash};
 use crate::acl::Users;
@@ -61,6 +63,8 @@ const HAS_OFFSET: u8 = 2;
 const HAS_MEMORY_SETTINGS: u8 = 3;
 /// Announces the election timeout in the same way.
 const HAS_ELECTION_TIMEOUT: u8 = 4;
+/// Announces the base of serial numbers in the same way.
+const HAS_SERIAL_BASE: u8 = 5;
 
 /// The number of databases in a head.
 fn databases_in(format: Format) -> usize {
@@ -75,6 +79,7 @@ pub struct SnapshotHead {
     secret: Option<Secret>,
     /// The log index at which the snapshot was taken.
     pub applied: u64,
+    serial_base: u64,
     /// The log time at that index.
     pub log_time_ms: u64,
     wall_offset_ms: i64,
@@ -96,6 +101,11 @@ impl SnapshotHead {
     /// The cluster's time at the last command, in milliseconds since 1970; 0 if there was none.
     pub fn written_ms(&self) -> u64 {
         to_wall_ms(self.log_time_ms, self.wall_offset_ms)
+    }
+
+    /// The serial number of the last entry.
+    pub(crate) fn last_serial(&self) -> u64 {
+        self.serial_base.saturating_add(self.applied)
     }
 
     /// The wall clock minus log time, in milliseconds.
@@ -137,6 +147,7 @@ impl SnapshotHead {
     /// The `first_users` count only if the users were never changed.
     pub fn begin_new_cluster(&mut self, index: u64, now_ms: u64, first_users: &[SecurityChange]) {
         (self.format, self.applied, self.sessions) = (Format::NEWEST, index, Sessions::default());
+        self.serial_base = 0;
         self.log_time_ms = self.log_time_ms.max(to_log_ms(now_ms, self.wall_offset_ms));
         for change in if self.has_users() { &[] } else { first_users } {
             self.users =
@@ -150,8 +161,15 @@ impl SnapshotHead {
         let keys = keys ^ Hasher::new(self.secret).salt();
         let time = (self.log_time_ms, self.wall_offset_ms);
         let settings = (self.memory_settings, self.election_timeout);
-        self.contents_hash =
-            contents_hash(keys, &self.users, &self.sessions, time, settings, self.format);
+        self.contents_hash = contents_hash(
+            keys,
+            &self.users,
+            &self.sessions,
+            time,
+            settings,
+            self.format,
+            self.serial_base,
+        );
     }
 
     /// The encoding of the head.
@@ -184,6 +202,9 @@ impl SnapshotHead {
         }
         if let Some(timeout) = self.election_timeout {
             (HAS_ELECTION_TIMEOUT, timeout).encode(buffer);
+        }
+        if self.serial_base != 0 {
+            (HAS_SERIAL_BASE, self.serial_base).encode(buffer);
         }
         if !self.users.is_initial() {
             self.users.encode(buffer);
@@ -219,6 +240,10 @@ impl SnapshotHead {
         if announces(&reader, HAS_ELECTION_TIMEOUT) {
             election_timeout = Some(<(u8, ElectionTimeout)>::decode(&mut reader)?.1);
         }
+        let mut serial_base = 0;
+        if format.has(Feature::SerialBase) && announces(&reader, HAS_SERIAL_BASE) {
+            (_, serial_base) = <(u8, u64)>::decode(&mut reader)?;
+        }
         if format.has(Feature::Users) && reader.remaining() > 0 {
             users = Users::decode(&mut reader)?.into();
             sessions.decode_owners(&mut reader)?;
@@ -227,10 +252,14 @@ impl SnapshotHead {
         if log_time_ms > MAX_TIME_MS {
             return Err(Malformed("a log time is too large"));
         }
+        if serial_base > most_entries_in(u64::MAX) {
+            return Err(Malformed("the base of serial numbers is too large"));
+        }
         Ok(Self {
             format,
             secret,
             applied,
+            serial_base,
             log_time_ms,
             wall_offset_ms,
             memory_settings,
@@ -277,6 +306,7 @@ impl Fsm {
             format: self.format,
             secret: self.store.hasher().secret(),
             applied: self.applied,
+            serial_base: self.serial_base,
             log_time_ms: self.log_time_ms,
             wall_offset_ms: self.wall_offset_ms,
             memory_settings: self.memory_settings,

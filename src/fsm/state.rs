@@ -29,10 +29,11 @@ pub(super) fn contents_hash(
     (now_ms, offset_ms): (u64, i64),
     (memory, election_timeout): (Option<MemorySettings>, Option<ElectionTimeout>),
     format: Format,
+    serial_base: u64,
 ) -> u64 {
     let keys = keys ^ users.hash() ^ offset_ms.cast_unsigned() ^ memory.map_or(0, |it| it.hash());
     let keys = keys ^ election_timeout.map_or(0, |it| hash::words([it.millis().into(), 0, 0, 0]));
-    hash::words([keys, sessions.state_hash(), now_ms, format.0.into()])
+    hash::words([keys, sessions.state_hash() ^ serial_base, now_ms, format.0.into()])
 }
 
 /// An entry that is applied in part.
@@ -63,6 +64,7 @@ pub struct Fsm {
     pub(super) limits: Limits,
     pub(super) format: Format,
     pub(super) applied: u64,
+    pub(super) serial_base: u64,
     pub(super) log_time_ms: u64,
     pub(super) wall_offset_ms: i64,
     pub(super) memory_settings: Option<MemorySettings>,
@@ -83,6 +85,7 @@ impl Fsm {
             limits,
             format: Format::V1,
             applied: 0,
+            serial_base: 0,
             log_time_ms: 0,
             wall_offset_ms: 0,
             memory_settings: None,
@@ -234,6 +237,11 @@ impl Fsm {
         self.sessions.knows(stamp)
     }
 
+    /// Whether the deduplication table of a write is open, and doesn't have that write yet.
+    pub(crate) fn accepts_write_id(&self, stamp: SessionStamp) -> bool {
+        self.sessions.accepts_write_id(stamp)
+    }
+
     /// The memory that sessions take.
     pub fn sessions_bytes(&self) -> u64 {
         self.sessions.memory_bytes()
@@ -303,7 +311,7 @@ impl Fsm {
     }
 
     /// The hash of all keys, sessions, users, log time and its offset, the settings, the cluster
-    /// format and the secret.
+    /// format, the secret and the base of serial numbers.
     pub fn contents_hash(&self) -> u64 {
         if let Some(entry) = &self.unfinished {
             return entry.hash_before;
@@ -311,7 +319,15 @@ impl Fsm {
         let keys = self.store.totals().hash ^ self.store.hasher().salt();
         let time = (self.log_time_ms, self.wall_offset_ms);
         let settings = (self.memory_settings, self.election_timeout);
-        contents_hash(keys, &self.users, &self.sessions, time, settings, self.format)
+        contents_hash(
+            keys,
+            &self.users,
+            &self.sessions,
+            time,
+            settings,
+            self.format,
+            self.serial_base,
+        )
     }
 
     /// The hash that nodes compare at the same index. It also covers the members of the cluster,

@@ -294,4 +294,36 @@ mutants_of_replication_and! {
     BlockingAfterHangUp,
     /// The router makes an attempt for a waiter whose connection ends.
     AttemptAfterHangUp,
+    /// A cluster that is set up afresh gives out the session ids and versions of the last one.
+    FreshClusterReusesIds,
+    /// A relinked shard adopts a session whose writes it has forgotten.
+    RelinkKeepsOldSessions,
+    /// A first shard that was rolled back gives out the ids of lost sessions.
+    RelinkReusesIds,
+    /// The requests of a failed socket are dropped.
+    ClosedSocketDropsWrites,
+    /// The requests of a failed socket begin at any later time.
+    ClosedSocketRunsForEver,
+    /// The requests of a failed socket go on after one has failed.
+    ClosedSocketLeavesHole,
+    /// A request isn't held once its first bytes have left the input.
+    HeldOnlyInInput,
+    /// A client that reads only after it has sent a large pipeline is no longer read.
+    JammedPipelineHangs,
+    /// EXEC runs after a WATCH that has failed.
+    FailedWatchIgnored,
+    /// Only reads wait for an unknown write of their key.
+    WritePassesUnknownWrite,
+    /// A request for another shard passes an unknown write of its key.
+    ReadPassesUnsealedWrite,
+    /// A script runs although its deduplication table is sealed.
+    ScriptIgnoresSeal,
+    /// The entry of a script doesn't store its reply under its write id.
+    ScriptReplyNotStored,
+    /// A read-only script can end with an unknown outcome.
+    ReadOnlyScriptIsWrite,
+    /// A write is answered without an entry while an older write of its key is queued.
+    QueuedWriteOvertaken,
+    /// A write is answered without an entry after an older write of its key has left its queue.
+    DequeuedWriteOvertaken,
 }

@@ -211,8 +211,7 @@ macro_rules! mutants_of_replication_and {
         ReadPassesUnknownWrite,
         /// The empty write that settles an unknown one overtakes it in the leader's queues.
         EmptyWriteTakesOwnWay,
-        /// The requests behind a write that waits for its read index are overtaken by UNSUBSCRIBE, and
-        /// dropped with their connection.
+        /// The writes behind one that waits to do without an entry are passed by an UNSUBSCRIBE.
         IdleWriteHoldsLane,
         /// The requests that weren't decoded yet when an earlier one failed count as new ones.
         HeldRequestsBeginAnew,

@@ -179,6 +179,11 @@ pub trait Codec {
         Calls::Implied
     }
 
+    /// Whether the last decoded commands are queued for a later request, as after MULTI.
+    fn is_in_transaction(&self) -> bool {
+        false
+    }
+
     /// Whether the client has sent READONLY at the cluster port.
     fn follows_readonly(&self) -> bool {
         false

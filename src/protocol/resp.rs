@@ -103,6 +103,10 @@ impl Codec for RespCodec {
         self.session.calls()
     }
 
+    fn is_in_transaction(&self) -> bool {
+        self.session.state.is_in_transaction()
+    }
+
     fn follows_readonly(&self) -> bool {
         self.session.state.settings.is_readonly && self.session.state.knows_slots()
     }

@@ -3,6 +3,7 @@
 use super::command::{self, Command, Key};
 use super::many::Many;
 use crate::format::{Feature, Format};
+use crate::types::Flags;
 
 #[cfg(doc)]
 use super::Reply;
@@ -16,8 +17,9 @@ pub struct Guard {
     pub version: u64,
 }
 
-/// The maximum number of keys that a connection can watch.
-pub(crate) const MAX_WATCHED_KEYS: usize = 1000;
+/// The router keeps this many watched keys of a connection, or as many as its last WATCH has read. If
+/// the connection watches more, its WATCH ends with [`Command::Exists`], and the router keeps all.
+pub(crate) const USUAL_WATCHED_KEYS: usize = 1000;
 
 /// The maximum number of [parts](Batch::parts) of a batch in format 1.
 pub const FORMAT_1_PARTS: usize = 10_000;
@@ -88,6 +90,15 @@ impl Batch {
     /// Whether a command needs Lua.
     pub(crate) fn has_script(&self) -> bool {
         self.commands.iter().any(|it| matches!(it, Command::Call(call) if call.is_script()))
+    }
+
+    /// Whether the batch certainly changes no key. A read-only script may go through the log all the
+    /// same.
+    pub(crate) fn only_reads(&self) -> bool {
+        self.commands.iter().all(|command| match command {
+            Command::Call(call) if call.definition().has(Flags::READ_ONLY) => true,
+            _ => !command.is_write(),
+        })
     }
 
     /// Whether the batch has to go through the log. Guards alone don't make it a write.

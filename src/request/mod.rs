@@ -63,7 +63,7 @@ use std::time::Duration;
 
 pub use answer::{Answer, Collection, Encoding, Failure, Item, Ttl};
 pub use backup::{BackupChunk, BackupStep};
-pub(crate) use batch::MAX_WATCHED_KEYS;
+pub(crate) use batch::USUAL_WATCHED_KEYS;
 pub use batch::{Batch, FORMAT_1_PARTS, Guard, MAX_PARTS, max_answer_bytes};
 pub use call::Call;
 pub use command::{Command, Condition, DATABASES, Expiry, Key, Only, Test};
@@ -345,7 +345,7 @@ pub enum Reply {
     GuardFailed,
     /// The reply to `OpenSession`.
     SessionOpened {
-        /// The session's id: the index of the log entry that opened it.
+        /// The session's id. It is higher than all earlier ones, and below 2^63.
         session: u64,
     },
     /// The reply to `Members` and to `ReadReplicas`.

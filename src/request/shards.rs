@@ -134,7 +134,7 @@ pub struct Report {
     pub shard: Shard,
     /// What it has stored, if it was ever linked.
     pub standing: Option<Standing>,
-    /// The index of its last entry.
+    /// The serial number of its last entry, which is no lower than the ids of its sessions.
     pub index: u64,
     /// The number of its keys.
     pub keys: u64,

@@ -84,8 +84,9 @@
 //!   served just before it is applied, at the latest.
 //! - *No holes.* If a request times out, the writes that are still queued behind it are refused too.
 //! - *No overtaking.* A write that changes nothing is decided only after the writes that this node
-//!   has appended or forwarded before it. A read follows those writes of its keys at this node
-//!   whose outcome is unknown.
+//!   has appended or forwarded before it, and gets an entry if an older write of its key is queued.
+//!   Any request but a stale read follows those writes of its keys at this node whose outcome is
+//!   unknown.
 //! - *Outcome.* An error says whether the request had no effect, or may have had one. The router
 //!   never repeats a request that may have had an effect. It may repeat one that had none, such as
 //!   a write that a node refused because it doesn't lead.

@@ -161,11 +161,9 @@ impl Router {
         self.group.catch_up(Ticket { connection: Ticket::CATCH_UP, number: connection }, deadline);
     }
 
-    /// Forgets a connection that has ended.
+    /// Forgets a connection that has ended, with its queued requests. The front end keeps the
+    /// connection of a closed socket until those have run.
     fn close(&mut self, now: Now, connection: u64) {
-        // A client may send writes and hang up without waiting for their replies. So its queued
-        // writes are tried once more before the queue is dropped.
-        self.flush_waiting_writes(now, connection);
         self.clients.connections.close(connection);
         self.clients.cluster_clients.close(connection);
         self.bundles.close(connection);

@@ -309,10 +309,11 @@ impl Connection {
                     net.watch(pending.ticket.connection, pending.deadline);
                     return self.waiting.push_front(pending);
                 }
-                Step::Delayed(pending, error) | Step::Fails(pending, error) => {
-                    self.block.take_if(|block| block.ticket == pending.ticket);
-                    ledger.reply(net, &pending, error);
+                Step::Delayed(pending, error) => {
+                    self.cut_off(Scope::All, &pending, &error);
+                    self.fail(ledger, net, &pending, error);
                 }
+                Step::Fails(pending, error) => self.fail(ledger, net, &pending, error),
             }
         }
         if let Some(Block { ticket, ending: Some(how), .. }) = self.block
@@ -320,6 +321,11 @@ impl Connection {
         {
             shared.borrow_mut().unblock(ticket.connection, sent.shard, how);
         }
+    }
+
+    fn fail(&mut self, ledger: &mut Ledger, net: &mut Net, pending: &PendingRequest, error: Reply) {
+        self.block.take_if(|block| block.ticket == pending.ticket);
+        ledger.reply(net, pending, error);
     }
 
     fn finish_task(&mut self, ledger: &mut Ledger, net: &mut Net, finish: Finish) {

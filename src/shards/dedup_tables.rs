@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::errors::{interrupted, unknown};
+use super::unsettled::Unsettled;
 use crate::fsm::sessions::reply;
 use crate::group::Ticket;
 use crate::raft::Time;
@@ -37,6 +38,7 @@ pub struct DedupTables {
     /// The ids of the writes whose replies are awaited.
     awaited: BTreeSet<WriteId>,
     lost: BTreeMap<Ticket, LostWrite>,
+    pub unsettled: Unsettled,
 }
 
 impl DedupTables {
@@ -76,6 +78,7 @@ impl DedupTables {
 
     /// Notes that the tunnel of a write has broken.
     pub fn lose(&mut self, ticket: Ticket, write_id: WriteId, deadline: Time) {
+        self.unsettled.add_table(write_id.table);
         self.lost.insert(ticket, LostWrite { write_id, deadline });
     }
 
@@ -86,16 +89,28 @@ impl DedupTables {
 
     /// Returns the tables to seal, if a new table has to be opened now.
     pub fn due_renewal(&self, now: Time) -> Option<Vec<u64>> {
+        if self.unsettled.needs_seal() {
+            return Some(self.unsettled.tables().collect());
+        }
+
         let is_usable =
             self.open.as_ref().zip(self.oldest_awaited()).is_some_and(|(table, oldest)| {
                 // One write can wait for as long as its client doesn't read, and blocks the window.
                 table.last_number + 1 - oldest < WINDOW / 2 && now.since(table.used_at) < MAX_IDLE
             });
-        if is_usable && self.lost.is_empty() {
-            return None;
-        }
-        let tables: BTreeSet<u64> = self.lost.values().map(|write| write.write_id.table).collect();
-        Some(tables.into_iter().collect())
+
+        // Notes must not stay for as long as the tunnel lasts. So a table with an unknown write is
+        // first replaced, and then sealed as soon as that can refuse no write in flight.
+        let is_open = |table| self.open.as_ref().is_some_and(|open| open.id == table);
+        let is_drained = |&table: &u64| !is_open(table) && !self.awaits_write_in(table);
+        let drained = Vec::from_iter(self.unsettled.tables().filter(is_drained));
+        let is_due = !is_usable || !drained.is_empty() || self.unsettled.tables().any(is_open);
+        is_due.then_some(drained)
+    }
+
+    fn awaits_write_in(&self, table: u64) -> bool {
+        let all = WriteId { table, number: 0 }..=WriteId { table, number: u64::MAX };
+        self.awaited.range(all).next().is_some()
     }
 
     /// Takes the result of a renewal that has asked to seal the tables `asked`. Returns the replies
@@ -108,6 +123,7 @@ impl DedupTables {
         sealed: &[SealedTable],
     ) -> Vec<(Ticket, Reply)> {
         self.open = Some(OpenTable { id: opened, last_number: 0, used_at: now });
+        self.unsettled.on_sealed(asked);
         self.end_lost(|write| {
             let WriteId { table, number } = write.write_id;
             let contents = sealed.iter().find(|contents| contents.table == table);
@@ -171,6 +187,7 @@ mod tests {
             let (write_id, _) = tables.issue(Time::ZERO).unwrap();
             tables.lose(Ticket { connection: 1, number }, write_id, Time::MAX);
         }
+        tables.unsettled.on_tunnel_closed();
         assert_eq!(tables.due_renewal(Time::ZERO), Some(vec![FIRST_DEDUP_TABLE]));
         let stored = Reply::Answers(vec![Answer::Integer(7)]);
         let executed = vec![(1, reply::encode(&stored)), (3, None)];
@@ -180,6 +197,19 @@ mod tests {
         let replies = Vec::from_iter(replies.into_iter().map(|(_, reply)| reply));
         assert_eq!(replies, [stored, interrupted(), unknown()]);
         assert!(tables.awaited.is_empty() && tables.due_renewal(Time::ZERO).is_none());
+    }
+
+    #[test]
+    fn the_table_of_an_unknown_write_is_sealed_once_its_other_writes_have_replies() {
+        let mut tables = with_table();
+        let (in_flight, _) = tables.issue(Time::ZERO).unwrap();
+        tables.unsettled.add_table(FIRST_DEDUP_TABLE);
+        assert_eq!(tables.due_renewal(Time::ZERO), Some(vec![]));
+
+        tables.renew(Time::ZERO, FIRST_DEDUP_TABLE + 1, &[], &[]);
+        assert_eq!(tables.due_renewal(Time::ZERO), None);
+        tables.forget(in_flight);
+        assert_eq!(tables.due_renewal(Time::ZERO), Some(vec![FIRST_DEDUP_TABLE]));
     }
 
     #[test]

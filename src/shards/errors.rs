@@ -51,6 +51,11 @@ pub fn is_unserved(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _))
 }
 
+/// Whether a request may still take effect. Another UNKNOWN says that only the reply is missing.
+pub fn is_undecided(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(ErrorKind::Unknown, reason) if reason.starts_with(OUTCOME_UNKNOWN))
+}
+
 /// Whether a write may have had an effect.
 pub fn may_have_run<T>(outcome: &Outcome<T>) -> bool {
     matches!(outcome, Ok(_) | Err(Reply::Error(ErrorKind::Unknown, _)))

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::dedup_tables::DedupTables;
-use super::errors::{interrupted, refused, unknown};
+use super::errors::{interrupted, is_undecided, refused, unknown};
 use super::pulse::{Beat, Pulse};
 use crate::acl::{Calls, Claim};
-use crate::format::Format;
-use crate::group::requests::pending::is_retryable;
+use crate::format::{Feature, Format};
+use crate::group::requests::pending::{batch_of, is_retryable};
 use crate::group::{Ticket, Tunnel, TunnelEnd};
 use crate::raft::Time;
 use crate::request::call::pubsub::changes_of;
@@ -95,7 +95,9 @@ impl Link {
     /// Whether a request can be sent now. A batch must not overtake lost writes, which may have to be
     /// sent again.
     pub fn takes(&self, request: &Request) -> bool {
-        let is_held = self.dedup_tables.has_lost_writes() && matches!(request, Request::Run { .. });
+        let tables = &self.dedup_tables;
+        let is_held = batch_of(request)
+            .is_some_and(|batch| tables.has_lost_writes() || tables.unsettled.holds_back(batch));
         self.phase == Phase::Ready && !is_held
     }
 
@@ -141,13 +143,14 @@ impl Link {
         out.events.push((self.tunnel, event));
     }
 
-    /// Sends a request that the link [takes](Self::takes).
+    /// Sends a request that the link [takes](Self::takes), to a shard that has at least this format.
     pub fn send(
         &mut self,
         now: Time,
         ticket: Ticket,
         mut request: Request,
         claim: Claim,
+        format: Format,
         out: &mut Traffic,
     ) {
         // The receiving node would close the tunnel, with the requests of all other clients.
@@ -159,7 +162,7 @@ impl Link {
         let subscribes = changes_of(&request).is_some();
         *self.connections.entry(ticket.connection).or_default() |= subscribes;
         let mut loss = if is_harmless(&request) { Loss::Harmless } else { Loss::Unknown };
-        let wants_write_id = !subscribes && takes_write_id(&request, &claim);
+        let wants_write_id = !subscribes && takes_write_id(&request, &claim, format);
         if let Request::Run { consistency, session, .. } = &mut request {
             // The client's earlier writes may have gone through another receiving node.
             *consistency = Consistency::Linearizable;
@@ -229,6 +232,13 @@ impl Link {
                 self.dedup_tables.abandon(write_id.table);
                 reply = interrupted();
             }
+            if is_undecided(&reply) {
+                self.dedup_tables.unsettled.add_table(write_id.table);
+            }
+        }
+        // A node of version 0.5 takes a read-only script for a write.
+        if loss == Loss::Harmless && is_undecided(&reply) {
+            reply = interrupted();
         }
         out.replies.push((ticket, reply));
     }
@@ -244,6 +254,8 @@ impl Link {
                 Loss::Unknown => out.replies.push((ticket, unknown())),
             }
         }
+        self.dedup_tables.unsettled.on_tunnel_closed();
+
         for (connection_id, has_subscribed) in std::mem::take(&mut self.connections) {
             if has_subscribed {
                 out.closed.push(connection_id);
@@ -291,11 +303,11 @@ fn is_harmless(request: &Request) -> bool {
 }
 
 /// Whether a request is a write of a client that a session can cover, and that has none of its own.
-/// A script's entry has no stamp, and a blocking pop makes several attempts.
-fn takes_write_id(request: &Request, claim: &Claim) -> bool {
+/// A blocking pop makes several attempts, so one id wouldn't do.
+fn takes_write_id(request: &Request, claim: &Claim, format: Format) -> bool {
     let Request::Run { batch, session: None, .. } = request else { return false };
-    batch.is_write()
-        && !batch.has_script()
-        && request.blocking_call().is_none()
+    !batch.only_reads()
+        && (!batch.has_script() || format.has(Feature::ScriptWriteIds))
+        && claim.blocking_call(request).is_none()
         && claim.calls != Calls::Exempt
 }

@@ -45,7 +45,7 @@
 //! | file | content |
 //! |---|---|
 //! | `errors` | the replies with which this layer refuses a request, and the meaning of the errors that a shard returns |
-//! | `pulse`, `dedup_tables`, `link` | a tunnel's sending end: heartbeats, deduplication, requests |
+//! | `pulse`, `unsettled`, `dedup_tables`, `link` | a tunnel's sending end: heartbeats, unknown outcomes, deduplication, requests |
 //! | `health` | what the probes have found |
 //! | `script_sources` | whether a script might publish a pub/sub message |
 //! | `net` | sending a request to any shard, and waking the connections that wait |
@@ -84,6 +84,7 @@ mod route;
 mod script_sources;
 mod task;
 mod turns;
+mod unsettled;
 mod warnings;
 
 pub(crate) use turns::Shards;

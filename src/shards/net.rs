@@ -10,13 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::client_lists::ClientLists;
-use super::errors::unknown;
+use super::errors::{is_undecided, unknown};
 use super::health::Probes;
 use super::link::{Link, Traffic};
 use super::pulse::Pulse;
 use super::script_sources::ScriptSources;
 use crate::acl::{Calls, Claim};
-use crate::format::Feature;
+use crate::format::{Feature, Format};
 use crate::group::requests::pending::is_one_entry;
 use crate::group::{Group, Input, SharedPush, Ticket, Tunnel};
 use crate::raft::Time;
@@ -194,10 +194,26 @@ impl Net {
         self.links.get_mut(&shard)
     }
 
+    /// The format that another shard is known to have. One that hasn't answered a probe yet may have
+    /// the first format with shards.
+    pub fn format_of(&self, shard: ShardId) -> Format {
+        let survey = self.probes.get(&shard).and_then(|probes| probes.survey.as_ref());
+        survey.map_or(Feature::Shards.first_format(), |survey| survey.format)
+    }
+
+    /// Looks at a shard's reply before a client gets it.
+    pub fn note_reply(&mut self, shard: ShardId, request: &Request, reply: &Reply) {
+        if is_undecided(reply)
+            && let Request::Run { batch, .. } = request
+            && let Some(link) = self.links.get_mut(&shard)
+        {
+            link.dedup_tables.unsettled.add_keys(batch);
+        }
+    }
+
     /// Returns the tables to seal, if this node has to open a new deduplication table in a shard.
     pub fn due_renewal(&self, shard: ShardId) -> Option<Vec<u64>> {
-        let survey = self.probes.get(&shard)?.survey.as_ref()?;
-        if !survey.format.has(Feature::TunnelRetries) {
+        if !self.format_of(shard).has(Feature::TunnelRetries) {
             return None;
         }
         self.links.get(&shard)?.dedup_tables.due_renewal(self.now)
@@ -238,8 +254,9 @@ impl Net {
         {
             self.published.insert(connection_id, to);
         }
+        let format = self.format_of(to);
         match self.links.get_mut(&to) {
-            Some(link) => link.send(self.now, ticket, request, claim, &mut self.traffic),
+            Some(link) => link.send(self.now, ticket, request, claim, format, &mut self.traffic),
             None => self.local.push(Input::Request { ticket, request, claim }),
         }
         ticket

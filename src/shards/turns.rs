@@ -23,7 +23,6 @@ use crate::request::call::pubsub::changes_of;
 use crate::request::client_list::ClientList;
 use crate::request::shards::{Order, Place, ShardId, Slots};
 use crate::request::{Availability, Batch, ErrorKind, Reply, Request};
-use crate::types::Unblock;
 
 /// What the router has to do at the beginning of a turn.
 #[derive(Debug, Default)]
@@ -74,10 +73,8 @@ impl Shards {
     /// The highest format that all shards of the map are known to have, given that of this one.
     pub fn common_format(&self, own: Format) -> Format {
         let net = self.net.borrow();
-        let format_of = |shard| Some(net.probes.get(&shard)?.survey.as_ref()?.format);
         let others = net.standing().map.shards.iter().filter(|shard| shard.id != net.own.id);
-        // A shard that hasn't answered a probe yet may have format 3, the first one with shards.
-        others.map(|shard| format_of(shard.id).unwrap_or(Format::V3)).fold(own, Format::min)
+        others.map(|shard| net.format_of(shard.id)).fold(own, Format::min)
     }
 
     /// Adds what the probes have found to the node's counts.
@@ -293,11 +290,8 @@ impl Shards {
         net.woken.insert(ticket.connection);
     }
 
-    /// Ends a connection. The last requests of a client that doesn't wait for replies are still sent,
-    /// unless they would block, or have to wait for an earlier one.
+    /// Ends a connection, and drops its requests.
     fn close(&mut self, group: &Group, id: u64) {
-        self.connections.entry(id).and_modify(|connection| connection.unblock(Unblock::Close));
-        self.wake(group, id);
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.close(&mut self.ledger, &mut self.net.borrow_mut());
         }

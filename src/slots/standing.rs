@@ -17,7 +17,7 @@ pub struct Standing {
     pub first: ShardId,
     /// The slots whose keys it stores.
     pub slots: Slots,
-    /// A new version is the index of its entry plus this.
+    /// A new version is the serial number of its entry plus this.
     pub version_offset: u64,
     /// The first shard's index at which the users and functions were copied.
     pub common_index: u64,

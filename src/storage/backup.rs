@@ -9,14 +9,16 @@ use std::io::Read;
 
 use super::replay::Replay;
 use crate::format::Format;
+use crate::fsm::serial::most_entries_in;
 use crate::fsm::{Fsm, Limits, Restore, SnapshotHead};
 use crate::raft::{
     DiskWrite, EntryId, HardState, Index, Member, Membership, SnapshotMeta, Term, WriteSeq,
 };
 use crate::request::SecurityChange;
 use crate::wal::stream::Stream;
-use crate::wal::{self, Disk, DiskFile, Identity, Result, SnapshotReader, SnapshotWriter};
-use crate::wal::{Wal, WalError};
+use crate::wal::{
+    self, Disk, DiskFile, Identity, Result, SnapshotReader, SnapshotWriter, Wal, WalError,
+};
 
 /// The name of the seed in a data directory.
 pub const SEED: &str = "restored";
@@ -93,18 +95,17 @@ pub fn plant_journal<D: Disk>(disk: &D, config: wal::Config) -> Result<Fsm> {
     Ok(replay.fsm)
 }
 
-/// The index at which the log of a new cluster begins, if its seed ends at `highest`, was last
-/// written at `written_ms`, and the wall clock shows `now_ms`.
+/// The index at which the log of a new cluster begins, if its seed ends at the serial number
+/// `highest`, was last written at `written_ms`, and the wall clock shows `now_ms`.
 ///
-/// Versions and lock tokens are log indexes, so none may be given out twice. No cluster appends
-/// 2^20 entries a second, and none has appended 2^40 that its backup lacks. That margin grows with the
-/// age of the seed; otherwise two restores of one backup could begin at the same index.
+/// Versions and lock tokens follow from log indexes, and none may be given out twice. No cluster has
+/// appended 2^40 entries that its backup lacks. That margin grows with the age of the seed; otherwise
+/// two restores of one backup could begin at the same index.
 pub fn first_index(highest: Index, written_ms: u64, now_ms: u64) -> Index {
-    let entries_in = |ms: u64| ms.saturating_mul(1 << 20) / 1000;
-    let margin = entries_in(now_ms.saturating_sub(written_ms)) + (1 << 40);
+    let margin = most_entries_in(now_ms.saturating_sub(written_ms)) + (1 << 40);
     // Without a write, log time is still 0, and no version was given out.
     let margin = if written_ms == 0 { 1 << 40 } else { margin };
-    Index(entries_in(now_ms).max(highest.0.saturating_add(margin)))
+    Index(most_entries_in(now_ms).max(highest.0.saturating_add(margin)))
 }
 
 /// The initial member of a cluster that is bootstrapped from a seed.
@@ -127,7 +128,8 @@ pub fn found<D: Disk>(
     Founder { member, users, journal, now_ms }: Founder,
 ) -> Result<(Identity, SnapshotHead)> {
     let mut head = head_of(seed)?;
-    let index = first_index(seed.meta().last.index, head.written_ms(), now_ms);
+    let highest = seed.meta().last.index.max(Index(head.last_serial()));
+    let index = first_index(highest, head.written_ms(), now_ms);
     if !index.is_sane() {
         return Err(seed.damaged("its log index is too large"));
     }

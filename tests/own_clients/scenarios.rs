@@ -171,6 +171,25 @@ fn a_restored_cluster_gives_no_client_the_session_of_another() {
     cluster.nodes[0].start();
     cluster.wait_serving(0);
 
+    assert_no_session_is_shared(&cluster, &mut writers);
+}
+
+#[test]
+fn a_fresh_cluster_gives_no_client_the_session_of_another() {
+    let mut cluster = Cluster::one(&["--request-timeout-ms=60000"]);
+    let mut writers = start_writers(PATIENCE, || cluster.addresses());
+    concurrently(&mut writers, |writer| writer.expect("1"));
+
+    cluster.nodes[0].kill9();
+    cluster.nodes[0].data_dir = cluster.dir.path().join("fresh");
+    cluster.nodes[0].start();
+    cluster.wait_serving(0);
+
+    assert_no_session_is_shared(&cluster, &mut writers);
+}
+
+/// Checks that each client's next write is executed, in a cluster that has none of their counters.
+fn assert_no_session_is_shared(cluster: &Cluster, writers: &mut [Writer]) {
     // New clients open sessions at the old indexes of the log, and use the stamps that come next.
     concurrently(&mut [(); 20], |()| {
         let mut user = cluster.user();
@@ -178,7 +197,7 @@ fn a_restored_cluster_gives_no_client_the_session_of_another() {
         user.set("other", "a").unwrap();
         user.set("other", "b").unwrap();
     });
-    concurrently(&mut writers, |writer| {
+    concurrently(writers, |writer| {
         writer.expect_recovery(0);
         assert_eq!(cluster.user().get(&writer.key), Ok(Some("1".into())), "{}", writer.key);
     });

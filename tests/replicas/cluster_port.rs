@@ -321,8 +321,12 @@ fn a_transaction_is_redirected_unless_it_follows_watch_or_only_reads() {
     batch.guards = vec![Guard { key: Key::new("absent"), version: 0 }];
     let write = send_as(&mut cluster, follower, 4, "set", set("x", "1"));
     let watched = Request::Run { batch, consistency, session };
-    let asked = send_as(&mut cluster, follower, 5, "multi exec", watched);
+    let asked = send_as(&mut cluster, follower, 5, "multi exec", watched.clone());
     assert_eq!(cluster.wait_for(write), moved("x", leader));
+    assert_eq!(cluster.wait_for(asked), Reply::GuardFailed);
+
+    // An I/O thread may pass it on before it learns of the MOVED.
+    let asked = send_as(&mut cluster, follower, 6, "set", watched);
     assert_eq!(cluster.wait_for(asked), Reply::GuardFailed);
 }
 

@@ -46,6 +46,7 @@ mod snapshots;
 mod tracking;
 mod transactions;
 mod turns;
+mod unknown_writes;
 mod upgrade;
 mod users;
 mod waiting;

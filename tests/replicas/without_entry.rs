@@ -1,7 +1,6 @@
 //! Writes that change nothing get no entry, and are linearizable all the same.
 
 use raftcache::format::Format;
-use raftcache::group::Input;
 use raftcache::raft::{NodeId, ReadMode};
 use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{
@@ -258,12 +257,58 @@ fn a_message_behind_one_of_them_precedes_a_later_unsubscribe() {
 }
 
 #[test]
-fn a_write_behind_one_of_them_takes_effect_although_its_client_hangs_up() {
+fn a_release_follows_a_lock_that_waits_behind_a_script() {
+    let mut cluster = start(ReadMode::Lease);
+    let leader = cluster.leader().unwrap();
+    let script = cluster.send(leader, 1, eval("for i = 1, 30000000 do end"));
+    let taken = cluster.send(leader, 2, lock("lock"));
+    cluster.run_ms(2);
+    let released = cluster.send(leader, 3, delete("lock"));
+    let unrelated = cluster.send(leader, 4, delete("absent"));
+    cluster.run_ms(1);
+    assert!(cluster.reply(script).is_none() && cluster.reply(unrelated).is_some());
+
+    assert!(is_stored(&cluster.wait_for(taken)));
+    assert_eq!(cluster.wait_for(released), Reply::Answers(vec![Answer::Integer(1)]));
+}
+
+#[test]
+fn a_script_takes_an_entry_while_an_older_write_of_its_key_is_queued() {
+    let mut cluster = start(ReadMode::ReadIndex);
+    let leader = cluster.leader().unwrap();
+    let release = call(&["EVAL", "return redis.call('GET', KEYS[1])", "1", "lock"]);
+    cluster.call(leader, 2, release.clone());
+    let before = last_index(&cluster, leader);
+    cluster.call(leader, 2, release.clone());
+    assert_eq!(last_index(&cluster, leader), before);
+
+    cluster.send(leader, 1, delete("absent"));
+    cluster.send(leader, 1, lock("lock"));
+    cluster.send(leader, 2, release);
+    cluster.run_ms(200);
+    assert_eq!(last_index(&cluster, leader), before + 2);
+}
+
+/// The lock is forwarded while the releases wait for their read index.
+#[test]
+fn releases_follow_a_lock_that_leaves_the_queue_before_they_are_due() {
     let mut cluster = start(ReadMode::Lease);
     let follower = cluster.follower();
     cluster.send(follower, 1, delete("absent"));
-    cluster.send(follower, 1, set("k", "new"));
-    cluster.input(follower, Input::ConnectionClosed { connection: 1 });
+    cluster.send(follower, 1, lock("lock"));
+    let released = cluster.send(follower, 2, delete("lock"));
+    assert_eq!(cluster.wait_for(released), Reply::Answers(vec![Answer::Integer(1)]));
+}
+
+#[test]
+fn many_attempts_on_a_taken_lock_need_no_entry_for_each_other() {
+    let mut cluster = start(ReadMode::Lease);
+    let [leader, follower, _] = cluster.roles();
+    let before = last_index(&cluster, leader);
+    for connection in 10..50 {
+        cluster.send(follower, connection, lock("k"));
+        cluster.run_ms(connection % 2);
+    }
     cluster.run_ms(20);
-    assert_eq!(value(&cluster.call(follower, 2, get("k"))).unwrap(), "new");
+    assert_eq!((cluster.replies.len(), last_index(&cluster, leader)), (40, before));
 }

@@ -85,20 +85,20 @@ const FOLDERS: [(&str, &str); 8] = [
          data/slots data/database data/walk data/store data/objects \
          entries/import_step entries/limits entries/origin entries/memory entries/command sessions \
          execution/view execution/answer_size execution/job execution/execute execution/edit \
-         execution/operation execution/call execution/notify execution/import state \
+         execution/operation execution/call execution/notify execution/import state serial \
          sharding/hidden sharding/moves sharding/maps sharding/shard apply query without_effect snapshot \
          costs/sizes costs/demand costs/forecast costs/calls costs/strings costs/growth costs/estimate \
          costs/replies costs/checks speculative/changes speculative/preview",
     ),
     (
         "shards",
-        "errors pulse dedup_tables link health script_sources client_lists net messages receiver task compound route \
+        "errors pulse unsettled dedup_tables link health script_sources client_lists net messages receiver task compound route \
          ledger connection orders duties warnings turns",
     ),
     (
         "group",
         "auth/key_ring auth/key_holders integrity/acknowledged time/log_clock time/clock_note config \
-         requests/ticket requests/pending requests/cutoff requests/applying requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
+         requests/ticket requests/key_hashes requests/pending requests/cutoff requests/applying requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
          capacity/backlog capacity/ceiling \
          requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay \
          requests/interests core requests/listener \
@@ -118,7 +118,7 @@ const FOLDERS: [(&str, &str); 8] = [
         "router",
         "outbox forwarding/id_map requests/hold forwarding/peers forwarding/relay requests/cluster_port requests/bundles \
          health/problems health/readiness \
-         requests/backpressure requests/connection requests/connections requests/unsettled \
+         requests/backpressure requests/queued_writes requests/connection requests/connections requests/unsettled \
          blocking/wait_queues blocking/idle_entries blocking/waiter blocking/waiters blocking/fairness \
          tracking/trackers tracking/watches forwarding/ids forwarding/inquiries forwarding/remote requests/replies \
          requests/timeouts pubsub/delivery pubsub/topics pubsub/held_messages pubsub/starts \
@@ -141,7 +141,7 @@ const FOLDERS: [(&str, &str); 8] = [
         "context/limits context/protocol context/slow_log context/statistics context/time \
          context/client_info context/denial_log context/node_context \
          reply/writer reply/lcs reply/shape pending_commands unknown syntax \
-         known_scripts/lua known_scripts/reply known_scripts/known known_scripts/sources state plan known_scripts/eval \
+         known_scripts/lua known_scripts/reply known_scripts/known known_scripts/sources watched state plan known_scripts/eval \
          peek strings keys transaction connection/subscriptions permissions \
          connection/clients connection/tracking connection/settings \
          node/sentinel node/cluster node/role node/server node/info node/redis_settings node/config node/slow \

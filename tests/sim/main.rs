@@ -22,6 +22,7 @@
 //!  pipelines  the order within a slot         load        overload and full caches
 //!  costs      the time that applying takes    trackers    clients that cache a key
 //!  splits     commands on several slots       starts      the format of a new cluster
+//!  closing    clients that close early        unknown     clients that look after UNKNOWN
 //!  transactions  those near a limit, which have to be applied whole or not at all
 //!  read_replicas  members that never vote
 //!  order      no holes in a pipeline, and no overtaking between connections
@@ -35,6 +36,7 @@
 mod checkers;
 mod clients;
 mod clock;
+mod closing;
 mod collections;
 mod costs;
 mod damage;
@@ -69,6 +71,7 @@ mod trace;
 mod trackers;
 mod transactions;
 mod tunnels;
+mod unknown;
 mod versions;
 mod world;
 mod wrong_disks;
@@ -83,6 +86,7 @@ use checkers::{exactly_once, linearizability, stale, ttl};
 use faulty_disk::Crash;
 use node::{Machine, StateFault};
 use plan::{LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS};
+use raftcache::format::Feature;
 use raftcache::wal::Disk;
 use world::{Event, World};
 
@@ -93,7 +97,7 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 78] = [
+const EVENT_KINDS: [&str; 80] = [
     "address changes",
     "answered retries",
     "bridges",
@@ -127,6 +131,7 @@ const EVENT_KINDS: [&str; 78] = [
     "leaders without a majority",
     "lease reads",
     "stale disks noticed",
+    "looks after UNKNOWN",
     "lost transfers",
     "membership changes",
     "messages damaged",
@@ -171,6 +176,7 @@ const EVENT_KINDS: [&str; 78] = [
     "unmounted volumes",
     "upgrades during faults",
     "wall clock jumps",
+    "writes of closed sockets",
     "wrong states",
 ];
 
@@ -224,6 +230,14 @@ impl World {
         errors_ms.sort_unstable();
         let (least, most) = (errors_ms[0], errors_ms[errors_ms.len() - 1]);
         most - least > 5000 || least.abs() < 70_000
+    }
+
+    /// Starts the clients that close early, and those that look at their keys after UNKNOWN.
+    fn start_outcome_clients(&mut self) {
+        if self.plan.checks_outcomes && self.plan.first_format().has(Feature::Lua) {
+            self.after(1, Event::SendAndClose);
+            self.after(1, Event::WriteOnce);
+        }
     }
 
     /// Checks the replies to all clients.
@@ -346,6 +360,7 @@ impl World {
         self.begin_faults();
         self.use_channel();
         self.start_workers();
+        self.start_outcome_clients();
         if self.plan.checks_order {
             self.send_in_order();
         }
@@ -362,6 +377,7 @@ impl World {
         self.wait_until_healthy();
         self.finish_upgrade();
         self.check_load();
+        self.check_unknown_writes();
         self.check_queues();
         self.rest_all(false);
         for _ in 0..2 * TIMEOUT_US / SECOND {

@@ -277,6 +277,22 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ReadReplicaHashCounted, "replicas", "read_replicas::"),
     (Mutant::ReadReplicaClockCounted, "replicas", "read_replicas::"),
     (Mutant::ReadReplicaLimitsMemory, "replicas", "read_replicas::"),
+    (Mutant::FreshClusterReusesIds, "lib", "set_up_afresh"),
+    (Mutant::RelinkKeepsOldSessions, "sim", "a_relinked_shard"),
+    (Mutant::RelinkReusesIds, "sim", "ids_of_lost_sessions"),
+    (Mutant::ClosedSocketDropsWrites, "sim", "closing::"),
+    (Mutant::ClosedSocketRunsForEver, "lib", "failed_socket"),
+    (Mutant::ClosedSocketLeavesHole, "lib", "failed_socket"),
+    (Mutant::HeldOnlyInInput, "lib", "held_from_its_first_byte"),
+    (Mutant::JammedPipelineHangs, "lib", "large_in_both_directions"),
+    (Mutant::FailedWatchIgnored, "lib", "a_failed_watch"),
+    (Mutant::WritePassesUnknownWrite, "replicas", "unknown_writes::"),
+    (Mutant::ReadPassesUnsealedWrite, "sim", "has_missed_after_unknown"),
+    (Mutant::ScriptIgnoresSeal, "sim", "arrives_after_its_table"),
+    (Mutant::ScriptReplyNotStored, "sim", "writes_whose_tunnel_breaks"),
+    (Mutant::ReadOnlyScriptIsWrite, "replicas", "unknown_writes::"),
+    (Mutant::QueuedWriteOvertaken, "replicas", "waits_behind_a_script"),
+    (Mutant::DequeuedWriteOvertaken, "replicas", "leaves_the_queue"),
 ];
 
 /// Whether these tests fail with this mutant, or without any.

@@ -218,6 +218,8 @@ pub struct Plan {
     pub pipelined_sets: u64,
     /// Whether clients look for holes in a pipeline, and for writes that overtake others.
     pub checks_order: bool,
+    /// Whether clients close early, and look at their keys after UNKNOWN.
+    pub checks_outcomes: bool,
     pub start: Start,
     /// What happens to one shard after the other faults.
     pub disaster: Option<Disaster>,
@@ -365,6 +367,9 @@ impl Plan {
             wants_queues: matches!(seed % 7, 0 | 3),
             pipelined_sets: if seed >= SHARD_SEEDS + UNLISTED_SEEDS { seed % 4 } else { 0 },
             checks_order: (UNLISTED_SEEDS..LOAD_SEEDS).contains(&seed) && seed % 4 == 1,
+            checks_outcomes: seed.is_multiple_of(2)
+                && ((UNLISTED_SEEDS..LOAD_SEEDS).contains(&seed)
+                    || seed >= SHARD_SEEDS + UNLISTED_SEEDS),
             start: Start::of_cluster(seed),
         };
         // All seeds generate this value, because some tests name high seeds, whose later random

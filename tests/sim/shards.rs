@@ -3,6 +3,7 @@
 //! slots, and begins anew after each step, like a tool that is killed.
 
 mod disasters;
+mod outcomes;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,6 +96,7 @@ impl World {
             .into_iter()
             .for_each(|it| self.after(1, it));
         self.start_workers();
+        self.start_outcome_clients();
         self.run_until(self.now + FAULTS_US, |_| false);
         self.in_each_shard(Self::heal_all);
         self.rest_all(true);
@@ -108,6 +110,7 @@ impl World {
         self.wake_clients(SECOND);
         self.wait_for_balance();
         self.read_everywhere();
+        self.check_unknown_writes();
         self.check_queues();
         self.check_subscribers();
         self.check_splits();

@@ -19,8 +19,8 @@ pub struct Start {
 
 /// The older starts of a single cluster. The last release has two upgrades, because most users come
 /// from it. The length shares no factor with 4 and 7, by which a plan chooses its clients.
-const OLDER: [Start; 9] = [
-    Start::upgraded_from(Format::V4),
+const OLDER: [Start; 11] = [
+    Start::upgraded_from(Format::V5),
     Start::upgraded_from(Format::V1),
     Start::staying_in(Format::V4),
     Start::upgraded_from(Format::V2),
@@ -29,11 +29,15 @@ const OLDER: [Start; 9] = [
     Start::upgraded_from(Format::V1),
     Start::staying_in(Format::V2),
     Start::upgraded_from(Format::V3),
+    Start::upgraded_from(Format::V5),
+    Start::staying_in(Format::V5),
 ];
 
 /// The older starts of shards, which came with format 3. Each shard is upgraded for itself, so their
 /// formats differ for a while.
-const OLDER_WITH_SHARDS: [Start; 4] = [
+const OLDER_WITH_SHARDS: [Start; 6] = [
+    Start::upgraded_from(Format::V5),
+    Start::staying_in(Format::V5),
     Start::upgraded_from(Format::V4),
     Start::staying_in(Format::V3),
     Start::upgraded_from(Format::V3),

@@ -7,8 +7,8 @@ use bytes::BytesMut;
 use raftcache::format::Format;
 use raftcache::group::{Input, Tunnel, TunnelEnd};
 use raftcache::protocol::peer::{decode_tunnel, encode_tunnel};
-use raftcache::request::Request;
 use raftcache::request::shards::{Change, Order, ShardId};
+use raftcache::request::{Command, Request};
 use rand::RngExt;
 
 use super::plan::{MS, SECOND};
@@ -42,12 +42,19 @@ pub struct Tunnels {
     arrivals: BTreeMap<End, u64>,
     /// The last fault of each shard, and the time at which it ends.
     troubles: BTreeMap<usize, (Trouble, u64)>,
+    /// The next batch arrives only at this time, and its sender finds the tunnel closed at once.
+    pub delays_next_batch_until: Option<u64>,
 }
 
 impl Tunnels {
     /// The time at which the last fault ends.
     pub fn troubled_until(&self) -> u64 {
         self.troubles.values().map(|&(_, until)| until).max().unwrap_or(0)
+    }
+
+    /// Lets all that is sent to a shard arrive only at this time.
+    pub fn stall(&mut self, shard: usize, until: u64) {
+        self.troubles.insert(shard, (Trouble::Stalled, until));
     }
 
     /// Lets nothing arrive in a shard, or leave it, until this time.
@@ -85,6 +92,7 @@ impl World {
                 if matches!(event, Tunnel::Request(_, Request::Run { .. }, _)) {
                     self.trace.count("batches in tunnels");
                 }
+                self.unknown.note_tunnel(&event);
                 self.check_format(from, &event);
                 let mut bytes = Vec::new();
                 encode_tunnel(&event, FRAME_BYTES, &mut bytes);
@@ -134,6 +142,9 @@ impl World {
         let Some(&to) = self.tunnels.peers.get(&from) else { return };
         let needed = match event {
             Tunnel::Reads(_) | Tunnel::Paused(_) | Tunnel::Resume(_) => Format::V4,
+            Tunnel::Request(_, Request::Run { batch, session: Some(_), .. }, _) if matches!(&batch.commands[..], [Command::Call(call)] if call.declaration().name == "eval") => {
+                Format::V6
+            }
             Tunnel::Request(_, request, _) => request.format(),
             _ => Format::V3,
         };
@@ -143,6 +154,12 @@ impl World {
 
     fn transmit(&mut self, from: End, event: Tunnel) {
         let Some(&to) = self.tunnels.peers.get(&from) else { return };
+        let is_batch = matches!(event, Tunnel::Request(_, Request::Run { .. }, _));
+        if let Some(until) = self.tunnels.delays_next_batch_until.take_if(|_| is_batch) {
+            self.deliver(to, event, until);
+            return self.deliver(from, Tunnel::Closed, 0);
+        }
+
         let trouble = |end: End| self.tunnels.troubles.get(&end.shard).filter(|it| it.1 > self.now);
         let is_map = matches!(&event, Tunnel::Request(_, Request::Shards(order), _)
             if matches!(**order, Order::Change(Change::Map(..))));

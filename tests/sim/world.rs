@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::iter;
 use std::mem::swap;
 
+use super::closing::Closing;
+use super::unknown::{self, Unknown};
 use bytes::BytesMut;
 use raftcache::format::Format;
 use raftcache::group::{
@@ -170,6 +172,12 @@ pub enum Event {
     /// A client sends requests without waiting for replies.
     Pipeline,
     Order,
+    /// A client sends a pipeline and closes, or the time for the requests of that connection is over.
+    SendAndClose,
+    ClosedSocketTimeout(u64),
+    /// A client sends one write, or looks at its key after UNKNOWN.
+    WriteOnce,
+    LookAfterUnknown(unknown::Client),
     /// A client sends a command on keys of two slots.
     Split,
     /// Clients send a burst of long or growing writes.
@@ -252,6 +260,8 @@ pub struct World {
     pub tunnels: Tunnels,
     pub pipelines: Pipelines,
     pub order: Order,
+    pub closing: Closing,
+    pub unknown: Unknown,
     pub splits: Splits,
     pub told: Told,
     pub plan: Plan,
@@ -323,6 +333,8 @@ impl World {
             tunnels: Tunnels::default(),
             pipelines: Pipelines::default(),
             order: Order::default(),
+            closing: Closing::default(),
+            unknown: Unknown::default(),
             splits: Splits::default(),
             told: Told::default(),
             rng,
@@ -512,6 +524,10 @@ impl World {
             Event::Reshard => self.reshard(),
             Event::Pipeline => self.send_pipeline(),
             Event::Order => self.send_in_order(),
+            Event::SendAndClose => self.send_and_close(),
+            Event::ClosedSocketTimeout(connection) => self.closed_socket_times_out(connection),
+            Event::WriteOnce => self.write_once(),
+            Event::LookAfterUnknown(client) => self.look_after_unknown(client),
             Event::Split => self.send_split_request(),
             Event::Load => self.send_load(),
             Event::RollOut => self.roll_out(),
@@ -1184,6 +1200,8 @@ impl World {
         } else {
             self.operator_reply(ticket, &reply);
             self.console_reply(ticket, &reply);
+            self.closing_reply(ticket, &reply);
+            self.unknown_reply(ticket, &reply);
             self.split_reply(ticket, &reply);
             self.pipeline_reply(ticket, &reply);
             self.worker_reply(ticket, reply);

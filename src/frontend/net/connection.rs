@@ -2,7 +2,9 @@
 //!
 //! All memory is bounded. A connection's requests wait while it has too many unanswered ones or
 //! unread replies. If its socket is full, it is still read up to its share of all buffers, because
-//! many clients read no reply before they have sent their whole pipeline.
+//! many clients read no reply before they have sent their whole pipeline. If that isn't enough, and
+//! the client keeps reading nothing, the connection is *jammed*: its requests run, and its replies grow
+//! up to the limit at which it is closed.
 //!
 //! A client that is sent an error may still be sending. If the node closed the socket while bytes
 //! are unread, the connection would be reset, and the client's system could drop a reply that the
@@ -51,6 +53,10 @@ pub const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time that a stalled request, such as WAIT, keeps its connection after the client has
 /// closed its sending side. The node can't tell whether such a client still waits or is gone.
 pub const HANG_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A client that has read nothing for this long is taken to wait until it can send. One that is only
+/// slow has to be held back instead, or its replies would reach their limit.
+pub const JAM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum time until the first login, if the cluster demands one. A health check needs no login,
 /// so each request over HTTP restarts this time until one is refused.
@@ -106,6 +112,8 @@ struct Waits {
     input: Option<Instant>,
     /// For the client to read its replies. Each write and each read resets it.
     output: Option<Instant>,
+    /// For room in a full socket. Only a write resets it.
+    room: Option<Instant>,
     /// For a stalled request of a client that has hung up.
     stalled: Option<Instant>,
     /// For the next request.
@@ -154,6 +162,13 @@ impl Connection {
     pub fn begin_round(&mut self, cx: &mut Context) -> io::Result<()> {
         self.pipeline.is_closing |= cx.common.is_stopping;
         self.is_woken_by_push = false;
+        if self.ready.has_failed {
+            self.pipeline.lose_client(cx);
+            if self.pipeline.gives_up_at() <= Some(cx.now) {
+                return Err(ErrorKind::ConnectionReset.into());
+            }
+        }
+
         // If the process was paused, the awaited bytes may have arrived without a report.
         self.ready.is_readable |= self.timer.is_some_and(|at| at <= cx.now);
         if let Some(tls) = &mut self.tls {
@@ -172,15 +187,20 @@ impl Connection {
     /// connection needs another round even if nothing happens.
     pub fn end_round(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
         self.write(cx)?;
+        let jammed_at = self.check_jam(cx)?;
         self.pipeline.resume_if_taken(cx);
         let delayed_until = earlier(self.pipeline.release_delayed(cx), self.look_ahead(cx));
         self.pipeline.unblock_if_ending(cx);
+        if self.ready.has_failed {
+            self.pipeline.stop_if_blocked(cx);
+        }
+
         // A client that will send no more still gets the replies to all its complete requests.
         self.pipeline.is_closing |= self.is_input_over
             && !self.pipeline.has_requests
             && self.pipeline.has_room(&cx.common.limits);
         if self.pipeline.is_finished() && self.close_tls(cx)? {
-            self.has_ended = self.is_input_over || cx.common.is_stopping;
+            self.has_ended = self.is_input_over || self.ready.has_failed || cx.common.is_stopping;
             if !self.has_ended && self.lingering.is_none() {
                 let time = match self.pipeline.has_invalid_resp {
                     true => FAREWELL_TIMEOUT,
@@ -197,10 +217,8 @@ impl Connection {
                 self.socket.close_sending_side()?;
             }
         }
+
         self.count_buffers(cx);
-        if self.ready.has_failed && !self.has_work(cx) {
-            return Err(ErrorKind::ConnectionReset.into());
-        }
         match self.deadline(cx) {
             Some(deadline) if deadline <= cx.now => {
                 let timeout = cx.common.limits.slow_reader_timeout;
@@ -209,8 +227,41 @@ impl Connection {
                 }
                 Err(ErrorKind::TimedOut.into())
             }
-            deadline => Ok(earlier(deadline, delayed_until)),
+            deadline => Ok(earlier(deadline, earlier(delayed_until, jammed_at))),
         }
+    }
+
+    /// Notes whether the client and the node wait for each other. If that isn't clear yet, returns
+    /// when it will be.
+    fn check_jam(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
+        self.pipeline.is_jammed = false;
+        let Some(full_since) = self.waits.room else { return Ok(None) };
+        let is_still_sending = self.ready.is_readable && !self.ready.has_hung_up;
+        let has_room = cx.has_login()
+            && self.pipeline.waiting_bytes() < cx.common.limits.buffers_per_client_bytes();
+        if !is_still_sending || has_room {
+            return Ok(None);
+        }
+        if cx.now < full_since + JAM_TIMEOUT {
+            return Ok(Some(full_since + JAM_TIMEOUT));
+        }
+
+        // Linux reports room only when a third of its buffer is free. A write finds less.
+        self.ready.is_writable = true;
+        self.write(cx)?;
+        self.pipeline.is_jammed = !self.ready.is_writable;
+
+        // A client without a login gets no memory for more refusals.
+        self.pipeline.is_closing |= self.pipeline.is_jammed && !cx.has_login();
+        Ok(None)
+    }
+
+    /// Notes that a call on the socket has failed. That ends only the replies.
+    #[cold]
+    fn note_failure(&mut self, error: &io::Error, cx: &Context) {
+        log::debug!("lost the socket of {cx}: {error}");
+        self.note_readiness(Readiness { has_failed: true, ..Readiness::default() });
+        self.pipeline.lose_client(cx);
     }
 
     /// Whether another round would make progress, given a budget.
@@ -228,7 +279,8 @@ impl Connection {
     fn wants_input(&self, cx: &Context) -> bool {
         // A client that doesn't read its replies may be waiting to send the rest of its pipeline.
         let is_stuck = || !self.ready.is_writable && self.has_unsent();
-        let has_room = || self.can_decode(cx) || (is_stuck() && self.may_read_ahead(cx));
+        let can_take_more = || self.pipeline.is_closing || self.may_read_ahead(cx);
+        let has_room = || self.can_decode(cx) || (is_stuck() && can_take_more());
         self.lingering.is_some() || (self.can_receive() && has_room())
     }
 
@@ -330,8 +382,13 @@ impl Connection {
         let room = (input.capacity() - input.len()).min(chunk_bytes);
         let count = match &self.tls {
             Some(tls) if tls.has_client_closed() => Some(0),
-            _ => unless_blocked(self.socket.receive(input, room))?,
+            _ => unless_blocked(self.socket.receive(input, room)).unwrap_or_else(|error| {
+                self.note_failure(&error, cx);
+                None
+            }),
         };
+        // A socket that has failed may still have bytes, but gets no more.
+        let count = if self.ready.has_failed { count.or(Some(0)) } else { count };
         self.ready.is_readable = is_still_readable(count, room, self.ready.has_hung_up);
         let Some(count) = count else {
             self.found_silent_at = Some(cx.now);
@@ -345,10 +402,13 @@ impl Connection {
         if count == 0 {
             self.is_input_over = true;
         } else if let Some((_, discarded_bytes)) = &mut self.lingering {
-            input.clear();
+            self.pipeline.input.clear();
             *discarded_bytes += count;
             self.is_input_over = *discarded_bytes >= MAX_DISCARDED_BYTES;
             self.waits.input = None;
+        } else if self.pipeline.is_closing {
+            // No more requests will run, but the client may read its replies only after the last one.
+            self.pipeline.input.clear();
         } else {
             if let Some(tls) = &mut self.tls {
                 match tls.receive(&mut self.pipeline, count, cx)? {
@@ -361,7 +421,7 @@ impl Connection {
             // Until the protocol is known, the timeout counts from the first byte.
             self.waits.input.take_if(|_| self.pipeline.codec.is_some());
         }
-        Ok(count > 0 && self.lingering.is_none())
+        Ok(count > 0 && !self.pipeline.is_closing)
     }
 
     fn decode(&mut self, cx: &mut Context) {
@@ -390,10 +450,23 @@ impl Connection {
             output.free_if_larger(BUFFER_BYTES);
             output = &mut tls.output;
         }
-        if self.ready.is_writable && output.has_remaining() {
-            let count = unless_blocked(output.send(&mut *self.socket, CHUNK_BYTES))?;
-            self.ready.is_writable = count.is_some();
-            let Some(count) = count else { return Ok(()) };
+        if self.ready.has_failed {
+            output.advance(output.remaining());
+            self.waits.output = None;
+        } else if self.ready.is_writable && output.has_remaining() {
+            let count = match unless_blocked(output.send(&mut *self.socket, CHUNK_BYTES)) {
+                Ok(Some(count)) => count,
+                Ok(None) => {
+                    self.ready.is_writable = false;
+                    self.waits.room.get_or_insert(cx.now);
+                    return Ok(());
+                }
+                Err(error) => {
+                    self.note_failure(&error, cx);
+                    return Ok(());
+                }
+            };
+            self.waits.room = None;
             cx.spend(0, count);
             cx.common.info.sent_bytes += count as u64;
             self.waits.output = None;
@@ -452,7 +525,7 @@ impl Connection {
             && !cx.common.clients[&cx.id].description.is_subscriber();
         // While the connection waits for a new budget, the delay isn't the client's fault.
         let is_served = cx.has_budget() || !self.has_work(cx);
-        let mut deadline = self.lingering.map(|(until, _)| until);
+        let mut deadline = earlier(self.lingering.map(|(until, _)| until), pipeline.gives_up_at());
         let mut wait = |since: &mut Option<Instant>, is_waiting: bool, timeout: Duration| {
             *since = (is_waiting && is_served).then(|| since.unwrap_or(cx.now));
             deadline = earlier(deadline, since.map(|since| since + timeout));

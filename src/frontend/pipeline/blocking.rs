@@ -65,15 +65,14 @@ impl Pipeline {
             return reply;
         }
         common.clients.entry(ticket.connection).and_modify(|client| client.is_blocked = false);
+        let SlotReply::Reply(Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _)) = reply
+        else {
+            return reply;
+        };
+
+        // A client that has hung up may be gone, and its later requests may rely on this one.
         let is_resp = matches!(self.codec, Some((Protocol::Resp, _)));
-        match reply {
-            SlotReply::Reply(Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _))
-                if is_resp =>
-            {
-                self.is_closing = true;
-                SlotReply::Encoded(Bytes::new())
-            }
-            reply => reply,
-        }
+        self.is_closing |= is_resp || self.has_hung_up;
+        if is_resp { SlotReply::Encoded(Bytes::new()) } else { reply }
     }
 }

@@ -36,7 +36,13 @@ impl Pipeline {
             let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
             match self.delayed.take()? {
                 Delayed::Verdict => {}
-                Delayed::Request(request, claim) => self.pass_on(ticket, request, claim, cx),
+                Delayed::Request(request, claim) => {
+                    if !matches!(request, Request::AwaitDurable { .. }) {
+                        cx.common.blocked.remove(&cx.id);
+                    }
+                    self.pass_on(ticket, request, claim, cx);
+                    self.failure.end_request();
+                }
                 Delayed::Reply(bytes, _) => {
                     self.set_reply(ticket, SlotReply::Encoded(bytes), &mut cx.common)
                 }

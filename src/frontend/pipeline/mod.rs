@@ -8,6 +8,7 @@
 //! | [`recognition`] | finds the protocol of a connection from its first bytes |
 //! | [`codecs`] | creates the codec for that protocol |
 //! | [`failures`] | names the requests that were read, but not decoded, when an earlier one failed |
+//! | [`orphans`] | lets the requests run on after the socket has failed |
 //! | [`replies`] | keeps the replies in order, and estimates their sizes |
 //!
 //! Each of the other files has one reason for which a connection waits.
@@ -24,6 +25,7 @@ pub mod client_pause;
 pub mod codecs;
 mod delays;
 mod failures;
+mod orphans;
 mod pauses;
 #[expect(clippy::module_inception, reason = "the module is named after its type `Pipeline`")]
 pub mod pipeline;

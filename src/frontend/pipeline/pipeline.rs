@@ -5,14 +5,15 @@
 //! requests, and only as fast as the client reads them. It knows nothing of sockets.
 
 use std::task::Poll;
+use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
 
 use super::codecs::{authorize_request, check_text_set};
 use super::delays::Delayed;
 use super::failures::Failure;
-use super::pauses;
 use super::replies::{Label, ReplyQueue, SlotReply};
+use super::{orphans, pauses};
 use crate::acl::{Calls, Claim};
 use crate::address;
 use crate::commands::native;
@@ -51,6 +52,11 @@ pub struct Pipeline {
     pub is_closing: bool,
     /// Whether the client has closed its sending side. It may be gone.
     pub has_hung_up: bool,
+    /// Once the socket has failed, the time at which the remaining requests are dropped.
+    pub(super) gives_up_at: Option<Instant>,
+    /// Whether the client seems to read no reply before it has sent the rest of its pipeline. Its
+    /// replies then grow up to their limit.
+    pub is_jammed: bool,
     /// The client's protocol and its codec, as soon as the first bytes have shown it.
     pub codec: Option<(Protocol, Box<dyn Codec + Send>)>,
     /// The search of the first plain lines, until it is clear which protocol they belong to.
@@ -109,16 +115,17 @@ impl Pipeline {
             }
             let bytes_before = self.input.len();
             let decoded = self.decode_one(cx);
-            let decoded_bytes = bytes_before.saturating_sub(self.input.len());
+            self.failure.note_decoded(bytes_before.saturating_sub(self.input.len()));
             self.has_requests =
                 if decoded.is_some() { !self.input.is_empty() } else { self.is_stalled() };
             let Some(decoded) = decoded else {
-                self.failure.note_decoded(decoded_bytes);
                 self.wait_for_more(cx);
                 break;
             };
             self.handle(decoded, &mut permit, cx);
-            self.failure.note_decoded(decoded_bytes);
+            if !self.has_begun_request() {
+                self.failure.end_request();
+            }
             count += 1;
         }
         if was_large && self.input.len() <= BUFFER_BYTES {
@@ -127,6 +134,13 @@ impl Pipeline {
             self.input = BytesMut::from(&self.input[..]);
         }
         count > 0
+    }
+
+    /// Whether the last decoded command belongs to a request that the router doesn't have yet.
+    #[inline]
+    fn has_begun_request(&self) -> bool {
+        matches!(self.delayed, Some(Delayed::Request(..)))
+            || self.codec.as_ref().is_some_and(|(_, codec)| codec.is_in_transaction())
     }
 
     /// Ends the subscriptions to the shard channels of the slots that have left this shard.
@@ -279,6 +293,7 @@ impl Pipeline {
     pub fn set_reply(&mut self, ticket: Ticket, reply: SlotReply, common: &mut Common) {
         if let SlotReply::Reply(reply) = &reply {
             self.failure.note_reply(ticket.number, reply);
+            self.is_closing |= self.has_lost_client() && orphans::stops_at(reply);
         }
         let reply = self.end_blocking(ticket, reply, common);
         self.replies.set(ticket.number, reply);
@@ -396,7 +411,7 @@ impl Pipeline {
     /// The size of unread replies at which no more are made. It grows with the input that waits:
     /// if a client sends many writes before it reads, their replies take less memory than they do.
     pub(super) fn pause_bytes(&self, limits: &ClientLimits) -> usize {
-        limits.output_pause_bytes.max(self.input.len())
+        if self.is_jammed { usize::MAX } else { limits.output_pause_bytes.max(self.input.len()) }
     }
 
     /// Whether the last request waits for its authorisation.

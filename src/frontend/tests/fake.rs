@@ -24,6 +24,8 @@ use crate::request::{
 /// A socket is full once its client has this many unread bytes.
 const SOCKET_BYTES: usize = 1 << 20;
 
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// A PING that makes a connection speak RESP. Inline commands may follow it.
 pub const RESP_PING: &str = "*1\r\n$4\r\nPING\r\n";
 
@@ -69,6 +71,11 @@ impl End {
         let mut wire = self.wire();
         wire.has_changed |= wire.replies.len() == SOCKET_BYTES;
         std::mem::take(&mut wire.replies)
+    }
+
+    /// Takes so few bytes that the node isn't notified.
+    pub fn read_some(&self) -> String {
+        String::from_utf8(self.wire().replies.drain(..1000).collect()).unwrap()
     }
 
     /// Closes the sending side.
@@ -197,7 +204,11 @@ impl Host for FakeHost {
     }
 
     fn counts(&self) -> Counts {
-        Counts { loads_snapshot: self.availability == Availability::Loading, ..Counts::default() }
+        Counts {
+            usable_format: self.data.format(),
+            loads_snapshot: self.availability == Availability::Loading,
+            ..Counts::default()
+        }
     }
 
     fn is_caught_up(&self) -> bool {
@@ -259,7 +270,8 @@ impl Server {
         [(); N].map(|()| Self::of(all.remove(0)))
     }
 
-    fn of(frontend: Frontend<FakeSockets>) -> Self {
+    fn of(mut frontend: Frontend<FakeSockets>) -> Self {
+        frontend.set_request_timeout(REQUEST_TIMEOUT);
         let data = Fsm::new(fsm::Limits::default());
         let host = FakeHost {
             now: Some(Instant::now()),

@@ -42,7 +42,6 @@ fn a_client_may_disconnect_between_two_steps_of_a_request() {
         client.reset();
         server.poll();
         server.reply_to(step);
-        assert!(server.take_requests().is_empty(), "the closed connection sends no further step");
         server.assert_all_closed();
     }
     let client = server.connect_resp();

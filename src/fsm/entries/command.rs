@@ -20,6 +20,7 @@
 //!            17 shard          change, as in `request/shards.rs` (format 3)
 //!            18 script         as 16, then the seed u64 (format 4)
 //!            19 bundle         batch, with the same effect as 1 (format 5)
+//!            20 script         as 18, then table u64, sequence u64 (format 6)
 //! ```
 //!
 //! The proposal of a forwarded write follows its [`Origin`].
@@ -40,7 +41,10 @@ pub use crate::types::base::key::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 const VERSION: u8 = 1;
 const RUN: u8 = 1;
 const SECURE: u8 = 4;
+const SCRIPT: u8 = 16;
+const SCRIPT_WITH_SEED: u8 = 18;
 const BUNDLE: u8 = 19;
+const SCRIPT_WITH_WRITE_ID: u8 = 20;
 
 /// The offset of the action's number in a proposal, behind the version and the stamp.
 const ACTION_AT: usize = 1 + 8;
@@ -88,6 +92,8 @@ pub enum Action {
         /// The seed of the commands that choose at random. With 0, which older formats always have,
         /// their choices follow from the stamp and the data alone.
         seed: u64,
+        /// The stamp under which the reply is stored, if the batch has come from another shard.
+        write_id: Option<SessionStamp>,
     },
     /// Changes what the cluster stores as a shard.
     Shard(Box<Change>),
@@ -183,12 +189,20 @@ impl Proposal {
                 encode_stamp(buffer, *stamp);
                 encode_batch(buffer, batch);
             }
-            Action::Scripted { batch, reply, seed } => {
-                buffer.put_u8(if *seed == 0 { 16 } else { 18 });
+            Action::Scripted { batch, reply, seed, write_id } => {
+                let kind = match (seed, write_id) {
+                    (0, None) => SCRIPT,
+                    (_, None) => SCRIPT_WITH_SEED,
+                    (_, Some(_)) => SCRIPT_WITH_WRITE_ID,
+                };
+                buffer.put_u8(kind);
                 encode_batch(buffer, batch);
                 reply.encode(buffer);
-                if *seed != 0 {
+                if kind != SCRIPT {
                     buffer.put_u64_le(*seed);
+                }
+                if let Some(stamp) = write_id {
+                    encode_stamp(buffer, *stamp);
                 }
             }
             Action::Shard(change) => {
@@ -250,10 +264,11 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
             memory: Wire::decode(reader)?,
             election_timeout: (kind == 9).then(|| Wire::decode(reader)).transpose()?,
         }),
-        kind @ (16 | 18) => Action::Scripted {
+        kind @ (SCRIPT | SCRIPT_WITH_SEED | SCRIPT_WITH_WRITE_ID) => Action::Scripted {
             batch: decode_batch(reader)?,
             reply: reader.bytes()?,
-            seed: if kind == 18 { reader.u64()? } else { 0 },
+            seed: if kind == SCRIPT { 0 } else { reader.u64()? },
+            write_id: if kind == SCRIPT_WITH_WRITE_ID { Some(decode_stamp(reader)?) } else { None },
         },
         17 => Action::Shard(Box::new(Wire::decode(reader)?)),
         SECURE => Action::Secure { change: Wire::decode(reader)?, by: Wire::decode(reader)? },

@@ -70,7 +70,7 @@ pub struct Execution<'a> {
     pub(in crate::fsm) grace_ms: u64,
     /// The wall clock minus log time. Clients give absolute expiry times by the wall clock.
     pub offset_ms: i64,
-    /// The version of the keys that are written: the index of the entry, plus a shard's offset.
+    /// The version of the keys that are written: the entry's serial number, plus a shard's offset.
     pub index: u64,
     /// The progress of the entry.
     pub progress: Progress,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::{Session, SessionDecision, Sessions};
 use crate::format::Format;
 use crate::fsm::entries::limits::SessionLimits;
+use crate::request::SessionStamp;
 use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, SealedTable, WriteId};
 
 /// All deduplication tables count as sessions of the user with this id, so they never evict a
@@ -56,6 +57,13 @@ impl Sessions {
             self.insert(id, Arc::new(Session { owner: OWNER, ..Session::new(index, now_ms) }));
             self.evict(OWNER, limits, Format::V4);
         }
+    }
+
+    /// Whether the table of a write is open, and doesn't have that write yet.
+    pub(crate) fn accepts_write_id(&self, stamp: SessionStamp) -> bool {
+        let Some((write_id, _)) = WriteId::of(stamp) else { return false };
+        let Some(table) = self.sessions.get(&write_id.table) else { return false };
+        table.decide_in_dedup_table(write_id.number) == SessionDecision::Execute
     }
 
     /// Makes a deduplication table refuse all further writes, and returns its contents. Returns

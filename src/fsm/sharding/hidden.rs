@@ -53,7 +53,7 @@ impl Fsm {
     /// The version of the keys that the entry with this index writes.
     #[inline]
     pub(crate) fn version_at(&self, index: u64) -> u64 {
-        index + self.standing().map_or(0, |it| it.version_offset)
+        self.serial_at(index) + self.standing().map_or(0, |it| it.version_offset)
     }
 
     /// The rows of a hidden collection. No entry may be applied in part.
@@ -82,7 +82,7 @@ impl Fsm {
     pub(super) fn horizon(&self) -> u64 {
         match self.standing() {
             Some(it) if !it.is_first() => self.sessions.ended.max(self.hidden_value(HORIZON)),
-            _ => self.applied,
+            _ => self.serial_at(self.applied),
         }
     }
 

@@ -72,7 +72,7 @@ impl Fsm {
         if !is_first {
             let listed = &mut own.map.shards[0];
             *listed = Shard { slots: listed.slots.clone(), ..first.clone() };
-            // The ids of sessions are indexes of the first shard, and a restore has lost writes. A
+            // The ids of sessions come from the first shard, and a restore has lost writes. A
             // shard that was rolled back has lost them too, and has kept its id.
             if own.id != id || own.first != first.id || is_relink {
                 self.sessions = Sessions::default();
@@ -102,6 +102,10 @@ impl Fsm {
         }
         // A shard that was rolled back reuses message numbers that were published before.
         self.store.remove(HIDDEN, RELAYED.as_bytes());
+
+        // It would also reuse the ids of sessions. Versions that are ahead already needn't rise.
+        let skipped = self.skip_lost_serials();
+        own.version_offset = own.version_offset.saturating_sub(skipped);
     }
 
     /// Returns whether a map is new to this shard.
@@ -164,7 +168,8 @@ impl Fsm {
         if map.open_move() != arriving {
             self.drop_pieces();
         }
-        new.version_offset = own.version_offset.max(least_version.saturating_sub(self.applied));
+        let least_offset = least_version.saturating_sub(self.serial_at(self.applied));
+        new.version_offset = own.version_offset.max(least_offset);
         self.replace_standing(own, &new);
         Some(())
     }

@@ -53,6 +53,7 @@ impl Restore {
         fsm.format = head.format;
         fsm.store.set_hasher(Hasher::new(head.secret));
         fsm.applied = head.applied;
+        fsm.serial_base = head.serial_base;
         (fsm.memory_settings, fsm.election_timeout) = (head.memory_settings, head.election_timeout);
         fsm.users = Arc::clone(&head.users);
         (fsm.log_time_ms, fsm.wall_offset_ms) = (head.log_time_ms, head.wall_offset_ms);

@@ -105,7 +105,8 @@ fn a_peek_has_a_part_and_the_length_of_a_whole_string_and_of_one_in_chunks() {
         Answer::Nested(Some(answers)) => <[Answer; 2]>::try_from(answers).unwrap(),
         answer => panic!("{answer:?}"),
     };
-    for (name, version) in [("whole", 2), ("chunks", 3)] {
+    for (name, index) in [("whole", 2), ("chunks", 3)] {
+        let version = node.fsm.version_at(index);
         for (from, to, part) in [(1, 0, ""), (1022, 1025, "2345"), (-2, 99_999, "89")] {
             let item = Answer::Item(Some(Item { value: part.into(), version }));
             assert_eq!(peek(name, from, to), [item, Answer::Integer(50_000)], "{name}");

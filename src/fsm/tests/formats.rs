@@ -135,3 +135,32 @@ fn options_of_format_4_fail_as_they_did_in_the_entries_before_the_upgrade() {
         assert!(!shown(node.run(1, call(line))).starts_with("ERR"), "{line}");
     }
 }
+
+#[test]
+fn a_cluster_that_is_set_up_afresh_accepts_no_session_and_no_version_of_the_last_one() {
+    let begin = |stamp_ms| {
+        let mut node = node_of(Format::NEWEST, Some(1));
+        let session = node.open(stamp_ms);
+        let stored = one(node.retry(stamp_ms, session, 1, set("k", "v", Expiry::Never)));
+        let Answer::Stored { version } = stored else { panic!("{stored:?}") };
+        (node, session, version)
+    };
+    let (_, old_session, old_version) = begin(1_800_000_000_000);
+    let (mut node, session, version) = begin(1_800_000_000_001);
+    assert!(old_session < session && old_version < version && version < 1 << 53);
+
+    let reply = node.retry(0, old_session, 1, set("k", "late", Expiry::Never));
+    assert!(matches!(reply, Reply::Error(ErrorKind::SessionExpired, _)), "{reply:?}");
+    node.run(0, set_if("k", "late", Expiry::Never, Condition::IfVersion(old_version)));
+    assert_eq!(node.value("k").unwrap(), "v");
+}
+
+#[test]
+fn a_snapshot_keeps_the_base_of_serial_numbers() {
+    let mut node = node_of(Format::V6, Some(1));
+    assert_eq!(node.open(1000), (1 << 20) + 2);
+    let head = node.fsm.begin_snapshot();
+    let mut restored =
+        Node { fsm: restore(&head, Vec::new(), Limits::default()).unwrap(), log: Vec::new() };
+    assert_eq!(restored.open(5000), (1 << 20) + 3);
+}

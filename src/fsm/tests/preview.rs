@@ -91,7 +91,7 @@ fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_appli
             let batch = Batch::all(preview.changes.take_commands());
             log.push(Proposal {
                 stamp_ms,
-                action: Action::Scripted { batch, reply: Bytes::new(), seed: 0 },
+                action: Action::Scripted { batch, reply: Bytes::new(), seed: 0, write_id: None },
             });
             preview.end(Some(plain.fsm.applied()), true);
         }

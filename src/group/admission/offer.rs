@@ -41,7 +41,7 @@ impl Group {
 
         // Any node can answer a write that changes nothing, so this precedes forwarding.
         if pending.shortcut.is_some() {
-            self.try_shortcut(now, pending, |id| caller.awaits_forward(now, id))?;
+            self.try_shortcut(now, pending, position.older, |id| caller.awaits_forward(now, id))?;
         }
         if executor != self.core.raft.id() {
             return Err(NotTaken::Forward);

@@ -16,7 +16,7 @@ use crate::group::time::log_clock::Now;
 use crate::raft::{EntryId, Time};
 use crate::request::shards::Order;
 use crate::request::shards::dedup::WriteId;
-use crate::request::{Batch, ErrorKind, Reply, Request, max_answer_bytes};
+use crate::request::{ErrorKind, Reply, Request, max_answer_bytes};
 
 /// A write that is admitted.
 struct Write {
@@ -27,8 +27,8 @@ struct Write {
     cost: Cost,
     /// The claim of its client, if this node would have to repeat the write.
     claim: Option<Claim>,
-    /// Its batch, if that has scripts.
-    scripts: Option<Box<Batch>>,
+    /// Its request, if that has scripts.
+    scripts: Option<Box<Request>>,
     /// Whether its commands are separate writes of a pipeline.
     is_bundle: bool,
 }
@@ -180,9 +180,7 @@ impl Group {
         };
         let is_certain = batch.guards.is_empty();
         let mut write = Write::of(&pending, origin, cost);
-        if let Request::Run { batch, .. } = pending.request {
-            write.scripts = Some(Box::new(batch));
-        }
+        write.scripts = Some(Box::new(pending.request));
         let entry = match self.wall_clocks.check_absolute_expiry(&self.core, now, batch, None) {
             Ok(()) => self.append_write(now, write, proposal),
             Err(reason) => {

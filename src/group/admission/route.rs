@@ -18,6 +18,19 @@ pub struct Position {
     pub is_relayed: bool,
     /// Whether an earlier request of the connection was forwarded, and has no reply yet.
     pub follows_forward: bool,
+    /// The older writes of its keys. They matter only if the request has a shortcut.
+    pub older: Older,
+}
+
+/// The writes of a request's keys that were queued at this node when it arrived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Older {
+    /// There were none, or all have ended without an effect.
+    None,
+    /// One is still queued. It may yet be answered without an entry.
+    Queued,
+    /// One has gone on towards the log.
+    Proceeded,
 }
 
 impl Group {

@@ -17,6 +17,7 @@
 //! | a write is appended to the log anyway if | because |
 //! |---|---|
 //! | an earlier request of its connection is in flight | it has to take effect after that one |
+//! | an older write of its key is queued at this node | that one isn't in the applied state, and has no entry to wait for |
 //! | it has waited for 100 ms | a follower that lags would be slower than the leader |
 //! | another node has forwarded it | if the reply were lost, that node's log wouldn't have the outcome |
 //! | it has come through a tunnel with a stored reply | if the tunnel broke, only the log could tell the sending node its outcome |
@@ -27,6 +28,7 @@
 
 use std::time::Duration;
 
+use super::route::Older;
 use crate::acl::Calls;
 use crate::fsm::costs::growth::growth_bytes;
 use crate::fsm::without_effect::always_has_effect;
@@ -75,6 +77,7 @@ impl Group {
         &mut self,
         now: Now,
         pending: &mut PendingRequest,
+        older: Older,
         awaits_forward: impl FnOnce(u64) -> bool,
     ) -> Stage {
         let PendingRequest {
@@ -86,13 +89,16 @@ impl Group {
         if shortcut.kept.is_some() {
             return self.release_kept_reply(now, pending);
         }
-        // A script keeps its shortcut, because only running it shows whether it changes anything.
+        // Only running a script shows whether it changes anything. It sees all appended writes.
         if batch.has_script() && self.core.leads {
+            if older == Older::Queued && !batch.only_reads() {
+                pending.shortcut = None;
+            }
             return Ok(());
         }
 
         if self.may_answer(now, pending, batch) {
-            self.answer_or_wait(now, pending, batch, shortcut, awaits_forward)?;
+            self.answer_or_wait(now, pending, batch, shortcut, older, awaits_forward)?;
         }
         pending.shortcut = None;
         Ok(())
@@ -105,12 +111,13 @@ impl Group {
         pending: &PendingRequest,
         batch: &Batch,
         shortcut: &Shortcut,
+        older: Older,
         awaits_forward: impl FnOnce(u64) -> bool,
     ) -> Stage {
         // After a longer wait, as through an election, an earlier write may have been sent again
         // under an id that the shortcut doesn't know.
         let is_late = now.time >= shortcut.until;
-        if is_late {
+        if is_late || older == Older::Proceeded {
             return Ok(());
         }
 
@@ -119,6 +126,10 @@ impl Group {
         let is_current =
             self.is_confirmed(shortcut.read_id) || self.core.raft.can_serve_reads(now.time);
         if is_current && !follows_unsettled {
+            // An older write that only waited for its read index would have been answered by now.
+            if older == Older::Queued {
+                return Ok(());
+            }
             if batch.has_script() {
                 self.speculation.check_turn()?;
             }

@@ -17,8 +17,8 @@ use super::pending::{
 };
 use crate::acl::Calls;
 use crate::request::call::pubsub::changes_of;
-use crate::request::shards::ELSEWHERE;
 use crate::request::shards::moved::{Moved, first_slot};
+use crate::request::shards::{ELSEWHERE, elsewhere};
 use crate::request::{Category, ErrorKind, Reply, Request};
 
 /// The requests of a connection that had arrived behind one that has failed.
@@ -44,6 +44,11 @@ impl Cutoff {
             _ => reply.clone(),
         };
         Some(Self { failed, last, error })
+    }
+
+    /// The cutoff behind a request whose slot has been moving for its whole timeout.
+    pub fn after_move(failed: u64, last: u64) -> Self {
+        Self { failed, last, error: elsewhere() }
     }
 
     /// Whether a reply says that the cluster couldn't serve a request in time, or that the client has

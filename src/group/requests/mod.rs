@@ -10,6 +10,7 @@ pub(super) mod committed;
 pub(crate) mod cutoff;
 pub(crate) mod deadlines;
 pub(crate) mod interests;
+pub(crate) mod key_hashes;
 pub(super) mod large_entry;
 pub(super) mod lease_reads;
 pub(crate) mod listener;

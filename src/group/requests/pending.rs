@@ -224,7 +224,7 @@ pub enum Wait {
     OwnWrite,
     /// Earlier reads of the connection wait on this node, and can't be forwarded ahead of it.
     OwnReads,
-    /// It is a read, and a write of one of its keys has an unknown outcome.
+    /// A write of one of its keys has an unknown outcome.
     UnknownWrite,
     /// It is a write that seems to change nothing, and earlier writes of this node aren't settled.
     EarlierWrites,
@@ -285,7 +285,7 @@ pub fn linearizable_reads_of(request: &Request) -> Option<&Batch> {
 
 /// Whether a request can be sent twice without harm, because it changes nothing.
 pub fn is_retryable(request: &Request) -> bool {
-    reads_of(request).is_some()
+    batch_of(request).is_some_and(Batch::only_reads)
         || matches!(request, Request::AwaitDurable { .. } | Request::Upgrade { check: true })
 }
 

@@ -319,12 +319,15 @@ impl ConnectionQueues {
     fn abandon(&mut self, core: &mut Core, writes: Vec<(EntryId, PendingWrite)>) {
         for (entry, write) in writes {
             let ticket = write.ticket;
-            if let Some(PendingRequest { request: Request::Run { batch, .. }, .. }) =
-                write.into_request()
-            {
-                core.outputs.push_back(Output::Abandoned(ticket, batch, entry));
-            }
-            core.end_request(ticket, Outcome::Unknown);
+            let outcome = match write.into_request().map(|pending| pending.request) {
+                Some(Request::Run { batch, .. }) if batch.only_reads() => Outcome::Overtaken,
+                Some(Request::Run { batch, .. }) => {
+                    core.outputs.push_back(Output::Abandoned(ticket, batch, entry));
+                    Outcome::Unknown
+                }
+                _ => Outcome::Unknown,
+            };
+            core.end_request(ticket, outcome);
             self.update(core, ticket, |queue| {
                 if queue.last_write == entry {
                     queue.abandoned_write = entry;

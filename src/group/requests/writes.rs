@@ -12,7 +12,7 @@ use super::ticket::Ticket;
 use crate::acl::Claim;
 use crate::fsm::{Action, Proposal};
 use crate::raft::{EntryId, Index, Term, Time};
-use crate::request::{Batch, Consistency, Request};
+use crate::request::{Consistency, Request};
 
 /// A client's write whose entry is in the log.
 #[derive(Debug, Clone)]
@@ -32,22 +32,23 @@ pub struct PendingWrite {
 pub enum Original {
     /// The command of its entry, which shares its memory with the log.
     Entry(Bytes),
-    /// A batch with scripts. Its entry has only their effects.
-    Scripts(Box<Batch>),
+    /// A request with scripts. Its entry has only their effects.
+    Scripts(Box<Request>),
 }
 
 impl PendingWrite {
     /// Returns the request as it had arrived, if it is the batch of a client of this node.
     pub fn into_request(self) -> Option<PendingRequest> {
         let (original, claim) = self.original?;
-        let (batch, session) = match original {
-            Original::Scripts(batch) => (*batch, None),
-            Original::Entry(command) => match Proposal::decode(command).ok()?.action {
-                Action::Run { batch, session } => (batch, session),
-                _ => return None,
-            },
+        let request = match original {
+            Original::Scripts(request) => *request,
+            Original::Entry(command) => {
+                let Action::Run { batch, session } = Proposal::decode(command).ok()?.action else {
+                    return None;
+                };
+                Request::Run { batch, consistency: Consistency::Linearizable, session }
+            }
         };
-        let request = Request::Run { batch, consistency: Consistency::Linearizable, session };
         Some(PendingRequest::new(self.ticket, request, claim, self.deadline))
     }
 }

@@ -14,6 +14,7 @@ use crate::group::requests::ticket::Ticket;
 use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{Need, Stack};
 use crate::raft::{EntryId, Index, Payload, Term, Time};
+use crate::request::SessionStamp;
 use crate::request::shards::Place;
 
 /// Scripts get this many nanoseconds of a turn for each byte that it may apply: 4 ms by default.
@@ -35,6 +36,8 @@ pub(super) struct ScriptState {
     pub stamp_ms: u64,
     /// The first seed for its random writes; 0 before format 4.
     pub seed: u64,
+    /// Its stamp in a deduplication table, if it has come from another shard.
+    pub write_id: Option<SessionStamp>,
     /// `None` unless the batch is on the stack.
     pub need: Option<Need>,
 }

@@ -30,8 +30,13 @@ use crate::lua::Stop;
 use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
 use crate::request::bytes::encode_reply;
+use crate::request::shards::dedup::WriteId;
 use crate::request::shards::{ELSEWHERE, Place, elsewhere};
-use crate::request::{Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Request, Value};
+use crate::request::{
+    Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Request, SessionStamp, Value,
+};
+
+const TABLE_ENDED: &str = "the deduplication table is sealed or has expired";
 
 impl Speculation {
     /// Begins a batch with scripts, which holds back other writes. `is_full` says that there is no
@@ -45,6 +50,7 @@ impl Speculation {
         is_full: bool,
     ) -> Stage {
         self.check_turn()?;
+        let write_id = write_id_of(core, &pending.request)?;
         check_batch(pending, batch)?;
         check_log(core, now, argument_bytes(batch))
             .map_err(|(kind, reason)| NotTaken::error(kind, reason))?;
@@ -53,7 +59,7 @@ impl Speculation {
         self.count += 1;
         let random = FixedState::with_seed(core.raft.seed()).hash_one(self.count);
         let seed = if core.fsm.format().has(Feature::ScriptSeeds) { random.max(1) } else { 0 };
-        let state = ScriptState { is_full, seed, ..ScriptState::default() };
+        let state = ScriptState { is_full, seed, write_id, ..ScriptState::default() };
         self.begin(core, pending.ticket, Running::Script(state));
         Ok(())
     }
@@ -143,6 +149,11 @@ impl Speculation {
                     if core.fsm.refuses(batch) {
                         return Err(Stop(ELSEWHERE.to_owned()));
                     }
+                    // Every entry that seals a table is applied by now, and none can come before
+                    // that of this batch.
+                    if running.write_id.is_some_and(|stamp| !core.fsm.accepts_write_id(stamp)) {
+                        return Err(Stop(TABLE_ENDED.to_owned()));
+                    }
                     running.place = place_of(core, batch);
                     running.stamp_ms = stamp_ms;
                     preview.seed = running.seed;
@@ -196,12 +207,19 @@ impl Speculation {
     }
 }
 
+/// The stamp of a batch with scripts. Only that of a deduplication table is allowed, because no write
+/// is sent twice with it. A retry in a session would run on its own effects.
+fn write_id_of(core: &Core, request: &Request) -> Stage<Option<SessionStamp>> {
+    let Request::Run { session: Some(stamp), .. } = *request else { return Ok(None) };
+    if WriteId::of(stamp).is_none() || !core.fsm.format().has(Feature::ScriptWriteIds) {
+        return Err(NotTaken::error(ErrorKind::Invalid, "a script can't be a write of a session"));
+    }
+    Ok(Some(stamp))
+}
+
 /// Refuses a batch in which no script can run.
 fn check_batch(pending: &PendingRequest, batch: &Batch) -> Stage {
     let invalid = |reason| Err(NotTaken::error(ErrorKind::Invalid, reason));
-    if matches!(pending.request, Request::Run { session: Some(_), .. }) {
-        return invalid("a script can't be a write of a session");
-    }
     // The speculative state doesn't have the versions that the other commands would test and return.
     if batch.commands.len() > 1 && pending.claim.calls == Calls::Implied {
         return invalid("a script has to be alone in its batch");
@@ -240,7 +258,7 @@ fn proposal_of(
     core: &mut Core,
     Preview { changes, .. }: &mut Preview,
     original: &Batch,
-    &ScriptState { stamp_ms, seed, .. }: &ScriptState,
+    &ScriptState { stamp_ms, seed, write_id, .. }: &ScriptState,
     answers: &Reply,
 ) -> Result<(Proposal, Cost), Stop> {
     let mut reply = Vec::new();
@@ -257,7 +275,7 @@ fn proposal_of(
     let uses_random =
         |command: &Command| matches!(command, Command::Call(it) if it.definition().uses_random);
     let seed = if batch.commands.iter().any(uses_random) { seed } else { 0 };
-    let action = Action::Scripted { batch, reply: reply.into(), seed };
+    let action = Action::Scripted { batch, reply: reply.into(), seed, write_id };
     Ok((Proposal { stamp_ms, action }, changes.cost(reserve)))
 }
 
@@ -270,6 +288,7 @@ pub fn out_of_memory(batch: &Batch) -> Reply {
 fn refusal(batch: &Batch, Stop(text): Stop) -> Reply {
     match batch.commands.len() {
         _ if text == ELSEWHERE => elsewhere(),
+        _ if text == TABLE_ENDED => Reply::Error(ErrorKind::SessionExpired, text),
         1 => Reply::Answers(vec![Answer::Value(Value::Error(text))]),
         _ => Reply::Error(ErrorKind::Refused, text.trim_start_matches("ERR ").to_owned()),
     }

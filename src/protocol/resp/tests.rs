@@ -10,10 +10,9 @@ use super::*;
 use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::value_of;
 use crate::protocol::slow_log::SlowLog;
-use crate::request::Answer;
-use crate::request::Guard;
 use crate::request::{
-    Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Test, Ttl,
+    Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Guard, Item, Key, MAX_PARTS,
+    Test, Ttl,
 };
 
 fn codec() -> RespCodec {
@@ -404,19 +403,29 @@ fn slow_commands_in_a_transaction_are_limited() {
     assert!(reply_of(&mut codec, &["EXEC"]).starts_with("-EXECABORT"));
 }
 
-/// Clients often pipeline WATCH and EXEC without checking the reply to WATCH, because it can't fail
+/// Clients often pipeline WATCH and EXEC without checking the reply to WATCH, because it hardly fails
 /// in Redis.
 #[test]
-fn a_failed_watch_makes_exec_fail() {
-    let mut codec = codec();
-    request_of(&mut codec, &["WATCH", "a"]);
-    let refused = Reply::Error(ErrorKind::NoLeader, "no leader, not applied".to_owned());
-    assert!(encode(&mut codec, &refused).starts_with("-CLUSTERDOWN"));
-    decode_all(&mut codec, &command_bytes(&["MULTI"]));
-    let Request::Run { batch, .. } = request_of(&mut codec, &["EXEC"]) else {
-        panic!("not a batch")
-    };
-    assert_eq!(batch.guards, [Guard { key: key("a"), version: u64::MAX }]);
+fn a_failed_watch_makes_the_next_exec_fail_unless_the_watches_end_first() {
+    let failures: [fn(&mut RespCodec) -> String; 3] = [
+        |codec| {
+            request_of(codec, &["WATCH", "a"]);
+            encode(codec, &Reply::Error(ErrorKind::NoLeader, "no leader, not applied".to_owned()))
+        },
+        |codec| reply_of(codec, &["WATCH"]),
+        |codec| reply_of(codec, &vec!["WATCH"; MAX_PARTS + 2]),
+    ];
+    for fail in failures {
+        for ending in [&["UNWATCH"][..], &["MULTI", "DISCARD"], &["RESET"], &["MULTI", "EXEC"]] {
+            let mut codec = codec();
+            assert!(fail(&mut codec).starts_with('-'));
+            for &command in ending {
+                assert_eq!(reply_of(&mut codec, &[command]) == "*-1\r\n", command == "EXEC");
+            }
+            reply_of(&mut codec, &["MULTI"]);
+            request_of(&mut codec, &["EXEC"]);
+        }
+    }
 }
 
 /// Otherwise a client could fill the memory by watching the same keys again and again.
@@ -427,11 +436,13 @@ fn watched_keys_are_limited_and_counted() {
         request_of(&mut codec, &["WATCH", "a", "a"]);
         encode(&mut codec, &answers(vec![item("v", 5)]));
     }
-    assert_eq!(codec.session.state.watched, [Guard { key: key("a"), version: 5 }]);
+    assert_eq!(codec.session.state.watched.len(), 1);
     assert!(codec.buffered_bytes() > 0);
-    let names: Vec<String> = (0..1001).map(|i| format!("k{i}")).collect();
+    let names: Vec<String> = (0..MAX_PARTS).map(|i| format!("k{i}")).collect();
     let args: Vec<&str> = std::iter::once("WATCH").chain(names.iter().map(|n| &n[..])).collect();
-    assert!(reply_of(&mut codec, &args).starts_with("-ERR more than 1000 keys"));
+    assert!(
+        reply_of(&mut codec, &args).starts_with("-ERR the watched keys exceed the limit of 100000")
+    );
     assert_eq!(reply_of(&mut codec, &["UNWATCH"]), "+OK\r\n");
     assert_eq!(codec.buffered_bytes(), 0);
 }
@@ -589,8 +600,11 @@ fn commands_with_much_work_per_argument_accept_few_arguments() {
         assert_eq!(reply_of(&mut codec, &args), "-ERR syntax error\r\n");
     }
     assert_eq!(reply_of(&mut codec, &["CONFIG", "GET", &"[".repeat(300)]), "-ERR syntax error\r\n");
-    let again = [&["WATCH"][..], &["a"; 1001]].concat();
-    assert!(reply_of(&mut codec, &again).starts_with("-ERR more than 1000 keys"));
+    let again = [&["WATCH"][..], &vec!["a"; MAX_PARTS + 1]].concat();
+    assert!(
+        reply_of(&mut codec, &again)
+            .starts_with("-ERR the watched keys exceed the limit of 100000")
+    );
 }
 
 /// Otherwise a client could fill the memory by queueing commands without ever sending EXEC.
@@ -783,7 +797,7 @@ fn an_idle_connection_releases_the_memory_of_its_pipeline() {
 
 #[test]
 fn too_many_arguments_are_refused_before_they_become_commands() {
-    let args = [&["WATCH"][..], &["k"; 30_000]].concat();
+    let args = [&["INFO"][..], &["k"; 30_000]].concat();
     assert_eq!(reply_of(&mut codec(), &args), "-ERR 30001 arguments exceed the limit of 20016\r\n");
 }
 

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use crate::encoding::{Malformed, Reader, wire_structs};
 use crate::request::SessionStamp;
 
-/// The ids of deduplication tables begin here. Those of other sessions are indexes of a log, which
-/// stay far below.
+/// The ids of deduplication tables begin here. Those of other sessions are serial numbers of
+/// entries, which stay far below.
 pub const FIRST_DEDUP_TABLE: u64 = 1 << 63;
 
 /// Within one table, the numbers of the writes that have no reply yet differ by less than this.

@@ -38,12 +38,13 @@ use super::inquiries::{COMMIT_NOTICE, NOTICE_SPAN};
 use super::relay::{self, Path};
 use crate::format::Feature;
 use crate::group::requests::pending::{
-    OUTCOME_UNKNOWN, PendingRequest, Reclaimed, is_one_entry, is_retryable, no_leader, reads_of,
+    OUTCOME_UNKNOWN, PendingRequest, Reclaimed, batch_of, is_one_entry, is_retryable, no_leader,
+    reads_of,
 };
 use crate::group::{Author, Forward, Group, Inquiry, LeaderReply, Outcome, PeerMessage};
 use crate::raft::{Index, NodeId, Raft, Term, Time};
 use crate::request::bytes::LIST_LIMIT;
-use crate::request::{ErrorKind, Reply, Request};
+use crate::request::{Batch, ErrorKind, Reply, Request};
 use crate::router::requests::connection::Forwarded;
 use crate::router::requests::connections::Connections;
 use crate::router::requests::replies::Clients;
@@ -245,7 +246,9 @@ impl Forwarding {
                 && let Some(forwarded) = forwarded_of(connections, sent)
             {
                 forwarded.traced = forwarded.traced.saturating_sub(1);
-                forwarded.forbid_retries_before(&sent.pending);
+                if !is_retryable(&sent.pending.request) {
+                    forwarded.forbid_retries_before(&sent.pending);
+                }
             }
         }
     }
@@ -347,7 +350,7 @@ fn note_ended<'a>(
 /// Notes that a request ends with an unknown outcome, if it is a write.
 fn note_unknown(clients: &mut Clients, sent: &SentForward) {
     if let Request::Run { batch, .. } = &sent.pending.request
-        && batch.is_write()
+        && !batch.only_reads()
     {
         let whereabouts = Whereabouts::Forwarded { id: sent.id, term: sent.path.term };
         clients.unsettled.note_unknown(sent.pending.ticket, batch, whereabouts);
@@ -376,8 +379,8 @@ fn later_deadline(
 fn may_learn_more(sent: &SentForward, reply: &Reply) -> bool {
     let Reply::Error(ErrorKind::Unknown, reason) = reply else { return false };
     // The leader has lost its majority, so the next one may still serve the read.
-    if reads_of(&sent.pending.request).is_some() {
-        return reason == OUTCOME_UNKNOWN;
+    if batch_of(&sent.pending.request).is_some_and(Batch::only_reads) {
+        return reason.starts_with(OUTCOME_UNKNOWN);
     }
     // This node's own log will show the outcome. A node that needs a relay may get no entries.
     sent.is_traced && sent.path.relay.is_none()

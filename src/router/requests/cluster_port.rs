@@ -24,9 +24,8 @@ use crate::group::Group;
 use crate::group::requests::pending::PendingRequest;
 use crate::raft::{NodeId, Raft, Time};
 use crate::request::shards::moved::{cluster_address, first_slot};
-use crate::request::{Category, Command, Request};
+use crate::request::{Category, Request};
 use crate::router::forwarding::relay::Path;
-use crate::types::Flags;
 
 /// After a MOVED, a connection is redirected for this long even if the leader is lost. Otherwise the
 /// requests that are on their way from the client or its I/O thread would overtake the redirected one.
@@ -99,12 +98,8 @@ pub fn slot_to_redirect(pending: &PendingRequest) -> Option<usize> {
     // rueidis fills its cache with transactions that only read, and doesn't follow a MOVED in reply
     // to EXEC.
     let serves_reads = claim.follows_readonly || matches!(claim.calls, Calls::Many(_));
-    // A script, or a read of very many keys, counts as a write because it may go through the log.
-    let only_reads = |command: &Command| match command {
-        Command::Call(call) if call.definition().has(Flags::READ_ONLY) => true,
-        _ => !command.is_write(),
-    };
-    if serves_reads && (is_declared_read(&claim.calls) || batch.commands.iter().all(only_reads)) {
+    // A read of very many keys counts as a write, because it goes through the log.
+    if serves_reads && (is_declared_read(&claim.calls) || batch.only_reads()) {
         return None;
     }
     first_slot(batch)

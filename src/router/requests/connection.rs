@@ -15,6 +15,8 @@
 use std::collections::VecDeque;
 
 use super::backpressure::Window;
+use super::queued_writes::{Exit, QueuedWrites, Record};
+use crate::group::admission::route::Older;
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::pending::{PendingRequest, Wait};
 use crate::raft::Time;
@@ -36,6 +38,8 @@ pub struct Loads {
     pub waiting: Load,
     /// The requests that wait for room in their connection's window.
     pub paused: Load,
+    /// The writes among both.
+    pub writes: QueuedWrites,
 }
 
 impl Load {
@@ -59,11 +63,18 @@ struct Queued {
     /// taken it.
     bytes: usize,
     is_resend: bool,
+    record: Record,
 }
 
 impl Queued {
-    fn of(pending: PendingRequest) -> Self {
-        Self { bytes: pending.request.size_bytes(), is_resend: pending.has_come_back, pending }
+    fn of(pending: PendingRequest, writes: &mut QueuedWrites) -> Self {
+        let record = writes.add(&pending.request);
+        Self {
+            bytes: pending.request.size_bytes(),
+            is_resend: pending.has_come_back,
+            record,
+            pending,
+        }
     }
 }
 
@@ -147,6 +158,12 @@ impl Connection {
         self.queue.front().filter(|_| self.has_waiting()).map(|queued| &queued.pending)
     }
 
+    /// The older writes of the keys of the first request, if that has a shortcut.
+    pub fn older_than_first(&self, loads: &Loads) -> Older {
+        let first = self.queue.front().filter(|queued| queued.pending.shortcut.is_some());
+        first.map_or(Older::None, |queued| loads.writes.before(&queued.record))
+    }
+
     /// The begun requests, in order.
     pub fn waiting_mut(&mut self) -> impl Iterator<Item = &mut PendingRequest> {
         self.queue.iter_mut().take(self.mark).map(|queued| &mut queued.pending)
@@ -159,7 +176,7 @@ impl Connection {
 
     /// Adds a begun request. It is usually the newest, but one that is sent again gets its old place.
     pub fn add_waiting(&mut self, loads: &mut Loads, pending: PendingRequest) {
-        let queued = Queued::of(pending);
+        let queued = Queued::of(pending, &mut loads.writes);
         loads.waiting.add(&queued);
         let place = self.insert(queued, 0, self.mark);
         debug_assert!(self.is_in_order_at(place), "a begun request is after a paused one");
@@ -168,7 +185,7 @@ impl Connection {
 
     /// Adds a paused request. It is usually the newest, but a read may have been taken back.
     pub fn add_paused(&mut self, loads: &mut Loads, pending: PendingRequest) {
-        let queued = Queued::of(pending);
+        let queued = Queued::of(pending, &mut loads.writes);
         loads.paused.add(&queued);
         let place = self.insert(queued, self.mark, self.queue.len());
         debug_assert!(self.is_in_order_at(place), "a paused request is before a begun one");
@@ -189,12 +206,13 @@ impl Connection {
     }
 
     /// Removes the first request, which has to be a begun one.
-    pub fn pop_waiting(&mut self, loads: &mut Loads) -> PendingRequest {
+    pub fn pop_waiting(&mut self, loads: &mut Loads, exit: Exit) -> PendingRequest {
         assert!(self.has_waiting(), "a paused request must not leave the queue");
         let queued = self.queue.pop_front().expect("the mark is within the queue");
         debug_assert!(self.first().is_none_or(|next| queued.pending.ticket <= next.ticket));
         self.mark -= 1;
         loads.waiting.remove(&queued);
+        loads.writes.remove(&queued.record, exit);
         queued.pending
     }
 
@@ -202,6 +220,7 @@ impl Connection {
     pub fn pop_paused(&mut self, loads: &mut Loads) -> PendingRequest {
         let queued = self.queue.remove(self.mark).expect("the connection is paused");
         loads.paused.remove(&queued);
+        loads.writes.remove(&queued.record, Exit::Proceeds);
         queued.pending
     }
 
@@ -228,6 +247,7 @@ impl Connection {
                 loads.waiting.remove(&queued);
                 self.mark -= 1;
             }
+            loads.writes.remove(&queued.record, Exit::Ended);
             taken.push(queued.pending);
         }
         taken

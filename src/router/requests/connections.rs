@@ -10,6 +10,7 @@ use hashbrown::HashMap;
 
 use super::backpressure::Totals;
 use super::connection::{Connection, Forwarded, Loads};
+use super::queued_writes::Exit;
 use crate::group::requests::cutoff::Cutoff;
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, Wait};
@@ -125,9 +126,9 @@ impl Connections {
     }
 
     /// Removes the first request of a connection, which has to be a begun one.
-    pub fn pop(&mut self, id: u64) -> PendingRequest {
+    pub fn pop(&mut self, id: u64, exit: Exit) -> PendingRequest {
         let connection = self.table.get_mut(&id).expect("the connection has a request");
-        connection.pop_waiting(&mut self.loads)
+        connection.pop_waiting(&mut self.loads, exit)
     }
 
     /// Removes the matching begun requests of one connection, in order.

@@ -6,10 +6,12 @@
 use std::collections::BTreeSet;
 
 use super::hold::{self, Hold};
+use super::queued_writes::Exit;
 use super::replies::Clients;
 use super::stages::try_request;
 use super::timeouts::Start;
 use crate::acl::Claim;
+use crate::group::admission::route::Older;
 use crate::group::requests::pending::{NotTaken, PendingRequest, Wait, is_one_entry, no_leader};
 use crate::group::{Now, Source, Ticket};
 use crate::raft::Time;
@@ -69,7 +71,11 @@ impl Router {
 
         let deadline = pending.deadline;
         let (group, connections, view) = self.split_for(pending.ticket.connection, path);
-        match try_request(group, now, &mut pending, view) {
+        let older = match pending.shortcut {
+            Some(_) => connections.loads.writes.before_new(&pending.request),
+            None => Older::None,
+        };
+        match try_request(group, now, &mut pending, older, view) {
             Ok(()) => {}
             Err(NotTaken::Wait(reason)) => {
                 pending.deadline = deadline;
@@ -87,6 +93,7 @@ impl Router {
         let Some(connection) = self.clients.connections.get(id) else { return false };
         let Some(first) = connection.first() else { return false };
         let start = Start::of(&self.group, connection, first);
+        let older = connection.older_than_first(&self.clients.connections.loads);
         // The request may have been lost on its way, while a later one has taken effect.
         let is_overtaken = first.ticket.number <= connection.forwarded.last_inquired
             && connection.forwarded.is_overtaken(first);
@@ -99,7 +106,7 @@ impl Router {
         start.apply(group, now.time, first);
         let result = match is_unwanted {
             true => Err(NotTaken::Answered(no_leader())),
-            false => try_request(group, now, first, view),
+            false => try_request(group, now, first, older, view),
         };
         if let Err(NotTaken::Wait(reason)) = result {
             // The new timeout is only for a request that proceeds. One that stays has to fail at
@@ -110,7 +117,11 @@ impl Router {
             return false;
         }
 
-        let pending = connections.pop(id);
+        let exit = match result {
+            Err(NotTaken::Answered(_)) => Exit::Ended,
+            _ => Exit::Proceeds,
+        };
+        let pending = connections.pop(id, exit);
         match result {
             Err(NotTaken::Forward) => self.forward(now.time, pending, path),
             Err(NotTaken::Answered(reply)) => {
@@ -213,7 +224,7 @@ impl Router {
     }
 
     /// Tries the waiting writes of a connection now. Those that wait to do without an entry are
-    /// appended to the log. This precedes whatever passes the queue or ends it.
+    /// appended to the log. This precedes a change of subscriptions, which passes the queue.
     pub(in crate::router) fn flush_waiting_writes(&mut self, now: Now, id: u64) {
         let Clients { connections, waiters, .. } = &mut self.clients;
         let Some(connection) = connections.get_mut(id) else { return };

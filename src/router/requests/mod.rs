@@ -8,6 +8,7 @@
 //! | `stages` | decides which of these three it is |
 //! | `cluster_port` | redirects the clients of Redis Cluster to the leader, and keeps their reads linearizable |
 //! | `connection`, `connections` | the record of a connection with its queue, and the table of all records |
+//! | `queued_writes` | the keys that the requests in all queues write |
 //! | `backpressure` | limits how much a connection has in flight |
 //! | `timeouts` | ends the requests that have waited too long |
 //! | `unsettled` | the answered writes whose effect this node hasn't seen, such as those that ended UNKNOWN |
@@ -22,6 +23,7 @@ pub(super) mod connection;
 pub(super) mod connections;
 pub(super) mod dispatch;
 pub(super) mod hold;
+mod queued_writes;
 pub(super) mod replies;
 mod stages;
 pub(super) mod timeouts;

@@ -7,12 +7,12 @@ use super::connections::Connections;
 use super::timeouts;
 use super::unsettled::Unsettled;
 use crate::group::admission::offer::Caller;
-use crate::group::admission::route::Position;
-use crate::group::requests::pending::{PendingRequest, Stage, Wait, reads_of};
+use crate::group::admission::route::{Older, Position};
+use crate::group::requests::pending::{PendingRequest, Stage, Wait, batch_of, reads_of};
 use crate::group::{Group, Now, Origin, Source, Ticket};
 use crate::raft::Time;
 use crate::request::shards::moved::Moved;
-use crate::request::{Consistency, Request};
+use crate::request::{Consistency, Reply, Request};
 use crate::router::blocking::fairness::WaiterOrder;
 use crate::router::blocking::waiters::Waiters;
 use crate::router::forwarding::forward::Forwarding;
@@ -27,6 +27,7 @@ pub fn try_request(
     group: &mut Group,
     now: Now,
     pending: &mut PendingRequest,
+    older: Older,
     mut view: View,
 ) -> Stage {
     // This node may have lost its disk, so its data may be that of the wrong cluster.
@@ -52,7 +53,7 @@ pub fn try_request(
         pending.deadline = timeouts::gives_up_at(pending.arrived_at, pending.deadline);
     }
 
-    group.offer(now, pending, &view.position(), &mut view)
+    group.offer(now, pending, &view.position(older), &mut view)
 }
 
 /// Answers a request at the [cluster port](cluster_port) with MOVED, or lets it wait for that. It
@@ -70,6 +71,11 @@ fn redirect(group: &Group, now: Time, pending: &mut PendingRequest, view: &mut V
     // A blocked client keeps its place among the waiters.
     if view.waiters.is_queued(ticket) {
         return Ok(());
+    }
+    // A transaction after WATCH isn't redirected, and must not overtake a request that was.
+    if recent.is_some() && batch_of(&pending.request).is_some_and(|batch| !batch.guards.is_empty())
+    {
+        return Err(Reply::GuardFailed.into());
     }
     let Some(slot) = cluster_port::slot_to_redirect(pending) else { return Ok(()) };
 
@@ -107,6 +113,11 @@ fn redirect(group: &Group, now: Time, pending: &mut PendingRequest, view: &mut V
 
 /// Lets a read after READONLY accept stale data, once the node has given up on finding a leader.
 fn fall_back_to_stale(group: &Group, now: Time, pending: &mut PendingRequest, view: &View) {
+    // A request that has to wait anyway may find a leader afterwards.
+    if view.forwarded.count > 0 || now < pending.not_before {
+        return;
+    }
+
     // A read replica is often cut off while the cluster continues. Errors make its clients move.
     let accepts_stale = pending.claim.follows_readonly
         && view.path.is_none()
@@ -134,7 +145,7 @@ pub struct View<'a> {
 
 impl View<'_> {
     #[inline]
-    fn position(&self) -> Position {
+    fn position(&self, older: Older) -> Position {
         let leader = match self.path {
             Some(path) if self.forwarded.may_follow(path) => Ok(path.leader),
             Some(_) => Err(Wait::OwnForwards),
@@ -144,6 +155,7 @@ impl View<'_> {
             leader,
             is_relayed: self.path.is_some_and(|path| path.relay.is_some()),
             follows_forward: self.forwarded.count > 0,
+            older,
         }
     }
 }

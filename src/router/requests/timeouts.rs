@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use super::connection::Connection;
 use super::connections::Connections;
+use super::queued_writes::Exit;
 use super::replies::Clients;
 use crate::acl::Calls;
 use crate::format::Feature;
@@ -112,7 +113,7 @@ impl Timeouts {
                 && end_of_first(group, connection, serves_since).is_some_and(|end| end <= now)
             {
                 let reason = connection.waits_for;
-                let ticket = clients.connections.pop(id).ticket;
+                let ticket = clients.connections.pop(id, Exit::Ended).ticket;
                 log::debug!("{ticket:?} has timed out while it waited for {reason:?}");
                 clients.tell(ticket, outcome_of_late(group, now, reason), group.applied());
             }

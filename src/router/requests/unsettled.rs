@@ -7,9 +7,9 @@
 //! - The client was told that the outcome is unknown. Such an *unknown write* may still take
 //!   effect.
 //!
-//! A write that changes nothing waits for both kinds. A linearizable read waits for the second
-//! kind, if it names one of its keys. Otherwise a client could find its INCR missing, repeat it,
-//! and count twice.
+//! A write that changes nothing waits for both kinds. Any request but a stale read waits for the
+//! second kind, if it names one of its keys. Otherwise a client could find its INCR missing, repeat
+//! it, and count twice.
 //!
 //! An unknown write is settled by any later entry of this node's log if this node has appended it, and
 //! by any entry of a later term. But a forwarded one may still be on its way, or wait at the leader.
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use crate::format::{Feature, Format};
 use crate::group::Ticket;
-use crate::group::requests::pending::linearizable_reads_of;
+use crate::group::requests::key_hashes::{KeyHash, key_hashes, names_any};
 use crate::raft::{EntryId, Index, Term, Time};
 use crate::request::{Batch, Command, Consistency, Guard, Key, Many, Reply, Request, Verb};
 
@@ -34,9 +34,6 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// wait of a write that changes nothing.
 const RESEND_SPAN: Duration = Duration::from_millis(200);
 
-/// An unknown write with more keys counts as a write of all keys, because noting each takes too long.
-const MAX_KEYS: usize = 10_000;
-
 /// The memory that a key or a connection takes here, roughly.
 const KEY_BYTES: usize = 40;
 const CONNECTION_BYTES: usize = 200;
@@ -46,12 +43,6 @@ const IDLE_BYTES: usize = 4 << 10;
 
 /// Beyond this many answered writes, further ones share the last record.
 const MAX_ANSWERED: usize = 32;
-
-/// The [fingerprint](Key::fingerprint) of a key. A collision only lets a read wait.
-type KeyHash = u64;
-
-/// Stands for all keys.
-const ANY_KEY: KeyHash = 0;
 
 /// Where a write was when its outcome became unknown.
 #[derive(Debug, Clone, Copy)]
@@ -137,15 +128,10 @@ impl Unsettled {
         unknown.settled_by = unknown.settled_by.max(settled_by);
         // An empty write that is in flight may be ahead of this one.
         unknown.empty_write = None;
-        let mut add = |key| {
+        for key in key_hashes(batch) {
             if self.keys.insert((key, ticket.connection)) {
                 unknown.keys.push(key);
             }
-        };
-        if batch.work() > MAX_KEYS || batch.many().is_some_and(|many| many.count() > MAX_KEYS) {
-            add(ANY_KEY);
-        } else {
-            each_key(batch, &mut add);
         }
     }
 
@@ -154,18 +140,21 @@ impl Unsettled {
         self.resends_until = now + RESEND_SPAN;
     }
 
-    /// Whether a request is a read that has to wait for an unknown write.
+    /// Whether a request has to wait for an unknown write.
     #[inline]
     pub fn holds_back(&mut self, request: &Request) -> bool {
         !self.keys.is_empty() && self.has_key_of(request)
     }
 
     fn has_key_of(&mut self, request: &Request) -> bool {
+        let Request::Run { batch, consistency, .. } = request else { return false };
         // A client that accepts stale data never waits.
-        let Some(batch) = linearizable_reads_of(request) else { return false };
+        if *consistency == Consistency::Stale && !batch.is_write() {
+            return false;
+        }
+
         let has = |key| self.keys.range((key, 0)..=(key, u64::MAX)).next().is_some();
-        let mut is_written = false;
-        each_key(batch, &mut |key| is_written |= has(key) || has(ANY_KEY));
+        let is_written = names_any(batch, has);
         self.is_awaited |= is_written;
         is_written
     }
@@ -267,19 +256,6 @@ impl Unsettled {
     /// The time at which an empty write may be sent again.
     pub fn wake_at(&self, now: Time) -> Option<Time> {
         Some(self.retry_at).filter(|&at| at > now)
-    }
-}
-
-/// Calls `see` for each key that a batch names.
-fn each_key(batch: &Batch, see: &mut dyn FnMut(KeyHash)) {
-    let mut see_key = |key: &Key| see(key.fingerprint());
-    batch.guards.iter().for_each(|guard| see_key(&guard.key));
-    for command in &batch.commands {
-        command.each_key(&mut |key| see_key(key));
-        for step in command.steps() {
-            let Command::Many(many) = step else { continue };
-            Command::all_of(many).for_each(|single| single.each_key(&mut |key| see_key(key)));
-        }
     }
 }
 

@@ -11,14 +11,14 @@
 //! The node of another shard never learns of UNWATCH. So a connection's keys stay until its next
 //! EXEC with watched keys, until newer keys replace them, or until it closes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use crate::acl::{Calls, Claim};
 use crate::group::Ticket;
 use crate::raft::Index;
 use crate::request::event::Event;
-use crate::request::{Answer, Batch, Key, MAX_WATCHED_KEYS, Reply, Request};
+use crate::request::{Answer, Batch, Command, Key, MAX_PARTS, Reply, Request, USUAL_WATCHED_KEYS};
 
 /// The [fingerprint](Key::fingerprint) of a key. A collision can only make an EXEC fail.
 type KeyHash = u64;
@@ -38,13 +38,16 @@ struct Watch {
     absent_at: Option<Index>,
     /// The last applied entry that may have stored the key; 0 if there was none since WATCH began.
     stored_at: Index,
+    /// Its place in [`Watcher::keys`].
+    place: u64,
 }
 
 /// A connection that has sent WATCH.
 #[derive(Debug, Default)]
 struct Watcher {
     /// Its keys in [`Watches::by_key`], the oldest first.
-    keys: VecDeque<KeyHash>,
+    keys: BTreeMap<u64, KeyHash>,
+    last_place: u64,
     /// The number of its WATCH that has no reply yet, and the keys of that request in order.
     reading: Option<(u64, Vec<KeyHash>)>,
 }
@@ -83,21 +86,31 @@ impl Watches {
     }
 
     fn begin(&mut self, Ticket { connection, number }: Ticket, reads: &Batch) {
+        let (reads, kept) = match &reads.commands[..] {
+            [] => return,
+            [reads @ .., Command::Exists(_)] => (reads, MAX_PARTS),
+            reads => (reads, reads.len().clamp(USUAL_WATCHED_KEYS, MAX_PARTS)),
+        };
         let mut keys = Vec::new();
-        for read in reads.commands.iter().take(MAX_WATCHED_KEYS) {
+        for read in reads {
             read.each_key(&mut |key| keys.push(key.fingerprint()));
         }
+
         let watcher = self.watchers.entry(connection).or_default();
         for &key in &keys {
+            watcher.last_place += 1;
+            let watch = Watch { place: watcher.last_place, ..Watch::default() };
+            watcher.keys.insert(watch.place, key);
             // A session never reads a key that it watches already, so an earlier watch has ended.
-            if self.by_key.insert((key, connection), Watch::default()).is_some() {
-                watcher.keys.retain(|&other| other != key);
+            if let Some(ended) = self.by_key.insert((key, connection), watch) {
+                watcher.keys.remove(&ended.place);
             }
-            watcher.keys.push_back(key);
         }
-        // A session watches no more keys than this, so the watches of older ones have ended too.
-        let ended = watcher.keys.len().saturating_sub(MAX_WATCHED_KEYS);
-        for key in watcher.keys.drain(..ended) {
+
+        // The session watches no more keys than are kept, so the watches of older ones have ended too.
+        while watcher.keys.len() > kept
+            && let Some((_, key)) = watcher.keys.pop_first()
+        {
             self.by_key.remove(&(key, connection));
         }
         watcher.reading = Some((number, keys));
@@ -116,12 +129,11 @@ impl Watches {
             let id = (key, ticket.connection);
             if answers.get(place).is_some_and(is_absent) {
                 self.by_key.entry(id).and_modify(|watch| watch.absent_at = Some(applied));
-            } else {
+            } else if let Some(watch) = self.by_key.remove(&id) {
                 // The version protects this key. After an error, the session makes EXEC fail.
-                self.by_key.remove(&id);
+                watcher.keys.remove(&watch.place);
             }
         }
-        watcher.keys.retain(|&key| self.by_key.contains_key(&(key, ticket.connection)));
     }
 
     /// Takes the events of a turn, which has applied the entries up to `applied`.
@@ -161,7 +173,7 @@ impl Watches {
     /// Forgets a connection.
     pub fn close(&mut self, connection: u64) {
         let Some(watcher) = self.watchers.remove(&connection) else { return };
-        for key in watcher.keys {
+        for key in watcher.keys.into_values() {
             self.by_key.remove(&(key, connection));
         }
     }
@@ -184,7 +196,6 @@ fn is_absent(answer: &Answer) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::Command;
 
     const TICKET: Ticket = Ticket { connection: 7, number: 0 };
 
@@ -196,12 +207,12 @@ mod tests {
     #[test]
     fn watches_that_no_exec_ends_take_limited_memory() {
         let mut watches = Watches::default();
-        for number in 0..3 * MAX_WATCHED_KEYS {
+        for number in 0..3 * USUAL_WATCHED_KEYS {
             watch(&mut watches, &number.to_string(), Answer::Item(None));
             watch(&mut watches, "again", Answer::Item(None));
         }
-        assert_eq!(watches.by_key.len(), MAX_WATCHED_KEYS);
-        assert_eq!(watches.watchers[&TICKET.connection].keys.len(), MAX_WATCHED_KEYS);
+        assert_eq!(watches.by_key.len(), USUAL_WATCHED_KEYS);
+        assert_eq!(watches.watchers[&TICKET.connection].keys.len(), USUAL_WATCHED_KEYS);
         watches.close(TICKET.connection);
         assert!(!watches.listens() && watches.watchers.is_empty());
     }

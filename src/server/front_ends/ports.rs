@@ -68,6 +68,7 @@ impl ClientPorts {
         let hasher = Worker::start("passwords", os::lower_priority, report)?;
         for frontend in &mut frontends {
             frontend.set_up_logins(hasher.clone(), os::random_u128(), config.http.clone());
+            frontend.set_request_timeout(config.request_timeout);
             frontend.set_peer_address(&config.peer_advertise);
             frontend.set_cashe_addresses(cashe_addresses.clone());
             frontend.set_cluster_addresses(cluster_addresses.clone());

@@ -48,6 +48,8 @@ impl Connection {
         pending: &PendingRequest,
         reply: Reply,
     ) {
+        net.note_reply(shard, &pending.request, &reply);
+
         let connection_id = pending.ticket.connection;
         let was_blocked = self.block.take_if(|block| block.ticket == pending.ticket).is_some();
         // Workers reconnect by themselves, whereas some of them exit on an error.
@@ -106,10 +108,18 @@ impl Connection {
     /// Notes that a request ends with this reply. If that is a failure, the later writes in this scope
     /// won't be sent.
     pub(super) fn cut_off(&mut self, scope: Scope, pending: &PendingRequest, reply: &Reply) {
-        if let Some(cutoff) = Cutoff::after(reply, pending.ticket.number, self.last_number) {
-            let earlier = self.cutoffs.remove(&scope);
-            self.cutoffs.insert(scope, cutoff.joined(earlier));
+        let failed = pending.ticket.number;
+        // A slot that moves may have any owner when the next write is sent.
+        if is_elsewhere(reply) {
+            self.add_cutoff(Scope::All, Cutoff::after_move(failed, self.last_number));
+        } else if let Some(cutoff) = Cutoff::after(reply, failed, self.last_number) {
+            self.add_cutoff(scope, cutoff);
         }
+    }
+
+    fn add_cutoff(&mut self, scope: Scope, cutoff: Cutoff) {
+        let earlier = self.cutoffs.remove(&scope);
+        self.cutoffs.insert(scope, cutoff.joined(earlier));
     }
 }
 

@@ -72,3 +72,20 @@ fn the_writes_behind_a_failed_task_are_refused_for_every_shard() {
     let step = connection.send(&ledger, &mut net.borrow_mut(), second, shard, Target::Slot(0));
     assert!(matches!(step, Step::Fails(_, Reply::Error(ErrorKind::Busy, _))));
 }
+
+#[test]
+fn the_writes_behind_one_that_has_timed_out_in_a_moving_slot_are_refused() {
+    let (mut connection, mut ledger, net) = with_requests(1);
+    let net = &mut net.borrow_mut();
+    let write = Request::run(Command::set(Key::new("k"), "v"));
+    let write = PendingRequest::new(ticket(1), write, Claim::default(), Time::MAX);
+    connection.add(&mut ledger, net, write);
+    net.now = Time::MAX;
+    connection.on_reply(&mut ledger, net, 0, elsewhere());
+    assert_eq!(ledger.replies, [(ticket(0), elsewhere())]);
+
+    let write = connection.waiting.pop_front().unwrap();
+    let shard = net.own.id;
+    let step = connection.send(&ledger, net, write, shard, Target::Slot(0));
+    assert!(matches!(step, Step::Fails(_, Reply::Error(ErrorKind::Busy, _))));
+}

@@ -75,7 +75,7 @@ pub fn report(group: &Group) -> Report {
     Report {
         shard,
         standing: fsm.standing().map(|own| Standing::clone(own)),
-        index: fsm.applied(),
+        index: fsm.serial_at(fsm.applied()),
         keys: fsm.keys(),
         memory_bytes: fsm.memory_bytes(),
         limit_bytes: memory.bytes,

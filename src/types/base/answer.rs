@@ -15,7 +15,7 @@ pub enum Answer {
     Done,
     /// `Set` has stored the value.
     Stored {
-        /// The key's new version: the index of the log entry that wrote it.
+        /// The key's new version, which rises with each write.
         version: u64,
     },
     /// The condition of a `Set` was not met, so nothing was stored.

@@ -359,16 +359,16 @@ fn files_from_a_time_when_the_clock_was_behind_cost_no_history_by_age() {
 #[test]
 fn a_received_snapshot_leaves_a_gap_with_the_states_on_both_sides_in_reach() {
     let mut cluster = Cluster::of(3, &KEEPING);
-    let early = cluster.user().set("early", "v").unwrap();
+    let early = cluster.user().set_at_index("early", "v");
     cluster.user().set("confirming", "v").unwrap();
     cluster.wait_caught_up();
     cluster.nodes[2].sigterm();
-    let missed = cluster.user().set("missed", "v").unwrap();
+    let missed = cluster.user().set_at_index("missed", "v");
     SOME.write(&mut cluster.user(), 1);
     cluster.outrun_absent_nodes();
     cluster.nodes[2].start();
     cluster.wait_restored(2);
-    let late = cluster.user().set("late", "v").unwrap();
+    let late = cluster.user().set_at_index("late", "v");
     compact(&cluster, &cluster.nodes[2]);
 
     says(
@@ -394,7 +394,7 @@ fn damage_to_the_history_stops_no_node() {
     }
     cluster.nodes[0].restart();
     cluster.wait_serving(0);
-    let index = cluster.user().set("k", "v").unwrap();
+    let index = cluster.user().set_at_index("k", "v");
     let rewind = format!("cached rewind --data-dir node1 --before {} --uncommitted", index + 1);
     says(&cluster, &format!("{rewind} f"), 0, "this file is left out");
 
@@ -451,7 +451,7 @@ fn a_rewind_that_would_take_the_memory_of_the_node_is_refused() {
         return;
     }
     let mut cluster = Cluster::one(&KEEPING);
-    let index = cluster.user().set("k", "v").unwrap();
+    let index = cluster.user().set_at_index("k", "v");
     cluster.nodes[0].kill9();
     cluster.nodes[0].show_memory(8 << 20);
     let (node, file) = (&cluster.nodes[0], cluster.dir.path().join("f"));

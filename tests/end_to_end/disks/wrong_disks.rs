@@ -29,7 +29,7 @@ fn unpack(files: &[(PathBuf, Vec<u8>)], dir: &Path) {
 
 /// Writes, and waits until each node has stored that all members have acknowledged the write.
 fn write_for_all(cluster: &Cluster, value: &'static str) {
-    let index = cluster.user().set("k", value).unwrap();
+    let index = cluster.user().set_at_index("k", value);
     for node in cluster.nodes.iter().filter(|node| node.is_running()).take(3) {
         eventually("the acknowledged indexes are on the disk", || {
             let known = acknowledged_file::load(&node.data_dir).1.acknowledged;

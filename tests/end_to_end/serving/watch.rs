@@ -103,3 +103,28 @@ fn a_key_is_watched_in_the_own_shard_and_in_another() {
     // The node that has served this WATCH doesn't see the key's entries any more.
     assert!(!executes(mover, "DEL a"));
 }
+
+/// `juicefs clone` watches 2,001 keys.
+#[test]
+fn watched_keys_share_the_limit_of_a_transaction_with_its_commands() {
+    let shards = Shards::start(2, 1, &["--request-timeout-ms", "30000"]);
+    shards.add(1);
+    let [watcher, other] = &mut [0, 1].map(|shard| shards.client(shard));
+    let watch = |watcher: &mut RespClient, numbers: std::ops::Range<usize>| {
+        let keys: String = numbers.map(|number| format!(" {{a}}{number}")).collect();
+        assert_eq!(ask(watcher, &format!("WATCH{keys}")), "+OK");
+    };
+
+    for changed in [0, 1500, 2000, 2001] {
+        [0..1500, 1500..2000, 2000..2001, 0..1].into_iter().for_each(|keys| watch(watcher, keys));
+        check(other, &format!("SET {{a}}{changed} v => +OK\nDEL {{a}}{changed} => :1"));
+        assert_eq!(executes(watcher, "SET a 1"), changed == 2001, "{changed}");
+    }
+
+    watch(watcher, 0..99_999);
+    assert!(executes(watcher, "SET a 2"));
+    watch(watcher, 0..100_000);
+    check(watcher, "MULTI => +OK\nSET a 3 => +QUEUED");
+    let reply = ask(watcher, "EXEC");
+    assert!(reply.starts_with('-') && reply.contains("100000"), "{reply}");
+}

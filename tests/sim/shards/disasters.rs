@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    fn copy_disks(&mut self, shard: usize) -> Copy {
+    pub fn copy_disks(&mut self, shard: usize) -> Copy {
         self.enter(shard);
         self.wait_until_healthy();
         let image = |disk: &FaultyDisk| disk.image(disk.operations(), Crash::Killed);
@@ -275,7 +275,7 @@ impl World {
     }
 
     /// Does what `cachecli shards relink --force` does with the shards of the newest map.
-    fn relink(&mut self) {
+    pub fn relink(&mut self) {
         let all = Vec::from_iter((0..self.plan.shards).map(|shard| self.describe(shard)));
         let newest = all.iter().map(Candidate::map).max_by_key(|map| (map.moved_at, map.revision));
         let names = Vec::from_iter(newest.unwrap().shards.into_iter().map(|shard| shard.name));

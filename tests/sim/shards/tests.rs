@@ -16,13 +16,13 @@ use crate::starts::Start;
 
 const CLIENT: u64 = 10;
 
-fn key_in_last_slot() -> String {
+pub(super) fn key_in_last_slot() -> String {
     let mut names = (0..).map(|number| format!("k{number}"));
     names.find(|name| slot_of(name.as_bytes()) == SLOTS - 1).unwrap()
 }
 
 impl World {
-    fn balanced(shards: usize) -> Self {
+    pub(super) fn balanced(shards: usize) -> Self {
         Self::with_spares(shards, 0)
     }
 
@@ -31,7 +31,7 @@ impl World {
         Self::unlinked_from(Start::staying_in(Format::NEWEST), clusters)
     }
 
-    fn unlinked_from(start: Start, clusters: usize) -> Self {
+    pub(super) fn unlinked_from(start: Start, clusters: usize) -> Self {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
         let mut plan = Plan::calm(&mut rng, clusters);
         plan.start = start;
@@ -51,7 +51,7 @@ impl World {
     }
 
     /// A key that the present shard serves.
-    fn own_key(&self) -> String {
+    pub(super) fn own_key(&self) -> String {
         let own = &self.shards.committed[&self.shard].1;
         (0..).map(|it| format!("k{it}")).find(|it| own.serves(slot_of(it.as_bytes()))).unwrap()
     }
@@ -78,7 +78,7 @@ impl World {
 /// Otherwise a shard would refuse a command that it can execute in its older form.
 #[test]
 fn commands_are_planned_for_the_oldest_format_among_the_shards() {
-    for oldest in [Format::V3, Format::V4] {
+    for oldest in [Format::V3, Format::V4, Format::V5] {
         let mut world = World::unlinked_from(Start::upgraded_from(oldest), 2);
         world.shards.wanted.insert(1);
         world.reshard();
@@ -253,13 +253,19 @@ fn an_outage_of_the_target_is_not_added_to_expiry_times() {
 
 #[test]
 fn writes_whose_tunnel_breaks_take_effect_once_and_have_their_replies() {
+    for by_script in [false, true] {
+        increment_through_breaking_tunnels(by_script);
+    }
+}
+
+fn increment_through_breaking_tunnels(by_script: bool) {
     let mut world = World::balanced(2);
     world.enter(1);
     let key = world.own_key();
     world.enter(0);
     for round in 0..40 {
         for _ in 0..3 {
-            world.pipe(world.leader().unwrap(), CLIENT, 0, increment(&key, false));
+            world.pipe(world.leader().unwrap(), CLIENT, 0, increment(&key, by_script));
             world.pass(round * 30);
         }
         world.tunnels.cut_off(1, world.now + 50 * MS);

@@ -111,6 +111,14 @@ impl User {
         eventually("a write", || self.set(key, value.clone()).map_err(|error| error.to_string()))
     }
 
+    /// Writes a key, and returns the log index of that write. No other client may be writing.
+    pub fn set_at_index(&mut self, key: &str, value: impl Into<Bytes>) -> u64 {
+        self.set(key, value).unwrap();
+        // A read makes a follower apply the write.
+        self.get(key).unwrap();
+        self.status().unwrap().applied
+    }
+
     pub fn get(&mut self, key: &str) -> Result<Option<Bytes>, Error> {
         let key = Key::new(key.to_owned());
         let item = self.ask(async |client| client.get(key).await)?;
