@@ -233,7 +233,9 @@ fn compare(seed: u64, ours: &str, theirs: &str) {
         (Stream::new(seed), QueuedCommands::default(), Vec::new());
     let mut skew = Duration::ZERO;
     for _ in 0..COMMANDS_PER_SEQUENCE / 20 {
-        let commands: Vec<_> = (0..20).map(|_| stream.next()).collect();
+        let mut commands: Vec<_> = (0..20).map(|_| stream.next()).collect();
+        // A WATCH that fails makes the next EXEC fail here, on purpose, but not in Redis.
+        commands.retain(|args| !matches!(&args[..], [name] if name.eq_ignore_ascii_case(b"WATCH")));
         let pipeline: Vec<u8> = commands.iter().flat_map(|args| command(args)).collect();
         let sent_at = Instant::now();
         ours.send(&pipeline);
