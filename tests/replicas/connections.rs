@@ -217,12 +217,16 @@ fn a_delete_follows_the_set_of_another_connection() {
 /// The restarted leader refuses the SET, which then waits through a slow election.
 #[test]
 fn a_delete_follows_a_set_that_has_to_be_sent_again() {
-    for role in [1, 2] {
+    // The script declares no key, so the queue doesn't show what it writes.
+    let script = Call::parse(0, &["EVAL", "return redis.call('SET', 'k', 'v')", "0"]).unwrap();
+    let script = Request::run(Command::Call(script));
+    for (role, write) in [(1, set("k", "v")), (2, set("k", "v")), (1, script.clone()), (2, script)]
+    {
         let mut cluster = start();
         let (leader, node) = (cluster.roles()[0], cluster.roles()[role]);
         cluster.restart(leader);
         cluster.fsync_ms = 100;
-        let stored = cluster.send(node, 1, set("k", "v"));
+        let stored = cluster.send(node, 1, write);
         cluster.run_until("the election", |cluster| cluster.raft(node).leader().is_none());
         let removed = cluster.send(node, 2, delete("k"));
         assert_all_succeed(&mut cluster, vec![stored]);

@@ -151,6 +151,15 @@ fn they_keep_their_place_in_a_pipeline() {
 }
 
 #[test]
+fn they_stay_behind_a_script_of_their_pipeline_that_declares_no_key() {
+    let mut cluster = start(ReadMode::ReadIndex);
+    let leader = cluster.leader().unwrap();
+    let requests = [lock("k"), eval("return redis.call('DEL', 'k')"), lock("k")];
+    let [.., free] = requests.map(|request| cluster.send(leader, 1, request));
+    assert!(is_stored(&cluster.wait_for(free)));
+}
+
+#[test]
 fn a_script_that_has_read_an_uncommitted_write_waits_for_it() {
     let mut cluster = start(ReadMode::Lease);
     let [leader, followers @ ..] = cluster.roles();
@@ -226,12 +235,14 @@ fn a_full_cache_refuses_a_lock_that_is_taken_as_redis_does() {
 
 #[test]
 fn a_release_follows_a_lock_whose_outcome_is_unknown() {
-    for role in 0..2 {
+    // The script declares no key, so no request waits for it by name.
+    let script = eval("return redis.call('SET', 'lock', 'mine')");
+    for (role, take) in [(0, lock("lock")), (1, lock("lock")), (0, script.clone()), (1, script)] {
         let mut cluster = start(ReadMode::Lease);
         let nodes @ [leader, ..] = cluster.roles();
         // The leader keeps its lease, and commits nothing.
         cluster.stuck_disks.extend(&nodes[1..]);
-        assert_eq!(error(&cluster.call(nodes[role], 1, lock("lock"))).0, ErrorKind::Unknown);
+        assert_eq!(error(&cluster.call(nodes[role], 1, take)).0, ErrorKind::Unknown);
         let release = cluster.send(nodes[role], 1, delete("lock"));
         cluster.run_ms(20);
         cluster.stuck_disks.clear();
