@@ -311,9 +311,9 @@ impl Connection {
                 }
                 Step::Delayed(pending, error) => {
                     self.cut_off(Scope::All, &pending, &error);
-                    self.fail(ledger, net, &pending, error);
+                    self.answer(ledger, net, &pending, error);
                 }
-                Step::Fails(pending, error) => self.fail(ledger, net, &pending, error),
+                Step::Fails(pending, error) => self.answer(ledger, net, &pending, error),
             }
         }
         if let Some(Block { ticket, ending: Some(how), .. }) = self.block
@@ -323,9 +323,16 @@ impl Connection {
         }
     }
 
-    fn fail(&mut self, ledger: &mut Ledger, net: &mut Net, pending: &PendingRequest, error: Reply) {
+    /// Ends a request that no shard has in flight.
+    fn answer(
+        &mut self,
+        ledger: &mut Ledger,
+        net: &mut Net,
+        pending: &PendingRequest,
+        reply: Reply,
+    ) {
         self.block.take_if(|block| block.ticket == pending.ticket);
-        ledger.reply(net, pending, error);
+        ledger.reply(net, pending, reply);
     }
 
     fn finish_task(&mut self, ledger: &mut Ledger, net: &mut Net, finish: Finish) {
@@ -340,8 +347,7 @@ impl Connection {
                 } else {
                     self.cut_off(Scope::Tasks, &pending, &reply);
                 }
-                self.block.take_if(|block| block.ticket == pending.ticket);
-                return ledger.reply(net, &pending, reply);
+                return self.answer(ledger, net, &pending, reply);
             }
             _ if self.is_closed => return ledger.reply(net, &pending, unreachable()),
             Finish::Again => {}

@@ -116,7 +116,8 @@ impl Forecast {
         measuring: Measuring,
         sum: &mut Sum,
     ) {
-        let (definition, args) = (call.definition(), call.args());
+        let definition = call.definition();
+        let args = call.args();
         let named_bytes = (definition.size)(args);
         let visit_bytes = self.visit_bytes(fsm, call, named_bytes, measuring);
         sum.cost.work_bytes += (args.len() * ROW_COST_BYTES) as u64 + visit_bytes;
@@ -255,7 +256,8 @@ impl Forecast {
 /// The most that the arguments of a call add to a key.
 fn change_by_args(call: &Call) -> Change {
     let args = call.args();
-    let (count, size_bytes) = (args.len() as u64, args.size_bytes() as u64);
+    let count = args.len() as u64;
+    let size_bytes = args.size_bytes() as u64;
     let bytes = size_bytes * 9 / 4 + count * ARG_BYTES;
     // A row holds a field and its value, or all fields of a stream's entry. Only the arguments of a
     // long call are worth measuring.
@@ -278,7 +280,8 @@ fn replaces(call: &Call) -> bool {
 
 impl<'a> Demand<'a> {
     pub(super) fn add_call(&mut self, keys: Keys, call: &'a Call) {
-        let (definition, args) = (call.definition(), call.args());
+        let definition = call.definition();
+        let args = call.args();
         let word_bytes = args.size_bytes() as u64;
         self.add_work(args.len() as u64 * STEP + word_bytes);
         self.add_reply(SHORT_REPLY_BYTES + word_bytes.min(QUOTED_BYTES));
@@ -299,7 +302,8 @@ impl<'a> Demand<'a> {
     /// Adds what a call does with the keys that it names.
     fn add_keys(&mut self, keys: Keys, call: &'a Call, reach: Reach) {
         // These facts may each go through all arguments, so they aren't asked for each key.
-        let (definition, args) = (call.definition(), call.args());
+        let definition = call.definition();
+        let args = call.args();
         let named_bytes = (definition.size)(args);
         let returned_rows = call.returned_rows() as u64;
         let visited_rows = returned_rows.max(call.most_rows_with_steps() as u64);

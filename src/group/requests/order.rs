@@ -40,7 +40,8 @@ impl Group {
     /// to be the newest reads on this node. No write may be pending, because a former leader can
     /// still have one here that was sent after the reads.
     pub(in crate::group) fn can_take_back_reads(&self, ticket: Ticket) -> bool {
-        let (writes, reads) = (&self.core.writes, &self.queues.reads);
+        let writes = &self.core.writes;
+        let reads = &self.queues.reads;
         let count = self.queues.pending_reads(ticket) as usize;
         count == 0 || (writes.is_empty() && reads.are_last(ticket.connection, count))
     }
@@ -84,7 +85,8 @@ impl Group {
 
     /// Starts an empty linearizable read, which is never forwarded. It ends with an output.
     pub(crate) fn catch_up(&mut self, ticket: Ticket, deadline: Time) {
-        let (batch, level) = (Batch::default(), Consistency::Linearizable);
+        let batch = Batch::default();
+        let level = Consistency::Linearizable;
         self.queues.start_read(&mut self.core, ticket, batch, Claim::OF_NODE, level, deadline);
     }
 }
