@@ -284,6 +284,11 @@ features! {
     SerialBase = V6,
     /// A script from another shard has a write id, and its entry stores its reply under that id.
     ScriptWriteIds = V6,
+    /// A write from another shard that has its own session names a deduplication table too, whose
+    /// seal stops it.
+    SealableSessions = V6,
+    /// A node withdraws the forwarded requests of a connection that has ended.
+    Withdrawals = V6,
 }
 
 /// The binary that a node runs: its version, and the formats that it reads.

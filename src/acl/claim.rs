@@ -4,6 +4,7 @@
 //! Redis commands with the same effect. The keys are always taken from the batch that will be
 //! executed.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,9 @@ pub struct Claim {
     /// Whether the sender has sent READONLY at the cluster port, so that a follower serves its reads.
     /// This concerns only the sender's own node, and isn't sent to others.
     pub follows_readonly: bool,
+    /// The deduplication table whose seal stops the request. Only a write from another shard has
+    /// one, and only if its own session leaves no room for a write id.
+    pub dedup_table: Option<NonZeroU64>,
 }
 
 /// The commands of which a request was made.
@@ -61,7 +65,7 @@ impl Claim {
 
     /// The claim of a sender that has called these commands.
     pub const fn new(login: Login, calls: Calls) -> Self {
-        Self { login, calls, follows_readonly: false }
+        Self { login, calls, follows_readonly: false, dedup_table: None }
     }
 
     /// The call and the timeout of a request that may block. A transaction never does.

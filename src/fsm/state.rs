@@ -242,6 +242,11 @@ impl Fsm {
         self.sessions.accepts_write_id(stamp)
     }
 
+    /// Whether a deduplication table exists, and isn't sealed.
+    pub(crate) fn is_dedup_table_open(&self, table: u64) -> bool {
+        self.sessions.is_dedup_table_open(table)
+    }
+
     /// The memory that sessions take.
     pub fn sessions_bytes(&self) -> u64 {
         self.sessions.memory_bytes()

@@ -128,6 +128,8 @@ pub struct Core {
     /// The request whose scripts or dry run hold back other writes. No other command may be proposed
     /// meanwhile.
     pub log_holder: Option<Ticket>,
+    /// The last entry with which this node has sealed deduplication tables as the leader.
+    pub last_seal: EntryId,
     /// The events that the router wants.
     pub interests: Interests,
     /// Whether a snapshot has replaced the state since the router last took them.
@@ -164,6 +166,7 @@ impl Core {
             keys: KeyHolders::default(),
             leads: false,
             log_holder: None,
+            last_seal: EntryId::ZERO,
             interests: Interests::default(),
             has_gap: false,
             fault: None,

@@ -45,6 +45,11 @@ pub enum Input {
         /// The number of the connection.
         connection: u64,
     },
+    /// A client has closed its sending side, so it may read no further reply.
+    HungUp {
+        /// The number of the connection.
+        connection: u64,
+    },
     /// The client has taken the replies before this request, which [`Effects::paused`] has named.
     Resume(Ticket),
     /// The request that follows had been read, but not decoded, when an earlier one failed.

@@ -106,6 +106,7 @@ impl Group {
             | Input::CatchUp { .. }
             | Input::Resume(_)
             | Input::Held { .. }
+            | Input::HungUp { .. }
             | Input::Track(..)
             | Input::ClusterClient(_)
             | Input::Tunnel(..) => {
@@ -257,6 +258,7 @@ impl Group {
             | PeerMessage::Clients(_) => {}
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
+            | PeerMessage::Withdrawal { .. }
             | PeerMessage::Inquiry(_)
             | PeerMessage::RelayQuestion
             | PeerMessage::RelayOffer { .. }

@@ -65,6 +65,12 @@ pub enum PeerMessage {
         /// The reply of the other node.
         answer: LeaderReply,
     },
+    /// A connection of the sender has ended, so the leader refuses those of its forwarded requests
+    /// that haven't begun. This needs format 6.
+    Withdrawal {
+        /// The number of the connection.
+        connection: u64,
+    },
     /// Asks the leader what became of forwarded requests. This and the following messages need
     /// format 2.
     Inquiry(Inquiry),
@@ -77,7 +83,7 @@ pub enum PeerMessage {
         /// The term that it leads.
         term: Term,
     },
-    /// A forwarded request, an inquiry or a reply, which the receiver has to pass on to this node.
+    /// A message about forwarded requests, which the receiver has to pass on to this node.
     PassOn(NodeId, Box<PeerMessage>),
     /// A message of `PassOn` on its second hop, with the node that it came from.
     PassedOn(NodeId, Box<PeerMessage>),

@@ -326,4 +326,14 @@ mutants_of_replication_and! {
     QueuedWriteOvertaken,
     /// A write is answered without an entry after an older write of its key has left its queue.
     DequeuedWriteOvertaken,
+    /// After a failure, the writes of a client that has hung up still go to other shards.
+    HangUpCutsOffOneShard,
+    /// The forwarded requests of a connection that has ended keep waiting at the leader.
+    ForwardsOutliveConnection,
+    /// A write of a session runs although its deduplication table is sealed.
+    SessionIgnoresSeal,
+    /// A write of a session is appended behind a seal that isn't applied yet.
+    SessionFollowsPendingSeal,
+    /// A write for another shard doesn't wait for a deduplication table.
+    WriteAwaitsNoTable,
 }

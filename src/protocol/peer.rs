@@ -58,6 +58,7 @@
 //!         9 read index          id u64
 //!        10 read index response id u64, index u64
 //!        11 timeout now        12 outdated
+//!        30 withdraw (format 6) connection u64
 //!        31 inquiry (format 2)  term u64, instance u64, was cut off u8,
 //!                               count u32, ascending id u64 …
 //!        32 forward             id u64, term u64, timeout in µs u64, connection u64, request
@@ -78,7 +79,7 @@
 //!        44 keys that were read count u32, hash u64 … (format 2)
 //!        45 memory (format 2)   --max-memory-bytes: 0 | 1, bytes u64; policy u8,
 //!                               limit of the machine u64
-//!        46 pass on (format 2)  addressee u128, then kind and payload of 31 to 34
+//!        46 pass on (format 2)  addressee u128, then kind and payload of 30 to 34
 //!        47 passed on           sender u128, then the same
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
@@ -91,6 +92,7 @@
 //!        65 state hash          index u64, 0 | 1, hash u64
 //!        66 hash of majority    index u64, 0 | 1, hash u64
 //!  calls  0 implied | 1, name | 2, count u32, (name, commands u32) … | 3 exempt
+//!         | 4, deduplication table u64, then one of these (format 6)
 //!  acknowledged  is lost u8, count u32, (node u128, id, instance u64) …
 //!  clock  0 | 1, wall ms u64 | 2, estimate ms u64, wall ms u64
 //!  id     term u64 | index u64
@@ -163,6 +165,7 @@ impl LinkClass {
             },
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
+            | PeerMessage::Withdrawal { .. }
             | PeerMessage::Inquiry(_)
             | PeerMessage::PassOn(..)
             | PeerMessage::PassedOn(..)

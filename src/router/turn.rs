@@ -123,6 +123,8 @@ impl Router {
             }
             Input::Resume(ticket) => self.clients.connections.resume(ticket),
             Input::Held { ticket, failed } => self.clients.connections.note_held(ticket, failed),
+            // Within a shard, a failure cuts off the later writes of any client.
+            Input::HungUp { .. } => {}
             Input::Unblock(connection, how) => self.unblock(connection, how),
             Input::ClusterClient(connection) => self.add_cluster_client(connection),
             Input::Track(connection, note) => self.clients.trackers.on_note(connection, note),
@@ -164,6 +166,7 @@ impl Router {
     /// Forgets a connection that has ended, with its queued requests. The front end keeps the
     /// connection of a closed socket until those have run.
     fn close(&mut self, now: Now, connection: u64) {
+        self.forwarding.withdraw(&self.group, &mut self.clients, connection);
         self.clients.connections.close(connection);
         self.clients.cluster_clients.close(connection);
         self.bundles.close(connection);

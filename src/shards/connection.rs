@@ -13,7 +13,7 @@
 //! trip, so this layer also stops the front end by itself while many bytes of requests are in flight.
 //!
 //! Once a request has timed out in a shard, those that still wait here for that shard are
-//! [cut off](Cutoff).
+//! [cut off](Cutoff). If the client has hung up, those for all other shards are too.
 
 mod block;
 mod replies;
@@ -63,6 +63,8 @@ enum Scope {
     Tasks,
     /// All. The write of a task has failed, which may have concerned any shard.
     All,
+    /// All, but only if the client has hung up. Every failure has this scope too.
+    HungUp,
 }
 
 /// The progress of a request that was sent to a shard.
@@ -114,6 +116,7 @@ pub struct Connection {
     /// Whether a request has ever passed this layer. All later ones have to, because the router
     /// orders a connection's requests by their numbers, and those of this layer are higher.
     pub is_routed: bool,
+    pub has_hung_up: bool,
     pub is_closed: bool,
     waiting: VecDeque<PendingRequest>,
     /// The sent requests, starting at the oldest one that hasn't ended, and the number of those in
@@ -323,18 +326,6 @@ impl Connection {
         }
     }
 
-    /// Ends a request that no shard has in flight.
-    fn answer(
-        &mut self,
-        ledger: &mut Ledger,
-        net: &mut Net,
-        pending: &PendingRequest,
-        reply: Reply,
-    ) {
-        self.block.take_if(|block| block.ticket == pending.ticket);
-        ledger.reply(net, pending, reply);
-    }
-
     fn finish_task(&mut self, ledger: &mut Ledger, net: &mut Net, finish: Finish) {
         let Some((mut pending, _)) = self.task.take() else { return };
         match finish {
@@ -393,10 +384,7 @@ impl Connection {
             Way::Task(_) if follows_unrouted || !self.sent.is_empty() => Step::Waits(pending),
             Way::Task(begin) => {
                 // A task may use any shard.
-                let (mut cutoffs, has_leader) = (self.cutoffs.values(), net.own.has_path);
-                if let Some(error) =
-                    cutoffs.find_map(|it| it.refusal_at_start(&pending, has_leader))
-                {
+                if let Some(error) = self.refusal_of(&pending, None, net.own.has_path) {
                     return Step::Fails(pending, error);
                 }
                 let task = begin(TaskContext {
@@ -435,21 +423,22 @@ impl Connection {
     ) -> Step {
         // The requests for another shard fail at once below, as soon as that is known to be down.
         let has_leader = shard != net.own.id || net.own.has_path;
-        let mut cutoffs =
-            [Scope::Shard(shard), Scope::All].into_iter().filter_map(|it| self.cutoffs.get(&it));
-        if let Some(error) = cutoffs.find_map(|it| it.refusal_at_start(&pending, has_leader)) {
+        if let Some(error) = self.refusal_of(&pending, Some(shard), has_leader) {
             return Step::Fails(pending, error);
         }
+
         let is_down = net.is_down(shard);
-        if is_down || !net.can_send(shard, &pending.request) {
+        let is_reachable = !is_down && net.can_send(shard, &pending.request);
+        if !is_reachable || net.awaits_write_id(shard, &pending.request, &pending.claim) {
             // A shard that has just died must not take the memory that the others need.
-            let may_wait = !is_down && ledger.bytes < ledger.limit_bytes / 2;
+            let may_wait = is_reachable || (!is_down && ledger.bytes < ledger.limit_bytes / 2);
             if may_wait && net.now < pending.deadline {
                 return Step::Delayed(pending, unreachable());
             }
             self.cut_off(Scope::Shard(shard), &pending, &unreachable());
             return Step::Fails(pending, unreachable());
         }
+
         let queue = match target {
             Target::Slot(_) => Queue::Slots { moved_at: net.standing().map.moved_at },
             Target::Shard(shard) => Queue::Shard(shard),

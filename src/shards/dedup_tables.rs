@@ -12,15 +12,15 @@ use crate::raft::Time;
 use crate::request::shards::dedup::{SealedTable, WINDOW, WriteId};
 use crate::request::{Reply, SessionStamp};
 
-/// A table that had no write for this long is replaced, well before its shard would let it expire.
-const MAX_IDLE: Duration = Duration::from_secs(20 * 60);
+/// A table of this age is replaced, well before its shard could let it expire.
+const MAX_AGE: Duration = Duration::from_secs(20 * 60);
 
 /// The table in which new writes get their ids.
 #[derive(Debug)]
 struct OpenTable {
     id: u64,
     last_number: u64,
-    used_at: Time,
+    opened_at: Time,
 }
 
 /// A write whose tunnel has broken.
@@ -39,12 +39,25 @@ pub struct DedupTables {
     awaited: BTreeSet<WriteId>,
     lost: BTreeMap<Ticket, LostWrite>,
     pub unsettled: Unsettled,
+    /// The error of the last renewal, if the shard takes no writes at all, as with a full disk.
+    pub refusal: Option<Reply>,
+    /// Whether the task that renews tables was woken since the last renewal.
+    is_renewal_announced: bool,
 }
 
 impl DedupTables {
-    /// Returns the id and the stamp for a write. If no table has room, the write is sent without
-    /// them: waiting would make deduplication a new cause of failures.
-    pub fn issue(&mut self, now: Time) -> Option<(WriteId, SessionStamp)> {
+    /// Whether a write has to wait for the next table.
+    pub fn awaits_renewal(&self) -> bool {
+        self.refusal.is_none() && self.window_used().is_none_or(|used| used >= WINDOW)
+    }
+
+    /// The distance from the oldest write without a reply to the next one; `None` without a table.
+    fn window_used(&self) -> Option<u64> {
+        Some(self.open.as_ref()?.last_number + 1 - self.oldest_awaited()?)
+    }
+
+    /// Returns the id and the stamp for a write, if a table has room.
+    pub fn issue(&mut self) -> Option<(WriteId, SessionStamp)> {
         let oldest = self.oldest_awaited()?;
         let table = self.open.as_mut()?;
         let write_id = WriteId { table: table.id, number: table.last_number + 1 };
@@ -52,7 +65,6 @@ impl DedupTables {
             return None;
         }
         table.last_number = write_id.number;
-        table.used_at = now;
         self.awaited.insert(write_id);
         Some((write_id, write_id.stamp(oldest)))
     }
@@ -93,11 +105,9 @@ impl DedupTables {
             return Some(self.unsettled.tables().collect());
         }
 
-        let is_usable =
-            self.open.as_ref().zip(self.oldest_awaited()).is_some_and(|(table, oldest)| {
-                // One write can wait for as long as its client doesn't read, and blocks the window.
-                table.last_number + 1 - oldest < WINDOW / 2 && now.since(table.used_at) < MAX_IDLE
-            });
+        // One write can wait for as long as its client doesn't read, and blocks the window.
+        let is_usable = self.window_used().is_some_and(|used| used < WINDOW / 2)
+            && self.open.as_ref().is_some_and(|table| now.since(table.opened_at) < MAX_AGE);
 
         // Notes must not stay for as long as the tunnel lasts. So a table with an unknown write is
         // first replaced, and then sealed as soon as that can refuse no write in flight.
@@ -106,6 +116,13 @@ impl DedupTables {
         let drained = Vec::from_iter(self.unsettled.tables().filter(is_drained));
         let is_due = !is_usable || !drained.is_empty() || self.unsettled.tables().any(is_open);
         is_due.then_some(drained)
+    }
+
+    /// Returns whether a renewal has become due since the last call.
+    pub fn announce_renewal(&mut self, now: Time) -> bool {
+        let was_announced = self.is_renewal_announced;
+        self.is_renewal_announced = self.due_renewal(now).is_some();
+        self.is_renewal_announced && !was_announced
     }
 
     fn awaits_write_in(&self, table: u64) -> bool {
@@ -122,7 +139,9 @@ impl DedupTables {
         asked: &[u64],
         sealed: &[SealedTable],
     ) -> Vec<(Ticket, Reply)> {
-        self.open = Some(OpenTable { id: opened, last_number: 0, used_at: now });
+        self.open = Some(OpenTable { id: opened, last_number: 0, opened_at: now });
+        self.refusal = None;
+        self.is_renewal_announced = false;
         self.unsettled.on_sealed(asked);
         self.end_lost(|write| {
             let WriteId { table, number } = write.write_id;
@@ -175,7 +194,7 @@ mod tests {
 
     fn with_table() -> DedupTables {
         let mut tables = DedupTables::default();
-        assert!(tables.issue(Time::ZERO).is_none() && tables.due_renewal(Time::ZERO).is_some());
+        assert!(tables.issue().is_none() && tables.due_renewal(Time::ZERO).is_some());
         tables.renew(Time::ZERO, FIRST_DEDUP_TABLE, &[], &[]);
         tables
     }
@@ -184,7 +203,7 @@ mod tests {
     fn a_lost_write_gets_its_reply_or_counts_as_refused_or_stays_unknown() {
         let mut tables = with_table();
         for number in 0..3 {
-            let (write_id, _) = tables.issue(Time::ZERO).unwrap();
+            let (write_id, _) = tables.issue().unwrap();
             tables.lose(Ticket { connection: 1, number }, write_id, Time::MAX);
         }
         tables.unsettled.on_tunnel_closed();
@@ -202,7 +221,7 @@ mod tests {
     #[test]
     fn the_table_of_an_unknown_write_is_sealed_once_its_other_writes_have_replies() {
         let mut tables = with_table();
-        let (in_flight, _) = tables.issue(Time::ZERO).unwrap();
+        let (in_flight, _) = tables.issue().unwrap();
         tables.unsettled.add_table(FIRST_DEDUP_TABLE);
         assert_eq!(tables.due_renewal(Time::ZERO), Some(vec![]));
 
@@ -215,12 +234,12 @@ mod tests {
     #[test]
     fn a_write_without_a_reply_asks_for_a_new_table_before_it_fills_the_window() {
         let mut tables = with_table();
-        tables.issue(Time::ZERO).unwrap();
+        tables.issue().unwrap();
         for count in 2..=WINDOW {
-            let (write_id, _) = tables.issue(Time::ZERO).unwrap();
+            let (write_id, _) = tables.issue().unwrap();
             tables.forget(write_id);
             assert_eq!(tables.due_renewal(Time::ZERO).is_some(), count >= WINDOW / 2);
         }
-        assert!(tables.issue(Time::ZERO).is_none());
+        assert!(tables.awaits_renewal() && tables.issue().is_none());
     }
 }

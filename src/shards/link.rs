@@ -4,10 +4,11 @@
 //! node of the shard.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use super::dedup_tables::DedupTables;
-use super::errors::{interrupted, is_undecided, refused, unknown};
+use super::errors::{Outcome, interrupted, is_undecided, refused, unknown};
 use super::pulse::{Beat, Pulse};
 use crate::acl::{Calls, Claim};
 use crate::format::{Feature, Format};
@@ -15,9 +16,9 @@ use crate::group::requests::pending::{batch_of, is_retryable};
 use crate::group::{Ticket, Tunnel, TunnelEnd};
 use crate::raft::Time;
 use crate::request::call::pubsub::changes_of;
-use crate::request::shards::dedup::WriteId;
+use crate::request::shards::dedup::{TABLE_ENDED, WriteId};
 use crate::request::shards::{Order, Shard};
-use crate::request::{Consistency, ErrorKind, Reply, Request};
+use crate::request::{Consistency, ErrorKind, Reply, Request, SessionStamp};
 
 /// The state of the present tunnel.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -40,8 +41,25 @@ enum Loss {
     Harmless,
     /// The shard can tell whether it was executed.
     Traceable(WriteId),
+    /// The seal of this table stops it, but only the session of its client has its reply.
+    Sealable(WriteId),
     /// Nothing is known.
     Unknown,
+}
+
+impl Loss {
+    fn write_id(self) -> Option<WriteId> {
+        match self {
+            Self::Traceable(write_id) | Self::Sealable(write_id) => Some(write_id),
+            Self::Harmless | Self::Unknown => None,
+        }
+    }
+
+    /// Whether a reply says that the request's table has ended, and not its client's session.
+    fn has_table_ended(self, reply: &Reply) -> bool {
+        let Reply::Error(ErrorKind::SessionExpired, reason) = reply else { return false };
+        matches!(self, Self::Traceable(_)) || reason == TABLE_ENDED
+    }
 }
 
 /// What a link has for the rest of this layer.
@@ -146,10 +164,9 @@ impl Link {
     /// Sends a request that the link [takes](Self::takes), to a shard that has at least this format.
     pub fn send(
         &mut self,
-        now: Time,
         ticket: Ticket,
         mut request: Request,
-        claim: Claim,
+        mut claim: Claim,
         format: Format,
         out: &mut Traffic,
     ) {
@@ -159,20 +176,57 @@ impl Link {
             let reason = format!("this needs {needed} in all shards: run `cachecli upgrade`");
             return out.replies.push((ticket, refused(reason)));
         }
-        let subscribes = changes_of(&request).is_some();
-        *self.connections.entry(ticket.connection).or_default() |= subscribes;
+
         let mut loss = if is_harmless(&request) { Loss::Harmless } else { Loss::Unknown };
-        let wants_write_id = !subscribes && takes_write_id(&request, &claim, format);
+        let needs_table = self.needs_table(&request, &claim, format);
         if let Request::Run { consistency, session, .. } = &mut request {
             // The client's earlier writes may have gone through another receiving node.
             *consistency = Consistency::Linearizable;
-            if wants_write_id && let Some((write_id, stamp)) = self.dedup_tables.issue(now) {
-                *session = Some(stamp);
-                loss = Loss::Traceable(write_id);
+            if needs_table {
+                match self.enter_in_table(session, &mut claim) {
+                    Ok(entered) => loss = entered,
+                    Err(error) => return out.replies.push((ticket, error)),
+                }
             }
         }
+
+        *self.connections.entry(ticket.connection).or_default() |= changes_of(&request).is_some();
         self.requests.insert(ticket, loss);
         self.emit(Tunnel::Request(ticket, request, claim), out);
+    }
+
+    /// Whether a request is a write of a client that a table can cover in a shard of this format. A
+    /// blocking pop makes several attempts, so one id wouldn't do.
+    pub fn needs_table(&self, request: &Request, claim: &Claim, format: Format) -> bool {
+        let Request::Run { batch, session, .. } = request else { return false };
+        let is_supported = match session {
+            // The shard may have been restored by an older version since it has reported its format.
+            Some(_) => format.min(self.receiver_reads).has(Feature::SealableSessions),
+            None if batch.has_script() => format.has(Feature::ScriptWriteIds),
+            None => format.has(Feature::TunnelRetries),
+        };
+        is_supported
+            && !batch.only_reads()
+            && claim.blocking_call(request).is_none()
+            && claim.calls != Calls::Exempt
+            && changes_of(request).is_none()
+    }
+
+    /// Lets a write name the open table: as its session, or else in its claim.
+    fn enter_in_table(
+        &mut self,
+        session: &mut Option<SessionStamp>,
+        claim: &mut Claim,
+    ) -> Outcome<Loss> {
+        let Some((write_id, stamp)) = self.dedup_tables.issue() else {
+            return Err(self.dedup_tables.refusal.clone().unwrap_or_else(interrupted));
+        };
+        if session.is_some() {
+            claim.dedup_table = NonZeroU64::new(write_id.table);
+            return Ok(Loss::Sealable(write_id));
+        }
+        *session = Some(stamp);
+        Ok(Loss::Traceable(write_id))
     }
 
     /// Ends a connection, and forgets its requests.
@@ -182,7 +236,7 @@ impl Link {
         }
         let ticket = |number| Ticket { connection: connection_id, number };
         for (_, loss) in self.requests.extract_if(ticket(0)..=ticket(u64::MAX), |_, _| true) {
-            if let Loss::Traceable(write_id) = loss {
+            if let Some(write_id) = loss.write_id() {
                 self.dedup_tables.forget(write_id);
             }
         }
@@ -225,10 +279,10 @@ impl Link {
     /// Passes on a reply, unless its connection has ended.
     pub fn on_reply(&mut self, ticket: Ticket, mut reply: Reply, out: &mut Traffic) {
         let Some(loss) = self.requests.remove(&ticket) else { return };
-        if let Loss::Traceable(write_id) = loss {
+        if let Some(write_id) = loss.write_id() {
             self.dedup_tables.forget(write_id);
             // The client knows nothing of the deduplication table.
-            if matches!(reply, Reply::Error(ErrorKind::SessionExpired, _)) {
+            if loss.has_table_ended(&reply) {
                 self.dedup_tables.abandon(write_id.table);
                 reply = interrupted();
             }
@@ -251,6 +305,11 @@ impl Link {
             match loss {
                 Loss::Harmless => out.replies.push((ticket, interrupted())),
                 Loss::Traceable(write_id) => self.dedup_tables.lose(ticket, write_id, deadline),
+                Loss::Sealable(write_id) => {
+                    self.dedup_tables.forget(write_id);
+                    self.dedup_tables.unsettled.add_table(write_id.table);
+                    out.replies.push((ticket, unknown()));
+                }
                 Loss::Unknown => out.replies.push((ticket, unknown())),
             }
         }
@@ -267,6 +326,7 @@ impl Link {
     /// proceed.
     pub fn advance(&mut self, now: Time, timeout: Duration, out: &mut Traffic) -> bool {
         let mut has_changed = self.dial_at.take_if(|at| *at <= now).is_some();
+        has_changed |= self.dedup_tables.announce_renewal(now);
         if self.dedup_tables.has_lost_writes() {
             out.replies.extend(self.dedup_tables.expire(now));
             has_changed |= !self.dedup_tables.has_lost_writes();
@@ -300,14 +360,4 @@ fn is_harmless(request: &Request) -> bool {
         Request::Shards(order) => !matches!(**order, Order::Change(_) | Order::Copy(..)),
         _ => is_retryable(request),
     }
-}
-
-/// Whether a request is a write of a client that a session can cover, and that has none of its own.
-/// A blocking pop makes several attempts, so one id wouldn't do.
-fn takes_write_id(request: &Request, claim: &Claim, format: Format) -> bool {
-    let Request::Run { batch, session: None, .. } = request else { return false };
-    !batch.only_reads()
-        && (!batch.has_script() || format.has(Feature::ScriptWriteIds))
-        && claim.blocking_call(request).is_none()
-        && claim.calls != Calls::Exempt
 }

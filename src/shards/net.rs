@@ -73,6 +73,8 @@ pub struct Net {
     /// The request timeout.
     pub timeout: Duration,
     pub own: OwnShard,
+    /// Whether this node's version opens deduplication tables.
+    pub keeps_dedup_tables: bool,
     links: BTreeMap<ShardId, Link>,
     pub probes: BTreeMap<ShardId, Probes>,
     /// The other shards' views of this shard that aren't examined yet, by the shard that sent each.
@@ -197,8 +199,11 @@ impl Net {
     /// The format that another shard is known to have. One that hasn't answered a probe yet may have
     /// the first format with shards.
     pub fn format_of(&self, shard: ShardId) -> Format {
-        let survey = self.probes.get(&shard).and_then(|probes| probes.survey.as_ref());
-        survey.map_or(Feature::Shards.first_format(), |survey| survey.format)
+        self.reported_format(shard).unwrap_or(Feature::Shards.first_format())
+    }
+
+    fn reported_format(&self, shard: ShardId) -> Option<Format> {
+        Some(self.probes.get(&shard)?.survey.as_ref()?.format)
     }
 
     /// Looks at a shard's reply before a client gets it.
@@ -236,6 +241,18 @@ impl Net {
         link.takes(request)
     }
 
+    /// Whether a write has to wait for a deduplication table. If it were sent without one, nothing
+    /// could settle its outcome after its tunnel has broken.
+    pub fn awaits_write_id(&self, shard: ShardId, request: &Request, claim: &Claim) -> bool {
+        let Some(link) = self.links.get(&shard) else { return false };
+        if !self.keeps_dedup_tables || !link.dedup_tables.awaits_renewal() {
+            return false;
+        }
+
+        // Before its first answer, the shard may have any format.
+        link.needs_table(request, claim, self.reported_format(shard).unwrap_or(Format::NEWEST))
+    }
+
     /// Sends a request after [`Self::can_send`]. Its reply will have the returned ticket.
     pub fn send(
         &mut self,
@@ -256,7 +273,7 @@ impl Net {
         }
         let format = self.format_of(to);
         match self.links.get_mut(&to) {
-            Some(link) => link.send(self.now, ticket, request, claim, format, &mut self.traffic),
+            Some(link) => link.send(ticket, request, claim, format, &mut self.traffic),
             None => self.local.push(Input::Request { ticket, request, claim }),
         }
         ticket
@@ -352,5 +369,59 @@ impl Net {
     pub fn wake_at(&self) -> Option<Time> {
         let timer = self.timers.first().map(|&(at, _)| at);
         self.links.values().filter_map(Link::wake_at).chain(timer).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::shards::Survey;
+    use crate::request::shards::dedup::FIRST_DEDUP_TABLE;
+    use crate::request::{Command, ErrorKind, Key};
+
+    const SHARD: ShardId = 1;
+
+    fn linked() -> Net {
+        let mut net = Net { keeps_dedup_tables: true, ..Net::default() };
+        net.links.insert(SHARD, Link::default());
+        net
+    }
+
+    fn report(net: &mut Net, format: Format) {
+        net.probes.entry(SHARD).or_default().survey = Some(Survey { format, ..Survey::default() });
+    }
+
+    fn write() -> Request {
+        Request::run(Command::Delete(Key::new("k")))
+    }
+
+    fn waits(net: &Net, request: &Request) -> bool {
+        net.awaits_write_id(SHARD, request, &Claim::default())
+    }
+
+    #[test]
+    fn the_first_writes_wait_for_a_table_unless_their_shard_has_none() {
+        let mut net = linked();
+        assert!(waits(&net, &write()));
+        assert!(!waits(&net, &Request::run(Command::Get(Key::new("k")))));
+        report(&mut net, Format::V3);
+        assert!(!waits(&net, &write()));
+        report(&mut net, Format::V4);
+        assert!(waits(&net, &write()));
+
+        net.link_mut(SHARD).unwrap().dedup_tables.renew(Time::ZERO, FIRST_DEDUP_TABLE, &[], &[]);
+        assert!(!waits(&net, &write()));
+    }
+
+    #[test]
+    fn a_write_gets_the_error_with_which_its_shard_has_refused_a_table() {
+        let mut net = linked();
+        report(&mut net, Format::NEWEST);
+        let full = Reply::Error(ErrorKind::DiskFull, "full".to_owned());
+        net.link_mut(SHARD).unwrap().dedup_tables.refusal = Some(full.clone());
+
+        assert!(!waits(&net, &write()));
+        let ticket = net.send(1, SHARD, write(), Claim::default());
+        assert_eq!(net.traffic.replies, [(ticket, full)]);
     }
 }

@@ -202,7 +202,9 @@ impl TaskContext {
             if self.principal == Principal::Client && net.is_down(to) {
                 return Some(Err(unreachable()));
             }
-            net.can_send(to, request).then_some(Ok(()))
+            let is_ready =
+                net.can_send(to, request) && !net.awaits_write_id(to, request, &self.claim);
+            is_ready.then_some(Ok(()))
         };
         self.until(end, find).await.unwrap_or_else(|| Err(unreachable()))
     }

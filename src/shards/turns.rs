@@ -15,14 +15,14 @@ use super::receiver::ReceivingNode;
 use super::script_sources::ScriptSources;
 use super::warnings;
 use crate::acl::Claim;
-use crate::format::Format;
-use crate::group::requests::pending::{PendingRequest, TOO_MANY_PENDING};
+use crate::format::{Feature, Format};
+use crate::group::requests::pending::PendingRequest;
 use crate::group::{Counts, Effects, Group, Input, Now, SharedPush, Source, Ticket, TunnelEnd};
 use crate::raft::NodeId;
 use crate::request::call::pubsub::changes_of;
 use crate::request::client_list::ClientList;
 use crate::request::shards::{Order, Place, ShardId, Slots};
-use crate::request::{Availability, Batch, ErrorKind, Reply, Request};
+use crate::request::{Availability, Batch, Request};
 
 /// What the router has to do at the beginning of a turn.
 #[derive(Debug, Default)]
@@ -152,6 +152,7 @@ impl Shards {
             net.own.script_sources = ScriptSources::of(fsm);
         }
         net.own.has_leader = group.raft().leader().is_some() && group.serves();
+        net.keeps_dedup_tables = group.config().program.reads.has(Feature::TunnelRetries);
         self.receiver.reads = group.config().program.reads;
         let Some(new) = fsm.standing().filter(|new| !Arc::ptr_eq(new, &net.own.standing)) else {
             return;
@@ -228,7 +229,9 @@ impl Shards {
             Input::Request { ticket, request, .. } => {
                 self.is_routed(ticket.connection) || matches!(request, Request::Shards(_))
             }
-            Input::Unblock(connection, _) => self.is_routed(*connection),
+            Input::Unblock(connection, _) | Input::HungUp { connection } => {
+                self.is_routed(*connection)
+            }
             Input::Resume(ticket) | Input::Held { ticket, .. } => self.is_routed(ticket.connection),
             Input::Stop => self.has_routed,
             Input::ConnectionClosed { connection } => self.connections.contains_key(connection),
@@ -262,6 +265,9 @@ impl Shards {
                     connection.note_held(ticket, failed);
                 }
             }
+            Input::HungUp { connection } => {
+                self.connections.entry(connection).or_default().has_hung_up = true;
+            }
             Input::ConnectionClosed { connection } => self.close(group, connection),
             Input::Tunnel(tunnel, event) => match TunnelEnd::of(tunnel) {
                 TunnelEnd::Guest => self.net.borrow_mut().on_tunnel(tunnel, *event),
@@ -280,13 +286,14 @@ impl Shards {
         // UNSUBSCRIBE never fails, and the operator's requests have to work under any load.
         let may_be_refused =
             matches!(request, Request::Run { .. }) && changes_of(&request).is_none();
+        let connection = self.connections.entry(ticket.connection).or_default();
         if self.ledger.bytes >= self.ledger.limit_bytes && may_be_refused {
-            let reason = TOO_MANY_PENDING.to_owned();
-            return self.ledger.replies.push((ticket, Reply::Error(ErrorKind::Busy, reason)));
+            return connection.refuse(&mut self.ledger, ticket);
         }
+
         let net = &mut self.net.borrow_mut();
         let pending = PendingRequest::arriving(ticket, request, claim, net.now, net.timeout);
-        self.connections.entry(ticket.connection).or_default().add(&mut self.ledger, net, pending);
+        connection.add(&mut self.ledger, net, pending);
         net.woken.insert(ticket.connection);
     }
 

@@ -313,3 +313,32 @@ fn a_pop_behind_a_write_that_exceeds_the_timeout_gets_its_element() {
     cluster.stuck_workers = false;
     assert_eq!(told(&mut cluster, (leader, ticket)), "jobs x");
 }
+
+#[test]
+fn a_waiting_write_ends_with_its_connection_on_every_node() {
+    let (mut cluster, nodes) = three(Format::NEWEST);
+    let kept = behind_script(&mut cluster, |cluster, node| {
+        cluster.send(node, 1, increment("dropped"));
+        cluster.send(node, 2, increment("kept"))
+    });
+    cluster.run_ms(10);
+    for node in nodes {
+        cluster.input(node, Input::ConnectionClosed { connection: 1 });
+    }
+
+    // One follower has to repeat its withdrawal.
+    let is_withdrawal = |(_, _, message): &(NodeId, NodeId, PeerMessage)| {
+        matches!(message, PeerMessage::Withdrawal { .. })
+    };
+    cluster.run_until("a withdrawal", |cluster| cluster.network.iter().any(is_withdrawal));
+    let lost = cluster.network.iter().position(is_withdrawal).unwrap();
+    cluster.network.remove(lost);
+    cluster.run_ms(1000);
+
+    cluster.stuck_workers = false;
+    for write in kept {
+        cluster.wait_for(write);
+    }
+    assert_eq!(value(&cluster.call(nodes[0], 3, get("kept"))).as_deref(), Some("3"));
+    assert_eq!(value(&cluster.call(nodes[0], 3, get("dropped"))), None);
+}

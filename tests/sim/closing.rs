@@ -231,6 +231,7 @@ impl World {
                     *closed = connection;
                     has_ended = true;
                 }
+                Input::HungUp { connection: gone } => *gone = connection,
                 _ => continue,
             }
             self.in_shard(client.shard, |world| world.input(client.machine, input));

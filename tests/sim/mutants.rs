@@ -293,6 +293,11 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ReadOnlyScriptIsWrite, "replicas", "unknown_writes::"),
     (Mutant::QueuedWriteOvertaken, "replicas", "waits_behind_a_script"),
     (Mutant::DequeuedWriteOvertaken, "replicas", "leaves_the_queue"),
+    (Mutant::HangUpCutsOffOneShard, "lib", "only_if_the_client_has_hung_up"),
+    (Mutant::ForwardsOutliveConnection, "replicas", "ends_with_its_connection"),
+    (Mutant::SessionIgnoresSeal, "sim", "a_session_that_a_read_has_missed"),
+    (Mutant::SessionFollowsPendingSeal, "sim", "a_seal_that_is_not_applied"),
+    (Mutant::WriteAwaitsNoTable, "lib", "the_first_writes_wait"),
 ];
 
 /// Whether these tests fail with this mutant, or without any.

@@ -92,7 +92,9 @@ impl World {
                 if matches!(event, Tunnel::Request(_, Request::Run { .. }, _)) {
                     self.trace.count("batches in tunnels");
                 }
-                self.unknown.note_tunnel(&event);
+                if self.plan.first_format() < Format::V6 {
+                    self.unknown.note_tunnel(&event);
+                }
                 self.check_format(from, &event);
                 let mut bytes = Vec::new();
                 encode_tunnel(&event, FRAME_BYTES, &mut bytes);
@@ -145,6 +147,7 @@ impl World {
             Tunnel::Request(_, Request::Run { batch, session: Some(_), .. }, _) if matches!(&batch.commands[..], [Command::Call(call)] if call.declaration().name == "eval") => {
                 Format::V6
             }
+            Tunnel::Request(_, _, claim) if claim.dedup_table.is_some() => Format::V6,
             Tunnel::Request(_, request, _) => request.format(),
             _ => Format::V3,
         };

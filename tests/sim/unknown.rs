@@ -34,7 +34,7 @@ pub struct Client {
 #[derive(Default)]
 pub struct Unknown {
     waiting: BTreeMap<Ticket, Client>,
-    /// The writes that have gone to another shard without a write id, so that nothing can settle them.
+    /// The writes that have gone to an older shard without a write id, so that nothing can settle them.
     exempt: BTreeSet<u64>,
     /// The writes whose clients have found no key.
     absent: Vec<u64>,

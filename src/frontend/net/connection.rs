@@ -180,6 +180,9 @@ impl Connection {
         if self.ready.is_readable && self.wants_input(cx) && cx.has_budget() {
             self.read(cx)?;
         }
+        if self.ready.has_hung_up {
+            self.pipeline.report_hang_up(cx);
+        }
         Ok(())
     }
 

@@ -9,9 +9,9 @@
 //! A request counts from its first byte until it is handed to the router. So it is also held while it
 //! waits for its authorisation or for the end of a pause, and a transaction is held from its MULTI.
 
-use crate::group::requests::cutoff::Cutoff;
+use crate::group::requests::cutoff::asks_for_retry;
 use crate::group::{Input, Ticket};
-use crate::request::{ErrorKind, Reply};
+use crate::request::Reply;
 
 /// The last failure of a connection.
 #[derive(Debug, Default)]
@@ -32,12 +32,9 @@ impl Failure {
     /// Looks at the reply to a request.
     #[inline]
     pub fn note_reply(&mut self, number: u64, reply: &Reply) {
-        let is_failure =
-            Cutoff::is_caused_by(reply) || matches!(reply, Reply::Error(ErrorKind::Busy, _));
-
         // The errors of the held requests extend nothing. Otherwise a client that keeps sending would
         // be refused for ever.
-        if is_failure && number >= self.end_of_held && !self.holds() {
+        if asks_for_retry(reply) && number >= self.end_of_held && !self.holds() {
             self.number = number;
             self.is_unsent = true;
         }

@@ -16,10 +16,18 @@ use std::time::Instant;
 use super::delays::Delayed;
 use super::pipeline::Pipeline;
 use crate::frontend::context::Context;
-use crate::request::shards::moved::Moved;
-use crate::request::{ErrorKind, Reply};
+use crate::group::Input;
 
 impl Pipeline {
+    /// Tells the router that a client with requests there may be gone. Its socket fails only after the
+    /// first reply, which is too late if that is an error.
+    pub fn report_hang_up(&mut self, cx: &mut Context) {
+        if self.replies.unanswered > 0 && !self.is_hang_up_reported {
+            self.is_hang_up_reported = true;
+            cx.common.inputs.push(Input::HungUp { connection: cx.id });
+        }
+    }
+
     /// Notes that no reply can reach the client any more.
     #[cold]
     pub fn lose_client(&mut self, cx: &Context) {
@@ -49,11 +57,4 @@ impl Pipeline {
             self.gives_up_at = Some(cx.now);
         }
     }
-}
-
-/// Whether no further request begins after this reply.
-pub fn stops_at(reply: &Reply) -> bool {
-    use ErrorKind::{Busy, NoLeader, NotServing, Unknown};
-    matches!(reply, Reply::Error(Busy | NoLeader | NotServing | Unknown, _))
-        || Moved::of(reply).is_some()
 }

@@ -12,8 +12,8 @@ use bytes::{Buf, BytesMut};
 use super::codecs::{authorize_request, check_text_set};
 use super::delays::Delayed;
 use super::failures::Failure;
+use super::pauses;
 use super::replies::{Label, ReplyQueue, SlotReply};
-use super::{orphans, pauses};
 use crate::acl::{Calls, Claim};
 use crate::address;
 use crate::commands::native;
@@ -21,6 +21,7 @@ use crate::frontend::context::{BYTES_PER_COMMAND, Context};
 use crate::frontend::limits::ClientLimits;
 use crate::frontend::net::output::{OutputQueue, large_value};
 use crate::frontend::thread_state::Common;
+use crate::group::requests::cutoff::asks_for_retry;
 use crate::group::requests::pending::reads_of;
 use crate::group::{ReadPermit, SharedPush, Ticket};
 use crate::protocol::node_context::NodeContext;
@@ -52,6 +53,7 @@ pub struct Pipeline {
     pub is_closing: bool,
     /// Whether the client has closed its sending side. It may be gone.
     pub has_hung_up: bool,
+    pub(super) is_hang_up_reported: bool,
     /// Once the socket has failed, the time at which the remaining requests are dropped.
     pub(super) gives_up_at: Option<Instant>,
     /// Whether the client seems to read no reply before it has sent the rest of its pipeline. Its
@@ -267,7 +269,7 @@ impl Pipeline {
         }
         let follows_readonly =
             self.codec.as_ref().is_some_and(|(_, codec)| codec.follows_readonly());
-        let claim = Claim { login: client.gate.login, calls, follows_readonly };
+        let claim = Claim { follows_readonly, ..Claim::new(client.gate.login, calls) };
         let number = self.replies.add_slot(Some(&request), label, requested_at);
         let follows_read = matches!(permit, ReadPermit::Granted(_));
         if is_paused {
@@ -293,7 +295,7 @@ impl Pipeline {
     pub fn set_reply(&mut self, ticket: Ticket, reply: SlotReply, common: &mut Common) {
         if let SlotReply::Reply(reply) = &reply {
             self.failure.note_reply(ticket.number, reply);
-            self.is_closing |= self.has_lost_client() && orphans::stops_at(reply);
+            self.is_closing |= self.has_lost_client() && asks_for_retry(reply);
         }
         let reply = self.end_blocking(ticket, reply, common);
         self.replies.set(ticket.number, reply);

@@ -170,3 +170,11 @@ fn a_client_can_finish_sending_a_large_pipeline_that_has_ended_its_connection() 
     assert!(client.wire().requests.is_empty());
     assert_eq!(server.read_all(&client).matches("$10000").count(), 110);
 }
+
+#[test]
+fn the_router_learns_once_that_a_client_with_requests_has_hung_up() {
+    let (mut server, _client) = with_failed_socket(&pushes("a", 30));
+    let mut inputs = Vec::new();
+    server.frontend.take_inputs(&mut inputs);
+    assert_eq!(inputs.iter().filter(|input| matches!(input, Input::HungUp { .. })).count(), 1);
+}

@@ -59,6 +59,11 @@ impl Sessions {
         }
     }
 
+    /// Whether a table exists, and isn't sealed.
+    pub(crate) fn is_dedup_table_open(&self, table: u64) -> bool {
+        self.sessions.get(&table).is_some_and(|table| table.highest != SEALED)
+    }
+
     /// Whether the table of a write is open, and doesn't have that write yet.
     pub(crate) fn accepts_write_id(&self, stamp: SessionStamp) -> bool {
         let Some((write_id, _)) = WriteId::of(stamp) else { return false };

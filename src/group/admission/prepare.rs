@@ -17,6 +17,7 @@ use crate::group::requests::pending::{
 use crate::group::speculation::dry_run::Tried;
 use crate::group::speculation::scripts::out_of_memory;
 use crate::group::time::log_clock::Now;
+use crate::request::shards::dedup::TABLE_ENDED;
 use crate::request::{Batch, ErrorKind, Reply, Request};
 
 /// This text begins with `OOM`, so clients of Redis get it in place of their usual one.
@@ -53,6 +54,7 @@ impl Group {
             return self.continue_speculation(now, pending);
         }
 
+        check_seal(&self.core, pending)?;
         check_import(&self.core, pending)?;
         check_last_cost(&mut self.core, now, pending)?;
         if batch_of(&pending.request).is_some_and(Batch::has_script) {
@@ -180,6 +182,19 @@ impl Group {
 
 fn batch_in(pending: &PendingRequest) -> &Batch {
     batch_of(&pending.request).expect("only a batch has scripts")
+}
+
+/// Refuses a write whose claim names a sealed table. Its entry won't name the table, so every seal
+/// before it has to be applied. Those of earlier terms are.
+fn check_seal(core: &Core, pending: &PendingRequest) -> Stage {
+    let Some(table) = pending.claim.dedup_table else { return Ok(()) };
+    if core.applied < core.last_seal {
+        return Err(Wait::Seal.into());
+    }
+    if !core.fsm.is_dedup_table_open(table.get()) {
+        return Err(NotTaken::error(ErrorKind::SessionExpired, TABLE_ENDED));
+    }
+    Ok(())
 }
 
 /// Refuses a write during an import that keeps out the writes of clients.

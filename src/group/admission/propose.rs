@@ -14,8 +14,8 @@ use crate::group::requests::ticket::Ticket;
 use crate::group::requests::writes::{Original, PendingWrite};
 use crate::group::time::log_clock::Now;
 use crate::raft::{EntryId, Time};
-use crate::request::shards::Order;
 use crate::request::shards::dedup::WriteId;
+use crate::request::shards::{Change, Order};
 use crate::request::{ErrorKind, Reply, Request, max_answer_bytes};
 
 /// A write that is admitted.
@@ -196,6 +196,8 @@ impl Group {
     fn append_write(&mut self, now: Now, write: Write, proposal: Proposal) -> Option<EntryId> {
         let Self { core, queues, .. } = self;
         let Write { ticket, deadline, origin, cost, claim, scripts, is_bundle } = write;
+        let seals = matches!(&proposal.action, Action::Shard(change)
+            if matches!(&**change, Change::Receipts(_, sealed) if !sealed.is_empty()));
         let (entry, command) = match core.append(origin, proposal, is_bundle).map_err(explain) {
             Ok(appended) => appended,
             Err((kind, reason)) => {
@@ -203,6 +205,10 @@ impl Group {
                 return None;
             }
         };
+
+        if seals {
+            core.last_seal = entry;
+        }
         core.backlog.add(entry.index, now.time, cost);
         queues.open(ticket).last_write = entry;
         queues.last_appended = entry;

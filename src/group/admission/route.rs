@@ -109,6 +109,12 @@ impl Group {
         if !users.is_initial() && !self.core.fsm.format().has(Feature::ForwardedLogins) {
             return Err(Wait::Format.into());
         }
+        // The sending shard may know a format that this node hasn't applied, or that a restore has undone.
+        if pending.claim.dedup_table.is_some()
+            && !self.core.fsm.format().has(Feature::SealableSessions)
+        {
+            return Err(Wait::Format.into());
+        }
         // The reads before the request must not see its effect, so they have to travel ahead of it.
         if !self.can_take_back_reads(pending.ticket) {
             return Err(Wait::OwnReads.into());

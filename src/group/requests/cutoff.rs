@@ -17,8 +17,8 @@ use super::pending::{
 };
 use crate::acl::Calls;
 use crate::request::call::pubsub::changes_of;
+use crate::request::shards::ELSEWHERE;
 use crate::request::shards::moved::{Moved, first_slot};
-use crate::request::shards::{ELSEWHERE, elsewhere};
 use crate::request::{Category, ErrorKind, Reply, Request};
 
 /// The requests of a connection that had arrived behind one that has failed.
@@ -35,20 +35,19 @@ pub struct Cutoff {
 impl Cutoff {
     /// The cutoff that follows from the reply to the request `failed`, if it causes one.
     pub fn after(reply: &Reply, failed: u64, last: u64) -> Option<Self> {
+        Self::is_caused_by(reply).then(|| Self::behind(reply, failed, last))
+    }
+
+    /// The cutoff behind the request `failed`, whatever its error is.
+    pub fn behind(reply: &Reply, failed: u64, last: u64) -> Self {
         let error = match reply {
-            _ if !Self::is_caused_by(reply) => return None,
             // The later writes have had no effect, so they must not share an unknown outcome.
             Reply::Error(ErrorKind::Unknown, _) => {
                 Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned())
             }
             _ => reply.clone(),
         };
-        Some(Self { failed, last, error })
-    }
-
-    /// The cutoff behind a request whose slot has been moving for its whole timeout.
-    pub fn after_move(failed: u64, last: u64) -> Self {
-        Self { failed, last, error: elsewhere() }
+        Self { failed, last, error }
     }
 
     /// Whether a reply says that the cluster couldn't serve a request in time, or that the client has
@@ -99,6 +98,11 @@ impl Cutoff {
     /// Whether the request with this number was behind the one that has failed.
     pub fn covers(&self, number: u64) -> bool {
         self.failed < number && number <= self.last
+    }
+
+    /// Whether it covers the request with this number, or a later one.
+    pub fn reaches(&self, number: u64) -> bool {
+        number <= self.last
     }
 
     /// The error for a request that has had no effect yet, if it must not have one here any more.
@@ -153,4 +157,13 @@ impl Cutoff {
             // UNSUBSCRIBE never fails, and subscribers stay with their node.
             && changes_of(request).is_none()
     }
+}
+
+/// Whether a reply is BUSY, CLUSTERDOWN, UNKNOWN or MOVED, for any reason. A client that is gone can't
+/// repeat that request, so its later ones would leave a hole.
+#[inline]
+pub fn asks_for_retry(reply: &Reply) -> bool {
+    use ErrorKind::{Busy, NoLeader, NotServing, Unknown};
+    matches!(reply, Reply::Error(Busy | NoLeader | NotServing | Unknown, _))
+        || Moved::of(reply).is_some()
 }

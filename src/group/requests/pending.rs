@@ -232,6 +232,8 @@ pub enum Wait {
     ReadIndex,
     /// It is a blocking pop, and the element is due to an older waiter.
     OlderWaiter,
+    /// It has come from another shard, and a pending entry may seal its deduplication table.
+    Seal,
     /// The leader has too much work that it hasn't applied.
     Backlog,
     /// The leader has to evict keys, or to learn the true size of pending writes.

@@ -27,6 +27,7 @@ pub const FRAME_HEAD_BYTES: usize = 4 + 4;
 /// The only Raft group. Should the data be divided one day, each group gets its own number.
 const GROUP: u32 = 0;
 
+const WITHDRAWAL: u8 = 30;
 const INQUIRY: u8 = 31;
 const FORWARD: u8 = 32;
 const FORWARDED: u8 = 33;
@@ -51,6 +52,9 @@ const SENTINEL: u8 = 55;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
+
+/// This kind of calls says that a deduplication table precedes the true kind.
+const WITH_DEDUP_TABLE: u8 = 4;
 
 /// The nodes at both ends of a connection. They are part of the checksum of every frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -180,6 +184,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             buffer.put_u8(INQUIRY);
             inquiry.encode(buffer);
         }
+        PeerMessage::Withdrawal { connection } => (WITHDRAWAL, *connection).encode(buffer),
         PeerMessage::RelayQuestion => buffer.put_u8(RELAY_QUESTION),
         PeerMessage::RelayOffer { leader, term } => (RELAY_OFFER, *leader, *term).encode(buffer),
         PeerMessage::PassOn(node, inner) | PeerMessage::PassedOn(node, inner) => {
@@ -213,8 +218,11 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
     }
 }
 
-pub(super) fn encode_claim(Claim { login, calls, .. }: &Claim, buffer: &mut Vec<u8>) {
+pub(super) fn encode_claim(Claim { login, calls, dedup_table, .. }: &Claim, buffer: &mut Vec<u8>) {
     (login.user, login.password.map_or(0, u64::from)).encode(buffer);
+    if let Some(table) = dedup_table {
+        (WITH_DEDUP_TABLE, table.get()).encode(buffer);
+    }
     match calls {
         Calls::Implied => buffer.put_u8(0),
         Calls::One(command) => {
@@ -235,7 +243,14 @@ pub(super) fn encode_claim(Claim { login, calls, .. }: &Claim, buffer: &mut Vec<
 /// If only the sender's version knows a command, the request is authorised by its effects.
 pub(super) fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
     let login = Login { user: reader.u64()?, password: reader.u64()?.try_into().ok() };
-    let calls = match reader.u8()? {
+    let mut kind = reader.u8()?;
+    let mut dedup_table = None;
+    if kind == WITH_DEDUP_TABLE {
+        dedup_table = Some(reader.u64()?.try_into().or(Err(Malformed("no table has the id 0")))?);
+        kind = reader.u8()?;
+    }
+
+    let calls = match kind {
         0 => None,
         1 => find_declaration(&reader.bytes()?).map(Calls::One),
         2 => {
@@ -246,7 +261,7 @@ pub(super) fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
         3 => Some(Calls::Exempt),
         _ => return Err(Malformed("unknown kind of calls")),
     };
-    Ok(Claim::new(login, calls.unwrap_or(Calls::Implied)))
+    Ok(Claim { dedup_table, ..Claim::new(login, calls.unwrap_or(Calls::Implied)) })
 }
 
 fn encode_state(said: StateMessage, buffer: &mut Vec<u8>) {
@@ -284,7 +299,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
             let envelope = Envelope { from: endpoints.from, to: endpoints.to, term, message };
             PeerMessage::Raft { envelope, clock }
         }
-        INQUIRY..=FORWARD_WITH_AUTHOR => decode_forwarding(kind, reader)?,
+        WITHDRAWAL..=FORWARD_WITH_AUTHOR => decode_forwarding(kind, reader)?,
         RELAY_QUESTION => PeerMessage::RelayQuestion,
         RELAY_OFFER => {
             PeerMessage::RelayOffer { leader: Wire::decode(reader)?, term: Wire::decode(reader)? }
@@ -320,9 +335,10 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
     })
 }
 
-/// Reads a forwarded request, an inquiry or a reply.
+/// Reads a message about forwarded requests.
 fn decode_forwarding(kind: u8, reader: &mut Reader) -> Result<PeerMessage, Malformed> {
     Ok(match kind {
+        WITHDRAWAL => PeerMessage::Withdrawal { connection: reader.u64()? },
         INQUIRY => PeerMessage::Inquiry(Wire::decode(reader)?),
         FORWARD | FORWARD_WITH_AUTHOR => PeerMessage::Forward(Forward {
             id: Wire::decode(reader)?,

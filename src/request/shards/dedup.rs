@@ -6,6 +6,9 @@
 //! replies that it has kept. So for each write, the node either gets its stored reply, or knows
 //! that it had no effect.
 //!
+//! A write that has a stamp of its client's session keeps it, and names the table in its claim. The
+//! seal stops it too, but only the client can ask for its reply.
+//!
 //! Unlike other sessions, a table stays in its shard when slots move, and no write is sent twice
 //! with the same stamp.
 
@@ -20,6 +23,9 @@ pub const FIRST_DEDUP_TABLE: u64 = 1 << 63;
 
 /// Within one table, the numbers of the writes that have no reply yet differ by less than this.
 pub const WINDOW: u64 = 1 << 15;
+
+/// The reason with which a leader refuses a write, before it has an entry, because of its table.
+pub(crate) const TABLE_ENDED: &str = "the deduplication table is sealed or has expired";
 
 /// The id of a write in a deduplication table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -31,6 +31,7 @@
 //! after a later request of its connection has ended, because a link can lose one request and
 //! deliver the next. Its client is then told that it wasn't applied.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::ids::{SentForward, SentForwards};
@@ -135,6 +136,16 @@ impl Forwarding {
         clients.outbox.messages.push(message);
     }
 
+    /// Lets the leader drop the waiting requests of a connection that ends. Each of them would
+    /// otherwise get a whole timeout there, after the one before it.
+    pub fn withdraw(&self, group: &Group, clients: &mut Clients, connection: u64) {
+        // On another path it could overtake a request. There it follows the next inquiry.
+        let forwarded = self.of(&clients.connections, connection);
+        if let Some(path) = forwarded.path.filter(|_| forwarded.count > 0) {
+            send_withdrawal(group, clients, path, connection);
+        }
+    }
+
     /// Asks the leader about all requests of its term if the path is new or is back, and otherwise
     /// about those that are overdue.
     #[inline]
@@ -147,18 +158,21 @@ impl Forwarding {
     }
 
     fn send_inquiry(&mut self, group: &Group, clients: &mut Clients, now: Time, has_changed: bool) {
-        let Some(Path { leader, term, relay }) = self.last_path else { return };
+        let Some(path @ Path { leader, term, relay }) = self.last_path else { return };
         let (_, overdue_id) = self.next_inquiry;
         self.next_inquiry = (now + INQUIRY_INTERVAL, self.sent.last_id());
         let asked = self.sent.iter().take_while(|sent| has_changed || sent.id <= overdue_id);
         let asked =
             asked.filter(|sent| sent.path.term == term && sent.id > self.last_id_in_format_1);
         let mut ids = Vec::new();
+        let mut ended = BTreeSet::new();
         for sent in asked.take(LIST_LIMIT) {
             ids.push(sent.id);
             if let Some(forwarded) = forwarded_of(&mut clients.connections, sent) {
                 forwarded.last_inquired = forwarded.last_inquired.max(sent.pending.ticket.number);
                 forwarded.path.take_if(|_| has_changed);
+            } else {
+                ended.insert(sent.pending.ticket.connection);
             }
         }
         if !ids.is_empty() {
@@ -168,6 +182,11 @@ impl Forwarding {
                 relay,
                 PeerMessage::Inquiry(inquiry),
             ));
+        }
+
+        // The link may have lost their withdrawals too.
+        for connection in ended {
+            send_withdrawal(group, clients, path, connection);
         }
     }
 
@@ -325,6 +344,13 @@ impl Forwarding {
             };
             clients.tell(sent.pending.ticket, outcome, group.applied());
         }
+    }
+}
+
+fn send_withdrawal(group: &Group, clients: &mut Clients, path: Path, connection: u64) {
+    if group.fsm().format().has(Feature::Withdrawals) {
+        let withdrawal = PeerMessage::Withdrawal { connection };
+        clients.outbox.messages.push(relay::address(path.leader, path.relay, withdrawal));
     }
 }
 

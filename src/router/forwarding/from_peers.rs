@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::ids::Sender;
+use super::ids::{Sender, connection_of_peer};
+use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, no_leader};
 use crate::group::{Forward, Input, Now, PeerMessage};
 use crate::raft::NodeId;
@@ -17,6 +18,7 @@ impl Router {
         match message {
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
+            | PeerMessage::Withdrawal { .. }
             | PeerMessage::Inquiry(_) => {
                 self.on_forwarding(now, from, None, message);
             }
@@ -62,7 +64,7 @@ impl Router {
         }
     }
 
-    /// Handles a forwarded request, an inquiry, or a reply.
+    /// Handles a message about forwarded requests.
     fn on_forwarding(
         &mut self,
         now: Now,
@@ -79,6 +81,12 @@ impl Router {
             PeerMessage::Inquiry(inquiry) => {
                 let outbox = &mut clients.outbox;
                 clients.remote.answer_inquiry(group, now.time, from, relay, &inquiry, outbox);
+            }
+            PeerMessage::Withdrawal { connection } => {
+                let connection = connection_of_peer(from, connection);
+                for pending in clients.connections.take_of(connection, |_| true) {
+                    clients.reply(group, pending.ticket, leader_busy());
+                }
             }
             _ => unreachable!("the decoder lets a relay pass on nothing else"),
         }

@@ -295,7 +295,7 @@ fn number_of(ticket: Ticket) -> Option<u64> {
 
 /// The number that stands for a connection of another node. Two connections may get the same
 /// number; then their requests wait for each other, which is slower but still correct.
-fn connection_of_peer(from: NodeId, connection: u64) -> u64 {
+pub fn connection_of_peer(from: NodeId, connection: u64) -> u64 {
     Ticket::connection_of_peer(foldhash::fast::FixedState::default().hash_one((from, connection)))
 }
 

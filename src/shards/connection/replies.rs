@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{Connection, Progress, Scope, Sent};
 use crate::group::Ticket;
-use crate::group::requests::cutoff::Cutoff;
-use crate::group::requests::pending::PendingRequest;
+use crate::group::requests::cutoff::{Cutoff, asks_for_retry};
+use crate::group::requests::pending::{PendingRequest, TOO_MANY_PENDING};
 use crate::request::shards::ShardId;
 use crate::request::shards::moved::Moved;
 use crate::request::{Answer, ErrorKind, Reply, Value};
@@ -13,6 +13,8 @@ use crate::shards::errors::{is_elsewhere, is_interrupted, is_unserved};
 use crate::shards::ledger::Ledger;
 use crate::shards::net::{Net, RETRY_AFTER};
 use crate::types::hidden::scripts::NO_SCRIPT;
+
+const AFTER_HANG_UP: &str = "an earlier request of this closed connection has failed, not applied";
 
 impl Connection {
     /// Takes the reply to a request that is in flight.
@@ -51,7 +53,7 @@ impl Connection {
         net.note_reply(shard, &pending.request, &reply);
 
         let connection_id = pending.ticket.connection;
-        let was_blocked = self.block.take_if(|block| block.ticket == pending.ticket).is_some();
+        let was_blocked = self.block_of(pending.ticket).is_some();
         // Workers reconnect by themselves, whereas some of them exit on an error.
         if was_blocked
             && shard != net.own.id
@@ -69,7 +71,32 @@ impl Connection {
         } else {
             self.progress_at = net.now;
         }
+        self.answer(ledger, net, pending, reply);
+    }
+
+    /// Ends a request that no shard has in flight.
+    pub(super) fn answer(
+        &mut self,
+        ledger: &mut Ledger,
+        net: &mut Net,
+        pending: &PendingRequest,
+        reply: Reply,
+    ) {
+        self.block.take_if(|block| block.ticket == pending.ticket);
+        if asks_for_retry(&reply) {
+            // The address in a MOVED would be wrong for the keys of other shards.
+            let error = Reply::Error(ErrorKind::Busy, AFTER_HANG_UP.to_owned());
+            self.add_cutoff(Scope::HungUp, pending.ticket, &error);
+        }
         ledger.reply(net, pending, reply);
+    }
+
+    /// Ends a new request for which this layer has no memory.
+    pub fn refuse(&mut self, ledger: &mut Ledger, ticket: Ticket) {
+        let busy = Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned());
+        self.last_number = ticket.number;
+        self.add_cutoff(Scope::All, ticket, &busy);
+        ledger.replies.push((ticket, busy));
     }
 
     /// Queues the refused requests again, once no other request is in flight.
@@ -92,7 +119,7 @@ impl Connection {
             if overtaken.contains(&target) || pending.deadline <= net.now {
                 // The later ones are in the queue again by now. They must not leave a hole.
                 self.cut_off(Scope::Shard(shard), &pending, &refusal);
-                ledger.reply(net, &pending, refusal);
+                self.answer(ledger, net, &pending, refusal);
             } else {
                 pending.not_before = net.now + RETRY_AFTER;
                 self.waiting.push_front(pending);
@@ -108,18 +135,45 @@ impl Connection {
     /// Notes that a request ends with this reply. If that is a failure, the later writes in this scope
     /// won't be sent.
     pub(super) fn cut_off(&mut self, scope: Scope, pending: &PendingRequest, reply: &Reply) {
-        let failed = pending.ticket.number;
         // A slot that moves may have any owner when the next write is sent.
         if is_elsewhere(reply) {
-            self.add_cutoff(Scope::All, Cutoff::after_move(failed, self.last_number));
-        } else if let Some(cutoff) = Cutoff::after(reply, failed, self.last_number) {
-            self.add_cutoff(scope, cutoff);
+            self.add_cutoff(Scope::All, pending.ticket, reply);
+        } else if Cutoff::is_caused_by(reply) {
+            self.add_cutoff(scope, pending.ticket, reply);
         }
     }
 
-    fn add_cutoff(&mut self, scope: Scope, cutoff: Cutoff) {
-        let earlier = self.cutoffs.remove(&scope);
+    fn add_cutoff(&mut self, scope: Scope, failed: Ticket, error: &Reply) {
+        // A request learns of its refusal only when it is next, so its cutoff has to last until then.
+        let mut earlier = self.cutoffs.remove(&scope);
+        if let Some(earlier) = &mut earlier
+            && self.waiting.front().is_some_and(|next| earlier.reaches(next.ticket.number))
+        {
+            earlier.extend_to(failed.number);
+        }
+
+        // A client that has hung up has sent all its requests without seeing the error.
+        let last =
+            if scope == Scope::HungUp && self.has_hung_up { u64::MAX } else { self.last_number };
+        let cutoff = Cutoff::behind(error, failed.number, last);
         self.cutoffs.insert(scope, cutoff.joined(earlier));
+    }
+
+    /// The error for a request that is cut off. Without a shard, the request has a task.
+    pub(super) fn refusal_of(
+        &self,
+        pending: &PendingRequest,
+        shard: Option<ShardId>,
+        has_leader: bool,
+    ) -> Option<Reply> {
+        let applies = |scope: Scope| match scope {
+            Scope::Shard(failed) => shard.is_none_or(|shard| shard == failed),
+            Scope::Tasks => shard.is_none(),
+            Scope::All => true,
+            Scope::HungUp => self.has_hung_up,
+        };
+        let mut cutoffs = self.cutoffs.iter().filter(|&(&scope, _)| applies(scope));
+        cutoffs.find_map(|(_, cutoff)| cutoff.refusal_at_start(pending, has_leader))
     }
 }
 

@@ -58,10 +58,6 @@ fn a_paused_shard_is_resumed_by_the_client_or_by_a_refusal_before_it() {
 #[test]
 fn the_writes_behind_a_failed_task_are_refused_for_every_shard() {
     let (mut connection, mut ledger, net) = with_requests(0);
-    let write = |number| {
-        let request = Request::run(Command::set(Key::new("k"), "v"));
-        PendingRequest::new(ticket(number), request, Claim::default(), Time::MAX)
-    };
     (0..2).for_each(|number| connection.add(&mut ledger, &mut net.borrow_mut(), write(number)));
     let [first, second] = [(); 2].map(|()| connection.waiting.pop_front().unwrap());
     let busy = Reply::Error(ErrorKind::Busy, "busy".to_owned());
@@ -88,4 +84,56 @@ fn the_writes_behind_one_that_has_timed_out_in_a_moving_slot_are_refused() {
     let shard = net.own.id;
     let step = connection.send(&ledger, net, write, shard, Target::Slot(0));
     assert!(matches!(step, Step::Fails(_, Reply::Error(ErrorKind::Busy, _))));
+}
+
+fn write(number: u64) -> PendingRequest {
+    let request = Request::run(Command::set(Key::new("k"), "v"));
+    PendingRequest::new(ticket(number), request, Claim::default(), Time::MAX)
+}
+
+#[test]
+fn a_failure_stops_the_writes_for_other_shards_only_if_the_client_has_hung_up() {
+    const OTHER_SHARD: ShardId = 9;
+    for kind in [ErrorKind::Busy, ErrorKind::NoLeader, ErrorKind::NotServing, ErrorKind::Unknown] {
+        let (mut connection, mut ledger, net) = with_requests(1);
+        let net = &mut net.borrow_mut();
+        connection.add(&mut ledger, net, write(1));
+        connection.on_reply(&mut ledger, net, 0, Reply::Error(kind, "failed".to_owned()));
+
+        let step = connection.send(&ledger, net, write(1), OTHER_SHARD, Target::Slot(0));
+        assert!(matches!(step, Step::Delayed(..)), "it only waits for a tunnel");
+        connection.has_hung_up = true;
+        let step = connection.send(&ledger, net, write(1), OTHER_SHARD, Target::Slot(0));
+        assert!(matches!(step, Step::Fails(..)), "{kind:?}");
+    }
+}
+
+#[test]
+fn a_redirection_after_a_hang_up_stops_writes_that_arrive_later_and_misleads_no_read() {
+    let (mut connection, mut ledger, net) = with_requests(0);
+    let net = &mut net.borrow_mut();
+    connection.has_hung_up = true;
+    connection.add(&mut ledger, net, write(0));
+    let moved = Reply::Error(ErrorKind::Refused, "MOVED 1 node:5001".to_owned());
+    connection.answer(&mut ledger, net, &write(0), moved);
+
+    let read = PendingRequest { request: Request::run(Command::Get(Key::new("k"))), ..write(1) };
+    assert_eq!(connection.refusal_of(&read, Some(9), true), None);
+    let refusal = connection.refusal_of(&write(2), Some(9), true);
+    assert!(matches!(refusal, Some(Reply::Error(ErrorKind::Busy, _))));
+}
+
+#[test]
+fn a_refusal_for_lack_of_memory_cuts_off_the_held_writes() {
+    let (mut connection, mut ledger, net) = with_requests(0);
+    let net = &mut net.borrow_mut();
+    connection.add(&mut ledger, net, write(0));
+    connection.refuse(&mut ledger, ticket(1));
+    connection.note_held(ticket(2), 1);
+    connection.add(&mut ledger, net, write(2));
+    // The second refusal must not release the write that still waits behind the first.
+    connection.refuse(&mut ledger, ticket(3));
+
+    let is_refused = |number| connection.refusal_of(&write(number), Some(9), true).is_some();
+    assert_eq!([0, 2, 4].map(is_refused), [false, true, false]);
 }

@@ -32,6 +32,7 @@ pub async fn probe(cx: &TaskContext, shard: ShardId) {
 fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, Vec<Node>)>) {
     let probes = net.probes.entry(shard).or_default();
     let was_down = probes.is_down();
+    let is_first = probes.survey.is_none();
     match result {
         Ok((survey, read_replicas)) => {
             net.shard_views.insert(shard, survey.testimony.clone());
@@ -42,7 +43,7 @@ fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, 
         }
         Err(_) => probes.on_failure(begun_at, net.now, net.timeout),
     }
-    if probes.is_down() != was_down || net.due_renewal(shard).is_some() {
+    if is_first || probes.is_down() != was_down || net.due_renewal(shard).is_some() {
         net.notify();
     }
 }

@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use crate::encoding::{Wire, digest};
+use crate::group::requests::cutoff::asks_for_retry;
 use crate::request::Call;
 use crate::request::shards::dedup::{FIRST_DEDUP_TABLE, SealedTable};
 use crate::request::shards::{Change, ShardId};
 use crate::shards::errors::Outcome;
+use crate::shards::net::Net;
 use crate::shards::task::{TaskContext, answers_of, run_call};
 use crate::types::hidden::outbox::{MESSAGES, OUTBOX};
 
@@ -25,19 +27,33 @@ pub async fn keep_dedup_tables(cx: &TaskContext, shard: ShardId, seed: u64) {
         // Each attempt has a new id. A late one could otherwise reopen a table that has ended.
         let opened = FIRST_DEDUP_TABLE | digest(&(seed, cx.net().next_number()).encoded());
         let renewal = Change::Receipts(opened, asked.clone());
-        let Ok(sealed) = cx.order::<Vec<SealedTable>>(shard, renewal).await else {
+        let result = cx.order(shard, renewal).await;
+        note_renewal(&mut cx.net(), shard, opened, &asked, &result);
+        if result.is_err() {
             // Lost writes have little time.
             cx.sleep(if asked.is_empty() { PAUSE } else { PAUSE / 10 }).await;
-            continue;
-        };
-        let net = &mut *cx.net();
-        let now = net.now;
-        if let Some(link) = net.link_mut(shard) {
-            let replies = link.dedup_tables.renew(now, opened, &asked, &sealed);
+        }
+    }
+}
+
+/// Stores the result of an order to open a table and to seal those that were `asked`.
+fn note_renewal(
+    net: &mut Net,
+    shard: ShardId,
+    opened: u64,
+    asked: &[u64],
+    result: &Outcome<Vec<SealedTable>>,
+) {
+    let now = net.now;
+    let Some(link) = net.link_mut(shard) else { return };
+    match result {
+        Ok(sealed) => {
+            let replies = link.dedup_tables.renew(now, opened, asked, sealed);
             net.traffic.replies.extend(replies);
         }
-        net.notify();
+        Err(error) => link.dedup_tables.refusal = (!asks_for_retry(error)).then(|| error.clone()),
     }
+    net.notify();
 }
 
 /// Has the first shard publish the oldest messages of the outbox, and then removes them.

@@ -58,6 +58,41 @@ fn a_script_that_arrives_after_its_table_is_sealed_has_no_effect() {
 }
 
 #[test]
+fn a_write_of_a_session_that_a_read_has_missed_never_takes_effect() {
+    let mut world = World::balanced(2);
+    let session = world.open_session();
+    assert_eq!(world.count(session, 1), counted(1));
+    let read = Request::run(Command::Get(Key::new(key_in_last_slot())));
+    let mut missed = 0;
+    for sequence in 2..40 {
+        let before = world.insist(0, read.clone());
+        world.tunnels.delays_next_batch_until = Some(world.now + sequence * sequence * MS / 4);
+        assert!(is_error(&world.count(session, sequence), ErrorKind::Unknown));
+
+        let seen = world.insist(0, read.clone());
+        missed += usize::from(seen == before);
+        world.pass(SECOND);
+        assert_eq!(world.insist(0, read.clone()), seen);
+        assert_eq!(world.count(session, sequence), counted(sequence as i64), "it can be repeated");
+    }
+    assert!(missed > 0);
+}
+
+#[test]
+fn a_write_of_a_session_does_not_follow_a_seal_that_is_not_applied_yet() {
+    let mut world = World::balanced(2);
+    let session = world.open_session();
+    assert_eq!(world.count(session, 1), counted(1));
+
+    let commits_at = world.now + 600 * MS;
+    world.stall_second_shard(commits_at);
+    world.tunnels.delays_next_batch_until = Some(commits_at - 200 * MS);
+    assert!(is_error(&world.count(session, 2), ErrorKind::Unknown));
+    world.pass(2 * SECOND);
+    assert_eq!(world.count(session, 3), counted(2));
+}
+
+#[test]
 fn a_read_only_script_whose_tunnel_breaks_is_repeated() {
     let mut world = World::balanced(2);
     let args = ["EVAL_RO", "return redis.call('LLEN', KEYS[1])", "1", &key_in_last_slot()];
@@ -73,13 +108,17 @@ impl World {
     /// Lets the second shard commit nothing until this time, and breaks its tunnels once the next
     /// request has arrived. Its leader keeps serving reads.
     fn delay_at_second_shard(&mut self, until: u64) {
+        self.stall_second_shard(until);
+        self.tunnels.stall(0, self.now + 2 * SECOND);
+    }
+
+    fn stall_second_shard(&mut self, until: u64) {
         self.in_shard(1, |world| {
             let leader = world.leader().unwrap();
             for (_, machine) in world.machines.iter_mut().enumerate().filter(|it| it.0 != leader) {
                 machine.disk_stalled_until = until;
             }
         });
-        self.tunnels.stall(0, self.now + 2 * SECOND);
     }
 
     fn open_session(&mut self) -> u64 {
