@@ -139,7 +139,11 @@ impl PendingCall {
     pub fn note_error(&mut self, error: Error) {
         self.result = Err(match error {
             error if !self.may_have_run => error,
-            Error::Unreachable(reason) | Error::Refused(_, reason) => Error::Unknown(reason),
+            Error::Unreachable(reason) | Error::Refused(_, reason) => {
+                // The rest of the text is true only of the last attempt.
+                let cause = reason.split(", not applied").next().unwrap_or_default();
+                Error::Unknown(cause.to_owned())
+            }
             error => error,
         });
     }
@@ -179,5 +183,18 @@ pub(super) fn explain_loss(request: &Request, reason: &str) -> String {
             format!("{reason}; if it runs version 0.1, which has no passwords, update it first")
         }
         _ => reason.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_repetition_does_not_deny_the_first_attempt() {
+        let mut call = PendingCall::new(Frame::Request(Request::OpenSession));
+        call.note_reply(Reply::Error(ErrorKind::Unknown, "lost".to_owned()));
+        call.note_reply(Reply::Error(ErrorKind::Busy, "busy, not applied: retry".to_owned()));
+        assert!(matches!(call.result, Err(Error::Unknown(text)) if text == "busy"));
     }
 }

@@ -358,6 +358,8 @@ impl Link {
 fn is_harmless(request: &Request) -> bool {
     match request {
         Request::Shards(order) => !matches!(**order, Order::Change(_) | Order::Copy(..)),
+        // A session that no client knows only expires.
+        Request::OpenSession => true,
         _ => is_retryable(request),
     }
 }

@@ -104,6 +104,15 @@ fn a_read_only_script_whose_tunnel_breaks_is_repeated() {
     assert!(world.trace.count_of("broken tunnels") > 0);
 }
 
+#[test]
+fn opening_a_session_is_repeated_if_its_tunnel_breaks() {
+    let mut world = World::balanced(2);
+    world.tunnels.cut_off(0, world.now + 50 * MS);
+    let reply = world.ask(1, Request::OpenSession);
+    assert!(matches!(reply, Reply::SessionOpened { .. }), "{reply:?}");
+    assert!(world.trace.count_of("broken tunnels") > 0);
+}
+
 impl World {
     /// Lets the second shard commit nothing until this time, and breaks its tunnels once the next
     /// request has arrived. Its leader keeps serving reads.

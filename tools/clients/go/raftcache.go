@@ -432,7 +432,8 @@ func (a *attempt) unreached(why string) {
 // failed records an error. This attempt had no effect, but an earlier one may have had.
 func (a *attempt) failed(err error) {
 	if a.uncertain {
-		err = &OutcomeUnknown{err.Error()}
+		cause, _, _ := strings.Cut(err.Error(), ", not applied")
+		err = &OutcomeUnknown{cause}
 	}
 	a.outcome = Outcome{Err: err}
 }

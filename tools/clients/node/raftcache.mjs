@@ -569,7 +569,10 @@ class Attempt {
   unreached(why) { if (!(this.outcome instanceof Refused)) this.failed(new Unreachable(why)); }
 
   /** Records an error. This attempt had no effect, but an earlier one may have had. */
-  failed(error) { this.outcome = this.uncertain ? new OutcomeUnknown(error.message) : error; }
+  failed(error) {
+    const [cause] = error.message.split(', not applied');
+    this.outcome = this.uncertain ? new OutcomeUnknown(cause) : error;
+  }
 
   /** Records an error after which no more attempts are made. */
   giveUp(error) {

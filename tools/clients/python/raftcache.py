@@ -621,7 +621,8 @@ class _Attempt:
 
     def failed(self, error: Error) -> None:
         """Records an error. This attempt had no effect, but an earlier one may have had."""
-        self.outcome = OutcomeUnknown(str(error)) if self.uncertain else error
+        cause = str(error).partition(", not applied")[0]
+        self.outcome = OutcomeUnknown(cause) if self.uncertain else error
 
     def needs_another_session(self) -> bool:
         """Whether the write was not executed because the client's own session has expired."""
