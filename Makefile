@@ -224,7 +224,7 @@ bench-release: ## build the last release with optimizations, so that `make bench
 	cp '$(RELEASED)/build/release/cached' '$(RELEASED)/build/release/cachecli' '$(RELEASED)'
 	rm -rf '$(RELEASED)/source' '$(RELEASED)/build'
 
-bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=commands for one table (TLS=1 adds TLS, ROUNDS=8 more rounds), ONLY=zones, replicas, scale, growth or stability for further ones
+bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=commands for one table (TLS=1 adds TLS, ROUNDS=8 more rounds), ONLY=zones, links, replicas, scale, growth or stability for further ones
 	@CACHED='$(TARGET)/release/cached' CACHECLI='$(TARGET)/release/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
 		TLS='$(TLS)' ROUNDS='$(ROUNDS)' \
 		RELEASED='$(RELEASED)' RESULTS='$(TARGET)/bench-results' NODE_PACKAGES='$(TARGET)/clients/node' \

@@ -1,26 +1,12 @@
-//! A proxy that delays all bytes, as a network between two machines does.
+//! A proxy that delays all bytes and may limit their rate, as a network between two machines does.
 
-use std::collections::VecDeque;
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::num::NonZeroU64;
+use std::io;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::thread;
-use std::time::{Duration, Instant};
-
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::retry_on_intr;
-use rustix::thread::set_current_timer_slack;
+use std::time::Duration;
 
 use crate::Outcome;
-
-/// The most reads of 64 KiB that are in flight in one direction.
-const MAX_CHUNKS: usize = 256;
-
-/// The bytes of one read, and the time at which they are passed on.
-struct Chunk {
-    due: Instant,
-    bytes: Vec<u8>,
-}
+use crate::relay::{self, End, Link, Shape};
 
 /// Returns an address whose round trips to `server` take this much longer. It serves until this
 /// process exits.
@@ -28,79 +14,59 @@ pub fn delayed(server: SocketAddr, round_trip: Duration) -> Outcome<SocketAddr> 
     if round_trip.is_zero() {
         return Ok(server);
     }
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let address = listener.local_addr()?;
-    serve(listener, server, round_trip);
-    Ok(address)
+    Duplex::with_round_trip(round_trip).proxy(server)
 }
 
 /// Runs such a proxy on this listener.
 pub fn serve(listener: TcpListener, server: SocketAddr, round_trip: Duration) {
-    thread::spawn(move || {
-        for near in listener.incoming().map_while(Result::ok) {
-            // The server may not listen yet. Its client then loses the connection and tries again.
-            let _ = connect(near, server, round_trip / 2);
-        }
-    });
+    Duplex::with_round_trip(round_trip).serve(listener, server);
 }
 
-/// Connects a client to the server, with a thread for each direction.
-fn connect(near: TcpStream, server: SocketAddr, delay: Duration) -> io::Result<()> {
-    let far = TcpStream::connect(server)?;
-    near.set_nodelay(true)?;
-    far.set_nodelay(true)?;
-    for (from, to) in [(near.try_clone()?, far.try_clone()?), (far, near)] {
+/// Both directions of a link.
+#[derive(Clone)]
+pub struct Duplex {
+    pub to_server: Link,
+    pub to_client: Link,
+}
+
+impl Duplex {
+    /// Returns a link with an unlimited rate.
+    pub fn with_round_trip(round_trip: Duration) -> Self {
+        let shape = Shape { delay: round_trip / 2, ..Shape::default() };
+        Self { to_server: Link::new(shape), to_client: Link::new(shape) }
+    }
+
+    /// Returns an address that leads to `server` over this link, until this process exits.
+    pub fn proxy(&self, server: SocketAddr) -> Outcome<SocketAddr> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let address = listener.local_addr()?;
+        self.clone().serve(listener, server);
+        Ok(address)
+    }
+
+    fn serve(self, listener: TcpListener, server: SocketAddr) {
         thread::spawn(move || {
-            // An error ends the connection, just as the end of the bytes does.
-            let _ = forward(&from, &to, delay);
-            let _ = to.shutdown(Shutdown::Write);
+            for client in listener.incoming().map_while(Result::ok) {
+                // The server may not listen yet. Its client then has to connect again.
+                let _ = self.connect(client, server);
+            }
         });
     }
-    Ok(())
-}
 
-fn forward(mut from: &TcpStream, mut to: &TcpStream, delay: Duration) -> io::Result<()> {
-    // By default, Linux lets each timer of a thread expire up to 50 µs late.
-    set_current_timer_slack(NonZeroU64::new(1))?;
-    let mut buffer = vec![0; 64 << 10];
-    let mut chunks: VecDeque<Chunk> = VecDeque::new();
-    let mut is_open = true;
-    while is_open || !chunks.is_empty() {
-        if let Some(first) = chunks.front() {
-            let wait = first.due.saturating_duration_since(Instant::now());
-            if wait.is_zero() {
-                to.write_all(&first.bytes)?;
-                chunks.pop_front();
-                continue;
-            }
-            if !is_open || chunks.len() == MAX_CHUNKS {
-                thread::sleep(wait);
-                continue;
-            }
-            if !becomes_readable(from, wait)? {
-                continue;
-            }
-        }
-        match from.read(&mut buffer) {
-            Ok(count @ 1..) => {
-                let bytes = buffer[..count].to_vec();
-                chunks.push_back(Chunk { due: Instant::now() + delay, bytes });
-            }
-            _ => is_open = false,
-        }
+    fn connect(&self, client: TcpStream, server: SocketAddr) -> io::Result<()> {
+        relay::connect(
+            End::new(client, self.to_server.clone()),
+            End::new(TcpStream::connect(server)?, self.to_client.clone()),
+        )
     }
-    Ok(())
-}
-
-/// Whether the stream has something to read before the timeout.
-fn becomes_readable(stream: &TcpStream, timeout: Duration) -> io::Result<bool> {
-    let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
-    let mut streams = [PollFd::new(stream, PollFlags::IN)];
-    Ok(retry_on_intr(|| poll(&mut streams, Some(&timeout)))? > 0)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
+    use std::net::Shutdown;
+    use std::time::Instant;
+
     use super::*;
 
     #[test]

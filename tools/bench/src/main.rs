@@ -28,6 +28,7 @@
 //! stability          counts the elections in an hour of slow syncs and pauses
 //! replicas           measures what a read replica costs the writes
 //! zones              puts a round trip of 1 ms between the nodes
+//! links              measures catching up, joining and a backup at 200 Mbit/s and 80 ms
 //! scale              compares twenty million keys with two million
 //! ```
 
@@ -45,6 +46,7 @@ mod growth_chart;
 mod history;
 mod import;
 mod large_delete;
+mod links;
 #[expect(dead_code, reason = "cachecli uses the rest")]
 #[path = "../../cachecli/load/mod.rs"]
 mod load;
@@ -53,6 +55,7 @@ mod noise;
 mod ordering_thread;
 mod process;
 mod read_replicas;
+mod relay;
 mod resp_client;
 mod rows;
 mod scale;
@@ -241,6 +244,9 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     }
     if settings.wants_long("zones") {
         rows.extend(zones::measure(settings)?);
+    }
+    if settings.wants_long("links") {
+        rows.extend(links::measure(settings)?);
     }
     if settings.wants_long("scale") {
         rows.extend(scale::measure(settings)?);

@@ -49,6 +49,15 @@ impl Process {
         Ok(())
     }
 
+    /// Whether the program has exited. It is an error if the program has failed.
+    pub fn has_succeeded(&mut self) -> Outcome<bool> {
+        let Some(status) = self.child.try_wait()? else { return Ok(false) };
+        if !status.success() {
+            return Err(format!("{} has failed: {}", self.command[0], self.output_tail()).into());
+        }
+        Ok(true)
+    }
+
     /// Starts the program again with the same arguments.
     pub fn restart(&mut self) -> Outcome<()> {
         self.kill();

@@ -18,6 +18,7 @@ pub enum Unit {
     Elections,
     Keys,
     Requests,
+    PercentOfLink,
 }
 
 impl Unit {
@@ -31,6 +32,7 @@ impl Unit {
             Self::Elections => "elections",
             Self::Keys => "keys",
             Self::Requests => "requests",
+            Self::PercentOfLink => "% of the link",
         }
     }
 }
@@ -43,6 +45,8 @@ pub enum Floor {
     Maximum(f64),
     /// An upper limit for the first figure, in the unit of the row.
     Limit(f64),
+    /// A lower limit for the first figure, in the unit of the row.
+    AtLeast(f64),
 }
 
 /// The figures of one server, from every round.
@@ -96,11 +100,16 @@ impl Cell {
 
     /// Adds a round whose figure is requests per second.
     pub fn record(&mut self, tally: &Tally, latencies_ns: &Histogram<u64>) {
+        self.rounds.push(tally.done() as f64 / tally.duration.as_secs_f64());
+        self.record_latencies(tally, latencies_ns);
+    }
+
+    /// Adds the latencies of a round, and notes its errors.
+    pub fn record_latencies(&mut self, tally: &Tally, latencies_ns: &Histogram<u64>) {
         if !tally.errors.is_empty() {
             self.note = Some(format!("errors: {:?}", tally.errors));
         }
         let us = |quantile| latencies_ns.value_at_quantile(quantile) as f64 / 1000.0;
-        self.rounds.push(tally.done() as f64 / tally.duration.as_secs_f64());
         self.p50_us.push(us(0.5));
         self.p99_us.push(us(0.99));
         self.p999_us.push(us(0.999));
@@ -150,6 +159,7 @@ impl Row {
             Floor::Minimum(bound) => Some(self.ratio()? >= bound),
             Floor::Maximum(bound) => Some(self.ratio()? <= bound),
             Floor::Limit(bound) => Some(self.cells.first()?.median()? <= bound),
+            Floor::AtLeast(bound) => Some(self.cells.first()?.median()? >= bound),
         }
     }
 
@@ -186,6 +196,7 @@ impl std::fmt::Display for Floor {
             Self::Minimum(bound) => write!(f, "≥ {bound} ×"),
             Self::Maximum(bound) => write!(f, "≤ {bound} ×"),
             Self::Limit(bound) => write!(f, "≤ {bound}"),
+            Self::AtLeast(bound) => write!(f, "≥ {bound}"),
         }
     }
 }
@@ -208,6 +219,8 @@ mod tests {
         assert_eq!(row(Floor::Minimum(0.9)).is_met(), Some(false));
         assert_eq!(row(Floor::Maximum(0.7)).is_met(), Some(false));
         assert_eq!(row(Floor::Limit(8.0)).is_met(), Some(true));
+        assert_eq!(row(Floor::AtLeast(8.0)).is_met(), Some(true));
+        assert_eq!(row(Floor::AtLeast(8.1)).is_met(), Some(false));
     }
 
     #[test]

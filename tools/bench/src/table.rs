@@ -97,7 +97,7 @@ fn paired_ratio(cell: &Cell) -> Option<String> {
 /// Formats the ratio, the floor, and whether it is met.
 fn verdict(row: &Row) -> String {
     let ratio = match row.floor {
-        Some(Floor::Limit(_)) => None,
+        Some(Floor::Limit(_) | Floor::AtLeast(_)) => None,
         _ => {
             let paired = row.cells.first().and_then(paired_ratio);
             paired.or_else(|| row.ratio().map(|ratio| format!("{ratio:.2} ×")))

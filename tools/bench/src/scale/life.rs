@@ -1,7 +1,6 @@
 //! Takes a cluster, or a Valkey, through the life of a large data set, and measures each step.
 
 use std::fs;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -11,7 +10,7 @@ use crate::load::Tally;
 use crate::many_keys::{bytes_below, time_restart};
 use crate::resp_client::Connection;
 use crate::rows::Cell;
-use crate::servers::ours::{Cluster, metric};
+use crate::servers::ours::{Cluster, has_unfinished_snapshot, metric};
 use crate::servers::redis::VALKEY;
 use crate::servers::{PATIENCE, Promise, wait_for};
 use crate::snapshots::snapshots_of;
@@ -136,7 +135,7 @@ impl Life {
             let begun = Instant::now();
             wait_for("the snapshots", || {
                 self.note_disk();
-                (!self.is_any_snapshot_unfinished()).then_some(())
+                (!self.cluster.is_any_snapshot_unfinished()).then_some(())
             })?;
             Ok(begun.elapsed())
         })?;
@@ -202,11 +201,6 @@ impl Life {
         metric(self.cluster.server.addresses[node], "raftcache_log_bytes")
     }
 
-    fn is_any_snapshot_unfinished(&self) -> bool {
-        let nodes = 0..self.cluster.server.nodes.len();
-        nodes.map(|node| self.cluster.data_dir(node)).any(|dir| has_unfinished_snapshot(&dir))
-    }
-
     /// Returns the position of the node that comes this many places after the leader.
     fn follower(&self, places: usize) -> usize {
         (self.cluster.server.leader + places) % self.cluster.server.nodes.len()
@@ -215,7 +209,7 @@ impl Life {
     fn settle(&mut self) -> Outcome<()> {
         self.cluster.server.settle()?;
         // A node that waits for the sync of a snapshot looks idle.
-        wait_for("the snapshots", || (!self.is_any_snapshot_unfinished()).then_some(()))?;
+        wait_for("the snapshots", || (!self.cluster.is_any_snapshot_unfinished()).then_some(()))?;
         self.cluster.wait_until_ready()
     }
 
@@ -223,14 +217,6 @@ impl Life {
         let bytes = bytes_below(&self.cluster.data_dir(self.cluster.server.leader));
         self.most_disk_bytes = self.most_disk_bytes.max(bytes.unwrap_or_default());
     }
-}
-
-/// Whether a data directory has the temporary file of a snapshot.
-fn has_unfinished_snapshot(dir: &Path) -> bool {
-    fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        name.starts_with("snapshot-") && name.ends_with(".tmp")
-    })
 }
 
 fn summary(tally: &Tally) -> String {

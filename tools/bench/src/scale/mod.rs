@@ -2,7 +2,7 @@
 //! the data, no election may happen, and a restart has to be faster than Valkey's.
 
 mod life;
-mod writers;
+pub mod writers;
 
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::{Outcome, Settings};

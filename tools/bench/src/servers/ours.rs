@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::{PATIENCE, Promise, Server, Speaks, wait_for};
+use crate::delay::Duplex;
 use crate::load::binary::Binary;
 use crate::load::resp::Resp;
 use crate::process::{Process, free_addresses, version_of};
@@ -101,13 +102,18 @@ impl Cluster {
 
     /// Starts a read replica, whose round trips to the other nodes take this much longer.
     pub fn add_read_replica(&mut self, delay: Duration) -> Outcome<()> {
-        let mut flags = vec!["--read-replica".to_owned()];
-        if !delay.is_zero() {
-            // A node answers on a connection of its own, so the way to it has to take all the time.
-            let proxy = delay::delayed(self.addresses[self.server.nodes.len()][1], 2 * delay)?;
-            flags.extend(["--peer-advertise".to_owned(), proxy.to_string()]);
+        if delay.is_zero() {
+            return self.add_with(vec!["--read-replica".to_owned()]);
         }
-        self.add_with(flags)
+        // A node answers on a connection of its own, so the way to it has to take all the time.
+        self.add_read_replica_behind(&Duplex::with_round_trip(2 * delay))
+    }
+
+    /// Starts a read replica, to which the other nodes connect over this link.
+    pub fn add_read_replica_behind(&mut self, link: &Duplex) -> Outcome<()> {
+        let [_, peer, ..] = self.addresses[self.server.nodes.len()];
+        let proxy = link.proxy(peer)?.to_string();
+        self.add_with(vec!["--read-replica".to_owned(), "--peer-advertise".to_owned(), proxy])
     }
 
     /// Removes the node that was added last, with its data.
@@ -153,6 +159,11 @@ impl Cluster {
     /// Returns the data directory of the node at this position.
     pub fn data_dir(&self, node: usize) -> PathBuf {
         self.dir.join(format!("node{}", node + 1))
+    }
+
+    pub fn is_any_snapshot_unfinished(&self) -> bool {
+        let nodes = 0..self.server.nodes.len();
+        nodes.map(|node| self.data_dir(node)).any(|dir| has_unfinished_snapshot(&dir))
     }
 
     /// Waits until the node that was added last is a voter.
@@ -220,6 +231,14 @@ impl Cluster {
             false => Speaks::Wire(&Resp { db: 0, stale: false }),
         };
     }
+}
+
+/// Whether a data directory has the temporary file of a snapshot.
+pub fn has_unfinished_snapshot(dir: &Path) -> bool {
+    std::fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        name.starts_with("snapshot-") && name.ends_with(".tmp")
+    })
 }
 
 /// Returns the value of a node's metric that has no labels.

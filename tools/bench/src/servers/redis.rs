@@ -59,15 +59,22 @@ impl Flavour {
         start(self, self.durable_name, promise, dir, launcher, &DURABLE)
     }
 
-    /// Starts such a server with two replicas that sync as well. It doesn't wait for them.
-    pub fn start_replicated(self, dir: &Path, links: Links) -> Outcome<Server> {
-        let mut server = self.start_durable(dir, &[])?;
+    /// Starts such a server with the settings for serving replicas.
+    pub fn start_primary(self, dir: &Path) -> Outcome<Server> {
+        let server = self.start_durable(dir, &[])?;
         let mut primary = Connection::open(server.addresses[0])?;
         // A replica that lags must not be dropped, which would spare the machine its work.
         primary.call(&["CONFIG", "SET", "client-output-buffer-limit", "replica 0 0 0"])?;
         primary.call(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
         // The backlog counts towards `maxmemory`, so its usual 10 MB would displace keys.
         primary.call(&["CONFIG", "SET", "repl-backlog-size", "1mb"])?;
+        Ok(server)
+    }
+
+    /// Starts such a server with two replicas that sync as well. It doesn't wait for them.
+    pub fn start_replicated(self, dir: &Path, links: Links) -> Outcome<Server> {
+        let mut server = self.start_primary(dir)?;
+        let mut primary = Connection::open(server.addresses[0])?;
         let source = match links {
             Links::Plain => server.addresses[0],
             Links::Delayed(delay) => delayed(server.addresses[0], delay)?,
