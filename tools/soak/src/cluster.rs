@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use crate::network::Interface;
 use crate::node::{Node, without_settings};
 use crate::plan::{Plan, REQUEST_TIMEOUT, VOTERS_PER_SHARD};
 use crate::{Result, control};
@@ -28,6 +29,8 @@ pub struct Cluster {
     /// Their number without the visitor, to which no client connects.
     pub lasting_nodes: usize,
     nodes_per_shard: usize,
+    /// The interface of each node. The control has none.
+    pub interfaces: Vec<Interface>,
     /// The logins and the CA's certificate are absent in a cluster without authentication.
     pub admin: Option<Login>,
     pub application: Option<Login>,
@@ -45,6 +48,7 @@ impl Cluster {
                 nodes,
                 lasting_nodes: 1,
                 nodes_per_shard: 1,
+                interfaces: Vec::new(),
                 admin: None,
                 application: None,
                 ca: None,
@@ -52,13 +56,18 @@ impl Cluster {
         }
         let lasting_nodes = plan.shards * plan.nodes_per_shard();
         let count = lasting_nodes + usize::from(plan.has_visitor);
-        let ports = free_ports(2 * count)?;
-        let (client_ports, peer_ports) = ports.split_at(count);
-        let nodes = (0..count).map(|number| node(plan, number, client_ports, peer_ports[number]));
+        let ports = free_ports(3 * count)?;
+        let (client_ports, other_ports) = ports.split_at(count);
+        let (peer_ports, relay_ports) = other_ports.split_at(count);
+        let interfaces: Vec<Interface> = (0..count)
+            .map(|number| Interface::new(peer_ports[number], relay_ports[number]))
+            .collect();
+        let nodes = (0..count).map(|number| node(plan, number, client_ports, &interfaces[number]));
         let mut cluster = Self {
             nodes: nodes.collect(),
             lasting_nodes,
             nodes_per_shard: plan.nodes_per_shard(),
+            interfaces,
             admin: None,
             application: None,
             ca: None,
@@ -126,7 +135,7 @@ pub fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn node(plan: &Plan, number: usize, client_ports: &[u16], peer_port: u16) -> Node {
+fn node(plan: &Plan, number: usize, client_ports: &[u16], interface: &Interface) -> Node {
     let name = format!("node{}", number + 1);
     let size = plan.nodes_per_shard();
     let shard = number / size;
@@ -139,7 +148,8 @@ fn node(plan: &Plan, number: usize, client_ports: &[u16], peer_port: u16) -> Nod
     flag("--id", name.clone().into());
     flag("--data-dir", data.clone().into());
     flag("--listen", address(client_ports[number]).into());
-    flag("--peer-listen", address(peer_port).into());
+    flag("--peer-listen", address(interface.peer_port).into());
+    flag("--peer-advertise", address(interface.relay_port).into());
     if members.len() > 1 {
         flag("--join", members.join(",").into());
     }

@@ -1,4 +1,4 @@
-//! Kills and pauses of nodes, and the check of the time that a start takes.
+//! Kills, pauses and slow links of nodes, and the check of the time that a start takes.
 
 use std::net::TcpStream;
 use std::thread::sleep;
@@ -13,7 +13,7 @@ use crate::plan::{ELECTION_TIMEOUT, REQUEST_TIMEOUT};
 use crate::report::Check;
 use crate::run::{Run, in_parallel};
 use crate::timeline::Period;
-use crate::{Result, command};
+use crate::{Result, command, slow_links};
 
 /// A start fails if it takes this many times its goal.
 const START_TOLERANCE: u32 = 3;
@@ -28,16 +28,22 @@ pub enum Fault {
     PauseFollower,
     /// A follower runs for only a small part of the time, so it answers heartbeats but falls behind.
     SlowFollower,
+    /// The leader's peer links have a finite rate and a delay, so every commit waits for them.
+    SlowLeaderLinks,
+    /// A follower's peer links have a finite rate and a delay, so it falls behind.
+    SlowFollowerLinks,
 }
 
 impl Fault {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 8] = [
         Self::KillLeader,
         Self::KillFollower,
         Self::KillShard,
         Self::PauseLeader,
         Self::PauseFollower,
         Self::SlowFollower,
+        Self::SlowLeaderLinks,
+        Self::SlowFollowerLinks,
     ];
 
     /// Causes the fault in one shard, and ends it. Afterwards, all nodes run.
@@ -48,13 +54,15 @@ impl Fault {
         let followers: Vec<usize> =
             members.iter().copied().filter(|&node| node != leader).collect();
         let victims = match self {
-            Self::KillLeader | Self::PauseLeader => vec![leader],
+            Self::KillLeader | Self::PauseLeader | Self::SlowLeaderLinks => vec![leader],
             Self::KillShard => members,
             _ => vec![followers[rng.usize(..followers.len())]],
         };
         let length = match self {
             // This is long enough for the follower to miss several reads in a row.
             Self::SlowFollower => 6 * REQUEST_TIMEOUT,
+            // This is long enough for an append to queue for more than an election timeout.
+            Self::SlowLeaderLinks | Self::SlowFollowerLinks => ELECTION_TIMEOUT * rng.u32(4..=8),
             // Some faults end before an election can begin, and others after it.
             _ => ELECTION_TIMEOUT.mul_f64(0.2 + 3.8 * rng.f64()),
         };
@@ -73,6 +81,10 @@ impl Fault {
             }
             Self::PauseLeader | Self::PauseFollower => {
                 pause(run, victims[0], length);
+                Ok(())
+            }
+            Self::SlowLeaderLinks | Self::SlowFollowerLinks => {
+                slow_links::inject(run, victims[0], leader, length, rng);
                 Ok(())
             }
             Self::SlowFollower => {

@@ -5,7 +5,8 @@
 //! |---|---|
 //! | [`plan`] | What the seed and the variables choose |
 //! | [`cluster`], [`node`], [`operator`] | The processes, and how they become a cluster |
-//! | [`phases`], [`faults`] | The course of a run |
+//! | [`network`], [`relay`] | The links between the nodes |
+//! | [`phases`], [`faults`], [`slow_links`] | The course of a run |
 //! | [`control`] | The run on a real Redis, which checks the checks |
 //! | [`workloads`] | The application, with one file for each workload |
 //! | [`client`] | The connections of the workloads |
@@ -19,12 +20,17 @@ mod client;
 mod cluster;
 mod control;
 mod faults;
+mod network;
 mod node;
 mod operator;
 mod phases;
 mod plan;
+#[cfg_attr(not(test), expect(dead_code, reason = "the benchmark uses the rest"))]
+#[path = "../../bench/src/relay.rs"]
+mod relay;
 mod report;
 mod run;
+mod slow_links;
 mod timeline;
 mod watch;
 mod workloads;
@@ -37,6 +43,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, panic, thread};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::plan::{ELECTION_TIMEOUT, Plan};
@@ -88,6 +95,7 @@ fn soak() -> Result<ExitCode> {
         signal_hook::flag::register(signal, Arc::clone(&is_interrupted))
             .map_err(|error| format!("cannot handle signal {signal}: {error}"))?;
     }
+    raise_descriptor_limit();
     say(&plan.command());
     // Threads that wait for a node aren't joined when a run ends early, so the state lives for ever.
     let run: &'static Run = Box::leak(Box::new(Run::new(plan)?));
@@ -99,6 +107,9 @@ fn soak() -> Result<ExitCode> {
         thread::spawn(move || watch::process(run, node));
         thread::spawn(move || watch::data_set(run, node));
     }
+    for node in 0..run.cluster.interfaces.len() {
+        thread::spawn(move || network::serve(run, node));
+    }
     let on_end = sender.clone();
     thread::spawn(move || on_end.send(exercise(run, &selection, &sender)));
 
@@ -107,6 +118,12 @@ fn soak() -> Result<ExitCode> {
         run.report.fail(Check::Progress, error.clone());
     }
     Ok(conclude(run, result.is_some()))
+}
+
+/// Raises the limit of open files, because the relays need four for each connection between nodes.
+fn raise_descriptor_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
 /// Bootstraps the cluster, and runs the workloads through all phases.
