@@ -289,6 +289,8 @@ features! {
     SealableSessions = V6,
     /// A node withdraws the forwarded requests of a connection that has ended.
     Withdrawals = V6,
+    /// Followers report that bytes arrive, and a leader whose entries don't arrive steps down.
+    DeliveryReports = V6,
 }
 
 /// The binary that a node runs: its version, and the formats that it reads.

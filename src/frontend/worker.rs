@@ -1,21 +1,52 @@
 //! A thread for work that would hold up the ordering thread, such as the cryptography of a
 //! handshake. Each job belongs to a connection, which is woken when the job is done.
 
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::collections::VecDeque;
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex};
 use std::{io, thread};
 
 use tokio::sync::oneshot;
 
-/// Maximum number of waiting jobs. It lets the default number of clients connect all at once.
+/// Maximum number of waiting jobs of each priority. It lets the default number of clients connect
+/// all at once.
 const MAX_JOBS: usize = 10_240;
 
 /// The number of a connection, and the work for it.
 type Queued = (u64, Box<dyn FnOnce() + Send>);
 
+/// The order in which waiting jobs run.
+#[derive(Debug, Clone, Copy)]
+pub enum Priority {
+    /// The job completes earlier work, which would be lost if its client gave up.
+    Begun,
+    /// The job begins new work.
+    New,
+}
+
+#[derive(Clone)]
+struct Queues {
+    /// The waiting jobs, by their priority.
+    jobs: Arc<Mutex<[VecDeque<Queued>; 2]>>,
+    /// Carries one signal for each job.
+    signals: Sender<()>,
+}
+
+impl Queues {
+    fn push(&self, priority: Priority, job: Queued) -> Option<()> {
+        let queue = &mut self.jobs.lock().expect("a panic aborts the process")[priority as usize];
+        if queue.len() >= MAX_JOBS {
+            return None;
+        }
+        queue.push_back(job);
+        self.signals.send(()).ok()
+    }
+}
+
 /// The queue of a thread, which ends with the last clone. The default has no thread: it runs each
 /// job at once and wakes no connection.
 #[derive(Clone, Default)]
-pub struct Worker(Option<SyncSender<Queued>>);
+pub struct Worker(Option<Queues>);
 
 /// The future result of some work. Dropping it cancels work that hasn't begun.
 pub struct Job<T>(oneshot::Receiver<T>);
@@ -34,20 +65,37 @@ impl Worker {
         prepare: fn(),
         wake: impl Fn(u64) + Send + 'static,
     ) -> io::Result<Self> {
-        let (queue, jobs) = sync_channel::<Queued>(MAX_JOBS);
+        let (signals, signalled) = channel();
+        let queues = Queues { jobs: Arc::default(), signals };
+        let jobs = Arc::clone(&queues.jobs);
+        let take_next = move |()| {
+            let mut jobs = jobs.lock().expect("a panic aborts the process");
+            jobs.iter_mut().find_map(VecDeque::pop_front)
+        };
+
         thread::Builder::new().name(name.to_owned()).spawn(move || {
             prepare();
-            for (id, work) in jobs {
+            for (id, work) in signalled.into_iter().filter_map(take_next) {
                 work();
                 wake(id);
             }
         })?;
-        Ok(Self(Some(queue)))
+        Ok(Self(Some(queues)))
     }
 
-    /// Queues work for connection `id`. Returns `None` if the queue is full.
+    /// Queues new work for connection `id`. Returns `None` if the queue is full.
     pub fn submit<T: Send + 'static>(
         &self,
+        id: u64,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<Job<T>> {
+        self.submit_with(Priority::New, id, work)
+    }
+
+    /// Like [`Self::submit`], for work with any priority.
+    pub(crate) fn submit_with<T: Send + 'static>(
+        &self,
+        priority: Priority,
         id: u64,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<Job<T>> {
@@ -58,7 +106,7 @@ impl Worker {
             }
         };
         match &self.0 {
-            Some(queue) => queue.try_send((id, Box::new(run))).ok()?,
+            Some(queues) => queues.push(priority, (id, Box::new(run)))?,
             None => run(),
         }
         Some(Job(job))
@@ -67,9 +115,20 @@ impl Worker {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::channel;
-
     use super::*;
+
+    #[test]
+    fn begun_work_passes_new_work() {
+        let (wake, woken) = channel();
+        let (release, gate) = channel();
+        let worker = Worker::start("test", || (), move |id| wake.send(id).unwrap()).unwrap();
+        let _first = worker.submit_with(Priority::Begun, 1, move || gate.recv().unwrap());
+        worker.submit(2, || ());
+        worker.submit_with(Priority::Begun, 3, || ());
+
+        release.send(()).unwrap();
+        assert_eq!(Vec::from_iter(woken.iter().take(3)), [1, 3, 2]);
+    }
 
     #[test]
     fn the_queue_is_bounded_and_dropped_jobs_are_skipped() {

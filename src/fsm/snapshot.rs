@@ -297,7 +297,7 @@ impl Fsm {
     /// proportion to the number of sessions, but not of keys.
     pub fn begin_snapshot(&mut self) -> SnapshotHead {
         assert!(!self.is_applying(), "a snapshot begins between two entries");
-        self.store.begin_walk(self.version_at(self.applied), self.limits.snapshot_retained_bytes);
+        self.store.begin_walk(self.version_at(self.applied));
         let mut totals = [Totals::default(); HIDDEN as usize + 1];
         for (totals, db) in totals.iter_mut().zip(0..) {
             *totals = self.store.totals_of(db);
@@ -327,6 +327,12 @@ impl Fsm {
     /// Whether the next piece is complete already, so that getting it takes no time.
     pub fn is_snapshot_piece_ready(&self) -> bool {
         self.store.is_piece_ready()
+    }
+
+    /// The memory that the process has gained by keeping changed items for the snapshot.
+    #[inline]
+    pub fn snapshot_growth_bytes(&self) -> u64 {
+        self.store.walk_growth_bytes()
     }
 
     /// Cancels the snapshot. [`Fsm::reclaim`] frees its memory.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::auth::early_users::EarlyUsers;
 use super::auth::key_holders::KeyHolders;
+use super::capacity::allowance::{Allowance, Usage};
 use super::capacity::backlog::Backlog;
 use super::capacity::ceiling::Ceiling;
 use super::capacity::eviction::Evictions;
@@ -19,6 +20,7 @@ use super::requests::large_entry::Draft;
 use super::requests::ticket::Ticket;
 use super::requests::writes::Writes;
 use super::snapshots::replay::ReplayTime;
+use super::snapshots::wanted::WantedSnapshot;
 use super::time::log_clock::{ClockReading, LogClock, Now};
 use crate::acl::Users;
 use crate::encoding::Arena;
@@ -130,6 +132,8 @@ pub struct Core {
     pub log_holder: Option<Ticket>,
     /// The last entry with which this node has sealed deduplication tables as the leader.
     pub last_seal: EntryId,
+    pub allowance: Allowance,
+    pub wanted_snapshot: WantedSnapshot,
     /// The events that the router wants.
     pub interests: Interests,
     /// Whether a snapshot has replaced the state since the router last took them.
@@ -160,12 +164,14 @@ impl Core {
             evictions: Evictions::new(config.memory.eviction, raft.seed()),
             writes: Writes::default(),
             backlog: Backlog::new(&config),
+            allowance: Allowance::new(config.snapshot_allowance_bytes),
             ceiling: Ceiling::default(),
             programs: BTreeMap::new(),
             counts: Counts::default(),
             keys: KeyHolders::default(),
             leads: false,
             log_holder: None,
+            wanted_snapshot: WantedSnapshot::default(),
             last_seal: EntryId::ZERO,
             interests: Interests::default(),
             has_gap: false,
@@ -202,6 +208,18 @@ impl Core {
     /// The users against which this node authorises requests.
     pub fn users(&self) -> &Arc<Users> {
         self.early_users.as_ref().map_or(self.fsm.users(), |early| &early.users)
+    }
+
+    /// Whether this node applies no further entry until its snapshot has freed memory.
+    #[inline]
+    pub fn holds_entries(&self) -> bool {
+        !self.leads && self.allowance.usage(&self.fsm) > Usage::Within
+    }
+
+    /// Whether this node lags because of its own snapshot.
+    #[inline]
+    pub fn is_paced(&self) -> bool {
+        self.applied.index < self.allowance.paced_until
     }
 
     /// Whether this member has a leader, and has applied the entries of all earlier ones.

@@ -20,6 +20,9 @@ use crate::request::client_list::ClientList;
 use crate::request::tracking::Note;
 use crate::request::{Batch, MemoryLimit, Reply, Request};
 
+/// The bytes that show that a connection carries large packets. A jumbo frame has about half as many.
+pub const ARRIVAL_BYTES: usize = 16 << 10;
+
 /// An event that the router or its group has to handle.
 #[derive(Debug)]
 pub enum Input {
@@ -82,6 +85,10 @@ pub enum Input {
     Run(NodeId, RunEvent),
     /// Messages to this node were lost, because it can't be reached or takes too long.
     LinkLost(NodeId),
+    /// At least [`ARRIVAL_BYTES`] more have arrived on this node's present connection for entries.
+    BytesArrived(NodeId),
+    /// The machine, or the container, has this many bytes of memory free.
+    FreeMemory(u64),
     /// A write is durable, and so are all writes before it.
     Durable {
         /// The number of the write.

@@ -150,6 +150,8 @@ impl Group {
                 core.raft.link_lost(node);
                 core.raft.connection_closed(now.time, node);
             }
+            Input::BytesArrived(node) => core.raft.bytes_arrived(node),
+            Input::FreeMemory(bytes) => core.allowance.follow_free_memory(&core.fsm, bytes),
             Input::Durable { seq, journal_bytes, room_bytes } => {
                 core.raft.durable(seq);
                 self.update_journal(now.time, journal_bytes, room_bytes);
@@ -224,10 +226,7 @@ impl Group {
                     ticks::on_clock_reading(core, now, from, reading);
                 }
             }
-            PeerMessage::Snapshot(message) => {
-                let replacement_since = self.agreement.replacement_since(core);
-                self.snapshots.on_message(core, now, from, message, replacement_since);
-            }
+            PeerMessage::Snapshot(message) => self.snapshots.on_message(core, now, from, message),
             PeerMessage::State(message) => {
                 self.agreement.on_message(core, now, from, message);
                 self.abandon_untrusted_snapshot();
@@ -269,7 +268,7 @@ impl Group {
 
     /// Keeps a state that may be wrong from reaching the disk.
     fn abandon_untrusted_snapshot(&mut self) {
-        if !self.agreement.is_trusted() {
+        if !self.agreement.is_trusted() || self.core.wanted_snapshot.replaces_state() {
             self.snapshots.own.abandon(&mut self.core);
         }
     }
@@ -341,8 +340,9 @@ impl Group {
             turn.has_more_work |= self.applier.apply(core, queues, agreement, now, listener);
         }
         core.note_memory();
-        snapshots.outgrown.advance(core, agreement);
+        snapshots.outgrown.advance(core);
         self.lag.advance(core, now.time);
+        core.raft.set_delivery_reports(core.fsm.format().has(Feature::DeliveryReports));
         if let Some(timeout) = core.fsm.election_timeout() {
             core.raft.set_election_timeout(now.time, timeout.duration());
         }
@@ -356,8 +356,7 @@ impl Group {
         } else {
             turn.ready.snapshot_to.iter().for_each(|&node| core.raft.snapshot_ended(node));
         }
-        if agreement.is_wrong() {
-            agreement.request_snapshot(core, now.time);
+        if core.wanted_snapshot.replaces_state() {
             snapshots.advance_receiving(core, now.time);
         }
         agreement.advance(core, now.time);
@@ -403,7 +402,7 @@ impl Group {
         if let Some(fault) = &core.fault {
             let error = Reply::Error(ErrorKind::NotServing, fault.clone());
             core.raft.suspend();
-            self.snapshots.give_up_transfers(core, self.agreement.is_wrong());
+            self.snapshots.give_up_transfers(core);
             self.queues.end_all(core, &error);
             core.outputs.push_back(Output::Unavailable(error));
         }
@@ -422,7 +421,7 @@ impl Group {
             fetch: ready.fetch,
             removed: core.raft.is_removed(),
             fault: core.fault.clone(),
-            pinned: self.snapshots.pinned(),
+            pinned: self.snapshots.pinned().into_iter().chain(core.raft.pinned(now.time)).min(),
             wake_at: if has_more_work { Some(now.time) } else { self.wake_at(now) },
             can_wait: self.can_wait(),
             drained: has_stopped && self.pending_requests() == 0,

@@ -148,6 +148,16 @@ impl Group {
         self.lag.is_behind_leader()
     }
 
+    /// Whether committed entries wait here for a second or more, or for a snapshot.
+    pub(crate) fn has_backlog(&self, now: Time) -> bool {
+        self.lag.has_backlog(now) || self.core.is_paced()
+    }
+
+    /// Whether this node follows, and lags because of its own snapshot.
+    pub(crate) fn is_paced_follower(&self) -> bool {
+        self.core.is_paced() && !self.core.leads
+    }
+
     /// Whether this node follows a leader, and requests wait for entries that it hasn't applied.
     pub(crate) fn is_lagging_follower(&self, now: Time) -> bool {
         let raft = &self.core.raft;

@@ -336,4 +336,32 @@ mutants_of_replication_and! {
     SessionFollowsPendingSeal,
     /// A write for another shard doesn't wait for a deduplication table.
     WriteAwaitsNoTable,
+    /// A leader sends entries again because they are late.
+    TimeResendsEntries,
+    /// A response that is older than a probe lets a whole window follow it.
+    OldResponseEndsProbe,
+    /// A read of the journal returns only one append.
+    FetchTakesOneAppend,
+    /// A leader whose entries don't arrive stays in office.
+    LeaderKeepsLostEntries,
+    /// Such a leader steps down although the others can't elect one.
+    LeaderGivesWayToMinority,
+    /// The bytes of a large entry don't count as progress.
+    OnlyWholeEntriesAreProgress,
+    /// A follower doesn't say that it drops entries.
+    DroppedEntriesCountAsLost,
+    /// A transfer waits a round trip for each chunk.
+    OneChunkInFlight,
+    /// A chunk is requested again because it is late.
+    TimeRequestsChunks,
+    /// A leader admits writes beyond its snapshot's allowance.
+    LeaderOutrunsSnapshot,
+    /// A follower applies entries beyond its snapshot's allowance.
+    FollowerOutrunsSnapshot,
+    /// The lag that a snapshot causes counts like any other.
+    PacedFollowerCountsAsSlow,
+    /// A snapshot stops writes for as long as its disk hangs.
+    HungSnapshotStopsWrites,
+    /// A begun handshake waits behind new ones.
+    HandshakesQueueTwice,
 }

@@ -45,7 +45,7 @@
 //!  │ u32     │ u32     │ u8  │
 //!  ├─────────┴─────────┴─────┴──────────────────────────
 //!
-//!  kind   1–12  Raft: term u64 | clock | …
+//!  kind   1–13  Raft: term u64 | clock | …
 //!         1 pre-vote            next u64, last id
 //!         2 pre-vote response   next u64, granted u8
 //!         3 request vote        last id, transfer u8
@@ -58,6 +58,7 @@
 //!         9 read index          id u64
 //!        10 read index response id u64, index u64
 //!        11 timeout now        12 outdated
+//!        13 receiving           drops entries u8 (format 6)
 //!        30 withdraw (format 6) connection u64
 //!        31 inquiry (format 2)  term u64, instance u64, was cut off u8,
 //!                               count u32, ascending id u64 …

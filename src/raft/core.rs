@@ -75,6 +75,8 @@ pub struct Core {
     /// Number of terms in which this node led and stepped down because it could commit
     /// nothing, since the commit index last grew.
     pub(super) terms_without_progress: u32,
+    /// Whether the members send [`Message::Receiving`].
+    pub(super) has_delivery_reports: bool,
 }
 
 impl Core {
@@ -111,6 +113,7 @@ impl Core {
             is_loading: false,
             room_bytes: u64::MAX,
             terms_without_progress: 0,
+            has_delivery_reports: false,
             config,
         };
         for entry in entries {

@@ -29,7 +29,7 @@ pub struct Follower {
     sent_matched: Index,
     /// Whether the leader needs a response to an append, even if `matched` hasn't grown.
     response_due: bool,
-    /// Whether it has dropped entries because of its backlog, and has yet to ask for them again.
+    /// Whether it has dropped entries for lack of room, and has yet to ask for them again.
     has_dropped: bool,
     /// The time from which it asks again to watch commits.
     watch_due: Time,
@@ -73,7 +73,7 @@ impl Follower {
         let is_probe = entries.is_empty();
         let has_backlog = core.backlog_exceeds(core.config.log_limit_bytes());
         let count = Self::count_that_fit(core, &entries, has_backlog);
-        self.has_dropped |= has_backlog && count < entries.len();
+        self.has_dropped |= count < entries.len();
         entries.truncate(count);
         let last = entries.last().map_or(prev.index, |entry| entry.id.index);
         if self.contradicts_itself(core, &entries) {
@@ -173,6 +173,16 @@ impl Follower {
             is_serving: !core.suspended && !core.is_loading,
         };
         core.send(from, Message::HeartbeatResponse(response));
+        if self.has_dropped {
+            self.report_delivery(core, from);
+        }
+    }
+
+    /// Tells the leader that its link isn't the reason why this log doesn't grow.
+    pub(super) fn report_delivery(&self, core: &mut Core, leader: NodeId) {
+        if core.has_delivery_reports {
+            core.send(leader, Message::Receiving { drops_entries: self.has_dropped });
+        }
     }
 
     /// Handles the read index that this node has asked for. That index is committed, so the node
@@ -192,11 +202,11 @@ impl Follower {
         self.response_due = true;
     }
 
-    /// Makes the leader send the dropped entries again, once an eighth of the log's memory is free.
+    /// Makes the leader send the dropped entries again, once this node has room for them.
     /// By itself, the leader would retry only after pauses that grow to many seconds, and commits may
     /// depend on this node.
     fn ask_for_dropped_entries(&mut self, core: &mut Core, leader: NodeId) {
-        if !self.has_dropped || core.backlog_exceeds(core.config.log_limit_bytes() / 8 * 7) {
+        if !self.has_dropped || !core.has_regained_room() {
             return;
         }
         self.has_dropped = false;

@@ -219,12 +219,8 @@ impl Leader {
             }
             self.quorum_checked_at = now;
         }
-        if self.cannot_make_progress(core, now) {
-            log::warn!(
-                "{} stops leading, because its entries don't fit on the full disks of a majority. \
-                 Free up space on those disks",
-                core.own_name()
-            );
+        if let Some(reason) = self.cannot_make_progress(core, now) {
+            log::warn!("{} stops leading, because {reason}", core.own_name());
             core.terms_without_progress += 1;
             return false;
         }

@@ -2,7 +2,7 @@
 //!
 //! This is a part of [`Leader`]. A leader hands over when it is asked to, and also by itself when
 //! it can't serve requests or its own disk would delay all writes. It steps down without a
-//! successor if the others have no room for the entries in its log.
+//! successor if the others have no room for the entries in its log, or don't receive them.
 //!
 //! Writes wait until the successor has the whole log and is elected. The transfer is given up when
 //! the link breaks, or after two election timeouts.
@@ -14,6 +14,8 @@
 //! The space that is left on a full follower is saved until the other voters have committed
 //! nothing for an election timeout. Only then are writes refused, because a slow sync is no full
 //! disk. If a second disk really hangs, each of the remaining commits takes that long.
+
+use std::time::Duration;
 
 use super::core::Core;
 use super::entry::NodeId;
@@ -104,21 +106,58 @@ impl Leader {
         core.has_room() && (all_have_room || core.voters().all(has_room) || majority_stores())
     }
 
-    /// Whether nothing can be committed, because a majority responds but has no room for the next
-    /// entries of this log. This node is among them if it holds such an entry only in memory.
-    ///
-    /// If this leader steps down, they can elect one of themselves, whose log has no entries that
-    /// the others lack room for. It can commit no-ops and membership changes, for which space is
-    /// reserved, and accepts no more commands than its own disk has room for.
+    /// The reason why this leader can commit nothing, if another one could. The text ends with advice.
     ///
     /// The time limit is two election timeouts. It doubles whenever a term ends like this, up to
     /// 256. Without that, leaders could change without end, for example if the others can't reach
     /// each other.
-    pub(super) fn cannot_make_progress(&self, core: &Core, now: Time) -> bool {
+    pub(super) fn cannot_make_progress(&self, core: &Core, now: Time) -> Option<&'static str> {
         let limit = core.config.election_timeout_max * (2 << core.terms_without_progress.min(7));
+        if now.since(self.last_progress_at) < limit {
+            return None;
+        }
+        if self.is_majority_full(core, now) {
+            return Some(
+                "its entries don't fit on the full disks of a majority. Free up space on those disks",
+            );
+        }
+        if self.are_entries_lost(core, now, limit) {
+            return Some(
+                "its heartbeats reach a majority, but its entries don't. Check the MTU and the \
+                 firewalls of its network",
+            );
+        }
+        None
+    }
+
+    /// Whether a majority responds, but has no room for the next entries of this log. This node is
+    /// among them if it holds such an entry only in memory.
+    ///
+    /// If this leader steps down, they can elect one of themselves, whose log has no entries that
+    /// the others lack room for. It can commit no-ops and membership changes, for which space is
+    /// reserved, and accepts no more commands than its own disk has room for.
+    fn is_majority_full(&self, core: &Core, now: Time) -> bool {
         let is_full = |progress: &Progress| !progress.has_room && !progress.rolled_back;
-        now.since(self.last_progress_at) >= limit
-            && self.has_quorum(core, now, core.oversized_entry().is_some(), is_full)
+        self.has_quorum(core, now, core.oversized_entry().is_some(), is_full)
+    }
+
+    /// Whether a commit needs a voter that has received nothing within `limit`, and the others can do
+    /// without this node. It has the longest log, so it would vote for none of them.
+    fn are_entries_lost(&self, core: &Core, now: Time, limit: Duration) -> bool {
+        let receives = |progress: &Progress| now.since(progress.delivered_at) < limit;
+        let is_starved = |voter| {
+            self.progress.get(&voter).is_some_and(|progress| !receives(progress))
+                && self.heard_lately(core, voter, now)
+        };
+        if !core.has_delivery_reports || !core.voters().any(is_starved) {
+            return false;
+        }
+
+        let stores = |progress: &Progress| {
+            receives(progress) && progress.takes_entries() && !progress.drops_entries
+        };
+        let others_can_elect = self.has_quorum(core, now, false, |progress| !progress.rolled_back);
+        others_can_elect && !self.has_quorum(core, now, true, stores)
     }
 
     /// Whether a majority of the voters has responded recently and fulfils a condition. `own` says

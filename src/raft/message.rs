@@ -45,6 +45,7 @@ impl Envelope {
             Message::VoteResponse(_)
             | Message::ReadIndex(_)
             | Message::TimeoutNow
+            | Message::Receiving { .. }
             | Message::Outdated => 0,
         };
         // Terms have the same limit as indexes.
@@ -80,6 +81,12 @@ pub enum Message {
     TimeoutNow,
     /// Tells the leader of an earlier term that its term is over. The envelope has the new term.
     Outdated,
+    /// Tells the leader that its link for entries works, which the follower's log doesn't show while
+    /// a large message arrives. This needs format 6.
+    Receiving {
+        /// Whether the follower has dropped entries, and still has no room for them.
+        drops_entries: bool,
+    },
 }
 
 /// The content of [`Message::PreVote`].

@@ -5,21 +5,22 @@
 //!   Probe ------------> Replicate   Probe, Replicate ------> Snapshot
 //!     ^                     |                                   |
 //!     +---------------------+-----------------------------------+
-//!       rejected, link lost, no response,       installed, or failed
-//!       follower restarted
+//!       rejected, follower restarted            installed, or failed
 //! ```
 //!
-//! In `Probe` the leader sends one message at a time, until it knows where the logs agree. In
-//! `Replicate` it sends without waiting, up to a window of bytes. Without these limits, a slow
-//! follower would get the same entries over and over, which makes it slower still.
+//! In `Probe` the leader sends one message at a time, until the follower has received one. In
+//! `Replicate` it sends without waiting, up to a window of bytes. The window is 4 MiB by default, in
+//! messages of 1 MiB or one larger entry. Up to 16 MiB of applied entries stay in the leader's memory
+//! for followers that lag.
 //!
-//! The window is 4 MiB by default, in messages of 1 MiB or one larger entry. Heartbeats reveal lost
-//! messages. Up to 16 MiB of applied entries stay in the leader's memory for followers that lag.
+//! Time alone never resends an entry, because the copies would fill a link that is only slow. After a
+//! stall or a broken link, the leader sends a *check*: an empty append behind the others, on the same
+//! connection. The follower rejects it if one of those was lost, or if it has dropped one.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::entry::Index;
+use super::entry::{Entry, EntryId, Index};
 use super::time::Time;
 
 /// The state of one follower.
@@ -31,6 +32,8 @@ pub struct Progress {
     /// The follower has said that its log agrees with the leader's and is durable up to here. This
     /// counts for the commit index, and never decreases within a term.
     pub matched: Index,
+    /// The follower has said that its log agrees up to here, durable or not.
+    pub(super) received: Index,
     /// The next entry to send.
     pub next: Index,
     /// How the leader sends entries to it.
@@ -56,18 +59,30 @@ pub struct Progress {
     /// The latest heartbeat round when `matched` last grew. Only responses to later rounds can show
     /// that the follower has lost entries since.
     pub matched_round: u64,
-    /// The time at which sending started, or the follower last stored something new. It tells a
-    /// lost message from a late one.
+    /// The time at which sending started, or the follower last stored something new.
     pub advanced_at: Time,
-    /// Number of times that sending was restarted since the follower last stored something new.
-    /// Each time the leader waits twice as long, so that it doesn't fill a slow link with copies.
+    /// The entry with which the last append has ended.
+    last_sent: EntryId,
+    /// The index that the last check has asked for.
+    last_check: Index,
+    /// The time from which a stall counts; `None` if messages are known to be lost.
+    quiet_since: Option<Time>,
+    /// Number of checks since the follower last stored something new. The leader waits twice as long
+    /// for each, because a follower without room drops the entries again.
     pub retries: u32,
-    /// Number of windows that it has rejected since it last stored something new. One may be due to
-    /// a lost message. After more, it gets one append at a time: a follower without space drops the
-    /// first of a window and rejects the second, which would start the next window at once.
-    rejected_windows: u8,
+    /// Whether it gets nothing until it responds to a heartbeat. Entries would only pile up in the
+    /// queue of a broken link.
+    is_paused: bool,
+    /// The last time at which its link delivered bytes, or had none to deliver.
+    pub(super) delivered_at: Time,
+    /// Whether it has said that it drops the entries which arrive.
+    pub(super) drops_entries: bool,
+    /// What it had stored when it last said so, and since when it has said so at that index.
+    pub(super) last_drop: Option<(Index, Time)>,
     /// Whether the journal is reading entries for it.
     pub is_fetching: bool,
+    /// The unsent entries that the journal has read for it, and the entry before them.
+    pub(super) fetched: Option<(EntryId, Vec<Entry>)>,
     /// Whether its disk has room for clients' writes, as it last said.
     pub has_room: bool,
     /// Whether its state machine works, as it last said.
@@ -90,6 +105,8 @@ pub enum State {
     Probe {
         /// Whether to send nothing until the follower responds.
         is_waiting: bool,
+        /// Whether a check has followed the probe.
+        is_checked: bool,
     },
     /// The logs agree up to what was sent.
     Replicate(Window),
@@ -128,8 +145,9 @@ impl Progress {
     pub fn new(next: Index, now: Time) -> Self {
         Self {
             matched: Index(0),
+            received: Index(0),
             next,
-            state: State::Probe { is_waiting: false },
+            state: State::Probe { is_waiting: false, is_checked: false },
             confirmed: 0,
             promised_at: None,
             heard_at: None,
@@ -141,9 +159,16 @@ impl Progress {
             created_at: now,
             matched_round: 0,
             advanced_at: now,
+            last_sent: EntryId::ZERO,
+            last_check: Index(0),
+            quiet_since: Some(now),
             retries: 0,
-            rejected_windows: 0,
+            is_paused: false,
+            delivered_at: now,
+            drops_entries: false,
+            last_drop: None,
             is_fetching: false,
+            fetched: None,
             has_room: true,
             is_serving: true,
             is_lagging: false,
@@ -162,17 +187,39 @@ impl Progress {
         self.is_serving && !self.rolled_back && !self.is_link_lost
     }
 
+    /// Whether it would store the next entries, if they arrived.
+    pub(super) fn takes_entries(&self) -> bool {
+        self.has_room && !self.rolled_back && !matches!(self.state, State::Snapshot { .. })
+    }
+
     /// Whether the leader can send another append now.
     pub fn can_send(&self, window_bytes: usize) -> bool {
-        if self.rolled_back || self.is_fetching {
+        if self.rolled_back || self.is_fetching || self.is_paused {
             return false;
         }
         match &self.state {
-            State::Probe { is_waiting } => !is_waiting,
-            State::Replicate(window) if self.rejected_windows > 1 => window.in_flight.is_empty(),
+            State::Probe { is_waiting, .. } => !is_waiting,
             State::Replicate(window) => window.bytes < window_bytes,
             State::Snapshot { .. } => false,
         }
+    }
+
+    /// Removes the entries for the next append from those that the journal has read, and returns them
+    /// with the entry before them. `None` if they don't begin at `next`.
+    pub(super) fn take_fetched(&mut self, limit_bytes: usize) -> Option<(EntryId, Vec<Entry>)> {
+        let (prev, mut entries) = self.fetched.take()?;
+        if prev.index != self.next.prev() || entries.is_empty() {
+            return None;
+        }
+
+        let mut bytes = 0;
+        let fits = |entry: &&Entry| {
+            bytes += entry.size();
+            bytes <= limit_bytes
+        };
+        let count = entries.iter().take_while(fits).count().max(1);
+        self.fetched = Some((entries[count - 1].id, entries.split_off(count)));
+        Some((prev, entries))
     }
 
     /// Ends the time of a batch if that is over, or if clients of the follower wait for entries.
@@ -181,46 +228,44 @@ impl Progress {
         self.batch_until.take_if(|until| now >= *until || has_waiting_clients);
     }
 
-    /// Sends again from what the follower has acknowledged. If the leader is probing already, it
-    /// repeats its last guess, which is still as good as before.
+    /// Sends again from what the follower has acknowledged.
     pub fn probe(&mut self) {
-        match &mut self.state {
-            State::Probe { is_waiting } => *is_waiting = false,
-            State::Replicate(_) | State::Snapshot { .. } => self.probe_from(self.matched.next()),
-        }
+        self.probe_from(self.matched.next());
     }
 
-    /// Notes that the messages in flight are lost. The leader sends no entries until the follower
-    /// responds to a heartbeat. Otherwise they would only pile up in the queue of a broken link.
+    /// Notes that one of the links has lost messages. A check will show whether entries are among them.
     pub fn on_link_lost(&mut self) {
         self.is_fetching = false;
-        if !matches!(self.state, State::Snapshot { .. }) {
-            self.probe();
-            self.state = State::Probe { is_waiting: true };
-            self.advanced_at = Time::ZERO;
-            self.retries = 0;
-        }
+        self.is_paused = true;
+        self.quiet_since = None;
+        self.retries = 0;
     }
 
     /// Notes that no snapshot is in flight any more.
     pub fn on_snapshot_ended(&mut self) {
         if matches!(self.state, State::Snapshot { .. }) {
             self.probe();
-            self.on_link_lost();
+            self.is_paused = true;
         }
     }
 
     /// Sends again from a better guess, but never from before what the follower has acknowledged.
     pub fn probe_from(&mut self, next: Index) {
         self.next = next.max(self.matched.next());
-        self.state = State::Probe { is_waiting: false };
+        self.received = self.received.min(self.next.prev());
+        self.state = State::Probe { is_waiting: false, is_checked: false };
     }
 
     /// Notes that entries up to `last` were sent. For an append without entries, `last` is the one
     /// before `next`.
-    pub fn on_sent(&mut self, last: Index, bytes: usize, now: Time) {
+    pub fn on_sent(&mut self, last: EntryId, bytes: usize, now: Time) {
+        if !self.has_entries_in_transit() {
+            self.quiet_since = Some(now);
+        }
+        self.last_sent = last;
+
         match &mut self.state {
-            State::Probe { is_waiting } => {
+            State::Probe { is_waiting, .. } => {
                 *is_waiting = true;
                 self.advanced_at = now;
             }
@@ -228,8 +273,8 @@ impl Progress {
                 if window.in_flight.is_empty() {
                     self.advanced_at = now;
                 }
-                window.push(last, bytes);
-                self.next = last.next();
+                window.push(last.index, bytes);
+                self.next = last.index.next();
             }
             State::Snapshot { .. } => {}
         }
@@ -244,49 +289,104 @@ impl Progress {
             self.matched_round = round;
             self.advanced_at = now;
             self.retries = 0;
-            self.rejected_windows = 0;
         }
+        if received > self.received {
+            self.received = received;
+            self.quiet_since = self.quiet_since.and(Some(now));
+            self.delivered_at = now;
+            self.drops_entries = false;
+        }
+
+        let is_in_step = received >= self.next || self.is_probe_answered(received);
         match &mut self.state {
             State::Replicate(window) => {
                 window.acknowledge(self.matched);
                 self.next = self.next.max(received.next());
             }
-            State::Snapshot { .. } if received < self.next => {}
             // Entries that agree but aren't durable yet were sent before, so they don't fill the
             // window.
-            State::Probe { .. } | State::Snapshot { .. } => {
+            State::Probe { .. } | State::Snapshot { .. } if is_in_step => {
                 self.state = State::Replicate(Window::default());
                 self.next = received.max(self.matched).next();
                 self.advanced_at = now;
             }
+            State::Probe { .. } | State::Snapshot { .. } => {}
         }
         has_grown
     }
 
+    /// Whether the whole probe has arrived. Before that, the rejections of earlier appends may still
+    /// come, and each of them would cause a copy of the window.
+    fn is_probe_answered(&self, received: Index) -> bool {
+        matches!(self.state, State::Probe { is_waiting: true, .. })
+            && received >= self.last_sent.index
+    }
+
     /// Notes that the follower doesn't have the entry at `at`. `next` is where to continue.
-    pub fn on_rejected(&mut self, at: Index, next: Index) {
-        let is_stale = match &self.state {
-            State::Probe { .. } => at != self.next.prev() || at <= self.matched,
-            State::Replicate(_) => at <= self.matched || at >= self.next,
-            State::Snapshot { .. } => true,
+    pub fn on_rejected(&mut self, at: Index, next: Index, now: Time) {
+        if at <= self.matched {
+            return;
+        }
+        let is_news = match self.state {
+            State::Probe { .. } if at == self.next.prev() => {
+                self.delivered_at = now;
+                true
+            }
+            State::Probe { is_checked: true, .. } => {
+                (self.next..=self.last_sent.index).contains(&at)
+            }
+            // The follower asks for a probe that it has dropped, unless this answers an earlier check.
+            State::Probe { .. } => at == self.next && at != self.last_check,
+            State::Replicate(_) => at < self.next,
+            State::Snapshot { .. } => false,
         };
-        if !is_stale {
-            let is_window = matches!(self.state, State::Replicate(_));
-            self.rejected_windows = self.rejected_windows.saturating_add(is_window.into());
+        if is_news {
             self.probe_from(next.min(at));
         }
     }
 
-    /// Whether something that was sent seems to be lost: the follower has only `received`, and has
-    /// stored nothing new for `patience`. That time doubles with each retry, up to 32 times its
-    /// length.
-    pub fn is_stalled(&self, received: Index, patience: Duration, now: Time) -> bool {
-        let is_waiting = match &self.state {
-            State::Probe { is_waiting } => *is_waiting,
-            State::Replicate(_) => received < self.next.prev(),
+    /// Whether the follower hasn't reported all the entries that it was sent.
+    pub(super) fn has_entries_in_transit(&self) -> bool {
+        match self.state {
+            State::Probe { is_waiting, .. } => is_waiting,
+            State::Replicate(_) => self.received < self.next.prev(),
             State::Snapshot { .. } => false,
-        };
-        is_waiting && now.since(self.advanced_at) >= patience * (1 << self.retries.min(5))
+        }
+    }
+
+    /// Notes that the follower responds to heartbeats, and has the log up to `received`. That is less
+    /// than before if it has restarted.
+    pub(super) fn on_heartbeat(&mut self, received: Index, now: Time) {
+        self.is_paused = false;
+        self.received = self.received.min(received.max(self.matched));
+
+        // A probe that is about to be repeated has delivered nothing.
+        let is_probe_due = matches!(self.state, State::Probe { .. }) && !self.is_fetching;
+        if !self.takes_entries() || !(is_probe_due || self.has_entries_in_transit()) {
+            self.delivered_at = now;
+        }
+    }
+
+    /// Whether entries may be lost: a link has broken, or none has arrived for `patience`. That time
+    /// doubles with each check, up to 32 times its length.
+    pub fn is_stalled(&self, patience: Duration, now: Time) -> bool {
+        let patience = patience * (1 << self.retries.min(5));
+        let is_late = self.quiet_since.is_none_or(|since| now.since(since) >= patience);
+        is_late && self.has_entries_in_transit() && !self.rolled_back
+    }
+
+    /// Notes that a check is sent, and returns the entry that it has to follow. Returns `None` if the
+    /// follower has lost entries that this leader hasn't sent, so that it needs a probe.
+    pub(super) fn begin_check(&mut self, now: Time) -> Option<EntryId> {
+        self.retries = self.retries.saturating_add(1);
+        self.quiet_since = Some(now);
+        if let State::Probe { is_checked, .. } = &mut self.state {
+            *is_checked = true;
+        } else if self.last_sent.index != self.next.prev() {
+            return None;
+        }
+        self.last_check = self.last_sent.index;
+        Some(self.last_sent)
     }
 }
 
@@ -296,35 +396,88 @@ mod tests {
 
     const NOW: Time = Time::ZERO;
 
-    #[test]
-    fn a_follower_that_drops_entries_gets_one_append_at_a_time() {
-        let mut progress = Progress::new(Index(1), NOW);
-        progress.on_accepted(Index(0), Index(0), 1, NOW);
-        for _ in 0..2 {
-            progress.on_sent(Index(5), 10, NOW);
-            assert!(progress.can_send(100), "one lost message doesn't slow it down");
-            progress.on_sent(Index(9), 10, NOW);
-            progress.on_rejected(Index(5), Index(1));
-            progress.on_accepted(Index(0), Index(0), 1, NOW);
-        }
-        progress.on_sent(Index(5), 10, NOW);
-        progress.on_accepted(Index(0), Index(0), 1, NOW);
-        assert!(!progress.can_send(100), "the follower has dropped the entries");
-        progress.on_accepted(Index(5), Index(5), 1, NOW);
-        progress.on_sent(Index(9), 10, NOW);
+    fn send(progress: &mut Progress, last: u64, bytes: usize) {
         assert!(progress.can_send(100));
+        progress.on_sent(EntryId::new(1, last), bytes, NOW);
+    }
+
+    fn accept(progress: &mut Progress, last: u64) -> bool {
+        progress.on_accepted(Index(last), Index(last), 1, NOW)
+    }
+
+    /// Returns a follower that has the entry 1, while three appends up to the entry 9 are in flight.
+    fn replicating() -> Progress {
+        let mut progress = Progress::new(Index(1), NOW);
+        accept(&mut progress, 1);
+        for last in [3, 6, 9] {
+            send(&mut progress, last, 10);
+        }
+        progress
+    }
+
+    #[test]
+    fn a_dropped_window_is_sent_again_once_and_begins_with_one_append() {
+        let mut progress = replicating();
+        progress.on_rejected(Index(3), Index(2), NOW);
+        send(&mut progress, 6, 20);
+
+        accept(&mut progress, 1);
+        progress.on_rejected(Index(6), Index(2), NOW);
+        assert!(!progress.can_send(100), "both responses are older than the probe");
+
+        accept(&mut progress, 6);
+        assert!(progress.can_send(100) && progress.next == Index(7));
+    }
+
+    #[test]
+    fn a_dropped_probe_is_repeated_after_its_check_is_rejected() {
+        let mut progress = replicating();
+        progress.on_rejected(Index(3), Index(2), NOW);
+        send(&mut progress, 6, 20);
+
+        assert_eq!(progress.begin_check(NOW), Some(EntryId::new(1, 6)));
+        assert!(!progress.can_send(100));
+        progress.on_rejected(Index(6), Index(2), NOW);
+        assert!(progress.can_send(100) && progress.next == Index(2));
+    }
+
+    #[test]
+    fn several_rejected_checks_cause_one_copy_of_a_large_entry() {
+        let mut progress = Progress::new(Index(1), NOW);
+        send(&mut progress, 1, 1000);
+        progress.begin_check(NOW);
+        progress.begin_check(NOW);
+
+        progress.on_rejected(Index(1), Index(1), NOW);
+        send(&mut progress, 1, 1000);
+        progress.on_rejected(Index(1), Index(1), NOW);
+        assert!(!progress.can_send(100));
+        assert_eq!(progress.retries, 2);
+    }
+
+    #[test]
+    fn a_broken_link_causes_a_check_at_once_and_no_copy() {
+        let mut progress = replicating();
+        let patience = Duration::from_secs(1);
+        assert!(!progress.is_stalled(patience, NOW));
+
+        progress.on_link_lost();
+        assert!(!progress.can_send(100));
+        progress.on_heartbeat(Index(1), NOW);
+        assert!(progress.is_stalled(patience, NOW));
+        assert_eq!(progress.begin_check(NOW), Some(EntryId::new(1, 9)));
+        assert!(progress.can_send(100) && progress.next == Index(10));
     }
 
     #[test]
     fn sending_stops_while_the_window_is_full() {
         let mut progress = Progress::new(Index(1), NOW);
-        assert!(progress.can_send(100));
-        progress.on_sent(Index(0), 0, NOW);
+        send(&mut progress, 0, 0);
         assert!(!progress.can_send(100), "there is one probe at a time");
-        assert!(!progress.on_accepted(Index(0), Index(0), 1, NOW));
-        progress.on_sent(Index(5), 60, NOW);
-        assert!(progress.can_send(100));
-        progress.on_sent(Index(9), 60, NOW);
+        assert!(!accept(&mut progress, 0));
+
+        send(&mut progress, 5, 60);
+        send(&mut progress, 9, 60);
         assert!(!progress.can_send(100));
         assert!(progress.on_accepted(Index(5), Index(9), 1, NOW));
         assert!(progress.can_send(100));
@@ -334,11 +487,12 @@ mod tests {
     #[test]
     fn late_responses_change_nothing() {
         let mut progress = Progress::new(Index(8), NOW);
-        progress.on_sent(Index(7), 0, NOW);
-        progress.on_accepted(Index(7), Index(7), 1, NOW);
-        progress.on_rejected(Index(3), Index(2));
+        send(&mut progress, 7, 0);
+        accept(&mut progress, 7);
+
+        progress.on_rejected(Index(3), Index(2), NOW);
         assert_eq!(progress.next, Index(8), "the follower has accepted more since");
-        assert!(!progress.on_accepted(Index(4), Index(4), 1, NOW));
+        assert!(!accept(&mut progress, 4));
         assert_eq!((progress.matched, progress.next), (Index(7), Index(8)));
     }
 }

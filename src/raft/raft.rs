@@ -149,6 +149,9 @@ impl Raft {
             (Role::Leader(leader), Message::ReadIndex(request)) => {
                 leader.on_read_index(now, from, request)
             }
+            (Role::Leader(leader), Message::Receiving { drops_entries }) => {
+                leader.on_receiving(now, from, drops_entries);
+            }
             // These are responses to requests of an earlier role, and `Outdated`, which only
             // carries a new term.
             _ => {}
@@ -334,7 +337,21 @@ impl Raft {
         }
     }
 
-    /// Notes that the messages in flight to a node are lost.
+    /// Says whether all members send and understand [`Message::Receiving`].
+    pub fn set_delivery_reports(&mut self, has_reports: bool) {
+        self.core.has_delivery_reports = has_reports;
+    }
+
+    /// Notes that many bytes have arrived on a node's link for entries.
+    pub fn bytes_arrived(&mut self, from: NodeId) {
+        if let Role::Follower(follower) = &self.role
+            && follower.leader == Some(from)
+        {
+            follower.report_delivery(&mut self.core, from);
+        }
+    }
+
+    /// Notes that messages in flight to a node are lost.
     pub fn link_lost(&mut self, node: NodeId) {
         if let Some(progress) = self.progress_of(node) {
             progress.is_link_lost = true;

@@ -17,6 +17,9 @@ use super::time::Time;
 /// How long the leader collects entries for a read replica that has been sent the whole log.
 const BATCH_TIME: Duration = Duration::from_millis(10);
 
+/// How long the journal keeps dropped entries for a follower that doesn't advance.
+const DROPPED_ENTRIES_KEPT: Duration = Duration::from_secs(60);
+
 impl Leader {
     /// Handles the response to an append.
     pub fn on_append_response(
@@ -42,7 +45,7 @@ impl Leader {
                 } else {
                     core.log.last_possible_match(hint.index, hint.term).index
                 };
-                progress.on_rejected(at, last_match.next());
+                progress.on_rejected(at, last_match.next(), now);
             }
         }
     }
@@ -55,6 +58,7 @@ impl Leader {
         from: NodeId,
         response: HeartbeatResponse,
     ) {
+        let was_silent = !self.heard_lately(core, from, now);
         let Some(progress) = self.progress.get_mut(&from) else { return };
         let HeartbeatResponse { round, matched, received, durable, has_room, is_serving } =
             response;
@@ -91,11 +95,41 @@ impl Leader {
                 progress.on_accepted(matched, received, self.rounds.latest(), now);
             }
         }
-        if progress.is_stalled(received, core.config.election_timeout_min, now) {
-            progress.retries += 1;
-            progress.probe();
+
+        // The time in which a follower was down says nothing about its link.
+        if was_silent {
+            progress.delivered_at = now;
+        }
+        progress.on_heartbeat(received, now);
+        if progress.is_stalled(core.config.election_timeout_min, now) {
+            Self::send_check(core, from, progress, now);
         }
         self.confirm_waiting_reads(core);
+    }
+
+    /// Sends an empty append behind those in flight.
+    fn send_check(core: &mut Core, node: NodeId, progress: &mut Progress, now: Time) {
+        let Some(prev) = progress.begin_check(now) else { return progress.probe() };
+        let check = Append { prev, entries: Vec::new(), commit: core.commit() };
+        core.send(node, Message::Append(check));
+    }
+
+    /// Notes that the link for entries to a follower works, although its log doesn't grow.
+    pub(super) fn on_receiving(&mut self, now: Time, from: NodeId, drops_entries: bool) {
+        let Some(progress) = self.progress.get_mut(&from) else { return };
+        progress.delivered_at = now;
+        progress.drops_entries = drops_entries;
+        if drops_entries && progress.last_drop.is_none_or(|(index, _)| index < progress.matched) {
+            progress.last_drop = Some((progress.matched, now));
+        }
+    }
+
+    /// The index after which followers still need the entries that they have dropped. Without those,
+    /// a follower that only waits for its own snapshot would need one of the leader.
+    pub(super) fn dropped_after(&self, now: Time) -> Option<Index> {
+        let takers = self.progress.values().filter(|progress| progress.takes_entries());
+        let drops = takers.filter_map(|progress| progress.last_drop);
+        drops.filter(|&(_, at)| now.since(at) < DROPPED_ENTRIES_KEPT).map(|(index, _)| index).min()
     }
 
     /// Sends entries that the journal has read, if the follower still needs them.
@@ -114,12 +148,20 @@ impl Leader {
             Some((prev, entries))
                 if prev.index == progress.next.prev() && core.is_consecutive(prev, &entries) =>
             {
-                if progress.can_send(core.config.inflight_bytes) {
-                    Self::append_to(core, fetch.node, progress, prev, entries, now);
-                }
+                progress.fetched = Some((prev, entries));
+                Self::send_fetched(core, fetch.node, progress, now);
             }
             Some(_) => {}
             None => progress.state = State::Snapshot { announced: false },
+        }
+    }
+
+    /// Sends entries that the journal has read, as far as the window allows.
+    fn send_fetched(core: &mut Core, node: NodeId, progress: &mut Progress, now: Time) {
+        while progress.can_send(core.config.inflight_bytes)
+            && let Some((prev, entries)) = progress.take_fetched(core.config.append_bytes)
+        {
+            Self::append_to(core, node, progress, prev, entries, now);
         }
     }
 
@@ -145,12 +187,14 @@ impl Leader {
             {
                 ready.snapshot_to.push(node);
             }
+            Self::send_fetched(core, node, progress, now);
             while progress.can_send(core.config.inflight_bytes) {
                 let is_probing = matches!(progress.state, State::Probe { .. });
                 let Some(prev) = core.log.id_at(progress.next.prev()) else {
                     progress.is_fetching = true;
                     let (from, to) = (progress.next, core.log.base().index);
-                    let limit_bytes = core.config.append_bytes;
+                    // A read waits for the journal's next sync, so it has to fill the whole window.
+                    let limit_bytes = core.config.inflight_bytes;
                     ready.fetch.push(Fetch { node, from, to, limit_bytes });
                     break;
                 };
@@ -194,7 +238,7 @@ impl Leader {
         entries: Vec<Entry>,
         now: Time,
     ) {
-        let last = entries.last().map_or(prev.index, |entry| entry.id.index);
+        let last = entries.last().map_or(prev, |entry| entry.id);
         progress.on_sent(last, entries.iter().map(Entry::size).sum(), now);
         core.send(node, Message::Append(Append { prev, entries, commit: core.commit() }));
     }

@@ -71,6 +71,13 @@ impl Core {
         self.log.bytes() > limit_bytes && can_shrink
     }
 
+    /// Whether a follower that has dropped entries would take many of them now.
+    pub(super) fn has_regained_room(&self) -> bool {
+        self.room_for_commands() == usize::MAX
+            && !self.disk_lags()
+            && !self.backlog_exceeds(self.config.log_limit_bytes() / 8 * 7)
+    }
+
     /// Number of bytes of entries that are not yet on the disk, issued or not.
     fn unsynced_bytes(&self) -> usize {
         let first = self.durability.issued_index().next();

@@ -118,6 +118,24 @@ impl Raft {
         Some(progress.matched).filter(|&matched| matched > Index(0) && !progress.rolled_back)
     }
 
+    /// The journal should keep the entries after this index, for followers that have dropped them.
+    pub fn pinned(&self, now: Time) -> Option<Index> {
+        let Role::Leader(leader) = &self.role else { return None };
+        leader.dropped_after(now).filter(|_| self.has_room())
+    }
+
+    /// Whether this node leads, and a member lacks the entry at `index` because of its link.
+    pub(crate) fn awaits_delivery(&self, node: NodeId, index: Index) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let Some(progress) = leader.progress.get(&node) else { return false };
+        let awaits_disk =
+            progress.matched < progress.received && !progress.has_entries_in_transit();
+        self.core.has_delivery_reports
+            && progress.received < index
+            && !awaits_disk
+            && !progress.drops_entries
+    }
+
     /// Whether this node leads, and a member has less on its disk than it had acknowledged to it.
     pub fn has_rolled_back(&self, node: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };

@@ -4,7 +4,7 @@
 //! have a temporary name, and the next start deletes them.
 
 use std::collections::btree_map::{BTreeMap, Entry};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
@@ -61,11 +61,25 @@ fn check_index<F: DiskFile>(reader: &SnapshotReader<F>, fsm: &Fsm) -> Result<()>
     Ok(())
 }
 
+/// Reads a chunk after its blocks were checked. Without this, the receiver would notice damage only at
+/// the end, and would then get the same file again. Checking a whole file at once would hold up the
+/// pieces of this node's next snapshot.
+fn checked_chunk<F: DiskFile>(
+    reader: &mut SnapshotReader<F>,
+    offset: u64,
+    max_bytes: usize,
+) -> Result<Bytes> {
+    let chunk = reader.chunk(offset, max_bytes)?;
+    let end = if chunk.is_empty() { 0 } else { offset + chunk.len() as u64 };
+    while reader.read_bytes() < end && reader.next_block()?.is_some() {}
+    Ok(chunk)
+}
+
 /// Passes a report on to the group.
 type Report<'a> = dyn FnMut(SnapshotReport) + 'a;
 
 /// A snapshot that is being sent: its last entry, and its open file.
-type OpenSnapshot<D> = (EntryId, Arc<SnapshotReader<<D as Disk>::File>>);
+type OpenSnapshot<D> = (EntryId, Arc<Mutex<SnapshotReader<<D as Disk>::File>>>);
 
 /// The snapshot files that are being written, received and read.
 pub struct SnapshotWorker<D: Disk> {
@@ -136,9 +150,9 @@ impl<D: Disk> SnapshotWorker<D> {
                 report(SnapshotReport::BackupRead { connection, offset, bytes });
             }
             SnapshotJob::CloseBackup(connection) => drop(self.backups.remove(&connection)),
-            SnapshotJob::Receive { last, size_bytes, resume, machine_bytes } => {
+            SnapshotJob::Receive { last, size_bytes, machine_bytes } => {
                 self.machine_bytes = machine_bytes;
-                report(self.receive(last, size_bytes, resume)?);
+                report(self.receive(last, size_bytes)?);
             }
             SnapshotJob::Drop(fsm) => drop(fsm),
             SnapshotJob::Load(last) => report(self.load(last)?),
@@ -225,9 +239,15 @@ impl<D: Disk> SnapshotWorker<D> {
 
     fn read(&mut self, to: NodeId, last: EntryId, offset: u64) -> Result<SnapshotReport> {
         let known = self.open.values().find(|(open, _)| *open == last).cloned();
-        let open = known.map_or_else(|| self.open_checked(last), |known| Ok(Some(known)))?;
+        let open = known.map_or_else(|| self.open_for_sending(last), |known| Ok(Some(known)))?;
         let chunk_bytes = self.config.chunk_bytes;
-        let chunk = |(_, reader): &OpenSnapshot<D>| reader.chunk(offset, chunk_bytes);
+        let chunk = |(_, reader): &OpenSnapshot<D>| {
+            checked_chunk(
+                &mut reader.lock().expect("only this thread takes the lock"),
+                offset,
+                chunk_bytes,
+            )
+        };
         let bytes = open.as_ref().map(chunk).transpose()?;
         match open {
             Some(open) => drop(self.open.insert(to, open)),
@@ -246,33 +266,26 @@ impl<D: Disk> SnapshotWorker<D> {
         reader.chunk(offset, self.config.chunk_bytes)
     }
 
-    /// Opens a snapshot after every byte of it was checked. Without this, the receiver would notice
-    /// damage only at the end, and would then get the same file again. `None` if compaction has
-    /// deleted the file; the leader then offers a newer one.
-    fn open_checked(&self, last: EntryId) -> Result<Option<OpenSnapshot<D>>> {
-        let Some(mut reader) = SnapshotReader::find(&self.disk, self.cluster, last)? else {
-            return Ok(None);
-        };
-        while reader.next_block()?.is_some() {}
-        Ok(Some((last, Arc::new(reader))))
+    /// Opens a snapshot. `None` if compaction has deleted the file; the leader then offers a newer one.
+    fn open_for_sending(&self, last: EntryId) -> Result<Option<OpenSnapshot<D>>> {
+        let reader = SnapshotReader::find(&self.disk, self.cluster, last)?;
+        Ok(reader.map(|reader| (last, Arc::new(Mutex::new(reader)))))
     }
 
-    /// Starts to receive a snapshot, or resumes. The report says from which offset.
-    fn receive(&mut self, last: EntryId, size_bytes: u64, resume: bool) -> Result<SnapshotReport> {
-        let is_it = self.receiving.as_ref().is_some_and(|(receiving, ..)| *receiving == last);
-        if !is_it || !resume {
-            self.abandon_receiving();
-            let limit_bytes = self.config.receive_limit_bytes;
-            match SnapshotReceiver::create(&self.disk, self.cluster, last, limit_bytes) {
-                Ok(receiver) => self.receiving = Some((last, size_bytes, receiver)),
-                Err(WalError::Full { .. }) => {
-                    return Ok(SnapshotReport::NoSpace(SnapshotInfo { last, size_bytes }));
-                }
-                Err(error) => return Err(error),
+    /// Starts to receive a snapshot.
+    fn receive(&mut self, last: EntryId, size_bytes: u64) -> Result<SnapshotReport> {
+        self.abandon_receiving();
+        let limit_bytes = self.config.receive_limit_bytes;
+        match SnapshotReceiver::create(&self.disk, self.cluster, last, limit_bytes) {
+            Ok(receiver) => {
+                self.receiving = Some((last, size_bytes, receiver));
+                Ok(SnapshotReport::Received { last, bytes: 0 })
             }
+            Err(WalError::Full { .. }) => {
+                Ok(SnapshotReport::NoSpace(SnapshotInfo { last, size_bytes }))
+            }
+            Err(error) => Err(error),
         }
-        let bytes = self.receiving.as_ref().map_or(0, |(.., receiver)| receiver.received_bytes());
-        Ok(SnapshotReport::Received { last, bytes })
     }
 
     /// Stores a chunk. Returns a report if it has changed something.
@@ -288,7 +301,7 @@ impl<D: Disk> SnapshotWorker<D> {
         }
         let (size_bytes, before) = (*size_bytes, receiver.received_bytes());
         let stored = match receiver.chunk(offset, bytes) {
-            // A repeated chunk. The reply to the first one has requested the next chunk already.
+            // The chunk doesn't continue the file.
             Ok(here) if here == before => Ok(None),
             Ok(here) if here < size_bytes => {
                 Ok(Some(SnapshotReport::Received { last, bytes: here }))
@@ -381,8 +394,7 @@ mod tests {
         assert_eq!(reports(&mut sender, begin()).len(), 0);
         let written = reports(&mut sender, SnapshotJob::Finish(LAST.index));
         let [SnapshotReport::Written { last: LAST, size_bytes }] = written[..] else { panic!() };
-        let receive =
-            SnapshotJob::Receive { last: LAST, size_bytes, resume: true, machine_bytes: None };
+        let receive = SnapshotJob::Receive { last: LAST, size_bytes, machine_bytes: None };
         let mut said = reports(&mut receiver, receive);
         let mut chunks = 0;
         while let [SnapshotReport::Received { last: LAST, bytes: offset }] = said[..] {
@@ -422,8 +434,7 @@ mod tests {
         let mut receiver = worker(&to);
         let mut receive = || {
             let size_bytes = bytes.len() as u64;
-            let offer =
-                SnapshotJob::Receive { last: LAST, size_bytes, resume: true, machine_bytes: None };
+            let offer = SnapshotJob::Receive { last: LAST, size_bytes, machine_bytes: None };
             reports(&mut receiver, offer);
             let bytes = bytes.clone();
             reports(&mut receiver, SnapshotJob::StoreChunk { last: LAST, offset: 0, bytes })
@@ -466,7 +477,7 @@ mod tests {
         let size_bytes = bytes.len() as u64;
         reports(
             &mut receiver,
-            SnapshotJob::Receive { last: LAST, size_bytes, resume: false, machine_bytes: None },
+            SnapshotJob::Receive { last: LAST, size_bytes, machine_bytes: None },
         );
         let store = SnapshotJob::StoreChunk { last: LAST, offset: 0, bytes };
         let error = receiver.run_job(store, &mut |_| ()).unwrap_err().to_string();

@@ -32,6 +32,11 @@ impl Session {
         self.connection.is_handshaking()
     }
 
+    /// Whether a server has made its key exchange and its signature, which are most of its work.
+    pub fn has_answered_hello(&self) -> bool {
+        self.connection.handshake_kind().is_some()
+    }
+
     /// Whether the other side has announced that it will send no more.
     pub fn has_peer_closed(&self) -> bool {
         self.has_peer_closed

@@ -370,7 +370,8 @@ impl<F: DiskFile> SnapshotReader<F> {
     /// Reads bytes of the file as they are, to send them to a peer, which will check them. Returns
     /// nothing at the end of the file.
     pub fn chunk(&self, offset: u64, max_bytes: usize) -> Result<Bytes> {
-        let length = self.size.saturating_sub(offset).min(max_bytes as u64);
+        let offset = offset.min(self.size);
+        let length = (self.size - offset).min(max_bytes as u64);
         let mut bytes = vec![0; length as usize];
         self.file.read_at(offset, &mut bytes).at("read", || self.path.clone())?;
         Ok(bytes.into())

@@ -40,6 +40,7 @@ pub fn kind(packet: &Packet) -> &'static str {
         Message::ReadIndexResponse(_) => "read-index-response",
         Message::TimeoutNow => "timeout-now",
         Message::Outdated => "outdated",
+        Message::Receiving { .. } => "receiving",
     }
 }
 
@@ -86,6 +87,7 @@ fn message(envelope: &Envelope, reads: &mut ReadNames) -> String {
             format!("read index for {} is {}", reads.name(*to, m.id), m.index)
         }
         Message::TimeoutNow => "start an election now".to_owned(),
+        Message::Receiving { .. } => "your bytes arrive".to_owned(),
         Message::Outdated => "your term is over".to_owned(),
     };
     format!("{from} → {to} t{term} {text}")

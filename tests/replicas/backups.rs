@@ -78,3 +78,20 @@ fn backups_are_limited_and_end_with_their_connection_or_when_idle() {
     assert_eq!(error(&step(&mut cluster, node, 5, BackupStep::Read(0))).0, ErrorKind::Refused);
     assert_eq!(step(&mut cluster, node, 6, BackupStep::Begin), Reply::Done);
 }
+
+#[test]
+fn up_to_sixteen_reads_of_a_backup_may_be_in_flight() {
+    let mut cluster = Cluster::new(1);
+    let node = cluster.leader().unwrap();
+    assert_eq!(step(&mut cluster, node, 1, BackupStep::Begin), Reply::Done);
+    cluster.run_ms(100);
+
+    let read = |offset| cluster.send(node, 1, Request::Backup(BackupStep::Read(offset)));
+    let mut reads = Vec::from_iter((0..17).map(read));
+    assert_eq!(error(&cluster.wait_for(reads.pop().unwrap())).0, ErrorKind::Invalid);
+    for (read, offset) in reads.into_iter().zip(0..) {
+        let reply = cluster.wait_for(read);
+        assert!(matches!(&reply, Reply::Backup(chunk) if !chunk.bytes.is_empty()));
+        assert_eq!(reply, step(&mut cluster, node, 1, BackupStep::Read(offset)));
+    }
+}

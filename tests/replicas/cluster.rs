@@ -70,6 +70,9 @@ pub struct Cluster {
     pub snapshot_log_bytes: u64,
     /// The time of applied entries at which nodes take snapshots; by default they never do.
     pub snapshot_replay_time: Duration,
+    pub snapshot_allowance_bytes: u64,
+    /// The bytes of snapshots that these nodes write per millisecond. Others need no time.
+    pub snapshot_rates: BTreeMap<NodeId, i64>,
     pub limits: Limits,
     pub applied_bytes_per_turn: usize,
     pub max_backlog_bytes: usize,
@@ -182,6 +185,8 @@ impl Cluster {
             machine_limit_bytes: 1 << 30,
             snapshot_log_bytes: u64::MAX,
             snapshot_replay_time: Duration::MAX,
+            snapshot_allowance_bytes: Config::new("", 0).snapshot_allowance_bytes,
+            snapshot_rates: BTreeMap::new(),
             limits: Limits::default(),
             applied_bytes_per_turn: Config::new("", 0).applied_bytes_per_turn,
             max_backlog_bytes: Config::new("", 0).max_backlog_bytes,
@@ -247,6 +252,7 @@ impl Cluster {
             cluster: (!journal.entries.is_empty()).then_some(CLUSTER),
             snapshot_log_bytes: self.snapshot_log_bytes,
             snapshot_replay_time: self.snapshot_replay_time,
+            snapshot_allowance_bytes: self.snapshot_allowance_bytes,
             memory: self.memory,
             default_memory_bytes: self.is_memory_default.then_some(self.memory.bytes),
             machine_limit_bytes: self.machine_limit_bytes,
@@ -468,6 +474,7 @@ impl Cluster {
                 node.worked_ms = 0;
                 node.inbox.extend(node.work.drain(..).map(|work| Input::Worked(work.run())));
             }
+            node.files.work(self.snapshot_rates.get(&id).copied(), &mut node.inbox);
             if !self.stuck_disks.contains(&id) && self.now_ms.is_multiple_of(self.fsync_ms) {
                 complete_writes(node);
             }
@@ -548,9 +555,9 @@ impl Cluster {
             node.inbox.push(Input::Fetched { fetch, read });
         }
         node.work.extend(effects.work);
-        for job in effects.snapshots {
-            let report = node.files.run_job(job);
-            node.inbox.extend(report.map(Input::Snapshot));
+        node.files.jobs.extend(effects.snapshots);
+        if !self.snapshot_rates.contains_key(&id) {
+            node.files.work(None, &mut node.inbox);
         }
         if let Some(last) = effects.snapshot_taken {
             node.compact(last);

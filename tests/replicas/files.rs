@@ -1,12 +1,12 @@
 //! The snapshot files of one node, in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use raftcache::encoding::Reader;
 use raftcache::fsm::{Fsm, Limits, Restore};
 use raftcache::group::SnapshotInfo;
-use raftcache::group::{SnapshotJob, SnapshotReport};
+use raftcache::group::{Input, SnapshotJob, SnapshotReport};
 use raftcache::raft::{EntryId, SnapshotMeta};
 
 /// The size of a chunk. It is small, so that a transfer takes many messages.
@@ -15,6 +15,9 @@ const CHUNK_BYTES: usize = 1000;
 /// The finished and the unfinished files.
 #[derive(Default)]
 pub struct Files {
+    pub jobs: VecDeque<SnapshotJob>,
+    /// The bytes that a slow disk has yet to write before its next job.
+    unwritten_bytes: i64,
     files: BTreeMap<EntryId, File>,
     writing: Option<File>,
     receiving: Option<(EntryId, u64, Vec<u8>)>,
@@ -65,7 +68,17 @@ pub fn load(file: &[u8]) -> Fsm {
 }
 
 impl Files {
-    pub fn run_job(&mut self, job: SnapshotJob) -> Option<SnapshotReport> {
+    /// Runs the jobs for which a disk has time that writes this many bytes, or all of them.
+    pub fn work(&mut self, bytes: Option<i64>, inbox: &mut Vec<Input>) {
+        self.unwritten_bytes = (self.unwritten_bytes - bytes.unwrap_or(i64::MAX)).max(0);
+        while (bytes.is_none() || self.unwritten_bytes == 0)
+            && let Some(job) = self.jobs.pop_front()
+        {
+            inbox.extend(self.run_job(job).map(Input::Snapshot));
+        }
+    }
+
+    fn run_job(&mut self, job: SnapshotJob) -> Option<SnapshotReport> {
         match job {
             SnapshotJob::Begin { meta, head } => {
                 let (mut bytes, mut block) = (Vec::new(), Vec::new());
@@ -81,6 +94,7 @@ impl Files {
             SnapshotJob::Piece(piece) => {
                 let mut block = Vec::new();
                 piece.encode(&mut block);
+                self.unwritten_bytes += block.len() as i64;
                 put(&mut self.writing.as_mut().expect("the file was started").bytes, &block);
                 Some(SnapshotReport::PieceWritten)
             }
@@ -117,14 +131,11 @@ impl Files {
                 let pieces = blocks(&self.files[&last].bytes).split_off(2);
                 Some(SnapshotReport::Loaded { pieces, is_last: true })
             }
-            SnapshotJob::Receive { last, size_bytes, resume, machine_bytes } => {
+            SnapshotJob::Receive { last, size_bytes, machine_bytes } => {
                 self.machine_bytes = machine_bytes;
-                if !resume || self.receiving.as_ref().is_none_or(|(known, ..)| *known != last) {
-                    self.begun += 1;
-                    self.receiving = Some((last, size_bytes, Vec::new()));
-                }
-                let bytes = self.receiving.as_ref().map_or(0, |(.., bytes)| bytes.len() as u64);
-                Some(SnapshotReport::Received { last, bytes })
+                self.begun += 1;
+                self.receiving = Some((last, size_bytes, Vec::new()));
+                Some(SnapshotReport::Received { last, bytes: 0 })
             }
             SnapshotJob::StoreChunk { last, offset, bytes } => {
                 self.store_chunk(last, offset, &bytes)
@@ -133,7 +144,7 @@ impl Files {
     }
 
     fn chunk(&self, last: EntryId, offset: u64) -> Option<Bytes> {
-        let rest = &self.files.get(&last)?.bytes[offset as usize..];
+        let rest = self.files.get(&last)?.bytes.get(offset as usize..).unwrap_or_default();
         Some(Bytes::copy_from_slice(&rest[..rest.len().min(CHUNK_BYTES)]))
     }
 

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails where a step fails")]
 
 mod agreement;
+mod allowance;
 mod await_durable;
 mod backlog;
 mod backups;
@@ -735,12 +736,12 @@ fn a_transfer_resumes_after_a_lost_message_even_if_there_is_a_newer_snapshot() {
             } else if ms == lost_ms + 2 {
                 cluster.cut_links.clear();
             }
-            if ms % 20 == 0 {
+            if ms % 5 == 0 {
                 cluster.send(leader, 1, set("large", &"value ".repeat(500)));
             }
             cluster.nodes[&away].files.received > 0
         });
-        assert!(ms > 1000, "no message of the transfer was lost");
+        assert!(ms > 250, "no message of the transfer was lost");
         assert!(cluster.nodes[&leader].files.count() > newest, "the leader has no newer snapshot");
         assert_eq!(
             cluster.nodes[&away].files.begun, 1,

@@ -1,5 +1,4 @@
-//! A link that is so slow that a chunk of a snapshot arrives later than the time after which a
-//! request is usually repeated.
+//! A link that is so slow that a chunk of a snapshot takes many seconds.
 
 use std::time::Duration;
 
@@ -26,15 +25,15 @@ fn a_chunk_on_a_slow_link_is_not_requested_again_and_again() {
     let from_leader = |message| Input::Peer { from: leader, message };
     let offer = || from_leader(PeerMessage::Snapshot(offer.clone()));
     let heartbeat = from_leader(PeerMessage::Raft { envelope, clock: None });
-    router.turn([heartbeat, offer()].into_iter(), || now(1));
+    let effects = router.turn([heartbeat, offer()].into_iter(), || now(1));
     let is_request = |(_, message): &&(NodeId, PeerMessage)| {
-        matches!(message, PeerMessage::Snapshot(SnapshotMessage::RequestChunk { .. }))
+        matches!(message, PeerMessage::Snapshot(SnapshotMessage::RequestChunk { offset: 0, .. }))
     };
-    let mut requests = 0;
+    let mut requests = effects.messages.iter().filter(is_request).count();
     for tick in 1..90 {
         // The leader has received no request in the meantime, and repeats its offer.
         let effects = router.turn((tick % 10 == 0).then(offer).into_iter(), || now(tick * 100));
         requests += effects.messages.iter().filter(is_request).count();
     }
-    assert!((1..=4).contains(&requests), "one chunk was requested {requests} times");
+    assert_eq!(requests, 1);
 }

@@ -1,6 +1,7 @@
 //! Single faults, and how they are healed.
 
 use raftcache::group::Ticket;
+use raftcache::protocol::peer::LinkClass;
 use raftcache::request::{ElectionTimeout, Request, SettingsChange};
 use rand::RngExt;
 
@@ -99,6 +100,12 @@ impl World {
                 self.trace.count("one-way cuts");
                 let outwards = self.rng.random_bool(0.5);
                 self.block_links(|a, b| if outwards { a == victim } else { b == victim });
+            }
+            Fault::BlockedClass => {
+                self.trace.count("blocked classes of links");
+                let classes = [LinkClass::Urgent, LinkClass::Entries, LinkClass::Snapshot];
+                self.machines[victim].blocked_class =
+                    Some(classes[self.rng.random_range(0..classes.len())]);
             }
             Fault::SlowPeer => {
                 self.trace.count("slow peers");
@@ -362,6 +369,7 @@ impl World {
         self.links.clear();
         for machine in &mut self.machines {
             (machine.disk_slowdown, machine.network_slowdown, machine.late) = (1, 1, None);
+            machine.blocked_class = None;
             machine.disk.set_capacity(None);
             machine.disk.fail_sync_after(u64::MAX);
         }

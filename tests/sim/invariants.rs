@@ -217,7 +217,8 @@ impl Invariants {
         let jobs = process.journal.as_ref().map_or(0, |journal| journal.queue.len())
             + process.snapshots.as_ref().map_or(0, |snapshots| snapshots.queue.len());
         assert!(process.inbox.len() + jobs < QUEUE_LIMIT, "{name}: too many inputs and jobs wait");
-        assert!(fsm.memory_bytes() < MEMORY_LIMIT_BYTES, "{name}: the state takes too much memory");
+        let limit = if plan.has_bulk_load { 20 << 20 } else { MEMORY_LIMIT_BYTES };
+        assert!(fsm.memory_bytes() < limit, "{name}: the state takes too much memory");
         if let Some(load) = plan.load
             && let Some(ceiling_bytes) = load.ceiling_bytes()
         {
@@ -245,7 +246,8 @@ impl Invariants {
             "{name}: the log takes {log_bytes} bytes in memory, more than {most}"
         );
         let used = machine.disk.used_bytes();
-        assert!(used < DISK_LIMIT_BYTES, "{name}: the disk holds too much: {:?}", files(machine));
+        let limit = if plan.has_bulk_load { 200 * plan.segment_bytes } else { DISK_LIMIT_BYTES };
+        assert!(used < limit, "{name}: the disk holds too much: {:?}", files(machine));
     }
 
     fn compare_states(&mut self, process: &Process, name: &str, trace: &mut Trace) {

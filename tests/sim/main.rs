@@ -23,6 +23,7 @@
 //!  costs      the time that applying takes    trackers    clients that cache a key
 //!  splits     commands on several slots       starts      the format of a new cluster
 //!  closing    clients that close early        unknown     clients that look after UNKNOWN
+//!  rates      finite links and disks          capacity    catching up under load, without copies
 //!  transactions  those near a limit, which have to be applied whole or not at all
 //!  read_replicas  members that never vote
 //!  order      no holes in a pipeline, and no overtaking between connections
@@ -33,6 +34,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails at the first unexpected error")]
 
+mod capacity;
 mod checkers;
 mod clients;
 mod clock;
@@ -58,6 +60,7 @@ mod order;
 mod pipelines;
 mod plan;
 mod queues;
+mod rates;
 mod read_replicas;
 mod scenarios;
 mod shards;
@@ -85,7 +88,7 @@ use std::time::Instant;
 use checkers::{exactly_once, linearizability, stale, ttl};
 use faulty_disk::Crash;
 use node::{Machine, StateFault};
-use plan::{LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS};
+use plan::{BULK_SEEDS, LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS};
 use raftcache::format::Feature;
 use raftcache::wal::Disk;
 use world::{Event, World};
@@ -97,9 +100,10 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 80] = [
+const EVENT_KINDS: [&str; 81] = [
     "address changes",
     "answered retries",
+    "blocked classes of links",
     "bridges",
     "clones",
     "commits before the own disk",
@@ -353,6 +357,9 @@ impl World {
         if self.plan.has_shards() {
             return self.run_shards();
         }
+        if self.plan.has_bulk_load {
+            return self.run_at_half_capacity();
+        }
         if self.plan.load.is_some_and(|load| load.memory.is_some()) {
             return self.run_full_cache();
         }
@@ -524,7 +531,9 @@ fn every_check_passes_for_all_seeds() {
     let (slow_failed, slow_counts) = run_all(SLOW_APPLY_SEEDS + first, count.div_ceil(10));
     let load_count = setting("LOAD_SEEDS").unwrap_or(count.div_ceil(10));
     let (load_failed, load_counts) = run_all(LOAD_SEEDS + first, load_count);
-    failed.extend(slow_failed.into_iter().chain(shard_failed).chain(load_failed));
+    let bulk_count = setting("BULK_SEEDS").unwrap_or(count.div_ceil(10));
+    let (bulk_failed, _) = run_all(BULK_SEEDS + first, bulk_count);
+    failed.extend([slow_failed, shard_failed, load_failed, bulk_failed].concat());
     if let Some(seed) = failed.iter().min() {
         panic!("seeds {failed:?} failed; repeat the first one:\nmake sim SEED={seed} VERBOSE=1");
     }

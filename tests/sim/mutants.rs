@@ -298,6 +298,20 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::SessionIgnoresSeal, "sim", "a_session_that_a_read_has_missed"),
     (Mutant::SessionFollowsPendingSeal, "sim", "a_seal_that_is_not_applied"),
     (Mutant::WriteAwaitsNoTable, "lib", "the_first_writes_wait"),
+    (Mutant::TimeResendsEntries, "sim", "a_burst_on_slow_links"),
+    (Mutant::OldResponseEndsProbe, "lib", "a_dropped_window"),
+    (Mutant::FetchTakesOneAppend, "sim", "from_the_journal_for_each_sync"),
+    (Mutant::LeaderKeepsLostEntries, "sim", "entries_are_lost_gives_way"),
+    (Mutant::LeaderGivesWayToMinority, "sim", "stays_if_no_other"),
+    (Mutant::OnlyWholeEntriesAreProgress, "sim", "a_value_of_16_mib"),
+    (Mutant::DroppedEntriesCountAsLost, "sim", "drop_whole_windows"),
+    (Mutant::OneChunkInFlight, "sim", "a_snapshot_fills_a_link"),
+    (Mutant::TimeRequestsChunks, "replicas", "slow_links"),
+    (Mutant::LeaderOutrunsSnapshot, "replicas", "allowance::a_leader"),
+    (Mutant::FollowerOutrunsSnapshot, "replicas", "snapshot_of_a_follower"),
+    (Mutant::PacedFollowerCountsAsSlow, "replicas", "snapshot_of_a_follower"),
+    (Mutant::HungSnapshotStopsWrites, "replicas", "whose_disk_hangs_is_abandoned"),
+    (Mutant::HandshakesQueueTwice, "lib", "begun_work"),
 ];
 
 /// Whether these tests fail with this mutant, or without any.

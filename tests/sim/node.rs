@@ -8,6 +8,7 @@ use raftcache::fsm::{Fsm, Limits};
 use raftcache::group::{
     self, CanWait, ClockNote, Evidence, Group, Input, Now, Peer, Run, SnapshotJob,
 };
+use raftcache::protocol::peer::LinkClass;
 use raftcache::raft::{self, ClusterId, Index, Member, NodeId, Raft, Recovered};
 use raftcache::router::Router;
 use raftcache::storage::{
@@ -56,6 +57,8 @@ pub struct Machine {
     pub retired: bool,
     /// The factor by which its disk is slower than planned.
     pub disk_slowdown: u64,
+    /// The bytes that its disk had read and written when it last took time for them.
+    pub charged_disk_bytes: u64,
     /// The time until which its disk does nothing.
     pub disk_stalled_until: u64,
     /// Whether the process crashes as soon as its stalled disk has done some work, before it can
@@ -63,6 +66,8 @@ pub struct Machine {
     pub crashes_after_stall: bool,
     /// The factor by which its messages take longer than planned.
     pub network_slowdown: u64,
+    /// The class of links on which all its messages are lost.
+    pub blocked_class: Option<LinkClass>,
     /// Messages to this machine are delayed more and more: since when, and by how much at most.
     pub late: Option<(u64, u64)>,
     /// Whether its state differs from what its log says.
@@ -95,7 +100,9 @@ impl Machine {
             disk_slowdown: 1,
             disk_stalled_until: 0,
             crashes_after_stall: false,
+            charged_disk_bytes: 0,
             network_slowdown: 1,
+            blocked_class: None,
             late: None,
             state_fault: StateFault::None,
             read_replica: false,
@@ -280,6 +287,9 @@ pub fn boot(
         interpreter: Some(raftcache::group::Interpreter::new(None)),
         ..group::Config::new(machine.name.clone(), 1 << 30)
     };
+    if plan.has_bulk_load {
+        config.snapshot_allowance_bytes = 256 << 10;
+    }
     if plan.applies_slowly {
         config.applied_bytes_per_turn = 32;
     } else if let Some(load) = plan.load {

@@ -17,7 +17,10 @@ pub fn is_too_new(reads: Format, message: &PeerMessage) -> bool {
         PeerMessage::Problems(_) => reads < Format::V3,
         PeerMessage::Applied(_) | PeerMessage::Clients(_) => reads < Format::V4,
         PeerMessage::Sentinel(_) => reads < Format::V5,
-        PeerMessage::Withdrawal { .. } => reads < Format::V6,
+        PeerMessage::Withdrawal { .. }
+        | PeerMessage::Raft {
+            envelope: Envelope { message: Message::Receiving { .. }, .. }, ..
+        } => reads < Format::V6,
         _ if reads == Format::V1 => needs_format_2(message),
         PeerMessage::Raft {
             envelope: Envelope { message: Message::Append(append), .. }, ..

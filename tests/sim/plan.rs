@@ -8,6 +8,7 @@ use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 
 use super::load::Load;
+use super::rates::Rates;
 use super::shards::Disaster;
 use super::starts::Start;
 
@@ -100,10 +101,13 @@ pub enum Fault {
     ClonedMachine,
     /// A node restarts without its volume, and later with it.
     UnmountedVolume,
+    /// The messages of one node are lost on one class of links.
+    BlockedClass,
 }
 
 /// Faults after which all processes keep running, with everything in memory.
-const NO_RESTARTS: [Fault; 12] = [
+const NO_RESTARTS: [Fault; 13] = [
+    Fault::BlockedClass,
     Fault::Isolate,
     Fault::Split,
     Fault::OneWay,
@@ -168,6 +172,9 @@ pub const SHARD_SEEDS: u64 = 2 * SLOW_APPLY_SEEDS;
 /// fill its memory.
 pub const LOAD_SEEDS: u64 = SLOW_APPLY_SEEDS / 2;
 
+/// From this seed on, up to the next kind, clients use half of what slow links and disks can carry.
+pub const BULK_SEEDS: u64 = LOAD_SEEDS / 2;
+
 /// The list of mutants names lower seeds than this, also among those with shards, so their plans stay
 /// as they are. All other runs of the simulator use higher ones.
 pub const UNLISTED_SEEDS: u64 = 1_000_000;
@@ -209,6 +216,10 @@ pub struct Plan {
     pub reorder: bool,
     /// The shortest and the longest time of a sync.
     pub sync_us: (u64, u64),
+    /// `None` if a byte takes no time.
+    pub rates: Option<Rates>,
+    /// Whether clients use half of the capacity, also after the faults.
+    pub has_bulk_load: bool,
     pub faults: Vec<Fault>,
     pub load: Option<Load>,
     wants_collections: bool,
@@ -238,7 +249,7 @@ impl Plan {
 
     /// For how long faults happen. A second with load takes longer to simulate.
     pub fn faults_us(&self) -> u64 {
-        if self.load.is_some() { FAULTS_US / 2 } else { FAULTS_US }
+        if self.load.is_some() || self.has_bulk_load { FAULTS_US / 2 } else { FAULTS_US }
     }
 
     /// The prefix of a group of keys. With shards, it is a hash tag in the half that moves first.
@@ -302,7 +313,7 @@ impl Plan {
     /// those that its disk or a commit still lacks, of those that are in flight, and of a last
     /// entry, which may hold all keys of a move.
     pub fn log_limit_bytes(&self) -> usize {
-        let entry_bytes = if self.has_shards() { 200_000 } else { 8_000 };
+        let entry_bytes = if self.has_shards() || self.has_bulk_load { 200_000 } else { 8_000 };
         self.log_tail_bytes + 2 * self.disk_lag_bytes + self.inflight_bytes() + entry_bytes
     }
 
@@ -357,6 +368,8 @@ impl Plan {
             corrupt_ppm: rate(rng, 5_000),
             reorder: rng.random_bool(0.4),
             sync_us: if rng.random_bool(0.3) { (500, 30 * MS) } else { (80, 800) },
+            rates: None,
+            has_bulk_load: false,
             faults,
             load: None,
             disaster: None,
@@ -375,6 +388,12 @@ impl Plan {
         // All seeds generate this value, because some tests name high seeds, whose later random
         // numbers must not change.
         let upgrades_if_listed = has_restarts && rng.random_bool(0.35);
+        if seed % SLOW_APPLY_SEEDS >= UNLISTED_SEEDS {
+            plan.rates = Some(Rates { link: 1 << (20 + seed % 5), disk: 1 << (24 + seed / 5 % 4) });
+            if seed % 5 < 2 {
+                plan.faults.push(Fault::BlockedClass);
+            }
+        }
         if (LOAD_SEEDS..SLOW_APPLY_SEEDS).contains(&seed) {
             return plan.with_load(Load::generate(rng, seed));
         }
@@ -389,6 +408,10 @@ impl Plan {
             let has_some = !is_listed && seed % 3 == 1 && start.format.has(Feature::ReadReplicas);
             if has_some { 1 + (seed / 3 % 2) as usize } else { 0 }
         };
+        if (BULK_SEEDS..LOAD_SEEDS).contains(&seed) {
+            let link = rng.random_range(80_000..300_000);
+            plan = plan.with_bulk_load(Rates { link, disk: rng.random_range(700_000..3_000_000) });
+        }
         if seed < SHARD_SEEDS {
             return Self { read_replicas: read_replicas(plan.start), ..plan };
         }
@@ -412,6 +435,28 @@ impl Plan {
                 _ => None,
             },
             ..plan
+        }
+    }
+
+    /// Gives a plan the sizes of a real node, divided by 16. So an append can take longer than an
+    /// election timeout.
+    pub fn with_bulk_load(self, rates: Rates) -> Self {
+        Self {
+            rates: Some(rates),
+            has_bulk_load: true,
+            clients: self.clients.min(2),
+            padding_bytes: 0,
+            snapshot_log_bytes: 1 << 20,
+            snapshot_piece_keys: 8,
+            snapshot_pieces_in_flight: 8,
+            segment_bytes: 512 << 10,
+            chunk_bytes: 64 << 10,
+            log_tail_bytes: 1 << 20,
+            append_bytes: 64 << 10,
+            disk_lag_bytes: 4 << 20,
+            reorder: false,
+            wants_queues: false,
+            ..self
         }
     }
 

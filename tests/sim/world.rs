@@ -23,6 +23,7 @@ use raftcache::wal::{Disk, WalError};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
+use super::capacity::Capacity;
 use super::clients::{Client, Told};
 use super::clock::{self, Clock};
 use super::faulty_disk::Crash;
@@ -34,6 +35,7 @@ use super::order::{self, Order};
 use super::pipelines::Pipelines;
 use super::plan::{Fault, MS, Plan, SECOND};
 use super::queues::Queues;
+use super::rates::{PipeId, Pipes, Transfer, User};
 use super::scenarios::Scenarios;
 use super::shards::Shards;
 use super::splits::Splits;
@@ -53,7 +55,7 @@ const EVENTS: u64 = 3_000_000;
 const STORE_ACKNOWLEDGED_US: u64 = 500 * MS;
 
 /// The largest frame between nodes.
-pub const FRAME_BYTES: usize = 16 << 20;
+pub const FRAME_BYTES: usize = 32 << 20;
 
 /// Something that will happen.
 #[derive(Debug)]
@@ -66,6 +68,10 @@ pub enum Event {
         epoch: u64,
     },
     Frame(Box<Frame>),
+    /// A link or a disk is free for its next user.
+    Pipe(PipeId),
+    /// A client writes a large value.
+    BulkWrite,
     /// A node learns that its connection to `to` is broken.
     Lost {
         machine: usize,
@@ -259,6 +265,8 @@ pub struct World {
     pub shards: Shards,
     pub tunnels: Tunnels,
     pub pipelines: Pipelines,
+    pub pipes: Pipes,
+    pub capacity: Capacity,
     pub order: Order,
     pub closing: Closing,
     pub unknown: Unknown,
@@ -332,6 +340,8 @@ impl World {
             shards: Shards::default(),
             tunnels: Tunnels::default(),
             pipelines: Pipelines::default(),
+            pipes: Pipes::default(),
+            capacity: Capacity::default(),
             order: Order::default(),
             closing: Closing::default(),
             unknown: Unknown::default(),
@@ -481,6 +491,8 @@ impl World {
             Event::Start { machine } => self.start(machine),
             Event::Turn { machine, epoch } => self.turn(machine, epoch),
             Event::Frame(frame) => self.arrive(*frame),
+            Event::Pipe(id) => self.run_pipe(id),
+            Event::BulkWrite => self.write_bulk(),
             Event::Lost { machine, epoch, to } => {
                 self.losing.remove(&(machine, to));
                 if let Some(process) = self.process(machine, epoch) {
@@ -562,6 +574,8 @@ impl World {
                     process.reported_operations = before;
                 }
                 machine.process = Some(process);
+                machine.charged_disk_bytes =
+                    (machine.disk.read_bytes() + machine.disk.written_bytes()) as u64;
                 self.check_start(number);
                 self.trace.record(self.now, "start", &[number as u64, epoch]);
                 self.invariants.started(number, &self.machines[number]);
@@ -830,6 +844,7 @@ impl World {
                 self.trace.count("inquiries");
             }
             self.note_forward(&message);
+            self.capacity.note_sent(to, &message);
             self.check_copy(number, &message);
             self.invariants.check_vote(&message);
             self.send(number, epoch, to, &message);
@@ -888,13 +903,17 @@ impl World {
         late: u64,
         done: Event,
     ) {
-        match outcome {
-            Err(error) => self.on_disk_failure(machine, &error),
-            Ok(()) => {
-                let time = self.disk_time(machine) + late;
-                self.after(time, done);
-            }
+        if let Err(error) = outcome {
+            return self.on_disk_failure(machine, &error);
         }
+
+        let Machine { disk, charged_disk_bytes, .. } = &mut self.machines[machine];
+        let total_bytes = (disk.read_bytes() + disk.written_bytes()) as u64;
+        let bytes = total_bytes.saturating_sub(std::mem::replace(charged_disk_bytes, total_bytes));
+        let user =
+            if let Event::JournalDone { .. } = done { User::Journal } else { User::Snapshots };
+        let late_us = self.disk_time(machine) + late;
+        self.use_pipe(PipeId::Disk(machine), user, Transfer { bytes, late_us, event: done });
     }
 
     fn begin_journal_work(&mut self, machine: usize, epoch: u64) {
@@ -990,7 +1009,10 @@ impl World {
         let target = there.and_then(|address| self.machine_at(&address));
         let Some(target) = target else { return self.lose(from, epoch, to) };
         let swallowed = self.scenarios.drops(from, &self.machines[target], message);
-        let blocked = swallowed || self.blocked.contains(&(from, target));
+        let class = LinkClass::of(message);
+        let blocked = swallowed
+            || self.machines[from].blocked_class == Some(class)
+            || self.blocked.contains(&(from, target));
         if blocked || self.happens(self.plan.drop_ppm) {
             self.trace.count("messages lost");
             // Some connections break. On others, the message is just lost.
@@ -1007,10 +1029,8 @@ impl World {
         }
         let copies = 1 + u32::from(self.happens(self.plan.double_ppm));
         for copy in 0..copies {
-            let mut delay = self.delay(from, target, LinkClass::of(message));
-            if copy > 0 && self.rng.random_bool(0.3) {
-                delay += self.within((0, SECOND));
-            }
+            let is_late = copy > 0 && self.rng.random_bool(0.3);
+            let late_us = if is_late { self.within((0, SECOND)) } else { 0 };
             let frame = Frame {
                 from,
                 epoch,
@@ -1023,15 +1043,18 @@ impl World {
                 reaches: (copies > 1).then_some(self.machines[target].epoch),
                 bytes: bytes.clone(),
             };
-            self.after(delay, Event::Frame(Box::new(frame)));
+            let event = Event::Frame(Box::new(frame));
+            let transfer = Transfer { bytes: bytes.len() as u64, late_us, event };
+            self.use_pipe(PipeId::Link { from, to: target }, User::Connection(class), transfer);
         }
     }
 
-    fn delay(&mut self, from: usize, to: usize, class: LinkClass) -> u64 {
+    /// The time until a message arrives that leaves in `wait_us`.
+    pub fn delay(&mut self, from: usize, to: usize, class: LinkClass, wait_us: u64) -> u64 {
         let factor = self.machines[from].network_slowdown.max(self.machines[to].network_slowdown);
         let late =
             self.machines[to].late.map_or(0, |(since, late)| late.min((self.now - since) / 2));
-        let arrives = self.now + self.within(self.plan.delay_us) * factor + late;
+        let arrives = self.now + wait_us + self.within(self.plan.delay_us) * factor + late;
         let last = self.links.entry((from, to, class)).or_default();
         let arrives = if self.plan.reorder { arrives } else { arrives.max(*last) };
         *last = arrives;
@@ -1094,6 +1117,7 @@ impl World {
                 process.note_connection(sender, epoch, reads, is_live);
                 process.announced_addresses.insert(sender, address);
                 self.note_commit_notice(&message);
+                self.capacity.note_received(sender, &message);
                 self.input(to, Input::Peer { from: sender, message });
             }
             // A damaged message ends the connection.
@@ -1200,6 +1224,7 @@ impl World {
         } else {
             self.operator_reply(ticket, &reply);
             self.console_reply(ticket, &reply);
+            self.capacity.note_reply(ticket, &reply);
             self.closing_reply(ticket, &reply);
             self.unknown_reply(ticket, &reply);
             self.split_reply(ticket, &reply);

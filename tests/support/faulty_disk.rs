@@ -194,6 +194,7 @@ struct Machine {
     /// The inodes and offsets of bytes that can't be read.
     unreadable: Vec<(usize, u64)>,
     read_bytes: usize,
+    written_bytes: usize,
     /// Each open file holds a clone, which counts them.
     open: Arc<()>,
 }
@@ -324,6 +325,11 @@ impl FaultyDisk {
     /// The number of bytes that were read from all files.
     pub fn read_bytes(&self) -> usize {
         self.machine().read_bytes
+    }
+
+    /// The bytes that were written so far.
+    pub fn written_bytes(&self) -> usize {
+        self.machine().written_bytes
     }
 
     /// The number of open files.
@@ -477,6 +483,7 @@ impl DiskFile for FaultyFile {
         }
         let span = offset..offset + bytes.len() as u64;
         machine.unreadable.retain(|(inode, at)| *inode != self.inode || !span.contains(at));
+        machine.written_bytes += bytes.len();
         let bytes = Bytes::copy_from_slice(bytes);
         machine.run(Operation::Write { inode: self.inode, offset, bytes });
         Ok(())

@@ -21,6 +21,7 @@ mod hold;
 mod parts;
 mod place;
 mod rclone;
+mod reads;
 mod sets;
 mod upload;
 

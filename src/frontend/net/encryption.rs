@@ -4,7 +4,9 @@
 //! the data in it. So no request is left behind where the socket's readiness wouldn't show it.
 //! Replies are encrypted a piece at a time, when the last piece is sent.
 //!
-//! Each step of a handshake runs on a [`Worker`]. The socket isn't read meanwhile.
+//! Each step of a handshake runs on a [`Worker`]. The socket isn't read meanwhile. A handshake that
+//! has its answer finishes before new ones begin. Otherwise, in a flood, each client would wait in
+//! the queue twice and give up, and the work for it would be lost.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -17,7 +19,7 @@ use super::output::OutputQueue;
 use super::refusal::refusal;
 use crate::frontend::context::Context;
 use crate::frontend::pipeline::pipeline::Pipeline;
-use crate::frontend::worker::{Job, Worker};
+use crate::frontend::worker::{Job, Priority, Worker};
 use crate::protocol::peer::JOIN_QUESTION;
 use crate::tls::{FIRST_BYTE, Session, Tls};
 
@@ -50,7 +52,8 @@ impl Acceptor {
 
     /// Gives the worker the next bytes of a handshake. Returns `None` if its queue is full.
     pub fn submit(&self, id: u64, mut session: Session, received: Vec<u8>) -> Option<Step> {
-        self.worker.submit(id, move || {
+        let priority = if session.has_answered_hello() { Priority::Begun } else { Priority::New };
+        self.worker.submit_with(priority, id, move || {
             let mut data = Vec::new();
             let result = session.decrypt(&received, &mut data);
             (session, result.map(|()| data))
@@ -81,6 +84,8 @@ pub struct Encryption {
     state: State,
     /// Bytes that were received for an incomplete handshake.
     handshake_bytes: usize,
+    /// Whether the step at the worker is the costly one that answers the client's hello.
+    awaits_answer: bool,
     /// Encrypted bytes that aren't written to the socket yet.
     pub output: OutputQueue,
 }
@@ -88,7 +93,13 @@ pub struct Encryption {
 impl Encryption {
     pub fn new(acceptor: Arc<Acceptor>) -> Box<Self> {
         let output = OutputQueue::default();
-        Box::new(Self { acceptor, state: State::Unknown, handshake_bytes: 0, output })
+        Box::new(Self {
+            acceptor,
+            state: State::Unknown,
+            handshake_bytes: 0,
+            awaits_answer: false,
+            output,
+        })
     }
 
     /// Decrypts the last `count` bytes of the input. Returns false if the client doesn't use TLS.
@@ -120,6 +131,7 @@ impl Encryption {
             return result.map(|()| true);
         }
         self.handshake_bytes += count;
+        self.awaits_answer = !session.has_answered_hello();
         let Some(job) = self.acceptor.submit(cx.id, session, received) else {
             self.acceptor.log_refusal(
                 "too many handshakes are queued; clients should use connection pools",
@@ -134,7 +146,12 @@ impl Encryption {
     /// Continues the handshake, if the worker has finished a step of it.
     pub fn resume(&mut self, pipeline: &mut Pipeline, cx: &Context) -> io::Result<()> {
         let State::AtWorker(job) = &mut self.state else { return Ok(()) };
-        let Some((mut session, result)) = job.take() else { return Ok(()) };
+        let Some((mut session, result)) = job.take() else {
+            // A client that has given up can't finish its handshake. Closing cancels the step.
+            let is_useless = pipeline.has_hung_up && self.awaits_answer;
+            return if is_useless { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) };
+        };
+
         session.encrypt(&[], &mut self.output.buffer)?;
         match result {
             Ok(data) => {

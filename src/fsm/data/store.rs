@@ -159,7 +159,6 @@ impl Store {
         } else if self.notifies() {
             self.notify_if_due(db, new_item.name);
         }
-        self.end_oversized_walk();
         if usize::from(db) >= self.databases.len() {
             self.databases.resize_with(usize::from(db) + 1, || None);
         }
@@ -187,7 +186,6 @@ impl Store {
         if self.notifies() {
             self.notify_if_due(db, name);
         }
-        self.end_oversized_walk();
         let Some(Some(database)) = self.databases.get_mut(usize::from(db)) else { return false };
         let key_hash = database.slots.key_hash(name);
         let Some(found) = database.slots.find(key_hash, name) else { return false };
@@ -207,7 +205,6 @@ impl Store {
 
     /// Changes the expiry time and the version of an existing key.
     pub fn set_deadline(&mut self, key: &Key, deadline_ms: u64, version: u64) {
-        self.end_oversized_walk();
         let Some(Some(database)) = self.databases.get_mut(usize::from(key.db)) else { return };
         let key_hash = database.slots.key_hash(&key.name);
         let Some(found) = database.slots.find(key_hash, &key.name) else { return };
@@ -239,7 +236,6 @@ impl Store {
                 None => self.garbage.push(*database),
             }
         }
-        self.end_oversized_walk();
         None
     }
 

@@ -14,8 +14,8 @@
 //! If a database is cleared, the walk takes it over and continues there. Of a tree, it takes a
 //! clone, and hands that out in ranges of rows.
 //!
-//! The walk keeps old items and cleared databases in memory that is not counted in the data set. If
-//! it needs more than its limit, it is cancelled, and the next snapshot tries again.
+//! The walk keeps old items and cleared databases in memory that is not counted in the data set. The
+//! group limits that memory, by slowing writes down.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -80,8 +80,7 @@ pub enum SnapshotProgress {
     Piece(Piece),
     /// All items have been returned.
     Complete,
-    /// No snapshot is being taken. Either none was begun, or it was cancelled because it needed too
-    /// much memory.
+    /// No snapshot is being taken. Either none was begun, or it was cancelled.
     Abandoned,
 }
 
@@ -97,7 +96,8 @@ pub struct Walk {
     pub(super) pieces: Pieces,
     pub(super) cleared: VecDeque<(u8, Database, Cursor)>,
     pub(super) live: (u8, Cursor),
-    pub(super) limit_bytes: u64,
+    /// The memory of all items at the beginning of the walk.
+    pub(super) begun_bytes: u64,
 }
 
 /// Pieces that have not been returned yet.
@@ -185,7 +185,7 @@ impl Walk {
     }
 
     /// Notes that the store drops a key. If the walk has a clone of its tree, that keeps the memory.
-    /// Leaves that a write copies don't count, or a large, busy tree would cancel every walk.
+    /// Leaves that a write copies don't count, or a large, busy tree would hold up all writes.
     pub fn retain(&mut self, db: u8, name: &[u8]) {
         let Pieces { trees, retained_bytes, .. } = &mut self.pieces;
         if !trees.is_empty()

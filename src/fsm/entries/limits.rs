@@ -42,9 +42,6 @@ pub struct Limits {
     pub batch_altered_bytes: usize,
     /// The limits on sessions.
     pub sessions: SessionLimits,
-    /// The maximum memory that a snapshot may take besides the data set while it is being made. If
-    /// it needs more, it is cancelled.
-    pub snapshot_retained_bytes: u64,
 }
 
 /// Limits on sessions. They determine what a log entry does, so they are a part of the log's
@@ -90,7 +87,6 @@ impl Default for Limits {
             batch_bytes: 32 << 20,
             batch_altered_bytes: ENTRY_WORK_BYTES,
             sessions: SessionLimits::FORMAT,
-            snapshot_retained_bytes: 256 << 20,
         }
     }
 }

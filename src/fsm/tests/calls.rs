@@ -162,8 +162,8 @@ fn commands_on_strings_leave_a_collection_alone_and_join_a_large_bitmap() {
 }
 
 #[test]
-fn a_busy_queue_cancels_no_snapshot_but_a_deleted_one_counts_as_retained() {
-    let mut node = Node::with(Limits { snapshot_retained_bytes: 50_000, ..Limits::default() });
+fn a_busy_queue_costs_a_snapshot_no_memory_but_a_replaced_one_does() {
+    let mut node = Node::with(Limits::default());
     node.run(1, call(&format!("RPUSH q {}", many("element-#", 5000))));
     let head = node.fsm.begin_snapshot();
     for i in 0..5000 {
@@ -171,14 +171,15 @@ fn a_busy_queue_cancels_no_snapshot_but_a_deleted_one_counts_as_retained() {
         node.run(1, call("RPUSH q element"));
         node.run(1, call("RPOP q"));
     }
+    assert_eq!(node.fsm.snapshot_growth_bytes(), 0);
     let mut pieces = rest_of_snapshot(&mut node.fsm, 100);
     assert!(restore(&head, pieces.clone(), Limits::default()).is_ok());
     pieces[1] = [&pieces[1][..pieces[1].len() - 1], b"?"].concat().into();
     assert!(restore(&head, pieces, Limits::default()).is_err());
     node.fsm.begin_snapshot();
     node.run(1, Command::Delete(key("q")));
-    node.run(1, call("RPUSH q element"));
-    assert!(matches!(node.fsm.next_snapshot_piece(1), SnapshotProgress::Abandoned));
+    node.run(1, call(&format!("RPUSH q {}", many("element-#", 5000))));
+    assert!(node.fsm.snapshot_growth_bytes() > 50_000);
 }
 
 #[test]

@@ -297,7 +297,7 @@ fn every_reply_equals_that_of_the_oracle() {
 fn snapshots_and_freeing_memory_do_not_change_the_state() {
     for seed in 0..40 {
         let mut generator = Generator::new(seed);
-        let limits = Limits { snapshot_retained_bytes: 20_000, ..small_window() };
+        let limits = small_window();
         let (mut plain, mut busy) = (Fsm::new(limits.clone()), Fsm::new(limits));
         for index in 1..=1000 {
             let proposal = generator.proposal();

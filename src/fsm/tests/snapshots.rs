@@ -131,19 +131,27 @@ fn a_snapshot_includes_a_database_that_is_cleared_later() {
 }
 
 #[test]
-fn a_snapshot_that_needs_too_much_memory_is_cancelled() {
-    let mut node = Node::with(Limits { snapshot_retained_bytes: 10_000, ..Limits::default() });
-    for i in 0..100 {
-        node.run(1, set(&format!("{i}"), &"v".repeat(1000), Expiry::Never));
-    }
-    node.fsm.begin_snapshot();
-    for i in 0..50 {
-        node.run(1, set(&format!("{i}"), "new", Expiry::Never));
-        assert!(retained_bytes(&node.fsm) < 12_000);
-    }
-    assert!(matches!(node.fsm.next_snapshot_piece(10), SnapshotProgress::Abandoned));
-    while node.fsm.reclaim(10) {}
-    copy(&mut node.fsm);
+fn a_snapshot_adds_memory_only_when_its_old_items_are_replaced() {
+    let mut node = Node::new();
+    let fill = |node: &mut Node, count| {
+        for i in 0..count {
+            node.run(1, set(&format!("{i}"), &"v".repeat(1000), Expiry::Never));
+        }
+    };
+    fill(&mut node, 100);
+    let head = node.fsm.begin_snapshot();
+    fill(&mut node, 50);
+    let growth_bytes = node.fsm.snapshot_growth_bytes();
+    assert!((50_000..60_000).contains(&growth_bytes));
+
+    node.run(1, Command::Clear { db: None });
+    assert_eq!(node.fsm.snapshot_growth_bytes(), growth_bytes);
+    fill(&mut node, 50);
+    assert!(node.fsm.snapshot_growth_bytes() > 100_000);
+
+    let pieces = rest_of_snapshot(&mut node.fsm, 10);
+    assert_eq!(restore(&head, pieces, Limits::default()).unwrap().keys(), 100);
+    assert_eq!(node.fsm.snapshot_growth_bytes(), 0);
 }
 
 #[test]

@@ -73,7 +73,7 @@ impl Group {
             Request::Run { batch, .. } if position.follows_forward || batch.is_write() => false,
             Request::Run { consistency, .. } => {
                 // A follower that can't apply entries would never reach its read index.
-                let keeps_up = core.raft.has_room() && !core.raft.is_loading();
+                let keeps_up = core.raft.has_room() && !core.raft.is_loading() && !core.is_paced();
                 core.leads || keeps_up || *consistency == Consistency::Stale
             }
             _ => upgrade::configures_own_node(core, request),

@@ -6,11 +6,13 @@
 //! | file | content |
 //! |---|---|
 //! | `backlog` | the growth and the work of the entries that the leader hasn't applied |
+//! | `allowance` | the memory that a snapshot may take, and how writes slow down beyond it |
 //! | `ceiling` | how far each kind of write may take the data set beyond its limit |
 //! | `victims`, [`eviction`], [`key_usage`] | when keys are evicted; which ones; how much each is used |
 //! | `settings` | the limit and the policy of the cluster |
 //! | `outgrown` | what a read replica does if its machine is too small |
 
+pub(super) mod allowance;
 pub(super) mod backlog;
 pub(super) mod ceiling;
 pub mod eviction;

@@ -11,7 +11,7 @@
 
 use super::settings::{held_bytes, with_tolerance};
 use crate::group::core::Core;
-use crate::group::integrity::state_check::Agreement;
+use crate::group::snapshots::wanted::Wish;
 use crate::raft::Index;
 
 /// What a node remembers about states that didn't fit.
@@ -24,7 +24,7 @@ pub(in crate::group) struct Outgrown {
 
 impl Outgrown {
     /// Checks the size of the applied state, and asks for a later state if one was too large.
-    pub fn advance(&mut self, core: &mut Core, agreement: &mut Agreement) {
+    pub fn advance(&mut self, core: &mut Core) {
         if let Some(machine_bytes) = replica_machine_bytes(core)
             && let Some(settings) = core.fsm.memory_settings()
             && core.fault.is_none()
@@ -40,26 +40,20 @@ impl Outgrown {
             self.index = None;
             if leader_commit > index && !self.has_requested_snapshot {
                 self.has_requested_snapshot = true;
-                agreement.replace_state(leader_commit);
+                core.wanted_snapshot.wish = Some(Wish::Replace(leader_commit));
             }
         }
     }
 
     /// Handles a received snapshot at this index, whose data set doesn't fit.
-    pub fn on_large_snapshot(
-        &mut self,
-        core: &mut Core,
-        agreement: &mut Agreement,
-        index: Index,
-        memory_bytes: u64,
-    ) {
+    pub fn on_large_snapshot(&mut self, core: &mut Core, index: Index, memory_bytes: u64) {
         if core.fault.is_none() {
             stop_serving(core, memory_bytes);
             self.index = Some(index);
-        } else if agreement.replacement_since(core).is_some_and(|since| index >= since) {
+        } else if core.wanted_snapshot.since(core.applied.index).is_some_and(|since| index >= since)
+        {
             // This is the requested snapshot, so the present state doesn't fit either.
             stop_serving(core, memory_bytes);
-            agreement.give_up_replacement();
         }
     }
 }
@@ -77,6 +71,7 @@ pub(in crate::group) fn replica_machine_bytes(core: &Core) -> Option<u64> {
 }
 
 fn stop_serving(core: &mut Core, held_bytes: u64) {
+    core.wanted_snapshot.wish = None;
     let machine_bytes = core.config.machine_limit_bytes;
     core.fail(format!(
         "the machine of this read replica is too small: its limit is {machine_bytes} bytes, and the \

@@ -25,7 +25,7 @@ use super::hash_majority::{Comparison, compare_hashes};
 use crate::fsm::data::hash;
 use crate::group::core::Core;
 use crate::group::messages::{PeerMessage, StateMessage};
-use crate::group::snapshots::jobs::SnapshotMessage;
+use crate::group::snapshots::wanted::Wish;
 use crate::group::time::log_clock::Now;
 use crate::raft::{Index, Membership, NodeId, Time};
 
@@ -103,20 +103,10 @@ impl StateCheck {
 /// Why this node doesn't trust its state.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::group) enum Doubt {
-    /// The state is damaged, a majority has another one, or it doesn't fit on a read replica.
-    Wrong {
-        /// When this node last requested a snapshot.
-        asked: Time,
-        /// The snapshot must cover this index, besides the applied one.
-        since: Index,
-    },
+    /// The state is damaged, or a majority has another one.
+    Wrong,
     /// The states differ, and no majority agrees.
     Undecided,
-}
-
-impl Doubt {
-    /// A wrong state that any snapshot can replace which is no older.
-    const WRONG: Self = Self::Wrong { asked: Time::ZERO, since: Index(0) };
 }
 
 /// What a node knows about its own state, and as the leader about the states of the others.
@@ -148,24 +138,8 @@ impl Agreement {
     }
 
     /// Whether this node's state has to be replaced by a snapshot.
-    pub fn is_wrong(&self) -> bool {
-        matches!(self.doubt, Some(Doubt::Wrong { .. }))
-    }
-
-    /// The lowest index of a snapshot that can replace this node's state, if that is necessary.
-    pub fn replacement_since(&self, core: &Core) -> Option<Index> {
-        let Some(Doubt::Wrong { since, .. }) = self.doubt else { return None };
-        Some(since.max(core.applied.index))
-    }
-
-    /// Lets a node that has stopped serving request a snapshot that covers this index.
-    pub fn replace_state(&mut self, since: Index) {
-        self.doubt = Some(Doubt::Wrong { asked: Time::ZERO, since });
-    }
-
-    /// Requests no more snapshots. The node doesn't serve until it is restarted.
-    pub fn give_up_replacement(&mut self) {
-        self.doubt = None;
+    fn is_wrong(&self) -> bool {
+        matches!(self.doubt, Some(Doubt::Wrong))
     }
 
     fn sample_at(&self, index: Index) -> Option<u64> {
@@ -177,13 +151,9 @@ impl Agreement {
         self.samples.back().copied().filter(|&(newest, _)| newest > index)
     }
 
-    /// When the check or the request for a snapshot has to continue.
+    /// When the check has to continue.
     pub fn wake_at(&self) -> Option<Time> {
-        let doubt = match self.doubt {
-            Some(Doubt::Wrong { asked, .. }) => Some(asked + RESEND_INTERVAL),
-            _ => None,
-        };
-        self.check.iter().map(StateCheck::wake_at).chain(doubt).min()
+        self.check.as_ref().map(StateCheck::wake_at)
     }
 
     fn state_hash(&self, core: &Core) -> u64 {
@@ -232,7 +202,7 @@ impl Agreement {
             }
             StateMessage::Verdict { index, hash } => {
                 if core.raft.leader() == Some(from) {
-                    self.on_verdict(core, now.time, index, self.hash_at(core, index), hash);
+                    self.on_verdict(core, index, self.hash_at(core, index), hash);
                 }
             }
         }
@@ -384,7 +354,7 @@ impl Agreement {
         }
         for node in recipients {
             if node == id {
-                self.on_verdict(core, now, index, Some(own), verdict);
+                self.on_verdict(core, index, Some(own), verdict);
             } else {
                 core.send(node, PeerMessage::State(StateMessage::Verdict { index, hash: verdict }));
             }
@@ -396,7 +366,6 @@ impl Agreement {
     fn on_verdict(
         &mut self,
         core: &mut Core,
-        now: Time,
         index: Index,
         own: Option<u64>,
         majority: Option<u64>,
@@ -415,13 +384,12 @@ impl Agreement {
             Some(_) => {
                 self.distrust_state(
                     core,
-                    Doubt::WRONG,
+                    Doubt::Wrong,
                     format!(
                         "this node's state differs from a majority's at index {index}: a snapshot \
                          will replace it; use another node until then"
                     ),
                 );
-                self.request_snapshot(core, now);
             }
             None if self.doubt.is_none() => self.distrust_state(
                 core,
@@ -442,34 +410,22 @@ impl Agreement {
         if core.fault.is_none() || self.doubt.is_some() {
             let why = "this node's keys differ from its state hash, so check its memory: the \
                        leader's snapshot will replace them; if it is the only node, restart it";
-            self.distrust_state(core, Doubt::WRONG, why.to_owned());
+            self.distrust_state(core, Doubt::Wrong, why.to_owned());
         }
     }
 
     fn distrust_state(&mut self, core: &mut Core, doubt: Doubt, why: String) {
         core.fail(why);
         self.doubt = Some(doubt);
+        core.wanted_snapshot.wish = self.is_wrong().then_some(Wish::Replace(Index(0)));
         // From now on, this turn applies and serves nothing more.
         core.raft.suspend();
     }
 
-    /// Requests a snapshot from the leader that is no older than this node's state.
-    pub fn request_snapshot(&mut self, core: &mut Core, now: Time) {
-        let Some(since) = self.replacement_since(core) else { return };
-        let Some(Doubt::Wrong { asked, .. }) = &mut self.doubt else { return };
-        if now.since(*asked) < RESEND_INTERVAL {
-            return;
-        }
-        *asked = now;
-        if let Some(leader) = core.raft.leader().filter(|&leader| leader != core.raft.id()) {
-            let request = SnapshotMessage::RequestSnapshot { since };
-            core.send(leader, PeerMessage::Snapshot(request));
-        }
-    }
-
     /// Serves clients again, because the state agrees with a majority's or was replaced.
     fn resume_serving(&mut self, core: &mut Core, reason: &str) {
-        if self.doubt.take().is_some() {
+        if self.doubt.take().is_some() || core.wanted_snapshot.replaces_state() {
+            core.wanted_snapshot.wish = None;
             log::warn!("{} serves clients again: {reason}", core.config.name);
             core.fault = None;
             core.raft.resume();

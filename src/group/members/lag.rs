@@ -197,11 +197,13 @@ impl Lag {
             other.pursuit.advance(now, applied, pursued(other.applied));
         }
         // If loading a snapshot counted as lag, a slow machine would request the next one at once.
-        let commit = if core.raft.is_loading() { applied } else { core.raft.commit() };
+        // A node that its own snapshot has paced would lose that one.
+        let commit =
+            if core.raft.is_loading() || core.is_paced() { applied } else { core.raft.commit() };
         self.of_commit.advance(now, applied, pursued(commit));
         self.is_behind_leader = self.is_too_far_behind_leader(core, now);
         core.raft.set_lagging(core.raft.id(), self.lets_others_campaign(core, now));
-        if core.leads {
+        if core.leads && !core.is_paced() {
             self.choose_successor(core, now);
         }
     }

@@ -63,6 +63,10 @@ impl Applier {
         let resumes = self.unfinished.is_some();
         let (mut work_bytes, mut prefetched) = (0, 0);
         while work_bytes < max_bytes && core.raft.has_committed() && !core.fsm.awaits_job() {
+            if core.holds_entries() {
+                core.allowance.paced_until = core.raft.commit();
+                break;
+            }
             if prefetched == 0 {
                 prefetched = prefetch_committed(core);
             }
@@ -106,7 +110,10 @@ impl Applier {
         core.out.slowest_commit = self.take_slowest_commit(core, now.time);
         core.out.work.extend(queues.long_calls.next_for_entry(&mut core.fsm));
         core.replay_time.end_turn(now.time, core.fsm.awaits_job());
-        core.raft.has_committed() && core.fault.is_none() && !core.fsm.awaits_job()
+        core.raft.has_committed()
+            && core.fault.is_none()
+            && !core.fsm.awaits_job()
+            && !core.holds_entries()
     }
 
     /// Begins or continues the next committed entry. Returns its reply if it is finished.

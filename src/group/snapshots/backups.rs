@@ -4,13 +4,14 @@
 //! has applied every acknowledged write by then. If its newest snapshot is older, it takes another.
 //! The client then reads the file at its own pace, so a slow client costs disk space but no memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::jobs::{SnapshotInfo, SnapshotJob};
 use super::take::OwnSnapshots;
+use super::window::TransferWindow;
 use crate::group::core::Core;
 use crate::group::requests::pending::{NO_LEADER, PendingRequest};
 use crate::group::time::log_clock::Now;
@@ -42,9 +43,18 @@ enum Stage {
 #[derive(Debug)]
 struct Backup {
     stage: Stage,
-    /// The step that has no reply yet.
-    pending: Option<PendingRequest>,
+    /// The steps that have no reply yet, the oldest first.
+    pending: VecDeque<PendingRequest>,
     advanced_at: Time,
+}
+
+impl Backup {
+    /// Whether a step may begin now. Only reads may follow each other without a reply.
+    fn takes(&self, step: BackupStep) -> bool {
+        let is_read = matches!((self.stage, step), (Stage::Copying(_), BackupStep::Read(_)));
+        let limit = if is_read { TransferWindow::MAX_CHUNKS as usize } else { 1 };
+        self.pending.len() < limit
+    }
 }
 
 /// The backups, by the connections of their clients.
@@ -54,14 +64,19 @@ pub struct Backups(BTreeMap<u64, Backup>);
 impl Backups {
     /// The deadline of each step that has no reply yet.
     pub fn deadlines(&self) -> impl Iterator<Item = Time> {
-        self.0.values().filter_map(|backup| Some(backup.pending.as_ref()?.deadline))
+        self.0.values().flat_map(|backup| &backup.pending).map(|step| step.deadline)
+    }
+
+    /// Whether a client waits for a step.
+    pub fn are_reading(&self) -> bool {
+        self.deadlines().next().is_some()
     }
 
     /// Starts a step of a client.
     pub fn submit(&mut self, core: &mut Core, now: Now, step: BackupStep, pending: PendingRequest) {
         let (ticket, connection) = (pending.ticket, pending.ticket.connection);
-        if self.0.get(&connection).is_some_and(|backup| backup.pending.is_some()) {
-            let reason = "wait for the reply to each step of a backup";
+        if self.0.get(&connection).is_some_and(|backup| !backup.takes(step)) {
+            let reason = "wait for the reply to each step of a backup, or to every 16 reads";
             return core.refuse(ticket, ErrorKind::Invalid, reason);
         }
         if step == BackupStep::Begin {
@@ -73,7 +88,7 @@ impl Backups {
         match (backup.stage, step) {
             (Stage::Failed(kind, reason), _) => core.refuse(ticket, kind, reason),
             (Stage::Copying(SnapshotInfo { last, .. }), BackupStep::Read(offset)) => {
-                backup.pending = Some(pending);
+                backup.pending.push_back(pending);
                 core.out.snapshots.push(SnapshotJob::ReadBackup { connection, last, offset });
             }
             (_, BackupStep::Read(_)) => core.reply(ticket, Reply::Backup(Box::default())),
@@ -100,7 +115,8 @@ impl Backups {
         } else if !core.raft.has_room() {
             core.refuse(ticket, ErrorKind::DiskFull, DISK_FULL);
         } else {
-            let (stage, pending) = (Stage::CatchingUp(core.raft.read()), Some(pending));
+            let stage = Stage::CatchingUp(core.raft.read());
+            let pending = [pending].into();
             self.0.insert(ticket.connection, Backup { stage, pending, advanced_at: now });
         }
     }
@@ -120,7 +136,8 @@ impl Backups {
         for backup in self.0.values_mut() {
             if let Stage::CatchingUp(read) = backup.stage
                 && Some(read) <= confirmed
-                && let Some(PendingRequest { ticket, request, claim, .. }) = backup.pending.take()
+                && let Some(PendingRequest { ticket, request, claim, .. }) =
+                    backup.pending.pop_front()
             {
                 // Like a read, a backup is checked against the permissions in the state that it
                 // copies.
@@ -138,7 +155,7 @@ impl Backups {
                     backup.stage = Stage::Failed(ErrorKind::DiskFull, DISK_FULL);
                 }
                 (_, Some(kind)) => {
-                    let reason = "too much data changed during the snapshot: retry later";
+                    let reason = "this node's disk hangs: back up from another node";
                     backup.stage = Stage::Failed(kind, reason);
                 }
                 _ => own.backup_since = own.backup_since.max(since),
@@ -160,7 +177,9 @@ impl Backups {
         backup.advanced_at = now;
         let is_asked =
             |it: &mut PendingRequest| it.request == Request::Backup(BackupStep::Read(offset));
-        let Some(PendingRequest { ticket, .. }) = backup.pending.take_if(is_asked) else { return };
+        let Some(PendingRequest { ticket, .. }) = backup.pending.pop_front_if(is_asked) else {
+            return;
+        };
         match bytes {
             Some(bytes) => {
                 core.reply(ticket, Reply::Backup(Box::new(BackupChunk { size_bytes, bytes })));
@@ -183,16 +202,16 @@ impl Backups {
     pub fn expire(&mut self, core: &mut Core, now: Time) {
         let mut ended = Vec::new();
         for (&connection, backup) in &mut self.0 {
-            match (backup.pending.take_if(|it| it.deadline <= now), backup.stage) {
-                (Some(late), Stage::CatchingUp(_)) => {
+            while let Some(late) = backup.pending.pop_front_if(|step| step.deadline <= now) {
+                if let Stage::CatchingUp(_) = backup.stage {
                     core.refuse(late.ticket, ErrorKind::NoLeader, NO_LEADER);
                     ended.push(connection);
+                } else {
+                    // The disk is busy, so the client asks again.
+                    core.reply(late.ticket, Reply::Backup(Box::default()));
                 }
-                // The disk is busy, so the client asks again.
-                (Some(late), _) => core.reply(late.ticket, Reply::Backup(Box::default())),
-                _ => {}
             }
-            if backup.pending.is_none() && now.since(backup.advanced_at) >= IDLE_LIMIT {
+            if backup.pending.is_empty() && now.since(backup.advanced_at) >= IDLE_LIMIT {
                 ended.push(connection);
             }
         }

@@ -20,7 +20,7 @@ pub enum SnapshotMessage {
         /// The index that the snapshot has to cover. An older one is of no use.
         since: Index,
     },
-    /// The follower requests the next chunk.
+    /// The follower requests a chunk. Behind the end of the file, it gets an empty one.
     RequestChunk {
         /// The last entry of the snapshot.
         last: EntryId,
@@ -77,15 +77,12 @@ pub enum SnapshotJob {
     },
     /// Close the file that was read for this connection.
     CloseBackup(u64),
-    /// Start a file for a snapshot of another node, or continue with it.
+    /// Start a file for a snapshot of another node, in place of an unfinished one.
     Receive {
         /// The last entry of the snapshot.
         last: EntryId,
         /// The size of the complete file.
         size_bytes: u64,
-        /// Whether to continue with the part that is already here, because it is from the same
-        /// node. Snapshots of the same state by two nodes have their items in different order.
-        resume: bool,
         /// On a read replica, the memory of its machine. A snapshot that needs more isn't kept,
         /// because the next start would read it.
         machine_bytes: Option<u64>,

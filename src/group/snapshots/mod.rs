@@ -4,8 +4,11 @@
 //! the state machine when a received snapshot is installed.
 
 pub(super) mod backups;
+mod download;
 pub(super) mod jobs;
 pub(super) mod replay;
 mod skip;
 pub(super) mod take;
 pub(super) mod transfer;
+pub(super) mod wanted;
+pub(super) mod window;

@@ -13,13 +13,12 @@
 
 use std::time::Duration;
 
-use super::jobs::SnapshotMessage;
 use super::replay::loading_time;
+use super::wanted::Wish;
 use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::members::lag::Lag;
-use crate::group::messages::PeerMessage;
-use crate::raft::{Index, Time};
+use crate::raft::Time;
 
 /// A follower skips its backlog if an entry has waited this long, plus the time of a snapshot.
 const SKIP_AFTER: Duration = Duration::from_secs(5);
@@ -27,46 +26,25 @@ const SKIP_AFTER: Duration = Duration::from_secs(5);
 /// A snapshot is written, sent, checked and loaded. Each step takes about as long as the last.
 const STEPS_OF_TRANSFER: u32 = 4;
 
-/// The time between two requests for a snapshot.
-const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+/// The wish of a follower that serves, while no snapshot is being received.
+pub fn wish(core: &Core, now: Time, lag: &Lag) -> Option<Wish> {
+    let (since, waited) = lag.overdue(core, now)?;
+    let follows = core.raft.leader().is_some() && !core.leads && !core.raft.is_loading();
+    let is_quicker = waited >= SKIP_AFTER + loading_time(&core.fsm) * STEPS_OF_TRANSFER;
+    // A former leader has writes of its own clients in the backlog. A snapshot would hide their
+    // results, and with them the elements that they pop.
+    let has_pending_writes = core.writes.has_own();
+    if !is_quicker || !follows || has_pending_writes || since <= core.applied.index {
+        return None;
+    }
 
-/// A follower's wish to skip its backlog.
-#[derive(Debug, Default)]
-pub struct Skip {
-    /// The index that a snapshot has to cover; `None` if this node wants none.
-    pub target: Option<Index>,
-    /// The time from which it may request a snapshot again.
-    request_at: Time,
+    if is_worthwhile(lag) {
+        return Some(Wish::Skip(since));
+    }
+    (!core.fsm.format().has(Feature::AppliedReports)).then_some(Wish::Compare(since))
 }
 
-impl Skip {
-    /// Keeps the wish during a transfer, unless this node has nearly caught up by itself.
-    pub fn continue_transfer(&mut self, lag: &Lag) {
-        self.target.take_if(|_| !lag.is_behind_leader());
-    }
-
-    /// Decides again while no snapshot is being received, and requests one if that is due.
-    pub fn advance(&mut self, core: &mut Core, now: Time, lag: &Lag, may_request: bool) {
-        self.target = None;
-        let Some((since, waited)) = lag.overdue(core, now) else { return };
-        let Some(leader) = core.raft.leader().filter(|_| !core.leads) else { return };
-        let is_quicker = waited >= SKIP_AFTER + loading_time(&core.fsm) * STEPS_OF_TRANSFER;
-        // A former leader has writes of its own clients in the backlog. A snapshot would hide their
-        // results, and with them the elements that they pop.
-        let has_pending_writes = core.writes.has_own();
-        if !is_quicker
-            || has_pending_writes
-            || since <= core.applied.index
-            || core.raft.is_loading()
-        {
-            return;
-        }
-        let is_behind = lag.is_behind_leader();
-        self.target = is_behind.then_some(since);
-        let asks = is_behind || !core.fsm.format().has(Feature::AppliedReports);
-        if asks && may_request && now >= self.request_at {
-            self.request_at = now + REQUEST_INTERVAL;
-            core.send(leader, PeerMessage::Snapshot(SnapshotMessage::RequestSnapshot { since }));
-        }
-    }
+/// Whether this node is still far from having caught up by itself.
+pub fn is_worthwhile(lag: &Lag) -> bool {
+    lag.is_behind_leader()
 }

@@ -5,8 +5,10 @@
 //! pieces wait for the disk at a time, so a slow disk delays the snapshot and nothing else. The
 //! file gets its final name once the journal is durable up to the snapshot's last entry.
 //!
-//! The old values that are kept only for the snapshot may take 256 MiB. Beyond that the snapshot is
-//! given up, and tried again after 5 seconds.
+//! A snapshot that exceeds its [allowance](crate::group::capacity::allowance) slows writes down. It is
+//! abandoned if it stops them for half of the request timeout, or if its disk takes nothing for a
+//! minute. The next one begins after 5 seconds, once the disk works, and may stop writes for twice
+//! as long. So on a disk that is only slow, one of them finishes.
 
 use std::time::Duration;
 
@@ -16,12 +18,23 @@ use rand::{RngExt, SeedableRng};
 use super::jobs::{SnapshotInfo, SnapshotJob};
 use super::replay::loading_time;
 use crate::fsm::SnapshotProgress;
+use crate::group::capacity::allowance::Usage;
 use crate::group::core::Core;
 use crate::raft::{EntryId, Index, SnapshotMeta, Time};
 use crate::request::ErrorKind;
 
 /// How long to wait after a failed snapshot before the next one starts.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// A disk that has written no piece for this long hangs.
+const HANGS_AFTER: Duration = Duration::from_secs(60);
+
+/// The time for which a snapshot may stop writes doubles at most this often.
+const MAX_DOUBLINGS: u32 = 6;
+
+/// The number of pieces that wait for the disk while a file is being sent. Its chunks are read by the
+/// same thread, so each of them waits behind these.
+const PIECES_BESIDE_TRANSFER: usize = 2;
 
 /// A snapshot comes early by a random part of its limit on the journal, up to this many percent.
 const MAX_PERCENT_EARLY: u64 = 25;
@@ -33,7 +46,8 @@ struct OwnSnapshot {
     begun: Time,
     /// The node's replay time when the snapshot began.
     replay_time: Duration,
-    pieces_in_flight: usize,
+    /// The time since which it has stopped all writes.
+    stops_writes_since: Option<Time>,
     /// Whether the state machine has handed out all pieces.
     is_complete: bool,
     /// Whether the job to give the file its final name was submitted.
@@ -55,6 +69,12 @@ pub struct OwnSnapshots {
     /// The part of the node's replay time that the newest snapshot covers.
     pub covered_replay_time: Duration,
     current: Option<OwnSnapshot>,
+    /// The pieces that wait for the disk, also of an abandoned snapshot.
+    pieces_in_flight: usize,
+    /// The last time at which the disk has written a piece, or had none to write.
+    disk_worked_at: Time,
+    /// The number of snapshots that were too costly since the last one has finished.
+    abandoned: u32,
     rest_until: Time,
     /// Whether the journal has yet to report its size without the entries that the last own
     /// snapshot covers. Until then, the size is too large and would start another snapshot.
@@ -109,7 +129,10 @@ impl OwnSnapshots {
             || (newest < self.needed_since && self.needed_since <= core.applied.index);
         let is_due = is_needed || self.is_journal_large(core) || self.is_replay_long(core);
         let is_incomplete = core.fsm.is_applying() || core.raft.is_loading();
-        let is_busy = self.current.is_some() || self.awaits_compaction || is_incomplete;
+        let is_busy = self.current.is_some()
+            || self.pieces_in_flight > 0
+            || self.awaits_compaction
+            || is_incomplete;
         let last = core.raft.applied();
         if !is_due || is_busy || newest >= last.index || now < self.rest_until {
             return;
@@ -128,14 +151,38 @@ impl OwnSnapshots {
             last,
             begun: now,
             replay_time: core.replay_time.total(),
-            pieces_in_flight: 0,
+            stops_writes_since: None,
             is_complete: false,
             is_finishing: false,
         });
     }
 
-    /// Hands out the next pieces. Returns whether there is more for the next turn.
-    pub fn advance(&mut self, core: &mut Core, now: Time) -> bool {
+    /// Continues the snapshot, or abandons it. Returns whether there is more for the next turn.
+    pub fn advance(&mut self, core: &mut Core, now: Time, is_sending: bool) -> bool {
+        if self.pieces_in_flight == 0 {
+            self.disk_worked_at = now;
+        }
+        let usage_before = core.allowance.usage(&core.fsm);
+        let mut max_in_flight = core.config.snapshot_pieces_under_way;
+        if is_sending {
+            max_in_flight = max_in_flight.min(PIECES_BESIDE_TRANSFER);
+        }
+        let has_more = self.hand_out(core, now, max_in_flight);
+
+        if now.since(self.disk_worked_at) >= HANGS_AFTER {
+            self.failure = Some(ErrorKind::Busy);
+            self.give_up(core, now, "its disk hangs");
+        } else if self.is_too_costly(core, now) {
+            self.abandoned = self.abandoned.saturating_add(1);
+            self.give_up(core, now, "data changes much faster than its disk takes it");
+        }
+
+        // Writes may wait for the memory that was just freed.
+        has_more || core.allowance.usage(&core.fsm) < usage_before
+    }
+
+    /// Hands out the next pieces, or finishes the file. Returns whether there is more for the next turn.
+    fn hand_out(&mut self, core: &mut Core, now: Time, max_in_flight: usize) -> bool {
         let Some(own) = &mut self.current else { return false };
         if own.is_complete {
             let durable = core.raft.durable_index();
@@ -145,17 +192,16 @@ impl OwnSnapshots {
             }
             return false;
         }
-        let max_in_flight = core.config.snapshot_pieces_under_way;
-        while own.pieces_in_flight < max_in_flight {
+
+        while self.pieces_in_flight < max_in_flight {
             match core.fsm.next_snapshot_piece(core.config.snapshot_piece_keys) {
                 SnapshotProgress::Piece(piece) => {
-                    own.pieces_in_flight += 1;
+                    self.pieces_in_flight += 1;
                     core.out.snapshots.push(SnapshotJob::Piece(piece));
-                    // Writes may have filled more pieces. They are taken in the same turn.
-                    // Otherwise they could pile up until this snapshot is given up, and each later
-                    // one as well.
+                    // Writes may have filled more pieces. They are taken in the same turn, or they
+                    // would pile up beside a fast disk.
                     if !core.fsm.is_snapshot_piece_ready() {
-                        return own.pieces_in_flight < max_in_flight;
+                        return self.pieces_in_flight < max_in_flight;
                     }
                 }
                 SnapshotProgress::Complete => {
@@ -163,20 +209,36 @@ impl OwnSnapshots {
                     return true;
                 }
                 SnapshotProgress::Abandoned => {
-                    log::warn!(
-                        "{} gives up a snapshot, because too much data changed meanwhile: it tries \
-                         again in {} s",
-                        core.config.name,
-                        RETRY_DELAY.as_secs()
-                    );
-                    core.out.snapshots.push(SnapshotJob::Abandon);
-                    (self.current, self.failure) = (None, Some(ErrorKind::Busy));
-                    self.rest_until = now + RETRY_DELAY;
+                    self.give_up(core, now, "slots have moved into a flushed database");
                     return false;
                 }
             }
         }
         false
+    }
+
+    /// Whether the snapshot has stopped all writes for too long, or can't keep its memory in bounds.
+    fn is_too_costly(&mut self, core: &Core, now: Time) -> bool {
+        let Some(own) = &mut self.current else { return false };
+        let usage = core.allowance.usage(&core.fsm);
+        if usage < Usage::QuarterBeyond && !core.holds_entries() {
+            own.stops_writes_since = None;
+            return false;
+        }
+
+        let since = *own.stops_writes_since.get_or_insert(now);
+        let patience = core.config.request_timeout / 2 * (1 << self.abandoned.min(MAX_DOUBLINGS));
+        let keeps_growing = usage == Usage::Double && core.leads && core.raft.has_committed();
+        keeps_growing || now.since(since) >= patience
+    }
+
+    fn give_up(&mut self, core: &mut Core, now: Time, reason: &str) {
+        if self.current.is_none() {
+            return;
+        }
+        log::warn!("{} gives up a snapshot, because {reason}: it tries again", core.config.name);
+        self.abandon(core);
+        self.rest_until = now + RETRY_DELAY;
     }
 
     pub fn is_taking(&self, last: EntryId) -> bool {
@@ -190,10 +252,9 @@ impl OwnSnapshots {
         }
     }
 
-    pub fn on_piece_written(&mut self) {
-        if let Some(own) = &mut self.current {
-            own.pieces_in_flight = own.pieces_in_flight.saturating_sub(1);
-        }
+    pub fn on_piece_written(&mut self, now: Time) {
+        self.pieces_in_flight = self.pieces_in_flight.saturating_sub(1);
+        self.disk_worked_at = now;
     }
 
     pub fn on_written(&mut self, core: &mut Core, now: Time, last: EntryId, size_bytes: u64) {
@@ -201,6 +262,7 @@ impl OwnSnapshots {
             // This snapshot was given up, maybe because the state is wrong.
             return;
         };
+        self.abandoned = 0;
         core.counts.snapshots_written += 1;
         core.counts.last_snapshot_took = now.since(own.begun);
         // A snapshot that was received in the meantime may be newer.

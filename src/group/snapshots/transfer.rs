@@ -5,14 +5,14 @@
 //!
 //! - *Taking* a snapshot of this node's own state is in `take`.
 //! - *Sending:* the leader offers its newest snapshot to a follower that needs entries which the
-//!   journal no longer has. The follower requests one chunk after the other, each from where the
-//!   last one ended. So a lost link costs one chunk, and a slow follower sets the pace.
+//!   journal no longer has. The follower requests the chunks, so a slow one sets the pace; see
+//!   `download`.
 //! - *Receiving:* once the file is checked and durable, Raft decides whether it is newer than what
 //!   this node has.
 //! - *Loading:* if so, the node drops its keys and loads the new ones, a few pieces per turn. So it
 //!   never holds both. Another thread would take them from its own pool of the allocator, whose
 //!   memory later writes couldn't reuse.
-//! - *Skipping:* a follower that applies entries too slowly requests a snapshot; see `skip`.
+//! - *Requesting:* a follower may want a snapshot that its log doesn't need; see `wanted`.
 //! - *Refusing:* after a snapshot didn't fit on the disk, the node ignores offers for a while, and
 //!   twice as long each time. Otherwise the leader would fill that disk again and again.
 //!
@@ -25,9 +25,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::backups::Backups;
+use super::download::Download;
 use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
-use super::skip::Skip;
+use super::skip;
 use super::take::OwnSnapshots;
+use super::wanted::Wish;
 use crate::fsm::Restore;
 use crate::group::capacity::outgrown::{Outgrown, replica_machine_bytes};
 use crate::group::core::Core;
@@ -37,12 +39,8 @@ use crate::group::messages::PeerMessage;
 use crate::group::time::log_clock::Now;
 use crate::raft::{EntryId, Index, NodeId, Term, Time};
 
-/// How long to wait for the other node before a message is sent again.
+/// How long to wait for the other node before an offer is sent again.
 const RESEND_DELAY: Duration = Duration::from_secs(1);
-
-/// The longest such time. It grows if the chunks take longer, as on a slow link. Otherwise each
-/// chunk would be requested again before it arrives, and nearly all traffic would be repetitions.
-const MAX_RESEND_DELAY: Duration = Duration::from_secs(4);
 
 /// A transfer is given up if the other node is silent for this long.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,19 +75,15 @@ impl Sending {
 }
 
 /// A snapshot that this node receives.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct Receiving {
     from: NodeId,
     /// The term in which the sender leads.
     term: Term,
     last: EntryId,
-    received_bytes: u64,
+    size_bytes: u64,
+    download: Download,
     last_contact_at: Time,
-    asked_at: Time,
-    /// When this node first requested the next chunk, and how long it waits before it does so
-    /// again.
-    first_asked: Time,
-    resend_delay: Duration,
 }
 
 /// The last snapshot that didn't fit on the disk, and the time in which offers are refused.
@@ -109,7 +103,6 @@ pub struct Snapshots {
     sending: BTreeMap<NodeId, Sending>,
     receiving: Option<Receiving>,
     refusal: Option<Refusal>,
-    skip: Skip,
     /// The state of the snapshot that is being loaded; `None` also after a piece was invalid.
     loading: Option<Box<Restore>>,
 }
@@ -118,7 +111,7 @@ impl Snapshots {
     /// When a message has to be sent again, or a step of a backup is late.
     pub fn wake_at(&self) -> Option<Time> {
         let sending = self.sending.values().map(|sending| sending.offered_at + RESEND_DELAY);
-        let receiving = self.receiving.map(|receiving| receiving.asked_at + receiving.resend_delay);
+        let receiving = self.receiving.as_ref().map(|receiving| receiving.download.check_at());
         sending.chain(receiving).chain(self.backups.deadlines()).min()
     }
 
@@ -144,17 +137,20 @@ impl Snapshots {
         // Another leader may still have had the entries.
         self.refusal.take_if(|refusal| refusal.what.last.index < core.applied.index);
         self.own.start(core, now.time);
-        let more = self.own.advance(core, now.time);
+        let is_sending =
+            self.sending.values().any(|sending| !sending.has_arrived) || self.backups.are_reading();
+        let more = self.own.advance(core, now.time, is_sending);
         self.advance_sending(core, now.time);
         self.advance_receiving(core, now.time);
         more
     }
 
-    /// Requests a snapshot if that is quicker than applying this follower's backlog.
-    pub fn skip_backlog(&mut self, core: &mut Core, now: Time, lag: &Lag) {
-        match self.receiving {
-            Some(_) => self.skip.continue_transfer(lag),
-            None => self.skip.advance(core, now, lag, !self.refuses_offers(now)),
+    /// Decides whether a snapshot is quicker than applying this follower's backlog.
+    pub fn skip_backlog(&self, core: &mut Core, now: Time, lag: &Lag) {
+        if self.receiving.is_none() {
+            core.wanted_snapshot.wish = skip::wish(core, now, lag);
+        } else if !skip::is_worthwhile(lag) {
+            core.wanted_snapshot.wish = None;
         }
     }
 
@@ -229,14 +225,24 @@ impl Snapshots {
         core.raft.snapshot_ended(node);
     }
 
-    /// Ends all transfers. If this node's state `is_wrong`, it keeps receiving a snapshot.
-    pub fn give_up_transfers(&mut self, core: &mut Core, is_wrong: bool) {
+    /// Ends all transfers. It keeps receiving a snapshot that has to replace its state.
+    pub fn give_up_transfers(&mut self, core: &mut Core) {
         let nodes: Vec<NodeId> = self.sending.keys().copied().collect();
         nodes.into_iter().for_each(|node| self.end_sending(core, node));
-        self.receiving.take_if(|_| !is_wrong);
+        self.receiving.take_if(|_| !core.wanted_snapshot.replaces_state());
     }
 
+    /// Requests the wanted snapshot, and the next chunks.
     pub fn advance_receiving(&mut self, core: &mut Core, now: Time) {
+        // The snapshot in transfer may be too old to replace the state.
+        let is_needed = self.receiving.is_none() || core.wanted_snapshot.replaces_state();
+        if is_needed
+            && !self.refuses_offers(now)
+            && let Some((leader, request)) = core.wanted_snapshot.take_request(&core.raft, now)
+        {
+            core.send(leader, request);
+        }
+
         let Some(receiving) = &mut self.receiving else { return };
         if now.since(receiving.last_contact_at) >= TRANSFER_TIMEOUT {
             let sender = receiving.from;
@@ -248,34 +254,27 @@ impl Snapshots {
                 core.raft.name_of(sender),
                 TRANSFER_TIMEOUT.as_secs()
             );
-        } else if now.since(receiving.asked_at) >= receiving.resend_delay {
-            receiving.resend_delay = (2 * receiving.resend_delay).min(MAX_RESEND_DELAY);
-            self.request_chunk(core, now);
+            return;
+        }
+
+        for offset in receiving.download.take_requests(now) {
+            let request = SnapshotMessage::RequestChunk { last: receiving.last, offset };
+            core.send(receiving.from, PeerMessage::Snapshot(request));
         }
     }
 
-    fn request_chunk(&mut self, core: &mut Core, now: Time) {
-        let Some(receiving) = &mut self.receiving else { return };
-        receiving.asked_at = now;
-        let (last, offset) = (receiving.last, receiving.received_bytes);
-        let request = SnapshotMessage::RequestChunk { last, offset };
-        core.send(receiving.from, PeerMessage::Snapshot(request));
-    }
-
-    /// Handles a message about a snapshot. If this node's state must be replaced, `replacement_since`
-    /// is the lowest index that will do.
+    /// Handles a message about a snapshot.
     pub fn on_message(
         &mut self,
         core: &mut Core,
         now: Now,
         from: NodeId,
         message: SnapshotMessage,
-        replacement_since: Option<Index>,
     ) {
         match message {
             SnapshotMessage::Offer { last, size_bytes } => {
                 // The state is to be replaced by one that has at least this index.
-                let since = replacement_since.or(self.skip.target);
+                let since = core.wanted_snapshot.since(core.applied.index);
                 let is_needed = needs_offered(core, now.time, from, last, since);
                 if is_needed && !self.refuses_offers(now.time) {
                     self.receive(core, now.time, from, SnapshotInfo { last, size_bytes });
@@ -292,7 +291,10 @@ impl Snapshots {
                     && (receiving.from, receiving.last) == (from, last)
                 {
                     receiving.last_contact_at = now.time;
-                    core.out.snapshots.push(SnapshotJob::StoreChunk { last, offset, bytes });
+                    receiving.download.on_chunk(now.time, offset, bytes);
+                    while let Some((offset, bytes)) = receiving.download.take_chunk() {
+                        core.out.snapshots.push(SnapshotJob::StoreChunk { last, offset, bytes });
+                    }
                 }
             }
         }
@@ -331,28 +333,21 @@ impl Snapshots {
     /// Starts or continues to receive an offered snapshot.
     fn receive(&mut self, core: &mut Core, now: Time, from: NodeId, offered: SnapshotInfo) {
         let SnapshotInfo { last, size_bytes } = offered;
-        let is_same = |known: &Receiving| (known.from, known.last) == (from, last);
-        let known = self.receiving.filter(is_same);
-        let receiving = self.receiving.insert(known.unwrap_or(Receiving {
-            from,
-            term: Term(0),
-            last,
-            received_bytes: 0,
-            last_contact_at: now,
-            asked_at: now,
-            first_asked: now,
-            resend_delay: RESEND_DELAY,
-        }));
-        (receiving.last_contact_at, receiving.term) = (now, core.raft.term());
-        if known.is_some() && now.since(receiving.asked_at) < receiving.resend_delay {
-            // A requested chunk is still on its way, which can take long on a slow link. So the
-            // repeated offer only shows that the leader is there.
+        let term = core.raft.term();
+        if let Some(known) = &mut self.receiving
+            && (known.from, known.last, known.size_bytes) == (from, last, size_bytes)
+        {
+            // A repeated offer only shows that the leader is there.
+            known.last_contact_at = now;
+            known.term = term;
             return;
         }
-        receiving.asked_at = now;
-        let resume = known.is_some();
+
+        let download = Download::new(size_bytes, now);
+        self.receiving =
+            Some(Receiving { from, term, last, size_bytes, download, last_contact_at: now });
         let machine_bytes = replica_machine_bytes(core);
-        core.out.snapshots.push(SnapshotJob::Receive { last, size_bytes, resume, machine_bytes });
+        core.out.snapshots.push(SnapshotJob::Receive { last, size_bytes, machine_bytes });
     }
 
     /// Handles the result of a job.
@@ -365,7 +360,7 @@ impl Snapshots {
     ) {
         match report {
             SnapshotReport::PieceWritten => {
-                self.own.on_piece_written();
+                self.own.on_piece_written(now.time);
                 self.backups.on_piece_written(now.time);
             }
             SnapshotReport::Written { last, size_bytes } => {
@@ -378,6 +373,7 @@ impl Snapshots {
             SnapshotReport::Read { to, last, offset, bytes: Some(bytes) } => {
                 if let Some(sending) = self.sending.get_mut(&to)
                     && sending.what.last == last
+                    && !bytes.is_empty()
                     && (offset > 0 || bytes.len() as u64 == sending.what.size_bytes)
                 {
                     sending.sent_bytes = sending.sent_bytes.max(offset + bytes.len() as u64);
@@ -401,11 +397,7 @@ impl Snapshots {
                 if let Some(receiving) = &mut self.receiving
                     && receiving.last == last
                 {
-                    receiving.received_bytes = bytes;
-                    let took = now.time.since(receiving.first_asked);
-                    receiving.resend_delay = (2 * took).clamp(RESEND_DELAY, MAX_RESEND_DELAY);
-                    receiving.first_asked = now.time;
-                    self.request_chunk(core, now.time);
+                    receiving.download.on_stored(bytes);
                 }
             }
             SnapshotReport::Complete { meta, size_bytes, restore } => {
@@ -420,10 +412,11 @@ impl Snapshots {
                 let term = receiving.filter(|_| !core.raft.is_loading()).map(|it| it.term);
                 let is_taken_over = term.is_some_and(|term| {
                     core.raft.snapshot_received(now.time, term, meta.clone())
-                        || (self.skip.target.is_some() && core.raft.skip_to_snapshot(meta))
+                        || (core.wanted_snapshot.skips_backlog()
+                            && core.raft.skip_to_snapshot(meta))
                 });
                 if is_taken_over {
-                    self.skip.target = None;
+                    core.wanted_snapshot.wish.take_if(|wish| matches!(wish, Wish::Skip(_)));
                     self.own.newest = Some(SnapshotInfo { last, size_bytes });
                     self.loading = Some(restore);
                     core.raft.set_loading(now.time, true);
@@ -438,7 +431,7 @@ impl Snapshots {
             SnapshotReport::NoSpace(what) => self.refuse_offers(core, now.time, what),
             SnapshotReport::NoMemory { last, memory_bytes } => {
                 self.receiving.take_if(|receiving| receiving.last == last);
-                self.outgrown.on_large_snapshot(core, agreement, last.index, memory_bytes);
+                self.outgrown.on_large_snapshot(core, last.index, memory_bytes);
             }
         }
     }

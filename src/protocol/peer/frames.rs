@@ -293,7 +293,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
     let kind = reader.u8()?;
     Ok(match kind {
         // The numbers of all variants of `Message`.
-        1..=12 => {
+        1..=13 => {
             let (term, clock) = (Wire::decode(reader)?, Wire::decode(reader)?);
             let message = Message::decode_fields(kind, reader)?;
             let envelope = Envelope { from: endpoints.from, to: endpoints.to, term, message };
@@ -376,6 +376,7 @@ wire_enum! { Message, "unknown message";
     10 (Message::ReadIndexResponse(ReadIndexResponse { id: ReadId(id), index })) id, index;
     11 (Message::TimeoutNow);
     12 (Message::Outdated);
+    13 (Message::Receiving { drops_entries }) drops_entries;
 }
 
 wire_enum! { AppendResponse, "unknown response to an append";

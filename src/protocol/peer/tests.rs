@@ -304,6 +304,18 @@ fn the_bytes_of_format_2_do_not_change() {
 }
 
 #[test]
+fn the_messages_of_format_6_keep_their_bytes() {
+    let withdrawal = PeerMessage::Withdrawal { connection: 7 };
+    let receiving = raft(Message::Receiving { drops_entries: true }, None);
+    assert_eq!(encoded(&withdrawal)[FRAME_HEAD_BYTES..], [30, 7, 0, 0, 0, 0, 0, 0, 0]);
+    assert!(matches!(encoded(&receiving)[FRAME_HEAD_BYTES..], [13, .., 0, 1]));
+
+    for message in [PeerMessage::PassOn(TO, Box::new(withdrawal)), receiving] {
+        assert_eq!(decoded(&encoded(&message)), Ok(Some(message)));
+    }
+}
+
+#[test]
 fn the_second_version_of_the_handshake_ends_with_the_version_the_instance_and_the_limit() {
     let with_version = |version: &str| {
         let mut hello = hello(Some(TO));

@@ -14,6 +14,9 @@ use crate::request::{Problem, Severity};
 /// A member that needs this long to store an entry doesn't count.
 pub const STALLED_AFTER: Duration = Duration::from_secs(3);
 
+/// A member that lags, and needs this long to store an entry, suspects its disk.
+const SLOW_SYNC: Duration = Duration::from_millis(100);
+
 /// The time between two looks at the members.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -24,6 +27,12 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 /// The problem of a member that doesn't store.
 pub fn stalled(raft: &Raft, node: NodeId) -> Problem {
     about(raft, node, Severity::Broken, "stores nothing, or lags far behind: check its disk")
+}
+
+/// The problem of a member whose link doesn't deliver the entries.
+fn not_receiving(raft: &Raft, node: NodeId) -> Problem {
+    let text = "receives the leader's entries too slowly, or not at all: check the network";
+    about(raft, node, Severity::Broken, text)
 }
 
 /// The problem of a member that doesn't answer.
@@ -88,7 +97,7 @@ impl Problems {
 
     fn seen(&self, group: &Group, now: Time) -> Vec<Problem> {
         let raft = group.raft();
-        let problem_of = |(&node, &(_, since)): (&NodeId, &(Index, Time))| {
+        let problem_of = |(&node, &(awaited, since)): (&NodeId, &(Index, Time))| {
             let is_own_fault = node == raft.id() && !group.serves();
             Some(if is_own_fault && raft.membership().is_read_replica(node) {
                 // It may only be too small for the data.
@@ -98,10 +107,17 @@ impl Problems {
             } else if raft.is_full(node) {
                 about(raft, node, Severity::Broken, "has a full disk: free space")
             } else if now >= since + STALLED_AFTER && raft.membership().is_voter(node) {
-                stalled(raft, node)
+                if raft.awaits_delivery(node, awaited) {
+                    not_receiving(raft, node)
+                } else {
+                    stalled(raft, node)
+                }
             } else if node == raft.id() && group.is_behind_leader() {
-                let text = "lags behind the leader, so it isn't ready: check its CPU and disk";
-                about(raft, node, Severity::Broken, text)
+                let has_work = group.has_backlog(now) || now >= since + SLOW_SYNC;
+                let suspect = if has_work { "CPU and disk" } else { "network" };
+                let text =
+                    format!("lags behind the leader, so it isn't ready: check its {suspect}");
+                about(raft, node, Severity::Broken, &text)
             } else if node == raft.id() && !self.is_ready {
                 about(raft, node, Severity::Absent, "hasn't caught up yet")
             } else {

@@ -146,11 +146,17 @@ impl Router {
         }
     }
 
-    /// Sends the reads that wait here to the leader, if it is reached only by way of a relay. They
-    /// wait for a read index or an entry, which may never come.
+    /// Sends the reads that wait here to the leader, if it is reached only by way of a relay, or if
+    /// this node is paced. They wait for a read index or an entry, which may not come in time.
     pub(in crate::router) fn relay_reads(&mut self, now: Time) {
-        let Self { group, clients, forwarding, pathfinder, .. } = self;
-        let Some(path) = pathfinder.relayed_path(group.raft()) else { return };
+        let path = if self.group.is_paced_follower() {
+            self.path()
+        } else {
+            self.pathfinder.relayed_path(self.group.raft())
+        };
+        let Some(path) = path else { return };
+
+        let Self { group, clients, forwarding, .. } = self;
         for pending in group.take_back_all_reads() {
             forwarding.send(group, clients, now, path, pending);
         }

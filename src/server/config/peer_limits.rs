@@ -25,9 +25,10 @@ pub struct PeerLimits {
     pub partial_frames_total_bytes: usize,
     /// Maximum time until a new connection has sent its hello.
     pub hello_timeout: Duration,
-    /// Maximum time to connect a link, including the handshake.
+    /// Maximum time for each step of connecting a link. This and its two neighbours grow with the
+    /// election timeout.
     pub dial_timeout: Duration,
-    /// Maximum time to find out which node is at an address.
+    /// Maximum time for each step of finding out which node is at an address.
     pub probe_timeout: Duration,
     /// A connection that accepts no data for this time counts as broken.
     pub stall_timeout: Duration,

@@ -41,6 +41,7 @@
 
 mod backup_notes;
 mod cluster_changes;
+mod free_memory;
 pub(super) mod tasks;
 pub mod turn_timer;
 
@@ -157,6 +158,7 @@ impl EventLoop {
         let router = Rc::new(RefCell::new(Router::new(started.group)));
         let (inbox, shared_router) = (Rc::new(Inbox::default()), Rc::clone(&router));
         spawn_local(clock_file::run(started.disk.clone(), Rc::clone(&router), Rc::clone(&inbox)));
+        spawn_local(free_memory::report(Rc::clone(&inbox)));
         let acknowledged_file = EvidenceFile::new(&settings.data_dir, started.disk.clone());
         spawn_local(Arc::clone(&acknowledged_file).run(Rc::clone(&router)));
         let remembered = started.keys.addresses.clone();
@@ -397,6 +399,7 @@ impl EventLoop {
         let raft = router.group().raft();
         // An uncommitted entry doesn't count, because it may be replaced.
         self.peers.set_member(raft.applied_membership().contains(raft.id()));
+        self.peers.election_timeout.set(raft.election_timeout());
         self.peers.access.observe(router.group());
         let standing = router.group().fsm().standing();
         tunnels::dispatch(&self.peers, standing, std::mem::take(&mut effects.tunnels));

@@ -74,8 +74,8 @@ impl ClientPorts {
             frontend.set_cluster_addresses(cluster_addresses.clone());
             frontend.set_sentinel_addresses(sentinel_addresses.clone());
             if let Some(tls) = config.tls.clone() {
-                let worker =
-                    Worker::start("tls", os::lower_priority, frontend.sockets().reporter())?;
+                // With a lower priority, no client could connect to a busy node.
+                let worker = Worker::start("tls", || (), frontend.sockets().reporter())?;
                 frontend.offer_tls(tls, worker);
             }
         }

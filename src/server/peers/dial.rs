@@ -137,8 +137,9 @@ async fn negotiate(
     Ok(if again.welcome == IS_OLD { fallback } else { again })
 }
 
-/// Connects, sends the hello, and exchanges the proofs. The caller has to check the result. The
-/// lookup of a host name doesn't count towards `patience`.
+/// Connects, sends the hello, and exchanges the proofs. The caller has to check the result. Each
+/// round trip may take `patience`, because a new node doesn't know its cluster's timeouts yet. The
+/// lookup of a host name doesn't count.
 pub async fn open(
     address: &str,
     hello: &Hello,
@@ -147,26 +148,25 @@ pub async fn open(
     patience: Duration,
 ) -> io::Result<Opened> {
     let found = names::resolve(address).await?;
-    let exchange = async {
-        let mut opened = greet(&found, hello, access, patience).await?;
-        let Welcome::Challenge(challenge) = opened.welcome else { return Ok(opened) };
-        let talk = &mut opened.talk;
-        let binding = talk.exchange_keys(hello, Some(challenge)).await?;
-        talk.send(Step::Open(intent, binding.prove(Side::Dialer, &access.ring()))).await?;
-        let answer = talk.receive().await.map_err(|error| match &opened.tls_problem {
-            Some(problem) if access.tls.is_some() => denied(format!("{error}; {problem}")),
-            _ => error,
-        });
-        let Step::Proofs(proofs) = answer? else { return Err(out_of_turn()) };
-        opened.is_proved = binding.verify(Side::Acceptor, &access.ring(), &proofs);
-        if intent == Intent::Link {
-            let Step::Welcome(bytes) = talk.receive().await? else { return Err(out_of_turn()) };
-            let welcome = Welcome::decode(&mut bytes.into()).map_err(io::Error::other)?;
-            opened.welcome = welcome.ok_or_else(out_of_turn)?;
+    let mut opened = greet(&found, hello, access, patience).await?;
+    let Welcome::Challenge(challenge) = opened.welcome else { return Ok(opened) };
+    let talk = &mut opened.talk;
+    let binding = talk.exchange_keys(hello, Some(challenge)).await?;
+    talk.send(Step::Open(intent, binding.prove(Side::Dialer, &access.ring()))).await?;
+    let answer = talk.receive().await.map_err(|error| match &opened.tls_problem {
+        Some(problem) if access.tls.is_some() && error.kind() != io::ErrorKind::TimedOut => {
+            denied(format!("{error}; {problem}"))
         }
-        Ok(opened)
-    };
-    within(patience, exchange).await
+        _ => error,
+    });
+    let Step::Proofs(proofs) = answer? else { return Err(out_of_turn()) };
+    opened.is_proved = binding.verify(Side::Acceptor, &access.ring(), &proofs);
+    if intent == Intent::Link {
+        let Step::Welcome(bytes) = talk.receive().await? else { return Err(out_of_turn()) };
+        let welcome = Welcome::decode(&mut bytes.into()).map_err(io::Error::other)?;
+        opened.welcome = welcome.ok_or_else(out_of_turn)?;
+    }
+    Ok(opened)
 }
 
 /// Sends the hello with TLS if that works, and otherwise without, unless the cluster forbids that.
@@ -177,7 +177,7 @@ async fn greet(
     patience: Duration,
 ) -> io::Result<Opened> {
     let connect = async || {
-        let socket = sockets::connect(found).await?;
+        let socket = within(patience, sockets::connect(found)).await?;
         configure_socket(&socket, patience).map(|()| socket)
     };
     let say_hello = async |stream, tls_problem| {
@@ -192,13 +192,15 @@ async fn greet(
         let shake_hands = async { TlsConnector::from(config).connect(name, socket).await };
         // In TLS 1.3, only the first answer shows that this node's certificate was accepted.
         let attempt = async {
-            say_hello(Stream::Right(Box::new(aside(shake_hands).await?.into())), None).await
+            let tls = within(patience, aside(shake_hands)).await?;
+            say_hello(Stream::Right(Box::new(tls.into())), None).await
         };
         problem = match attempt.await {
             Ok(opened) => return Ok(opened),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 format!("{TLS_FAILED}: {}", tls::explain(&error))
             }
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
             Err(_) => "it doesn't accept TLS".to_owned(),
         };
     }

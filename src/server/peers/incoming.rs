@@ -16,6 +16,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use tokio::net::{TcpListener, TcpStream};
@@ -29,10 +30,10 @@ use super::frame_queue::PIECE_BYTES;
 use super::sockets::{Progress, Received, Socket};
 use super::{Peers, tunnels};
 use crate::format::{Feature, Program};
-use crate::group::{Input, KeyRing, PeerMessage};
+use crate::group::{ARRIVAL_BYTES, Input, KeyRing, PeerMessage};
 use crate::protocol::peer::{
-    Binding, Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, Intent, PeerError, Proof, Refusal,
-    Side, Step, Welcome,
+    Binding, Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, Intent, LinkClass, PeerError, Proof,
+    Refusal, Side, Step, Welcome,
 };
 use crate::raft::NodeId;
 use crate::server::system::listen;
@@ -47,6 +48,9 @@ const TURN_BYTES: usize = 256 << 10;
 /// Memory for the rest of a large frame is reserved only once that rest is at most this many times
 /// as large as the part that has arrived.
 const MAX_GROWTH: usize = 128;
+
+/// The shortest time between two reports that bytes arrive. Each costs a message to the leader.
+const ARRIVAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The request to close a connection. From the moment it is sent, no further message of that
 /// connection is delivered.
@@ -145,7 +149,7 @@ async fn exchange(
 ) -> Result<(), LinkError> {
     configure_socket(&stream, peers.limits.stall_timeout)?;
     let (limit, mut first) = (peers.limits.unidentified_connections, [0]);
-    let first_byte = timeout(peers.limits.hello_timeout, stream.peek(&mut first));
+    let first_byte = timeout(peers.patience(peers.limits.hello_timeout), stream.peek(&mut first));
     let in_time = quotas.silent.run(limit, source, first_byte).await?;
     let peeked = in_time.map_err(|_| LinkError::Unidentified)?;
     peeked?;
@@ -186,6 +190,7 @@ async fn exchange(
         changes: peers.access.changes(),
         close_requested: Rc::clone(&close_requested),
         bytes_this_turn: 0,
+        arrivals: (hello.class == LinkClass::Entries).then(Arrivals::default),
         partial_frame_bytes: 0,
     };
     // The keys may have changed during the handshake.
@@ -315,6 +320,26 @@ impl Credentials {
     }
 }
 
+/// The bytes of a connection that the group hasn't been told of.
+#[derive(Default)]
+struct Arrivals {
+    bytes: usize,
+    reported_at: Option<Instant>,
+}
+
+impl Arrivals {
+    /// Adds bytes that have arrived. Returns whether to report them now.
+    fn add(&mut self, bytes: usize) -> bool {
+        self.bytes += bytes;
+        let is_due = self.bytes >= ARRIVAL_BYTES
+            && self.reported_at.is_none_or(|at| at.elapsed() >= ARRIVAL_INTERVAL);
+        if is_due {
+            *self = Self { bytes: 0, reported_at: Some(Instant::now()) };
+        }
+        is_due
+    }
+}
+
 /// Reads the messages of a connection.
 struct LinkReader {
     from: NodeId,
@@ -327,6 +352,8 @@ struct LinkReader {
     close_requested: Rc<CloseRequest>,
     /// Bytes that were received since the connection last waited for a turn.
     bytes_this_turn: usize,
+    /// `None` unless the connection carries entries.
+    arrivals: Option<Arrivals>,
     /// This connection's share of the bytes of all incomplete frames.
     partial_frame_bytes: usize,
 }
@@ -356,11 +383,18 @@ impl LinkReader {
             }
             self.make_room();
             match socket.read(&mut self.input, PIECE_BYTES)? {
-                Received::Bytes(count) => self.bytes_this_turn += count,
+                Received::Bytes(count) => self.note_received(count),
                 Received::Nothing => return Ok(Progress::Waits),
                 Received::End if self.input.is_empty() => return Ok(Progress::Ended),
                 Received::End => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             }
+        }
+    }
+
+    fn note_received(&mut self, bytes: usize) {
+        self.bytes_this_turn += bytes;
+        if self.arrivals.as_mut().is_some_and(|arrivals| arrivals.add(bytes)) {
+            self.peers.inbox.submit(Input::BytesArrived(self.from));
         }
     }
 

@@ -116,6 +116,8 @@ pub struct Peers {
     incoming: RefCell<BTreeMap<(NodeId, LinkClass), Rc<CloseRequest>>>,
     /// Bytes of frames that haven't arrived completely, on all connections.
     pub partial_frame_bytes: Cell<usize>,
+    /// The cluster's election timeout, as far as this node knows it.
+    pub(crate) election_timeout: Cell<Duration>,
     probe_permits: Semaphore,
     recent_warnings: RefCell<BTreeMap<String, Instant>>,
 }
@@ -153,6 +155,7 @@ impl Peers {
             links: RefCell::default(),
             incoming: RefCell::default(),
             partial_frame_bytes: Cell::new(0),
+            election_timeout: Cell::default(),
             probe_permits: Semaphore::new(MAX_PROBES),
             recent_warnings: RefCell::default(),
         }
@@ -290,11 +293,24 @@ impl Peers {
         links.values().filter(|it| it.to == node).for_each(|it| it.leave_run(has_ended));
     }
 
+    /// The time for a step of a handshake. An operator raises the election timeout for a slow network.
+    pub(crate) fn patience(&self, at_least: Duration) -> Duration {
+        at_least.max(self.election_timeout.get())
+    }
+
     /// Connects a link. Returns the connection, its address, and the peer's process instance.
     pub async fn dial(&self, link: &Link) -> Result<(Conversation, String, Run), String> {
         let address = self.address_of(link.to).ok_or("its address is unknown")?;
         let hello = self.hello(link.class, Some(link.to));
-        match dial_member(link.to, &address, &hello, &self.access, self.limits.dial_timeout).await {
+        match dial_member(
+            link.to,
+            &address,
+            &hello,
+            &self.access,
+            self.patience(self.limits.dial_timeout),
+        )
+        .await
+        {
             Ok((opened, found)) => {
                 self.admit_run(&found).await.map_err(|_| explain_duplicate(&address, &found))?;
                 Ok((opened.talk, address, found.run))
@@ -350,7 +366,8 @@ impl Peers {
     /// Finds out which node is at an address.
     pub async fn probe_address(&self, address: &str) -> Result<Peer, String> {
         let hello = self.hello(LinkClass::Urgent, None);
-        let (opened, peer) = dial(address, &hello, &self.access, self.limits.probe_timeout).await?;
+        let (opened, peer) =
+            dial(address, &hello, &self.access, self.patience(self.limits.probe_timeout)).await?;
         let is_member = (self.member_name)(peer.node).is_some();
         if is_member && !opened.is_proved && self.access.ring().is_demanded {
             return Err(format!("the node at {address} has a member's id, but not the node key"));

@@ -16,11 +16,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::{Client, Error};
 use raftcache::fsm::snapshot::{Export, ExportError};
 use raftcache::request::call::export::Writer;
-use raftcache::request::{BackupChunk, BackupStep, Reply, Request};
+use raftcache::request::{BackupChunk, BackupStep, Reply};
 use raftcache::storage::backup;
 use raftcache::wal::WalError;
 use tokio::runtime::Runtime;
 
+use super::reads::Reads;
 use super::{Part, not_written};
 use crate::args::{Options, Output};
 use crate::commands::Failure;
@@ -125,6 +126,14 @@ pub fn run<'a>(
     }
 }
 
+fn failure_of(error: Error) -> Failure {
+    match error {
+        // A backup writes nothing, so its outcome is never unknown.
+        Error::Unknown(why) => Error::Unreachable(why).into(),
+        error => error.into(),
+    }
+}
+
 /// Whether the login or the permission is missing. All nodes have the same users.
 fn is_denial(failure: &Failure) -> bool {
     matches!(failure, Failure::Client(Error::Refused(kind, _)) if kind.denial_word().is_some())
@@ -134,6 +143,7 @@ fn is_denial(failure: &Failure) -> bool {
 pub struct Attempt<'a> {
     runtime: &'a Runtime,
     client: Client,
+    reads: Reads,
     writer: Option<Writer>,
     target: &'a Target,
     /// The time to wait for a chunk; `None` if no other node is left.
@@ -162,6 +172,7 @@ impl<'a> Attempt<'a> {
         Self {
             runtime,
             client,
+            reads: Reads::default(),
             writer,
             target,
             patience,
@@ -216,15 +227,7 @@ impl<'a> Attempt<'a> {
 
     /// Takes a step on the connection that has begun the backup. No other knows it.
     fn step(&mut self, step: BackupStep) -> Result<Reply, Failure> {
-        let reply = self.runtime.block_on(async {
-            self.client.send(&Request::Backup(step)).await?;
-            self.client.receive().await
-        });
-        match reply {
-            // A backup writes nothing, so its outcome is never unknown.
-            Err(Error::Unknown(why)) => Err(Error::Unreachable(why).into()),
-            reply => Ok(reply?),
-        }
+        self.runtime.block_on(self.reads.step(&mut self.client, step)).map_err(failure_of)
     }
 
     /// Reads the empty chunk at the end of the backup again and again while `work` runs. The node
@@ -250,9 +253,10 @@ impl<'a> Attempt<'a> {
     fn fetch(&mut self) -> Result<Bytes, Stop> {
         let asked_at = Instant::now();
         let BackupChunk { size_bytes, bytes } = loop {
-            match self.step(BackupStep::Read(self.offset)).map_err(Stop::Node)? {
-                Reply::Backup(chunk) if chunk.size_bytes > 0 => break *chunk,
-                _ => self.progress.set_message("the node takes a snapshot"),
+            let next = self.runtime.block_on(self.reads.next(&mut self.client, self.offset));
+            match next.map_err(failure_of).map_err(Stop::Node)? {
+                Some(chunk) => break chunk,
+                None => self.progress.set_message("the node takes a snapshot"),
             }
             if self.can_be_undone() && self.patience.is_some_and(|it| asked_at.elapsed() >= it) {
                 return Err(Stop::Stalled);

@@ -10,6 +10,7 @@ use std::io;
 use std::time::Instant;
 
 use raftcache::client::{Error, dialled};
+use raftcache::group::TransferWindow;
 
 use super::link::{Link, Reply};
 use super::position::Position;
@@ -21,9 +22,11 @@ use crate::commands::Failure;
 /// A transaction is full at this size.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// The limits on the transactions that are in flight.
+/// The largest number of transactions in flight.
 const MAX_SENT_STEPS: usize = 128;
-const MAX_SENT_BYTES: usize = 4 * BATCH_BYTES;
+
+/// The bytes in flight to a near cluster. The window grows for a distant one.
+const LEAST_WINDOW_BYTES: u64 = 4 * BATCH_BYTES as u64;
 
 /// A key counts as expired if it has at most this much time left, because the clocks may differ.
 const CLOCK_MARGIN_MS: i64 = 2000;
@@ -45,11 +48,14 @@ const FINAL: [&str; 9] = [
 struct Sent {
     step: Step,
     batch: Batch,
+    at: Instant,
+    /// The bytes that were in flight before it.
+    earlier_bytes: u64,
 }
 
 impl Sent {
     fn of(step: Step) -> Self {
-        Self { batch: step.encode(), step }
+        Self { batch: step.encode(), step, at: Instant::now(), earlier_bytes: 0 }
     }
 }
 
@@ -72,6 +78,7 @@ pub struct Target<'a> {
     filling: Step,
     /// The steps without a reply. A link that exists has sent them all.
     sent: VecDeque<Sent>,
+    window: TransferWindow,
     /// Whether a reply has shown that a command has failed.
     pub has_failed: bool,
     /// Whether the reply to a stored step was lost, so that a command may have failed unseen.
@@ -91,6 +98,7 @@ impl<'a> Target<'a> {
             stored: String::new(),
             filling: Step::default(),
             sent: VecDeque::new(),
+            window: TransferWindow::new(LEAST_WINDOW_BYTES),
             has_failed: false,
             has_lost_reply: false,
             has_probed_living: false,
@@ -123,18 +131,19 @@ impl<'a> Target<'a> {
 
     /// Sends the commands as one step to a new position, without waiting for its reply.
     pub fn step(&mut self, position: String) -> Result<(), Failure> {
-        while self.sent.len() >= MAX_SENT_STEPS || self.sent_bytes() >= MAX_SENT_BYTES {
+        while self.sent.len() >= MAX_SENT_STEPS || !self.window.has_room(self.sent_bytes()) {
             self.settle_oldest()?;
         }
         let from = std::mem::replace(&mut self.position, position.clone());
-        let sent = Sent::of(std::mem::take(&mut self.filling).between(from, position));
+        let step = std::mem::take(&mut self.filling).between(from, position);
+        let sent = Sent { earlier_bytes: self.sent_bytes(), ..Sent::of(step) };
         self.link.take_if(|link| link.write(&sent.batch.bytes).is_err());
         self.sent.push_back(sent);
         Ok(())
     }
 
-    fn sent_bytes(&self) -> usize {
-        self.sent.iter().map(|sent| sent.step.weight_bytes()).sum()
+    fn sent_bytes(&self) -> u64 {
+        self.sent.iter().map(|sent| sent.step.weight_bytes() as u64).sum()
     }
 
     /// Waits until all steps are stored, and names their commands that have failed.
@@ -149,6 +158,8 @@ impl<'a> Target<'a> {
         let Some(oldest) = self.sent.pop_front() else { return Ok(()) };
         match self.link.as_mut().map(|link| receive(link, &oldest.batch)) {
             Some(Ok(Reply::List(replies))) => {
+                let in_flight_bytes = oldest.earlier_bytes + oldest.step.weight_bytes() as u64;
+                self.window.on_reply(in_flight_bytes, oldest.at.elapsed());
                 self.confirm(oldest, &replies);
                 Ok(())
             }
@@ -201,7 +212,7 @@ impl<'a> Target<'a> {
         }
     }
 
-    fn confirm(&mut self, Sent { step, batch }: Sent, replies: &[Reply]) {
+    fn confirm(&mut self, Sent { step, batch, .. }: Sent, replies: &[Reply]) {
         if replies.iter().any(|reply| matches!(reply, Reply::Error(_) | Reply::Nil)) {
             self.name_failures(&batch, replies);
         }

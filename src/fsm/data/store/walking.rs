@@ -24,7 +24,8 @@ impl Store {
 
     /// Begins a walk over the current state, whose highest version is `applied`. Cancels an earlier
     /// walk.
-    pub fn begin_walk(&mut self, applied: u64, limit_bytes: u64) {
+    pub fn begin_walk(&mut self, applied: u64) {
+        let begun_bytes = self.totals().memory_bytes;
         self.end_walk();
         self.last_snapshot = self.last_snapshot.wrapping_add(1);
         self.walk = Some(Walk {
@@ -34,7 +35,7 @@ impl Store {
             pieces: Pieces::default(),
             cleared: VecDeque::new(),
             live: (0, Cursor::default()),
-            limit_bytes,
+            begun_bytes,
         });
     }
 
@@ -45,11 +46,13 @@ impl Store {
         self.garbage_pieces.extend(walk.pieces.full);
     }
 
-    /// Cancels the walk if it keeps more memory than its limit.
-    pub(super) fn end_oversized_walk(&mut self) {
-        if self.walk.as_ref().is_some_and(|walk| walk.retained_bytes() > walk.limit_bytes) {
-            self.end_walk();
-        }
+    /// The memory that the walk has added. An item that is only deleted adds none, until another one
+    /// takes its place in the data set.
+    #[inline]
+    pub fn walk_growth_bytes(&self) -> u64 {
+        let Some(walk) = &self.walk else { return 0 };
+        let shrunk_bytes = walk.begun_bytes.saturating_sub(self.totals().memory_bytes);
+        walk.retained_bytes().saturating_sub(shrunk_bytes)
     }
 
     /// Returns the next piece. If no full piece is waiting, it first visits leaves with about

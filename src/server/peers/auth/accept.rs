@@ -52,7 +52,7 @@ pub async fn greet(
     first: u8,
     peers: &Peers,
 ) -> io::Result<(Conversation, Hello)> {
-    let patience = peers.limits.hello_timeout;
+    let patience = peers.patience(peers.limits.hello_timeout);
     let stream = match peers.access.tls.as_ref().and_then(|tls| tls.accept_nodes()) {
         Some(config) if first == tls::FIRST_BYTE => {
             let accepted = within(patience, aside(TlsAcceptor::from(config).accept(socket))).await;

@@ -1,0 +1,139 @@
+//! A snapshot on a slow disk finishes while clients change the data much faster.
+
+use raftcache::format::Format;
+use raftcache::group::Input;
+use raftcache::raft::NodeId;
+use raftcache::request::{BackupStep, ErrorKind, EvictionPolicy, MemoryLimit, Reply, Request};
+
+use crate::cluster::Cluster;
+use crate::{all_agree, error, get, is_stored, set, value};
+
+const KEYS: u64 = 400;
+const VALUE_BYTES: usize = 100_000;
+const ALLOWANCE_BYTES: u64 = 4 << 20;
+
+/// With this many bytes per millisecond, a snapshot takes twenty seconds.
+const SLOW_DISK: i64 = 2000;
+
+const BACKUP: u64 = 7;
+
+fn write(cluster: &mut Cluster, number: u64) -> Reply {
+    let request = set(&number.to_string(), &"v".repeat(VALUE_BYTES));
+    cluster.call(cluster.leader().unwrap(), 1, request)
+}
+
+/// Returns three voters with 40 MB, and their roles.
+fn filled(change: impl FnOnce(&mut Cluster)) -> (Cluster, [NodeId; 3]) {
+    let mut cluster = Cluster::with(3, |cluster| {
+        cluster.format = Format::NEWEST;
+        cluster.snapshot_allowance_bytes = ALLOWANCE_BYTES;
+        change(cluster);
+    });
+    for number in 0..KEYS {
+        assert!(is_stored(&write(&mut cluster, number)));
+    }
+    let roles = cluster.roles();
+    (cluster, roles)
+}
+
+fn begin_snapshots(cluster: &mut Cluster, nodes: &[NodeId], rate: i64) {
+    for &node in nodes {
+        cluster.snapshot_rates.insert(node, rate);
+        assert_eq!(cluster.call(node, BACKUP, Request::Backup(BackupStep::Begin)), Reply::Done);
+    }
+}
+
+fn growth_bytes(cluster: &Cluster, node: NodeId) -> u64 {
+    cluster.nodes[&node].router.group().fsm().snapshot_growth_bytes()
+}
+
+/// Writes as many values as there are, from the key `first` on, while these nodes take snapshots.
+/// Returns the time that the writes have taken.
+fn outrun_snapshots(cluster: &mut Cluster, nodes: &[NodeId], first: u64) -> u64 {
+    let term = cluster.raft(nodes[0]).term();
+    begin_snapshots(cluster, nodes, SLOW_DISK);
+
+    let began_ms = cluster.now_ms;
+    let mut most_bytes = 0;
+    for number in first..first + KEYS {
+        assert!(is_stored(&write(cluster, number)));
+        most_bytes =
+            nodes.iter().map(|&node| growth_bytes(cluster, node)).fold(most_bytes, u64::max);
+    }
+    let took_ms = cluster.now_ms - began_ms;
+    assert!((ALLOWANCE_BYTES..ALLOWANCE_BYTES * 3 / 2).contains(&most_bytes), "{most_bytes}");
+
+    for &node in nodes {
+        assert!(is_stored(&cluster.call(node, 2, set("last", "1"))));
+        assert_eq!(value(&cluster.call(node, 3, get("last"))).as_deref(), Some("1"));
+    }
+    cluster.run_ms(22_000);
+    all_agree(cluster);
+    assert_eq!(cluster.raft(nodes[0]).term(), term, "the leader has handed over");
+    for node in nodes {
+        let files = &cluster.nodes[node].files;
+        assert_eq!((files.taken, files.count(), files.begun), (1, 1, 0));
+    }
+    took_ms
+}
+
+#[test]
+fn a_leader_admits_writes_as_fast_as_its_snapshot_frees_memory() {
+    let (mut cluster, [leader, ..]) = filled(|_| {});
+    assert!(outrun_snapshots(&mut cluster, &[leader], 0) > 10_000);
+}
+
+#[test]
+fn no_write_waits_for_the_snapshot_of_a_follower() {
+    let (mut cluster, [_, follower, _]) = filled(|_| {});
+    assert!(outrun_snapshots(&mut cluster, &[follower], 0) < 3000);
+}
+
+#[test]
+fn no_write_waits_for_the_snapshot_of_a_read_replica() {
+    let (mut cluster, _) = filled(|_| {});
+    let replica = crate::read_replicas::add_read_replica(&mut cluster, 4);
+    assert!(outrun_snapshots(&mut cluster, &[replica], 0) < 3000);
+}
+
+#[test]
+fn all_voters_finish_their_snapshots_at_once() {
+    let (mut cluster, voters) = filled(|_| {});
+    outrun_snapshots(&mut cluster, &voters, 0);
+}
+
+#[test]
+fn a_full_cache_finishes_its_snapshots_while_it_evicts() {
+    let memory = MemoryLimit { bytes: 38_000_000, eviction: EvictionPolicy::AllKeysLru };
+    let (mut cluster, voters) = filled(|cluster| cluster.memory = memory);
+    outrun_snapshots(&mut cluster, &voters, KEYS);
+    assert!(cluster.nodes[&voters[0]].router.counts().evicted >= KEYS);
+}
+
+#[test]
+fn free_memory_spares_the_writes_their_wait() {
+    let (mut cluster, [leader, ..]) = filled(|_| {});
+    cluster.input(leader, Input::FreeMemory(100 << 20));
+    begin_snapshots(&mut cluster, &[leader], SLOW_DISK);
+    for number in 0..KEYS {
+        write(&mut cluster, number);
+    }
+    assert!(growth_bytes(&cluster, leader) > 5 * ALLOWANCE_BYTES);
+}
+
+#[test]
+fn a_snapshot_whose_disk_hangs_is_abandoned_before_a_write_fails() {
+    let (mut cluster, voters) = filled(|_| {});
+    begin_snapshots(&mut cluster, &voters, 0);
+    for number in 0..KEYS {
+        assert!(is_stored(&write(&mut cluster, number)));
+    }
+
+    cluster.run_ms(60_000);
+    for node in voters {
+        assert_eq!(growth_bytes(&cluster, node), 0);
+        assert!(cluster.nodes[&node].files.jobs.len() <= 9, "no further snapshot has begun");
+        let reply = cluster.call(node, BACKUP, Request::Backup(BackupStep::Read(0)));
+        assert_eq!(error(&reply).0, ErrorKind::Busy);
+    }
+}
