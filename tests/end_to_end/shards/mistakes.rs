@@ -121,6 +121,7 @@ fn a_shard_that_was_replaced_stops_serving_when_it_comes_back() {
     let successor = shards.all.add();
     shell(&shards.all, "cached restore --copy all/b.backup --data-dir node3", 0);
     shards.all.nodes[successor].start();
+    shards.all.nodes[successor].wait_warning("shards relink");
     shards.says("cachecli shards relink $1 $3", 0, "2 shards are linked");
     shards.all.nodes[1].start();
     shards.all.nodes[1].wait_warning("have replaced or dropped this one");
