@@ -56,6 +56,8 @@ struct Node {
     arrived: RefCell<VecDeque<Input>>,
     /// The versions of the connected nodes, as the router would know them.
     versions: RefCell<BTreeMap<NodeId, Program>>,
+    /// The sender of each report that many bytes have arrived.
+    arrivals: RefCell<Vec<NodeId>>,
     /// The router's verdict on every process instance of another node.
     verdict: Rc<Cell<RunVerdict>>,
 }
@@ -107,6 +109,7 @@ impl Node {
             accepting,
             arrived: RefCell::default(),
             versions: RefCell::default(),
+            arrivals: RefCell::default(),
             verdict,
         }
     }
@@ -131,6 +134,7 @@ impl Node {
             match input {
                 Input::PeerConnected(node, program) => drop(versions.insert(node, program)),
                 Input::PeerDisconnected(node) => drop(versions.remove(&node)),
+                Input::BytesArrived(node) => self.arrivals.borrow_mut().push(node),
                 Input::Run(..) => {}
                 input => self.arrived.borrow_mut().push_back(input),
             }
@@ -258,6 +262,21 @@ fn messages_arrive_in_order() {
         a.send(B, Message::TimeoutNow);
         assert_eq!(b.next_message().await, (A, Message::TimeoutNow));
         assert!(a.take_inputs().is_empty(), "no message was lost");
+    });
+}
+
+#[test]
+fn small_messages_do_not_show_that_large_packets_arrive() {
+    run(async {
+        let (a, b) = (Node::start(A, CLUSTER).await, Node::start(B, CLUSTER).await);
+        a.set_peers(&[&b]);
+        a.send(B, append(1, 1000));
+        b.next_message().await;
+        assert_eq!(*b.arrivals.borrow(), []);
+
+        a.send(B, append(2, 20_000));
+        b.next_message().await;
+        assert_eq!(*b.arrivals.borrow(), [A]);
     });
 }
 

@@ -99,7 +99,7 @@ const FOLDERS: [(&str, &str); 8] = [
         "group",
         "auth/key_ring auth/key_holders integrity/acknowledged time/log_clock time/clock_note config \
          requests/ticket requests/key_hashes requests/pending requests/cutoff requests/applying requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
-         capacity/backlog capacity/ceiling \
+         capacity/allowance capacity/backlog capacity/ceiling snapshots/wanted snapshots/window snapshots/download \
          requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay \
          requests/interests core requests/listener \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \

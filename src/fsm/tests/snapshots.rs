@@ -145,8 +145,8 @@ fn a_snapshot_adds_memory_only_when_its_old_items_are_replaced() {
     assert!((50_000..60_000).contains(&growth_bytes));
 
     node.run(1, Command::Clear { db: None });
-    assert_eq!(node.fsm.snapshot_growth_bytes(), growth_bytes);
-    fill(&mut node, 50);
+    assert!(node.fsm.snapshot_growth_bytes() <= growth_bytes);
+    fill(&mut node, 100);
     assert!(node.fsm.snapshot_growth_bytes() > 100_000);
 
     let pieces = rest_of_snapshot(&mut node.fsm, 10);

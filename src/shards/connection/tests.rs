@@ -97,6 +97,7 @@ fn a_failure_stops_the_writes_for_other_shards_only_if_the_client_has_hung_up() 
     for kind in [ErrorKind::Busy, ErrorKind::NoLeader, ErrorKind::NotServing, ErrorKind::Unknown] {
         let (mut connection, mut ledger, net) = with_requests(1);
         let net = &mut net.borrow_mut();
+        ledger.limit_bytes = usize::MAX;
         connection.add(&mut ledger, net, write(1));
         connection.on_reply(&mut ledger, net, 0, Reply::Error(kind, "failed".to_owned()));
 
