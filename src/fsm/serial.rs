@@ -38,14 +38,12 @@ impl Fsm {
         }
     }
 
-    /// Skips all numbers that lost entries may have had. Returns how many those are.
-    pub(super) fn skip_lost_serials(&mut self) -> u64 {
+    /// Counts the numbers after the last one that lost entries may have had.
+    pub(super) fn count_lost_serials(&self) -> u64 {
         if !self.format.has(Feature::SerialBase) {
             return 0;
         }
         let by_clock = most_entries_in(to_wall_ms(self.log_time_ms, self.wall_offset_ms));
-        let skipped = by_clock.checked_sub(self.serial_at(self.applied)).unwrap_or(MARGIN);
-        self.serial_base += skipped;
-        skipped
+        by_clock.checked_sub(self.serial_at(self.applied)).unwrap_or(MARGIN)
     }
 }

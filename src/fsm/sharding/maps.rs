@@ -88,7 +88,16 @@ impl Fsm {
         }
         own.id = id;
         own.first = first.id;
+
+        // A shard that was rolled back would reuse the ids of sessions. Versions that are ahead
+        // already needn't rise.
+        let skipped = if is_relink { self.count_lost_serials() } else { 0 };
+        own.version_offset = own.version_offset.saturating_sub(skipped);
         self.store_standing(&own);
+
+        // The base rises last. Together with the old offset, it would give the standing a version
+        // from the future, and snapshots leave such keys out.
+        self.serial_base += skipped;
         Ok(())
     }
 
@@ -102,10 +111,6 @@ impl Fsm {
         }
         // A shard that was rolled back reuses message numbers that were published before.
         self.store.remove(HIDDEN, RELAYED.as_bytes());
-
-        // It would also reuse the ids of sessions. Versions that are ahead already needn't rise.
-        let skipped = self.skip_lost_serials();
-        own.version_offset = own.version_offset.saturating_sub(skipped);
     }
 
     /// Returns whether a map is new to this shard.

@@ -3,6 +3,7 @@
 
 use super::calls::{call, shown};
 use super::*;
+use crate::request::shards::{Change, Map, Shard};
 
 fn node_of(format: Format, secret: Option<u128>) -> Node {
     let mut node = Node::new();
@@ -163,4 +164,29 @@ fn a_snapshot_keeps_the_base_of_serial_numbers() {
     let mut restored =
         Node { fsm: restore(&head, Vec::new(), Limits::default()).unwrap(), log: Vec::new() };
     assert_eq!(restored.open(5000), (1 << 20) + 3);
+}
+
+/// A snapshot leaves out each key whose version is above that of the last entry.
+#[test]
+fn a_snapshot_is_whole_after_a_relink_has_lowered_the_offset_of_versions() {
+    let link = |name: &str, horizon| {
+        let first = Shard { id: 1, name: "first".into(), ..Shard::default() };
+        Action::Shard(Change::Link { id: 1, name: name.into(), first, horizon }.into())
+    };
+    let offset = |node: &Node| node.fsm.standing().unwrap().version_offset;
+
+    // The relink skips more numbers than the first offset, and fewer than the second.
+    for least_version in [1 << 21, 1 << 30] {
+        let mut node = node_of(Format::NEWEST, Some(1));
+        node.run(1000, set("k", "v", Expiry::Never));
+        node.apply(1000, link("first", 0));
+        let map = Map { revision: 1, least_version, ..node.fsm.standing().unwrap().map.clone() };
+        node.apply(1000, Action::Shard(Change::Map(0, map).into()));
+        let offset_before = offset(&node);
+
+        node.apply(60_000, link("", 1));
+        assert!(offset(&node) < offset_before);
+        assert!(node.fsm.version_at(node.fsm.applied()) > least_version);
+        assert_eq!(copy(&mut node.fsm).standing(), node.fsm.standing());
+    }
 }
