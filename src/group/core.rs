@@ -216,6 +216,12 @@ impl Core {
         !self.leads && self.allowance.usage(&self.fsm) > Usage::Within
     }
 
+    /// Whether this node takes and applies entries, as a follower must to reach a read index.
+    #[inline]
+    pub fn can_reach_read_index(&self) -> bool {
+        self.raft.has_room() && !self.raft.is_loading() && !self.is_paced()
+    }
+
     /// Whether this node lags because of its own snapshot.
     #[inline]
     pub fn is_paced(&self) -> bool {

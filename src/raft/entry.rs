@@ -357,6 +357,23 @@ pub fn decode_id(reader: &mut Reader) -> Result<EntryId, Malformed> {
     Ok(EntryId { term: Term(reader.u64()?), index: Index(reader.u64()?) })
 }
 
+/// Counts the first entries that fit in `limit_bytes`. The very first counts even if it is larger.
+pub(super) fn count_fitting<'a>(
+    entries: impl IntoIterator<Item = &'a Entry>,
+    limit_bytes: usize,
+) -> usize {
+    let mut count = 0;
+    let mut bytes = 0;
+    for entry in entries {
+        bytes += entry.size();
+        if bytes > limit_bytes && count > 0 {
+            break;
+        }
+        count += 1;
+    }
+    count
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use super::entry::{Entry, EntryId, Index, Term};
+use super::entry::{Entry, EntryId, Index, Term, count_fitting};
 use crate::format::Format;
 
 /// The queue of entries never shrinks below room for twice this many.
@@ -91,16 +91,8 @@ impl Log {
     /// if there is any. Payloads are shared, not copied.
     pub fn slice(&self, from: Index, limit_bytes: usize) -> Vec<Entry> {
         let Some(offset) = self.offset(from) else { return Vec::new() };
-        let mut bytes = 0;
-        let mut slice = Vec::new();
-        for entry in self.entries.range(offset..) {
-            bytes += entry.size();
-            if bytes > limit_bytes && !slice.is_empty() {
-                break;
-            }
-            slice.push(entry.clone());
-        }
-        slice
+        let count = count_fitting(self.entries.range(offset..), limit_bytes);
+        self.entries.range(offset..offset + count).cloned().collect()
     }
 
     /// All entries in memory from index `from` on, by reference.

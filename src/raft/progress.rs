@@ -20,7 +20,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::entry::{Entry, EntryId, Index};
+use super::entry::{Entry, EntryId, Index, count_fitting};
 use super::time::Time;
 
 /// The state of one follower.
@@ -212,12 +212,7 @@ impl Progress {
             return None;
         }
 
-        let mut bytes = 0;
-        let fits = |entry: &&Entry| {
-            bytes += entry.size();
-            bytes <= limit_bytes
-        };
-        let count = entries.iter().take_while(fits).count().max(1);
+        let count = count_fitting(&entries, limit_bytes);
         self.fetched = Some((entries[count - 1].id, entries.split_off(count)));
         Some((prev, entries))
     }

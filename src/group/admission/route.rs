@@ -72,9 +72,7 @@ impl Group {
             // A read behind a forwarded request follows it, because only the leader has its effect.
             Request::Run { batch, .. } if position.follows_forward || batch.is_write() => false,
             Request::Run { consistency, .. } => {
-                // A follower that can't apply entries would never reach its read index.
-                let keeps_up = core.raft.has_room() && !core.raft.is_loading() && !core.is_paced();
-                core.leads || keeps_up || *consistency == Consistency::Stale
+                core.leads || core.can_reach_read_index() || *consistency == Consistency::Stale
             }
             _ => upgrade::configures_own_node(core, request),
         }

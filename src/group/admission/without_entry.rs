@@ -210,7 +210,7 @@ impl Group {
             && !core.raft.is_loading()
             && seems_without_effect()
             && core.fault.is_none()
-            && (core.leads || (core.raft.has_room() && !core.is_paced()))
+            && (core.leads || core.can_reach_read_index())
     }
 
     fn is_next_in_queue(&self, pending: &PendingRequest) -> bool {

@@ -30,8 +30,7 @@ use crate::lua::Stop;
 use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
 use crate::request::bytes::encode_reply;
-use crate::request::shards::dedup::TABLE_ENDED;
-use crate::request::shards::dedup::WriteId;
+use crate::request::shards::dedup::{TABLE_ENDED, WriteId};
 use crate::request::shards::{ELSEWHERE, Place, elsewhere};
 use crate::request::{
     Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Request, SessionStamp, Value,

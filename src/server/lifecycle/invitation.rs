@@ -160,9 +160,8 @@ fn is_refusal(error: &io::Error) -> bool {
 
 async fn invite(address: &str, name: &str, peers: &Peers) -> io::Result<()> {
     let (hello, access) = (peers.hello(LinkClass::Urgent, None), &*peers.access);
-    let opened =
-        open(address, &hello, Intent::Invite, access, peers.patience(peers.limits.probe_timeout))
-            .await;
+    let patience = peers.patience(peers.limits.probe_timeout);
+    let opened = open(address, &hello, Intent::Invite, access, patience).await;
     let Opened { mut talk, is_proved, .. } = opened.map_err(io::Error::other)?;
     if talk.binding().is_none() {
         return Err(Unsupported.into());

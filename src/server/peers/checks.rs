@@ -111,13 +111,8 @@ impl Check {
 async fn check_member(peers: Rc<Peers>, node: NodeId) -> Vec<Problem> {
     let Some(address) = peers.address_of(node) else { return Vec::new() };
     let hello = peers.hello(LinkClass::Urgent, None);
-    let dialled = dial_member(
-        node,
-        &address,
-        &hello,
-        &peers.access,
-        peers.patience(peers.limits.dial_timeout),
-    );
+    let patience = peers.patience(peers.limits.dial_timeout);
+    let dialled = dial_member(node, &address, &hello, &peers.access, patience);
     let (own, name) = (&hello.sender, peers.describe(node));
     let problem = |severity, text: String| {
         Problem::new([own.node.0, node.0], severity, &format!("{} {text}", own.name))

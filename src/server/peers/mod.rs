@@ -302,15 +302,8 @@ impl Peers {
     pub async fn dial(&self, link: &Link) -> Result<(Conversation, String, Run), String> {
         let address = self.address_of(link.to).ok_or("its address is unknown")?;
         let hello = self.hello(link.class, Some(link.to));
-        match dial_member(
-            link.to,
-            &address,
-            &hello,
-            &self.access,
-            self.patience(self.limits.dial_timeout),
-        )
-        .await
-        {
+        let patience = self.patience(self.limits.dial_timeout);
+        match dial_member(link.to, &address, &hello, &self.access, patience).await {
             Ok((opened, found)) => {
                 self.admit_run(&found).await.map_err(|_| explain_duplicate(&address, &found))?;
                 Ok((opened.talk, address, found.run))
@@ -366,8 +359,8 @@ impl Peers {
     /// Finds out which node is at an address.
     pub async fn probe_address(&self, address: &str) -> Result<Peer, String> {
         let hello = self.hello(LinkClass::Urgent, None);
-        let (opened, peer) =
-            dial(address, &hello, &self.access, self.patience(self.limits.probe_timeout)).await?;
+        let patience = self.patience(self.limits.probe_timeout);
+        let (opened, peer) = dial(address, &hello, &self.access, patience).await?;
         let is_member = (self.member_name)(peer.node).is_some();
         if is_member && !opened.is_proved && self.access.ring().is_demanded {
             return Err(format!("the node at {address} has a member's id, but not the node key"));

@@ -124,8 +124,8 @@ async fn connect(
     shard: ShardId,
     address: &str,
 ) -> io::Result<(Conversation, Vec<Bytes>)> {
-    let (hello, patience) =
-        (peers.hello(LinkClass::Entries, None), peers.patience(peers.limits.dial_timeout));
+    let hello = peers.hello(LinkClass::Entries, None);
+    let patience = peers.patience(peers.limits.dial_timeout);
     let mut talk = dial::open(address, &hello, Intent::Tunnel, &peers.access, patience).await?.talk;
     let (binding, shards) = (talk.channel()?.binding, [peers.access.ring().cluster, shard]);
     talk.send(Step::Signatures(sign(peers, &binding.to_sign(Side::Dialer, shards)))).await?;

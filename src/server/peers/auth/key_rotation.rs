@@ -67,13 +67,8 @@ fn note_cluster(file: &mut KeyFile, group: &Group) {
 
 async fn visit(peers: Rc<Peers>, node: NodeId, to: Recipient) {
     let (hello, offered) = (peers.hello(LinkClass::Urgent, Some(node)), peers.access.ring().stamp);
-    let opened = open(
-        &to.address,
-        &hello,
-        Intent::Deliver,
-        &peers.access,
-        peers.patience(peers.limits.dial_timeout),
-    );
+    let patience = peers.patience(peers.limits.dial_timeout);
+    let opened = open(&to.address, &hello, Intent::Deliver, &peers.access, patience);
     let explain = |error| explain_failure(&to.address, &error);
     let (tls_problem, stored) = match opened.await.map_err(explain) {
         Ok(it) => (it.tls_problem.clone(), deliver(it, &peers, &to).await.map_err(explain)),
