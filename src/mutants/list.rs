@@ -364,4 +364,14 @@ mutants_of_replication_and! {
     HungSnapshotStopsWrites,
     /// A begun handshake waits behind new ones.
     HandshakesQueueTwice,
+    /// A handshake between nodes ignores the election timeout.
+    HandshakeTimeoutFixed,
+    /// The journal keeps no entries for a follower that has dropped them.
+    DroppedEntriesCompacted,
+    /// The handshake of a client that has given up stays in the queue.
+    AbandonedHandshakeRuns,
+    /// A backup waits for a last sync that hangs.
+    HungLastSyncUnnoticed,
+    /// One abandoned snapshot lets the next one fail writes.
+    FirstLostSnapshotDoubles,
 }

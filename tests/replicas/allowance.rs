@@ -1,9 +1,11 @@
 //! A snapshot on a slow disk finishes while clients change the data much faster.
 
 use raftcache::format::Format;
-use raftcache::group::Input;
+use raftcache::group::{Input, SnapshotJob};
 use raftcache::raft::NodeId;
-use raftcache::request::{BackupStep, ErrorKind, EvictionPolicy, MemoryLimit, Reply, Request};
+use raftcache::request::{
+    BackupStep, Command, ErrorKind, EvictionPolicy, MemoryLimit, Reply, Request,
+};
 
 use crate::cluster::Cluster;
 use crate::{all_agree, error, get, is_stored, set, value};
@@ -136,4 +138,36 @@ fn a_snapshot_whose_disk_hangs_is_abandoned_before_a_write_fails() {
         let reply = cluster.call(node, BACKUP, Request::Backup(BackupStep::Read(0)));
         assert_eq!(error(&reply).0, ErrorKind::Busy);
     }
+}
+
+#[test]
+fn a_backup_fails_if_the_last_sync_of_its_snapshot_hangs() {
+    let (mut cluster, [leader, ..]) = filled(|_| {});
+    cluster.nodes.get_mut(&leader).unwrap().files.hangs_at_last_sync = true;
+    begin_snapshots(&mut cluster, &[leader], i64::MAX);
+
+    cluster.run_ms(61_000);
+    assert!(matches!(cluster.nodes[&leader].files.jobs.front(), Some(SnapshotJob::Finish(_))));
+    let reply = cluster.call(leader, BACKUP, Request::Backup(BackupStep::Read(0)));
+    assert_eq!(error(&reply).0, ErrorKind::Busy);
+}
+
+/// A flushed database is freed only when all of it is written.
+#[test]
+fn two_refills_after_a_flush_cost_their_snapshots_and_no_write() {
+    let (mut cluster, [leader, ..]) = filled(|_| {});
+    begin_snapshots(&mut cluster, &[leader], SLOW_DISK);
+    for _ in 0..2 {
+        cluster.call(leader, 1, Request::run(Command::Clear { db: None }));
+        let mut most_bytes = 0;
+        for number in 0..KEYS {
+            assert!(is_stored(&write(&mut cluster, number)));
+            most_bytes = most_bytes.max(growth_bytes(&cluster, leader));
+        }
+        assert!(most_bytes > ALLOWANCE_BYTES);
+        cluster.run_ms(6000);
+    }
+
+    cluster.run_ms(25_000);
+    assert_eq!(cluster.nodes[&leader].files.taken, 1);
 }

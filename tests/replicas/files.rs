@@ -16,6 +16,7 @@ const CHUNK_BYTES: usize = 1000;
 #[derive(Default)]
 pub struct Files {
     pub jobs: VecDeque<SnapshotJob>,
+    pub hangs_at_last_sync: bool,
     /// The bytes that a slow disk has yet to write before its next job.
     unwritten_bytes: i64,
     files: BTreeMap<EntryId, File>,
@@ -74,6 +75,9 @@ impl Files {
         while (bytes.is_none() || self.unwritten_bytes == 0)
             && let Some(job) = self.jobs.pop_front()
         {
+            if self.hangs_at_last_sync && matches!(job, SnapshotJob::Finish(_)) {
+                return self.jobs.push_front(job);
+            }
             inbox.extend(self.run_job(job).map(Input::Snapshot));
         }
     }

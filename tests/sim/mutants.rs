@@ -312,6 +312,11 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::PacedFollowerCountsAsSlow, "replicas", "snapshot_of_a_follower"),
     (Mutant::HungSnapshotStopsWrites, "replicas", "whose_disk_hangs_is_abandoned"),
     (Mutant::HandshakesQueueTwice, "lib", "begun_work"),
+    (Mutant::HandshakeTimeoutFixed, "end_to_end", "may_take_an_election_timeout"),
+    (Mutant::DroppedEntriesCompacted, "sim", "drop_whole_windows"),
+    (Mutant::AbandonedHandshakeRuns, "lib", "in_the_queue_of_handshakes"),
+    (Mutant::HungLastSyncUnnoticed, "replicas", "if_the_last_sync"),
+    (Mutant::FirstLostSnapshotDoubles, "replicas", "two_refills"),
 ];
 
 /// Whether these tests fail with this mutant, or without any.

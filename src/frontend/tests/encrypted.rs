@@ -9,13 +9,17 @@ use crate::frontend::{ClientLimits, Worker};
 use crate::tls::{Session, Tls, TlsFlags, TlsMode, Trust};
 
 fn start() -> (Server, Trust) {
+    start_with(Worker::default())
+}
+
+fn start_with(worker: Worker) -> (Server, Trust) {
     let own = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, own.cert.pem() + &own.signing_key.serialize_pem()).unwrap();
     let path = || Some(file.path().to_owned());
     let flags = TlsFlags { tls_cert: path(), tls_key: path(), tls_ca: None, tls: TlsMode::Only };
     let mut server = Server::start();
-    server.frontend.offer_tls(Tls::load(flags).unwrap().unwrap(), Worker::default());
+    server.frontend.offer_tls(Tls::load(flags).unwrap().unwrap(), worker);
     (server, Trust::authority(&file).unwrap())
 }
 
@@ -103,4 +107,22 @@ fn a_client_beyond_the_limit_learns_the_reason_through_tls() {
     assert_eq!(remaining_data(refused).unwrap(), "-ERR max number of clients reached\r\n");
     server.assert_closes_after(&stalled, TLS_REFUSAL_WAIT);
     server.assert_all_closed();
+}
+
+#[test]
+fn a_client_that_gives_up_in_the_queue_of_handshakes_is_closed_at_once() {
+    let worker = Worker::start("test", || (), |_| ()).unwrap();
+    let (_release, gate) = std::sync::mpsc::channel::<()>();
+    let _blocking = worker.submit(0, move || gate.recv());
+    let (mut server, trust) = start_with(worker);
+
+    let mut hello = Vec::new();
+    trust.begin("node:1").unwrap().encrypt(&[], &mut hello).unwrap();
+    let client = server.connect(hello);
+    server.settle();
+    assert!(!client.is_closed() && client.read_bytes().is_empty());
+
+    client.hang_up();
+    server.settle();
+    assert!(client.is_closed());
 }

@@ -7,8 +7,8 @@
 //!
 //! A snapshot that exceeds its [allowance](crate::group::capacity::allowance) slows writes down. It is
 //! abandoned if it stops them for half of the request timeout, or if its disk takes nothing for a
-//! minute. The next one begins after 5 seconds, once the disk works, and may stop writes for twice
-//! as long. So on a disk that is only slow, one of them finishes.
+//! minute. The next one begins after 5 seconds, once the disk works. From the third on, each may stop
+//! writes for twice as long. So on a disk that is only slow, one of them finishes.
 
 use std::time::Duration;
 
@@ -159,7 +159,8 @@ impl OwnSnapshots {
 
     /// Continues the snapshot, or abandons it. Returns whether there is more for the next turn.
     pub fn advance(&mut self, core: &mut Core, now: Time, is_sending: bool) -> bool {
-        if self.pieces_in_flight == 0 {
+        let is_finishing = self.current.is_some_and(|own| own.is_finishing);
+        if self.pieces_in_flight == 0 && !is_finishing {
             self.disk_worked_at = now;
         }
         let usage_before = core.allowance.usage(&core.fsm);
@@ -171,7 +172,10 @@ impl OwnSnapshots {
 
         if now.since(self.disk_worked_at) >= HANGS_AFTER {
             self.failure = Some(ErrorKind::Busy);
-            self.give_up(core, now, "its disk hangs");
+            // A snapshot in its last sync keeps no memory, so only its backups have to end.
+            if !is_finishing {
+                self.give_up(core, now, "its disk hangs");
+            }
         } else if self.is_too_costly(core, now) {
             self.abandoned = self.abandoned.saturating_add(1);
             self.give_up(core, now, "data changes much faster than its disk takes it");
@@ -226,8 +230,11 @@ impl OwnSnapshots {
             return false;
         }
 
+        // A longer wait fails writes. One lost snapshot doesn't justify that, because its cause may be
+        // over, such as a refill after FLUSHALL.
+        let doublings = self.abandoned.saturating_sub(1).min(MAX_DOUBLINGS);
+        let patience = core.config.request_timeout / 2 * (1 << doublings);
         let since = *own.stops_writes_since.get_or_insert(now);
-        let patience = core.config.request_timeout / 2 * (1 << self.abandoned.min(MAX_DOUBLINGS));
         let keeps_growing = usage == Usage::Double && core.leads && core.raft.has_committed();
         keeps_growing || now.since(since) >= patience
     }
@@ -263,6 +270,7 @@ impl OwnSnapshots {
             return;
         };
         self.abandoned = 0;
+        self.disk_worked_at = now;
         core.counts.snapshots_written += 1;
         core.counts.last_snapshot_took = now.since(own.begun);
         // A snapshot that was received in the meantime may be newer.

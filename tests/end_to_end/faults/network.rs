@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use raftcache::protocol::peer::{Hello, LinkClass};
@@ -30,6 +31,8 @@ pub enum Cut {
     Close,
     /// A snapshot stops after this number of bytes. Everything else arrives.
     SnapshotsAt(usize),
+    /// The hello of each new connection arrives this late.
+    LateHello(Duration),
 }
 
 /// The names of the sender and the receiver.
@@ -45,7 +48,7 @@ impl Cuts {
 
     fn let_through(&self, direction: &Direction, class: LinkClass, carried: usize) -> bool {
         match self.0.get(direction) {
-            None => true,
+            None | Some(Cut::LateHello(_)) => true,
             Some(Cut::Stall | Cut::Close) => false,
             Some(Cut::SnapshotsAt(limit)) => class != LinkClass::Snapshot || carried < *limit,
         }
@@ -163,6 +166,11 @@ async fn connect(
     let (hello, opening) = hello(&mut dialler).await?;
     let there = (hello.sender.name, to);
     let back = (there.1.clone(), there.0.clone());
+    let cut = cuts.borrow().0.get(&there).copied();
+    if let Some(Cut::LateHello(delay)) = cut {
+        tokio::time::sleep(delay).await;
+    }
+
     let (class, carried) = (hello.class, 0);
     let direction = |direction: &Direction| {
         let (direction, cuts) = (direction.clone(), cuts.clone());

@@ -2,12 +2,14 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use raftcache::request::RoleName;
 
 use super::clients::{Clients, PATIENT, seed};
 use super::network::{Cut, Network};
 use crate::support::processes::{Cluster, Node, eventually};
+use crate::support::resp_client::RespClient;
 
 /// Waits until another node is the leader in a later term, and returns its number.
 pub fn wait_successor(cluster: &Cluster, leader: usize, term: u64) -> usize {
@@ -154,4 +156,21 @@ fn clients_of_a_follower_notice_only_a_pause_when_its_link_to_the_leader_fails()
         count_during(&mut clients, &|| network.heal());
         cluster.wait_caught_up();
     }
+}
+
+#[test]
+fn a_handshake_between_nodes_may_take_an_election_timeout() {
+    let (mut cluster, network) = Network::around(3, &[]);
+    let mut client = RespClient::to(&cluster.nodes[0].address);
+    assert_eq!(client.ask(&["CONFIG", "SET", "election-timeout-ms", "6000"]).text(), "+OK");
+    let leader = cluster.wait_leader();
+    let follower = (leader + 1) % 3;
+    cluster.wait_caught_up();
+    cluster.nodes[follower].kill9();
+    cluster.user_from(leader).set_patiently("missed", "1");
+
+    network.cut_incoming(follower, Cut::LateHello(Duration::from_secs(3)));
+    cluster.nodes[follower].start();
+    cluster.wait_serving(follower);
+    cluster.wait_caught_up();
 }
