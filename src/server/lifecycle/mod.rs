@@ -25,6 +25,8 @@ pub(super) mod peer_hooks;
 pub mod rebuild;
 pub mod rebuild_approval;
 pub mod start;
+#[cfg(test)]
+mod tests;
 
 #[doc(hidden)]
 pub use crate::old_paths::lifecycle::*;

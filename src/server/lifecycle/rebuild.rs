@@ -44,6 +44,16 @@ const MAX_OLD_COPIES: usize = 2;
 /// Opens the data directory, after setting it aside if that is due and can't wait. Also returns
 /// whether the node has to ask for a rebuild while it runs.
 pub fn open(settings: &mut Settings) -> Result<(Started, bool), StartError> {
+    open_with(settings, &mut await_approval)
+}
+
+/// Returns once a leader has agreed that the data is set aside.
+pub(super) type Approval<'a> = dyn FnMut(&Settings, &StdDisk, RebuildReason) -> io::Result<()> + 'a;
+
+pub(super) fn open_with(
+    settings: &mut Settings,
+    await_approval: &mut Approval,
+) -> Result<(Started, bool), StartError> {
     let dir = settings.data_dir.clone();
     let unusable = |error| StartError::DataDir(dir.clone(), error);
     // A disk that was rolled back may have the mark, but still needs a rebuild.
@@ -77,7 +87,7 @@ pub fn open(settings: &mut Settings) -> Result<(Started, bool), StartError> {
             start::open(settings)?
         }
         Err(StartError::Journal(damage @ WalError::Damaged { .. })) if settings.repair => {
-            if let Err(reason) = repair(settings, &damage) {
+            if let Err(reason) = repair(settings, &damage, await_approval) {
                 log::warn!("{}: this node can't repair itself: {reason}", settings.name);
                 return Err(damage.into());
             }
@@ -114,7 +124,7 @@ pub fn mark(config: &ServerConfig) -> io::Result<()> {
     rebuilt::note_name(dir, &config.name)
 }
 
-fn repair(settings: &Settings, damage: &WalError) -> io::Result<()> {
+fn repair(settings: &Settings, damage: &WalError, await_approval: &mut Approval) -> io::Result<()> {
     let dir = &settings.data_dir;
     let keys = KeyFile::load(dir)?.unwrap_or_default();
     if !keys.ring.is_demanded || keys.addresses.is_empty() {

@@ -1,0 +1,3 @@
+//! Starts on real directories.
+
+mod outcomes;
