@@ -114,9 +114,13 @@ clean: ## remove all build results
 clean-data: ## delete the data of the nodes
 	rm -rf '$(DATA)'
 
-sim: ## simulate SEEDS clusters with faults, and SHARD_SEEDS with shards; SEED=7 VERBOSE=1 repeats one and prints its events
+sim: ## simulate SEEDS clusters with faults, SHARD_SEEDS with shards, and LIFE_SEEDS with an operator; SEED=7 VERBOSE=1 repeats one and prints its events
 	SEEDS=$(SEEDS) FIRST=$(or $(FIRST),$(FRESH_SEED)) \
 		$(SIM) seeds -- --nocapture
+ifeq ($(SEED),)
+	LIFE_SEEDS=$(or $(LIFE_SEEDS),$(SEEDS)0) LIFE_FIRST=$(or $(FIRST),$(FRESH_SEED)) \
+		$(CARGO) test --locked --lib tests::simulation
+endif
 
 mutants: ## break every rule on purpose, one at a time, and check that a test notices
 	mkdir -p '$(HOOKED)'

@@ -7,7 +7,7 @@
 //! | [`client`] | talks to a cluster: an async client that finds a node and retries safely |
 //! | [`request`] | the requests that a client can send, and their replies |
 //! | [`protocol::binary`] | encodes and decodes them, for a client of your own |
-//! | [`server::run`] | runs a node in your process |
+//! | [`server::run_with`] | runs a node in your process; the older [`server::run`] takes only a part of the settings |
 //!
 //! These items, and the types that they name, keep working in later releases; enums may gain
 //! variants. **Everything else is internal.** It is public for our tests, and may change.
@@ -46,6 +46,7 @@
 //! | `shards` | several clusters as one: routing by slot, tunnels, and the coordinator of moves | `group` `fsm` `raft` `commands` `request` `collection` `encoding` |
 //! | [`router`] | which reply a client gets, and when: queued and forwarded requests, timeouts | `shards` `group` `raft` `request` |
 //! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `commands` `request` `encoding`; `peer` also `raft` `group` |
+//! | [`lifecycle`] | how a node starts, and when it creates, joins or leaves a cluster | `protocol` `router` `group` `wal` `raft` `request` `address` |
 //! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at startup | `raft` `fsm` `wal` `group` `request` `encoding` |
 //! | [`address`] | completes addresses whose host or port is unspecified | – |
 //! | [`command_line`] | the rules by which both binaries read their arguments and environment variables | `address` |
@@ -120,6 +121,7 @@
 //! | How is a backup made and restored? | `group/snapshots/backups.rs`; `server/offline/restore.rs`, `storage/backup.rs` |
 //! | How does a slot move to another shard? | `shards/duties/coordinator.rs`, `fsm/sharding/maps.rs`, `fsm/sharding/moves.rs` |
 //! | How does an import survive a failover? | `types/hidden/import.rs`, `fsm/execution/import.rs` |
+//! | When does a node create a cluster? | `lifecycle/machine.rs` |
 //! | How do nodes with the same `--join` list bootstrap one cluster? | [`server::lifecycle::bootstrap`] |
 //! | How does a node join, move or leave? | `group/members/joining.rs`, `group/members/replacement.rs`, `group/members/removal.rs`, `raft/membership_change.rs`, `server/lifecycle/join.rs` |
 //! | How is a stale disk noticed, or a clone? | `group/integrity/rollback_check.rs`, `group/integrity/clone_check.rs` |
@@ -163,6 +165,8 @@ pub mod frontend;
 pub mod fsm;
 #[cfg(feature = "server")]
 pub mod group;
+#[cfg(feature = "server")]
+pub mod lifecycle;
 #[cfg(feature = "server")]
 mod lua;
 pub mod mutants;

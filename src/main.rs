@@ -8,7 +8,7 @@ use raftcache::server::config::{EXIT_WITH_STDIN, variables};
 use raftcache::server::offline::CommandLine;
 use raftcache::server::system::allocator::Allocator;
 use raftcache::server::system::{logging, os, panics};
-use raftcache::server::{Flags, ServerConfig, run};
+use raftcache::server::{Flags, Settings, run_with};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator::unstarted();
@@ -51,9 +51,9 @@ fn main() -> ExitCode {
     for warning in variables::warnings_of_node() {
         log::warn!("{warning}");
     }
-    let config = ServerConfig::try_from(flags);
-    let Err(reason) = config.and_then(|config| run(config).map_err(|error| error.to_string()))
-    else {
+
+    let run = |settings| run_with(settings).map_err(|error| error.to_string());
+    let Err(reason) = Settings::try_from(flags).and_then(run) else {
         logging::finish(String::new());
         return ExitCode::SUCCESS;
     };

@@ -57,6 +57,22 @@ pub mod lifecycle {
     pub use crate::server::lifecycle::bootstrap as founding;
 }
 
+pub mod start {
+    use crate::group::Group;
+    use crate::lifecycle::decision::Holdings;
+    use crate::server::lifecycle::bootstrap::holdings;
+
+    /// Whether this node is the only member of its cluster and no client has ever written there.
+    pub fn is_pristine(group: &Group) -> bool {
+        is_unused(group) == Some(true)
+    }
+
+    /// Returns what [`is_pristine`] does, or `None` if that depends on entries that aren't applied yet.
+    pub fn is_unused(group: &Group) -> Option<bool> {
+        holdings(group).map(|holdings| holdings == Holdings::UnusedCluster)
+    }
+}
+
 pub mod resp {
     use std::time::Duration;
 

@@ -374,4 +374,22 @@ mutants_of_replication_and! {
     HungLastSyncUnnoticed,
     /// One abandoned snapshot lets the next one fail writes.
     FirstLostSnapshotDoubles,
+    /// Only the surveys of a member call its list, and they become rare.
+    ListNotCalled,
+    /// A restored node doesn't call its list.
+    RestoredNodeCallsNone,
+    /// A node agrees to a bootstrap while it listens or is called.
+    VoterAgreesWhileCalled,
+    /// A copy calls the nodes of its original.
+    CopyCallsOriginal,
+    /// A listed address isn't called if a member has ever answered there.
+    DisconnectedMemberSpared,
+    /// A node creates the cluster that it has offered, although it was called since.
+    CallDuringOfferIgnored,
+    /// A node that moves sets aside a write that has arrived while it stopped.
+    LateWriteSetAside,
+    /// A node that has crashed during a bootstrap finishes it alone.
+    HalfBootstrapResumed,
+    /// The marker of a rebuild keeps a restored node from starting.
+    RebuildOutlivesRestore,
 }

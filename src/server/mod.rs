@@ -51,7 +51,7 @@ use tokio::task::LocalSet;
 
 #[doc(hidden)]
 pub use crate::old_paths::server::*;
-pub use config::{Flags, ServerConfig};
+pub use config::{Flags, ServerConfig, Settings};
 pub use error::StartError;
 
 use crate::format::{DEBUG_BUILD_WARNING, IS_DEBUG_BUILD};
@@ -59,11 +59,25 @@ use event_loop::EventLoop;
 use event_loop::tasks::Runtime;
 use front_ends::ports::ClientPorts;
 
+/// Does what [`run_with`] does, with the settings that a [`ServerConfig`] has or was made from.
+pub fn run(config: ServerConfig) -> Result<(), StartError> {
+    run_with(config::extras::reunite(config))
+}
+
 /// Runs a node until it is asked to stop. The process has to exit afterwards, because the state is
 /// never freed. The node binds its addresses before it touches the data directory, so a node that
 /// finds its port in use leaves no trace.
-pub fn run(config: ServerConfig) -> Result<(), StartError> {
-    let mut settings = config::extras::reunite(config);
+///
+/// ```no_run
+/// use clap::Parser;
+/// use raftcache::server::{Flags, Settings, run_with};
+///
+/// let mut settings = Settings::try_from(Flags::parse_from(["cached", "--history=24h"]))?;
+/// settings.data_dir = "/var/lib/example".into();
+/// run_with(settings)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     settings.read_mode = system::os::safe_read_mode(settings.read_mode);
     let descriptors = system::os::raise_descriptor_limit();
     let clients = ClientPorts::bind(&settings)?;
@@ -76,8 +90,8 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
         settings.name = lifecycle::bootstrap::name::choose(&settings, &clients.usual)
             .unwrap_or_else(|| settings.name.clone());
     }
-    lifecycle::change_cluster::follow_invitation(&mut settings)?;
-    let (started, asks_for_rebuild) = lifecycle::rebuild::open(&mut settings)?;
+
+    let started = lifecycle::rebuild::open(&settings)?;
     let bound =
         clients.usual.iter().chain(&clients.cashe).chain(&nodes).flat_map(TcpListener::local_addr);
     for warning in bound.filter_map(|it| system::listen::exposure(it, started.requires_login())) {
@@ -87,18 +101,17 @@ pub fn run(config: ServerConfig) -> Result<(), StartError> {
         log::warn!("this {DEBUG_BUILD_WARNING}");
     }
     system::os::warn_about_missing_statistics(&settings.data_dir);
+
     system::recent_blocks::renew();
     let runtime = Runtime::start()?;
     system::panics::spawn_planted(&runtime.handle);
     let local = LocalSet::new();
     let _context = (runtime.handle.enter(), local.enter());
-    let result = EventLoop::start(&settings, started, asks_for_rebuild, clients, nodes).and_then(
-        |event_loop| {
-            let result = event_loop.run(&local);
-            log::info!("{}: stopped", settings.name);
-            result
-        },
-    );
+    let result = EventLoop::start(&settings, started, clients, nodes).and_then(|event_loop| {
+        let result = event_loop.run(&local);
+        log::info!("{}: stopped", settings.name);
+        result
+    });
     // Freeing the keys one by one would take 100 ms per million. They are freed at once when the
     // process exits.
     std::mem::forget(local);

@@ -153,8 +153,8 @@ const COMPARISONS: &[Comparison] = &[
         reason: "`cachecli can-stop` counts a member as healthy unless a warning begins like this",
         texts: &[
             (StartsWith("not serving"), "src/group/status.rs"),
-            (StartsWith("not serving"), "src/server/lifecycle/bootstrap/calls.rs"),
-            (StartsWith("not serving"), "src/server/lifecycle/bootstrap/shard_calls.rs"),
+            (StartsWith("not serving"), "src/lifecycle/calls.rs"),
+            (StartsWith("not serving"), "src/lifecycle/shard_calls.rs"),
             (StartsWith("the disk is full"), "src/group/status.rs"),
             (StartsWith("this node doesn't vote"), "src/group/integrity/rollback_check.rs"),
         ],
@@ -162,8 +162,8 @@ const COMPARISONS: &[Comparison] = &[
     Comparison {
         reason: "since version 0.5, `cachecli status` exits as unhealthy if a warning contains it",
         texts: &[
-            (Contains(IS_CALLED), "src/server/lifecycle/bootstrap/calls.rs"),
-            (Contains(IS_CALLED), "src/server/lifecycle/bootstrap/shard_calls.rs"),
+            (Contains(IS_CALLED), "src/lifecycle/calls.rs"),
+            (Contains(IS_CALLED), "src/lifecycle/shard_calls.rs"),
         ],
     },
     Comparison {

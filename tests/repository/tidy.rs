@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::docs::root;
 
 /// Layers that must be functions of their inputs.
-const PURE: [&str; 19] = [
+const PURE: [&str; 20] = [
     "src/encoding.rs",
     "src/units.rs",
     "src/format.rs",
@@ -28,6 +28,7 @@ const PURE: [&str; 19] = [
     "src/shards",
     "src/router",
     "src/protocol",
+    "src/lifecycle",
     "src/storage",
     "tests/support/faulty_disk.rs",
 ];
@@ -52,7 +53,7 @@ const FORBIDDEN: [(&str, &str); 12] = [
 ];
 
 /// For each layer, the modules that it may import.
-const LAYERS: [(&str, &str); 20] = [
+const LAYERS: [(&str, &str); 21] = [
     ("os", ""),
     ("mutants.rs", ""),
     ("encoding.rs", ""),
@@ -71,6 +72,7 @@ const LAYERS: [(&str, &str); 20] = [
     ("shards", "encoding format collection types request acl commands raft fsm group"),
     ("router", "format types request acl raft group shards"),
     ("protocol", "encoding format units collection types request acl commands old_paths"),
+    ("lifecycle", "address request raft wal group router protocol"),
     ("storage", "encoding format types request raft fsm wal group"),
     ("frontend", "address format types request acl commands group protocol tls os"),
 ];

@@ -1,7 +1,7 @@
 //! The settings that a node runs with.
 //!
 //! Programs build [`ServerConfig`] field by field, so a new field there would break them. A new
-//! setting becomes a field of [`Extras`] instead. Inside the node, both travel as [`Settings`].
+//! setting becomes a field of [`Extras`] instead. Both travel as [`Settings`].
 
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -10,7 +10,9 @@ use std::path::PathBuf;
 use super::{Flags, ServerConfig, mistakes};
 use crate::storage::history::retention::Limits;
 
-/// All settings of a node. It dereferences to its [`ServerConfig`], which has most of them.
+/// All settings of a node, for [`run_with`](crate::server::run_with). They are made from [`Flags`], and
+/// later releases may add to them. This dereferences to a [`ServerConfig`], whose fields a program can
+/// change.
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub(super) config: ServerConfig,

@@ -1,20 +1,25 @@
-//! The event loop's part when this node bootstraps a cluster, is removed from one, or starts over.
+//! The event loop's part in the node's [lifecycle](crate::lifecycle).
 
 use std::io;
 
 use super::EventLoop;
-use crate::group::Input;
-use crate::raft::Membership;
-use crate::request::Request;
-use crate::server::disk::set_aside::{self, LEAVING};
-use crate::server::disk::small_file;
+use crate::group::{Input, Ticket};
+use crate::request::{Reply, Request};
 use crate::server::error::StartError;
-use crate::server::lifecycle::bootstrap::decision::Holdings;
-use crate::server::lifecycle::bootstrap::holdings;
-use crate::server::lifecycle::rebuild;
+use crate::server::lifecycle::directory;
 use crate::server::system::{logging, os};
 
 impl EventLoop {
+    /// Keeps requests from a cluster that may exist only because disks were lost.
+    pub(super) fn restrict_requests(&self) {
+        let facts = self.lifecycle.facts();
+        let restrictions = self.lifecycle.machine().restrict(facts);
+        self.router.borrow_mut().set_hold(restrictions.hold);
+        if restrictions.awaits_link != facts.awaits_link {
+            self.inbox.submit(Input::AwaitLink(restrictions.awaits_link));
+        }
+    }
+
     /// Takes the requests to bootstrap a cluster, which only a node without one serves.
     pub(super) fn take_bootstrap_requests(&mut self) {
         let users = self.peers.access.users();
@@ -25,50 +30,36 @@ impl EventLoop {
                 && claim.check(&users, request).is_ok()
                 && let Request::Found { without } = request
             {
-                self.founder.force(*ticket, std::mem::take(without));
+                self.driver.force(*ticket, std::mem::take(without));
                 return false;
             }
             true
         });
     }
 
-    /// Stops a removed node, or lets it start over if it has asked for a rebuild.
-    pub(super) fn stop_if_removed(&mut self, removed: bool) {
-        if removed && self.asks_for_rebuild {
-            self.bootstrap.starts_over.set(true);
-        } else if removed && !std::mem::replace(&mut self.removed, true) {
-            log::warn!(
-                "{}: this node was removed from its cluster and stops; its data directory can be \
-                 deleted; {}",
-                self.settings.name,
-                Membership::WAY_BACK
-            );
-            if self.stop_by.is_none() {
-                self.stop();
+    /// Adds the replies and the warnings of the lifecycle to the replies of a turn.
+    pub(super) fn complete_replies(&self, replies: &mut Vec<(Ticket, Reply)>) {
+        self.driver.take_replies(replies);
+        for (_, reply) in replies {
+            if let Reply::Status(status) = reply {
+                let router = self.router.borrow();
+                let members = router.group().raft().membership();
+                let facts = self.lifecycle.facts();
+                status.warnings.extend(self.lifecycle.machine().warnings(facts, members));
             }
         }
     }
 
-    /// Sets the data directory of a stopped node aside, and replaces the process with a new one
-    /// with the same arguments. That leaves no state of the old cluster.
-    pub(super) fn start_over(&self) -> StartError {
-        let dir = &self.settings.data_dir;
-        let operator_files = &self.settings.extras.files;
-        let moved = match holdings(self.router.borrow().group()) {
-            _ if self.asks_for_rebuild => set_aside::put_aside(dir, operator_files)
-                .and_then(|()| rebuild::mark(&self.settings)),
-            // A write or an entry has arrived while the node was stopping.
-            Holdings::Data => Ok(()),
-            _ => match &*self.invitations.accepted.borrow() {
-                Some(address) => small_file::write(dir, LEAVING, address.as_bytes(), None),
-                None => set_aside::put_aside(dir, operator_files),
-            },
-        };
-        if let Err(error) = moved {
-            return StartError::DataDir(dir.clone(), error);
-        }
+    /// If a stopped node has to start over, this replaces the process with a new one with the same
+    /// arguments. That leaves no state of the old cluster.
+    pub(super) fn restart_if_due(&self) -> Result<(), StartError> {
+        let restart = self.lifecycle.machine().restart(self.lifecycle.facts());
+        let Some(restart) = restart else { return Ok(()) };
+        directory::prepare_restart(&self.settings, &restart)
+            .map_err(|error| StartError::DataDir(self.settings.data_dir.clone(), error))?;
+
         logging::finish(String::new());
         let error = os::start_over();
-        io::Error::other(format!("cannot start over ({error}): start this node again")).into()
+        Err(io::Error::other(format!("cannot start over ({error}): start this node again")).into())
     }
 }

@@ -42,43 +42,32 @@
 mod backup_notes;
 mod cluster_changes;
 mod free_memory;
+mod start;
 pub(super) mod tasks;
 pub mod turn_timer;
 
 use std::cell::RefCell;
 use std::io;
-use std::net::TcpListener as StdListener;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::Instant;
 
-use super::config::PeerLimits;
 use super::config::Settings;
 use super::disk::acknowledged_file::EvidenceFile;
-use super::disk::clock_file;
 use super::disk::journal::Journal;
 use super::error::StartError;
 use super::front_ends::FrontEnds;
-use super::front_ends::ports::ClientPorts;
-use super::lifecycle::bootstrap::{self, Founder};
-use super::lifecycle::join::{Joiner, MembershipStatus};
-use super::lifecycle::peer_hooks::PeerHooks;
-use super::lifecycle::start::Started;
-use super::lifecycle::{change_cluster, invitation, rebuild, start};
-use super::offline::password_reset;
-use super::peers::auth::access::Access;
-use super::peers::auth::key_rotation;
-use super::peers::sockets::Sockets;
-use super::peers::{Peers, checks, client_lists, incoming, tunnels};
+use super::lifecycle::driver::Driver;
+use super::lifecycle::handle::Handle;
+use super::peers::{Peers, tunnels};
 use super::queues::bell::Bell;
 use super::queues::disk_reports::Reports;
 use super::queues::inbox::Inbox;
 use super::queues::own_requests::OwnRequests;
-use super::system::{os, unused_memory};
+use super::system::os;
 use crate::frontend::{Output, Shared};
 use crate::group::{Effects, Input};
 use crate::raft::Index;
@@ -102,9 +91,8 @@ const CATCH_UP_AFTER: Duration = Duration::from_millis(10);
 
 pub(super) struct EventLoop {
     settings: Settings,
-    founder: Rc<Founder>,
-    bootstrap: Rc<bootstrap::Shared>,
-    invitations: Rc<invitation::Shared>,
+    lifecycle: Rc<Handle>,
+    driver: Rc<Driver>,
     router: Rc<RefCell<Router>>,
     inbox: Rc<Inbox>,
     peers: Rc<Peers>,
@@ -122,9 +110,6 @@ pub(super) struct EventLoop {
     /// The hash of the users that the front ends have.
     users_hash: u64,
     own_requests: Rc<OwnRequests>,
-    /// Whether the node runs only until a leader agrees to its rebuild.
-    asks_for_rebuild: bool,
-    removed: bool,
     /// The journal keeps the entries after this index, as it was last told.
     pinned: Option<Index>,
     turn_timer: TurnTimer,
@@ -138,149 +123,19 @@ pub(super) struct EventLoop {
 }
 
 impl EventLoop {
-    /// Starts the disk threads and all tasks.
-    pub(super) fn start(
-        settings: &Settings,
-        started: Started,
-        asks_for_rebuild: bool,
-        clients: ClientPorts,
-        nodes: Vec<StdListener>,
-    ) -> Result<Self, StartError> {
-        let frontends = clients.open(settings)?;
-        let shared = Arc::clone(frontends[0].shared());
-        let (mut front_ends, bell) = FrontEnds::start(frontends)?;
-        let reports = Reports::new(bell.clone());
-        let sync_duration = shared.durations.sync.clone();
-        let journal = Rc::new(Journal::new(started.unjoined, reports.clone(), sync_duration));
-        if let Some(wal) = started.journal {
-            journal.start(wal)?;
-        }
-        let router = Rc::new(RefCell::new(Router::new(started.group)));
-        let (inbox, shared_router) = (Rc::new(Inbox::default()), Rc::clone(&router));
-        spawn_local(clock_file::run(started.disk.clone(), Rc::clone(&router), Rc::clone(&inbox)));
-        spawn_local(free_memory::report(Rc::clone(&inbox)));
-        let acknowledged_file = EvidenceFile::new(&settings.data_dir, started.disk.clone());
-        spawn_local(Arc::clone(&acknowledged_file).run(Rc::clone(&router)));
-        let remembered = started.keys.addresses.clone();
-        let access = Rc::new(Access::new(settings, started.disk, started.keys, Rc::clone(&inbox)));
-        let mut peers = Peers::new(
-            started.own,
-            settings.peer_advertise.clone(),
-            PeerLimits::default(),
-            Rc::clone(&inbox),
-            Rc::clone(&journal),
-            Rc::clone(&access),
-            move |node| {
-                Some(shared_router.borrow().group().raft().membership().get(node)?.name.clone())
-            },
-        );
-        peers.sockets = Sockets::new(front_ends.sockets().registry()?);
-        let for_verdicts = Rc::clone(&router);
-        peers.run_verdict =
-            Box::new(move |node, run| for_verdicts.borrow().group().run_verdict(node, run));
-        let for_invitations = Rc::clone(&router);
-        let is_unused = move || start::is_unused(for_invitations.borrow().group());
-        let bootstrap = Rc::new(bootstrap::Shared::default());
-        let invitations = Rc::new(invitation::Shared::new(
-            Rc::clone(&bootstrap),
-            settings.founds_alone(),
-            is_unused,
-        ));
-        peers.lifecycle = Box::new(PeerHooks::new(Rc::clone(&invitations)));
-        let peers = Rc::new(peers);
-        spawn_local(change_cluster::forget_invitation(
-            settings.data_dir.clone(),
-            Rc::clone(&peers),
-        ));
-        for listener in nodes {
-            spawn_local(incoming::accept(TcpListener::from_std(listener)?, Rc::clone(&peers)));
-        }
-        let (clients, nodes) = (settings.listen.join(", "), settings.peer_listen.join(", "));
-        log::info!("{}: serving on {clients}, other nodes on {nodes}", settings.name);
-        let [peer, client] = [&settings.peer_advertise, &settings.advertise].map(Clone::clone);
-        let shared_router = Rc::clone(&router);
-        if asks_for_rebuild {
-            let (named, known) = (settings.join.clone(), remembered.clone());
-            spawn_local(rebuild::ask_while_running(
-                named,
-                known,
-                Rc::clone(&bootstrap),
-                Rc::clone(&peers),
-            ));
-        }
-        let joiner = Joiner {
-            join_addresses: settings.join.clone(),
-            is_named: settings.is_named,
-            own: peers.own(),
-            remembered,
-            access: Rc::clone(&access),
-            peer_address: settings.peer_advertise.clone(),
-            status: Box::new(move || {
-                MembershipStatus::of(shared_router.borrow().group().raft(), &peer, &client)
-            }),
-            logged: RefCell::default(),
-        };
-        let own_requests = Rc::clone(&access.requests);
-        spawn_local(password_reset::propose_note(
-            settings.data_dir.clone(),
-            Rc::clone(&own_requests),
-        ));
-        let founder = Founder::start(
-            settings,
-            joiner,
-            bootstrap.clone(),
-            peers.clone(),
-            journal.clone(),
-            router.clone(),
-        );
-        spawn_local(key_rotation::run(Rc::clone(&router), Rc::clone(&peers)));
-        let (tls, file) = (settings.tls.clone(), settings.data_dir.join(clock_file::NAME));
-        spawn_local(checks::run(Rc::clone(&router), Rc::clone(&peers), tls, file));
-        spawn_local(client_lists::run(Rc::clone(&router), Rc::clone(&peers), Arc::clone(&shared)));
-        shared.set_warnings("flags", settings.extras.mistakes.clone());
-        if let Some(history) = started.history {
-            spawn_local(history.report(Rc::clone(&router), Arc::clone(&shared)));
-        }
-        spawn_local(backup_notes::run(Rc::clone(&router), Rc::clone(&own_requests)));
-        spawn_local(unused_memory::return_it(Rc::clone(&router), Arc::clone(&shared)));
-        Ok(Self {
-            settings: settings.clone(),
-            founder,
-            bootstrap,
-            invitations,
-            router,
-            inbox,
-            peers,
-            journal,
-            acknowledged_file,
-            reports,
-            front_ends,
-            bell,
-            shared,
-            inputs: Vec::new(),
-            outputs: Vec::new(),
-            users_hash: 0,
-            own_requests,
-            asks_for_rebuild,
-            removed: false,
-            pinned: None,
-            turn_timer: TurnTimer::start(),
-            stop_by: None,
-            is_close_due: false,
-            leads: false,
-        })
-    }
-
     /// Takes turns until the node has stopped. `tasks` has the tasks that [`Self::start`] has spawned.
     pub(super) fn run(mut self, tasks: &LocalSet) -> Result<(), StartError> {
         let tasks = Tasks::new(tasks, self.bell.clone());
         let inbox = Rc::clone(&self.inbox);
         let signal = Rc::new(RefCell::new(None));
         let received = Rc::clone(&signal);
+        let lifecycle = Rc::clone(&self.lifecycle);
         spawn_local(async move {
             received.replace(Some(os::stop_signal().await));
+            lifecycle.machine().on_signal();
             inbox.request_turn();
         });
+
         self.turn_timer.begin();
         loop {
             let effects = self.turn()?;
@@ -294,22 +149,16 @@ impl EventLoop {
                 os::sort_freed_memory();
             }
             self.wait_for_turn(Instant::now() + wait.min(STOP_TIMEOUT), &tasks)?;
-            if self.stop_by.is_none()
-                && let Some(result) = signal.borrow_mut().as_mut()
-            {
-                // The result stays, as the sign that the operator wants the process to exit.
-                std::mem::replace(result, Ok(()))?;
+            if let Some(result) = signal.take() {
+                result?;
                 log::info!("{}: stopping", self.settings.name);
-                self.stop();
             }
         }
+
         self.close_links(&tasks)?;
         self.journal.close();
         self.acknowledged_file.save(self.router.borrow().group().evidence().clone());
-        if self.bootstrap.starts_over.get() && signal.borrow().is_none() {
-            return Err(self.start_over());
-        }
-        Ok(())
+        self.restart_if_due()
     }
 
     /// Serves the sockets and the tasks until an input needs a turn, or until `turn_at`.
@@ -362,12 +211,16 @@ impl EventLoop {
         self.shared.note_turn(elapsed, on_cpu);
     }
 
-    /// Accepts no more clients, and ends the event loop once all requests are answered.
-    fn stop(&mut self) {
+    /// Once the node has to stop, this accepts no more clients, and ends the event loop when all
+    /// requests are answered.
+    fn stop_if_due(&mut self) {
+        if self.stop_by.is_some() || !self.lifecycle.machine().is_ending() {
+            return;
+        }
+
         // Connections of other nodes stay open, because one of them has to take over leadership.
         self.is_close_due = true;
         self.inbox.submit(Input::Stop);
-        self.bootstrap.is_stopping.set(true);
         self.stop_by = Some(Instant::now() + STOP_TIMEOUT);
     }
 
@@ -375,14 +228,13 @@ impl EventLoop {
     fn turn(&mut self) -> Result<Effects, StartError> {
         let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
         // This comes first, because the front ends serve some reads as soon as they take them.
-        let hold = self.bootstrap.calls.update_hold(self.router.borrow().group(), &self.inbox);
-        self.router.borrow_mut().set_hold(hold);
+        self.restrict_requests();
+        self.stop_if_due();
         self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
-        if self.founder.is_waiting() {
+        if self.driver.is_waiting() {
             self.take_bootstrap_requests();
-        } else if self.bootstrap.starts_over.get() && self.stop_by.is_none() {
-            self.stop();
         }
+
         let mut router = self.router.borrow_mut();
         let (begun, applied) = (Instant::now(), router.group().fsm().applied());
         let mut effects = {
@@ -433,7 +285,12 @@ impl EventLoop {
         for (node, list) in effects.client_lists.drain(..) {
             self.shared.named.set_list_of(node.0, list, Instant::now().into_std());
         }
-        self.stop_if_removed(effects.removed);
+        if effects.removed {
+            self.lifecycle.machine().on_removed();
+            self.stop_if_due();
+        }
+        self.complete_replies(&mut effects.replies);
+
         let mut router = self.router.borrow_mut();
         if self.is_close_due && !router.keeps_connections(os::now().time) {
             self.is_close_due = false;
@@ -448,7 +305,6 @@ impl EventLoop {
         if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {
             self.outputs.push(Output::Users(Arc::clone(users)));
         }
-        self.bootstrap.end_turn(router.group(), &mut effects.replies);
         self.own_requests.take_replies(&mut effects.replies);
         self.outputs.extend(effects.closed.drain(..).map(Output::Kill));
         self.outputs.extend(effects.pushes.drain(..).map(Output::Push));

@@ -10,10 +10,10 @@ use std::path::Path;
 
 use ring::digest::{SHA256, digest};
 
-use super::bootstrap::decision::Restored;
 use super::start::{first_member, group_config, new_identity};
 use crate::encoding::Wire;
 use crate::group::{KeyChange, KeyRing};
+use crate::lifecycle::decision::Restored;
 use crate::raft::{ClusterId, Membership, NodeId};
 use crate::request::security::LoginMode;
 use crate::server::config::{ServerConfig, Settings};
@@ -22,7 +22,7 @@ use crate::server::disk::key_file::KeyFile;
 use crate::server::disk::set_aside::{self, HELD, may_remain, own_names, unexpected_file};
 use crate::server::error::StartError;
 use crate::server::system::os;
-use crate::storage::backup::{self, Founder, SEED, UNFINISHED_SEED};
+use crate::storage::backup::{self, Founder, SEED};
 use crate::storage::{self, Opened};
 use crate::wal::{self, Disk, Identity, SnapshotReader, StdDisk, WalError};
 
@@ -67,30 +67,6 @@ fn explain(error: WalError) -> io::Error {
     io::Error::other(backup::explain(&error))
 }
 
-/// Returns whether the data directory has a seed. One that can't be used is an error.
-pub(crate) fn has_seed(settings: &Settings) -> Result<bool, StartError> {
-    check_seed(settings, || Seed::read_checked(settings))
-}
-
-/// Returns whether the data directory has a seed, and checks it with `read` if so.
-fn check_seed(
-    config: &ServerConfig,
-    read: impl FnOnce() -> io::Result<Seed>,
-) -> Result<bool, StartError> {
-    let dir = &config.data_dir;
-    let refusal = |name, reason: &str| StartError::Seed(dir.join(name), reason.to_owned());
-    if dir.join(UNFINISHED_SEED).exists() {
-        let reason = "`cached restore` or `cached recover` hasn't finished: run it again, or delete this file";
-        Err(refusal(UNFINISHED_SEED, reason))
-    } else if !dir.join(SEED).exists() {
-        Ok(false)
-    } else if config.rebuild {
-        Err(refusal(SEED, "start without --rebuild, or delete this file to rebuild the node"))
-    } else {
-        read().map(|_| true).map_err(|error| refusal(SEED, &error.to_string()))
-    }
-}
-
 /// Waits while a member of the seed's old cluster answers. Only other programs call this; a node
 /// leaves the wait to [`bootstrap`](super::bootstrap).
 #[doc(hidden)]
@@ -100,7 +76,7 @@ pub fn await_old_members(config: &ServerConfig) -> Result<(), StartError> {
         Ok(!super::old_members::find(seed.cluster(), &seed.meta().membership)?.is_empty())
     };
     let failure = |error: Box<_>| StartError::Seed(config.data_dir.join(SEED), format!("{error}"));
-    while check_seed(config, || Seed::read(&config.data_dir))? && answers().map_err(failure)? {
+    while config.data_dir.join(SEED).exists() && answers().map_err(failure)? {
         std::thread::sleep(std::time::Duration::from_millis(500));
     }
     Ok(())

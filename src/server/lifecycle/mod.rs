@@ -1,23 +1,27 @@
 //! Gets this node into a cluster: by bootstrapping one, by joining, by a rebuild, or from a backup.
 //!
-//! This folder talks to other nodes outside of consensus, because the node may have no log yet. It
-//! may set the data directory aside, but only a leader's group changes the members.
+//! The pure [`lifecycle`](crate::lifecycle) decides, and this folder does its I/O. It talks to other
+//! nodes outside of consensus, because the node may have no log yet. It may set the data directory
+//! aside, but only a leader's group changes the members.
 //!
 //! | part | what it does |
 //! |---|---|
-//! | [`start`] | opens the data directory and builds the group |
-//! | [`bootstrap`] | bootstraps one cluster with the nodes of `--join` |
+//! | `directory`, [`start`] | read the data directory, carry out the plan of a start, and build the group |
+//! | `handle`, `driver` | share the state machine, and perform its actions |
+//! | `peer_hooks` | passes the requests of other nodes to it, and to the parts below |
+//! | [`bootstrap`] | surveys and calls the `--join` list, and offers it a new cluster |
 //! | [`join`] | asks a cluster to add this node |
-//! | [`invitation`], `change_cluster` | move a node from its own unused cluster into another one |
+//! | [`invitation`] | moves a node from its own unused cluster into another one |
 //! | [`rebuild`], [`rebuild_approval`] | replace this node's data with a copy, once a leader agrees |
-//! | [`from_backup`], [`old_members`] | bootstrap a cluster from restored data, once the old one is gone |
-//! | `peer_hooks` | passes the requests of other nodes to these parts |
+//! | [`from_backup`], [`old_members`] | create a cluster from restored data, and look for the old one |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/deploy.md"))]
 
 pub mod bootstrap;
-pub(super) mod change_cluster;
+pub(super) mod directory;
+pub(super) mod driver;
 pub mod from_backup;
+pub(super) mod handle;
 pub mod invitation;
 pub mod join;
 pub mod old_members;

@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 
-use super::bootstrap::decision::Answer;
 use crate::client::Client;
 use crate::format::Program;
 use crate::group::Peer;
+use crate::lifecycle::decision::Answer;
 use crate::protocol::peer::{Hello, Intent, LinkClass, Stage, Standing, Step};
 use crate::raft::{ClusterId, EntryId, Member, Membership, NodeId};
 use crate::request::Status;

@@ -4,46 +4,57 @@ use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use super::bootstrap::{self, questions};
+use super::bootstrap::questions;
+use super::handle::Handle;
 use super::{invitation, rebuild_approval};
+use crate::address;
 use crate::group::Peer;
+use crate::lifecycle::calls::{Call, CallKind};
 use crate::protocol::peer::{Hello, Intent};
+use crate::raft::ClusterId;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::handshake::{Conversation, out_of_turn};
 use crate::server::peers::hooks::{Caller, Lifecycle, LocalFuture};
 
 /// The [`Lifecycle`] of a running node.
-pub(crate) struct PeerHooks {
-    bootstrap: Rc<bootstrap::Shared>,
-    invitations: Rc<invitation::Shared>,
-}
+pub(crate) struct PeerHooks(pub Rc<Handle>);
 
-impl PeerHooks {
-    /// Uses this state of the invitations, and the state of bootstrapping that it refers to.
-    pub fn new(invitations: Rc<invitation::Shared>) -> Self {
-        Self { bootstrap: Rc::clone(&invitations.bootstrap), invitations }
-    }
+/// Returns what a hello shows about the data of its sender, if anything.
+fn call_of(hello: &Hello, intent: Intent, source: IpAddr) -> Option<Call> {
+    let sender = &hello.sender;
+    let kind = match (intent, hello.to) {
+        (Intent::Tunnel, _) => CallKind::Tunnel,
+        (Intent::Inspect, Some(_)) if !sender.member => CallKind::Restored,
+        (_, Some(_)) => CallKind::Expecting,
+        (_, None) if !sender.member => return None,
+        (Intent::Link, None) => CallKind::Probe,
+        (_, None) => CallKind::Question,
+    };
+    let address = address::with_host(&sender.client_address, source);
+    Some(Call { kind, cluster: sender.cluster?, name: sender.name.clone(), address })
 }
 
 impl Lifecycle for PeerHooks {
     fn is_restored(&self) -> bool {
-        self.bootstrap.is_restored()
+        self.0.machine().is_restored()
     }
 
     fn is_stopping(&self) -> bool {
-        self.bootstrap.is_stopping.get()
+        self.0.machine().is_ending()
     }
 
-    fn on_cluster_joined(&self) {
-        self.bootstrap.end_waiting();
+    fn on_cluster_joined(&self, cluster: ClusterId) {
+        self.0.machine().on_joined(self.0.facts(), cluster);
     }
 
-    fn on_hello(&self, hello: &Hello, intent: Intent, source: IpAddr, peers: &Peers) {
-        self.bootstrap.calls.note(hello, intent, source, peers.access.cluster());
+    fn on_hello(&self, hello: &Hello, intent: Intent, source: IpAddr) {
+        if let Some(call) = call_of(hello, intent, source) {
+            self.0.machine().on_call(self.0.facts(), call);
+        }
     }
 
     fn on_link_answered(&self, hello: &Hello, source: IpAddr, peers: &Peers) {
-        invitation::note_claim(hello, source, &self.invitations, peers);
+        invitation::note_claim(hello, source, &self.0, peers);
     }
 
     fn answer<'a>(
@@ -52,14 +63,14 @@ impl Lifecycle for PeerHooks {
         Caller { hello, source, intent, is_proved }: Caller<'a>,
         peers: &'a Peers,
     ) -> LocalFuture<'a, io::Result<()>> {
-        let Self { bootstrap, invitations } = self;
+        let Self(lifecycle) = self;
         Box::pin(async move {
             match intent {
-                Intent::Ask => questions::answer(talk, hello, is_proved, bootstrap, peers).await,
-                Intent::Found => questions::consider(talk, hello, bootstrap, peers).await,
+                Intent::Ask => questions::answer(talk, hello, is_proved, lifecycle, peers).await,
+                Intent::Found => questions::consider(talk, hello, lifecycle, peers).await,
                 // A node with the same key is in the same cluster, so there is nothing to move.
                 Intent::Invite if is_proved => Ok(()),
-                Intent::Invite => invitation::answer(talk, hello, source, invitations, peers).await,
+                Intent::Invite => invitation::answer(talk, hello, source, lifecycle, peers).await,
                 Intent::Rebuild => rebuild_approval::answer(talk, hello, is_proved, peers).await,
                 _ => Err(out_of_turn()),
             }
@@ -72,6 +83,6 @@ impl Lifecycle for PeerHooks {
         name: &'a str,
         peers: &'a Peers,
     ) -> LocalFuture<'a, Result<Peer, String>> {
-        Box::pin(invitation::probe(address, name, &self.invitations, peers))
+        Box::pin(invitation::probe(address, name, &self.0, peers))
     }
 }

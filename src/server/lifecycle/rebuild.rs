@@ -1,12 +1,6 @@
-//! Decides when a node sets its data aside to copy that of the others: for `--rebuild`, or as a
+//! Sets the data of a node aside, so that it copies that of the others: for `--rebuild`, or as a
 //! *repair* after it has found damage. Both need the [approval](rebuild_approval) of a leader.
-//!
-//! The file `rebuilt` marks a directory that began in this way. Until the node has joined, it keeps
-//! the node from bootstrapping a cluster, and holds its name. Afterwards it makes the node ignore
-//! `--rebuild`, which may have been left in a service file, until a start without that flag deletes
-//! the mark.
 
-use std::fs::File;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,17 +8,20 @@ use std::time::Duration;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
+#[doc(hidden)]
+pub use super::directory::mark_rebuilt as mark;
+use super::handle::Handle;
 use super::start::{self, Started};
-use super::{bootstrap, rebuild_approval};
+use super::{directory, rebuild_approval};
 use crate::format::Program;
 use crate::group::Peer;
+use crate::lifecycle::machine::Restart;
+use crate::lifecycle::plan::{Course, Defect, plan_rebuild, plan_start};
 use crate::raft::NodeId;
 use crate::request::RebuildReason;
-use crate::server::config::{ServerConfig, Settings};
-use crate::server::disk::acknowledged_file;
+use crate::server::config::Settings;
 use crate::server::disk::key_file::KeyFile;
-use crate::server::disk::rebuilt;
-use crate::server::disk::set_aside::{self, REBUILT};
+use crate::server::disk::set_aside;
 use crate::server::error::StartError;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::access::Access;
@@ -41,90 +38,73 @@ const REPAIR_PATIENCE: Duration = Duration::from_secs(10);
 /// A node doesn't repair itself while it keeps this many old copies of its data.
 const MAX_OLD_COPIES: usize = 2;
 
-/// Opens the data directory, after setting it aside if that is due and can't wait. Also returns
-/// whether the node has to ask for a rebuild while it runs.
-pub fn open(settings: &mut Settings) -> Result<(Started, bool), StartError> {
-    open_with(settings, &mut await_approval)
+/// Opens the data directory. If its contents are unusable, this sets them aside where that is allowed.
+pub fn open(settings: &Settings) -> Result<Started, StartError> {
+    open_with(settings, |course, disk, reason| await_approval(settings, course, disk, reason))
 }
 
-/// Returns once a leader has agreed that the data is set aside.
-pub(super) type Approval<'a> = dyn FnMut(&Settings, &StdDisk, RebuildReason) -> io::Result<()> + 'a;
-
+/// Does what [`open`] does. `await_approval` returns once a leader has agreed.
 pub(super) fn open_with(
-    settings: &mut Settings,
-    await_approval: &mut Approval,
-) -> Result<(Started, bool), StartError> {
-    let dir = settings.data_dir.clone();
-    let unusable = |error| StartError::DataDir(dir.clone(), error);
-    // A disk that was rolled back may have the mark, but still needs a rebuild.
-    let is_marked = dir.join(REBUILT).exists() && !acknowledged_file::load(&dir).1.is_lost;
-    let identity = start::stored_identity(&dir);
-    // Without an identity, the node can't start to have its mark deleted.
-    let is_asked = settings.rebuild && !(is_marked && identity.is_some());
-    match is_marked && identity.is_some_and(|it| it.cluster.is_some()) {
-        true if settings.rebuild => log::warn!(
-            "{}: --rebuild is ignored, because this node has been rebuilt; take the flag or \
-             CACHED_REBUILD out, so that it works again after the next start",
-            settings.name
-        ),
-        true => rebuilt::delete_notes(&dir).map_err(unusable)?,
-        false => settings.rebuild |= is_marked,
-    }
-    let started = match start::open(settings) {
-        Ok(started) if is_asked && started.journal.is_some() => return Ok((started, true)),
-        Err(error) if is_asked && needs_rebuild(&error) => {
-            let cause = match &error {
-                StartError::Journal(error) => error.without_rebuild_advice(),
-                other => other.to_string(),
-            };
-            log::warn!("{}: {cause}", settings.name);
-            let disk = StdDisk::open(&dir).map_err(unusable)?;
-            await_approval(settings, &disk, RebuildReason::Unusable).map_err(unusable)?;
-            set_aside::put_aside(&dir, &settings.extras.files)
-                .and_then(|()| mark(settings))
-                .map_err(unusable)?;
-            drop(disk);
-            start::open(settings)?
-        }
-        Err(StartError::Journal(damage @ WalError::Damaged { .. })) if settings.repair => {
-            if let Err(reason) = repair(settings, &damage, await_approval) {
-                log::warn!("{}: this node can't repair itself: {reason}", settings.name);
-                return Err(damage.into());
-            }
-            settings.rebuild = true;
-            start::open(settings)?
-        }
-        other => other?,
+    settings: &Settings,
+    await_approval: impl FnOnce(&Course, &StdDisk, RebuildReason) -> io::Result<()>,
+) -> Result<Started, StartError> {
+    let unusable = start::unusable(settings);
+    let flags = start::start_flags(settings);
+    let found = directory::inspect(settings).map_err(unusable)?;
+    let plan = plan_start(&flags, &found);
+    let error = match start::carry_out(settings, &found, plan.clone()) {
+        Ok(started) => return Ok(started),
+        Err(error) => error,
     };
-    if is_asked && !dir.join(REBUILT).exists() {
-        mark(settings).map_err(unusable)?;
+
+    let reason = defect_of(&error).and_then(|defect| plan_rebuild(&flags, &plan.course, defect));
+    let Some(reason) = reason else { return Err(error) };
+    let cause = match &error {
+        StartError::Journal(error) => error.without_rebuild_advice(),
+        other => other.to_string(),
+    };
+    let await_approval = |disk: &StdDisk| await_approval(&plan.course, disk, reason);
+    if reason != RebuildReason::Damaged {
+        replace(settings, &cause, await_approval).map_err(unusable)?;
+    } else if let Err(obstacle) = repair(settings, &cause, await_approval) {
+        log::warn!("{}: this node can't repair itself: {obstacle}", settings.name);
+        return Err(error);
     }
-    Ok((started, false))
+    start::open(settings)
 }
 
-/// Whether an error is about what the directory holds. A later format isn't, because the cluster
+/// Says whether an error is about what the directory holds. A later format isn't, because the cluster
 /// would not admit this version either.
-fn needs_rebuild(error: &StartError) -> bool {
+fn defect_of(error: &StartError) -> Option<Defect> {
     match error {
-        StartError::Journal(error) => {
-            !matches!(error, WalError::TooNew { .. } | WalError::Full { .. })
+        StartError::Journal(WalError::Damaged { .. }) => Some(Defect::Damage),
+        StartError::Journal(WalError::TooNew { .. } | WalError::Full { .. }) => None,
+        StartError::Journal(_) | StartError::Occupied(..) | StartError::OtherName { .. } => {
+            Some(Defect::Other)
         }
-        StartError::DataDir(_, error) => error.kind() == io::ErrorKind::InvalidData,
-        StartError::Occupied(..) | StartError::OtherName { .. } => true,
-        _ => false,
+        StartError::DataDir(_, error) if error.kind() == io::ErrorKind::InvalidData => {
+            Some(Defect::Other)
+        }
+        _ => None,
     }
 }
 
-/// Marks the data directory as rebuilt, and creates it if it has just been renamed.
-pub fn mark(config: &ServerConfig) -> io::Result<()> {
-    let dir = &config.data_dir;
-    os::create_private_dir(dir)?;
-    // An empty mark fits on a full disk, and already keeps the node from bootstrapping a cluster.
-    os::open_or_create(File::options().append(true), &dir.join(REBUILT), os::Readers::Owner)?;
-    rebuilt::note_name(dir, &config.name)
+fn replace(
+    settings: &Settings,
+    cause: &str,
+    await_approval: impl FnOnce(&StdDisk) -> io::Result<()>,
+) -> io::Result<()> {
+    log::warn!("{}: {cause}", settings.name);
+    let disk = StdDisk::open(&settings.data_dir)?;
+    await_approval(&disk)?;
+    directory::prepare_restart(settings, &Restart::Rebuilt)
 }
 
-fn repair(settings: &Settings, damage: &WalError, await_approval: &mut Approval) -> io::Result<()> {
+fn repair(
+    settings: &Settings,
+    cause: &str,
+    await_approval: impl FnOnce(&StdDisk) -> io::Result<()>,
+) -> io::Result<()> {
     let dir = &settings.data_dir;
     let keys = KeyFile::load(dir)?.unwrap_or_default();
     if !keys.ring.is_demanded || keys.addresses.is_empty() {
@@ -133,19 +113,25 @@ fn repair(settings: &Settings, damage: &WalError, await_approval: &mut Approval)
         let reason = "it keeps the data of earlier repairs: check the disk, and delete old-…";
         return Err(io::Error::other(reason));
     }
+
     let disk = StdDisk::open(dir)?;
-    await_approval(settings, &disk, RebuildReason::Damaged)?;
-    let cause = damage.without_rebuild_advice();
+    await_approval(&disk)?;
     log::warn!("{}: repairing this node from its peers, because of this: {cause}", settings.name);
+
     // The files move within the directory, so that the mark is there at every moment.
-    mark(settings)?;
+    directory::mark_rebuilt(settings)?;
     let old = set_aside::move_aside(dir, &settings.extras.files)?;
     set_aside::announce(&old);
     os::sync_directory(dir)
 }
 
 /// Asks until a leader agrees, for a node that can't run. Only a repair gives up.
-fn await_approval(settings: &Settings, disk: &StdDisk, reason: RebuildReason) -> io::Result<()> {
+fn await_approval(
+    settings: &Settings,
+    course: &Course,
+    disk: &StdDisk,
+    reason: RebuildReason,
+) -> io::Result<()> {
     let keys = KeyFile::load(&settings.data_dir).ok().flatten().unwrap_or_default();
     let remembered = keys.addresses.clone();
     let access = Access::new(settings, disk.clone(), keys, Rc::default());
@@ -163,7 +149,7 @@ fn await_approval(settings: &Settings, disk: &StdDisk, reason: RebuildReason) ->
         read_replica: false,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let asking = keep_asking(&settings.join, &remembered, &own, reason, &access);
+    let asking = keep_asking(&course.list, &remembered, &own, reason, &access);
     let outcome = LocalSet::new().block_on(&runtime, asking);
     // This doesn't wait for a lookup of a host name that is still running.
     runtime.shutdown_background();
@@ -175,13 +161,13 @@ fn await_approval(settings: &Settings, disk: &StdDisk, reason: RebuildReason) ->
 pub async fn ask_while_running(
     named: Vec<String>,
     remembered: Vec<String>,
-    bootstrap: Rc<bootstrap::Shared>,
+    lifecycle: Rc<Handle>,
     peers: Rc<Peers>,
 ) {
     let own = peers.own();
     let reason = RebuildReason::Unwanted(own.node.0);
     if keep_asking(&named, &remembered, &own, reason, &peers.access).await.is_ok() {
-        bootstrap.starts_over.set(true);
+        lifecycle.machine().on_rebuild_approved();
         peers.inbox.request_turn();
     }
 }
@@ -215,6 +201,7 @@ mod tests {
 
     use super::*;
     use crate::server::Flags;
+    use crate::server::disk::set_aside::REBUILT;
 
     #[test]
     fn a_directory_is_marked_even_if_the_name_cannot_be_stored() {

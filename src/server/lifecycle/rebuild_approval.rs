@@ -79,8 +79,9 @@ async fn ask_at(
         return Err(denied("it hasn't proved the node key"));
     } else if !is_proved && has_left(address, &member, remembered, access).await {
         return Err(denied(
-            "it was a member of this node's cluster, and has another one now: if it has lost its \
-             disk, rebuild it instead; to move this node anyway, give it an empty data directory",
+            "it was a member of this node's cluster, and has another one now: if that was restored \
+             or recovered, give this node an empty data directory; if it is empty because that node \
+             has lost its disk, rebuild it instead",
         ));
     } else if !is_proved && log_in(&mut talk, access, accepts_no_auth).await?.0 != Step::Done {
         return Err(out_of_turn());

@@ -11,6 +11,7 @@ use super::Peers;
 use super::auth::handshake::{Conversation, out_of_turn};
 use crate::group::Peer;
 use crate::protocol::peer::{Hello, Intent};
+use crate::raft::ClusterId;
 
 /// A future on the event loop's thread. It is boxed so that [`Lifecycle`] can be a trait object.
 pub(crate) type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
@@ -36,11 +37,11 @@ pub(crate) trait Lifecycle {
     fn is_stopping(&self) -> bool;
 
     /// Notes that this node's data directory now belongs to a cluster.
-    fn on_cluster_joined(&self);
+    fn on_cluster_joined(&self, cluster: ClusterId);
 
     /// Notes a hello before it is checked. One from another cluster suggests that this node has
     /// lost its disk.
-    fn on_hello(&self, hello: &Hello, intent: Intent, source: IpAddr, peers: &Peers);
+    fn on_hello(&self, hello: &Hello, intent: Intent, source: IpAddr);
 
     /// Notes a link or a probe that this node has accepted or refused. One from another cluster
     /// counts as an invitation.
@@ -76,9 +77,9 @@ impl Lifecycle for OnlyLinks {
         false
     }
 
-    fn on_cluster_joined(&self) {}
+    fn on_cluster_joined(&self, _: ClusterId) {}
 
-    fn on_hello(&self, _: &Hello, _: Intent, _: IpAddr, _: &Peers) {}
+    fn on_hello(&self, _: &Hello, _: Intent, _: IpAddr) {}
 
     fn on_link_answered(&self, _: &Hello, _: IpAddr, _: &Peers) {}
 

@@ -336,6 +336,14 @@ impl Peers {
         self.own.borrow().clone()
     }
 
+    /// The process instances of this node and of those that have a link to it.
+    pub(crate) fn connected(&self) -> BTreeMap<NodeId, Run> {
+        let own = self.own.borrow();
+        let announced = self.announced.borrow();
+        let others = announced.iter().map(|(&node, announcement)| (node, announcement.run));
+        others.chain([(own.node, own.run)]).collect()
+    }
+
     /// Sets whether a committed entry makes this node a member.
     pub fn set_member(&self, member: bool) {
         self.own.borrow_mut().member = member;
@@ -412,7 +420,7 @@ impl Peers {
     pub fn bind(&self, cluster: ClusterId) {
         self.own.borrow_mut().cluster = Some(cluster);
         self.access.bind(cluster);
-        self.lifecycle.on_cluster_joined();
+        self.lifecycle.on_cluster_joined(cluster);
         self.inbox.submit(Input::JoinedCluster(cluster));
     }
 

@@ -1,19 +1,21 @@
-//! Both sides of the two exchanges that bootstrap a cluster: the question which node is at an
-//! address, and the offer of a node key.
+//! The exchanges with the nodes of `--join`: the question which node is at an address, the call that
+//! keeps it from creating a cluster, and the offer of a node key.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_local};
+use tokio::time::sleep;
 
-use super::Shared;
-use super::decision::{Answer, Failure, agrees};
 use crate::format::Feature;
 use crate::group::KeyRing;
+use crate::lifecycle::calls::CallKind;
+use crate::lifecycle::decision::{Answer, Failure};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Stage, Standing, Step};
-use crate::raft::{Member, Membership, NodeId};
+use crate::raft::{ClusterId, Member, Membership, NodeId};
+use crate::server::lifecycle::handle::Handle;
 use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address, first_release_status};
 use crate::server::lifecycle::old_members;
 use crate::server::peers::Peers;
@@ -30,12 +32,17 @@ const CONNECTIONS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Asks all addresses at the same time. The answers have the order of the addresses.
-pub async fn survey(addresses: &[String], shared: &Rc<Shared>, peers: &Rc<Peers>) -> Vec<Answer> {
+pub async fn survey(
+    addresses: &[String],
+    lifecycle: &Rc<Handle>,
+    peers: &Rc<Peers>,
+) -> Vec<Answer> {
     let mut tasks = JoinSet::new();
     for (position, address) in addresses.iter().cloned().enumerate() {
-        let shared = Rc::clone(shared);
+        let lifecycle = Rc::clone(lifecycle);
         let peers = Rc::clone(peers);
-        tasks.spawn_local(async move { (position, ask_address(address, &shared, &peers).await) });
+        tasks
+            .spawn_local(async move { (position, ask_address(address, &lifecycle, &peers).await) });
     }
     let mut answers = tasks.join_all().await;
     answers.sort_by_key(|(position, _)| *position);
@@ -43,13 +50,14 @@ pub async fn survey(addresses: &[String], shared: &Rc<Shared>, peers: &Rc<Peers>
 }
 
 /// Asks every node that an address leads to.
-async fn ask_address(address: String, shared: &Shared, peers: &Peers) -> Answer {
+async fn ask_address(address: String, lifecycle: &Handle, peers: &Peers) -> Answer {
     let (mut found, mut errors) = (Vec::new(), Vec::new());
     match within(PATIENCE, names::resolve(&address)).await {
         Ok(sockets) => {
             for socket in BTreeSet::from_iter(sockets).iter().take(Membership::LIMIT) {
-                errors
-                    .extend(ask_socket(&socket.to_string(), shared, peers, &mut found).await.err());
+                errors.extend(
+                    ask_socket(&socket.to_string(), lifecycle, peers, &mut found).await.err(),
+                );
             }
         }
         Err(error) => errors.push(error),
@@ -76,7 +84,7 @@ async fn ask_address(address: String, shared: &Shared, peers: &Peers) -> Answer 
 /// Adds the nodes behind one port for clients to `found`, each with whether it has proved a secret.
 async fn ask_socket(
     socket: &str,
-    shared: &Shared,
+    lifecycle: &Handle,
     peers: &Peers,
     found: &mut Vec<(Standing, bool)>,
 ) -> io::Result<()> {
@@ -93,8 +101,8 @@ async fn ask_socket(
                 _ => denied(explain_failure(&address, &error)),
             };
             found.push(match ask_node(&address, peers).await.map_err(refusal) {
-                Err(error) if shared.is_restored() => {
-                    (find_harmless(&address, shared, peers).await.ok_or(error)?, false)
+                Err(error) if lifecycle.machine().is_restored() => {
+                    (find_harmless(&address, lifecycle, peers).await.ok_or(error)?, false)
                 }
                 answer => answer?,
             });
@@ -117,11 +125,13 @@ async fn ask_node(address: &str, peers: &Peers) -> io::Result<(Standing, bool)> 
 
 /// Recognises an empty node, and the original of a copy, without their password. A restored node
 /// needs none, because its users come from the backup.
-async fn find_harmless(address: &str, shared: &Shared, peers: &Peers) -> Option<Standing> {
+async fn find_harmless(address: &str, lifecycle: &Handle, peers: &Peers) -> Option<Standing> {
     if peers.probe_address(address).await.is_ok_and(|peer| peer.cluster.is_none()) {
         return Some(Standing::default());
     }
-    let (original, (name, client_address)) = (shared.calls.original.get()?, Default::default());
+
+    let original = lifecycle.machine().original()?;
+    let (name, client_address) = Default::default();
     let member = Member { name, client_address, peer_address: address.to_owned(), voter: false };
     Some(old_members::ask(original, member).await?.standing(original, false))
 }
@@ -149,7 +159,7 @@ pub async fn answer(
     talk: &mut Conversation,
     hello: &Hello,
     is_proved: bool,
-    shared: &Shared,
+    lifecycle: &Handle,
     peers: &Peers,
 ) -> io::Result<()> {
     if !is_proved {
@@ -162,7 +172,13 @@ pub async fn answer(
         })?;
     }
     let Hello { sender, peer_address, .. } = peers.hello(LinkClass::Urgent, None);
-    let (mut stage, list) = shared.stage(sender.cluster);
+    let mut list = String::new();
+    if sender.cluster.is_none() {
+        list = lifecycle.machine().addresses().join(",").replace(char::is_control, "");
+        list.truncate(list.floor_char_boundary(Standing::TEXT_LIMIT_BYTES));
+    }
+
+    let mut stage = lifecycle.machine().stage(lifecycle.facts());
     let needed = match stage {
         Stage::Restored { .. } => Some(Feature::RestoredStage),
         Stage::ReadReplica => Some(Feature::ReadReplicas),
@@ -174,6 +190,28 @@ pub async fn answer(
     let (node, name, client_address) = (sender.node.0, sender.name, sender.client_address);
     talk.send(Step::Standing(Standing { node, name, client_address, peer_address, list, stage }))
         .await
+}
+
+/// Tells each node behind an address that this one lists it, and has the data of `cluster`.
+///
+/// Version 0.5 takes each hello with an addressee for a call. This one asks for the last entry, because
+/// that needs no password, and is no invitation.
+pub(crate) async fn call(address: String, kind: CallKind, cluster: ClusterId, peers: Rc<Peers>) {
+    let mut hello = peers.hello(LinkClass::Urgent, Some(NodeId(0)));
+    hello.sender.cluster = Some(cluster);
+    hello.sender.member = kind != CallKind::Restored;
+
+    let sockets = names::resolve(&address).await.unwrap_or_default();
+    for socket in BTreeSet::from_iter(sockets).into_iter().take(Membership::LIMIT) {
+        spawn_local(call_socket(socket.to_string(), hello.clone(), Rc::clone(&peers)));
+    }
+}
+
+async fn call_socket(socket: String, hello: Hello, peers: Rc<Peers>) -> io::Result<()> {
+    if let Some(address) = within(PATIENCE, find_peer_address(&socket)).await? {
+        open(&address, &hello, Intent::Inspect, &peers.access, PATIENCE).await?;
+    }
+    Ok(())
 }
 
 /// Offers the node key of a new cluster to one of its voters, and waits until that has stored it.
@@ -199,7 +237,7 @@ pub async fn offer(
 pub async fn consider(
     talk: &mut Conversation,
     hello: &Hello,
-    shared: &Shared,
+    lifecycle: &Handle,
     peers: &Peers,
 ) -> io::Result<()> {
     let access = &peers.access;
@@ -207,9 +245,11 @@ pub async fn consider(
     talk.send(Step::Done).await?;
     let Step::Offer(voters, ring) = talk.receive().await? else { return Err(out_of_turn()) };
     let is_valid = hello.to == Some(peers.own().node) && ring.is_demanded && ring.keys.len() == 1;
+    let listens_until = lifecycle.machine().listens_until();
+    sleep(listens_until.since(lifecycle.facts().now)).await;
+
     let stored = access.update(|file| {
-        let (stage, _) = shared.stage(access.cluster());
-        if is_valid && agrees(&stage, hello.sender.node.0, &voters) {
+        if is_valid && lifecycle.machine().agrees(lifecycle.facts(), hello.sender.node, &voters) {
             file.ring = ring.clone();
         }
     });

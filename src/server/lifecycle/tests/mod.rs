@@ -1,3 +1,4 @@
 //! Starts on real directories.
 
 mod outcomes;
+mod starts;

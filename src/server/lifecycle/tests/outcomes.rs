@@ -16,8 +16,8 @@ use crate::server::config::Settings;
 use crate::server::disk::acknowledged_file::EvidenceFile;
 use crate::server::disk::key_file;
 use crate::server::disk::set_aside::{INVITED, LEAVING, REBUILT, ROLE, names_in};
+use crate::server::lifecycle::rebuild;
 use crate::server::lifecycle::start::{self, Started};
-use crate::server::lifecycle::{change_cluster, rebuild};
 use crate::storage::backup::{self, SEED, UNFINISHED_SEED};
 use crate::wal::{self, Identity};
 
@@ -126,10 +126,9 @@ fn copy_with_markers(original: &Path, markers: &[&str], seed: &[u8], dir: &Path)
 /// Starts a node whose leader agrees to everything, and describes what happens.
 fn outcome(dir: &Path, flags: &str) -> String {
     let old_node = start::stored_identity(dir).map(|identity| identity.node);
-    let mut settings = settings(dir, &format!("--id=a {flags}"));
+    let settings = settings(dir, &format!("--id=a {flags}"));
     let mut steps = Vec::new();
-    change_cluster::follow_invitation(&mut settings).unwrap();
-    let result = rebuild::open_with(&mut settings, &mut |_, _, reason| {
+    let result = rebuild::open_with(&settings, |_, _, reason| {
         steps.push(format!("asks as {reason:?}"));
         Ok(())
     });
@@ -139,15 +138,16 @@ fn outcome(dir: &Path, flags: &str) -> String {
         steps.push("sets aside".to_owned());
     }
     match result {
-        Ok((started, asks)) => {
+        Ok(started) => {
             let node = if old_node == Some(started.own.node) { "same" } else { "new" };
             let cluster = if started.own.cluster.is_some() { "with" } else { "without" };
             steps.push(format!("{node} node {cluster} a cluster"));
-            steps.extend(settings.join.iter().map(|address| format!("lists {address}")));
+            let list = &started.beginning.course.list;
+            steps.extend(list.iter().map(|address| format!("lists {address}")));
             let traits = [
                 (started.own.rebuild, "rebuilding"),
                 (started.own.read_replica, "read replica"),
-                (asks, "asks while it runs"),
+                (started.beginning.asks_for_rebuild(), "asks while it runs"),
             ];
             steps.extend(traits.iter().filter(|(holds, _)| *holds).map(|&(_, text)| text.into()));
         }

@@ -100,7 +100,7 @@ pub async fn open(
     if let Some(too_old) =
         hello.sender.program.explain_too_old("it", Feature::NodeKey.first_format())
     {
-        peers.lifecycle.on_hello(hello, Intent::Link, source, peers);
+        peers.lifecycle.on_hello(hello, Intent::Link, source);
         let may_be_added = !peers.lifecycle.is_restored() && !would_be_promoted(hello, peers);
         if access.trusts_unproved(hello) && may_be_added {
             return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
@@ -111,7 +111,7 @@ pub async fn open(
     }
     let binding = talk.exchange_keys(hello, None).await?;
     let Step::Open(intent, proofs) = talk.receive().await? else { return Err(out_of_turn()) };
-    peers.lifecycle.on_hello(hello, intent, source, peers);
+    peers.lifecycle.on_hello(hello, intent, source);
     if access.requires_tls() && !talk.has_tls() && intent != Intent::Inspect {
         return talk.fail(NEEDS_TLS).await;
     }

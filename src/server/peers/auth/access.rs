@@ -199,12 +199,15 @@ mod tests {
     use crate::format::Program;
     use crate::frontend::Durations;
     use crate::group::{NodeKey, Peer, Ticket};
+    use crate::lifecycle::machine::Beginning;
+    use crate::lifecycle::plan::Way;
     use crate::protocol::peer::{Intent, LinkClass, Step};
     use crate::raft::NodeId;
     use crate::request::Reply;
     use crate::request::security::{PasswordHash, SecurityChange};
     use crate::server::config::PeerLimits;
     use crate::server::disk::journal::Journal;
+    use crate::server::lifecycle::handle::Handle;
     use crate::server::lifecycle::peer_hooks::PeerHooks;
     use crate::server::peers::auth::enrol;
     use crate::server::peers::{Peers, dial, incoming};
@@ -237,7 +240,15 @@ mod tests {
         let journal = Rc::new(Journal::new(None, reports, Durations::default().sync));
         let mut peers =
             Peers::new(own, String::new(), PeerLimits::default(), inbox, journal, access, |_| None);
-        peers.lifecycle = Box::new(PeerHooks::new(Rc::default()));
+        let beginning = Beginning {
+            flags: Default::default(),
+            course: Default::default(),
+            way: Way::Resume,
+            node: NodeId(1),
+            cluster: Some(ClusterId(9)),
+            remembers_members: false,
+        };
+        peers.lifecycle = Box::new(PeerHooks(Rc::new(Handle::new(beginning, Default::default))));
         Rc::new(peers)
     }
 

@@ -352,7 +352,7 @@ pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -
         }
         return Review::Warn(format!(
             "{found}, but this node stays in its own: correct --join, or, if this node's \
-             data isn't needed, start it once with --rebuild to move it there"
+             data isn't needed, start it with an empty data directory to move it there"
         ));
     }
     if let Some(reason) = refusal(answers).filter(|_| holdings == Holdings::UnusedCluster) {

@@ -1,0 +1,222 @@
+//! Puts the parts of a node together, and starts its threads and tasks.
+
+use std::cell::RefCell;
+use std::io;
+use std::net::TcpListener as StdListener;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::net::TcpListener;
+use tokio::task::spawn_local;
+
+use super::turn_timer::TurnTimer;
+use super::{EventLoop, backup_notes, free_memory};
+use crate::group::{Group, Peer};
+use crate::lifecycle::machine::Beginning;
+use crate::router::Router;
+use crate::server::config::{PeerLimits, Settings};
+use crate::server::disk::acknowledged_file::EvidenceFile;
+use crate::server::disk::clock_file;
+use crate::server::disk::history::Keeper;
+use crate::server::disk::journal::Journal;
+use crate::server::disk::key_file::KeyFile;
+use crate::server::error::StartError;
+use crate::server::front_ends::FrontEnds;
+use crate::server::front_ends::ports::ClientPorts;
+use crate::server::lifecycle::driver::Driver;
+use crate::server::lifecycle::handle::{Handle, facts_of};
+use crate::server::lifecycle::join::{Joiner, MembershipStatus};
+use crate::server::lifecycle::peer_hooks::PeerHooks;
+use crate::server::lifecycle::start::Started;
+use crate::server::offline::password_reset;
+use crate::server::peers::auth::access::Access;
+use crate::server::peers::auth::key_rotation;
+use crate::server::peers::sockets::Sockets;
+use crate::server::peers::{Peers, checks, client_lists, incoming};
+use crate::server::queues::disk_reports::Reports;
+use crate::server::queues::inbox::Inbox;
+use crate::server::system::unused_memory;
+use crate::wal::StdDisk;
+
+impl EventLoop {
+    /// Starts the disk threads and all tasks.
+    pub(in crate::server) fn start(
+        settings: &Settings,
+        mut started: Started,
+        clients: ClientPorts,
+        nodes: Vec<StdListener>,
+    ) -> Result<Self, StartError> {
+        let disk = started.disk.clone();
+        let history = started.history.take();
+        let wal = started.journal.take();
+
+        let event_loop = Self::assemble(settings, started, clients)?;
+        if let Some(wal) = wal {
+            event_loop.journal.start(wal)?;
+        }
+        event_loop.serve_other_nodes(nodes)?;
+        event_loop.keep_files(disk, history);
+        event_loop.watch_memory();
+
+        let clients = settings.listen.join(", ");
+        let nodes = settings.peer_listen.join(", ");
+        log::info!("{}: serving on {clients}, other nodes on {nodes}", settings.name);
+        Ok(event_loop)
+    }
+
+    /// Connects the front ends, the router, the journal, the peers and the lifecycle.
+    fn assemble(
+        settings: &Settings,
+        started: Started,
+        clients: ClientPorts,
+    ) -> Result<Self, StartError> {
+        let Started { group, unjoined, own, disk, keys, beginning, .. } = started;
+        let frontends = clients.open(settings)?;
+        let shared = Arc::clone(frontends[0].shared());
+        shared.set_warnings("flags", settings.extras.mistakes.clone());
+        let (mut front_ends, bell) = FrontEnds::start(frontends)?;
+
+        let reports = Reports::new(bell.clone());
+        let journal = Journal::new(unjoined, reports.clone(), shared.durations.sync.clone());
+        let parts = Parts::new(settings, group, journal, beginning);
+
+        let remembered = keys.addresses.clone();
+        let sockets = Sockets::new(front_ends.sockets().registry()?);
+        let peers = parts.connect_peers(own, disk.clone(), keys, sockets);
+        let driver = parts.start_lifecycle(&peers, remembered);
+
+        Ok(Self {
+            settings: settings.clone(),
+            lifecycle: parts.lifecycle,
+            driver,
+            router: parts.router,
+            inbox: Rc::clone(&peers.inbox),
+            own_requests: Rc::clone(&peers.access.requests),
+            peers,
+            journal: parts.journal,
+            acknowledged_file: EvidenceFile::new(&settings.data_dir, disk),
+            reports,
+            front_ends,
+            bell,
+            shared,
+            inputs: Vec::new(),
+            outputs: Vec::new(),
+            users_hash: 0,
+            pinned: None,
+            turn_timer: TurnTimer::start(),
+            stop_by: None,
+            is_close_due: false,
+            leads: false,
+        })
+    }
+
+    /// Starts the tasks that accept other nodes, check them, and exchange keys and notes with them.
+    fn serve_other_nodes(&self, listeners: Vec<StdListener>) -> io::Result<()> {
+        let router = || Rc::clone(&self.router);
+        let peers = || Rc::clone(&self.peers);
+        for listener in listeners {
+            spawn_local(incoming::accept(TcpListener::from_std(listener)?, peers()));
+        }
+
+        let synced_file = self.settings.data_dir.join(clock_file::NAME);
+        spawn_local(checks::run(router(), peers(), self.settings.tls.clone(), synced_file));
+        spawn_local(key_rotation::run(router(), peers()));
+        spawn_local(client_lists::run(router(), peers(), Arc::clone(&self.shared)));
+        spawn_local(backup_notes::run(router(), Rc::clone(&self.own_requests)));
+        Ok(())
+    }
+
+    /// Starts the tasks for the small files of the data directory, and for its history.
+    fn keep_files(&self, disk: StdDisk, history: Option<Arc<Keeper>>) {
+        let router = || Rc::clone(&self.router);
+        let dir = self.settings.data_dir.clone();
+        spawn_local(clock_file::run(disk, router(), Rc::clone(&self.inbox)));
+        spawn_local(Arc::clone(&self.acknowledged_file).run(router()));
+        spawn_local(password_reset::propose_note(dir, Rc::clone(&self.own_requests)));
+        if let Some(history) = history {
+            spawn_local(history.report(router(), Arc::clone(&self.shared)));
+        }
+    }
+
+    fn watch_memory(&self) {
+        spawn_local(free_memory::report(Rc::clone(&self.inbox)));
+        spawn_local(unused_memory::return_it(Rc::clone(&self.router), Arc::clone(&self.shared)));
+    }
+}
+
+/// The parts that both the peers and the tasks of the lifecycle refer to.
+struct Parts<'a> {
+    settings: &'a Settings,
+    router: Rc<RefCell<Router>>,
+    journal: Rc<Journal>,
+    lifecycle: Rc<Handle>,
+}
+
+impl<'a> Parts<'a> {
+    fn new(settings: &'a Settings, group: Group, journal: Journal, beginning: Beginning) -> Self {
+        let router = Rc::new(RefCell::new(Router::new(group)));
+        let observed = Rc::clone(&router);
+        let lifecycle = Handle::new(beginning, move || facts_of(observed.borrow().group()));
+        Self { settings, router, journal: Rc::new(journal), lifecycle: Rc::new(lifecycle) }
+    }
+
+    fn connect_peers(
+        &self,
+        own: Peer,
+        disk: StdDisk,
+        keys: KeyFile,
+        sockets: Sockets,
+    ) -> Rc<Peers> {
+        let inbox = Rc::new(Inbox::default());
+        let access = Access::new(self.settings, disk, keys, Rc::clone(&inbox));
+        let router = Rc::clone(&self.router);
+        let mut peers = Peers::new(
+            own,
+            self.settings.peer_advertise.clone(),
+            PeerLimits::default(),
+            inbox,
+            Rc::clone(&self.journal),
+            Rc::new(access),
+            move |node| Some(router.borrow().group().raft().membership().get(node)?.name.clone()),
+        );
+
+        let router = Rc::clone(&self.router);
+        peers.run_verdict =
+            Box::new(move |node, run| router.borrow().group().run_verdict(node, run));
+        peers.sockets = sockets;
+        peers.lifecycle = Box::new(PeerHooks(Rc::clone(&self.lifecycle)));
+        Rc::new(peers)
+    }
+
+    /// `remembered` has the client addresses of the members that the key file names.
+    fn start_lifecycle(&self, peers: &Rc<Peers>, remembered: Vec<String>) -> Rc<Driver> {
+        let Self { settings, router, journal, lifecycle } = self;
+        let observed = Rc::clone(router);
+        let peer_address = settings.peer_advertise.clone();
+        let client_address = settings.advertise.clone();
+        let joiner = Joiner {
+            join_addresses: lifecycle.machine().addresses().to_vec(),
+            is_named: settings.is_named,
+            own: peers.own(),
+            remembered,
+            access: Rc::clone(&peers.access),
+            peer_address: peer_address.clone(),
+            status: Box::new(move || {
+                MembershipStatus::of(
+                    observed.borrow().group().raft(),
+                    &peer_address,
+                    &client_address,
+                )
+            }),
+            logged: RefCell::default(),
+        };
+        Driver::start(
+            settings,
+            joiner,
+            lifecycle.clone(),
+            peers.clone(),
+            journal.clone(),
+            router.clone(),
+        )
+    }
+}

@@ -1,0 +1,99 @@
+//! Creates the cluster of a running node, with the voters of its list or from its seed.
+
+use std::io;
+
+use tokio::task::spawn_blocking;
+
+use super::Driver;
+use crate::format::{Feature, Format};
+use crate::group::{Group, Input, KeyReport, KeyRing, Now};
+use crate::lifecycle::decision::Restored;
+use crate::raft::{ClusterId, Membership};
+use crate::router::Router;
+use crate::server::lifecycle::bootstrap::questions::offer;
+use crate::server::lifecycle::{from_backup, start};
+use crate::server::peers::dial::explain_failure;
+use crate::server::system::os;
+
+/// A new cluster whose key all its voters have stored.
+pub(super) struct Offered {
+    voters: Membership,
+    ring: KeyRing,
+    /// The newest format that all of them read.
+    format: Format,
+}
+
+impl Driver {
+    /// Generates the key of a new cluster, stores it, and has the other voters store it.
+    pub(super) async fn offer(&self, voters: Membership) -> Result<Offered, String> {
+        let peers = &self.peers;
+        let ring = start::first_ring(&self.settings, ClusterId(os::random_u128()));
+        peers.access.update(|file| file.ring = ring.clone()).await?;
+
+        let own = peers.own().node;
+        let nodes: Vec<_> = voters.voters().map(|node| node.0).collect();
+        let mut format = Format::NEWEST;
+        for (node, member) in voters.iter().filter(|&(node, _)| node != own) {
+            // Every voter has to read the first entries. Version 0.1 agrees to no offer.
+            let reads = peers.probe_address(&member.peer_address).await?.program.reads;
+            format = reads.clamp(Feature::JointBootstrap.first_format(), format);
+            let offered = offer((node, &member.peer_address), &nodes, &ring, peers).await;
+            offered.map_err(|error| explain_failure(&member.peer_address, &error))?;
+        }
+        Ok(Offered { voters, ring, format })
+    }
+
+    /// Writes the first entries, unless this node has stored another key since its offer.
+    pub(super) fn create(&self, Offered { voters, ring, format }: Offered) {
+        if self.peers.access.ring() != ring {
+            return;
+        }
+
+        let cluster = ClusterId(ring.cluster);
+        let write = |dir| start::found(&self.settings, dir, cluster, &voters, format);
+        if let Some(group) = self.journal.begin(write) {
+            self.replace_router(group, ring);
+        }
+    }
+
+    /// Another thread copies and loads the data. If this node fell silent for that long, the next
+    /// one with the same seed would bootstrap a cluster too.
+    pub(super) async fn create_from_seed(&self, seed: Restored) -> io::Result<()> {
+        let settings = self.settings.clone();
+        let disk = self.disk().clone();
+        let node = self.peers.own().node;
+        let load = move || from_backup::found_cluster(&settings, &disk, node, seed.backup);
+        let (opened, ring) = spawn_blocking(load).await??;
+        let stored = self.peers.access.update(|file| file.ring = ring.clone());
+        stored.await.map_err(io::Error::other)?;
+
+        // The files are complete, so the next start continues with them.
+        if self.lifecycle.machine().is_ending() {
+            return Ok(());
+        }
+        let build = |_| Ok(start::first_group(&self.settings, node, opened));
+        if let Some(group) = self.journal.begin(build) {
+            self.replace_router(group, ring);
+        }
+        Ok(())
+    }
+
+    /// Replaces the empty router with one whose group has read the journal of the new cluster.
+    fn replace_router(&self, group: Group, ring: KeyRing) {
+        let Self { settings, peers, .. } = self;
+        peers.access.observe(&group);
+        let mut old = self.router.replace(Router::new(group));
+        peers.bind(ClusterId(ring.cluster));
+
+        // A turn at a time far enough ahead lets all requests in the old router time out.
+        let late = || Now { time: os::now().time + 2 * settings.request_timeout, ..os::now() };
+        self.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
+
+        // The new router has to be told everything that the old one was told.
+        peers.inbox.submit(Input::ClockSynchronised(os::is_clock_synchronised()));
+        peers.inbox.submit(Input::NodeKey(Box::new(KeyReport::Stored(ring))));
+        if old.group().memory_limit() != settings.memory {
+            peers.inbox.submit(Input::MemoryLimit(old.group().memory_limit()));
+        }
+    }
+}
