@@ -319,7 +319,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::FirstLostSnapshotDoubles, "replicas", "two_refills"),
     (Mutant::ListNotCalled, "lib", "tests::simulation"),
     (Mutant::RestoredNodeCallsNone, "lib", "tests::simulation"),
-    (Mutant::VoterAgreesWhileCalled, "lib", "tests::simulation"),
+    (Mutant::VoterAgreesWhileCalled, "lib", "a_voter_agrees_only"),
     (Mutant::CopyCallsOriginal, "lib", "tests::simulation"),
     (Mutant::DisconnectedMemberSpared, "lib", "tests::simulation"),
     (Mutant::CallDuringOfferIgnored, "lib", "a_call_during_an_offer"),

@@ -4,14 +4,14 @@ mod interleavings;
 
 use std::time::Duration;
 
-use crate::lifecycle::calls::{Call, CallKind};
+use crate::lifecycle::calls::{Call, CallKind, LISTEN_FOR};
 use crate::lifecycle::decision::*;
 use crate::lifecycle::facts::Facts;
 use crate::lifecycle::join_list::JoinList;
 use crate::lifecycle::machine::{Action, Beginning, Event, Lifecycle};
 use crate::lifecycle::plan::{Directory, Plan, StartFlags, plan_start};
 use crate::protocol::peer::{Stage, Standing};
-use crate::raft::{ClusterId, Member, Membership, NodeId};
+use crate::raft::{ClusterId, Member, Membership, NodeId, Time};
 
 /// The nodes behind each address of a list.
 type Nodes<'a> = &'a [&'a [&'a Standing]];
@@ -233,28 +233,52 @@ fn a_list_that_can_bootstrap_has_to_name_most_voters() {
     }
 }
 
-#[test]
-fn a_call_during_an_offer_prevents_the_cluster() {
+/// Returns one of the empty nodes 1 and 2, and its action after a survey that has found both ready.
+fn after_survey(node: u128, facts: Facts) -> (Lifecycle, Action) {
     let flags =
         StartFlags { join: vec![address(0), address(1)], bootstrap: true, ..Default::default() };
-    let Plan { way: Ok(way), course, .. } = plan_start(&flags, &Directory::default()) else {
-        panic!()
+    let Plan { way, course, .. } = plan_start(&flags, &Directory::default());
+    let beginning = Beginning {
+        flags,
+        course,
+        way: way.unwrap(),
+        node: NodeId(node),
+        cluster: None,
+        remembers_members: false,
     };
-    let beginning =
-        Beginning { flags, course, way, node: NodeId(1), cluster: None, remembers_members: false };
-    let facts = Facts::default();
-    let mut machine = Lifecycle::new(beginning, facts.now, Duration::ZERO);
+    let mut machine = Lifecycle::new(beginning, Time::ZERO, LISTEN_FOR);
 
     let answers = list(&[&[&waiting(1, &[1, 2])], &[&waiting(2, &[1, 2])]]);
-    assert!(matches!(machine.step(facts, Event::Surveyed(answers)), Action::Offer(_)));
+    let action = machine.step(facts, Event::Surveyed(answers));
+    (machine, action)
+}
+
+fn foreign_call() -> Call {
+    Call { kind: CallKind::Expecting, cluster: ClusterId(7), name: "c".into(), address: address(2) }
+}
+
+#[test]
+fn a_call_during_an_offer_prevents_the_cluster() {
+    let facts = Facts { now: Time::ZERO + LISTEN_FOR, ..Facts::default() };
+    let (mut machine, action) = after_survey(1, facts);
+    assert!(matches!(action, Action::Offer(_)));
     assert_eq!(machine.step(facts, Event::Offered(Ok(()))), Action::Create);
 
-    let kind = CallKind::Expecting;
-    machine.on_call(
-        facts,
-        Call { kind, cluster: ClusterId(7), name: "c".into(), address: address(2) },
-    );
+    machine.on_call(facts, foreign_call());
     assert!(matches!(machine.step(facts, Event::Offered(Ok(()))), Action::Sleep(_)));
+}
+
+#[test]
+fn a_voter_agrees_only_after_it_has_listened_and_until_it_is_called() {
+    let mut facts = Facts::default();
+    let (mut machine, _) = after_survey(2, facts);
+    assert!(!machine.agrees(facts, NodeId(1), &[1, 2]));
+
+    facts.now = facts.now + LISTEN_FOR;
+    assert!(machine.agrees(facts, NodeId(1), &[1, 2]));
+
+    machine.on_call(facts, foreign_call());
+    assert!(!machine.agrees(facts, NodeId(1), &[1, 2]));
 }
 
 #[test]

@@ -181,3 +181,41 @@ fn after_the_loss_of_all_voters_it_is_recovered_as_the_first_voter() {
     wait_roles(&cluster, "voter voter");
     assert_eq!(cluster.nodes[0].user().get("k").unwrap().unwrap(), "v");
 }
+
+#[test]
+fn a_recovered_one_calls_the_voters_whose_list_does_not_name_it() {
+    let mut cluster = with_one_list(3);
+    cluster.user().set("lock", "first").unwrap();
+    cluster.wait_caught_up();
+    cluster.nodes[2].sigterm();
+    cluster.nodes[0].user().set_patiently("later", "1");
+    let everyone = cluster.addresses();
+    for node in &mut cluster.nodes {
+        node.join = everyone[..2].to_vec();
+    }
+    cluster.nodes[..2].iter_mut().for_each(Node::kill9);
+
+    // A voter was recovered too, with other data. Both wait, although only one lists the other.
+    for name in ["node1", "node3"] {
+        shell(&cluster, &format!("cached recover --unsafe-new-cluster --data-dir {name}"), 0);
+    }
+    cluster.nodes[0].start();
+    cluster.nodes[2].start();
+    cluster.nodes[0].wait_warning("the restored node \"node3\"");
+    cluster.nodes[2].wait_warning("has restored different data");
+    cluster.nodes[0].kill9();
+    wait_ready(&cluster.nodes[2]);
+
+    for node in &mut cluster.nodes[..2] {
+        fs::remove_dir_all(&node.data_dir).unwrap();
+        node.start();
+    }
+    assert_eq!(cluster.nodes[0].wait_warning("the member \"node3\"").cluster, 0);
+
+    for node in &mut cluster.nodes[..2] {
+        node.join.clone_from(&everyone);
+        node.restart();
+    }
+    wait_roles(&cluster, "voter voter voter");
+    assert_eq!(cluster.nodes[0].user().get("lock").unwrap().unwrap(), "first");
+}
