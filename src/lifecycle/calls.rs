@@ -22,10 +22,11 @@ use super::shard_calls::ShardCalls;
 use crate::raft::{ClusterId, Membership, Time};
 use crate::router::Hold;
 
-/// The time between two calls to one address.
-pub const CALL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two calls to a listed address. Each needs about five round trips, so calls once a
+/// second could come too late from another region.
+pub const CALL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The time for which a node listens. It leaves half a second for a call to arrive.
+/// The time for which a node listens. It covers the pause between two calls, and their way.
 pub const LISTEN_FOR: Duration = Duration::from_millis(1500);
 
 /// What a connection shows about its sender.
@@ -177,8 +178,9 @@ impl Calls {
         let prefix = if self.hold == Some(Hold::Refuse) { "not serving: " } else { "" };
         Some(format!(
             "{prefix}{caller} calls this node, which belongs to another cluster: stop that one if \
-             it was replaced, correct its --join if it names this node by mistake, or else start \
-             this node with a new, empty data directory and that address in --join"
+             it was replaced, restart it with another --join if that names this node by mistake, \
+             or else start this node with a new, empty data directory and that address in \
+             --join"
         ))
     }
 }

@@ -200,8 +200,8 @@ fn voters(
 /// members that have lost their data.
 fn called(caller: Option<&str>, way_in: &str) -> Option<String> {
     Some(format!(
-        "{} calls this node. To join that cluster, {way_in}; to bootstrap a new one, stop its \
-         nodes permanently, and wait {HOLD_FOR:?}",
+        "{} calls this node. To join that cluster, {way_in}; to bootstrap a new one, restart its \
+         nodes without this address in --join, or stop them permanently, and wait {HOLD_FOR:?}",
         caller?
     ))
 }

@@ -13,25 +13,29 @@
 //!  any phase ── a signal, or its removal ──▶ Stopping             Restarting ──▶ the next start
 //! ```
 //!
-//! A *survey* asks which node is at each address of the `--join` list. A [*call*](super::calls) is a
-//! connection from a node with other data, and counts for 10 s. A node *listens* for calls during its
-//! first 1.5 s. A cluster is *unused* while it has one member and was never written to.
+//! - A *seed* is the data that `cached restore` or `cached recover` has prepared.
+//! - A *survey* asks which node is at each address of the `--join` list.
+//! - Each node with data or a seed [*calls*](super::calls) its missing members and its listed addresses,
+//!   at least once a second. A call from another cluster, or with another seed, counts for 10 s.
+//! - A node *listens* for calls during its first 1.5 s.
+//! - A cluster is *unused* while it has one member and was never written to.
 //!
 //! # When a node creates a cluster
 //!
-//! There are three ways. A node that is being rebuilt, or lacks its intended password, takes none.
-//! `--bootstrap never` forbids the first two.
+//! There are three ways to create, or *bootstrap*, one. A node that is being rebuilt takes none, nor does
+//! one whose cluster would be open only because its password is missing. With `--bootstrap never`, an
+//! empty node takes neither of the first two.
 //!
 //! 1. **Alone.** An empty node without a list creates one as it [starts](super::plan), and begins as a
 //!    member. While that cluster is unused, it serves only if it has listened and isn't called.
 //! 2. **With its list** (`Searching`). Its last survey has found itself and other nodes, all of them
-//!    empty and waiting for the same voters. Only an operator can leave out a silent minority. The node
-//!    with the smallest identity then offers the cluster, and creates it once all voters have agreed.
-//!    No node offers, agrees or creates while it listens or is called.
+//!    empty. Apart from read replicas, they wait for the same voters. Only an operator can leave out a
+//!    silent minority. The node with the smallest identity then offers the cluster, and creates it once
+//!    all voters have agreed. No node offers, agrees or creates while it listens or is called.
 //! 3. **From a seed** (`Restored`). No member of a cluster answers at its list or at the addresses of
-//!    the old members, and it has never seen one working. No listed node has other restored data or is
-//!    about to bootstrap, and those with the same data have chosen it. It has waited 10 s for silent
-//!    addresses. If it has a list, it has listened and isn't called. A `--copy` ignores its original.
+//!    the old members, and it has never seen one working. No listed node has another seed or is about to
+//!    bootstrap, and those with the same seed have chosen it. If it has a list, it has waited 10 s for
+//!    the silent addresses there, has listened, and isn't called. A `--copy` ignores its original.
 //!
 //! # Using it
 //!

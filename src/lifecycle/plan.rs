@@ -7,7 +7,7 @@
 //! | `restored` | The *seed*: the data that `cached restore` or `cached recover` has prepared | the node has created or found the cluster with that data |
 //! | `leaving` | An unused node has accepted an invitation. It holds the inviter's address | the next start has set the other files aside, and renames it to `invited` |
 //! | `invited` | The address stands in for `--join` | the node is a member |
-//! | `rebuilt` | The node has set its data aside, so it creates no cluster. Once it is a member, it ignores a `--rebuild` that was left in a service file | a member or a restored node starts without that flag |
+//! | `rebuilt` | The node has set its data aside, so it creates no cluster. Once it is a member, it ignores a `--rebuild` that was left in a service file | a member starts without that flag, or a seed is used |
 //! | `role` | The role that the node had before its rebuild | `rebuilt` ends |
 
 use crate::request::RebuildReason;
@@ -156,14 +156,13 @@ pub fn plan_start(flags: &StartFlags, found: &Directory) -> Plan {
     let is_rebuilt = dir.is_rebuilt && !dir.is_rolled_back;
     let identity = dir.contents.identity();
     let has_cluster = identity.is_some_and(|identity| identity.cluster.is_some());
-    // After a restore or a recovery, the cluster that a rebuild would copy is gone.
-    let is_superseded = dir.is_rebuilt && dir.has_seed;
-    let ends_rebuild = !flags.rebuild && (is_superseded || (is_rebuilt && has_cluster));
-    if ends_rebuild {
+    if is_rebuilt && has_cluster && !flags.rebuild {
         cleanups.push(Cleanup::EndRebuild);
         dir.was_read_replica = None;
     }
 
+    // After a restore or a recovery, the cluster that a rebuild would copy is gone.
+    let is_superseded = dir.has_seed;
     let follows_inviter = flags.join.is_empty() && !flags.rebuild && !dir.has_seed;
     let course = Course {
         list: if follows_inviter {
@@ -171,7 +170,7 @@ pub fn plan_start(flags: &StartFlags, found: &Directory) -> Plan {
         } else {
             flags.join.clone()
         },
-        is_rebuilding: flags.rebuild || (is_rebuilt && !ends_rebuild),
+        is_rebuilding: flags.rebuild || (is_rebuilt && !has_cluster && !is_superseded),
         // Without an identity, the node can't start to have its marker deleted.
         wants_rebuild: flags.rebuild && !(is_rebuilt && identity.is_some()),
         joins_as_read_replica: dir.was_read_replica.unwrap_or(flags.read_replica),

@@ -15,7 +15,7 @@ use crate::router::Hold;
 /// second cluster long after the operator has forgotten it.
 const LEFT_OUT_FOR: Duration = Duration::from_secs(30);
 
-/// The calls that a node makes in one second.
+/// The calls that a node makes at once.
 pub struct DueCalls {
     pub kind: CallKind,
     pub cluster: ClusterId,
@@ -66,7 +66,7 @@ impl Lifecycle {
         self.list.connected = connected;
     }
 
-    /// Returns the calls to the list, which are due every second. A node without data makes none.
+    /// Returns the next round of calls to the list. A node without data makes none.
     pub fn due_calls(&self, facts: Facts) -> Option<DueCalls> {
         let (kind, cluster) = if self.is_restored() {
             (CallKind::Restored, ClusterId(self.origin.seed?.backup.into()))

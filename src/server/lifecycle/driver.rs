@@ -246,7 +246,7 @@ async fn call_list(lifecycle: Rc<Handle>, peers: Rc<Peers>) {
         let due = lifecycle.machine().due_calls(lifecycle.facts());
         let Some(due) = due else {
             // The first call follows soon after the node has read its seed or its log.
-            sleep(CALL_INTERVAL / 10).await;
+            sleep(CALL_INTERVAL / 5).await;
             continue;
         };
 

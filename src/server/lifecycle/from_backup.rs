@@ -19,7 +19,8 @@ use crate::request::security::LoginMode;
 use crate::server::config::{ServerConfig, Settings};
 use crate::server::disk::journal::wal_config;
 use crate::server::disk::key_file::KeyFile;
-use crate::server::disk::set_aside::{self, HELD, may_remain, own_names, unexpected_file};
+use crate::server::disk::rebuilt;
+use crate::server::disk::set_aside::{self, HELD, REBUILT, may_remain, own_names, unexpected_file};
 use crate::server::error::StartError;
 use crate::server::system::os;
 use crate::storage::backup::{self, Founder, SEED};
@@ -109,6 +110,10 @@ fn replace_seed<T>(
     }
     // A service that restarts on a full disk would otherwise set one attempt after the other aside.
     let written = write().inspect_err(|_| drop(remove_attempt(settings, disk)))?;
+
+    if dir.join(REBUILT).exists() {
+        rebuilt::delete_notes(dir)?;
+    }
     disk.remove(SEED)?;
     release(disk).map(|()| written)
 }

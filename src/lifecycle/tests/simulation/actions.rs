@@ -196,7 +196,7 @@ impl World {
         let first = Log { data: old.data, ..Log::first(cluster, [(node, host)]) };
         self.write_first_entries(host, node, first)?;
 
-        self.hosts[host].disk.seed = None;
+        self.delete_seed(host);
         self.may_crash()?;
         self.bind(host, cluster);
         Ok(Task::Waiting(self.now, Event::Done))
@@ -211,8 +211,16 @@ impl World {
         self.hosts[host].disk.dir.contents = Contents::Node(self.identity(host, node));
         self.may_crash()?;
 
-        self.hosts[host].disk.seed = None;
+        self.delete_seed(host);
         self.step(host, Event::SeedGivenUp, None)
+    }
+
+    fn delete_seed(&mut self, host: usize) {
+        let disk = &mut self.hosts[host].disk;
+        if std::mem::take(&mut disk.dir.is_rebuilt) {
+            disk.dir.was_read_replica = None;
+        }
+        disk.seed = None;
     }
 
     pub fn write_first_entries(

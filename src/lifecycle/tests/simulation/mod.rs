@@ -1,8 +1,9 @@
 //! A seeded simulation of five hosts and their operator.
 //!
 //! Each node runs the real [`plan_start`](crate::lifecycle::plan::plan_start) and the real state
-//! machine. Disks, the network and consensus are models; `tests/sim` has the real consensus. Passwords
-//! and shards aren't modelled. Messages are delayed, and a node may crash between any two steps.
+//! machine. Disks, the network and consensus are models; `tests/sim` has the real consensus. Passwords,
+//! TLS, shards, load balancers and older versions aren't modelled. Messages are delayed, and a node may
+//! crash between any two steps.
 //!
 //! A seed sets a cluster up, and follows some procedures of the manual. Then the operator makes mistakes
 //! while the network splits, and at last recovers the cluster. These rules are checked:

@@ -184,7 +184,7 @@ impl World {
 
     /// Restores a copy whose list still names the original. Neither disturbs the other.
     fn run_a_copy(&mut self, backup: &Log) {
-        // A copy forgets its original when it restarts, and then warns about such a list.
+        // A copy forgets its original when it restarts, and then both warn about such a list.
         self.faults_until = self.now;
         self.write_seed(SPARE, backup, true);
         self.start_all(&[SPARE], &VOTERS);

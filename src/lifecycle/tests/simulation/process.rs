@@ -1,4 +1,4 @@
-//! The start and the end of a process, and what it does each second.
+//! The start and the end of a process, and what it repeats meanwhile.
 
 use rand::RngExt;
 
@@ -201,7 +201,7 @@ impl World {
         self.note_connections(host);
         if let Some(due) = self.tell(host, |machine, facts| machine.due_calls(facts)) {
             for to in due.addresses.iter().map(|address| host_at(address)) {
-                let arrival = self.arrival();
+                let arrival = self.within_ms(900);
                 if self.reach(host, to).is_some() {
                     self.calls.push((arrival, to, self.call_from(host, due.kind, due.cluster)));
                 }

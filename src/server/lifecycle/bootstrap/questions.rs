@@ -19,6 +19,7 @@ use crate::server::lifecycle::handle::Handle;
 use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address, first_release_status};
 use crate::server::lifecycle::old_members;
 use crate::server::peers::Peers;
+use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::enrol::{check_caller, log_in};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
@@ -208,8 +209,12 @@ pub(crate) async fn call(address: String, kind: CallKind, cluster: ClusterId, pe
 }
 
 async fn call_socket(socket: String, hello: Hello, peers: Rc<Peers>) -> io::Result<()> {
-    if let Some(address) = within(PATIENCE, find_peer_address(&socket)).await? {
-        open(&address, &hello, Intent::Inspect, &peers.access, PATIENCE).await?;
+    let Some(address) = within(PATIENCE, find_peer_address(&socket)).await? else { return Ok(()) };
+    let opened = open(&address, &hello, Intent::Inspect, &peers.access, PATIENCE).await;
+
+    // A new node may lack the certificate. A call has no secret, and has to reach it all the same.
+    if opened.is_err() && peers.access.requires_tls() {
+        open(&address, &hello, Intent::Inspect, &Access::default(), PATIENCE).await?;
     }
     Ok(())
 }
