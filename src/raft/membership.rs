@@ -58,7 +58,8 @@ impl Member {
 pub struct Replacement {
     /// The member that is removed once the new one has caught up.
     pub old: NodeId,
-    /// Whether an operator has asked for it. Otherwise the new member only has the same name.
+    /// Whether an operator has asked for it, with `cachecli replace`, or with `--rebuild` at the old
+    /// member's address. Otherwise the new member only has the same name.
     pub is_requested: bool,
 }
 

@@ -10,7 +10,7 @@ use raftcache::request::{Answer, ErrorKind, RebuildReason, Reply, Request};
 
 use crate::agreement::{restart_corrupted, write_until_next_sample};
 use crate::cluster::{Cluster, id};
-use crate::members::{assert_refused, join, with_format};
+use crate::members::{assert_refused, join, leave, with_format};
 use crate::replacements::start_namesake;
 use crate::{error, get, is_stored, members, set, stale, value, warnings};
 
@@ -411,7 +411,10 @@ fn a_replacement_needs_the_same_role_and_a_rebuilt_node_gets_it() {
         let old = if is_replica { id(4) } else { follower };
         cluster.with_replica_flag.extend(has_flag.then_some(new));
         let mut request = start_namesake(&mut cluster, new, old, rebuild);
-        if !rebuild {
+        if rebuild {
+            cluster.kill(old);
+            cluster.run_ms(2000);
+        } else {
             let (old, peer_address) = (format!("node{}", old.0), "peer9".to_owned());
             request = Request::Replace { old, peer_address };
         }
@@ -439,4 +442,49 @@ fn it_is_repaired_although_a_voter_is_down() {
     cluster.run_ms(2000);
     let repair = Request::Rebuild { name: "node4".into(), reason: RebuildReason::Damaged };
     assert_eq!(cluster.call(leader, 1, repair), Reply::Done);
+}
+
+#[test]
+fn one_with_the_name_of_a_voter_is_told_to_take_another() {
+    let mut cluster = with_format(Format::NEWEST, 3);
+    cluster.with_replica_flag.insert(id(9));
+    let request = start_namesake(&mut cluster, id(9), id(1), false);
+    let reply = cluster.call(id(1), 1, request);
+    assert!(!error(&reply).1.contains("leave"), "{reply:?}");
+    assert_refused(reply, "a name of its own with --id");
+}
+
+#[test]
+fn read_replicas_leave_room_for_voters_and_replacements() {
+    let (mut cluster, [leader, follower, _]) = with_two_replicas();
+    for number in 6..=27 {
+        let replica = add_read_replica(&mut cluster, number);
+        cluster.kill(replica);
+    }
+    cluster.kill(follower);
+    cluster.run_ms(2000);
+
+    cluster.with_replica_flag.insert(id(28));
+    cluster.start_newcomer(28);
+    let reply = cluster.call(leader, 1, join(28));
+    assert!(error(&reply).1.ends_with("node27, node6, node7, node8, node9"), "{reply:?}");
+    assert_refused(reply, "`cachecli leave`");
+    assert_eq!(cluster.call(leader, 1, leave(id(27))), Reply::Done);
+    assert_eq!(cluster.call(leader, 1, join(28)), Reply::Done);
+
+    cluster.with_replica_flag.insert(id(41));
+    for (new, old) in [(id(40), follower), (id(41), id(6))] {
+        let request = start_namesake(&mut cluster, new, old, true);
+        assert_eq!(cluster.call(leader, 1, request), Reply::Done);
+        cluster.run_until("the replacement", |cluster| !membership(cluster).contains(old));
+    }
+
+    // Voters can take the remaining places.
+    (50..=54).for_each(|number| cluster.start_newcomer(number));
+    for number in 50..54 {
+        assert_eq!(cluster.call(leader, 1, join(number)), Reply::Done);
+    }
+    assert_refused(cluster.call(leader, 1, join(54)), "node7, node8, node9");
+    let rebuild = Request::Rebuild { name: "node4".into(), reason: RebuildReason::Unwanted(4) };
+    assert_refused(cluster.call(leader, 1, rebuild), "only from an empty data directory");
 }

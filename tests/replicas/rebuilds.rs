@@ -33,9 +33,8 @@ fn a_node_keeps_its_data_while_a_disk_hangs_that_the_majority_would_need() {
     let mut cluster = with_format(Format::V2, 3);
     let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
     cluster.stuck_disks.insert(remaining_node(leader, node));
-    for reason in [RebuildReason::Unwanted(node.0), RebuildReason::Unusable] {
-        assert_refused(cluster.call(leader, 1, rebuild(node, reason)), "check their disks");
-    }
+    let request = rebuild(node, RebuildReason::Unwanted(node.0));
+    assert_refused(cluster.call(leader, 1, request), "check their disks");
     assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
     cluster.stuck_disks.clear();
     // A node that asks again, because the reply was lost, gets the same one.
@@ -61,4 +60,26 @@ fn a_member_repairs_itself_only_if_it_is_down_and_all_other_voters_store() {
     assert_eq!(cluster.call(leader, 1, repair()), Reply::Done);
     assert_eq!(cluster.call(leader, 1, leave(damaged)), Reply::Done);
     assert_refused(cluster.call(leader, 1, repair()), "no member is called");
+}
+
+#[test]
+fn a_node_with_the_name_of_another_that_responds_keeps_its_data() {
+    for reason in [RebuildReason::Unusable, RebuildReason::Unwanted(99)] {
+        let mut cluster = with_format(Format::V2, 3);
+        let [leader, named, _] = cluster.roles();
+        assert_refused(cluster.call(leader, 1, rebuild(named, reason)), "is alive");
+        cluster.kill(named);
+        assert_eq!(cluster.call(leader, 1, rebuild(named, reason)), Reply::Done);
+    }
+}
+
+#[test]
+fn a_node_that_cannot_start_keeps_its_data_while_the_other_voters_cannot_store() {
+    let mut cluster = with_format(Format::V2, 3);
+    let [leader, node, other] = cluster.roles();
+    cluster.kill(node);
+    cluster.run_ms(2000);
+    cluster.stuck_disks.insert(other);
+    let request = rebuild(node, RebuildReason::Unusable);
+    assert_ne!(cluster.call(leader, 1, request), Reply::Done);
 }

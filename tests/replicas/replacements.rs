@@ -113,8 +113,10 @@ fn a_replacement_that_is_lost_itself_is_replaced() {
     let leader = cluster.leader().unwrap();
     let request = start_namesake(&mut cluster, id(10), old, false);
     assert_refused(cluster.call(leader, 1, request), "is alive");
-    cluster.kill(NEW);
     let request = start_namesake(&mut cluster, id(10), old, true);
+    assert_refused(cluster.call(leader, 1, request.clone()), "is alive");
+    cluster.kill(NEW);
+    cluster.run_ms(2000);
     assert_eq!(cluster.call(leader, 1, request), Reply::Done);
     wait_until_replaced(&mut cluster, old, id(10));
     assert_eq!(members(&mut cluster), "node1 node2 node3");
@@ -128,7 +130,8 @@ fn a_living_member_is_removed_after_the_new_one_is_promoted() {
         let (leader, old) = (cluster.leader().unwrap(), cluster.follower());
         cluster.kill(remaining_node(leader, old));
         let request = start_namesake(&mut cluster, NEW, old, rebuild);
-        assert_eq!(cluster.call(old, 1, if rebuild { request } else { replace(old) }), Reply::Done);
+        assert_refused(cluster.call(old, 1, request), "is alive");
+        assert_eq!(cluster.call(old, 1, replace(old)), Reply::Done);
         wait_until_replaced(&mut cluster, old, NEW);
         assert_eq!(voter_counts(&mut cluster), [3, 3, 4, 3]);
         assert!(cluster.nodes[&old].removed);
@@ -154,6 +157,9 @@ fn in_format_1_a_rebuilt_node_waits_for_the_disks_of_the_remaining_voters() {
     let (leader, old) = (cluster.leader().unwrap(), cluster.follower());
     let request = start_namesake(&mut cluster, NEW, old, true);
     assert_refused(cluster.call(leader, 1, replace(old)), "needs format 2");
+    assert_refused(cluster.call(leader, 1, request.clone()), "is alive");
+    cluster.kill(old);
+    cluster.run_ms(2000);
     cluster.stuck_disks.insert(remaining_node(leader, old));
     assert_refused(cluster.call(leader, 1, request.clone()), "check their disks");
     cluster.stuck_disks.clear();
@@ -247,4 +253,48 @@ fn another_id_joins_at_once_and_the_shared_address_then_names_no_member() {
     }
     assert_eq!(cluster.call(leader, 1, Request::Leave { name: identity(old) }), Reply::Done);
     wait_until_replaced(&mut cluster, old, NEW);
+}
+
+#[test]
+fn a_rebuilt_node_with_a_copied_id_displaces_no_member_that_responds() {
+    let mut cluster = with_format(Format::NEWEST, 3);
+    let [leader, lost, healthy] = cluster.roles();
+    let name = format!("node{}", healthy.0);
+    let address = lose_disk(&mut cluster, lost, &name);
+    cluster.nodes_by_address.get_mut(&address).unwrap().rebuild = true;
+    assert_refused(ask_as_node(&mut cluster, leader, &name, &address), "is alive");
+    assert_eq!(voter_counts(&mut cluster), [3]);
+}
+
+#[test]
+fn a_rebuilt_node_at_the_old_address_does_not_wait() {
+    let mut cluster = with_format(Format::NEWEST, 3);
+    let [leader, old, _] = cluster.roles();
+    let name = format!("node{}", old.0);
+    let address = lose_disk(&mut cluster, old, &name);
+    cluster.nodes_by_address.get_mut(&address).unwrap().rebuild = true;
+    assert_eq!(ask_as_node(&mut cluster, leader, &name, &address), Reply::Done);
+    wait_until_replaced(&mut cluster, old, NEW);
+}
+
+#[test]
+fn a_rebuilt_node_at_a_new_address_replaces_a_silent_member_unless_that_returns() {
+    for returns in [false, true] {
+        let mut cluster = with_format(Format::NEWEST, 3);
+        let [leader, old, _] = cluster.roles();
+        cluster.paused.insert(old);
+        cluster.run_ms(2000);
+        let request = start_namesake(&mut cluster, NEW, old, true);
+        cluster.stuck_disks.insert(NEW);
+        assert_eq!(cluster.call(leader, 1, request), Reply::Done);
+
+        if returns {
+            cluster.paused.clear();
+            cluster.run_until("the new node to stop", |cluster| cluster.nodes[&NEW].removed);
+            assert!(is_voter(&cluster, old));
+        } else {
+            cluster.stuck_disks.clear();
+            wait_until_replaced(&mut cluster, old, NEW);
+        }
+    }
 }

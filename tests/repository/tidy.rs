@@ -106,7 +106,7 @@ const FOLDERS: [(&str, &str); 8] = [
          requests/interests core requests/listener \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
          capacity/settings auth/passwords members/stopping requests/await_durable \
-         members/disk_probe members/removal \
+         members/disk_probe members/places members/removal \
          members/replacement members/lookup members/joining members/read_replicas members/rebuild members/upgrade \
          members/tasks members/lag integrity/hash_majority integrity/state_check capacity/outgrown snapshots/take snapshots/backups \
          snapshots/skip snapshots/transfer \

@@ -11,6 +11,9 @@ use super::plan::{MS, SECOND};
 use super::read_replicas::unsettled;
 use super::world::{Event, World};
 
+/// The time after which the operator sees that `--rebuild` doesn't displace a member that responds.
+const REBUILD_PATIENCE: u64 = 2 * SECOND;
+
 /// A member, and a second machine with its name. In the end, one of them is switched off.
 #[derive(Clone)]
 pub struct Namesakes {
@@ -21,7 +24,7 @@ pub struct Namesakes {
     spare_name: String,
     /// From this time on, the operator wants the second machine to replace the first.
     insists_from: u64,
-    /// Whether the operator then uses a request, and not `--rebuild`.
+    /// Whether the operator then uses a request at once, without trying `--rebuild`.
     uses_request: bool,
 }
 
@@ -93,16 +96,25 @@ impl World {
             self.operator.namesakes = None;
             return self.operator.delay_removals(self.now);
         }
-        if self.now >= insists_from && uses_request && format >= Some(Format::V2) {
-            let machine = self.rng.random_range(0..self.machines.len());
-            let ticket = Ticket { connection: OPERATOR, number: self.next_number() };
-            let (old, peer_address) =
-                (self.machines[first].name.clone(), self.machines[second].peer_address());
-            let (epoch, request) =
-                (self.machines[machine].epoch, Box::new(Request::Replace { old, peer_address }));
-            self.after(MS, Event::Request { machine, epoch, ticket, request });
-        } else if self.now >= insists_from && format.is_some() {
+
+        let can_replace = format >= Some(Format::V2);
+        let tries_rebuild = !(uses_request && can_replace);
+        if tries_rebuild && self.now >= insists_from && format.is_some() {
             self.machines[second].rebuild = true;
+        }
+
+        let asks_from = insists_from + if tries_rebuild { REBUILD_PATIENCE } else { 0 };
+        if self.now >= asks_from && format.is_some() {
+            let machine = self.rng.random_range(0..self.machines.len());
+            let epoch = self.machines[machine].epoch;
+            let ticket = Ticket { connection: OPERATOR, number: self.next_number() };
+            let request = Box::new(if can_replace {
+                let old = self.machines[first].name.clone();
+                Request::Replace { old, peer_address: self.machines[second].peer_address() }
+            } else {
+                Request::Leave { name: format!("{:032x}", node.0) }
+            });
+            self.after(MS, Event::Request { machine, epoch, ticket, request });
         }
         self.after(300 * MS, Event::SettleNames);
     }

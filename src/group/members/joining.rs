@@ -1,13 +1,15 @@
 //! Makes a node a member that a probe has found: as an additional one, or in the place of another.
 //!
 //! Two machines may have been given the same name by mistake. So a node takes the place of a member
-//! with its name only if that has been silent for long, or if an operator has asked for it. A node
+//! with its name only if that has been silent for long. `--rebuild` shortens that wait to an election
+//! timeout. Only `cachecli replace` displaces a member that responds at another address. A node
 //! without `--id` takes the place of the member at its address in the same way.
 //!
 //! The leader first connects to the address that the node has given. Otherwise an address with a
 //! typing error would become a voter that can't be reached.
 
 use super::lookup::{find_member, is_called, member_called};
+use super::places::check_room;
 use super::removal::{Removal, propose_change, tell_if_removed};
 use crate::format::Feature;
 use crate::group::auth::key_holders::Recipient;
@@ -59,24 +61,39 @@ impl Joining {
         }
         // The role of a member is in the membership, whatever its flag says by now.
         if !membership.contains(peer.node)
-            && let Some(reason) = check_role(core, peer, old)
+            && let Some(reason) = self.check_role(core, peer, old)
         {
             return refused(reason);
         }
-        let is_requested = self.replaces.is_some() || peer.rebuild;
-        match old {
-            Some(old) => {
-                self.replace(core, now, peer.node, member, Replacement { old, is_requested })
-            }
-            None if membership.contains(peer.node) => {
-                update_addresses(core, now, peer.node, member)
-            }
-            None => self.await_key(core, peer.node, &member).unwrap_or_else(|| {
-                let add =
-                    if peer.read_replica { Change::AddReadReplica } else { Change::AddLearner };
-                propose_change(core, now, &add(peer.node, member))
-            }),
+
+        if let Some(old) = old {
+            return self.replace(core, now, peer, member, old);
         }
+        if membership.contains(peer.node) {
+            return update_addresses(core, now, peer.node, member);
+        }
+
+        if peer.read_replica
+            && let Some(step) = check_room(core, now)
+        {
+            return step;
+        }
+        if let Some(step) = self.await_key(core, peer.node, &member) {
+            return step;
+        }
+        let add = if peer.read_replica { Change::AddReadReplica } else { Change::AddLearner };
+        propose_change(core, now, &add(peer.node, member))
+    }
+
+    /// Whether the node was found at the peer address of this member.
+    fn has_address_of(&self, core: &Core, node: NodeId) -> bool {
+        core.raft.membership().get(node).is_some_and(|member| member.peer_address == self.address)
+    }
+
+    /// Whether the node may take the place of a member even if that has just responded.
+    fn may_displace(&self, core: &Core, peer: &Peer, old: NodeId) -> bool {
+        // `--rebuild` alone isn't enough, because the node's `--id` may be copied from a healthy one.
+        self.replaces.is_some() || (peer.rebuild && self.has_address_of(core, old))
     }
 
     /// Whether a new node asks for itself, and has no `--id`. It then leaves its name out.
@@ -148,31 +165,66 @@ impl Joining {
         Some(refused(format!("the node at {address} was removed from this cluster; {way_back}")))
     }
 
-    /// Takes the next step towards recording that `node` replaces a member.
+    /// Says why a node that isn't a member can't get the role that it asks for. `predecessor` is
+    /// the member whose place it is to take.
+    fn check_role(&self, core: &Core, peer: &Peer, predecessor: Option<NodeId>) -> Option<String> {
+        let Some(old) = predecessor else {
+            // The entry of the format must be committed. Otherwise an older version could still lead.
+            let is_too_early = peer.read_replica && !core.fsm.format().has(Feature::ReadReplicas);
+            return is_too_early.then(explain_read_replica_format);
+        };
+        let was_read_replica = core.raft.membership().is_read_replica(old);
+        if peer.rebuild || peer.read_replica == was_read_replica {
+            return None;
+        }
+
+        let (role, advice) = match was_read_replica {
+            true => ("a read replica", "with"),
+            false => ("not a read replica", "without"),
+        };
+        let name = core.raft.name_of(old);
+        // If the two share only the name, that is likely the default one, or a copied one.
+        if self.replaces.is_none() && !self.has_address_of(core, old) {
+            return Some(format!(
+                "this node has the name of the member \"{name}\", which is {role}: give it an empty \
+                 data directory and a name of its own with --id; a replacement of that member needs \
+                 the same role"
+            ));
+        }
+        Some(format!(
+            "{name} is {role}, and its replacement needs the same role: start the new node {advice} \
+             --read-replica, or first remove {name} with `cachecli leave`"
+        ))
+    }
+
+    /// Takes the next step towards recording that the node replaces the member `old`.
     fn replace(
         &mut self,
         core: &mut Core,
         now: Time,
-        node: NodeId,
+        peer: &Peer,
         member: Member,
-        replacement: Replacement,
+        old: NodeId,
     ) -> Step {
-        let (membership, old) = (core.raft.membership(), replacement.old);
+        let node = peer.node;
+        let membership = core.raft.membership();
+        let replacement = Replacement { old, is_requested: self.may_displace(core, peer, old) };
         if membership.replacements().get(&node) == Some(&replacement) {
             return finish_when_committed(core);
         }
+
         // An earlier replacement may have lost its disk, too. It has to go first.
         let unfinished = membership.replacements().contains_key(&old).then_some(old);
         let earlier = membership.replacement_of(old).filter(|&earlier| earlier != node);
         let earlier = earlier.or(unfinished.filter(|_| self.replaces.is_none()));
-        if !replacement.is_requested
-            && let Some(step) = [old]
-                .into_iter()
-                .chain(earlier)
-                .find_map(|it| await_silence(core, now, it, &self.address))
-        {
-            return step;
+        for displaced in [old].into_iter().chain(earlier) {
+            if !self.may_displace(core, peer, displaced)
+                && let Some(step) = await_silence(core, now, displaced, peer, &self.address)
+            {
+                return step;
+            }
         }
+
         // A removal waits too, because it may retire the only key that a rebuilt node has.
         if let Some(step) = self.await_key(core, node, &member) {
             return step;
@@ -196,29 +248,6 @@ impl Joining {
     }
 }
 
-/// Says why a node that isn't a member can't get the role that it asks for. `predecessor` is the
-/// member whose place it is to take.
-fn check_role(core: &Core, peer: &Peer, predecessor: Option<NodeId>) -> Option<String> {
-    let Some(old) = predecessor else {
-        // The entry of the format must be committed. Otherwise an older version could still lead.
-        let is_too_early = peer.read_replica && !core.fsm.format().has(Feature::ReadReplicas);
-        return is_too_early.then(explain_read_replica_format);
-    };
-    let was_read_replica = core.raft.membership().is_read_replica(old);
-    if peer.rebuild || peer.read_replica == was_read_replica {
-        return None;
-    }
-    let (role, advice) = match was_read_replica {
-        true => ("a read replica", "with"),
-        false => ("not a read replica", "without"),
-    };
-    let name = core.raft.name_of(old);
-    Some(format!(
-        "{name} is {role}, and its replacement needs the same role: start the new node {advice} \
-         --read-replica, or first remove {name} with `cachecli leave`"
-    ))
-}
-
 /// The reason why a read replica doesn't join a cluster of an older format.
 pub fn explain_read_replica_format() -> String {
     let format = Feature::ReadReplicas.first_format();
@@ -228,9 +257,9 @@ pub fn explain_read_replica_format() -> String {
     )
 }
 
-/// Refuses to replace a member with the node at `address`, unless it has been silent for long
+/// Refuses to replace a member with the node `new` at `address`, unless it has been silent for long
 /// enough.
-fn await_silence(core: &Core, now: Time, node: NodeId, address: &str) -> Option<Step> {
+fn await_silence(core: &Core, now: Time, node: NodeId, new: &Peer, address: &str) -> Option<Step> {
     let (name, lost_after) = (core.raft.name_of(node), core.config.lost_after);
     // A member whose address leads to the new node is no longer running, however recently it has
     // responded.
@@ -239,12 +268,11 @@ fn await_silence(core: &Core, now: Time, node: NodeId, address: &str) -> Option<
         Some(Step::Wait)
     } else if core.raft.heard_lately(node, now) && known != address {
         Some(refused(format!(
-            "a member called \"{name}\" is alive at {}; to replace it, start this node with \
-             --rebuild, or use `cachecli replace`; to keep both, give this node an empty data \
-             directory and a name of its own with --id",
+            "a member called \"{name}\" is alive at {}; to keep both, give this node an empty data \
+             directory and a name of its own with --id; to replace that member, use `cachecli replace`",
             known.escape_debug()
         )))
-    } else if core.raft.silence_of(node, now) < lost_after {
+    } else if !new.rebuild && core.raft.silence_of(node, now) < lost_after {
         Some(refused(format!(
             "a member called \"{name}\" doesn't respond, and is replaced once it has been silent \
              for {} s; to do that at once, start this node with --rebuild, or use `cachecli replace`",

@@ -5,6 +5,7 @@
 //! once, the first no longer counts as a voter when the second is checked, even by the next leader.
 
 use super::joining::{finish_when_committed, no_member};
+use super::places::{FULL_FOR_READ_REPLICAS, refuse_as_full};
 use super::removal::Removal;
 use crate::group::core::Core;
 use crate::group::requests::pending::{Step, refused};
@@ -24,11 +25,46 @@ impl Rebuild {
         Self { name, reason, removal: Removal::default() }
     }
 
+    /// Holds back a node that would not be admitted after it has set its data aside.
+    fn check_way_back(&self, core: &Core, now: Time) -> Option<Step> {
+        let membership = core.raft.membership();
+        if let RebuildReason::Unwanted(node) = self.reason
+            && membership.contains(NodeId(node))
+        {
+            // A running read replica is removed, and then joins as a further one.
+            let members = membership.iter().count();
+            if !membership.is_read_replica(NodeId(node)) || members <= FULL_FOR_READ_REPLICAS {
+                return None;
+            }
+            let reason = format!(
+                "the cluster has {members} members, and above {FULL_FOR_READ_REPLICAS}, a read \
+                 replica is rebuilt only from an empty data directory"
+            );
+            return Some(refuse_as_full(core, now, &reason));
+        }
+
+        // The node doesn't take part, so a member that responds is another node. Its name or its
+        // files may have been copied.
+        let (named, member) = membership.by_name(&self.name)?;
+        if !core.raft.heard_lately(named, now) {
+            return None;
+        }
+        Some(Step::Blocked(format!(
+            "a member called {:?} is alive at {}: check --id and --data-dir",
+            self.name,
+            member.peer_address.escape_debug()
+        )))
+    }
+
     /// Takes the next step.
     pub fn advance(&mut self, core: &mut Core, now: Time) -> Step {
         if core.raft.is_changing() || !core.raft.is_settled(now) {
             return Step::Wait;
         }
+        if let Some(step) = self.check_way_back(core, now) {
+            return step;
+        }
+
         let membership = core.raft.membership();
         let named = membership.by_name(&self.name).map(|(node, _)| node);
         // No majority depends on the data of a read replica.
@@ -41,10 +77,6 @@ impl Rebuild {
             (RebuildReason::Unusable, _) => named,
             // A removed node must not come back by itself.
             (RebuildReason::Damaged, None) => return no_member(&self.name),
-            // The damaged files may be a copy of that member's.
-            (RebuildReason::Damaged, Some(node)) if core.raft.heard_lately(node, now) => {
-                return Step::Blocked(format!("a member called {:?} is alive", self.name));
-            }
             (RebuildReason::Damaged, _) if membership.replacements().keys().any(needs_data) => {
                 return Step::Blocked("another node is being replaced".to_owned());
             }

@@ -5,6 +5,7 @@
 //! [`DiskProbe`] has shown that a majority of the remaining ones stores entries.
 
 use super::disk_probe::DiskProbe;
+use super::places::refuse_as_full;
 use crate::format::Feature;
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
@@ -59,6 +60,9 @@ impl Removal {
 pub fn propose_change(core: &mut Core, now: Time, change: &Change) -> Step {
     match core.raft.change_membership(now, change, false) {
         Ok(_) => Step::Proposed,
+        Err(ChangeError::Invalid(reason @ InvalidChange::Full)) => {
+            refuse_as_full(core, now, &reason.to_string())
+        }
         Err(ChangeError::Invalid(reason)) => refused(reason.to_string()),
         Err(error @ ChangeError::NoLiveQuorum) => Step::Blocked(error.to_string()),
         // The other errors are temporary: this leader is new, or another change is in progress.

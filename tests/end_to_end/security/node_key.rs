@@ -347,9 +347,11 @@ fn a_node_that_asks_to_join_needs_a_proof_to_get_the_ring_or_replace_a_member() 
     cluster.nodes[0].wait_log("admitted the newcomer \"node2\" from 127.");
     cluster.nodes[0].wait_log(&format!("\"node2\" at {:?}", cluster.nodes[1].peer_address));
     cluster.add();
+    cluster.nodes[2].kill9();
     let [_, member, old, keyless] = &mut cluster.nodes[..] else { panic!("four nodes run") };
     keyless.join = vec![keyless.address.clone()];
     (keyless.name, keyless.flags) = (old.name.clone(), vec!["--rebuild".to_owned()]);
+    keyless.peer_address.clone_from(&old.peer_address);
     keyless.start();
     wait_status(keyless, |_| true);
     let mut hello = hello(5, None);

@@ -195,7 +195,7 @@ fn a_node_with_the_name_of_a_member_can_not_join() {
     cluster.nodes[impostor].start();
     eventually("the log says why", || {
         let log = cluster.nodes[impostor].log();
-        if log.contains(&name) && log.contains("--rebuild") { Ok(()) } else { Err(log) }
+        if log.contains(&name) && log.contains("--id") { Ok(()) } else { Err(log) }
     });
     let status = cluster.nodes[1].user().status().expect("the node returns its status");
     assert_eq!(status.members.len(), 3, "{status:?}");
