@@ -161,6 +161,12 @@ impl Users {
         &self.users[0]
     }
 
+    /// Whether `default` has other rules than at first, or its passwords were ever set or removed.
+    #[cfg(feature = "server")]
+    pub(crate) fn has_changed_default(&self) -> bool {
+        self.had_password || self.default_user() != Self::default().default_user()
+    }
+
     fn accepts_any_password(&self, user: &User) -> bool {
         user.needs_no_password || (user.id == 0 && self.is_password_optional)
     }

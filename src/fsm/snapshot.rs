@@ -53,6 +53,7 @@ use super::state::{Fsm, contents_hash};
 use crate::acl::Users;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::format::{Feature, Format, Secret};
+use crate::request::security::DEFAULT_USER;
 use crate::request::{ElectionTimeout, SecurityChange};
 use crate::types::base::key::HIDDEN;
 
@@ -130,9 +131,10 @@ impl SnapshotHead {
         self.update_hash();
     }
 
-    /// Whether the users were ever changed.
+    /// Whether the user `default` was changed. If not, a new cluster gets the password of its first
+    /// node.
     pub(crate) fn has_users(&self) -> bool {
-        self.users.hash() != self.without_users().hash()
+        self.users.has_changed_default()
     }
 
     /// The requirement of TLS is stored with the users, but survives their removal.
@@ -144,16 +146,37 @@ impl SnapshotHead {
     /// Makes this the state of a new cluster at its first index, with the same keys.
     ///
     /// Sessions end, because their clients may have received replies that this state doesn't know.
-    /// The `first_users` count only if the users were never changed.
-    pub fn begin_new_cluster(&mut self, index: u64, now_ms: u64, first_users: &[SecurityChange]) {
+    /// The `first_users` count only if the user `default` was never changed. The error says why
+    /// they don't fit beside the other users.
+    pub fn begin_new_cluster(
+        &mut self,
+        index: u64,
+        now_ms: u64,
+        first_users: &[SecurityChange],
+    ) -> Result<(), String> {
         (self.format, self.applied, self.sessions) = (Format::NEWEST, index, Sessions::default());
         self.serial_base = 0;
         self.log_time_ms = self.log_time_ms.max(to_log_ms(now_ms, self.wall_offset_ms));
-        for change in if self.has_users() { &[] } else { first_users } {
-            self.users =
-                self.users.changed(index, change).expect("the start has checked it").into();
+
+        if !self.has_users() {
+            self.add_first_users(index, first_users)?;
         }
         self.update_hash();
+        Ok(())
+    }
+
+    fn add_first_users(&mut self, index: u64, changes: &[SecurityChange]) -> Result<(), String> {
+        for change in changes {
+            // If the node logs in as a user of the backup, that keeps its passwords and permissions.
+            if let SecurityChange::SetUser { name, .. } = change
+                && name != DEFAULT_USER
+                && self.users.find(name.as_bytes()).is_some()
+            {
+                continue;
+            }
+            self.users = self.users.changed(index, change)?.into();
+        }
+        Ok(())
     }
 
     fn update_hash(&mut self) {

@@ -5,7 +5,7 @@
 //! bootstraps the cluster itself, at its next start ([`found`]). A seed lists the members of the
 //! old cluster, and the node has to wait until they have stopped.
 
-use std::io::Read;
+use std::io::{BufRead, Read};
 
 use super::replay::Replay;
 use crate::format::Format;
@@ -32,6 +32,24 @@ pub type Backup<R> = SnapshotReader<Stream<R>>;
 /// Reads the header of a backup. Errors call it by this name.
 pub fn open<R: Read + Send>(source: R, name: &str) -> Result<Backup<R>> {
     SnapshotReader::of_file(Stream::new(source), name.to_owned())
+}
+
+/// Refuses an intact file of another kind, which [`open`] would call damaged. It consumes nothing.
+pub fn check_kind(source: &mut impl BufRead, name: &str) -> std::result::Result<(), String> {
+    // The next read reports an error of the source.
+    let start = source.fill_buf().unwrap_or_default();
+    if start.starts_with(b"REDIS") || start.starts_with(b"VALKEY") {
+        return Err(format!("{name} is an RDB file, and isn't a backup: use `cachecli import`"));
+    }
+
+    let tool = match start {
+        [0x1f, 0x8b, ..] => "gzip",
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => "zstd",
+        [0xfd, b'7', b'z', b'X', b'Z', ..] => "xz",
+        [b'B', b'Z', b'h', ..] => "bzip2",
+        _ => return Ok(()),
+    };
+    Err(format!("{name} is compressed: pipe it through `{tool} -dc`, and name - as the file"))
 }
 
 /// Describes an error for the operator. The usual text would advise to rebuild a node.
@@ -112,7 +130,7 @@ pub fn first_index(highest: Index, written_ms: u64, now_ms: u64) -> Index {
 pub struct Founder {
     /// Its name and addresses.
     pub member: Member,
-    /// The changes that make the first users, if the seed has none.
+    /// The changes that make the first users, if the seed's user `default` was never changed.
     pub users: Vec<SecurityChange>,
     /// The settings of its journal, with its id and that of the new cluster.
     pub journal: wal::Config,
@@ -133,7 +151,11 @@ pub fn found<D: Disk>(
     if !index.is_sane() {
         return Err(seed.damaged("its log index is too large"));
     }
-    head.begin_new_cluster(index.0, now_ms, &users);
+    head.begin_new_cluster(index.0, now_ms, &users).map_err(|reason| {
+        seed.damaged(format!(
+            "the password doesn't fit ({reason}); restore it with --without-users"
+        ))
+    })?;
     let (node, cluster, name) = (journal.node, journal.cluster, member.name.clone());
     let (mut wal, _empty) = Wal::open(disk.clone(), wal::Config { create: true, ..journal })?;
     let mut membership = Membership::default();
@@ -237,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_password_of_the_start_counts_only_if_the_seed_has_no_users() {
+    fn the_password_of_the_start_counts_only_if_the_seed_has_none() {
         let accepts = |users: &Users, text: &str| {
             assert_eq!(users.login_mode(), LoginMode::Required);
             users.log_in(b"default", PasswordHash::of(text.as_bytes())).is_ok()

@@ -69,9 +69,11 @@ pub fn summary(nodes: &[(String, Security)], latest: Option<Security>) -> String
     let mut text = if nodes.is_empty() {
         String::new()
     } else if any_is(LoginMode::Open) {
-        format!("login: open; {clients}; `cachecli passwd` sets one\n")
+        format!("login: open; {clients}; they can reach keys; `cachecli passwd` sets one\n")
     } else if any_is(LoginMode::Optional) {
-        format!("login: optional; {clients}; `cachecli passwd --require` is next\n")
+        format!(
+            "login: optional; {clients}; they can reach keys; `cachecli passwd --require` is next\n"
+        )
     } else {
         "login: required\n".to_owned()
     };

@@ -13,10 +13,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
+use crate::acl::Users;
 use crate::fsm::Fsm;
 use crate::group::Evidence;
 use crate::os;
 use crate::raft::{EntryId, Membership, Payload, Term};
+use crate::request::security::LoginMode;
 use crate::server::config::Flags;
 use crate::server::disk::acknowledged_file;
 use crate::server::disk::set_aside::{own_names, unexpected_file};
@@ -59,9 +61,12 @@ impl Restore {
         } else {
             let source =
                 File::open(&self.file).map_err(|it| format!("cannot read {file}: {it}"))?;
-            (Box::new(BufReader::new(source)), file.to_string())
+            (Box::new(source), file.to_string())
         };
+        let mut source = BufReader::new(source);
+        backup::check_kind(&mut source, &name)?;
         let mut reader = backup::open(source, &name).map_err(|it| backup::explain(&it))?;
+
         let disk = lock(&self.data_dir)?;
         let mut names = own_names(&self.data_dir, &Flags::files_in_variables())
             .map_err(|error| format!("cannot read {dir}: {error}"))?;
@@ -72,9 +77,12 @@ impl Restore {
                  such as CACHED_LOG_FILE name may be there"
             ));
         }
+
         let planted = backup::plant(&disk, &mut reader, self.copy, !self.without_users);
-        let (keys, next_steps) = finish(&disk, planted)?;
-        Ok(format!("{dir} has the {keys} keys of the backup. {next_steps}"))
+        let (fsm, next_steps) = finish(&disk, planted)?;
+        let keys = fsm.keys();
+        let access = if self.without_users { NEEDS_PASSWORD } else { describe_access(fsm.users()) };
+        Ok(format!("{dir} has the {keys} keys of the backup. {next_steps}{access}"))
     }
 }
 
@@ -164,13 +172,16 @@ impl Recover {
         }
         check_none_answers(best, &all)?;
         let planted = backup::plant_journal(&best.disk, best.journal.clone());
-        let (keys, next_steps) = finish(&best.disk, planted)?;
+        let (fsm, next_steps) = finish(&best.disk, planted)?;
+
+        let keys = fsm.keys();
+        let access = describe_access(fsm.users());
         let later = better.map_or(String::new(), |it| format!(" Later entries were on {it}."));
         let role = if best.is_read_replica() { WAS_READ_REPLICA } else { "" };
         let (name, index) = (&best.name, best.last.index);
         Ok(format!(
             "{dir}, the directory of {name:?}, is recovered: {keys} keys, up to index {index}.{later}{role} \
-             {next_steps}"
+             {next_steps}{access}"
         ))
     }
 }
@@ -240,9 +251,8 @@ fn hand_over(dir: &Path, name: &str) -> Result<(), String> {
     changed.map_err(|error| format!("cannot set the owner of {}: {error}", path.display()))
 }
 
-/// Makes a new seed ready for the bootstrap. Returns the number of its keys, and the operator's
-/// next steps.
-fn finish(disk: &StdDisk, planted: wal::Result<Fsm>) -> Result<(u64, String), String> {
+/// Makes a new seed ready for the bootstrap. Returns its state, and the operator's next steps.
+fn finish(disk: &StdDisk, planted: wal::Result<Fsm>) -> Result<(Fsm, String), String> {
     let (fsm, dir) = (planted.map_err(|error| backup::explain(&error))?, disk.root().display());
     hand_over(disk.root(), SEED)?;
     from_backup::release(disk).map_err(|error| format!("cannot write to {dir}: {error}"))?;
@@ -252,5 +262,28 @@ fn finish(disk: &StdDisk, planted: wal::Result<Fsm>) -> Result<(u64, String), St
         "Start a node with --data-dir {dir}; it bootstraps the new cluster. Then start the other \
          nodes with empty directories, and with its address in --join.{tls}"
     );
-    Ok((fsm.keys(), next_steps))
+    Ok((fsm, next_steps))
+}
+
+const NEEDS_PASSWORD: &str =
+    " Anonymous clients can reach the keys, unless the first node is started with a password.";
+
+/// Returns a sentence if the new cluster may serve anonymous clients, and otherwise an empty text.
+fn describe_access(users: &Users) -> &'static str {
+    if !users.has_changed_default() {
+        return NEEDS_PASSWORD;
+    }
+
+    match users.login_mode() {
+        LoginMode::Required => "",
+        LoginMode::Optional => {
+            " Anonymous clients can reach the keys, because the old cluster's password was optional: \
+             run `cachecli passwd --require` in the new one."
+        }
+        LoginMode::Open => {
+            " Anonymous clients can reach the keys even if the nodes have a password, because the \
+             user \"default\" keeps its rules: run `cachecli passwd`, and then `cachecli passwd \
+             --require`."
+        }
+    }
 }

@@ -4,6 +4,7 @@ mod damage;
 pub mod disasters;
 mod full_disk;
 mod history;
+mod restored_users;
 mod snapshots;
 mod uploads;
 mod wrong_disks;
