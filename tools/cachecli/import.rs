@@ -11,12 +11,13 @@
 //! | `selection`, `examine` | the keys to take; the reasons not to trust a source |
 //! | `source` | opening and reading any of them |
 //! | `position`, `step`, `target` | the steps, and their repetition or splitting after a failure |
-//! | `writer` | the commands for each record, and the counts |
+//! | `writer`, `clock` | the commands for each record, and the counts; the time by which keys expire |
 //! | `stream`, `limits` | the commands of a replication stream; how many may share a step |
 //! | `translate`, `field_expiry` | the commands that nodes accept only in another form |
 //! | `observer`, `follow` | the stream at the source's address; the cut-over |
 //! | `verify`, `pages` | comparing instead of writing; reading a large value in parts |
 
+mod clock;
 mod cluster;
 mod copy;
 mod examine;
@@ -43,7 +44,7 @@ mod writer;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::Client;
@@ -57,6 +58,8 @@ use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
 use crate::output::Shown;
 use crate::shards::client_of;
+use clock::Clock;
+pub use files::is_backup;
 use follow::Follower;
 use position::{Place, Position};
 use selection::{Selection, Share};
@@ -81,6 +84,10 @@ const NOTHING_CHOSEN: &str =
     "the source has no unexpired key that matches the options: check their spelling";
 
 const EXISTS: &str = "it exists already, and --replace isn't given";
+
+/// The end of the advice to import a source again.
+const BOTH_CHOICES: &str = "With --replace, that overwrites the keys here, even those that clients \
+    have written since. Without it, they stay, even those that have changed at the source";
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Import {
@@ -221,11 +228,6 @@ fn ended(reason: impl std::fmt::Display) -> Failure {
     ))
 }
 
-/// The wall clock, in milliseconds since 1970.
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
-}
-
 /// Tells the user of data that is left out.
 fn name_loss(what: &str) {
     static NAMED: AtomicU64 = AtomicU64::new(0);
@@ -276,9 +278,15 @@ impl Job<'_> {
         let selection = plan.selection(self.options, &self.shards)?;
         let mut source = Source::open(path, plan, selection, &self.writer.progress)?;
         if plan.verify {
-            self.writer.target.ask(0, &[b"PING"])?;
+            // A node knows the cluster's time once it can serve a read.
+            self.writer.target.ask(0, &[b"DBSIZE"])?;
+            let clock = Clock::of_cluster(&mut self.writer.target)?;
             let node = Server::of_node(self.options, self.writer.target.address());
-            return verify::run(source, &node, &self.writer.progress);
+            return verify::run(source, &node, clock, &self.writer.progress);
+        }
+
+        if let Some(fingerprint) = source.fingerprint() {
+            self.writer.next.set_fingerprint(fingerprint);
         }
         self.writer.selection = source.selection.clone();
         self.writer.next.route = source.selection.route();
@@ -336,30 +344,47 @@ impl Job<'_> {
             examine::check_fit(servers, &here, shards, &source.selection, self.plan.replace)?;
         }
         if stored_mode.is_some() {
-            self.check_may_supersede()?;
+            self.check_may_supersede(source)?;
             self.writer.finish()?;
         }
         self.writer.flush().map(|()| None).map_err(|failure| self.give_up(failure))
     }
 
     /// Checks that this import can complete an unfinished one. Otherwise it would only end the warning.
-    fn check_may_supersede(&self) -> Result<(), Failure> {
+    fn check_may_supersede(&self, source: &Source) -> Result<(), Failure> {
         let map = Map { shards: self.shards.clone(), ..Map::default() };
-        let advice = if self.shards.len() > 1 && !map.is_balanced() {
-            "slots wait for its end. Run `cachecli import --finish`, wait until `cachecli shards` says \
-             balanced, and repeat it with --replace"
-        } else if !self.plan.replace {
-            "only some of its keys are here. Repeat it with --replace, or accept them with `cachecli \
-             import --finish`"
-        } else {
+        if self.shards.len() > 1 && !map.is_balanced() {
+            return Err(Failure::Condition(format!(
+                "an earlier import is unfinished, and slots wait for its end. Run `cachecli import \
+                 --finish`, wait until `cachecli shards` says balanced, and repeat it. {BOTH_CHOICES}"
+            )));
+        }
+        if self.plan.replace {
             return Ok(());
-        };
-        Err(Failure::Condition(format!("an earlier import is unfinished, and {advice}")))
+        }
+
+        // The keys that have arrived from a file are whole, and the file still has the same values.
+        let earlier = Position::parse(&self.writer.target.position);
+        if earlier.is_some_and(|earlier| Some(earlier.fingerprint()) == source.fingerprint()) {
+            examine::warn(
+                "this repeats an unfinished import, whose keys stay and count as left out",
+            );
+            return Ok(());
+        }
+
+        Err(Failure::Condition(format!(
+            "an earlier import is unfinished, and only some of its keys are here. If it has read a \
+             file, repeat it as it was typed. If that is refused, or if it has read a server, run \
+             `cachecli import --finish`, and import its source again. {BOTH_CHOICES}"
+        )))
     }
 
     fn copy(&mut self, source: &mut Source) -> Result<(), Failure> {
         let writer = &mut self.writer;
-        match source.read(writer.product(), &mut |record| writer.take(record)) {
+        let clock = Clock::of_cluster(&mut writer.target)?;
+        writer.clock = Some(clock);
+
+        match source.read(writer.product(), clock, &mut |record| writer.take(record)) {
             Ok(()) => writer.flush(),
             Err(stop) => Err(explain_stop(stop, &source.name, writer)),
         }
@@ -383,7 +408,7 @@ impl Job<'_> {
         }
         Failure::Condition(format!(
             "{failure} The data doesn't fit, so only some of its keys are imported: raise maxmemory, \
-             and import it again with --replace"
+             and import it again. {BOTH_CHOICES}"
         ))
     }
 

@@ -3,9 +3,11 @@
 mod addresses;
 mod backlogs;
 mod choices;
+mod clocks;
 mod counts;
 mod doubles;
 mod following;
+mod repetitions;
 mod sources;
 mod versions;
 

@@ -82,7 +82,8 @@ impl Masters {
                 Err(error) => format!("{} no longer confirms its slots ({error})", server.address),
             };
             return plan.refuse_unless_accepted(&format!(
-                "{change}, so keys may be missing: import it again with --replace"
+                "{change}, so keys may be missing: import it again (with --replace, unless clients \
+                 have written here since)"
             ));
         }
         Ok(())

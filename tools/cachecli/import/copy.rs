@@ -9,11 +9,12 @@ use raftcache::request::call::rdb::{
 };
 use raftcache::request::syntax::CommandError;
 
+use super::clock::Clock;
 use super::link::{Link, Reply, encode, line};
 use super::position::Place;
 use super::seen::Seen;
 use super::server::Server;
-use super::{PATIENCE, now_ms, pages};
+use super::{PATIENCE, pages};
 
 /// A scan asks for so many values at once that their replies have about this size. The server keeps
 /// them all in its memory until they are read.
@@ -30,6 +31,8 @@ pub struct Scope {
     /// Whether it is asked for expiry times instead of TTLs, which a slow reply would distort. A
     /// source may lack that command.
     pub has_expiry_times: bool,
+    /// The clock that turns a TTL into an expiry time.
+    pub clock: Clock,
 }
 
 /// Reads all data: as of one moment, or key by key if the server refuses replicas.
@@ -207,7 +210,7 @@ impl Scan<'_, '_> {
             encode(&[time_command, name], &mut commands);
         }
         // The replies may be read much later, while the cluster is slow.
-        let origin_ms = if self.scope.has_expiry_times { 0 } else { now_ms() };
+        let origin_ms = if self.scope.has_expiry_times { 0 } else { self.scope.clock.now_ms() };
         let start = self.link.offset;
         self.link.write(&commands)?;
         let mut refused = Vec::new();

@@ -15,6 +15,7 @@ use raftcache::request::call::export::{Dialect, Writer};
 use raftcache::request::call::rdb::{Converter, Key, Partial, Product, Record};
 use raftcache::request::shards::Standing;
 use raftcache::storage::backup::{self, Backup};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::selection::Share;
 use crate::commands::Failure;
@@ -22,10 +23,16 @@ use crate::commands::Failure;
 /// The first bytes of a backup.
 const BACKUP_MAGIC: &[u8] = b"RAFTSNAP";
 
+/// The number of bytes by which files are told apart. They include the log index of a backup, and
+/// the time at which Redis has saved an RDB file.
+const START_BYTES: u64 = 1024;
+
 /// A file whose kind is known.
 pub struct Opened {
     input: Box<dyn BufRead + Send>,
     pub is_backup: bool,
+    /// The hash of its first [`START_BYTES`].
+    pub start_hash: u64,
 }
 
 /// What the end of a file has shown.
@@ -44,10 +51,12 @@ impl Opened {
             [0x1f, ..] => Box::new(BufReader::new(MultiGzDecoder::new(file))),
             _ => Box::new(file),
         };
-        let mut magic = Vec::new();
-        file.by_ref().take(BACKUP_MAGIC.len() as u64).read_to_end(&mut magic)?;
-        let is_backup = magic == BACKUP_MAGIC;
-        Ok(Self { input: Box::new(Cursor::new(magic).chain(file)), is_backup })
+
+        let mut start = Vec::new();
+        file.by_ref().take(START_BYTES).read_to_end(&mut start)?;
+        let is_backup = start.starts_with(BACKUP_MAGIC);
+        let start_hash = xxh3_64(&start);
+        Ok(Self { input: Box::new(Cursor::new(start).chain(file)), is_backup, start_hash })
     }
 
     /// Reads the whole file.
@@ -143,6 +152,8 @@ impl<R: Read + Send> Read for BackupAsRdb<R> {
 pub struct Checked {
     pub path: PathBuf,
     pub is_backup: bool,
+    /// The hash of its first [`START_BYTES`].
+    pub start_hash: u64,
     /// The databases that have keys.
     pub used_dbs: BTreeSet<u64>,
     pub partial: Option<Partial>,
@@ -162,9 +173,9 @@ impl Checked {
             }
             Ok(())
         };
-        let is_backup = opened.is_backup;
+        let Opened { is_backup, start_hash, .. } = opened;
         let ending = opened.read(&mut Converter { product: Product::Additions, selects, take })?;
-        Ok(Self { path, is_backup, used_dbs: used_dbs.into_inner(), partial, ending })
+        Ok(Self { path, is_backup, start_hash, used_dbs: used_dbs.into_inner(), partial, ending })
     }
 }
 
@@ -184,6 +195,11 @@ pub fn open(path: &Path, progress: &ProgressBar) -> io::Result<Opened> {
     progress.reset();
     progress.set_length(file.metadata()?.len());
     Opened::new(progress.wrap_read(file))
+}
+
+/// Whether a file exists and begins like a backup.
+pub fn is_backup(path: &Path) -> bool {
+    File::open(path).and_then(Opened::new).is_ok_and(|file| file.is_backup)
 }
 
 /// The backups in a directory.

@@ -6,7 +6,8 @@
 //! MODE RUN STEP ID OFFSET DB      after the first copy of `--follow`: the place in the source's stream
 //! ```
 //!
-//! If only one database is taken, `db=FROM:TO` follows the step.
+//! If only one database is taken, `db=FROM:TO` follows the step. In the import of a file, the upper half
+//! of `RUN` is a fingerprint of that file and of the options.
 
 use std::fmt;
 
@@ -92,6 +93,16 @@ impl Position {
             route,
             progress,
         })
+    }
+
+    /// Puts the fingerprint of the import into `run`. The other half stays random.
+    pub fn set_fingerprint(&mut self, fingerprint: u32) {
+        self.run = (u64::from(fingerprint) << 32) | (self.run & u64::from(u32::MAX));
+    }
+
+    /// The fingerprint of the import, or a random number if it has none.
+    pub fn fingerprint(&self) -> u32 {
+        (self.run >> 32) as u32
     }
 
     /// The place in the source's stream that a stored position has, if it has one.

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
 use raftcache::request::call::rdb::{Converter, Key, Partial, Product, Record};
+use xxhash_rust::xxh3::xxh3_64;
 
+use super::clock::Clock;
 use super::cluster::Masters;
 use super::copy::Scope;
 use super::examine::{Examined, check_endings, explain};
@@ -83,6 +85,20 @@ impl<'a> Source<'a> {
             Kind::Files(files) => files.iter().all(|file| file.is_backup),
             Kind::Pipe(pipe) => pipe.as_ref().is_some_and(|pipe| pipe.is_backup),
         }
+    }
+
+    /// A hash of the files and of the options, by which an import recognises its repetition. A
+    /// running source has none, because its data changes.
+    pub fn fingerprint(&self) -> Option<u32> {
+        let files = match &self.kind {
+            Kind::Servers(..) => return None,
+            Kind::Files(files) => Vec::from_iter(files.iter().map(|file| file.start_hash)),
+            Kind::Pipe(pipe) => vec![pipe.as_ref()?.start_hash],
+        };
+
+        let Import { replace, matched, excluded, source_db, shard, .. } = self.plan;
+        let options = (replace, matched, excluded, source_db, shard, self.selection.target_db);
+        Some(xxh3_64(format!("{files:?} {options:?}").as_bytes()) as u32)
     }
 
     fn open_server(&mut self, mut server: Server) -> Result<(), Failure> {
@@ -187,7 +203,7 @@ impl<'a> Source<'a> {
     }
 
     /// Hands all selected data to `take`.
-    pub fn read(&mut self, product: Product, take: Take) -> Result<(), Stop> {
+    pub fn read(&mut self, product: Product, clock: Clock, take: Take) -> Result<(), Stop> {
         if let Kind::Pipe(pipe) = &mut self.kind
             && let Some(pipe) = pipe.take()
         {
@@ -208,6 +224,7 @@ impl<'a> Source<'a> {
                         used_dbs: examined.used_dbs(),
                         has_libraries,
                         has_expiry_times: false,
+                        clock,
                     };
                     let read = |converter: &mut Converter| {
                         copy::copy(&examined.server, &scope, converter, &self.progress)

@@ -10,11 +10,12 @@ use raftcache::client::Error;
 use raftcache::request::call::rdb::{Converter, Key, Product, Record};
 use serde_json::json;
 
+use super::clock::Clock;
 use super::copy::Scope;
 use super::examine::warn;
 use super::server::Server;
 use super::source::{Source, Stop};
-use super::{MAX_NAMED, NOTHING_CHOSEN, PATIENCE, copy, now_ms};
+use super::{MAX_NAMED, NOTHING_CHOSEN, PATIENCE, copy};
 use crate::commands::{Failure, Outcome};
 use crate::output::Shown;
 
@@ -36,11 +37,11 @@ struct Value {
 
 impl Value {
     /// Whether the key may have expired on the other side before it was read there.
-    fn is_expiring(&self) -> bool {
-        self.deadline_ms.is_some_and(|ms| ms <= now_ms() + EXPIRY_MARGIN_MS)
+    fn is_expiring(&self, clock: Clock) -> bool {
+        self.deadline_ms.is_some_and(|ms| ms <= clock.now_ms() + EXPIRY_MARGIN_MS)
     }
 
-    fn difference_from(&self, other: &Self) -> Option<&'static str> {
+    fn difference_from(&self, other: &Self, clock: Clock) -> Option<&'static str> {
         let have_same_expiry = match (self.deadline_ms, other.deadline_ms) {
             (Some(one), Some(another)) => one.abs_diff(another) <= EXPIRY_MARGIN_MS,
             (one, another) => one == another,
@@ -48,7 +49,7 @@ impl Value {
         if self.digest != other.digest {
             return Some("its value differs");
         }
-        let are_expiring = self.is_expiring() && other.is_expiring();
+        let are_expiring = self.is_expiring(clock) && other.is_expiring(clock);
         (!have_same_expiry && !are_expiring).then_some("its TTL differs")
     }
 }
@@ -90,13 +91,13 @@ impl Comparison {
         }
     }
 
-    fn take_of_cluster(&mut self, record: Record) {
+    fn take_of_cluster(&mut self, record: Record, clock: Clock) {
         match record {
             Record::Digest(key, Some(digest)) => {
                 let ours = Value { digest, deadline_ms: key.deadline_ms };
                 let difference = match self.keys.insert((key.db, key.name.to_vec()), None) {
-                    Some(Some(theirs)) => ours.difference_from(&theirs),
-                    None if !ours.is_expiring() => Some("the source doesn't have it"),
+                    Some(Some(theirs)) => ours.difference_from(&theirs, clock),
+                    None if !ours.is_expiring(clock) => Some("the source doesn't have it"),
                     None | Some(None) => return,
                 };
                 match difference {
@@ -117,9 +118,9 @@ impl Comparison {
         }
     }
 
-    fn finish(mut self, compares_libraries: bool) -> Shown {
+    fn finish(mut self, compares_libraries: bool, clock: Clock) -> Shown {
         for ((db, name), value) in std::mem::take(&mut self.keys) {
-            if value.is_some_and(|value| !value.is_expiring()) {
+            if value.is_some_and(|value| !value.is_expiring(clock)) {
                 self.differs(
                     Key { db, name: &name, deadline_ms: None }.describe("it is missing here"),
                 );
@@ -142,15 +143,15 @@ impl Comparison {
 }
 
 /// Compares the selected keys of a source with those that a node of the cluster shows.
-pub fn run(mut source: Source, node: &Server, progress: &ProgressBar) -> Outcome {
-    let (product, selection) =
-        (Product::Digests(now_ms() + FIELD_MARGIN_MS), source.selection.clone());
+pub fn run(mut source: Source, node: &Server, clock: Clock, progress: &ProgressBar) -> Outcome {
+    let product = Product::Digests(clock.now_ms() + FIELD_MARGIN_MS);
+    let selection = source.selection.clone();
     let mut comparison = Comparison::default();
     let take = &mut |record: Record| {
         comparison.take_of_source(record, |db| selection.db_here(db));
         Ok(())
     };
-    source.read(product, take).map_err(|stop| match stop {
+    source.read(product, clock, take).map_err(|stop| match stop {
         Stop::Unreadable(error) => {
             Failure::Damaged(format!("cannot read {}: {error}", source.name))
         }
@@ -163,7 +164,7 @@ pub fn run(mut source: Source, node: &Server, progress: &ProgressBar) -> Outcome
 
     let here = selection.here();
     let take = &mut |record: Record| {
-        comparison.take_of_cluster(record);
+        comparison.take_of_cluster(record, clock);
         Ok(())
     };
     let converter = &mut Converter { product, selects: &|key| here.selects(key), take };
@@ -171,6 +172,7 @@ pub fn run(mut source: Source, node: &Server, progress: &ProgressBar) -> Outcome
         used_dbs: None,
         has_libraries: selection.selects_libraries(),
         has_expiry_times: true,
+        clock,
     };
     let scanned = node
         .connect(PATIENCE)
@@ -179,5 +181,5 @@ pub fn run(mut source: Source, node: &Server, progress: &ProgressBar) -> Outcome
         denial if denial.starts_with("NOPERM") => Failure::Condition(denial),
         reason => Error::Unreachable(format!("{}: {reason}", node.address)).into(),
     })?;
-    Ok(comparison.finish(selection.selects_libraries()))
+    Ok(comparison.finish(selection.selects_libraries(), clock))
 }

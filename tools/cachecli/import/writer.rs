@@ -11,12 +11,13 @@ use raftcache::request::DATABASES;
 use raftcache::request::call::ImportMode;
 use raftcache::request::call::rdb::{Key, MAX_TIME_MS, Product, Record};
 
+use super::clock::Clock;
 use super::examine::warn;
 use super::link::Reply;
 use super::position::{Position, Progress, Temporary};
 use super::selection::Selection;
 use super::target::Target;
-use super::{EXISTS, name_loss, now_ms};
+use super::{EXISTS, name_loss};
 use crate::commands::Failure;
 
 /// The time for which a temporary key outlives the last step that has added to it.
@@ -78,6 +79,9 @@ pub struct Writer<'a> {
     /// The position of the next step.
     pub next: Position,
     pub replaces: bool,
+    /// The clock by which keys expire. There is none while a source is followed, because only the
+    /// source decides that then.
+    pub clock: Option<Clock>,
     /// Whether the cluster is known to have format 4.
     pub has_format_4: bool,
     /// Whether the leaders of all shards are known to refuse a step whole if it exceeds a limit.
@@ -105,6 +109,7 @@ impl<'a> Writer<'a> {
                 progress: Progress::Copying,
             },
             replaces: false,
+            clock: None,
             has_format_4: false,
             is_refused_whole: false,
             counts: Counts::default(),
@@ -208,9 +213,9 @@ impl<'a> Writer<'a> {
         Some(db)
     }
 
-    /// Whether an expiry time has passed. While a source is followed, only the source decides that.
+    /// Whether an expiry time has passed.
     fn has_passed(&self, deadline_ms: Option<u64>) -> bool {
-        !self.next.mode.follows() && deadline_ms.is_some_and(|ms| ms <= now_ms())
+        deadline_ms.zip(self.clock).is_some_and(|(ms, clock)| ms <= clock.now_ms())
     }
 
     fn add(&mut self, args: &[&[u8]], memory_bytes: usize) -> Result<(), Failure> {
