@@ -13,8 +13,8 @@ use raftcache::storage::{self, backup};
 
 use crate::args::{Options, Output};
 use crate::commands::{Failure, Outcome};
-use crate::export;
 use crate::output::Shown;
+use crate::{export, import};
 
 mod download;
 mod hold;
@@ -124,6 +124,9 @@ fn not_written(file: &Path) -> impl Fn(io::Error) -> Failure + Copy {
 }
 
 fn load(source: impl Read + Send, name: &str) -> Result<Part, Failure> {
+    let mut source = BufReader::new(source);
+    backup::check_kind(&mut source, name).map_err(Failure::Damaged)?;
+
     let loaded = backup::open(source, name).and_then(|mut reader| {
         let standing = storage::restore(&mut reader)?.standing().map(|it| (**it).clone());
         Part::of(&reader, standing, None)
@@ -133,7 +136,7 @@ fn load(source: impl Read + Send, name: &str) -> Result<Part, Failure> {
 
 fn load_file(file: &Path) -> Result<Part, Failure> {
     let source = File::open(file).map_err(|it| Failure::Usage(cannot("read", file, it)))?;
-    load(BufReader::new(source), &file.display().to_string())
+    load(source, &file.display().to_string())
 }
 
 fn check_directory(dir: &Path) -> Outcome {
@@ -223,6 +226,12 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
     if !is_dir && path.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(no_file());
     }
+    // An RDB file lacks the users and the versions, and `cached restore` can't read it.
+    if is_export && import::is_backup(path) {
+        let reason = format!("{} is a backup: name another file, or delete it", path.display());
+        return Err(Failure::Usage(reason));
+    }
+
     let path = &follow_links(path).map_err(|it| Failure::Usage(cannot("create", path, it)))?;
     let stem = if is_dir { &path.join("new") } else { path };
     let temporary = |number: usize| match number {

@@ -390,3 +390,28 @@ fn leave_warns_once_no_failure_is_tolerated() {
     let said = shell(&cluster, "cachecli leave node1", 0);
     assert!(said.contains("tolerates no failure") && said.contains("of 2 voters"), "{said}");
 }
+
+#[test]
+fn a_file_of_another_kind_is_neither_called_damaged_nor_overwritten_by_an_export() {
+    let cluster = Cluster::one(&SMALL);
+    shell(
+        &cluster,
+        "cachecli backup f && gzip -k f && cachecli export rdb && cachecli export rdb",
+        0,
+    );
+    for command in ["cached restore --data-dir new", "cachecli backup --check"] {
+        for (file, advice) in [("f.gz", "gzip -dc"), ("- <f.gz", "gzip -dc"), ("rdb", "import")] {
+            let said = shell(&cluster, &format!("{command} {file}"), 1);
+            assert!(said.contains(advice) && !said.contains("damaged"), "{said}");
+        }
+    }
+
+    for file in ["f", "f.gz"] {
+        assert!(shell(&cluster, &format!("cachecli export {file}"), 2).contains("is a backup"));
+    }
+    shell(
+        &cluster,
+        "cachecli backup --check f && gzip -dc f.gz | cached restore - --data-dir new",
+        0,
+    );
+}

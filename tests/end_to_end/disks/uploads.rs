@@ -124,3 +124,13 @@ fn a_copy_in_a_folder_is_private_and_synced_before_its_set_is_complete() {
     let synced = Vec::from_iter(paths.map(Path::new).filter(|path| path.starts_with(&place)));
     assert_eq!(synced, [&copy, &set, &sets, &place, &marker, &set, &sets, &place], "{trace}");
 }
+
+#[test]
+fn the_progress_of_rclone_does_not_fail_an_upload() {
+    let Some(cluster) = start_with(&["rclone"]) else { return };
+    let variables = "RCLONE_PROGRESS=true RCLONE_PROGRESS_TERMINAL_TITLE=true";
+    for place in ["$PWD/place", ":chunker,remote=place:"] {
+        let said = shell(&cluster, &format!("{variables} cachecli backup f --upload {place}"), 0);
+        assert!(!said.contains("warning"), "{said}");
+    }
+}

@@ -15,6 +15,10 @@ const DEFAULTS: [(&str, &str); 5] = [
     ("RCLONE_AZUREBLOB_NO_CHECK_CONTAINER", "true"),
 ];
 
+/// The variables that rclone never gets. With them, it would mix its progress into the listings and
+/// files on its standard output.
+const WITHHELD: [&str; 2] = ["RCLONE_PROGRESS", "RCLONE_PROGRESS_TERMINAL_TITLE"];
+
 /// The exit code by which rclone says that a folder or a bucket doesn't exist.
 const DIRECTORY_NOT_FOUND: i32 = 3;
 
@@ -26,6 +30,9 @@ pub fn command(words: &[&str]) -> Command {
         if std::env::var_os(variable).is_none() {
             command.env(variable, value);
         }
+    }
+    for variable in WITHHELD {
+        command.env_remove(variable);
     }
     command
 }
