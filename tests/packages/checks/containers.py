@@ -241,13 +241,19 @@ class Chart(Cluster):
             self.assertRaisesRegex(AssertionError, "Error: ", render, wrong)
 
     def test_an_unknown_value_fails_an_install_but_no_upgrade(self) -> None:
-        self.assertRaisesRegex(AssertionError, "unknown: tls.secretName", render, "tls.secretName=t")
-        self.assertEqual(render("tls.secretName=t", "--is-upgrade"), render())
+        install = partial(render, *start_api(self, []))
+        self.assertRaisesRegex(AssertionError, "unknown: tls.secretName", install, "tls.secretName=t")
+        self.assertEqual(install("tls.secretName=t", "--is-upgrade"), render())
+
+    def test_without_a_cluster_a_release_does_not_count_as_new(self) -> None:
+        self.assertEqual(render("tls.secretName=t"), render())
+        self.assertIn("Service/1cache", render(release="1cache"))
 
     def test_a_release_has_a_name_that_kubernetes_accepts(self) -> None:
+        install = partial(render, *start_api(self, []))
         for name in "1cache", "cache.eu", "123":
-            self.assertRaisesRegex(AssertionError, "begin with a letter", render, release=name)
-            self.assertIn("Service/cache", render("fullnameOverride=cache", release=name))
+            self.assertRaisesRegex(AssertionError, "begin with a letter", install, release=name)
+            self.assertIn("Service/cache", install("fullnameOverride=cache", release=name))
         self.assertRaisesRegex(AssertionError, "more than 52", render, release="a" * 53)
         # Without quotes, YAML would read these names as a boolean and as no value.
         for name in "on", "null":

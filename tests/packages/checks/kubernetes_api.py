@@ -48,6 +48,9 @@ def start_api(test: unittest.TestCase, objects: list[Object]) -> list[str]:
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             documents = discovery() | {path_of(resource): resource for resource in objects}
+            services = [resource for resource in objects if resource["kind"] == "Service"]
+            listing = {"apiVersion": "v1", "kind": "ServiceList", "items": services}
+            documents["/api/v1/namespaces/default/services"] = listing
             document = documents.get(self.path.partition("?")[0])
             if document is None:
                 self.send_error(404)

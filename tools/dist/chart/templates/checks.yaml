@@ -28,9 +28,22 @@ chart `enabled`.
 {{- join ", " $unknown }}
 {{- end }}
 
+{{/*
+Prints "true" if the release is known to be new. .Release.IsInstall is also true in `helm template`, with
+which Argo CD renders existing releases. There `lookup` returns nothing, while a cluster returns a list,
+even if that has no items. Only a check that would fail asks, so a valid install needs no such permission.
+*/}}
+{{- define "raftcache.isNewRelease" -}}
+{{- if .Release.IsInstall }}
+  {{- if lookup "v1" "Service" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+{{- end }}
+
 {{- $unknown := include "raftcache.unknownValues" . }}
-{{- if and $unknown .Release.IsInstall }}
+{{- if $unknown }}
+{{- if include "raftcache.isNewRelease" . }}
 {{- fail (printf "These values are unknown: %s. See values.yaml for their names." $unknown) }}
+{{- end }}
 {{- end }}
 
 {{- if and (eq (toString .Values.tls.peers) "only") (not .Values.tls.secret) }}
@@ -48,8 +61,10 @@ Helm allows names that a Service can't have, and would leave a release half inst
 exists has a name that its Kubernetes accepts.
 */}}
 {{- $name := include "raftcache.name" . }}
-{{- if and .Release.IsInstall (not (regexMatch "^[a-z][-a-z0-9]*$" $name)) }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" $name) }}
+{{- if include "raftcache.isNewRelease" . }}
 {{- fail (printf "The name %s has to begin with a letter and have no dot: choose another, or set fullnameOverride." $name) }}
+{{- end }}
 {{- end }}
 
 {{- /* Kubernetes appends up to eleven letters to the name of a StatefulSet or a CronJob, and allows 63. */}}
