@@ -392,4 +392,10 @@ mutants_of_replication_and! {
     HalfBootstrapResumed,
     /// The marker of a rebuild keeps a restored node from starting.
     RebuildOutlivesRestore,
+    /// `--rebuild` displaces a member that responds at another address.
+    RebuildDisplacesLivingMember,
+    /// Read replicas take the places that the replacement of a voter needs.
+    ReadReplicasFillCluster,
+    /// Any user in a backup keeps the password of the restored node from applying.
+    AnyUserDisablesPassword,
 }
