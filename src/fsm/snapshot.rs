@@ -133,7 +133,7 @@ impl SnapshotHead {
 
     /// Whether the user `default` was changed. If not, a new cluster gets the password of its first
     /// node.
-    pub(crate) fn has_users(&self) -> bool {
+    pub(crate) fn has_changed_default_user(&self) -> bool {
         self.users.has_changed_default()
     }
 
@@ -158,7 +158,7 @@ impl SnapshotHead {
         self.serial_base = 0;
         self.log_time_ms = self.log_time_ms.max(to_log_ms(now_ms, self.wall_offset_ms));
 
-        if !self.has_users() {
+        if !self.has_changed_default_user() {
             self.add_first_users(index, first_users)?;
         }
         self.update_hash();

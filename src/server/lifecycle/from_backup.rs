@@ -33,15 +33,15 @@ pub(crate) struct Seed {
     /// The members of the old cluster; none for a copy.
     pub old_members: Membership,
     pub requires_login: bool,
-    /// Whether it brings its own users. If not, the node's password applies to the new cluster.
-    has_users: bool,
+    /// Whether the user `default` was changed. If not, the node's password applies to the new cluster.
+    has_changed_default_user: bool,
 }
 
 impl Seed {
     /// Reads the seed of a node, and checks that the node may bootstrap a cluster from it.
     pub fn read_checked(settings: &Settings) -> io::Result<Self> {
         let seed = Self::read(&settings.data_dir)?;
-        if !seed.has_users {
+        if !seed.has_changed_default_user {
             settings.extras.check_may_bootstrap()?;
         }
         Ok(seed)
@@ -59,7 +59,7 @@ impl Seed {
             restored: Restored { backup, index, original, is_copy, is_held },
             old_members: meta.membership.clone(),
             requires_login: head.users().login_mode() == LoginMode::Required,
-            has_users: head.has_users(),
+            has_changed_default_user: head.has_changed_default_user(),
         })
     }
 }

@@ -204,8 +204,8 @@ async fn check_member(node: &Peer, access: &Access) -> Result<(), String> {
     match named().next() {
         _ if named().any(is_same) => Ok(()),
         Some(other) => Err(format!(
-            "the member {:?} is another node, at {}, which --rebuild would push out; if it has \
-             replaced this node, leave this one stopped",
+            "the member {:?} is another node, at {}, which --rebuild would replace while it is \
+             down; if it has replaced this node, leave this one stopped",
             other.name, other.client_address
         )),
         None => Err(format!("no member is called {:?}: `cachecli members` lists them", node.name)),
