@@ -291,6 +291,8 @@ features! {
     Withdrawals = V6,
     /// Followers report that bytes arrive, and a leader whose entries don't arrive steps down.
     DeliveryReports = V6,
+    /// A shard tells the others which of its members serve.
+    MemberStates = V6,
 }
 
 /// The binary that a node runs: its version, and the formats that it reads.

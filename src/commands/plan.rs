@@ -100,7 +100,7 @@ pub enum Continuation {
     Exec(Box<Exec>),
     /// EXEC continues after the change of the cluster's settings that its commands ask for.
     ExecAfterConfigure(Box<Exec>),
-    /// CONFIG SET changes the node's own settings, once those of the cluster have changed.
+    /// CONFIG SET and SENTINEL FAILOVER change this node, once the cluster has done its part.
     Configure(Box<Configure>),
     /// INFO needs the node's status, and then the number of keys.
     Info(Box<WriteInfo>, Option<Box<Status>>),

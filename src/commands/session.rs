@@ -310,6 +310,7 @@ impl Session {
         }
         if let Some(error) = dialect.error_in(&output[start..]) {
             node.count_command(spec.name, error_event(reply, error));
+            sentinel::dismiss_if_cut_off(&mut self.state, reply, node);
         }
         if !wants_reply {
             output.truncate(start);

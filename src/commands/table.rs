@@ -22,7 +22,7 @@ use crate::types::base::limit_errors::TOO_MANY_COMMAND_NAMES;
 use crate::types::{self, Args, Definition, Facts, Flags, commands};
 
 /// No name in the table is longer.
-const MAX_NAME_BYTES: usize = 32;
+const MAX_NAME_BYTES: usize = 40;
 
 commands! {
     static COMMANDS: [Spec];

@@ -23,7 +23,7 @@ fn every_command_is_found_by_its_name() {
         let found = table::find(spec.name.to_uppercase().as_bytes()).unwrap();
         assert!(std::ptr::eq(found, spec), "{}", spec.name);
         assert_eq!(spec.name, spec.name.to_lowercase());
-        assert!(spec.name.len() <= 32);
+        assert!(spec.name.len() <= 40);
     }
     assert!(table::find(&[b'x'; 100]).is_none());
 }

@@ -28,7 +28,7 @@ use crate::protocol::node_context::{
 };
 use crate::protocol::slow_log::{LatencySettings, SlowLog};
 use crate::request::client_list::ClientList;
-use crate::request::sentinel::Directory;
+use crate::request::directory::Directory;
 use crate::request::tracking::Note;
 use crate::request::{Availability, Health, Security, Status};
 use crate::types::Unblock;
@@ -362,6 +362,10 @@ impl NodeContext for Context<'_> {
 
     fn track(&mut self, note: Note) {
         self.common.inputs.push(crate::group::Input::Track(self.id, note));
+    }
+
+    fn fail_over(&mut self, master: u128) {
+        self.common.inputs.push(crate::group::Input::Failover(master));
     }
 
     fn pause(&mut self, pause: Option<Pause>) {

@@ -7,7 +7,7 @@ use crate::acl::Claim;
 use crate::format::Format;
 use crate::group::{Counts, ReadPermit};
 use crate::protocol::node_context::ProcessUsage;
-use crate::request::sentinel::Directory;
+use crate::request::directory::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
 
 /// The services that a front end borrows from the thread on which it runs.

@@ -104,7 +104,7 @@ impl Config {
         Self {
             program: Program::current(),
             name: name.into(),
-            sentinel_name: crate::request::sentinel::DEFAULT_NAME.to_owned(),
+            sentinel_name: crate::request::directory::DEFAULT_NAME.to_owned(),
             shard: None,
             cluster_port: 0,
             sentinel_port: 0,

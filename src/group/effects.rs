@@ -66,6 +66,8 @@ pub enum Input {
     Unblock(u64, crate::types::Unblock),
     /// The connection with this number has news for CLIENT TRACKING.
     Track(u64, Note),
+    /// SENTINEL FAILOVER wants the leader as the master, in place of this node.
+    Failover(u128),
     /// The connection with this number belongs to a client of Redis Cluster.
     ClusterClient(u64),
     /// The tunnel with this number has an event.

@@ -108,6 +108,7 @@ impl Group {
             | Input::Held { .. }
             | Input::HungUp { .. }
             | Input::Track(..)
+            | Input::Failover(_)
             | Input::ClusterClient(_)
             | Input::Tunnel(..) => {
                 unreachable!("the router submits requests")

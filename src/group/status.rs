@@ -236,14 +236,6 @@ impl Group {
         members
     }
 
-    /// Whether a member serves clients, as far as this node can tell.
-    pub(crate) fn seems_to_serve(&self, node: NodeId, now: Time) -> bool {
-        if node == self.raft().id() {
-            return self.serves() && self.is_current();
-        }
-        self.lag.seems_to_serve(node, now)
-    }
-
     fn role_name(&self) -> RoleName {
         let membership = self.core.raft.membership();
         match self.core.raft.role() {

@@ -398,4 +398,8 @@ mutants_of_replication_and! {
     ReadReplicasFillCluster,
     /// Any user in a backup keeps the password of the restored node from applying.
     AnyUserDisablesPassword,
+    /// A member serves as soon as it reports, however far behind it is.
+    ReportAloneServes,
+    /// A member that is down counts as loading during an election.
+    ElectionRevivesMember,
 }

@@ -44,6 +44,7 @@ pub mod call;
 pub mod client_list;
 pub mod command;
 mod condition;
+pub(crate) mod directory;
 mod error;
 pub mod eviction;
 pub mod expected;
@@ -52,7 +53,6 @@ pub mod many;
 pub mod operation;
 mod rule;
 pub mod security;
-pub(crate) mod sentinel;
 pub mod settings;
 #[doc(hidden)]
 pub mod shards;

@@ -77,10 +77,13 @@ pub enum Order {
     Keys(u32, u64),
     /// Returns the named connections of the shard's node with this id, as far as they are known.
     Clients(u128),
-    /// Returns what [`Order::Survey`] does, and the read replicas of the shard.
+    /// Returns what [`Order::Survey`] does, and the read replicas of the shard that serve.
     SurveyWithReplicas(ShardId),
-    /// Returns the node's [`Overview`], with the read replicas behind the voters of each shard.
+    /// Returns the node's [`Overview`], with the read replicas behind the voters of each shard, and the
+    /// states of the members.
     OverviewWithReplicas,
+    /// Returns what [`Order::Survey`] does, all read replicas, and the states of the members.
+    SurveyWithStates(ShardId),
 }
 
 /// An entry of the log that concerns shards.
@@ -179,6 +182,7 @@ impl Order {
             Self::Overview | Self::OverviewWithReplicas => Format::V3,
             Self::Survey(_) | Self::Details | Self::Relayed => Format::V4,
             Self::SurveyWithReplicas(_) => Format::V5,
+            Self::SurveyWithStates(_) => Format::V6,
             Self::Hold(..) | Self::CountKeys(_) | Self::Keys(..) | Self::Clients(_) => Format::V4,
         }
     }
@@ -236,6 +240,7 @@ wire_enum! { Order, "unknown order";
     14 (Order::Clients(node)) node;
     15 (Order::SurveyWithReplicas(asker)) asker;
     16 (Order::OverviewWithReplicas);
+    17 (Order::SurveyWithStates(asker)) asker;
 }
 
 wire_enum! { Change, "unknown change of a shard";

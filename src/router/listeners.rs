@@ -53,7 +53,9 @@ impl Router {
         trackers.on_events(&events, closed);
         trackers.send(|connection| subscribers.is_subscriber(connection), pushes, closed);
         forwarding.delayed.release(clients, now, group.applied());
-        sentinel.advance(group, monitor, &subscribers.audiences, clients, now);
+        if sentinel.advance(group, monitor, &subscribers.audiences, clients, now) {
+            self.shards.set_directory(&sentinel.directory);
+        }
         subscribers.take_events(events);
     }
 }

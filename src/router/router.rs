@@ -20,7 +20,7 @@ use crate::group::requests::pending::reads_of;
 use crate::group::{Counts, Group, Input, Now, ReadPermit};
 use crate::raft::{NodeId, Time};
 use crate::request::client_list::ClientList;
-use crate::request::sentinel::Directory;
+use crate::request::directory::Directory;
 use crate::request::shards::SLOTS;
 use crate::request::{Availability, Health, Problem, Reply, Request, Status};
 use crate::shards::{self, Shards};
@@ -110,7 +110,7 @@ impl Router {
         !self.clients.cluster_clients.is_empty() && self.group.has_news_for_clients(now)
     }
 
-    /// The cluster as SENTINEL shows it.
+    /// The members, as all lists for clients show them.
     pub fn directory(&self) -> Arc<Directory> {
         Arc::clone(&self.sentinel.directory)
     }

@@ -127,6 +127,7 @@ impl Router {
             Input::HungUp { .. } => {}
             Input::Unblock(connection, how) => self.unblock(connection, how),
             Input::ClusterClient(connection) => self.add_cluster_client(connection),
+            Input::Failover(master) => self.sentinel.fail_over(&self.group, now.time, master),
             Input::Track(connection, note) => self.clients.trackers.on_note(connection, note),
             Input::CatchUp { connection } => self.catch_up(now, connection),
             Input::Peer { from, .. } if self.group.ignores(from) => {}

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use crate::encoding::{Malformed, Reader, wire_structs};
 use crate::raft::Time;
+use crate::request::directory::Vitals;
 use crate::request::shards::{Node, Survey};
 
 /// The failed probes since the last answer.
@@ -13,13 +15,22 @@ struct Failures {
     count: u32,
 }
 
+/// What a shard says about its members, beyond the voters in the map.
+#[derive(Debug, Clone, Default)]
+pub struct Members {
+    pub read_replicas: Vec<Node>,
+    /// Empty if the shard has a format below 6. It then names only the read replicas that serve.
+    pub vitals: Vec<Vitals>,
+}
+
+wire_structs! { Members { read_replicas, vitals } }
+
 /// The results of the probes of one shard.
 #[derive(Debug, Default)]
 pub struct Probes {
     /// The last answer.
     pub survey: Option<Survey>,
-    /// The read replicas that it has named.
-    pub read_replicas: Vec<Node>,
+    pub members: Members,
     failures: Option<Failures>,
     is_down: bool,
 }
@@ -30,8 +41,8 @@ impl Probes {
         self.is_down
     }
 
-    pub fn on_answer(&mut self, survey: Survey, read_replicas: Vec<Node>) {
-        *self = Self { survey: Some(survey), read_replicas, failures: None, is_down: false };
+    pub fn on_answer(&mut self, survey: Survey, members: Members) {
+        *self = Self { survey: Some(survey), members, failures: None, is_down: false };
     }
 
     /// Notes the failure of a probe that has begun at `begun_at`.
@@ -53,13 +64,13 @@ mod tests {
         let mut probes = Probes::default();
         probes.on_failure(at(0), at(60_000), timeout);
         assert!(!probes.is_down(), "this node may have been paused");
-        probes.on_answer(Survey::default(), Vec::new());
+        probes.on_answer(Survey::default(), Members::default());
         for (begun_ms, ended_ms, is_down) in [(0, 10, false), (20, 2999, false), (2999, 3000, true)]
         {
             probes.on_failure(at(begun_ms), at(ended_ms), timeout);
             assert_eq!(probes.is_down(), is_down);
         }
-        probes.on_answer(Survey::default(), Vec::new());
+        probes.on_answer(Survey::default(), Members::default());
         assert!(!probes.is_down());
     }
 }

@@ -20,6 +20,7 @@ use crate::format::{Feature, Format};
 use crate::group::requests::pending::is_one_entry;
 use crate::group::{Group, Input, SharedPush, Ticket, Tunnel};
 use crate::raft::Time;
+use crate::request::directory::Directory;
 use crate::request::shards::{Health, ShardId, Standing, Testimony};
 use crate::request::{Reply, Request};
 use crate::types::Unblock;
@@ -56,6 +57,7 @@ pub struct OwnShard {
     /// The value of `notify-all-shards`.
     pub notifies_all_shards: bool,
     pub script_sources: ScriptSources,
+    pub directory: Arc<Directory>,
     /// Whether the node has caught up.
     pub is_ready: bool,
     /// Whether the node reaches a leader.

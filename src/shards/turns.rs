@@ -21,6 +21,7 @@ use crate::group::{Counts, Effects, Group, Input, Now, SharedPush, Source, Ticke
 use crate::raft::NodeId;
 use crate::request::call::pubsub::changes_of;
 use crate::request::client_list::ClientList;
+use crate::request::directory::Directory;
 use crate::request::shards::{Order, Place, ShardId, Slots};
 use crate::request::{Availability, Batch, Request};
 
@@ -94,6 +95,11 @@ impl Shards {
     pub fn hold_clients(&mut self, node: NodeId, list: Arc<ClientList>) {
         let net = &mut *self.net.borrow_mut();
         net.client_lists.hold(node, list, net.now);
+    }
+
+    /// Takes the members of this shard with their states, for CLUSTER and for other shards.
+    pub fn set_directory(&mut self, directory: &Arc<Directory>) {
+        self.net.borrow_mut().own.directory = Arc::clone(directory);
     }
 
     /// Whether a read may skip this layer.

@@ -4,7 +4,7 @@
 
 /**
  * @typedef {{id: string, client_address: string, voter?: boolean, read_replica?: boolean,
- *   durable_index?: number | null}} Member
+ *   state?: "serving" | "loading" | "down", durable_index?: number | null}} Member
  * @typedef {{me: Member, leader: Member | null, followers: Member[], role: string,
  *   warnings: string[], silent_members: string[], tolerated_failures: number | null,
  *   login: string, version: string, cluster: string, cluster_format: number, term: number}} Status
@@ -162,8 +162,10 @@ function warningItem(text) {
 const newestIndex = (status) => Math.max(0, ...membersOf(status).map((member) => member.durable_index ?? 0));
 
 /** @param {Member} member @param {Status} status @returns {[tone: string, text: string]} */
-function stateOf({ id, durable_index: index }, status) {
+function stateOf({ id, state, durable_index: index }, status) {
   if (status.silent_members.includes(id)) return ["bad", `Not responding to ${status.leader ? "the leader" : "this node"}`];
+  if (state === "down") return ["bad", "Not responding to this node"];
+  if (state === "loading") return ["warn", "Running, but not serving"];
   if (typeof index !== "number" || !status.leader || isRelayed(status)) return ["", "Progress unknown"];
   // Under load some entries are always in flight, so only those of the last refresh are due.
   const newest = newestIndex(status);

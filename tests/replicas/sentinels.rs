@@ -1,12 +1,13 @@
 //! The nodes as sentinels: they agree on the master, and tell their subscribers of each change.
 
 use raftcache::format::Format;
-use raftcache::group::Input;
-use raftcache::raft::NodeId;
+use raftcache::group::{Input, PeerMessage};
+use raftcache::raft::{Index, NodeId};
 use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{Reply, Request};
 
 use crate::cluster::{Cluster, id, remaining_node};
+use crate::read_replicas::add_read_replica;
 
 const SUBSCRIBER: u64 = 5;
 
@@ -33,7 +34,7 @@ fn subscribe(cluster: &mut Cluster, node: NodeId) {
 
 fn named_by(cluster: &Cluster, node: NodeId) -> Option<NodeId> {
     let directory = cluster.nodes[&node].router.directory();
-    directory.nodes.iter().find(|listed| listed.is_named).map(|listed| id(listed.node))
+    directory.named().map(|listed| id(listed.node))
 }
 
 #[track_caller]
@@ -170,7 +171,7 @@ fn the_sentinels_come_to_agree_and_learn_their_ports_when_the_format_is_raised()
     );
     let ports_at_3 = |cluster: &Cluster| {
         let directory = cluster.nodes[&id(3)].router.directory();
-        Vec::from_iter(directory.nodes.iter().map(|listed| listed.sentinel_port))
+        Vec::from_iter(directory.voters().map(|listed| listed.sentinel_port))
     };
     assert_eq!(ports_at_3(&cluster), [0; 3], "an older node would not understand a report");
 
@@ -181,4 +182,83 @@ fn the_sentinels_come_to_agree_and_learn_their_ports_when_the_format_is_raised()
     cluster.restart(id(2));
     cluster.run_ms(2000);
     assert_eq!(ports_at_3(&cluster), [26379, 0, 0]);
+}
+
+fn state_at(cluster: &Cluster, node: NodeId, member: NodeId) -> &'static str {
+    cluster.nodes[&node].router.directory().state_of(member.0).name()
+}
+
+#[test]
+fn an_election_changes_the_state_of_no_other_member() {
+    let (mut cluster, [leader, one, another]) = start();
+    let [healthy, hung] = [4, 5].map(|number| add_read_replica(&mut cluster, number));
+    cluster.paused.insert(hung);
+    cluster.run_ms(2100);
+
+    cluster.crash_process(leader);
+    for _ in 0..500 {
+        cluster.run_ms(10);
+        for node in [one, another, healthy] {
+            let states =
+                [one, another, healthy, hung].map(|member| state_at(&cluster, node, member));
+            assert_eq!(states, ["serving", "serving", "serving", "down"], "at {node}");
+        }
+    }
+    assert!(cluster.leader().is_some());
+    assert_eq!(state_at(&cluster, one, leader), "down");
+}
+
+/// A node that copies the log reports no problem before it has reached the entry that has added it.
+#[test]
+fn a_member_that_reports_an_old_index_does_not_serve() {
+    let (mut cluster, [leader, follower, _]) = start();
+    cluster.paused.insert(follower);
+    cluster.network.push_back((follower, leader, PeerMessage::Applied(Index(1))));
+    assert_eq!(state_at(&cluster, leader, follower), "serving");
+
+    cluster.run_ms(200);
+    assert_eq!(state_at(&cluster, leader, follower), "loading");
+}
+
+#[test]
+fn subscribers_learn_that_a_read_replica_joins_hangs_and_returns() {
+    let (mut cluster, [_, sentinel, _]) = start();
+    let topics =
+        ["+slave", "+sdown", "-sdown"].map(|name| ((TopicKind::Channel, name.into()), true));
+    assert_eq!(cluster.call(sentinel, SUBSCRIBER, request_for(&topics.into())), Reply::Done);
+    let take_events = |cluster: &mut Cluster| {
+        let text =
+            String::from_utf8(cluster.pushed.remove(&(sentinel, SUBSCRIBER)).unwrap()).unwrap();
+        assert!(text.contains("slave client4") && text.contains(" @ mymaster client"), "{text}");
+        Vec::from_iter(text.lines().filter(|line| line.starts_with(['+', '-']))).join(" ")
+    };
+
+    let replica = add_read_replica(&mut cluster, 4);
+    assert_eq!(take_events(&mut cluster), "+slave -sdown");
+    cluster.paused.insert(replica);
+    cluster.run_ms(5000);
+    assert_eq!(take_events(&mut cluster), "+sdown");
+    cluster.paused.clear();
+    cluster.run_ms(5000);
+    assert_eq!(take_events(&mut cluster), "-sdown");
+}
+
+#[test]
+fn only_a_master_dismisses_its_clients_and_only_after_ten_seconds() {
+    let (mut cluster, nodes @ [master, one, another]) = start();
+    let dismissing = |cluster: &Cluster| {
+        nodes.map(|node| cluster.nodes[&node].router.directory().dismisses_clients)
+    };
+    assert_all_name(&cluster, master);
+    for (from, to) in [(master, one), (master, another), (one, another)] {
+        cluster.cut(from, to);
+    }
+
+    cluster.run_ms(9900);
+    assert_eq!(dismissing(&cluster), [false; 3]);
+    cluster.run_ms(2000);
+    assert_eq!(dismissing(&cluster), [true, false, false]);
+    cluster.cut_links.clear();
+    cluster.run_ms(2000);
+    assert_eq!(dismissing(&cluster), [false; 3]);
 }

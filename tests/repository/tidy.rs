@@ -119,12 +119,12 @@ const FOLDERS: [(&str, &str); 8] = [
     (
         "router",
         "outbox forwarding/id_map requests/hold forwarding/peers forwarding/relay requests/cluster_port requests/bundles \
-         health/problems health/readiness \
+         health/problems health/directory health/readiness \
          requests/backpressure requests/queued_writes requests/connection requests/connections requests/unsettled \
          blocking/wait_queues blocking/idle_entries blocking/waiter blocking/waiters blocking/fairness \
          tracking/trackers tracking/watches forwarding/ids forwarding/inquiries forwarding/remote requests/replies \
          requests/timeouts pubsub/delivery pubsub/topics pubsub/held_messages pubsub/starts \
-         pubsub/subscribers health/sentinel tracking/delayed_replies forwarding/forward router listeners \
+         pubsub/subscribers health/events health/sentinel tracking/delayed_replies forwarding/forward router listeners \
          requests/stages requests/dispatch requests/arrival forwarding/from_peers turn",
     ),
     (

@@ -329,6 +329,8 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::LateWriteSetAside, "lib", "tests::simulation"),
     (Mutant::HalfBootstrapResumed, "lib", "tests::simulation"),
     (Mutant::RebuildOutlivesRestore, "lib", "tests::simulation"),
+    (Mutant::ReportAloneServes, "replicas", "reports_an_old_index"),
+    (Mutant::ElectionRevivesMember, "replicas", "an_election_changes_the_state"),
 ];
 
 /// Whether these tests fail with this mutant, or without any.

@@ -66,6 +66,8 @@ pub struct Node {
     history_since: Option<Timestamp>,
     /// Whether it has a certificate, and has told that it also serves clients without TLS.
     is_tls_optional: bool,
+    /// Its state in its own directory of members, if its version tells that.
+    state: Option<String>,
     /// The name of its shard, in the status of a cluster with shards.
     shard: Option<String>,
 }
@@ -174,6 +176,7 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         policy,
         history_since,
         is_tls_optional,
+        state: field_in(&info, "raft_member_state").map(str::to_owned),
         shard: None,
     }
 }
@@ -184,8 +187,22 @@ async fn ask_info(client: &mut Client) -> Option<String> {
 }
 
 /// The value of a field of INFO, if the node's version has it.
+fn field_in<'a>(info: &'a str, field: &str) -> Option<&'a str> {
+    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
+}
+
 fn number_in(info: &str, field: &str) -> Option<i64> {
-    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok())
+    field_in(info, field)?.parse().ok()
+}
+
+/// A line that names the nodes which answer, but aren't offered to clients.
+fn loading(nodes: &[Node]) -> String {
+    let is_loading = |node: &&Node| node.state.as_deref() == Some("loading");
+    let names = Vec::from_iter(nodes.iter().filter(is_loading).map(Node::name));
+    if names.is_empty() {
+        return String::new();
+    }
+    format!("running, but not offered to clients: {}\n", names.join(", "))
 }
 
 /// A line that names the nodes whose clients may omit TLS. This is no warning, because a cluster
@@ -277,6 +294,7 @@ pub async fn show(session: &mut Session) -> Outcome {
     }
     let note = security::summary(&reports, latest.map(|(_, security)| security))
         + &optional_tls(&nodes)
+        + &loading(&nodes)
         + &histories(&nodes)
         + &hearsay
         + &note;
@@ -462,6 +480,7 @@ fn node_json(node: &Node, lag: Option<u64>) -> Value {
     match &node.status {
         Ok(status) => {
             json["role"] = status.role.name().into();
+            json["state"] = json!(node.state);
             json["known_leader"] = json!(status.leader);
             json["term"] = status.term.into();
             json["last"] = status.last.into();
@@ -482,6 +501,7 @@ fn node_json(node: &Node, lag: Option<u64>) -> Value {
         }
         Err(error) => {
             json["role"] = node.reported_role.unwrap_or("unreachable").into();
+            json["state"] = json!(node.reported_role.is_none().then_some("down"));
             json["error"] = error.to_string().into();
         }
     }

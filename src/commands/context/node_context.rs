@@ -18,10 +18,10 @@ pub use super::statistics::{CommandEvent, CommandStatistics, PERCENTILES};
 use crate::acl::{Denial, User, Users};
 use crate::format::Format;
 use crate::request::client_list::ClientList;
+use crate::request::directory::Directory;
 use crate::request::event::SubscriberCounts;
 use crate::request::notification::Classes;
 use crate::request::security::{PasswordHash, Security};
-use crate::request::sentinel::Directory;
 use crate::request::tracking::{Note, Tracked};
 use crate::request::{Availability, DATABASES, Health, MemoryLimit, Status};
 use crate::types::Unblock;
@@ -356,6 +356,9 @@ pub trait NodeContext {
 
     /// Passes a note of this connection to the router, ahead of its next request.
     fn track(&mut self, _note: Note) {}
+
+    /// Lets the sentinels name the leader in place of this master.
+    fn fail_over(&mut self, _master: u128) {}
 
     /// Begins a CLIENT PAUSE, or ends it with `None`.
     fn pause(&mut self, _pause: Option<Pause>) {}

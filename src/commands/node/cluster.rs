@@ -1,7 +1,8 @@
 //! CLUSTER, for the clients of Redis Cluster at their own port, and SHARDS for `cachecli`.
 //!
 //! Each shard appears with its leader as the master, and its other voters and its read replicas as
-//! replicas. A node without a cluster port is left out.
+//! replicas. A node without a cluster port is left out. As in Redis, SLOTS also leaves out a replica that
+//! doesn't serve, and NODES and SHARDS mark it.
 
 use std::fmt::Write;
 
@@ -11,8 +12,8 @@ use crate::commands::reply::writer::Writer;
 use crate::encoding::Wire;
 use crate::format::{Feature, Format};
 use crate::request::Answer;
-use crate::request::sentinel::{host_and_port, long_id};
-use crate::request::shards::{Node, Order, Overview, SLOTS, Shard, result_of, slot_of};
+use crate::request::directory::{MemberState, Vitals, host_and_port, long_id};
+use crate::request::shards::{Node, Order, Overview, SLOTS, Shard, ShardId, result_of, slot_of};
 use crate::request::syntax::SYNTAX;
 use crate::types::commands;
 
@@ -38,7 +39,7 @@ commands! {
     /// Returns the id of this node.
     "CLUSTER MYID"
     "cluster|myid" 2 [LOCAL] [], since: Format::V3 =>
-        |call| describe(call, |overview, out| out.bulk(long_id(overview.node)));
+        |call| describe(call, |view, out| out.bulk(long_id(view.overview.node)));
     /// Lists the nodes of all shards.
     "CLUSTER NODES"
     "cluster|nodes" 2 [LOCAL] [], since: Format::V3 => |call| describe(call, nodes);
@@ -98,19 +99,40 @@ fn unsupported(call: &mut Invocation<'_>) -> PlanResult {
     })
 }
 
+/// The shards as this node sees them.
+struct View {
+    overview: Overview,
+    vitals: Vec<Vitals>,
+}
+
+impl View {
+    /// Returns what is known about a node of a shard. One of an older format tells no states.
+    fn vitals_of(&self, shard: ShardId, node: &Node) -> Vitals {
+        let known = self.vitals.iter().find(|vitals| vitals.node == node.id).copied();
+        let mut vitals =
+            known.unwrap_or(Vitals { node: node.id, state: MemberState::Serving, durable: 0 });
+        if self.overview.is_down(shard) {
+            vitals.state = MemberState::Down;
+        }
+        vitals
+    }
+}
+
 /// Gets the node's overview, from which `write` builds the reply.
-fn describe(call: &mut Invocation<'_>, write: fn(&Overview, &mut Writer<'_>)) -> PlanResult {
+fn describe(call: &mut Invocation<'_>, write: fn(&View, &mut Writer<'_>)) -> PlanResult {
     if !call.state.knows_slots() || call.state.is_in_transaction() {
         return unsupported(call);
     } else if !call.node.node_settings().format.has(Feature::Shards) {
         return Err("CLUSTERDOWN this port needs cluster format 3: run `cachecli upgrade`".into());
     }
     let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
-        let Some(mut overview) = result_of::<Overview>(answers) else { return mismatch(out) };
+        let Some((mut overview, vitals)) = result_of::<(Overview, _)>(answers) else {
+            return mismatch(out);
+        };
         let map = &mut overview.map;
         map.shards.iter_mut().for_each(|it| it.nodes.retain(|node| node.cluster_port > 0));
         map.shards.retain(|shard| !shard.nodes.is_empty());
-        write(&overview, out);
+        write(&View { overview, vitals }, out);
         None
     };
     Ok(Plan::Request((Order::OverviewWithReplicas.into(), Continuation::Then(0, Box::new(resume)))))
@@ -121,7 +143,7 @@ fn host(node: &Node) -> &str {
 }
 
 /// The state stays `ok` while a shard is down, because some clients wouldn't connect otherwise.
-fn info(overview: &Overview, out: &mut Writer<'_>) {
+fn info(View { overview, .. }: &View, out: &mut Writer<'_>) {
     let map = &overview.map;
     let failed: usize = map.shards.iter().map(|shard| overview.failed_slots(shard.id)).sum();
     let sum = |count: fn(&Shard) -> usize| map.shards.iter().map(count).sum::<usize>();
@@ -136,13 +158,18 @@ fn info(overview: &Overview, out: &mut Writer<'_>) {
     ));
 }
 
-fn nodes(overview: &Overview, out: &mut Writer<'_>) {
+fn nodes(view: &View, out: &mut Writer<'_>) {
+    let overview = &view.overview;
     let mut text = String::new();
     let epoch = overview.map.revision;
     for Shard { id, nodes, slots, .. } in &overview.map.shards {
-        let (fail, link) =
-            if overview.is_down(*id) { (",fail", "disconnected") } else { ("", "connected") };
         for (rank, node) in nodes.iter().enumerate() {
+            let (fail, link) = match view.vitals_of(*id, node).state {
+                MemberState::Down => (",fail", "disconnected"),
+                // Clients would find no node for the slots of a failed master.
+                MemberState::Loading if rank > 0 => (",fail", "connected"),
+                _ => ("", "connected"),
+            };
             let role = if rank == 0 {
                 format!("master{fail} -")
             } else {
@@ -160,13 +187,17 @@ fn nodes(overview: &Overview, out: &mut Writer<'_>) {
     out.verbatim(&text);
 }
 
-fn slots(Overview { map, .. }: &Overview, out: &mut Writer<'_>) {
-    let all =
-        map.shards.iter().flat_map(|it| it.slots.ranges().iter().map(|range| (range, &it.nodes)));
+fn slots(view: &View, out: &mut Writer<'_>) {
+    let shards = view.overview.map.shards.iter();
+    let all = shards.flat_map(|shard| shard.slots.ranges().iter().map(move |range| (range, shard)));
     let mut all = Vec::from_iter(all);
     all.sort_by_key(|(range, _)| range.start);
+
     out.array(all.len());
-    for (range, nodes) in all {
+    for (range, shard) in all {
+        let (master, replicas) = shard.nodes.split_at(1);
+        let serves = |node: &&Node| view.vitals_of(shard.id, node).state == MemberState::Serving;
+        let nodes = Vec::from_iter(master.iter().chain(replicas.iter().filter(serves)));
         out.array(2 + nodes.len());
         [range.start, range.end - 1].into_iter().for_each(|slot| out.integer(slot as i64));
         for node in nodes {
@@ -179,7 +210,8 @@ fn slots(Overview { map, .. }: &Overview, out: &mut Writer<'_>) {
     }
 }
 
-fn shards(overview: &Overview, out: &mut Writer<'_>) {
+fn shards(view: &View, out: &mut Writer<'_>) {
+    let overview = &view.overview;
     out.array(overview.map.shards.len());
     for Shard { id, nodes, slots, .. } in &overview.map.shards {
         out.map(2);
@@ -203,8 +235,15 @@ fn shards(overview: &Overview, out: &mut Writer<'_>) {
                 role,
                 "replication-offset",
             ]);
-            out.integer(0);
-            out.bulks(["health", if overview.is_down(*id) { "fail" } else { "online" }]);
+
+            let Vitals { state, durable, .. } = view.vitals_of(*id, node);
+            let health = match state {
+                MemberState::Serving => "online",
+                MemberState::Loading => "loading",
+                MemberState::Down => "fail",
+            };
+            out.integer(durable.cast_signed());
+            out.bulks(["health", health]);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display, Write as _};
 
-use super::role::{Endpoint, Role};
+use super::role::{Endpoint, MasterLink, Role};
 use super::sentinel::{named_master, other_sentinels};
 use crate::commands::context::node_context::{ClientCounts, NodeInfo};
 use crate::commands::context::statistics::{CommandStatistics, PERCENTILES};
@@ -10,7 +10,7 @@ use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, ShownToS
 use crate::commands::reply::shape::integer;
 use crate::commands::reply::writer::Writer;
 use crate::commands::state::{Port, REDIS_VERSION};
-use crate::request::sentinel::{Directory, host_and_port, long_id};
+use crate::request::directory::{Directory, Listed, host_and_port, long_id};
 use crate::request::syntax::SYNTAX;
 use crate::request::{Answer, Availability, Command, DATABASES, Request, Status, Value};
 use crate::types::commands;
@@ -33,7 +33,6 @@ struct Facts<'a> {
     node: &'a NodeInfo,
     port: Port,
     availability: Availability,
-    role: &'a Role,
     directory: &'a Directory,
     counts: ClientCounts,
     /// The figures about each command, if a section needs them.
@@ -90,7 +89,7 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
     let offered = if port == Port::Sentinel { &SENTINEL_SECTIONS[..] } else { &SECTIONS };
     let sections: Vec<Section> = offered.iter().copied().filter(is_wanted).collect();
     let (node, availability) = (call.node.node_info(), call.node.availability());
-    let (role, directory) = (Role::of(call.node, port), call.node.directory());
+    let directory = call.node.directory();
     let lists_commands = sections.iter().any(|(title, _)| ABOUT_COMMANDS.contains(title));
     let commands = if lists_commands { call.node.command_statistics() } else { Vec::new() };
     let (counts, errors) = (call.node.client_counts(), call.node.error_counts());
@@ -100,7 +99,6 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
             port,
             counts,
             availability,
-            role: &role,
             directory: &directory,
             commands: &commands,
             errors: &errors,
@@ -254,8 +252,8 @@ fn stats(Facts { node, counts, errors, .. }: &Facts<'_>, text: &mut String) {
     put_zeros(text, "total_forks latest_fork_usec");
 }
 
-fn replication(facts @ Facts { role, status, .. }: &Facts<'_>, text: &mut String) {
-    match role {
+fn replication(facts @ Facts { directory, port, status, .. }: &Facts<'_>, text: &mut String) {
+    match &Role::of(directory, *port) {
         Role::Master(replicas) => put_master(replicas, text),
         Role::Replica(master) => put_replica(master, facts, text),
     }
@@ -263,29 +261,31 @@ fn replication(facts @ Facts { role, status, .. }: &Facts<'_>, text: &mut String
     put(text, &[("master_replid", &id), ("master_repl_offset", &status.commit)]);
 }
 
-fn put_master(replicas: &[(Endpoint, u64)], text: &mut String) {
+fn put_master(replicas: &[(Endpoint<'_>, &Listed)], text: &mut String) {
     put(text, &[("role", &"master"), ("connected_slaves", &replicas.len())]);
-    for (number, (Endpoint { host, port }, offset)) in replicas.iter().enumerate() {
-        // The lag is the seconds since the last response. After a second, a replica isn't listed.
-        let state = format!("ip={host},port={port},state=online,offset={offset},lag=0");
-        put(text, &[(&format!("slave{number}"), &state)]);
+    for (number, (Endpoint { host, port }, member)) in replicas.iter().enumerate() {
+        let state = if member.serves() { "online" } else { "send_bulk" };
+        let offset = member.durable;
+        let lag = member.silence.as_secs();
+        let line = format!("ip={host},port={port},state={state},offset={offset},lag={lag}");
+        put(text, &[(&format!("slave{number}"), &line)]);
     }
 }
 
-fn put_replica(master: &Endpoint, facts: &Facts<'_>, text: &mut String) {
+fn put_replica(master: &Endpoint<'_>, facts: &Facts<'_>, text: &mut String) {
     let Facts { status, directory, port, .. } = facts;
-    let has_leader = status.leader.is_some();
+    let link = MasterLink::of(directory, status);
     let fields: &[(_, &dyn Display)] = &[
         ("role", &"slave"),
         ("master_host", &master.host),
         ("master_port", &master.port),
-        ("master_link_status", if has_leader { &"up" } else { &"down" }),
-        ("master_last_io_seconds_ago", if has_leader { &0 } else { &-1 }),
-        ("master_sync_in_progress", &0),
+        ("master_link_status", if link == MasterLink::Up { &"up" } else { &"down" }),
+        ("master_last_io_seconds_ago", if link == MasterLink::Down { &-1 } else { &0 }),
+        ("master_sync_in_progress", &u8::from(link == MasterLink::Syncing)),
         ("slave_read_repl_offset", &status.last),
         ("slave_repl_offset", &status.applied),
         // The priority 0 says that no failover promotes it.
-        ("slave_priority", if directory.is_read_replica(status.node) { &0 } else { &100 }),
+        ("slave_priority", if directory.is_of_read_replica { &0 } else { &100 }),
         // At the usual port, writes are forwarded.
         ("slave_read_only", &u8::from(*port == Port::Cluster)),
         ("replica_announced", &1),
@@ -301,8 +301,8 @@ fn sentinel(Facts { directory, availability, port, .. }: &Facts<'_>, text: &mut 
     let Some(master) = master else { return };
     let sentinels = 1 + other_sentinels(directory, *port).len();
     let (name, (host, port)) = (&directory.name, host_and_port(&master.address));
-    let status = if master.is_down { "sdown" } else { "ok" };
-    let replicas = directory.read_replicas.len();
+    let status = if master.serves() { "ok" } else { "sdown" };
+    let replicas = directory.read_replicas().count();
     let state = format!(
         "name={name},status={status},address={host}:{port},slaves={replicas},sentinels={sentinels}"
     );
@@ -345,7 +345,7 @@ fn latency_stats(facts: &Facts<'_>, text: &mut String) {
     }
 }
 
-fn raftcache(Facts { status, node, .. }: &Facts<'_>, text: &mut String) {
+fn raftcache(Facts { status, node, directory, .. }: &Facts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("raft_node", &status.name),
         ("raft_role", &status.role.name()),
@@ -354,6 +354,7 @@ fn raftcache(Facts { status, node, .. }: &Facts<'_>, text: &mut String) {
         ("raft_commit", &status.commit),
         ("raft_applied", &status.applied),
         ("raft_members", &status.members.len()),
+        ("raft_member_state", &directory.state_of(status.node).name()),
         ("raft_history_since", &(node.history_since_ms / 1000)),
         ("raft_tls_only", &u8::from(node.is_tls_only)),
     ];

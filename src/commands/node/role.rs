@@ -4,60 +4,76 @@
 //! usual port, each voter is a master, and a read replica is a replica of the master that sentinels
 //! name. At the cluster port, a shard has one master, and its other nodes are replicas.
 
-use crate::commands::context::node_context::NodeContext;
 use crate::commands::plan::WriteStatus;
 use crate::commands::reply::writer::Writer;
 use crate::commands::state::Port;
 use crate::request::Status;
-use crate::request::sentinel::{Directory, host_and_port};
+use crate::request::directory::{Directory, Listed, MemberState, host_and_port};
 
 /// The address of a node, as Redis shows it.
-pub struct Endpoint {
-    pub host: String,
+pub struct Endpoint<'a> {
+    pub host: &'a str,
     pub port: u32,
 }
 
 /// The role of a node at the usual port or at the cluster port.
-pub enum Role {
-    /// It is a master. These other members work, each with the last entry on its disk.
-    Master(Vec<(Endpoint, u64)>),
+pub enum Role<'a> {
+    /// It is a master. These other members aren't down.
+    Master(Vec<(Endpoint<'a>, &'a Listed)>),
     /// It is a replica of this master.
-    Replica(Endpoint),
+    Replica(Endpoint<'a>),
 }
 
-impl Role {
+impl<'a> Role<'a> {
     /// The role of a node at a port. Other nodes are listed with their ports of the same kind.
-    pub fn of(node: &dyn NodeContext, port: Port) -> Self {
-        let directory = node.directory();
-        let endpoint = |address: &str| endpoint_of(&directory, address, port);
-        if let Some((master, port)) = directory.master_at(port == Port::Cluster) {
-            let host = host_and_port(&master.address).0.to_owned();
+    pub fn of(directory: &'a Directory, port: Port) -> Self {
+        if let Some((host, port)) = directory.master_at(port == Port::Cluster) {
             return Self::Replica(Endpoint { host, port });
         }
-        let replicas = node.health().replicas.into_iter();
-        let replicas = replicas.filter_map(|it| Some((endpoint(&it.client_address)?, it.durable)));
-        Self::Master(replicas.collect())
+
+        let is_listed = |member: &&Listed| !member.is_own && member.state != MemberState::Down;
+        let mut replicas = Vec::from_iter(directory.members.iter().filter(is_listed));
+        replicas.sort_by_key(|member| &member.address);
+        let with_endpoint = |member| Some((endpoint_of(member, port)?, member));
+        Self::Master(replicas.into_iter().filter_map(with_endpoint).collect())
     }
 }
 
 /// The address of a member's port of this kind, if it has one.
-fn endpoint_of(directory: &Directory, client_address: &str, port: Port) -> Option<Endpoint> {
-    let (host, usual_port) = host_and_port(client_address);
-    let port = match port {
-        Port::Cluster => {
-            let mut members = directory.nodes.iter().chain(&directory.read_replicas);
-            members.find(|member| member.address == client_address)?.cluster_port
+fn endpoint_of(member: &Listed, port: Port) -> Option<Endpoint<'_>> {
+    let (host, usual_port) = host_and_port(&member.address);
+    let port = if port == Port::Cluster { member.cluster_port } else { usual_port.parse().ok()? };
+    (port > 0).then_some(Endpoint { host, port })
+}
+
+/// The state of a replica's link to its master.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum MasterLink {
+    Down,
+    Syncing,
+    Up,
+}
+
+impl MasterLink {
+    pub fn of(directory: &Directory, status: &Status) -> Self {
+        // A node has a term once a leader sends it its first copy, but can't name that leader yet.
+        let is_copying = status.members.is_empty() && status.term > 0;
+        if status.leader.is_none() && !is_copying {
+            return Self::Down;
         }
-        _ => usual_port.parse().ok()?,
-    };
-    (port > 0).then(|| Endpoint { host: host.to_owned(), port })
+        if directory.state_of(status.node) == MemberState::Serving {
+            Self::Up
+        } else {
+            Self::Syncing
+        }
+    }
 }
 
 /// The function that writes the reply to ROLE at a port.
 pub fn writer_for(port: Port) -> WriteStatus {
     match port {
-        Port::Usual => |status, node, out| write(Role::of(node, Port::Usual), status, out),
-        Port::Cluster => |status, node, out| write(Role::of(node, Port::Cluster), status, out),
+        Port::Usual => |status, node, out| write(&node.directory(), Port::Usual, status, out),
+        Port::Cluster => |status, node, out| write(&node.directory(), Port::Cluster, status, out),
         Port::Sentinel => |_, node, out| {
             out.array(2);
             out.bulk("sentinel");
@@ -66,22 +82,28 @@ pub fn writer_for(port: Port) -> WriteStatus {
     }
 }
 
-fn write(role: Role, status: &Status, out: &mut Writer<'_>) {
-    match role {
-        Role::Master(replicas) => {
+fn write(directory: &Directory, port: Port, status: &Status, out: &mut Writer<'_>) {
+    match Role::of(directory, port) {
+        Role::Master(mut replicas) => {
+            // Unlike INFO, this has no field for a state.
+            replicas.retain(|(_, member)| member.serves());
             out.array(3);
             out.bulk("master");
             out.integer(status.applied.cast_signed());
             out.array(replicas.len());
-            for (Endpoint { host, port }, durable) in replicas {
-                out.list(&[host, port.to_string(), durable.to_string()]);
+            for (Endpoint { host, port }, member) in replicas {
+                out.list(&[host, &port.to_string(), &member.durable.to_string()]);
             }
         }
         Role::Replica(Endpoint { host, port }) => {
             out.array(5);
-            out.bulks(["slave", &host]);
+            out.bulks(["slave", host]);
             out.integer(port.into());
-            out.bulk(if status.leader.is_some() { "connected" } else { "connect" });
+            out.bulk(match MasterLink::of(directory, status) {
+                MasterLink::Down => "connect",
+                MasterLink::Syncing => "sync",
+                MasterLink::Up => "connected",
+            });
             out.integer(status.applied.cast_signed());
         }
     }

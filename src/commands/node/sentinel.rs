@@ -1,4 +1,4 @@
-//! SENTINEL: the commands with which clients of Redis find a node that serves.
+//! SENTINEL: the commands with which clients of Redis find a node that serves, and those for operators.
 //!
 //! They have the category of INFO. StackExchange.Redis takes a server that answers SENTINEL MASTERS
 //! for a mere sentinel, unless INFO corrects that. It then finds no sentinel at the usual port, which
@@ -7,69 +7,89 @@
 //! Only read replicas are listed as replicas. Every voter says at its usual port that it is a master,
 //! and clients such as Predis fail if a listed replica does that.
 
-use crate::commands::plan::{Invocation, Plan, PlanResult, Spec};
-use crate::commands::reply::writer::Writer;
-use crate::commands::state::Port;
-use crate::request::sentinel::{Directory, Listed, host_and_port, long_id};
+use std::sync::Arc;
+use std::task::Poll;
+
+use crate::acl::Calls;
+use crate::commands::context::node_context::{Judgement, NodeContext};
+use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec};
+use crate::commands::reply::writer::{Dialect, Writer};
+use crate::commands::state::{Port, State};
+use crate::format::Feature;
+use crate::request::directory::{Directory, Listed, host_and_port, long_id};
 use crate::request::syntax::CommandError;
-use crate::request::{Availability, Category};
+use crate::request::{Availability, Category, ErrorKind, Reply, Request};
 use crate::types::{Flags, commands};
 
 commands! {
     static COMMANDS: [Spec];
 
     group "sentinel"
+    /// Checks that enough voters serve to elect a leader.
+    "SENTINEL CKQUORUM master-name"
+    "sentinel|ckquorum" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+        |call| answer(call, View::check_quorum);
+    /// Moves the clients of Sentinel to another voter. It also needs the permission for TRANSFER.
+    "SENTINEL FAILOVER master-name"
+    "sentinel|failover" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => fail_over;
     /// Returns the address of a node that serves.
     "SENTINEL GET-MASTER-ADDR-BY-NAME master-name"
-    "sentinel|get-master-addr-by-name" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
+    "sentinel|get-master-addr-by-name" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => address;
+    /// Is Valkey's name of SENTINEL GET-MASTER-ADDR-BY-NAME.
+    "SENTINEL GET-PRIMARY-ADDR-BY-NAME master-name"
+    "sentinel|get-primary-addr-by-name" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => address;
     /// Describes the node that clients should use as their master.
     "SENTINEL MASTER master-name"
-    "sentinel|master" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
+    "sentinel|master" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+        |call| answer(call, View::master);
     /// Returns a list whose only element is the reply to SENTINEL MASTER.
     "SENTINEL MASTERS"
-    "sentinel|masters" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
+    "sentinel|masters" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+        |call| answer(call, View::masters);
+    /// Returns the id of this node.
+    "SENTINEL MYID"
+    "sentinel|myid" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => own_id;
+    /// Is Valkey's name of SENTINEL MASTERS.
+    "SENTINEL PRIMARIES"
+    "sentinel|primaries" 2 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+        |call| answer(call, View::masters);
+    /// Is Valkey's name of SENTINEL MASTER.
+    "SENTINEL PRIMARY master-name"
+    "sentinel|primary" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+        |call| answer(call, View::master);
     /// Describes the read replicas.
     "SENTINEL REPLICAS master-name"
-    "sentinel|replicas" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
+    "sentinel|replicas" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+        |call| answer(call, View::replicas);
     /// Describes all voters but the one that answers.
     "SENTINEL SENTINELS master-name"
-    "sentinel|sentinels" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
+    "sentinel|sentinels" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+        |call| answer(call, View::sentinels);
     /// Describes the read replicas. It is the older name of SENTINEL REPLICAS.
     "SENTINEL SLAVES master-name"
-    "sentinel|slaves" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] => answer;
+    "sentinel|slaves" 3 [LOCAL NO_MULTI NO_SCRIPT FOR_SENTINELS] [Dangerous] =>
+        |call| answer(call, View::replicas);
 }
+
+const NO_MASTER: &str = "MASTERDOWN this node has no leader: use another node";
 
 /// The fields about a sentinel's own link to a server, which all records have. Nodes watch each other
 /// by the heartbeats of Raft instead, and count one as silent after a second.
-const LINK_FIELDS: [[&str; 2]; 6] = [
+const LINK_FIELDS: [[&str; 2]; 5] = [
     ["link-pending-commands", "0"],
     ["link-refcount", "1"],
     ["last-ping-sent", "0"],
     ["last-ok-ping-reply", "0"],
     ["last-ping-reply", "0"],
-    ["down-after-milliseconds", "1000"],
 ];
 
-/// The further fields of a master that mean nothing here. They have the defaults of Redis.
-const MASTER_FIELDS: [[&str; 2]; 4] = [
-    ["info-refresh", "0"],
-    ["role-reported-time", "0"],
-    ["failover-timeout", "180000"],
-    ["parallel-syncs", "1"],
+/// The further fields of a sentinel, which has never voted in a failover. Redis lacks the last one.
+const SENTINEL_FIELDS: [[&str; 2]; 4] = [
+    ["last-hello-message", "0"],
+    ["voted-leader", "?"],
+    ["voted-leader-epoch", "0"],
+    ["role-reported", "sentinel"],
 ];
-
-/// The further fields of a replica that never change. The priority 0 says that no failover promotes it.
-const REPLICA_FIELDS: [[&str; 2]; 5] = [
-    ["info-refresh", "0"],
-    ["role-reported-time", "0"],
-    ["master-link-down-time", "0"],
-    ["slave-priority", "0"],
-    ["replica-announced", "1"],
-];
-
-/// The further fields of a sentinel, which has never voted in a failover.
-const SENTINEL_FIELDS: [[&str; 2]; 3] =
-    [["last-hello-message", "0"], ["voted-leader", "?"], ["voted-leader-epoch", "0"]];
 
 /// Refuses a command that the sentinel port doesn't offer.
 pub fn check_offered(spec: &Spec) -> Result<(), CommandError> {
@@ -83,12 +103,12 @@ pub fn check_offered(spec: &Spec) -> Result<(), CommandError> {
 /// The node that this one names. A node that is cut off names none, which makes clients ask their
 /// next sentinel.
 pub fn named_master(directory: &Directory, availability: Availability) -> Option<&Listed> {
-    directory.nodes.iter().find(|node| node.is_named && availability == Availability::Serving)
+    directory.named().filter(|_| availability == Availability::Serving)
 }
 
 /// The other voters, each with the port at which it is the same kind of sentinel as this node at `port`.
 pub fn other_sentinels(directory: &Directory, port: Port) -> Vec<(&Listed, String)> {
-    let others = directory.nodes.iter().filter(|node| !node.is_own);
+    let others = directory.voters().filter(|node| !node.is_own);
     if port != Port::Sentinel {
         return others.map(|node| (node, host_and_port(&node.address).1.to_owned())).collect();
     }
@@ -96,73 +116,183 @@ pub fn other_sentinels(directory: &Directory, port: Port) -> Vec<(&Listed, Strin
     others.map(|node| (node, node.sentinel_port.to_string())).collect()
 }
 
-fn answer(call: &mut Invocation<'_>) -> PlanResult {
+/// Ends a connection behind a CLUSTERDOWN of a master that is cut off, because clients ask the sentinels
+/// only when they connect. One with READONLY can still read here.
+#[cold]
+pub fn dismiss_if_cut_off(state: &mut State, reply: &Reply, node: &dyn NodeContext) {
+    let is_down = matches!(reply, Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _));
+    let follows_master = state.port == Port::Usual && !state.settings.is_readonly;
+    if is_down && follows_master && state.dialect != Dialect::Tokens {
+        state.is_closing |= node.directory().dismisses_clients;
+    }
+}
+
+fn check_name(call: &Invocation<'_>) -> Result<(), CommandError> {
+    let name = &call.node.directory().name;
+    if call.len() == 2 || &call[2] == name.as_bytes() {
+        return Ok(());
+    }
+    Err(format!("ERR No such master with that name: use '{name}'").into())
+}
+
+fn answer(call: &mut Invocation<'_>, write: fn(&View, &mut Writer<'_>)) -> PlanResult {
     // A client whose node has just died waits here for the election, so one attempt is enough.
     if call.node.catch_up().is_pending() {
         return Ok(Plan::Pending);
     }
-    let directory = &call.node.directory();
-    let name = &directory.name;
-    let is_known = call.len() == 2 || &call[2] == name.as_bytes();
-    let master = named_master(directory, call.node.availability()).filter(|_| is_known);
-    let sentinels = other_sentinels(directory, call.state.port);
-    call.reply(|out| match (call.spec.name.trim_start_matches("sentinel|"), master) {
-        ("get-master-addr-by-name", Some(it)) => {
-            out.list(&<[_; 2]>::from(host_and_port(&it.address)))
-        }
-        ("get-master-addr-by-name", None) => out.null_array(),
-        _ if !is_known => out.error(&format!("ERR No such master with that name: use '{name}'")),
-        ("master", Some(master)) => describe_master(directory, master, sentinels.len(), out),
-        ("master", None) => out.error("MASTERDOWN this node has no leader: use another node"),
-        ("masters", Some(master)) => {
-            out.array(1);
-            describe_master(directory, master, sentinels.len(), out);
-        }
-        ("sentinels", _) => {
-            out.array(sentinels.len());
-            for (node, port) in &sentinels {
-                let own_name = node.address.rsplit_once(':').unwrap_or_default().0;
-                let own_name = format!("{own_name}:{port}");
-                write_record(node, [&own_name, port, "sentinel"], &SENTINEL_FIELDS, out);
-            }
-        }
-        ("replicas" | "slaves", Some(master)) => {
-            out.array(directory.read_replicas.len());
-            for replica in &directory.read_replicas {
-                describe_replica(replica, master, out);
-            }
-        }
-        _ => out.array(0),
+    check_name(call)?;
+
+    let view = View::of(call);
+    call.reply(|out| write(&view, out))
+}
+
+fn address(call: &mut Invocation<'_>) -> PlanResult {
+    if check_name(call).is_err() {
+        return call.reply(|out| out.null_array());
+    }
+    answer(call, |view, out| match view.named() {
+        Some(master) => out.list(&<[_; 2]>::from(host_and_port(&master.address))),
+        None => out.null_array(),
     })
 }
 
-fn describe_master(directory: &Directory, node: &Listed, sentinels: usize, out: &mut Writer<'_>) {
-    let term = directory.term.to_string();
-    let sentinels = sentinels.to_string();
-    let quorum = (directory.nodes.len() / 2 + 1).to_string();
-    let replicas = directory.read_replicas.len().to_string();
-    let mut fields = vec![
-        ["config-epoch", &term],
-        ["num-slaves", &replicas],
-        ["num-other-sentinels", &sentinels],
-        ["quorum", &quorum],
-    ];
-    fields.extend(MASTER_FIELDS);
-    write_record(node, [&directory.name, host_and_port(&node.address).1, "master"], &fields, out);
+fn own_id(_: &mut Invocation<'_>) -> PlanResult {
+    let write = Continuation::Status(|status, _, out| out.bulk(long_id(status.node)));
+    Ok(Plan::Request((Request::Status, write)))
 }
 
-fn describe_replica(replica: &Listed, master: &Listed, out: &mut Writer<'_>) {
-    let (master_host, master_port) = host_and_port(&master.address);
-    let offset = replica.durable.to_string();
-    let mut fields = vec![
-        ["master-link-status", if replica.is_down { "err" } else { "ok" }],
-        ["master-host", master_host],
-        ["master-port", master_port],
-        ["slave-repl-offset", &offset],
-    ];
-    fields.extend(REPLICA_FIELDS);
-    let port = host_and_port(&replica.address).1;
-    write_record(replica, [&replica.address, port, "slave"], &fields, out);
+/// Names the leader. If that is the master already, it hands leadership over first.
+fn fail_over(call: &mut Invocation<'_>) -> PlanResult {
+    // Applications have the permission for SENTINEL.
+    let transfer = Request::Transfer { to: None };
+    match call
+        .node
+        .authorize(Judgement::Admin, &|user| user.check_request(&Calls::Implied, &transfer))
+    {
+        Poll::Pending => return Ok(Plan::Pending),
+        Poll::Ready(verdict) => verdict?,
+    }
+    if call.node.catch_up().is_pending() {
+        return Ok(Plan::Pending);
+    }
+    check_name(call)?;
+    if !call.node.node_settings().format.has(Feature::SentinelReports) {
+        return Err("ERR a failover needs cluster format 5: run `cachecli upgrade`".into());
+    }
+
+    let view = View::of(call);
+    let master = view.named().ok_or(NO_MASTER)?;
+    let mut successors = view.directory.voters().filter(|voter| !voter.is_named && voter.serves());
+    if !successors.any(|voter| master.is_leader || voter.is_leader) {
+        return Err("NOGOODSLAVE No suitable replica to promote".into());
+    }
+
+    let old = master.node;
+    if !master.is_leader {
+        call.node.fail_over(old);
+        return call.ok();
+    }
+    // The leader checks the permission for the transfer itself.
+    call.state.calls = Calls::Implied;
+    let name_leader = Continuation::Configure(Box::new(move |node| node.fail_over(old)));
+    Ok(Plan::Request((transfer, name_leader)))
+}
+
+/// The cluster as this sentinel shows it at one of its ports. Records have their fields in the order of
+/// Redis, because Predis reads one by its position. Those that mean nothing here have Redis' defaults.
+struct View {
+    directory: Arc<Directory>,
+    availability: Availability,
+    port: Port,
+}
+
+impl View {
+    fn of(call: &Invocation<'_>) -> Self {
+        let availability = call.node.availability();
+        Self { directory: call.node.directory(), availability, port: call.state.port }
+    }
+
+    fn named(&self) -> Option<&Listed> {
+        named_master(&self.directory, self.availability)
+    }
+
+    fn quorum(&self) -> usize {
+        self.directory.voters().count() / 2 + 1
+    }
+
+    fn check_quorum(&self, out: &mut Writer<'_>) {
+        let usable = self.directory.voters().filter(|voter| voter.serves()).count();
+        if usable >= self.quorum() {
+            let verdict = "Quorum and failover authorization can be reached";
+            out.simple(&format!("OK {usable} usable Sentinels. {verdict}"));
+        } else {
+            let advice = "A majority of the voters has to serve: see `cachecli status`";
+            out.error(&format!("NOQUORUM {usable} usable Sentinels. {advice}"));
+        }
+    }
+
+    fn master(&self, out: &mut Writer<'_>) {
+        let Some(master) = self.named() else { return out.error(NO_MASTER) };
+        let directory = &self.directory;
+        let fields = [
+            ["info-refresh", "0"],
+            ["role-reported", "master"],
+            ["role-reported-time", "0"],
+            ["config-epoch", &directory.term.to_string()],
+            ["num-slaves", &directory.read_replicas().count().to_string()],
+            ["num-other-sentinels", &other_sentinels(directory, self.port).len().to_string()],
+            ["quorum", &self.quorum().to_string()],
+            ["failover-timeout", "180000"],
+            ["parallel-syncs", "1"],
+        ];
+        let port = host_and_port(&master.address).1;
+        write_record(master, [&directory.name, port, "master"], &fields, out);
+    }
+
+    fn masters(&self, out: &mut Writer<'_>) {
+        if self.named().is_none() {
+            return out.array(0);
+        }
+        out.array(1);
+        self.master(out);
+    }
+
+    fn replicas(&self, out: &mut Writer<'_>) {
+        let Some(master) = self.named() else { return out.array(0) };
+        let (master_host, master_port) = host_and_port(&master.address);
+        out.array(self.directory.read_replicas().count());
+        for replica in self.directory.read_replicas() {
+            let fields = [
+                ["info-refresh", "0"],
+                ["role-reported", "slave"],
+                ["role-reported-time", "0"],
+                ["master-link-down-time", "0"],
+                ["master-link-status", if replica.serves() { "ok" } else { "err" }],
+                ["master-host", master_host],
+                ["master-port", master_port],
+                // No failover promotes it.
+                ["slave-priority", "0"],
+                ["slave-repl-offset", &replica.durable.to_string()],
+                ["replica-announced", "1"],
+            ];
+            let port = host_and_port(&replica.address).1;
+            write_record(replica, [&replica.address, port, "slave"], &fields, out);
+        }
+    }
+
+    fn sentinels(&self, out: &mut Writer<'_>) {
+        let sentinels = other_sentinels(&self.directory, self.port);
+        out.array(sentinels.len());
+        for (node, port) in &sentinels {
+            let host = node.address.rsplit_once(':').unwrap_or_default().0;
+            write_record(
+                node,
+                [&format!("{host}:{port}"), port, "sentinel"],
+                &SENTINEL_FIELDS,
+                out,
+            );
+        }
+    }
 }
 
 /// Writes the fields that all records have, and `further` ones. As in Redis, numbers are strings too.
@@ -173,14 +303,14 @@ fn write_record(
     out: &mut Writer<'_>,
 ) {
     let (host, id) = (host_and_port(&node.address).0, long_id(node.node));
-    let flags = if node.is_down { format!("s_down,{role}") } else { role.to_owned() };
+    let flags = if node.serves() { role.to_owned() } else { format!("s_down,{role}") };
     let mut fields =
         vec![["name", name], ["ip", host], ["port", port], ["runid", &id], ["flags", &flags]];
     fields.extend(LINK_FIELDS);
-    if node.is_down {
+    if !node.serves() {
         fields.push(["s-down-time", "0"]);
     }
-    fields.push(["role-reported", role]);
+    fields.push(["down-after-milliseconds", "1000"]);
     fields.extend(further);
     out.map(fields.len());
     out.bulks(fields.into_iter().flatten());

@@ -52,9 +52,6 @@ const TELL_INTERVAL: Duration = Duration::from_millis(200);
 /// A member repeats the report of a problem. One that it hasn't repeated for this long is over.
 const PROBLEM_LIFETIME: Duration = Duration::from_secs(3);
 
-/// A member that hasn't told what it has applied for this long doesn't serve, or is cut off.
-const OUT_OF_TOUCH_AFTER: Duration = Duration::from_secs(2);
-
 /// This node's pursuit of an index that moves on. It heads for one value of that index at a time,
 /// so it needs no memory for those in between.
 #[derive(Debug, Clone, Copy, Default)]
@@ -115,8 +112,6 @@ struct Other {
     pursuit: Pursuit,
     /// The time until which its report of a problem of its own counts.
     is_unfit_until: Time,
-    /// The time until which its last report of that index shows that it works.
-    is_in_touch_until: Time,
 }
 
 /// The lag of this node.
@@ -135,13 +130,7 @@ impl Lag {
     /// Notes what a message tells about the progress of its sender.
     pub fn on_message(&mut self, core: &Core, now: Time, from: NodeId, message: &PeerMessage) {
         match message {
-            PeerMessage::Applied(index) => {
-                self.note_applied(core, from, *index);
-                if let Some(other) = self.others.get_mut(&from) {
-                    other.is_in_touch_until = now + OUT_OF_TOUCH_AFTER;
-                }
-            }
-            PeerMessage::State(StateMessage::Ask { index }) => {
+            PeerMessage::Applied(index) | PeerMessage::State(StateMessage::Ask { index }) => {
                 self.note_applied(core, from, *index)
             }
             PeerMessage::Snapshot(SnapshotMessage::Offer { last, .. }) => {
@@ -274,12 +263,6 @@ impl Lag {
             log::warn!("{name} hands leadership to {successor}: it applies entries too slowly");
             self.hand_over_at = now + core.raft.election_timeout() * TIMEOUTS_BETWEEN_HANDOVERS;
         }
-    }
-
-    /// Whether another member has reported recently, and no problem that keeps it from serving.
-    pub fn seems_to_serve(&self, node: NodeId, now: Time) -> bool {
-        let other = self.others.get(&node);
-        other.is_some_and(|other| other.is_unfit_until <= now && now < other.is_in_touch_until)
     }
 
     /// Whether this node is so far behind its leader that its reads may time out.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::commands::table;
 use crate::format::{Format, VERSION};
-use crate::request::sentinel::Directory;
+use crate::request::directory::Directory;
 use crate::request::shards::{Overview, Stage};
 use crate::request::value::Token;
 use crate::request::{self, Declaration, Health, MemberInfo, Security, Status, operation};
@@ -183,6 +183,7 @@ pub fn status(
             "client_address": member.client_address,
             "voter": member.voter,
             "read_replica": directory.is_read_replica(member.node),
+            "state": directory.state_of(member.node).name(),
             "durable_index": durable_index(member, status, health),
         })
     };

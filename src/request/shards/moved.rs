@@ -1,7 +1,7 @@
 //! The error MOVED, which sends a client of Redis Cluster to another node.
 
 use super::place::Place;
-use crate::request::sentinel::host_and_port;
+use crate::request::directory::host_and_port;
 use crate::request::{Batch, ErrorKind, Reply};
 
 /// The parts of a MOVED. Clients repeat the request by themselves, so it must have had no effect.

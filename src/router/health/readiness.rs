@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::directory::MemberStates;
 use super::problems::{Problems, unresponsive};
 use crate::group::{Group, PeerMessage};
 use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
@@ -43,11 +44,13 @@ pub struct Monitor {
     /// The latest term whose leader has named its silent members, and those members.
     reported: (Term, Vec<NodeId>),
     pub problems: Problems,
+    pub(super) members: MemberStates,
 }
 
 impl Monitor {
     /// Notes what a message tells about the members and the log.
     pub fn on_message(&mut self, raft: &Raft, now: Time, from: NodeId, message: &PeerMessage) {
+        self.members.on_message(raft, now, from, message);
         match message {
             PeerMessage::Problems(problems) => self.problems.on_report(raft, now, from, problems),
             PeerMessage::Report(report) if report.leads && report.term >= self.reported.0 => {
@@ -137,7 +140,7 @@ impl Monitor {
     }
 
     /// The members that don't respond; `None` if the leader hasn't named them.
-    fn silent(&self, group: &Group, peers: &Peers, now: Time) -> Option<Vec<NodeId>> {
+    pub(super) fn silent(&self, group: &Group, peers: &Peers, now: Time) -> Option<Vec<NodeId>> {
         match group.raft().leader() {
             None => Some(peers.unreachable().collect()),
             Some(leader) if leader == group.raft().id() => Some(group.silent_members(now)),

@@ -1,4 +1,4 @@
-//! Chooses the node that SENTINEL names as the master, and announces a change.
+//! Chooses the node that SENTINEL names as the master, and puts the directory together.
 //!
 //! Any node serves any request, so the master need not be the leader. It is the leader at first, and
 //! stays the master for as long as it serves, even as a follower. Following the leader would save a
@@ -13,17 +13,22 @@
 //! or loses both its link and its leadership. Choices are ordered by their terms. Each node sends
 //! `+switch-master` to its own subscribers.
 //!
+//! SENTINEL FAILOVER lets any member choose the leader. That is also the only new master that the leader
+//! could choose in its term, so the two can't disagree.
+//!
 //! Below format 5 there are no reports, and each node chooses for itself by the same rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::directory::Objections;
+use super::events::Events;
 use super::readiness::Monitor;
 use crate::format::Feature;
-use crate::group::{Group, MasterChoice, PeerMessage, SentinelReport, SharedPush};
+use crate::group::{Group, MasterChoice, PeerMessage, SentinelReport};
 use crate::raft::{NodeId, Raft, Time};
-use crate::request::sentinel::{Directory, Listed, SWITCH_CHANNEL, host_and_port};
+use crate::request::directory::{Directory, Listed};
 use crate::request::{Availability, MemberInfo, Severity};
 use crate::router::forwarding::peers::Peers;
 use crate::router::forwarding::remote::Remote;
@@ -40,25 +45,15 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// If this node takes no turn for this long, its peers stop naming it.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The delay of `+switch-master`. ioredis gives up permanently if that message arrives while it
-/// reconnects. A client that has moved by itself meanwhile has subscribed again, and gets none.
-const SWITCH_DELAY: Duration = Duration::from_secs(1);
+/// A master without a leader dismisses its clients after this time, and this many election timeouts.
+const DISMISS_AFTER: Duration = Duration::from_secs(10);
+const DISMISS_AFTER_TIMEOUTS: u32 = 10;
 
-/// The node that this one names.
-#[derive(Debug)]
-struct Named {
-    node: NodeId,
-    /// Its address for clients.
-    address: String,
-}
-
-/// A `+switch-master` that isn't sent yet.
-#[derive(Debug)]
-struct Switch {
-    due_at: Time,
-    text: String,
-    /// The subscribers at the moment of the change.
-    subscribers: BTreeSet<u64>,
+/// A SENTINEL FAILOVER that waits until this node knows a leader other than the old master.
+#[derive(Debug, Clone, Copy)]
+struct Failover {
+    old_master: NodeId,
+    until: Time,
 }
 
 /// This node as a sentinel.
@@ -70,10 +65,14 @@ pub struct Sentinel {
     choice: Option<MasterChoice>,
     /// The sentinel ports that the other members have reported.
     ports: BTreeMap<NodeId, u16>,
-    named: Option<Named>,
+    /// The member that this node names.
+    named: Option<NodeId>,
+    /// Whether that was this node itself when it last had a leader.
+    was_master: bool,
+    failover: Option<Failover>,
     /// Whether this node has caught up since its start, so that clients may know its answer.
     has_answered: bool,
-    switches: Vec<Switch>,
+    events: Events,
     last_leader: Option<NodeId>,
     look_at: Time,
     report_at: Time,
@@ -94,7 +93,15 @@ impl Sentinel {
         }
     }
 
-    /// Looks at the members if that is due, and tells the subscribers about a change.
+    /// Makes the leader the master in place of this one.
+    pub fn fail_over(&mut self, group: &Group, now: Time, old_master: u128) {
+        let old_master = NodeId(old_master);
+        self.failover = Some(Failover { old_master, until: now + group.config().request_timeout });
+        self.look_at = Time::ZERO;
+    }
+
+    /// Looks at the members if that is due, and tells the subscribers about a change. Returns whether
+    /// there is a new directory.
     pub fn advance(
         &mut self,
         group: &Group,
@@ -102,48 +109,90 @@ impl Sentinel {
         audiences: &Audiences,
         Clients { remote: Remote { peers, .. }, outbox: Outbox { pushes, messages, .. }, .. }: &mut Clients,
         now: Time,
-    ) {
-        let (raft, leader) = (group.raft(), group.raft().leader());
-        if now < self.look_at && leader.is_none_or(|it| Some(it) == self.last_leader) {
-            return;
+    ) -> bool {
+        let leader = group.raft().leader();
+        if now < self.look_at && leader.is_none_or(|node| Some(node) == self.last_leader) {
+            return false;
         }
-        self.send_due_switches(audiences, pushes, now);
 
         // The choice of a starting node may be outdated, and no client has been told it.
         let availability = monitor.availability(group, now);
         if !self.has_answered {
-            self.named = None;
+            self.forget_named();
             self.has_answered = availability != Availability::Loading;
         }
-        let down = self.find_down(group, monitor, peers, now);
-        let has_reports = group.fsm().format().has(Feature::SentinelReports);
-        let master = if has_reports {
-            self.choose_as_leader(raft, &down, now);
-            self.choice.map(|choice| choice.master).or(self.named_node())
-        } else {
-            // The clients of a node that was away have moved already, so it follows them silently.
-            if now > self.look_at + PAUSE || availability.error().is_some() {
-                self.named.take_if(|named| named.node == raft.id());
-            }
-            self.named_node().filter(|node| !down.contains(node)).or(leader)
-        };
-        if let Some(node) = master {
-            self.name(group, node, audiences, pushes, now);
-        }
-        if has_reports && now >= self.report_at {
+        let unfit = self.find_unfit(group, monitor, peers, now);
+        let master = self.choose(group, availability, &unfit, now);
+        self.named = master.filter(|&node| group.raft().membership().contains(node)).or(self.named);
+        if now >= self.report_at && group.fsm().format().has(Feature::SentinelReports) {
             self.report(group, messages, now);
         }
-        self.directory = Arc::new(self.describe(group, master, &down));
+
+        let silent = leader.and_then(|_| monitor.silent(group, peers, now));
+        let unreachable = peers.unreachable().collect();
+        monitor.members.advance(group, now, &Objections { silent, unreachable, unfit });
+        if monitor.leaderless_since.is_none() {
+            self.was_master = master == Some(group.raft().id());
+        }
+        let directory = self.describe(group, monitor, master, now);
+        pushes.extend(self.events.follow(&self.directory, &directory, audiences, now));
+
+        self.directory = Arc::new(directory);
         self.last_leader = leader.or(self.last_leader);
         self.look_at = now + LOOK_INTERVAL;
+        true
     }
 
-    fn named_node(&self) -> Option<NodeId> {
-        self.named.as_ref().map(|named| named.node)
+    fn forget_named(&mut self) {
+        self.named = None;
+        self.events.forget_master();
     }
 
-    /// The nodes that can't be the master, as far as they are members or were chosen.
-    fn find_down(
+    /// Returns the master.
+    fn choose(
+        &mut self,
+        group: &Group,
+        availability: Availability,
+        unfit: &BTreeSet<NodeId>,
+        now: Time,
+    ) -> Option<NodeId> {
+        let raft = group.raft();
+        let may_stay = |node: &NodeId| {
+            let is_fit = !unfit.contains(node) && raft.membership().is_voter(*node);
+            is_fit || Some(*node) == raft.leader()
+        };
+        if !group.fsm().format().has(Feature::SentinelReports) {
+            // The clients of a node that was away have moved already, so it follows them silently.
+            let was_away = now > self.look_at + PAUSE || availability.error().is_some();
+            if was_away && self.named == Some(raft.id()) {
+                self.forget_named();
+            }
+            return self.named.filter(may_stay).or(raft.leader());
+        }
+
+        // A leader that is cut off takes all other nodes for down.
+        if raft.leader() == Some(raft.id()) && !raft.leads_without_majority(now) {
+            self.confirm(raft, self.master().filter(may_stay).unwrap_or(raft.id()), now);
+        }
+
+        self.failover.take_if(|failover| failover.until <= now);
+        if let Some(leader) = raft.leader()
+            && self.failover.take_if(|failover| failover.old_master != leader).is_some()
+        {
+            // The leader's first choice in its term has the number 0, and may still be in flight.
+            let choice = MasterChoice { term: raft.term(), number: 1, master: leader };
+            self.choice = self.choice.max(Some(choice));
+            self.report_at = now;
+        }
+        self.master()
+    }
+
+    fn master(&self) -> Option<NodeId> {
+        self.choice.map(|choice| choice.master).or(self.named)
+    }
+
+    /// The members that are known not to serve.
+    fn find_unfit(
         &self,
         group: &Group,
         monitor: &mut Monitor,
@@ -159,22 +208,12 @@ impl Sentinel {
 
         let mut problems = monitor.all_problems(group, peers, now);
         problems.retain(|it| it.node == it.peer && it.severity != Severity::Warning);
-        let mut down = BTreeSet::from_iter(problems.iter().map(|problem| NodeId(problem.node)));
-        down.extend(deposed);
-        let chosen = self.named_node().into_iter().chain(self.choice.map(|choice| choice.master));
-        down.extend(chosen.filter(|&node| !raft.membership().is_voter(node)));
-        down.retain(|&node| Some(node) != raft.leader());
-        down
+        let unfit = problems.iter().map(|problem| NodeId(problem.node)).chain(deposed);
+        unfit.filter(|&node| Some(node) != raft.leader()).collect()
     }
 
-    /// Keeps the master if it serves, and otherwise chooses this node, if that leads.
-    fn choose_as_leader(&mut self, raft: &Raft, down: &BTreeSet<NodeId>, now: Time) {
-        // A leader that is cut off takes all other nodes for down.
-        if raft.leader() != Some(raft.id()) || raft.leads_without_majority(now) {
-            return;
-        }
-        let present = self.choice.map(|choice| choice.master).or(self.named_node());
-        let master = present.filter(|node| !down.contains(node)).unwrap_or(raft.id());
+    /// Makes a node the choice of this leader.
+    fn confirm(&mut self, raft: &Raft, master: NodeId, now: Time) {
         let number = match self.choice {
             // Another node leads already.
             Some(last) if last.term > raft.term() => return,
@@ -186,48 +225,6 @@ impl Sentinel {
         };
         self.choice = Some(MasterChoice { term: raft.term(), number, master });
         self.report_at = now;
-    }
-
-    /// Names a node from now on. If the address changes, the subscribers are told.
-    fn name(
-        &mut self,
-        group: &Group,
-        node: NodeId,
-        audiences: &Audiences,
-        pushes: &mut Vec<SharedPush>,
-        now: Time,
-    ) {
-        let Some(member) = group.raft().membership().get(node) else { return };
-        let new = &member.client_address;
-        let old = self.named.replace(Named { node, address: new.clone() });
-        let Some(old) = old.filter(|old| old.address != *new) else { return };
-        let [old, new] = [&old.address, new]
-            .map(|address| host_and_port(address))
-            .map(|(host, port)| format!("{host} {port}"));
-        let name = &group.config().sentinel_name;
-        // node-redis asks again after `+sdown`, and misses the second message.
-        pushes.extend(encode(audiences, "+sdown", &format!("master {name} {old}")));
-        let subscribers = encode(audiences, SWITCH_CHANNEL, "").flat_map(|push| push.to.to_vec());
-        self.switches.push(Switch {
-            due_at: now + SWITCH_DELAY,
-            text: format!("{name} {old} {new}"),
-            subscribers: subscribers.collect(),
-        });
-    }
-
-    fn send_due_switches(
-        &mut self,
-        audiences: &Audiences,
-        pushes: &mut Vec<SharedPush>,
-        now: Time,
-    ) {
-        for Switch { text, subscribers, .. } in self.switches.extract_if(.., |it| it.due_at <= now)
-        {
-            pushes.extend(encode(audiences, SWITCH_CHANNEL, &text).map(|push| {
-                let to = push.to.iter().copied().filter(|id| subscribers.contains(id)).collect();
-                SharedPush { to, ..push }
-            }));
-        }
     }
 
     /// Tells the other members the latest choice and this node's sentinel port.
@@ -243,38 +240,32 @@ impl Sentinel {
     fn describe(
         &self,
         group: &Group,
+        monitor: &Monitor,
         master: Option<NodeId>,
-        down: &BTreeSet<NodeId>,
+        now: Time,
     ) -> Directory {
         let raft = group.raft();
         let list = |member: MemberInfo| {
             let node = NodeId(member.node);
-            let acknowledged = group.evidence().acknowledged.get(&node);
             Listed {
-                node: member.node,
-                address: member.client_address,
-                cluster_port: group.fsm().cluster_port(member.node),
                 sentinel_port: self.ports.get(&node).copied().unwrap_or(0),
-                durable: acknowledged.map_or(0, |it| it.entry.index.0),
-                is_leader: member.leader,
                 is_named: Some(node) == master,
-                is_own: node == raft.id(),
-                is_down: down.contains(&node),
+                ..monitor.members.describe(group, now, member)
             }
         };
-        let voters = group.members().into_iter().filter(|member| member.voter);
+        let is_of_read_replica = match raft.membership().contains(raft.id()) {
+            true => raft.membership().is_read_replica(raft.id()),
+            false => group.config().joins_as_read_replica,
+        };
+
+        let patience = DISMISS_AFTER.max(raft.election_timeout() * DISMISS_AFTER_TIMEOUTS);
+        let is_cut_off = monitor.leaderless_since.is_some_and(|since| now >= since + patience);
         Directory {
             name: group.config().sentinel_name.clone(),
             term: raft.term().0,
-            nodes: voters.map(list).collect(),
-            read_replicas: group.read_replicas().into_iter().map(list).collect(),
+            members: group.members().into_iter().map(list).collect(),
+            is_of_read_replica,
+            dismisses_clients: self.was_master && is_cut_off,
         }
     }
-}
-
-/// Makes the pushes of a message for the present subscribers.
-fn encode(audiences: &Audiences, channel: &str, text: &str) -> impl Iterator<Item = SharedPush> {
-    let mut delivery = audiences.begin_delivery();
-    delivery.add(channel.as_bytes(), text.as_bytes(), false);
-    delivery.into_pushes().map(|(_, push)| push)
 }

@@ -7,9 +7,10 @@ use clap::{Args, value_parser};
 use super::addresses::parse_address;
 use super::history::HistoryFlags;
 use super::site::SiteFlags;
+use crate::address;
 use crate::frontend::ClientLimits;
 use crate::protocol::plain_lines::PlainLines;
-use crate::request::sentinel::DEFAULT_NAME;
+use crate::request::directory::{DEFAULT_NAME, host_and_port};
 
 /// The largest number of I/O threads that a node chooses by itself. With more, the ordering thread
 /// is the limit.
@@ -77,6 +78,20 @@ pub struct ClientFlags {
           value_parser = |text: &str| parse_address("--listen-cluster", text))]
     pub(super) listen_cluster: Option<String>,
 
+    /// The address of --listen-sentinel behind a port mapping, such as :36379.
+    ///
+    /// Its host is that of --advertise.
+    #[arg(long, env = "CACHED_ADVERTISE_SENTINEL", value_name = "HOST:PORT", requires = "listen_sentinel",
+          value_parser = |text: &str| parse_address("--advertise-sentinel", text))]
+    pub(super) advertise_sentinel: Option<String>,
+
+    /// The address of --listen-cluster behind a port mapping, such as :17001.
+    ///
+    /// Its host is that of --advertise.
+    #[arg(long, env = "CACHED_ADVERTISE_CLUSTER", value_name = "HOST:PORT", requires = "listen_cluster",
+          value_parser = |text: &str| parse_address("--advertise-cluster", text))]
+    pub(super) advertise_cluster: Option<String>,
+
     /// The name of a further shard.
     ///
     /// Its nodes have a --join list of their own, and serve no keys before `cachecli shards add`.
@@ -101,6 +116,25 @@ fn io_threads_for(cores: usize) -> usize {
 }
 
 impl ClientFlags {
+    /// Checks the addresses that are announced beside `advertised`. A member has only one host.
+    pub(super) fn check_advertised(&self, advertised: &str) -> Result<(), String> {
+        let host = host_and_port(advertised).0;
+        let flags = [
+            ("--advertise-sentinel", &self.advertise_sentinel),
+            ("--advertise-cluster", &self.advertise_cluster),
+        ];
+        for (flag, value) in flags {
+            let Some(value) = value else { continue };
+            let completed = address::with_host_of(value, advertised);
+            if host_and_port(&completed).0 != host || address::port_of(value) == 0 {
+                return Err(format!(
+                    "{flag}: {value:?} needs a port other than 0, and the host of --advertise or none"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether each line of the log is JSON.
     pub fn logs_json(&self) -> bool {
         self.site.logs_json()

@@ -82,6 +82,8 @@ mod tests {
         "--sentinel-name=other",
         "--listen-sentinel=127.0.0.1:1",
         "--listen-cluster=127.0.0.1:1",
+        "--listen-sentinel=127.0.0.1:1 --advertise-sentinel=:2",
+        "--listen-cluster=127.0.0.1:1 --advertise-cluster=:2",
         "--shard=b",
         "--history=24h",
         "--history=24h --history-bytes=1gb",

@@ -117,6 +117,7 @@ impl TryFrom<Flags> for Settings {
             listen_and_advertise("--listen", &flags.listen, &flags.advertise)?;
         let (peer_listen, peer_advertise) =
             listen_and_advertise("--peer-listen", &flags.peer_listen, &flags.peer_advertise)?;
+        flags.clients.check_advertised(&advertise)?;
         refuse_password("--join", &flags.join.join(","))?;
         let join = elements(&flags.join).map(parse_join_address).collect::<Result<Vec<_>, _>>()?;
         if flags.rebuild && join.is_empty() {

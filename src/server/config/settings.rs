@@ -8,6 +8,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
 use super::{Flags, ServerConfig, mistakes};
+use crate::address;
 use crate::storage::history::retention::Limits;
 
 /// All settings of a node, for [`run_with`](crate::server::run_with). They are made from [`Flags`], and
@@ -49,6 +50,9 @@ pub(crate) struct Extras {
     pub listen_sentinel: Option<String>,
     /// The value of `--listen-cluster`.
     pub listen_cluster: Option<String>,
+    /// The numbers under which these two ports are announced; 0 without such a port.
+    pub sentinel_port: u16,
+    pub cluster_port: u16,
     /// The value of `--shard`.
     pub shard: Option<String>,
     /// The values of `--history` and `--history-bytes`, if there is a history.
@@ -65,6 +69,9 @@ impl Extras {
         let Flags { tls, credentials, log_file, clients, .. } = flags;
         let files =
             [log_file, &credentials.password_file, &tls.tls_cert, &tls.tls_key, &tls.tls_ca];
+        let announced = |advertised: &Option<String>, bound: &Option<String>| {
+            advertised.as_deref().or(bound.as_deref()).map_or(0, address::port_of)
+        };
         Self {
             files: files.into_iter().flatten().cloned().collect(),
             missing_password: credentials.missing_password(),
@@ -72,6 +79,8 @@ impl Extras {
             sentinel_name: Some(clients.sentinel_name.clone()),
             listen_sentinel: clients.listen_sentinel.clone(),
             listen_cluster: clients.listen_cluster.clone(),
+            sentinel_port: announced(&clients.advertise_sentinel, &clients.listen_sentinel),
+            cluster_port: announced(&clients.advertise_cluster, &clients.listen_cluster),
             shard: clients.shard.clone(),
             history: clients.history.limits(),
             requires_peer_tls: clients.site.requires_peer_tls(),

@@ -8,7 +8,7 @@ use crate::format::Format;
 use crate::frontend::Host;
 use crate::group::{Counts, ReadPermit};
 use crate::protocol::node_context::ProcessUsage;
-use crate::request::sentinel::Directory;
+use crate::request::directory::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
 use crate::router::Router;
 use crate::server::system::{logging, memory, os};

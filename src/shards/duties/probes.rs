@@ -7,8 +7,9 @@ use crate::format::{Feature, Format};
 use crate::group::Group;
 use crate::raft::{NodeId, Time};
 use crate::request::client_list::{ClientList, PAUSE_PER_CLIENT};
-use crate::request::shards::{Change, Node, Order, Report, ShardId, Survey, Testimony};
+use crate::request::shards::{Change, Order, Report, ShardId, Survey, Testimony};
 use crate::shards::errors::Outcome;
+use crate::shards::health::Members;
 use crate::shards::net::Net;
 use crate::shards::task::TaskContext;
 
@@ -29,17 +30,17 @@ pub async fn probe(cx: &TaskContext, shard: ShardId) {
 }
 
 /// Stores the result of a probe, and wakes the waiting connections if it is news.
-fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, Vec<Node>)>) {
+fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, Members)>) {
     let probes = net.probes.entry(shard).or_default();
     let was_down = probes.is_down();
     let is_first = probes.survey.is_none();
     match result {
-        Ok((survey, read_replicas)) => {
+        Ok((survey, members)) => {
             net.shard_views.insert(shard, survey.testimony.clone());
             if shard != net.own.id && !survey.listing_nodes.is_empty() {
                 net.client_lists.offered_by.insert(shard);
             }
-            probes.on_answer(survey, read_replicas);
+            probes.on_answer(survey, members);
         }
         Err(_) => probes.on_failure(begun_at, net.now, net.timeout),
     }
@@ -48,18 +49,23 @@ fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, 
     }
 }
 
-/// Returns the survey and the read replicas of a shard.
-async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Vec<Node>)> {
+/// Returns the survey and the members of a shard.
+async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Members)> {
     let order = Order::Survey(cx.own());
     cx.reach(shard, &order.clone().into(), cx.deadline()).await?;
     let known = cx.net().probes.get(&shard).and_then(|it| Some(it.survey.as_ref()?.format));
     let receiver_reads = cx.net().link(shard).map(|link| link.receiver_reads);
     // A shard that was restored from an old backup may have an older format than at its last answer.
-    if [known, receiver_reads].iter().all(|it| it.is_some_and(|it| it.has(Feature::ReadReplicas))) {
-        return cx.order(shard, Order::SurveyWithReplicas(cx.own())).await;
+    let has = |feature| known.min(receiver_reads).is_some_and(|format| format.has(feature));
+    if has(Feature::MemberStates) {
+        return cx.order(shard, Order::SurveyWithStates(cx.own())).await;
+    }
+    if has(Feature::ReadReplicas) {
+        let (survey, read_replicas) = cx.order(shard, Order::SurveyWithReplicas(cx.own())).await?;
+        return Ok((survey, Members { read_replicas, vitals: Vec::new() }));
     }
     if receiver_reads.is_none_or(|format| format.has(Feature::ShardProbes)) {
-        return Ok((cx.order(shard, order).await?, Vec::new()));
+        return Ok((cx.order(shard, order).await?, Members::default()));
     }
     // A node of version 0.3 has only the report, which is larger and needs a read index.
     let report: Report = cx.order(shard, Order::Report).await?;
@@ -72,7 +78,7 @@ async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Vec<Node>)> {
         testimony: testimony.unwrap_or_default(),
         ..Survey::default()
     };
-    Ok((survey, Vec::new()))
+    Ok((survey, Members::default()))
 }
 
 /// Whether another shard's view of this one means that slots have to be fenced, according to the

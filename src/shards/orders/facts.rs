@@ -1,7 +1,6 @@
 //! Describes this node's shard.
 
 use crate::group::Group;
-use crate::raft::{NodeId, Time};
 use crate::request::MemberInfo;
 use crate::request::shards::{
     Change, Details, FIRST_NAME, Map, Node, Overview, Report, SLOTS, Settings, Shard, ShardId,
@@ -22,11 +21,8 @@ fn nodes(group: &Group) -> Vec<Node> {
     voters.into_iter().map(|member| node_of(group, member)).collect()
 }
 
-/// The read replicas that serve. Like Redis, a shard doesn't send clients to one that has failed.
-pub fn read_replicas(group: &Group, now: Time) -> Vec<Node> {
-    let mut replicas = group.read_replicas();
-    replicas.retain(|member| group.seems_to_serve(NodeId(member.node), now));
-    replicas.into_iter().map(|member| node_of(group, member)).collect()
+pub fn read_replicas(group: &Group) -> Vec<Node> {
+    group.read_replicas().into_iter().map(|member| node_of(group, member)).collect()
 }
 
 fn node_of(group: &Group, member: MemberInfo) -> Node {

@@ -11,9 +11,11 @@ mod slots;
 use std::time::Duration;
 
 use super::errors::{Outcome, unreachable};
+use super::health::Members;
 use super::task::TaskContext;
 use crate::group::Group;
 use crate::raft::NodeId;
+use crate::request::directory::{Listed, Vitals};
 use crate::request::shards::{
     Change, Map, Node, Order, Overview, Report, ShardId, Survey, answer, elsewhere,
 };
@@ -26,7 +28,10 @@ const OUTBOX_INTERVAL: Duration = Duration::from_millis(1);
 /// Executes an order that isn't a change.
 pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
     // Reports on health must work without a leader, and many probes must cost the shard nothing.
-    let is_survey = matches!(order, Order::Survey(_) | Order::SurveyWithReplicas(_));
+    let is_survey = matches!(
+        order,
+        Order::Survey(_) | Order::SurveyWithReplicas(_) | Order::SurveyWithStates(_)
+    );
     let is_overview =
         matches!(order, Order::Layout | Order::Overview | Order::OverviewWithReplicas);
     if !is_survey && !is_overview && !matches!(order, Order::Clients(_)) {
@@ -45,8 +50,9 @@ pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
         Order::OverviewWithReplicas => answer(&overview_with_replicas(cx).await),
         Order::Survey(asker) => answer(&survey(cx, asker).await?),
         Order::SurveyWithReplicas(asker) => {
-            answer(&(survey(cx, asker).await?, read_replicas(cx).await))
+            answer(&(survey(cx, asker).await?, serving_replicas(cx).await))
         }
+        Order::SurveyWithStates(asker) => answer(&(survey(cx, asker).await?, members(cx).await)),
         Order::Clients(node) => {
             let now = cx.now();
             answer(&cx.net().client_lists.list_of(NodeId(node), now))
@@ -79,32 +85,49 @@ async fn survey(cx: &TaskContext, asker: ShardId) -> Outcome<Survey> {
     Ok(cx.look(move |group| facts::survey(group, asker, listing_nodes)).await)
 }
 
-async fn read_replicas(cx: &TaskContext) -> Vec<Node> {
-    let now = cx.now();
-    cx.look(move |group| facts::read_replicas(group, now)).await
+async fn members(cx: &TaskContext) -> Members {
+    // A node without a state would count as serving, and the directory may not have a new one yet.
+    let mut read_replicas = cx.look(facts::read_replicas).await;
+    read_replicas.retain(|replica| cx.net().own.directory.member(replica.id).is_some());
+
+    let vitals_of = |&Listed { node, state, durable, .. }: &Listed| Vitals { node, state, durable };
+    Members {
+        read_replicas,
+        vitals: cx.net().own.directory.members.iter().map(vitals_of).collect(),
+    }
 }
 
-/// The map has only voters, so that no shard routes through a read replica. Those of other shards are
-/// known from the probes.
-async fn overview_with_replicas(cx: &TaskContext) -> Overview {
+async fn serving_replicas(cx: &TaskContext) -> Vec<Node> {
+    let mut replicas = cx.look(facts::read_replicas).await;
+    replicas
+        .retain(|replica| cx.net().own.directory.member(replica.id).is_some_and(Listed::serves));
+    replicas
+}
+
+/// The map has only voters, so that no shard routes through a read replica. It has no states either.
+/// Those of other shards are known from the probes.
+async fn overview_with_replicas(cx: &TaskContext) -> (Overview, Vec<Vitals>) {
     let mut overview = cx.look(facts::overview).await;
-    let own_replicas = read_replicas(cx).await;
+    let own_members = members(cx).await;
     let net = cx.net();
+    let mut all_vitals = Vec::new();
     for shard in &mut overview.map.shards {
         // The first node with a cluster port appears as the master, and has to be a voter.
         if shard.nodes.iter().all(|node| node.cluster_port == 0) {
             continue;
         }
-        let mut replicas = match net.probes.get(&shard.id) {
-            _ if shard.id == overview.own => own_replicas.clone(),
-            Some(probes) => probes.read_replicas.clone(),
-            None => Vec::new(),
+        let Members { mut read_replicas, vitals } = match net.probes.get(&shard.id) {
+            _ if shard.id == overview.own => own_members.clone(),
+            Some(probes) => probes.members.clone(),
+            None => Members::default(),
         };
+
         // The map may know of a promotion before the next probe does.
-        replicas.retain(|replica| shard.nodes.iter().all(|voter| voter.id != replica.id));
-        shard.nodes.extend(replicas);
+        read_replicas.retain(|replica| shard.nodes.iter().all(|voter| voter.id != replica.id));
+        shard.nodes.extend(read_replicas);
+        all_vitals.extend(vitals);
     }
-    Overview { health: net.health(), ..overview }
+    (Overview { health: net.health(), ..overview }, all_vitals)
 }
 
 /// Waits until the messages that are in the outbox now have left it.

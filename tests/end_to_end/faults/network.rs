@@ -31,6 +31,8 @@ pub enum Cut {
     Close,
     /// A snapshot stops after this number of bytes. Everything else arrives.
     SnapshotsAt(usize),
+    /// No entries arrive, but everything else does.
+    Entries,
     /// The hello of each new connection arrives this late.
     LateHello(Duration),
 }
@@ -50,6 +52,7 @@ impl Cuts {
         match self.0.get(direction) {
             None | Some(Cut::LateHello(_)) => true,
             Some(Cut::Stall | Cut::Close) => false,
+            Some(Cut::Entries) => class != LinkClass::Entries,
             Some(Cut::SnapshotsAt(limit)) => class != LinkClass::Snapshot || carried < *limit,
         }
     }
@@ -74,6 +77,15 @@ impl Network {
             cluster.wait_voter(node);
         }
         (cluster, network)
+    }
+
+    /// Starts a proxy only for the last node, which must not be running yet.
+    pub fn before_last(cluster: &mut Cluster) -> Self {
+        let (last, others) = cluster.nodes.split_last_mut().expect("a node");
+        let mut network = Self::empty();
+        network.names.extend(others.iter().map(|node| node.name.clone()));
+        network.put_before(last);
+        network
     }
 
     fn empty() -> Self {

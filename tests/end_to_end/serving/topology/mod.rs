@@ -1,8 +1,10 @@
 //! The topology that nodes describe at their three ports, and how clients find their way by it.
 
+mod operators;
 mod ports;
 mod read_replicas;
 mod replays;
+mod states;
 
 use std::collections::BTreeMap;
 

@@ -35,3 +35,6 @@ spec:
   selector: {{- $selector | nindent 4 }}
   ports:
     - {name: client, port: 3001{{ if $hasShards }}, targetPort: client{{ end }}}
+    {{- with .Values.sentinelPort }}
+    - {name: sentinel, port: {{ . }}, targetPort: sentinel}
+    {{- end }}
