@@ -55,7 +55,7 @@ LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
 .PHONY: help demo test test-all build build-nodes dist install run runfollower1 runfollower2 \
-        runset runget cluster clean clean-data check lint fix bench bench-build bench-release \
+        runset runget cluster clean clean-data check lint fix docs bench bench-build bench-release \
         instructions sim mutants soak clients upgrades memcheck verify hosts platforms
 
 help: ## list the commands
@@ -212,6 +212,9 @@ fix: ## format the code, and fix what the lints can fix
 	$(CARGO) fmt
 	$(CARGO) fmt --manifest-path tools/bench/Cargo.toml
 	$(CARGO) fmt --manifest-path tools/soak/Cargo.toml
+
+docs: ## write the manual's tables of warnings and of metrics
+	RECORD=1 $(CARGO) test --locked --test repository --test compatibility -- the_table_of_warnings the_table_of_metrics
 
 bench-build:
 	@$(MAKE) --no-print-directory build PROFILE=release

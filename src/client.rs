@@ -35,8 +35,8 @@ use pending::{Frame, PendingCall, explain_loss, give_up_before_last_write, unset
 pub use subscription::Subscription;
 
 use crate::protocol::Limits;
+use crate::request::released::Reason;
 use crate::request::security::Password;
-use crate::request::shards::UNREACHABLE;
 use crate::request::{ErrorKind, Failure, Reply, Request, SessionStamp};
 pub use crate::tls::{TlsError, Trust};
 
@@ -247,7 +247,8 @@ impl Client {
                     Ok(stamp) => call.set_stamp(Some(stamp)),
                     // Only the first shard opens sessions, and the write's own shard may work. Without
                     // a stamp, the write is sent only once.
-                    Err(Error::Refused(_, reason)) if reason == UNREACHABLE => {}
+                    Err(Error::Refused(_, reason)) if Reason::ShardUnreachable.matches(&reason) => {
+                    }
                     Err(error) => return Err(error),
                 }
             }

@@ -17,11 +17,9 @@ use super::sockets;
 use crate::protocol::binary::{Awaited, decode_reply, encode_call, encode_request};
 use crate::protocol::calls::{Standalone, refusal_of};
 use crate::protocol::{Limits, ProtocolError};
+use crate::request::released::CLOSED;
 use crate::request::{self, Reply, Request};
 use crate::tls::{Session, Trust};
-
-/// The text of the error at the end of the input.
-pub(super) const CLOSED: &str = "the node closed the connection";
 
 /// Minimum space in the buffer for each read from the socket.
 const READ_BYTES: usize = 16 << 10;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::Error;
-use super::connection::CLOSED;
 use crate::protocol::calls::{Effect, Standalone, wait_of};
+use crate::request::released::{self, LACKS_PASSWORDS, Reason};
 use crate::request::{ErrorKind, Reply, Request, SessionStamp};
 
 /// The content of a frame.
@@ -113,7 +113,7 @@ impl PendingCall {
         self.is_settled = !self.is_repeatable();
         self.note_error(Error::Unreachable(match &self.frame {
             Frame::Request(request) => explain_loss(request, reason),
-            Frame::Call(_) if reason.ends_with(CLOSED) => {
+            Frame::Call(_) if Reason::Closed.matches(reason) => {
                 format!("{reason}; if it runs version 0.2 or older, update it for this command")
             }
             Frame::Call(_) => reason.to_owned(),
@@ -141,7 +141,7 @@ impl PendingCall {
             error if !self.may_have_run => error,
             Error::Unreachable(reason) | Error::Refused(_, reason) => {
                 // The rest of the text is true only of the last attempt.
-                let cause = reason.split(", not applied").next().unwrap_or_default();
+                let cause = released::cause_of(&reason);
                 Error::Unknown(cause.to_owned())
             }
             error => error,
@@ -178,9 +178,9 @@ pub(super) fn give_up_before_last_write(calls: &mut [PendingCall]) {
 pub(super) fn explain_loss(request: &Request, reason: &str) -> String {
     match request {
         Request::Login { .. } | Request::Security | Request::Secure(_)
-            if reason.ends_with(CLOSED) =>
+            if Reason::Closed.matches(reason) =>
         {
-            format!("{reason}; if it runs version 0.1, which has no passwords, update it first")
+            format!("{reason}; {LACKS_PASSWORDS}")
         }
         _ => reason.to_owned(),
     }

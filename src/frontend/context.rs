@@ -165,6 +165,7 @@ impl NodeContext for Context<'_> {
             notifies_all_shards: counts.notifies_all_shards,
             history_since_ms: counts.history_since_ms,
             is_tls_only: common.tls.as_ref().is_some_and(|tls| tls.is_only()),
+            has_ignored_save: self.shared.has_ignored_save(self.now),
             was_reached: counts.was_reached,
             tracked: counts.tracked,
             shards: counts.shards,
@@ -463,6 +464,10 @@ impl NodeContext for Context<'_> {
             disk: self.shared.disk_space.get().and_then(|disk_space| disk_space()),
         };
         metrics.text(status, &node, is_open_metrics)
+    }
+
+    fn note_ignored_save(&mut self) {
+        self.shared.note_ignored_save(self.now);
     }
 
     fn purge_memory(&mut self) {

@@ -26,15 +26,16 @@ use crate::protocol::denial_log::DenialLog;
 use crate::protocol::slow_log::SlowLog;
 use crate::request::client_list::NamedClient;
 use crate::request::notification::SETTING as EVENTS_SETTING;
-
-const NO_EVENTS: &str = "a client has set notify-keyspace-events, but a cluster sends no events \
-                         before format 3: set it again after cachecli upgrade";
+use crate::request::warnings::{self, Warning};
 
 /// The minimum time between two warnings about options in a text SET.
 const OPTIONS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The time for which the status shows such a warning.
 pub(super) const OPTIONS_SHOWN_FOR: Duration = Duration::from_secs(3600);
+
+/// The time for which the status shows the notice about SAVE. It spans two runs of a daily job.
+const SAVE_SHOWN_FOR: Duration = Duration::from_secs(2 * 24 * 3600);
 
 /// One front end, as the others reach it.
 pub(super) struct Member {
@@ -65,9 +66,11 @@ pub struct Shared {
     pub(super) denials: Mutex<DenialLog>,
     ignored_settings: Mutex<BTreeMap<&'static str, String>>,
     /// The last warning about options in a text SET, and its time.
-    options_warning: Mutex<Option<(Instant, String)>>,
+    options_warning: Mutex<Option<(Instant, Warning)>>,
     /// The server's warnings about this node's own settings, by their subject.
-    lasting_warnings: Mutex<BTreeMap<&'static str, Vec<String>>>,
+    lasting_warnings: Mutex<BTreeMap<&'static str, Vec<Warning>>>,
+    /// The time of the last SAVE or BGSAVE.
+    saved_at: Mutex<Option<Instant>>,
     /// The last reply to TIME, in microseconds.
     last_time_us: AtomicU64,
     accepted: AtomicU64,
@@ -93,6 +96,7 @@ impl Shared {
             ignored_settings: Mutex::default(),
             options_warning: Mutex::default(),
             lasting_warnings: Mutex::default(),
+            saved_at: Mutex::default(),
             last_time_us: 0.into(),
             accepted: 0.into(),
             open: 0.into(),
@@ -175,7 +179,7 @@ impl Shared {
 
     pub(super) fn set_ignored_setting(&self, name: &'static str, value: String) {
         if name == EVENTS_SETTING && !value.is_empty() {
-            log::warn!("{NO_EVENTS}");
+            log::warn!("{}", warnings::events_need_upgrade());
         }
         self.ignored_settings.lock().insert(name, value);
     }
@@ -184,28 +188,37 @@ impl Shared {
     pub(super) fn warn_of_options(&self, client: SocketAddr, now: Instant) {
         let mut last = self.options_warning.lock();
         if last.as_ref().is_none_or(|(at, _)| now >= *at + OPTIONS_INTERVAL) {
-            let warning = format!(
-                "client {client} has sent a SET that ends in options of Redis, such as NX or EX, \
-                 which the text protocol doesn't have: start the nodes with --plain-lines redis, \
-                 or with --plain-lines text if they are a part of the value"
-            );
+            let warning = warnings::text_set_with_options(client);
             log::warn!("{warning}");
             *last = Some((now, warning));
         }
     }
 
+    /// Notes a SAVE or BGSAVE. It logs the notice unless the status shows that already.
+    pub(super) fn note_ignored_save(&self, now: Instant) {
+        if !self.has_ignored_save(now) {
+            log::warn!("{}", warnings::save_ignored());
+        }
+        *self.saved_at.lock() = Some(now);
+    }
+
+    /// Whether the status shows the notice about SAVE and BGSAVE.
+    pub(super) fn has_ignored_save(&self, now: Instant) -> bool {
+        self.saved_at.lock().is_some_and(|at| now < at + SAVE_SHOWN_FOR)
+    }
+
     /// Replaces the warnings about a subject, which the status shows until the next call.
-    pub(crate) fn set_warnings(&self, subject: &'static str, warnings: Vec<String>) {
+    pub(crate) fn set_warnings(&self, subject: &'static str, warnings: Vec<Warning>) {
         self.lasting_warnings.lock().insert(subject, warnings);
     }
 
     /// The warnings that the front ends add to the node's status.
-    pub(super) fn warnings(&self, now: Instant) -> impl Iterator<Item = String> {
+    pub(super) fn warnings(&self, now: Instant) -> impl Iterator<Item = Warning> {
         let events = self.ignored_setting(EVENTS_SETTING).filter(|it| !it.is_empty());
         let options = self.options_warning.lock().clone();
         let options = options.filter(|(at, _)| now < *at + OPTIONS_SHOWN_FOR);
-        let mut warnings = Vec::from_iter(events.map(|_| NO_EVENTS.to_owned()));
-        warnings.extend(options.map(|(_, text)| text));
+        let mut warnings = Vec::from_iter(events.map(|_| warnings::events_need_upgrade()));
+        warnings.extend(options.map(|(_, warning)| warning));
         warnings.extend(self.lasting_warnings.lock().values().flatten().cloned());
         warnings.into_iter()
     }
@@ -219,4 +232,22 @@ pub fn now_s() -> u64 {
 /// Milliseconds since 1970.
 pub fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_notice_about_save_ends_two_days_after_the_last_one() {
+        let shared = Shared::new(std::iter::empty());
+        let start = Instant::now();
+        let hour = |count: u64| start + Duration::from_secs(3600 * count);
+        assert!(!shared.has_ignored_save(start));
+
+        shared.note_ignored_save(start);
+        shared.note_ignored_save(hour(24));
+        assert!(shared.has_ignored_save(hour(71)));
+        assert!(!shared.has_ignored_save(hour(72)));
+    }
 }

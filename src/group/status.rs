@@ -11,7 +11,7 @@ use super::integrity::acknowledged::{Evidence, Run};
 use super::integrity::clone_check::RunVerdict;
 use super::members::lookup::member_called;
 use super::members::read_replicas::flag_warning;
-use super::members::upgrade::explain_too_old;
+use super::members::upgrade::version_warning;
 use super::time::clock_note::ClockNote;
 use super::time::log_clock::{AGREEMENT_MS, Now};
 use crate::acl::Users;
@@ -19,6 +19,7 @@ use crate::format::Feature;
 use crate::fsm::{Fsm, to_wall_ms};
 use crate::raft::{EntryId, NodeId, Raft, Role, Time};
 use crate::request::call::pubsub;
+use crate::request::warnings::{self, Warning};
 use crate::request::{
     Answer, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version,
 };
@@ -268,7 +269,7 @@ impl Group {
             state_hash: self.core.fsm.contents_hash(),
             log_time_ms: to_wall_ms(self.core.log_time_ms(now), self.core.fsm.wall_offset_ms()),
             clock_offset_ms: self.clock_error_ms(now),
-            warnings: self.warnings(now),
+            warnings: self.warnings(now).into_iter().map(String::from).collect(),
             members,
         }
     }
@@ -301,26 +302,23 @@ impl Group {
         })
     }
 
-    fn warnings(&self, now: Now) -> Vec<String> {
+    fn warnings(&self, now: Now) -> Vec<Warning> {
         let mut warnings = Vec::new();
-        let mut warn = |warning: &str| warnings.push(warning.to_owned());
         if let Some(fault) = &self.core.fault {
-            warn(&format!("not serving: {fault}"));
+            warnings.push(warnings::not_serving(fault));
         }
         if !self.core.raft.has_room() {
-            warn("the disk is full, so this node stores only what it must: free space");
+            warnings.push(warnings::disk_full());
         } else if self.core.leads && !self.core.raft.majority_has_room(now.time) {
-            warn("too many members have a full disk: writes are refused until space is freed");
+            warnings.push(warnings::majority_disks_full());
         }
+
         let MemoryLimit { bytes: limit_bytes, eviction } = self.core.config.memory;
         let percent = self.core.fsm.memory_bytes().saturating_mul(100) / limit_bytes.max(1);
         // A cache that may evict any key is meant to be full.
         let may_refuse = eviction == EvictionPolicy::NoEviction || eviction.is_volatile();
         if percent >= MEMORY_WARNING_PERCENT && may_refuse {
-            warn(&format!(
-                "memory is {percent} % full, and writes are refused at the limit: delete keys, \
-                 raise --max-memory-bytes, or let any key be evicted"
-            ));
+            warnings.push(warnings::memory_nearly_full(percent));
         }
         if let Some(mode) = self.core.fsm.import_mode().filter(|_| self.core.leads) {
             let effect = match mode {
@@ -329,33 +327,28 @@ impl Group {
                 Mode::Follow => "no key expires or is evicted",
                 Mode::FollowReadOnly => "clients can't write, and no key expires or is evicted",
             };
-            warn(&format!(
-                "an import is unfinished, so {effect}: if `cachecli import` doesn't run, start it \
-                 again, or accept the data as it is with `cachecli import --finish`"
-            ));
+            warnings.push(warnings::import_unfinished(effect));
         }
-        if let Some(warning) = flag_warning(&self.core) {
-            warn(warning);
-        }
-        if let Some(refusal) = self.snapshots.warning() {
-            warn(&refusal);
-        }
+
+        warnings.extend(flag_warning(&self.core));
+        warnings.extend(self.snapshots.warning());
         let offset_ms = self.clock_error_ms(now);
         if offset_ms.unsigned_abs() > OFFSET_WARNING_MS {
-            warn(&format!(
-                "this node's wall clock and the log time, by which keys expire, differ by \
-                 {offset_ms} ms: check the clocks of all nodes"
-            ));
+            warnings.push(warnings::clock_offset(offset_ms));
         }
-        let (members, format) = (self.core.raft.membership().iter(), self.core.latest_format());
-        warnings.extend(members.filter_map(|(node, _)| explain_too_old(&self.core, node, format)));
+
+        let members = self.core.raft.membership().iter();
+        let format = self.core.latest_format();
+        warnings.extend(members.filter_map(|(node, _)| version_warning(&self.core, node, format)));
         warnings.extend(self.disk_check.warnings(&self.core, now.time));
         warnings.extend(self.instances.warnings(&self.core));
         warnings.extend(self.replacements.warnings(&self.core));
         warnings.extend(self.memory.warnings(&self.core));
         warnings.extend(self.passwords.warning(&self.core));
         warnings.extend(key_rotation::warning(&self.core));
-        warnings.extend(self.core.fsm.notified_classes().warning());
+        if let Some(letters) = self.core.fsm.notified_classes().never_sent() {
+            warnings.push(warnings::events_never_sent(letters));
+        }
         warnings
     }
 

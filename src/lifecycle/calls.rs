@@ -20,6 +20,7 @@ use super::decision::{HOLD_FOR, Holdings, Restored};
 use super::facts::{Facts, Restrictions};
 use super::shard_calls::ShardCalls;
 use crate::raft::{ClusterId, Membership, Time};
+use crate::request::warnings::{self, Warning};
 use crate::router::Hold;
 
 /// The time between two calls to a listed address. Each needs about five round trips, so calls once a
@@ -168,20 +169,19 @@ impl Calls {
         (facts.now < self.listens_until).then_some(wait)
     }
 
-    /// The warning of a node that has a cluster, while another one calls. `cachecli status`
-    /// recognises it by its text up to the colon, which is the same as in earlier versions.
-    pub fn warning(&self, origin: Origin, facts: Facts) -> Option<String> {
+    /// The warning of a node that has a cluster, while another one calls.
+    pub fn warning(&self, origin: Origin, facts: Facts) -> Option<Warning> {
         origin.cluster?;
         // A member comes first, because joining its cluster repairs this node without a loss.
         let Some(caller) = self.caller(origin, facts) else { return self.shards.warning(facts) };
 
-        let prefix = if self.hold == Some(Hold::Refuse) { "not serving: " } else { "" };
-        Some(format!(
-            "{prefix}{caller} calls this node, which belongs to another cluster: stop that one if \
-             it was replaced, restart it with another --join if that names this node by mistake, \
-             or else start this node with a new, empty data directory and that address in \
-             --join"
-        ))
+        let advice = "stop that one if it was replaced, restart it with another --join if that \
+                      names this node by mistake, or else start this node with a new, empty data \
+                      directory and that address in --join";
+        if self.hold == Some(Hold::Refuse) {
+            return Some(warnings::blocked_by_other_cluster(caller, advice));
+        }
+        Some(warnings::called_by_other_cluster(caller, advice))
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::address;
 use crate::protocol::peer::{Stage, Standing};
 use crate::raft::{Change, ClusterId, InvalidChange, Member, Membership, NodeId};
+use crate::request::warnings::{self, Warning};
 pub(crate) use restoring::{Restored, Restoring, Sightings};
 
 /// The time for which a call from another cluster delays a bootstrap. A restored node waits equally
@@ -318,7 +319,7 @@ pub enum Review {
     /// It stays in its cluster.
     Stay,
     /// It stays, with this warning.
-    Warn(String),
+    Warn(Warning),
     /// It sets its directory aside and starts as a new node, for this reason.
     StartOver(String),
 }
@@ -350,13 +351,13 @@ pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -
         if holdings == Holdings::UnusedCluster && (answer.is_proved || !own.is_closed) {
             return Review::StartOver(format!("{found}, and this one was never written to"));
         }
-        return Review::Warn(format!(
-            "{found}, but this node stays in its own: correct --join, or, if this node's \
-             data isn't needed, start it with an empty data directory to move it there"
+        return Review::Warn(warnings::join_names_other_cluster(
+            &answer.address,
+            ClusterId(theirs),
         ));
     }
     if let Some(reason) = refusal(answers).filter(|_| holdings == Holdings::UnusedCluster) {
-        return Review::Warn(format!("this node stays alone in its own cluster: {reason}"));
+        return Review::Warn(warnings::join_refused(reason));
     }
     Review::Stay
 }

@@ -10,6 +10,7 @@ use super::decision::Answer;
 use crate::group::Run;
 use crate::protocol::peer::Stage;
 use crate::raft::{ClusterId, Membership, NodeId};
+use crate::request::warnings::{self, Warning};
 
 /// The process instances of this node and of those of its cluster that are connected to it.
 pub type Connected = BTreeMap<NodeId, Run>;
@@ -92,7 +93,7 @@ impl JoinList {
 
     /// Warns if all listed nodes could lose their disks while the cluster keeps running, because they
     /// would then bootstrap a second one.
-    pub fn warning(&self, members: &Membership) -> Option<String> {
+    pub fn warning(&self, members: &Membership) -> Option<Warning> {
         let voters = members.iter().map(|(_, member)| member).filter(|member| member.voter);
         let (named, missing): (Vec<_>, Vec<_>) = voters.partition(|voter| {
             self.addresses.contains(&voter.client_address) || self.leads_to(&voter.name)
@@ -102,10 +103,6 @@ impl JoinList {
         }
 
         let missing: Vec<_> = missing.iter().map(|voter| &voter.client_address[..]).collect();
-        Some(format!(
-            "--join names no majority of the voters, so its nodes could bootstrap a second cluster \
-             after losing their disks: add {}, or set --bootstrap never",
-            missing.join(",")
-        ))
+        Some(warnings::join_lacks_majority(missing.join(",")))
     }
 }

@@ -59,6 +59,7 @@ use super::join_list::JoinList;
 use super::plan::{Course, StartFlags, Way};
 use crate::protocol::peer::{Stage, Standing};
 use crate::raft::{ClusterId, Membership, NodeId, Time};
+use crate::request::warnings::{self, Warning};
 pub use leaving::{Invitation, Restart, UNPROVED};
 
 /// The pause between two surveys. It grows as long as nothing changes.
@@ -168,7 +169,7 @@ pub struct Lifecycle {
     /// The number of nodes that this one is inviting.
     inviting: usize,
     /// The reason why the node waits, or what is wrong with its list.
-    warning: Option<String>,
+    warning: Option<Warning>,
     logged: BTreeSet<String>,
 }
 
@@ -322,7 +323,7 @@ impl Lifecycle {
 
     fn await_cluster(&mut self, facts: Facts, reason: &str) {
         if facts.now.since(self.since) >= LOG_AFTER {
-            self.warning = Some(format!("waiting for a cluster: {reason}"));
+            self.warning = Some(warnings::awaiting_cluster(reason));
             self.log_warning();
         }
     }
@@ -341,13 +342,13 @@ impl Lifecycle {
         match step {
             Restoring::Found if has_list && !self.is_undisturbed(facts) => None,
             Restoring::Found => {
-                self.warning = Some("loading the restored data".to_owned());
+                self.warning = Some(warnings::loading_restore());
                 Some(Action::CreateFromSeed(seed))
             }
             Restoring::Join => Some(Action::GiveUpSeed(seed)),
             Restoring::Hold => Some(Action::HoldSeed(seed)),
             Restoring::Wait(reason) => {
-                self.warning = Some(format!("waiting to bootstrap the restored cluster: {reason}"));
+                self.warning = Some(warnings::awaiting_restore(reason));
                 if waited >= LOG_AFTER {
                     self.log_warning();
                 }
@@ -407,7 +408,7 @@ impl Lifecycle {
 
     fn log_warning(&mut self) {
         let Some(warning) = &self.warning else { return };
-        if self.logged.len() < MAX_LOGGED_WARNINGS && self.logged.insert(warning.clone()) {
+        if self.logged.len() < MAX_LOGGED_WARNINGS && self.logged.insert(warning.to_string()) {
             log::warn!("{}: {warning}", self.beginning.flags.name);
         }
     }

@@ -14,6 +14,7 @@
 use super::decision::HOLD_FOR;
 use super::facts::{Facts, Restrictions};
 use crate::raft::Time;
+use crate::request::warnings::{self, Warning};
 use crate::router::Hold;
 
 /// The calls that this node has received from other shards.
@@ -59,19 +60,17 @@ impl ShardCalls {
         Restrictions { hold, awaits_link: may_be_lost }
     }
 
-    /// The warning while a shard calls. `cachecli status` recognises it by its text up to the
-    /// colon.
-    pub fn warning(&self, facts: Facts) -> Option<String> {
+    /// The warning while a shard calls.
+    pub fn warning(&self, facts: Facts) -> Option<Warning> {
         if !self.has_caught_up || !self.is_called_unexpectedly(facts) {
             return None;
         }
 
-        let caller = &self.caller;
-        let prefix = if facts.was_written { "" } else { "not serving: " };
-        Some(format!(
-            "{prefix}{caller} calls this node, which belongs to another cluster: that shard expects \
-             one of its own here. Stop it if it was replaced, or else restore the lost shard and \
-             run `cachecli shards relink`"
-        ))
+        let advice = "that shard expects one of its own here. Stop it if it was replaced, or else \
+                      restore the lost shard and run `cachecli shards relink`";
+        if facts.was_written {
+            return Some(warnings::called_by_other_cluster(&self.caller, advice));
+        }
+        Some(warnings::blocked_by_other_cluster(&self.caller, advice))
     }
 }

@@ -34,6 +34,8 @@
 //! | [`eviction`] | the memory limit, and which keys are evicted when it is reached |
 //! | [`settings`] | a change of the cluster's settings |
 //! | `shards` | slots, the map of the shards, and the requests about it |
+//! | `warnings` | the catalogue of the warnings in a status |
+//! | `released` | reads the facts that released versions send only as sentences |
 //! | [`glob`] | the patterns of KEYS and SCAN |
 //! | [`expected`] | keys to load into the CPU caches in advance |
 
@@ -51,6 +53,8 @@ pub mod expected;
 mod health;
 pub mod many;
 pub mod operation;
+#[doc(hidden)]
+pub mod released;
 mod rule;
 pub mod security;
 pub mod settings;
@@ -58,6 +62,8 @@ pub mod settings;
 pub mod shards;
 mod status;
 pub mod tracking;
+#[doc(hidden)]
+pub mod warnings;
 
 use std::time::Duration;
 

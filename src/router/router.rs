@@ -133,9 +133,9 @@ impl Router {
     pub(super) fn status(&self, now: Now) -> Status {
         let mut status = self.group.status(now);
         let warning = readiness::warning(self.group.raft(), self.path(), &self.health(now.time));
-        status.warnings.extend(warning);
-        status.warnings.extend(self.shards.warnings(&self.group));
-        status.warnings.extend(self.monitor.warnings(
+        status.add_warnings(warning);
+        status.add_warnings(self.shards.warnings(&self.group));
+        status.add_warnings(self.monitor.warnings(
             &self.group,
             &self.clients.remote.peers,
             now.time,

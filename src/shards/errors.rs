@@ -1,13 +1,11 @@
 //! The errors that this layer gives, and the meaning of those that it gets from a shard.
 
-use crate::group::requests::pending::OUTCOME_UNKNOWN;
-use crate::request::shards::{ELSEWHERE, UNREACHABLE};
+use crate::request::released::{INTERRUPTED, OUTCOME_UNKNOWN, Reason};
+use crate::request::shards::UNREACHABLE;
 use crate::request::{ErrorKind, Reply};
 
 /// A result, or the reply that says why there is none.
 pub type Outcome<T = Reply> = Result<T, Reply>;
-
-const INTERRUPTED: &str = "a node of another shard has failed, not applied: retry later";
 
 /// The error for a request that had no effect, because no node of its shard serves.
 pub fn unreachable() -> Reply {
@@ -38,12 +36,12 @@ pub fn refused(reason: impl Into<String>) -> Reply {
 
 /// Whether a shard has refused a request for its slot.
 pub fn is_elsewhere(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(ErrorKind::Busy, reason) if reason == ELSEWHERE)
+    matches!(reply, Reply::Error(ErrorKind::Busy, reason) if Reason::Elsewhere.matches(reason))
 }
 
 /// Whether a reply is the error that [`interrupted`] returns.
 pub fn is_interrupted(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(ErrorKind::NoLeader, reason) if reason == INTERRUPTED)
+    matches!(reply, Reply::Error(ErrorKind::NoLeader, reason) if Reason::Interrupted.matches(reason))
 }
 
 /// Whether a request had no effect, and another node of its shard may execute it.
@@ -53,7 +51,8 @@ pub fn is_unserved(reply: &Reply) -> bool {
 
 /// Whether a request may still take effect. Another UNKNOWN says that only the reply is missing.
 pub fn is_undecided(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(ErrorKind::Unknown, reason) if reason.starts_with(OUTCOME_UNKNOWN))
+    let Reply::Error(ErrorKind::Unknown, reason) = reply else { return false };
+    Reason::OutcomeUnknown.matches(reason)
 }
 
 /// Whether a write may have had an effect.

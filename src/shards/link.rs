@@ -16,7 +16,8 @@ use crate::group::requests::pending::{batch_of, is_retryable};
 use crate::group::{Ticket, Tunnel, TunnelEnd};
 use crate::raft::Time;
 use crate::request::call::pubsub::changes_of;
-use crate::request::shards::dedup::{TABLE_ENDED, WriteId};
+use crate::request::released::Reason;
+use crate::request::shards::dedup::WriteId;
 use crate::request::shards::{Order, Shard};
 use crate::request::{Consistency, ErrorKind, Reply, Request, SessionStamp};
 
@@ -58,7 +59,7 @@ impl Loss {
     /// Whether a reply says that the request's table has ended, and not its client's session.
     fn has_table_ended(self, reply: &Reply) -> bool {
         let Reply::Error(ErrorKind::SessionExpired, reason) = reply else { return false };
-        matches!(self, Self::Traceable(_)) || reason == TABLE_ENDED
+        matches!(self, Self::Traceable(_)) || Reason::TableEnded.matches(reason)
     }
 }
 

@@ -23,6 +23,7 @@ use crate::request::call::pubsub::changes_of;
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::shards::{Order, Place, ShardId, Slots};
+use crate::request::warnings::Warning;
 use crate::request::{Availability, Batch, Request};
 
 /// What the router has to do at the beginning of a turn.
@@ -67,7 +68,7 @@ fn needs_routes(group: &Group) -> bool {
 
 impl Shards {
     /// The warnings for the node's status.
-    pub fn warnings(&self, group: &Group) -> Vec<String> {
+    pub fn warnings(&self, group: &Group) -> Vec<Warning> {
         warnings::all(group, &self.net.borrow())
     }
 
@@ -441,7 +442,8 @@ impl Shards {
             return self.duties.wake(&self.net, connection_id);
         };
         let unlisted = warnings::unlisted(group).filter(|_| self.net.borrow().own.is_ready);
-        connection.advance(&mut self.ledger, &self.net, unlisted);
+        let refusal = unlisted.map(warnings::Unlisted::refusal);
+        connection.advance(&mut self.ledger, &self.net, refusal.as_deref());
         if connection.is_closed && connection.is_idle() {
             self.connections.remove(&connection_id);
             self.net.borrow_mut().end(connection_id);

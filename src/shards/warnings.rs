@@ -4,23 +4,43 @@ use super::net::Net;
 use super::orders::facts;
 use crate::group::Group;
 use crate::request::shards::{Settings, Shard, Slots};
+use crate::request::warnings::{self, Warning};
 
-const NOT_ADDED: &str = "this shard isn't added: run `cachecli shards add`, or stop its nodes";
 const CALLED: &str = "another cluster calls this node, which may have lost its disk, not applied: use \
     another node, and see the status of this one";
-const RESTORED: &str = "this shard was restored: run `cachecli shards relink`";
-const DISMISSED: &str = "the other shards have replaced or dropped this one: stop its nodes, or run \
-    `cachecli shards relink` with it in place of its successor";
-const OUTDATED: &str = "another shard shows that this one was replaced or rolled back, so both \
-    may serve the same slots: stop its nodes, or run `cachecli shards relink`";
+
+/// The reason why a cluster that should be a shard isn't one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unlisted {
+    Called,
+    NotAdded,
+    Restored,
+    Dismissed,
+}
+
+impl Unlisted {
+    /// The text of the error for a request.
+    pub fn refusal(self) -> String {
+        self.warning().map_or_else(|| CALLED.to_owned(), String::from)
+    }
+
+    fn warning(self) -> Option<Warning> {
+        match self {
+            Self::Called => None,
+            Self::NotAdded => Some(warnings::shard_not_added()),
+            Self::Restored => Some(warnings::shard_restored()),
+            Self::Dismissed => Some(warnings::shard_dismissed()),
+        }
+    }
+}
 
 /// The reason why a node serves no keys, if its cluster should be a shard and isn't.
-pub fn unlisted(group: &Group) -> Option<&'static str> {
+pub fn unlisted(group: &Group) -> Option<Unlisted> {
     let Some(own) = group.fsm().standing() else {
         if group.awaits_link() {
-            return Some(CALLED);
+            return Some(Unlisted::Called);
         }
-        return group.config().shard.as_ref().and(Some(NOT_ADDED));
+        return group.config().shard.as_ref().and(Some(Unlisted::NotAdded));
     };
     if !group.fsm().is_sharded() {
         return None;
@@ -29,40 +49,38 @@ pub fn unlisted(group: &Group) -> Option<&'static str> {
     // `relink` has stored the new id, but its map hasn't come.
     let lacks_map = own.map.revision > 0 && own.map.get(own.id).is_none();
     if has_new_id || lacks_map {
-        return Some(RESTORED);
+        return Some(Unlisted::Restored);
     }
     if own.marks.doubt.as_ref().is_some_and(|doubt| doubt.is_dismissed) {
-        return Some(DISMISSED);
+        return Some(Unlisted::Dismissed);
     }
-    if own.is_listed() { None } else { Some(NOT_ADDED) }
+    if own.is_listed() { None } else { Some(Unlisted::NotAdded) }
 }
 
 /// Whether a node serves no keys because its shard was restored, and isn't relinked yet.
 pub fn awaits_relink(group: &Group) -> bool {
-    unlisted(group) == Some(RESTORED)
+    unlisted(group) == Some(Unlisted::Restored)
 }
 
 /// All warnings about shards. None of them waits for another shard.
-pub fn all(group: &Group, net: &Net) -> Vec<String> {
+pub fn all(group: &Group, net: &Net) -> Vec<Warning> {
     // The server warns of this itself, because only it knows the caller.
     if group.awaits_link() {
         return Vec::new();
     }
     if let Some(reason) = unlisted(group).filter(|_| group.is_current()) {
-        return vec![reason.to_owned()];
+        return Vec::from_iter(reason.warning());
     }
     let Some(own) = group.fsm().standing() else { return Vec::new() };
     let mut warnings = Vec::new();
     if let Some(doubt) = &own.marks.doubt {
         let (witness, effect) = (&doubt.witness, effect_of_fencing(&own.withheld()));
-        warnings.push(format!(
-            "shard {witness} has proved that this shard was rolled back to an old copy, {effect}"
-        ));
+        warnings.push(warnings::shard_rolled_back(witness, effect));
     } else if net.outdated_revision == Some(own.map.revision) {
-        warnings.push(OUTDATED.to_owned());
+        warnings.push(warnings::shard_outdated());
     }
     if !own.map.problem.is_empty() {
-        warnings.push(own.map.problem.clone());
+        warnings.push(Warning::read(&own.map.problem));
     }
     let settings = facts::settings(group);
     for shard in own.map.shards.iter().filter(|shard| shard.id != own.id) {
@@ -81,20 +99,17 @@ fn effect_of_fencing(withheld: &Slots) -> String {
 }
 
 /// The gravest warning about another shard.
-fn of_other(net: &Net, shard: &Shard, own: &Settings) -> Option<String> {
+fn of_other(net: &Net, shard: &Shard, own: &Settings) -> Option<Warning> {
     let name = &shard.name;
     let probes = net.probes.get(&shard.id)?;
     if probes.is_down() {
         let count = shard.slots.count();
-        return Some(format!(
-            "shard {name} doesn't answer this node, so its {count} slots are unavailable here: check \
-             its nodes, and the network and the certificates between the shards"
-        ));
+        return Some(warnings::other_shard_down(name, count));
     }
     let survey = probes.survey.as_ref()?;
     if survey.is_in_doubt {
         let effect = effect_of_fencing(&survey.withheld);
-        return Some(format!("shard {name} was rolled back to an old copy, {effect}"));
+        return Some(warnings::other_shard_rolled_back(name, effect));
     }
     let theirs = survey.settings.as_ref()?;
     let differences = [
@@ -107,5 +122,5 @@ fn of_other(net: &Net, shard: &Shard, own: &Settings) -> Option<String> {
     if settings.is_empty() {
         return None;
     }
-    Some(format!("shard {name} differs from this one in {settings}: use CONFIG SET in each shard"))
+    Some(warnings::shard_settings_differ(name, settings))
 }

@@ -5,8 +5,9 @@
 /**
  * @typedef {{id: string, client_address: string, voter?: boolean, read_replica?: boolean,
  *   state?: "serving" | "loading" | "down", durable_index?: number | null}} Member
+ * @typedef {{code: string, severity: string, text: string, remedy: string}} Warning
  * @typedef {{me: Member, leader: Member | null, followers: Member[], role: string,
- *   warnings: string[], silent_members: string[], tolerated_failures: number | null,
+ *   warnings: string[], warning_details: Warning[], silent_members: string[], tolerated_failures: number | null,
  *   login: string, version: string, cluster: string, cluster_format: number, term: number}} Status
  * @typedef {{name: string, own: boolean, leaving: boolean, slots: number, leader: string | null, health: string, keys: number | null, memory_bytes: number | null, memory_limit_bytes: number | null}} Shard
  * @typedef {{shards: Shard[], slots_to_move: number, move: {from: string, to: string} | null, problem: string}} Layout
@@ -28,16 +29,6 @@ const LOW_DISK = 0.15;
 const OLD_BACKUP_S = 26 * 3600;
 const SLOW_ROWS = 10;
 const SLOW_REQUEST_CHARS = 160;
-
-/** @type {[RegExp, string][]} Remedies for the warnings that don't end in their own. */
-const REMEDIES = [
-  [/^the leader doesn't hear/, "Read the log of each such member, and start it again. If it runs, check its peer port."],
-  [/^no leader/, "Start the members that are down, and check their peer ports. If a majority is lost permanently, run “cached recover”."],
-  [/^not serving/, "Read this node's log. If its data differs, it copies the leader's by itself; start the members that are down."],
-  [/can't resolve/, "Correct the name in DNS, or that member's --peer-advertise."],
-  [/^(?!.*between the shards).*(certificate|unencrypted)/, "Check the certificates and the TLS flags of the members that are named."],
-  [/can't connect/, "Check that both run, and that the network and the peer port are open."],
-];
 
 /** The value of the header Authorization, or "". It is kept only while the page is open. */
 let authorization = "";
@@ -87,8 +78,10 @@ const duration = (seconds) => scaled(seconds * 1e6, 1000, [" µs", " ms", " s"])
 const count = (number, one, many = `${one}s`) => `${number.toLocaleString("en")} ${number === 1 ? one : many}`;
 /** @param {Status} status */
 const membersOf = ({ leader, followers }) => (leader ? [leader, ...followers] : followers);
+/** @param {Status} status @param {string[]} codes */
+const warnsOf = (status, ...codes) => status.warning_details.some(({ code }) => codes.includes(code));
 /** @param {Status} status */
-const isRelayed = ({ warnings }) => warnings.some((text) => text.startsWith("this node has lost its link"));
+const isRelayed = (status) => warnsOf(status, "leader_link_lost");
 
 /** An error that the node has answered with. */
 class Refusal extends Error {
@@ -122,7 +115,7 @@ function showVerdict(tone, headline, explanation) {
 function verdict(status, layout) {
   const { me, leader, warnings, tolerated_failures: spare } = status;
   if (status.role === "joining") return ["warn", `${me.id} hasn't joined a cluster yet`, "It serves no keys until it has."];
-  if (warnings.some((text) => text.startsWith("not serving"))) {
+  if (warnsOf(status, "not_serving", "blocked_by_other_cluster")) {
     const headline = me.read_replica ? `The read replica ${me.id} doesn't serve` : `${me.id} doesn't trust its data`;
     return ["bad", headline, "It refuses requests. Use another member."];
   }
@@ -150,12 +143,9 @@ function verdict(status, layout) {
   return [warnings.length > 0 || spare === 0 ? "warn" : "good", headline, `${lead} ${margin}`];
 }
 
-/** @param {string} text */
-function warningItem(text) {
-  const remedy = REMEDIES.find(([pattern]) => pattern.test(text))?.[1];
-  const [, problem, own = ""] = (remedy ? null : /^(.*): (.*)$/s.exec(text)) ?? ["", text];
-  const advice = remedy ?? (own && `${own[0].toUpperCase()}${own.slice(1)}.`);
-  return element("li", "card", element("p", "", problem), element("small", "", advice));
+/** @param {Warning} warning */
+function warningItem({ severity, text, remedy }) {
+  return element("li", `card ${severity}`, element("p", "", text), element("small", "", remedy));
 }
 
 /** @param {Status} status */
@@ -224,7 +214,7 @@ function showStatus(status, layout) {
   if (layout) showShards(layout, status);
   find("sharding").hidden = !layout?.shards.length;
   fill("node", `as ${status.me.id} sees it`);
-  fill("warnings", ...status.warnings.map(warningItem));
+  fill("warnings", ...status.warning_details.map(warningItem));
   const members = membersOf(status).toSorted((a, b) => a.id.localeCompare(b.id, "en", { numeric: true }));
   fill("members", ...members.map((member) => memberItem(member, status)));
   fill("facts", `Version ${status.version} · cluster ${status.cluster.slice(0, 8)} · format ${

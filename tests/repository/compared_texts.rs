@@ -43,17 +43,17 @@ struct Comparison {
     texts: &'static [(Literal, &'static str)],
 }
 
+const RELEASED: &str = "src/request/released.rs";
+const CATALOGUE: &str = "src/request/warnings/catalogue.rs";
+
 const COMPARISONS: &[Comparison] = &[
     Comparison {
         reason: "a follower compares it to decide whether the next leader may serve a forwarded read",
-        texts: &[(Is("may or may not have been applied"), "src/group/requests/pending.rs")],
+        texts: &[(Is("may or may not have been applied"), RELEASED)],
     },
     Comparison {
         reason: "a node compares it to recognise a request that a broken tunnel has interrupted",
-        texts: &[(
-            Is("a node of another shard has failed, not applied: retry later"),
-            "src/shards/errors.rs",
-        )],
+        texts: &[(Is("a node of another shard has failed, not applied: retry later"), RELEASED)],
     },
     Comparison {
         reason: "a node compares it to recognise that another shard lacks a script",
@@ -64,7 +64,7 @@ const COMPARISONS: &[Comparison] = &[
     },
     Comparison {
         reason: "a joining node compares it to decide whether to ask another member",
-        texts: &[(Is("it is not a member of the cluster"), "src/server/peers/auth/accept.rs")],
+        texts: &[(Is("it is not a member of the cluster"), RELEASED)],
     },
     Comparison {
         reason: "a node that adds another one compares it to recognise a node of another cluster",
@@ -73,7 +73,7 @@ const COMPARISONS: &[Comparison] = &[
                 "the nodes have no node key in common; if one belongs to another cluster, start it \
                  with an empty data directory and --join",
             ),
-            "src/server/peers/auth/accept.rs",
+            RELEASED,
         )],
     },
     Comparison {
@@ -144,40 +144,30 @@ const COMPARISONS: &[Comparison] = &[
     Comparison {
         reason: "`cachecli shards add` splits the settings in a shard's report, and compares the parts",
         texts: &[
-            (Is("{}, {}, {} password, TLS between nodes {}"), "src/shards/orders/facts.rs"),
-            (Is("a"), "src/shards/orders/facts.rs"),
-            (Is("required"), "src/shards/orders/facts.rs"),
+            (Is("{}, {}, {} password, TLS between nodes {}"), RELEASED),
+            (Is("a"), RELEASED),
+            (Is("required"), RELEASED),
         ],
     },
     Comparison {
         reason: "`cachecli can-stop` counts a member as healthy unless a warning begins like this",
         texts: &[
-            (StartsWith("not serving"), "src/group/status.rs"),
-            (StartsWith("not serving"), "src/lifecycle/calls.rs"),
-            (StartsWith("not serving"), "src/lifecycle/shard_calls.rs"),
-            (StartsWith("the disk is full"), "src/group/status.rs"),
-            (StartsWith("this node doesn't vote"), "src/group/integrity/rollback_check.rs"),
+            (Is("not serving"), CATALOGUE),
+            (StartsWith("not serving: {} calls"), CATALOGUE),
+            (Is("the disk is full"), CATALOGUE),
+            (Is("this node doesn't vote"), CATALOGUE),
         ],
     },
     Comparison {
         reason: "since version 0.5, `cachecli status` exits as unhealthy if a warning contains it",
-        texts: &[
-            (Contains(IS_CALLED), "src/lifecycle/calls.rs"),
-            (Contains(IS_CALLED), "src/lifecycle/shard_calls.rs"),
-        ],
+        texts: &[(Contains(IS_CALLED), CATALOGUE)],
     },
     Comparison {
-        reason: "/ui chooses its verdict or a remedy by this part of a warning",
+        reason: "the warning about a call of another cluster is recognised by this beginning",
         texts: &[
-            (StartsWith("this node has lost its link"), "src/router/health/readiness.rs"),
-            (StartsWith("the leader doesn't hear {}"), "src/router/health/readiness.rs"),
-            (StartsWith("the leader doesn't hear the"), "src/router/health/readiness.rs"),
-            (StartsWith("no leader"), "src/router/health/readiness.rs"),
-            (Contains("can't connect"), "src/server/peers/checks.rs"),
-            (Contains("can't resolve"), "src/server/peers/checks.rs"),
-            (Contains("unencrypted"), "src/server/peers/checks.rs"),
-            (Contains("certificate"), "src/server/peers/checks.rs"),
-            (Contains("between the shards"), "src/shards/warnings.rs"),
+            (StartsWith("the member {:?}"), "src/lifecycle/calls.rs"),
+            (StartsWith("the node {:?}"), "src/lifecycle/calls.rs"),
+            (StartsWith("the restored node {:?}"), "src/lifecycle/calls.rs"),
         ],
     },
     Comparison {

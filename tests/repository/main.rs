@@ -14,3 +14,4 @@ mod tidy;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/tools.rs"]
 mod tools;
+mod warnings;

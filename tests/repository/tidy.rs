@@ -510,6 +510,35 @@ fn comparisons_of_formats_are_found() {
 }
 
 /// A look-up in that map can miss, and then silently gives the defaults.
+/// Whether a line compares with a literal that begins with two words in lower case.
+fn compares_sentence(line: &str) -> bool {
+    let is_sentence = |rest: &str| {
+        let literal = rest.split('"').next().unwrap_or_default().trim();
+        literal.starts_with(char::is_lowercase) && literal.contains(' ')
+    };
+    let comparisons =
+        ["_with(\"", "contains(\"", "_prefix(\"", "_suffix(\"", "== \"", "!= \"", "== Some(\""];
+    comparisons.iter().any(|comparison| line.split(comparison).skip(1).any(is_sentence))
+}
+
+#[test]
+fn only_one_module_decides_by_a_sentence() {
+    assert!(compares_sentence(r#"warning.starts_with("not serving")"#));
+    assert!(!compares_sentence(r#"error.starts_with("ERR unknown command")"#));
+
+    let mut wrong = Vec::new();
+    for file in ["src", "tools/cachecli"].into_iter().flat_map(sources) {
+        let name = short(&file);
+        if name == "src/request/released.rs" || name.contains("/tests") {
+            continue;
+        }
+        for (line, _) in code(&file).iter().filter(|(_, text)| compares_sentence(text)) {
+            wrong.push(format!("{name}:{line}: use a type, or ask src/request/released.rs"));
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
 #[test]
 fn only_run_reads_the_global_map_of_settings() {
     let mut readers = Vec::new();

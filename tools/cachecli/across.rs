@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use raftcache::client::{Client, Error};
 use raftcache::format::Feature;
-use raftcache::request::shards::{CROSSSLOT, Shard, ShardId, slot_of};
+use raftcache::request::released::Reason;
+use raftcache::request::shards::{Shard, ShardId, slot_of};
 use raftcache::request::{Answer, Batch, Command, Consistency, MemberInfo, Reply, Request, Value};
 
 use crate::args::Options;
@@ -44,7 +45,7 @@ pub async fn members_of(options: &Options, shard: &Shard) -> Vec<MemberInfo> {
 }
 
 fn crosses_slots(error: &Error) -> bool {
-    matches!(error, Error::Refused(_, reason) if reason == CROSSSLOT)
+    matches!(error, Error::Refused(_, reason) if Reason::CrossSlot.matches(reason))
 }
 
 /// Runs a command of Redis. A node splits a write by slots only if it comes without a session.

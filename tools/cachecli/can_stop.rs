@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use raftcache::client::Error;
 use raftcache::format::Feature;
+use raftcache::request::warnings::{Level, Warning};
 use raftcache::request::{
     MemberInfo, Problem, Reply, Request, RoleName, Severity, Status, spare_voters,
 };
@@ -24,9 +25,6 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time that members get to store what is committed, and to finish an election.
 const GRACE: Duration = Duration::from_millis(1500);
-
-/// The beginnings of the warnings by which every version says that its node doesn't count.
-const UNFIT: [&str; 3] = ["not serving", "the disk is full", "this node doesn't vote"];
 
 /// The addition to a refusal behind a forwarded port.
 const FROM_OUTSIDE: &str = "This machine doesn't reach the members' own addresses, so those that it \
@@ -197,7 +195,8 @@ fn explain_unfit(
     leader: Option<&Status>,
     commit: Option<u64>,
 ) -> Option<String> {
-    let warning = status.warnings.iter().find(|text| UNFIT.iter().any(|it| text.starts_with(it)));
+    let warning =
+        status.warnings.iter().find(|text| Warning::read(text).row().level == Level::Critical);
     if warning.is_some() {
         warning.cloned()
     } else if status.leader.is_none() || leader.is_none_or(|it| it.term != status.term) {

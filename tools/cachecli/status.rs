@@ -18,7 +18,9 @@ use std::time::Duration;
 use jiff::Timestamp;
 use raftcache::client::{Client, Error};
 use raftcache::format::{Feature, Program};
+use raftcache::request::released::Reason;
 use raftcache::request::shards::Shard;
+use raftcache::request::warnings::{self, Kind, Level, Warning};
 use raftcache::request::{ErrorKind, EvictionPolicy, MemberInfo, Security, Status, Version};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -36,9 +38,6 @@ pub const PATIENCE: Duration = Duration::from_secs(1);
 /// The exit code without a leader, with unavailable slots, or with several clusters. A refused
 /// write has the same exit code.
 const UNHEALTHY: u8 = 4;
-
-/// The text by which a node of any version warns that another cluster takes it for its member.
-const IS_CALLED: &str = "calls this node, which belongs to another cluster";
 
 const HEADER: [&str; 11] =
     ["id", "client", "peer", "role", "term", "commit", "applied", "log", "keys", "memory", "lag"];
@@ -68,6 +67,8 @@ pub struct Node {
     is_tls_optional: bool,
     /// Its state in its own directory of members, if its version tells that.
     state: Option<String>,
+    /// Whether it has told that a client has sent SAVE or BGSAVE lately.
+    has_ignored_save: bool,
     /// The name of its shard, in the status of a cluster with shards.
     shard: Option<String>,
 }
@@ -86,6 +87,12 @@ impl Node {
     /// The status of the node at the member's address, whichever that is.
     fn answer(&self) -> Option<&Status> {
         self.status.as_ref().ok().or(self.stranger.as_ref())
+    }
+
+    /// The warnings and notices of the node at the member's address.
+    fn warnings(&self) -> Vec<Warning> {
+        let Some(status) = self.answer() else { return Vec::new() };
+        warnings::of_node(status, self.has_ignored_save)
     }
 
     /// Returns the status if the node belongs to this cluster. A node that hasn't joined one yet
@@ -124,7 +131,8 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
     let (address, timeout) = ([&member.client_address], options.timeout().min(PATIENCE));
     let mut client = options.client(&address).with_timeout(timeout);
     let mut status = client.status().await;
-    if matches!(&status, Err(Error::Unreachable(reason)) if reason.contains("version 0.1")) {
+    if matches!(&status, Err(Error::Unreachable(reason)) if Reason::LacksPasswords.matches(reason))
+    {
         client = options.anonymous_client(&address).with_timeout(timeout);
         status = client.status().await;
     }
@@ -177,6 +185,7 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         history_since,
         is_tls_optional,
         state: field_in(&info, "raft_member_state").map(str::to_owned),
+        has_ignored_save: number_in(&info, "raft_ignored_save") == Some(1),
         shard: None,
     }
 }
@@ -213,6 +222,18 @@ fn optional_tls(nodes: &[Node]) -> String {
         return String::new();
     }
     format!("clients may omit TLS at {}; --tls only refuses them\n", names.join(", "))
+}
+
+/// A line for each notice of each node.
+fn notices(nodes: &[Node]) -> String {
+    let mut lines = Vec::new();
+    for node in nodes {
+        for notice in node.warnings().iter().filter(|warning| warning.row().level == Level::Notice)
+        {
+            lines.push(format!("notice: {}: {notice}\n", node.name()));
+        }
+    }
+    lines.concat()
 }
 
 /// A line for each node that has a history.
@@ -297,11 +318,13 @@ pub async fn show(session: &mut Session) -> Outcome {
         + &loading(&nodes)
         + &histories(&nodes)
         + &hearsay
+        + &notices(&nodes)
         + &note;
     let is_split = warn_of_several_clusters(&session.options, &nodes, &shards).await;
     let is_whole = shards.len() < 2 || reach_all_slots(&session.options, &nodes).await;
-    let mut reported = nodes.iter().filter_map(Node::answer).flat_map(|status| &status.warnings);
-    let is_called = reported.any(|warning| warning.contains(IS_CALLED));
+    let mut kinds = nodes.iter().flat_map(Node::warnings).map(|warning| warning.row().kind);
+    let is_called =
+        kinds.any(|kind| matches!(kind, Kind::CalledByOtherCluster | Kind::BlockedByOtherCluster));
     let exit = if has_leader && is_whole && !is_split && !is_called { 0 } else { UNHEALTHY };
     Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&note).exiting(exit))
 }
@@ -497,6 +520,7 @@ fn node_json(node: &Node, lag: Option<u64>) -> Value {
             json["clock_offset_ms"] = status.clock_offset_ms.into();
             json["cluster"] = format!("{:032x}", status.cluster).into();
             json["warnings"] = json!(status.warnings);
+            json["warning_details"] = node.warnings().iter().map(Warning::to_json).collect();
             json["history_since_ms"] = json!(node.history_since.map(Timestamp::as_millisecond));
         }
         Err(error) => {

@@ -2,6 +2,7 @@
 
 use raftcache::client::{Client, Error};
 use raftcache::format::{Feature, Format, Program};
+use raftcache::request::released::Reason;
 use raftcache::request::shards::Shard;
 use raftcache::request::{ErrorKind, Upgrade, Version};
 use serde_json::json;
@@ -16,7 +17,7 @@ use crate::status::ask_all;
 pub async fn version_at(client: &mut Client) -> Option<Version> {
     match client.version().await {
         // Version 0.1 closes the connection at this request, but answers others.
-        Err(Error::Unreachable(reason)) if reason.contains("closed the connection") => {
+        Err(Error::Unreachable(reason)) if Reason::Closed.matches(&reason) => {
             client.ping().await.ok()?;
             Some(Version { program: Program::first(), format: Format::V1 })
         }

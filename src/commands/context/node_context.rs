@@ -50,6 +50,8 @@ pub struct NodeInfo {
     pub history_since_ms: u64,
     /// Whether the node refuses clients without TLS.
     pub is_tls_only: bool,
+    /// Whether a client has sent SAVE or BGSAVE within the last two days.
+    pub has_ignored_save: bool,
     /// Whether the node has been connected with every living voter since its start.
     pub was_reached: bool,
     /// The counts about CLIENT TRACKING.
@@ -422,6 +424,9 @@ pub trait NodeContext {
 
     /// Asks the node to return its unused memory to the system soon.
     fn purge_memory(&mut self) {}
+
+    /// Tells the operator that a client may expect a `dump.rdb`.
+    fn note_ignored_save(&mut self) {}
 }
 
 /// The context of a codec that no node serves, as in tests.

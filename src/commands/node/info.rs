@@ -357,6 +357,7 @@ fn raftcache(Facts { status, node, directory, .. }: &Facts<'_>, text: &mut Strin
         ("raft_member_state", &directory.state_of(status.node).name()),
         ("raft_history_since", &(node.history_since_ms / 1000)),
         ("raft_tls_only", &u8::from(node.is_tls_only)),
+        ("raft_ignored_save", &u8::from(node.has_ignored_save)),
     ];
     put(text, fields);
 }

@@ -26,7 +26,11 @@ commands! {
     "BGSAVE [SCHEDULE]"
     "bgsave" -1 [LOCAL NO_SCRIPT] [Admin] => |call| {
         let is_valid = call.len() == 1 || (call.len() == 2 && call.is(1, "SCHEDULE"));
-        if is_valid { call.reply(|out| out.simple("Background saving started")) } else { Err(SYNTAX) }
+        if !is_valid {
+            return Err(SYNTAX);
+        }
+        call.node.note_ignored_save();
+        call.reply(|out| out.simple("Background saving started"))
     };
     /// Returns the cluster's time, because every acknowledged write is saved.
     "LASTSAVE"
@@ -66,7 +70,10 @@ commands! {
         |call| about_node(role::writer_for(call.state.port));
     /// Has no effect, because every acknowledged write is saved already.
     "SAVE"
-    "save" 1 [LOCAL NO_MULTI NO_SCRIPT] [Admin] => |call| call.ok();
+    "save" 1 [LOCAL NO_MULTI NO_SCRIPT] [Admin] => |call| {
+        call.node.note_ignored_save();
+        call.ok()
+    };
     /// Returns the cluster's time.
     "TIME"
     "time" 1 [LOCAL AT_EXEC] [Fast] => |_| about_node(write_time), in_script: Some(time_in_script);

@@ -142,7 +142,7 @@ impl Connections {
                 continue;
             }
             if let Reply::Status(status) = &mut reply {
-                status.warnings.extend(shared.warnings(Instant::now()));
+                status.add_warnings(shared.warnings(Instant::now()));
             }
             common.count_reply(&reply);
             // The client may have disconnected.

@@ -29,6 +29,7 @@ use crate::os::DiskSpace;
 use crate::protocol::Protocol;
 use crate::protocol::node_context::{ClientCounts, NodeInfo};
 use crate::request::security::{LoginMode, Security};
+use crate::request::warnings::{self, CATALOGUE, Warning};
 use crate::request::{ErrorKind, Health, RoleName, Status};
 
 type Counters<K> = HashMap<K, u64, FixedState>;
@@ -182,6 +183,7 @@ impl Metrics {
         self.register_requests(&mut registry, &node.durations);
         self.register_results(&mut registry, &node.clients);
         register_node(&mut registry, status, node);
+        register_warnings(&mut registry, &warnings::of_node(status, node.info.has_ignored_save));
         register_counts(&mut registry, &node.counts);
         register_security(&mut registry, &node.security);
         register_peers(&mut registry, status, &node.health);
@@ -336,6 +338,17 @@ fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
     );
     let help = "How far the cluster's clock is ahead of this node's wall clock";
     seconds(registry, "clock_offset", help, status.clock_offset_ms as f64 / 1000.0);
+}
+
+/// Every code has a series, so that a query finds 0 before the first warning, and not nothing.
+fn register_warnings(registry: &mut Registry, warnings: &[Warning]) {
+    let active = Family::<_, Gauge>::default();
+    for row in CATALOGUE {
+        let count = warnings.iter().filter(|warning| warning.row().kind == row.kind).count();
+        let labels = [("code", row.code), ("severity", row.level.name())];
+        active.get_or_create(&labels).set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+    registry.register("active_warnings", "Number of warnings or notices with this code", active);
 }
 
 fn register_security(registry: &mut Registry, security: &Security) {

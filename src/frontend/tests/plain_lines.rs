@@ -90,7 +90,8 @@ fn a_text_set_with_options_is_a_warning_unless_the_protocol_was_chosen() {
         assert_eq!(server.frontend.shared.warnings(now).count(), 0);
         assert_eq!(server.ask(&client, "SET lock a b NX\nGET lock"), "Success\na b NX\n");
         let address = server.frontend.common().clients.values().next().unwrap().address.to_string();
-        let shown = |at| server.frontend.shared.warnings(at).filter(|it| it.contains(&address));
+        let shown =
+            |at| server.frontend.shared.warnings(at).filter(|it| it.text().contains(&address));
         assert_eq!([now, now + OPTIONS_SHOWN_FOR].map(|at| shown(at).count()), [count, 0]);
     }
 }

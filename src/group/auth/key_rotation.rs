@@ -11,6 +11,7 @@ use crate::group::core::Core;
 use crate::group::requests::pending::{NotTaken, Stage, Step, Wait, refused};
 use crate::raft::{NodeId, Time};
 use crate::request::ErrorKind;
+use crate::request::warnings::{self, Warning};
 
 /// The time after which a failed visit, or a check of a certificate, is repeated.
 const VISIT_INTERVAL: Duration = Duration::from_millis(500);
@@ -141,21 +142,18 @@ fn joined(mut names: Vec<String>) -> Option<String> {
 }
 
 /// Names the members that keep an old key valid.
-pub fn warning(core: &Core) -> Option<String> {
+pub fn warning(core: &Core) -> Option<Warning> {
     let ring = leaders_ring(core)?;
     let is_undrawn = !ring.is_changing() && ring.epoch != core.fsm.users().key_epoch;
     let own = || (is_undrawn || ring.is_changing()).then(|| core.config.name.clone());
     let names = list(core, |node| is_undrawn || core.keys.lags(node, ring));
     if names.is_none() && ring.is_changing() && !is_known_to_shards(core, ring) {
-        let warning =
-            "the old node key stays valid until all shards have the new one: see `cachecli shards`";
-        return Some(warning.to_owned());
+        let condition = "all shards have the new one: see `cachecli shards`";
+        return Some(warnings::old_node_key_valid(condition));
     }
     let names = names.or_else(own)?;
-    Some(format!(
-        "the old node key stays valid until these members have confirmed the new one, or are \
-         removed: {names}"
-    ))
+    let condition = format!("these members have confirmed the new one, or are removed: {names}");
+    Some(warnings::old_node_key_valid(condition))
 }
 
 /// Checks a request to require TLS, on the leader. It would cut off a member without a

@@ -14,6 +14,7 @@ use crate::group::messages::PeerMessage;
 use crate::group::time::log_clock::Now;
 use crate::raft::{EntryId, NodeId, Time};
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, SecurityChange};
+use crate::request::warnings::{self, Warning};
 
 /// The time between two comparisons of the passwords.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -27,7 +28,7 @@ pub struct Passwords {
     /// The entry by which this node has last offered its password.
     offered: EntryId,
     logged_mode: Option<LoginMode>,
-    logged_warning: Option<String>,
+    logged_warning: Option<Warning>,
 }
 
 impl Passwords {
@@ -89,27 +90,22 @@ impl Passwords {
     }
 
     /// Says why a password that was given at startup has no effect, if so.
-    pub fn warning(&self, core: &Core) -> Option<String> {
+    pub fn warning(&self, core: &Core) -> Option<Warning> {
         let tag = own_candidate(core).map(|(_, tag)| tag).or(self.tags.values().next().copied());
         if let Some(tag) = tag.filter(|_| awaits_password(core)) {
             let names = Some(self.differing(core, tag).join(", ")).filter(|it| !it.is_empty())?;
-            return Some(format!(
-                "authentication stays off, because these members are down or weren't started with \
-                 the same password: {names}"
-            ));
+            return Some(warnings::authentication_off(format!(
+                "these members are down or weren't started with the same password: {names}"
+            )));
         }
         let (name, password) = core.config.credentials.as_ref()?;
         let user = core.users().find(name.as_bytes());
         if user.is_some_and(|user| user.passwords.contains(password)) {
             None
         } else if !core.latest_format().has(Feature::Users) {
-            Some("authentication stays off, because a password needs `cachecli upgrade`".to_owned())
+            Some(warnings::authentication_off("a password needs `cachecli upgrade`"))
         } else {
-            Some(format!(
-                "this node was started with a password that the cluster's user {name:?} doesn't \
-                 have, and only the cluster's passwords are valid: correct CACHED_PASSWORD or \
-                 --password-file"
-            ))
+            Some(warnings::password_unknown(format!("{name:?}")))
         }
     }
 }

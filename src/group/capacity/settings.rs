@@ -25,6 +25,7 @@ use crate::group::messages::{MemoryReport, Peer, PeerMessage};
 use crate::group::requests::pending::{Step, refused};
 use crate::group::time::log_clock::Now;
 use crate::raft::{EntryId, NodeId, Term, Time};
+use crate::request::warnings::{self, Warning};
 use crate::request::{MemoryChange, MemoryValues};
 
 /// The time between two reports of a follower, and between two checks of the leader.
@@ -142,7 +143,7 @@ impl Memory {
 
     /// Names the members whose flags have no effect, and those whose machines are too small. A
     /// follower knows only its own report.
-    pub fn warnings(&self, core: &Core) -> Vec<String> {
+    pub fn warnings(&self, core: &Core) -> Vec<Warning> {
         let Some(settings) = core.fsm.memory_settings() else { return Vec::new() };
         let mut warnings = Vec::new();
         for (node, member) in core.raft.membership().iter() {
@@ -152,11 +153,7 @@ impl Memory {
                 continue;
             }
             if report.flags != settings.flags {
-                warnings.push(format!(
-                    "the memory flags of {name} ({}) have no effect until all members have them: \
-                     the flags that the cluster last adopted are {}",
-                    report.flags, settings.flags
-                ));
+                warnings.push(warnings::memory_flags_differ(name, report.flags, settings.flags));
             }
             if let Some(reason) = explain_too_small(core, name, report.machine_bytes) {
                 warnings.push(reason);
@@ -164,11 +161,7 @@ impl Memory {
                 && report.machine_bytes == settings.machine_bytes
                 && report.machine_bytes < bytes
             {
-                warnings.push(format!(
-                    "the machine of {name} limits the data set to {} bytes, although maxmemory is \
-                     {bytes}: give it more memory, or raise its --max-memory-bytes",
-                    report.machine_bytes
-                ));
+                warnings.push(warnings::machine_limits_memory(name, report.machine_bytes, bytes));
             }
         }
         warnings.sort();
@@ -195,19 +188,16 @@ pub(super) fn with_tolerance(machine_bytes: u64) -> u64 {
 /// Says what to do if a machine is too small for the data set even with the tolerance.
 fn explain_much_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<String> {
     explain_too_small(core, name, with_tolerance(machine_bytes))?;
-    explain_too_small(core, name, machine_bytes)
+    explain_too_small(core, name, machine_bytes).map(String::from)
 }
 
 /// Says what to do if the limit of a machine is too small for the data set.
-pub fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<String> {
+pub fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<Warning> {
     let held_bytes = held_bytes(core);
-    core.fsm.memory_settings()?.is_too_small(machine_bytes, held_bytes).then(|| {
-        format!(
-            "the machine of {name} is too small: its limit is {machine_bytes} bytes, and the \
-             cluster holds {held_bytes}; give it more memory, raise its --max-memory-bytes, or \
-             delete keys"
-        )
-    })
+    core.fsm
+        .memory_settings()?
+        .is_too_small(machine_bytes, held_bytes)
+        .then(|| warnings::machine_too_small(name, machine_bytes, held_bytes))
 }
 
 /// The size of the data set once the pending writes are applied.

@@ -28,6 +28,7 @@ use crate::group::core::Core;
 use crate::group::effects::RunEvent;
 use crate::group::messages::PeerMessage;
 use crate::raft::{NodeId, Term, Time};
+use crate::request::warnings::{self, Warning};
 
 /// How long the earlier process instance has for its answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
@@ -202,19 +203,15 @@ impl ProcessInstances {
         deadlines.chain(self.refused_by.values().copied()).min()
     }
 
-    pub fn warnings(&self, core: &Core) -> impl Iterator<Item = String> {
+    pub fn warnings(&self, core: &Core) -> impl Iterator<Item = Warning> {
         let doubled = self.doubled.keys().map(|&node| {
             let name = core.raft.name_of(node);
-            format!("a second process has the identity of {name}, and is refused: stop it")
+            warnings::member_cloned(name)
         });
         doubled.chain(self.refused_by.keys().next().map(|&node| explain_refusal(core, node)))
     }
 }
 
-fn explain_refusal(core: &Core, node: NodeId) -> String {
-    format!(
-        "{} refuses this process, because another one with the same identity runs: stop one of \
-         them; a new node needs an empty data directory and a name of its own",
-        core.raft.name_of(node)
-    )
+fn explain_refusal(core: &Core, node: NodeId) -> Warning {
+    warnings::refused_as_clone(core.raft.name_of(node))
 }

@@ -34,6 +34,7 @@ use crate::group::messages::PeerMessage;
 use crate::raft::message::AppendResponse;
 use crate::raft::quorum::reached_by_majority;
 use crate::raft::{EntryId, Envelope, Fault, Index, Message, NodeId, Role, Term, Time};
+use crate::request::warnings::{self, Warning};
 
 /// The shortest time between two reports of a leader. Reads can cause far more heartbeats.
 const LEADER_INTERVAL: Duration = Duration::from_millis(25);
@@ -72,7 +73,7 @@ pub struct DiskCheck {
     /// The last entry that each other member has reported, and whether its log has diverged.
     logs: BTreeMap<NodeId, (EntryId, bool)>,
     /// The advice that was last logged, while too few usable voters are left for a majority.
-    logged_advice: Option<String>,
+    logged_advice: Option<Warning>,
     /// The times of the first and of the last report to all members.
     reported_at: Option<(Time, Time)>,
     /// The last report to all members.
@@ -332,7 +333,7 @@ impl DiskCheck {
     }
 
     /// Tells the operator what to do if too many voters have left consensus, for whatever reasons.
-    fn explain_no_majority(&self, core: &Core) -> Option<String> {
+    fn explain_no_majority(&self, core: &Core) -> Option<Warning> {
         let voters = || core.raft.membership().voters();
         let counts = |voter| !self.is_stale(core, voter) && !self.log_of(core, voter).1;
         if reached_by_majority(voters().map(counts))? {
@@ -340,16 +341,11 @@ impl DiskCheck {
         }
         let best =
             voters().max_by_key(|&it| (self.log_of(core, it).0, !self.is_stale(core, it)))?;
-        Some(format!(
-            "so many disks have lost entries or conflict that no majority is left, and no node can \
-             be rebuilt: stop all nodes, keep their data directories, and run `cached recover`{} \
-             on {}, which has the latest entry",
-            if self.is_stale(core, best) { " with --force" } else { "" },
-            core.raft.name_of(best)
-        ))
+        let option = if self.is_stale(core, best) { " with --force" } else { "" };
+        Some(warnings::majority_disks_stale(option, core.raft.name_of(best)))
     }
 
-    pub fn warnings(&self, core: &Core, now: Time) -> Vec<String> {
+    pub fn warnings(&self, core: &Core, now: Time) -> Vec<Warning> {
         let no_majority = self.explain_no_majority(core);
         let mut warnings = Vec::new();
         for (node, member) in core.raft.membership().iter() {
@@ -360,11 +356,7 @@ impl DiskCheck {
                     }
                     None => "save a copy of its data directory before you rebuild it",
                 };
-                warnings.push(format!(
-                    "{} doesn't count, because it has acknowledged writes that the other nodes \
-                     have lost: {advice}",
-                    member.name
-                ));
+                warnings.push(warnings::member_diverged(&member.name, advice));
             } else if node != core.raft.id() && self.is_stale(core, node) {
                 warnings.push(explain_loss(core, node, no_majority.is_none()));
             }
@@ -373,9 +365,7 @@ impl DiskCheck {
         if let Some(warning) = no_majority {
             warnings.push(warning);
         } else if self.witnesses.is_some() && has_waited && !self.evidence.is_lost {
-            let warning = "this node doesn't vote until a majority has confirmed that its disk \
-                           has lost nothing: start the members that are down";
-            warnings.push(warning.to_owned());
+            warnings.push(warnings::not_voting());
         }
         warnings
     }
@@ -394,7 +384,7 @@ fn has_diverged(core: &Core) -> bool {
     matches!(core.raft.fault(), Some(Fault::Diverged { .. }))
 }
 
-fn explain_loss(core: &Core, node: NodeId, can_rebuild: bool) -> String {
+fn explain_loss(core: &Core, node: NodeId, can_rebuild: bool) -> Warning {
     let advice = match can_rebuild {
         // In format 1 the node doesn't know, and would vote until a leader has agreed to the rebuild.
         true if !core.fsm.format().has(Feature::RollbackCheck) => {
@@ -404,7 +394,5 @@ fn explain_loss(core: &Core, node: NodeId, can_rebuild: bool) -> String {
         false => "",
     };
     let name = core.raft.name_of(node);
-    format!(
-        "{name} doesn't count, because its disk has lost entries that it had acknowledged{advice}"
-    )
+    warnings::member_disk_stale(name, advice)
 }

@@ -25,6 +25,7 @@ use crate::group::capacity::settings::Memory;
 use crate::group::core::Core;
 use crate::group::requests::pending::{Step, refused};
 use crate::raft::{Change, NodeId, Time};
+use crate::request::warnings::{self, Warning};
 
 /// Takes the next step towards making the member with this name a voter.
 pub fn promote(
@@ -83,18 +84,12 @@ fn explain_unfit(core: &Core, now: Time, node: NodeId) -> Option<String> {
 }
 
 /// Warns if this node's role differs from the one that its flag asks for.
-pub fn flag_warning(core: &Core) -> Option<&'static str> {
+pub fn flag_warning(core: &Core) -> Option<Warning> {
     // A node that replays its log passes through its earlier roles.
     let membership = Some(core.raft.membership()).filter(|_| core.is_current())?;
     match (membership.is_read_replica(core.raft.id()), core.config.has_read_replica_flag) {
-        (true, false) => Some(
-            "this node is a read replica although it lacks --read-replica, which counts only at the \
-             first join: add the flag, or make it a voter with `cachecli promote`",
-        ),
-        (false, true) => Some(
-            "this node is not a read replica although it has --read-replica, which counts only at \
-             the first join: remove the flag, and restart the node",
-        ),
+        (true, false) => Some(warnings::read_replica_flag_missing()),
+        (false, true) => Some(warnings::read_replica_flag_ignored()),
         _ => None,
     }
 }

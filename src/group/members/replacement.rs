@@ -22,6 +22,7 @@ use super::removal::{Removal, propose_change};
 use crate::group::core::Core;
 use crate::group::requests::pending::Step;
 use crate::raft::{Change, NodeId, Replacement, Time};
+use crate::request::warnings::{self, Warning};
 
 /// The leader's progress with one replacement.
 #[derive(Debug, Default)]
@@ -55,14 +56,14 @@ impl Replacements {
     }
 
     /// Says what each replacement waits for.
-    pub fn warnings(&self, core: &Core) -> impl Iterator<Item = String> {
+    pub fn warnings(&self, core: &Core) -> impl Iterator<Item = Warning> {
         let membership = core.raft.membership();
         self.0.iter().filter_map(|(new, progress)| {
             let old = core.raft.name_of(membership.replacements().get(new)?.old);
             let address = membership.get(*new)?.peer_address.escape_debug();
             Some(match &progress.obstacle {
-                Some(why) => format!("the node at {address} can't replace {old} yet: {why}"),
-                None => format!("the node at {address} replaces {old} once it has caught up"),
+                Some(why) => warnings::replacement_blocked(address, old, why),
+                None => warnings::replacement_pending(address, old),
             })
         })
     }

@@ -23,6 +23,7 @@ use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
 use crate::group::requests::pending::{NotTaken, Stage, Step, Wait, refused};
 use crate::raft::{Index, Message, NodeId, Time};
+use crate::request::warnings::{self, Warning};
 use crate::request::{ErrorKind, Reply, Request, Upgrade};
 
 /// How long an upgrade waits for a member's disk, before its proposal and again after it.
@@ -79,7 +80,18 @@ pub fn may_send(core: &Core, to: NodeId, message: &PeerMessage) -> bool {
 
 /// Names a connected node if its version doesn't read a format.
 pub fn explain_too_old(core: &Core, node: NodeId, format: Format) -> Option<String> {
-    program_of(core, node)?.explain_too_old(&core.raft.name_of(node), format)
+    version_warning(core, node, format).map(String::from)
+}
+
+/// The warning about a member that is known not to read a format.
+pub fn version_warning(core: &Core, node: NodeId, format: Format) -> Option<Warning> {
+    let program = program_of(core, node).filter(|program| program.reads < format)?;
+    Some(warnings::member_too_old(
+        core.raft.name_of(node),
+        &program.version,
+        format,
+        format.readers(),
+    ))
 }
 
 /// Whether a request changes settings that each node has for itself, as in format 1.

@@ -12,12 +12,10 @@
 //! that ran here would overtake it. Therefore the writes and the reads of keys behind it get MOVED
 //! as well, and the client repeats them in their order.
 
-use super::pending::{
-    NO_LEADER, OUTCOME_UNKNOWN, PendingRequest, is_one_entry, linearizable_reads_of,
-};
+use super::pending::{NO_LEADER, PendingRequest, is_one_entry, linearizable_reads_of};
 use crate::acl::Calls;
 use crate::request::call::pubsub::changes_of;
-use crate::request::shards::ELSEWHERE;
+use crate::request::released::Reason;
 use crate::request::shards::moved::{Moved, first_slot};
 use crate::request::{Category, ErrorKind, Reply, Request};
 
@@ -56,10 +54,10 @@ impl Cutoff {
     pub fn is_caused_by(reply: &Reply) -> bool {
         match reply {
             // The sharding layer repeats a request that has met the wrong shard.
-            Reply::Error(ErrorKind::Busy, reason) => reason != ELSEWHERE,
+            Reply::Error(ErrorKind::Busy, reason) => !Reason::Elsewhere.matches(reason),
             Reply::Error(ErrorKind::NoLeader, _) => true,
             // The other reason is a reply that was too large, whose request has been executed.
-            Reply::Error(ErrorKind::Unknown, reason) => reason.starts_with(OUTCOME_UNKNOWN),
+            Reply::Error(ErrorKind::Unknown, reason) => Reason::OutcomeUnknown.matches(reason),
             Reply::Error(ErrorKind::Refused, _) => Moved::of(reply).is_some(),
             _ => false,
         }

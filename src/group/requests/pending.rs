@@ -6,16 +6,11 @@ use super::ticket::Ticket;
 use crate::acl::Claim;
 use crate::fsm::costs::forecast::Cost;
 use crate::raft::{EntryId, ReadId, Term, Time};
+pub use crate::request::released::{NO_LEADER, OUTCOME_UNKNOWN};
 use crate::request::{Batch, Consistency, ErrorKind, Reply, Request};
-
-/// The reason for an error after which the client can retry.
-pub const NO_LEADER: &str = "no leader, not applied: retry later";
 
 /// The reason for refusing a request because the node holds too many.
 pub const TOO_MANY_PENDING: &str = "too many pending requests, not applied: retry later";
-
-/// The reason for an error after which a retry may have a second effect.
-pub const OUTCOME_UNKNOWN: &str = "may or may not have been applied";
 
 /// The error for a request that had no effect, and that another leader can execute.
 pub fn no_leader() -> Reply {

@@ -38,6 +38,7 @@ use crate::group::members::lag::Lag;
 use crate::group::messages::PeerMessage;
 use crate::group::time::log_clock::Now;
 use crate::raft::{EntryId, Index, NodeId, Term, Time};
+use crate::request::warnings::{self, Warning};
 
 /// How long to wait for the other node before an offer is sent again.
 const RESEND_DELAY: Duration = Duration::from_secs(1);
@@ -121,14 +122,9 @@ impl Snapshots {
     }
 
     /// Says that this node needs a snapshot which doesn't fit on its disk, if so.
-    pub fn warning(&self) -> Option<String> {
+    pub fn warning(&self) -> Option<Warning> {
         let Refusal { what, length, .. } = self.refusal?;
-        Some(format!(
-            "the leader's snapshot of {} bytes doesn't fit on the disk, so this node can't catch \
-             up: free space; it waits {} s before it tries again",
-            what.size_bytes,
-            length.as_secs()
-        ))
+        Some(warnings::snapshot_too_large(what.size_bytes, length.as_secs()))
     }
 
     /// Does the work that is due for all snapshots. Returns whether there is more for the next
@@ -443,7 +439,9 @@ impl Snapshots {
         let length = self.refusal.map_or(FIRST_REFUSAL, |last| 2 * last.length);
         let length = length.min(core.config.longest_snapshot_refusal);
         self.refusal = Some(Refusal { what, since: now, length });
-        log::error!("{}: {}", core.config.name, self.warning().unwrap_or_default());
+        if let Some(warning) = self.warning() {
+            log::error!("{}: {warning}", core.config.name);
+        }
     }
 }
 

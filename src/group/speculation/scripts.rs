@@ -30,6 +30,7 @@ use crate::lua::Stop;
 use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
 use crate::request::bytes::encode_reply;
+use crate::request::released::Reason;
 use crate::request::shards::dedup::{TABLE_ENDED, WriteId};
 use crate::request::shards::{ELSEWHERE, Place, elsewhere};
 use crate::request::{
@@ -285,8 +286,8 @@ pub fn out_of_memory(batch: &Batch) -> Reply {
 /// The reply to a batch that was stopped. A transaction fails as a whole.
 fn refusal(batch: &Batch, Stop(text): Stop) -> Reply {
     match batch.commands.len() {
-        _ if text == ELSEWHERE => elsewhere(),
-        _ if text == TABLE_ENDED => Reply::Error(ErrorKind::SessionExpired, text),
+        _ if Reason::Elsewhere.matches(&text) => elsewhere(),
+        _ if Reason::TableEnded.matches(&text) => Reply::Error(ErrorKind::SessionExpired, text),
         1 => Reply::Answers(vec![Answer::Value(Value::Error(text))]),
         _ => Reply::Error(ErrorKind::Refused, text.trim_start_matches("ERR ").to_owned()),
     }

@@ -9,6 +9,7 @@ use crate::lifecycle::facts::{Facts, Restrictions};
 use crate::lifecycle::join_list::Connected;
 use crate::protocol::peer::Stage;
 use crate::raft::{ClusterId, Membership, NodeId, Time};
+use crate::request::warnings::Warning;
 use crate::router::Hold;
 
 /// The time for which `cachecli found --without` counts. A permission that stayed could bootstrap a
@@ -101,7 +102,7 @@ impl Lifecycle {
     }
 
     /// The warnings for the status of this node.
-    pub fn warnings(&self, facts: Facts, members: &Membership) -> Vec<String> {
+    pub fn warnings(&self, facts: Facts, members: &Membership) -> Vec<Warning> {
         let mut warnings = Vec::from_iter(self.warning.clone());
         warnings.extend(self.calls.warning(self.origin, facts));
 

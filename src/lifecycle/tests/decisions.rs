@@ -162,7 +162,7 @@ fn a_member_leaves_only_a_cluster_in_which_it_has_nothing() {
         (Holdings::Nothing, &[&[bare], &[foreign]], "StartOver"),
         (Holdings::UnusedCluster, &[&[foreign]], "StartOver"),
         (Holdings::UnusedCluster, &[&[bare], &[empty]], "Stay"),
-        (Holdings::Data, &[&[ours], &[foreign]], "Warn(\"b:1 belongs to another … empty data"),
+        (Holdings::Data, &[&[ours], &[foreign]], "Warn … b:1 belongs to another … empty data"),
         (Holdings::Data, &[&[bare], &[empty]], "Stay"),
         (Holdings::Nothing, &[&[bare], &[empty]], "StartOver"),
         (Holdings::Nothing, &[&[bare], &[empty], &[]], "Stay"),

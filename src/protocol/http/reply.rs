@@ -8,6 +8,7 @@ use super::response::{Response, bad_request};
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
 use crate::request::shards::result_of;
+use crate::request::warnings::{self, Warning};
 use crate::request::{
     Answer, Availability, Batch, Command, Condition, Consistency, ErrorKind, Failure, Guard, Item,
     Reply, Request, TOO_LARGE_TO_SEND, Value,
@@ -126,6 +127,8 @@ impl ReplyFormat {
                 let (node, security) = (node_context.node_info(), node_context.security());
                 let (health, directory) = (node_context.health(), node_context.directory());
                 let mut body = json::status(status, node.format, &security, &health, &directory);
+                let warnings = warnings::of_node(status, node.has_ignored_save);
+                body["warning_details"] = warnings.iter().map(Warning::to_json).collect();
                 if node.history_since_ms > 0 {
                     body["history_since_ms"] = node.history_since_ms.into();
                 }

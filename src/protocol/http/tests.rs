@@ -409,6 +409,7 @@ fn status_is_a_json_document() {
         "role": "follower",
         "health": "ok",
         "warnings": [],
+        "warning_details": [],
         "silent_members": [],
         "tolerated_failures": null,
         "cluster": "0000000000000000000000000000000a",

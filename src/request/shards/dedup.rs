@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use crate::encoding::{Malformed, Reader, wire_structs};
 use crate::request::SessionStamp;
+pub(crate) use crate::request::released::TABLE_ENDED;
 
 /// The ids of deduplication tables begin here. Those of other sessions are serial numbers of
 /// entries, which stay far below.
@@ -23,9 +24,6 @@ pub const FIRST_DEDUP_TABLE: u64 = 1 << 63;
 
 /// Within one table, the numbers of the writes that have no reply yet differ by less than this.
 pub const WINDOW: u64 = 1 << 15;
-
-/// The reason with which a leader refuses a write, before it has an entry, because of its table.
-pub(crate) const TABLE_ENDED: &str = "the deduplication table is sealed or has expired";
 
 /// The id of a write in a deduplication table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

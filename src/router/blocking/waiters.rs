@@ -32,7 +32,7 @@ use crate::group::requests::pending::PendingRequest;
 use crate::group::{Group, Input, Now, Ticket};
 use crate::raft::{EntryId, Time};
 use crate::request::event::Event;
-use crate::request::shards::ELSEWHERE;
+use crate::request::released::Reason;
 use crate::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Request, Value};
 use crate::types::{Pinned, Unblock};
 
@@ -211,7 +211,9 @@ impl Waiters {
         let is_nil = is_nil(&reply);
         let retry_at = match reply {
             Reply::Error(ErrorKind::NoLeader, _) => self.now + RETRY_AFTER,
-            Reply::Error(ErrorKind::Busy, ref why) if why != ELSEWHERE => self.now + RETRY_AFTER,
+            Reply::Error(ErrorKind::Busy, ref why) if !Reason::Elsewhere.matches(why) => {
+                self.now + RETRY_AFTER
+            }
             Reply::Error(ErrorKind::DiskFull, _) if is_queued => self.now + RETRY_AFTER,
             _ if is_nil => Time::MAX,
             _ => return self.remove(connection, seen).and(Some(reply)),

@@ -45,6 +45,7 @@ use crate::group::requests::pending::{
 use crate::group::{Author, Forward, Group, Inquiry, LeaderReply, Outcome, PeerMessage};
 use crate::raft::{Index, NodeId, Raft, Term, Time};
 use crate::request::bytes::LIST_LIMIT;
+use crate::request::released::Reason;
 use crate::request::{Batch, ErrorKind, Reply, Request};
 use crate::router::requests::connection::Forwarded;
 use crate::router::requests::connections::Connections;
@@ -406,7 +407,7 @@ fn may_learn_more(sent: &SentForward, reply: &Reply) -> bool {
     let Reply::Error(ErrorKind::Unknown, reason) = reply else { return false };
     // The leader has lost its majority, so the next one may still serve the read.
     if batch_of(&sent.pending.request).is_some_and(Batch::only_reads) {
-        return reason.starts_with(OUTCOME_UNKNOWN);
+        return Reason::OutcomeUnknown.matches(reason);
     }
     // This node's own log will show the outcome. A node that needs a relay may get no entries.
     sent.is_traced && sent.path.relay.is_none()

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::group::requests::pending::NO_LEADER;
 use crate::raft::{Membership, NodeId, Raft};
+use crate::request::released::Reason;
 
 /// If more peer addresses than this are known, those of former members are forgotten.
 const MAX_PEER_ADDRESSES: usize = 2 * Membership::LIMIT;
@@ -46,7 +46,7 @@ impl Peers {
     /// The reason for an error. If too few voters can be reached for a majority, it names the
     /// unreachable ones. A follower that only lags doesn't claim to have no leader.
     pub fn with_cause(&self, reason: &str) -> String {
-        if self.is_lagging && self.no_majority.is_empty() && reason == NO_LEADER {
+        if self.is_lagging && self.no_majority.is_empty() && Reason::NoLeader.matches(reason) {
             return LAGGING.to_owned();
         }
         [reason, &self.no_majority].concat()

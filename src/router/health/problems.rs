@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::format::Feature;
 use crate::group::{Group, PeerMessage};
 use crate::raft::{Index, NodeId, Raft, Time};
+use crate::request::warnings::{self, Warning};
 use crate::request::{Problem, Severity};
 
 /// A member that needs this long to store an entry doesn't count.
@@ -26,18 +27,22 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 
 /// The problem of a member that doesn't store.
 pub fn stalled(raft: &Raft, node: NodeId) -> Problem {
-    about(raft, node, Severity::Broken, "stores nothing, or lags far behind: check its disk")
+    broken(node, &warnings::member_disk_stalled(raft.name_of(node)))
 }
 
 /// The problem of a member whose link doesn't deliver the entries.
 fn not_receiving(raft: &Raft, node: NodeId) -> Problem {
-    let text = "receives the leader's entries too slowly, or not at all: check the network";
-    about(raft, node, Severity::Broken, text)
+    broken(node, &warnings::link_slow(raft.name_of(node)))
 }
 
 /// The problem of a member that doesn't answer.
 pub fn unresponsive(raft: &Raft, node: NodeId) -> Problem {
     about(raft, node, Severity::Absent, "doesn't respond to the leader")
+}
+
+/// The problem of a member that doesn't count, for the reason in the warning.
+fn broken(node: NodeId, warning: &Warning) -> Problem {
+    Problem::new([node.0; 2], Severity::Broken, warning.text())
 }
 
 /// A problem of one member. The text continues its name.
@@ -101,11 +106,11 @@ impl Problems {
             let is_own_fault = node == raft.id() && !group.serves();
             Some(if is_own_fault && raft.membership().is_read_replica(node) {
                 // It may only be too small for the data.
-                about(raft, node, Severity::Broken, "doesn't serve: see its status")
+                broken(node, &warnings::read_replica_not_serving(raft.name_of(node)))
             } else if raft.has_rolled_back(node) || is_own_fault {
-                about(raft, node, Severity::Broken, "can't trust its data: see its status")
+                broken(node, &warnings::member_not_serving(raft.name_of(node)))
             } else if raft.is_full(node) {
-                about(raft, node, Severity::Broken, "has a full disk: free space")
+                broken(node, &warnings::member_disk_full(raft.name_of(node)))
             } else if now >= since + STALLED_AFTER && raft.membership().is_voter(node) {
                 if raft.awaits_delivery(node, awaited) {
                     not_receiving(raft, node)
@@ -115,9 +120,7 @@ impl Problems {
             } else if node == raft.id() && group.is_behind_leader() {
                 let has_work = group.has_backlog(now) || now >= since + SLOW_SYNC;
                 let suspect = if has_work { "CPU and disk" } else { "network" };
-                let text =
-                    format!("lags behind the leader, so it isn't ready: check its {suspect}");
-                about(raft, node, Severity::Broken, &text)
+                broken(node, &warnings::member_lagging(raft.name_of(node), suspect))
             } else if node == raft.id() && !self.is_ready {
                 about(raft, node, Severity::Absent, "hasn't caught up yet")
             } else {

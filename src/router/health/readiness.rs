@@ -7,6 +7,7 @@ use super::directory::MemberStates;
 use super::problems::{Problems, unresponsive};
 use crate::group::{Group, PeerMessage};
 use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
+use crate::request::warnings::{self, Warning};
 use crate::request::{Availability, Health, Problem, Replica, Severity, spare_voters};
 use crate::router::forwarding::peers::Peers;
 use crate::router::forwarding::relay::Path;
@@ -172,7 +173,7 @@ impl Monitor {
 
     /// The warnings about these problems. If a member is silent or broken, the links of other nodes
     /// to it would only repeat that.
-    pub fn warnings(&self, group: &Group, peers: &Peers, now: Time) -> Vec<String> {
+    pub fn warnings(&self, group: &Group, peers: &Peers, now: Time) -> Vec<Warning> {
         let all = self.all_problems(group, peers, now);
         let is_out = |node| {
             all.iter().any(|it| [it.node, it.peer] == [node; 2] && it.severity != Severity::Warning)
@@ -181,7 +182,7 @@ impl Monitor {
             let is_of_others = ![it.peer, group.raft().id().0].contains(&it.node);
             it.severity != Severity::Absent && !(is_of_others && is_out(it.peer))
         };
-        all.iter().filter(is_shown).map(|it| it.text.clone()).take(MAX_WARNINGS).collect()
+        all.iter().filter(is_shown).map(|it| Warning::read(&it.text)).take(MAX_WARNINGS).collect()
     }
 
     /// What this node knows about the other members.
@@ -211,14 +212,10 @@ impl Monitor {
 }
 
 /// The warning for a node without a leader, with a relay, or with members that don't respond.
-pub fn warning(raft: &Raft, path: Option<Path>, health: &Health) -> Option<String> {
-    const NO_LEADER: &str = "no leader: a majority of the voters must be up and reach each other";
+pub fn warning(raft: &Raft, path: Option<Path>, health: &Health) -> Option<Warning> {
     if let Some(Path { leader, relay: Some(relay), .. }) = path {
         let (leader, relay) = (raft.name_of(leader), raft.name_of(relay));
-        return Some(format!(
-            "this node has lost its link to the leader {leader}, so it sends requests by way of \
-             {relay}: check the network between the two"
-        ));
+        return Some(warnings::leader_link_lost(leader, relay));
     }
     let members = raft.membership();
     let is_read_replica =
@@ -228,22 +225,17 @@ pub fn warning(raft: &Raft, path: Option<Path>, health: &Health) -> Option<Strin
     let names = others.join(" and ");
     Some(match (raft.leader(), names.is_empty()) {
         (Some(_), true) if replicas.is_empty() => return None,
-        (Some(_), true) => format!(
-            "the leader doesn't hear the read replica {}, which affects no write",
-            replicas.join(" and ")
-        ),
+        (Some(_), true) => warnings::read_replica_silent(replicas.join(" and ")),
         (Some(_), false) => {
             let voters = match health.tolerated_failures.unwrap_or(0) {
                 0 => "no further voter".to_owned(),
                 1 => "1 more voter".to_owned(),
                 count => format!("{count} more voters"),
             };
-            format!("the leader doesn't hear {names}, so {voters} may fail")
+            warnings::member_silent(names, voters)
         }
-        (None, _) if raft.membership().is_empty() => {
-            "this node has not joined a cluster yet: its log shows the attempts".to_owned()
-        }
-        (None, true) => NO_LEADER.to_owned(),
-        (None, false) => format!("{NO_LEADER}, but this node can't reach {names}"),
+        (None, _) if raft.membership().is_empty() => warnings::not_joined(),
+        (None, true) => warnings::no_leader(""),
+        (None, false) => warnings::no_leader(format!(", but this node can't reach {names}")),
     })
 }

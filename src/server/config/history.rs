@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::request::warnings::{self, Warning};
 use crate::storage::history::retention::Limits;
 use crate::units;
 
@@ -64,24 +65,24 @@ impl HistoryFlags {
     }
 
     /// Returns a warning for each flag by which the node keeps far less than was probably meant.
-    pub fn mistakes(&self) -> Vec<String> {
+    pub fn mistakes(&self) -> Vec<Warning> {
         let mut warnings = Vec::new();
         if self.history.is_none() && Ok(self.history_bytes) != size(DEFAULT_BYTES) {
-            let warning = "--history-bytes has no effect without --history: add --history 24h";
-            warnings.push(warning.to_owned());
+            let mistake = "has no effect without --history: add --history 24h";
+            warnings.push(warnings::suspicious_flag("history-bytes", mistake));
         }
         let Some(Limits { duration, bytes }) = self.limits() else { return warnings };
         if duration < PLAUSIBLE_DURATION && self.history.is_some_and(|given| !given.has_unit) {
             let number = duration.as_secs();
-            warnings.push(format!(
-                "--history {number} has no unit, so it means seconds: write {number}h for hours, \
-                 or {number}s"
-            ));
+            let mistake = format!(
+                "{number} has no unit, so it means seconds: write {number}h for hours, or {number}s"
+            );
+            warnings.push(warnings::suspicious_flag("history", mistake));
         }
         if bytes < PLAUSIBLE_BYTES && !self.history_bytes.has_unit {
-            warnings.push(format!(
-                "--history-bytes {bytes} has no unit, so it means bytes: write one, as in {bytes}gb"
-            ));
+            let mistake =
+                format!("{bytes} has no unit, so it means bytes: write one, as in {bytes}gb");
+            warnings.push(warnings::suspicious_flag("history-bytes", mistake));
         }
         warnings
     }

@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use super::Flags;
+use crate::request::warnings::{self, Warning};
 
 /// The beginnings of absolute paths at which secrets are usually mounted.
 const SECRET_FOLDERS: [&str; 6] = ["/run/", "/var/", "/etc/", "/mnt/", "/secret", "/vault/"];
@@ -17,29 +18,28 @@ const COMMENT: &str = "ends in a comment, which counts as a part of it: move tha
 const BLANK: &str = "begins or ends with a space or a line end, which counts as a part of it";
 
 /// Returns a warning for each suspicious flag. None of them is about the user or the password.
-pub fn of_flags(flags: &Flags) -> Vec<String> {
+pub fn of_flags(flags: &Flags) -> Vec<Warning> {
     let mut warnings = flags.clients.history.mistakes();
     // A wrong path of any other file stops the start.
-    for (flag, path) in
-        [("--data-dir", Some(&flags.data_dir)), ("--log-file", flags.log_file.as_ref())]
+    for (flag, path) in [("data-dir", Some(&flags.data_dir)), ("log-file", flags.log_file.as_ref())]
     {
         let Some(path) = path else { continue };
         if let Some(mistake) = in_path(&path.to_string_lossy()) {
-            warnings.push(format!("{flag} {path:?} {mistake}"));
+            warnings.push(warnings::suspicious_flag(flag, format!("{path:?} {mistake}")));
         }
     }
     for (flag, text) in [
-        ("--id", flags.id.as_ref()),
-        ("--advertise", flags.advertise.as_ref()),
-        ("--peer-advertise", flags.peer_advertise.as_ref()),
-        ("--shard", flags.clients.shard.as_ref()),
-        ("--sentinel-name", Some(&flags.clients.sentinel_name)),
+        ("id", flags.id.as_ref()),
+        ("advertise", flags.advertise.as_ref()),
+        ("peer-advertise", flags.peer_advertise.as_ref()),
+        ("shard", flags.clients.shard.as_ref()),
+        ("sentinel-name", Some(&flags.clients.sentinel_name)),
     ] {
         // The parsers of these flags remove or refuse white space.
         if let Some(text) = text.map(|text| text.trim())
             && let Some(mistake) = in_text(text)
         {
-            warnings.push(format!("{flag} {text:?} {mistake}"));
+            warnings.push(warnings::suspicious_flag(flag, format!("{text:?} {mistake}")));
         }
     }
     warnings
@@ -107,7 +107,8 @@ mod tests {
     use super::*;
 
     fn warnings(args: &[&str]) -> Vec<String> {
-        of_flags(&Flags::try_parse_from([&["cached"], args].concat()).unwrap())
+        let flags = Flags::try_parse_from([&["cached"], args].concat()).unwrap();
+        of_flags(&flags).into_iter().map(String::from).collect()
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use super::{Flags, ServerConfig, mistakes};
 use crate::address;
+use crate::request::warnings::Warning;
 use crate::storage::history::retention::Limits;
 
 /// All settings of a node, for [`run_with`](crate::server::run_with). They are made from [`Flags`], and
@@ -43,7 +44,7 @@ pub(crate) struct Extras {
     /// The setting which shows that a password was intended, if the node has none.
     pub missing_password: Option<&'static str>,
     /// The warnings about flags that were probably mistyped.
-    pub mistakes: Vec<String>,
+    pub mistakes: Vec<Warning>,
     /// The value of `--sentinel-name`.
     pub sentinel_name: Option<String>,
     /// The value of `--listen-sentinel`.

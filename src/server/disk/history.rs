@@ -26,6 +26,7 @@ use super::discard;
 use super::folder::PlainFile;
 use crate::frontend::Shared;
 use crate::raft::Index;
+use crate::request::warnings::{self, Warning};
 use crate::router::Router;
 use crate::server::system::os;
 use crate::storage::backup::head_of;
@@ -59,7 +60,7 @@ pub struct Keeper {
     /// The time from which on all states are within reach, in milliseconds since 1970, or 0.
     since_ms: AtomicU64,
     /// The warning that a lack of room has cut the history short, until it has its length again.
-    shortfall: Mutex<Option<String>>,
+    shortfall: Mutex<Option<Warning>>,
     /// Held from a plan until its files are freed. Of two threads with the same plan, one would
     /// otherwise delete nothing, and conclude that the history has no space to give.
     deleting: Mutex<()>,
@@ -158,7 +159,7 @@ impl Keeper {
         if plan.is_cut_short {
             let lacks_disk = room_bytes < self.limits.bytes;
             let advice = if lacks_disk { "free disk space" } else { "raise --history-bytes" };
-            let warning = format!("the history is shorter than --history asks for: {advice}");
+            let warning = warnings::history_short(advice);
             log::warn!("{warning}");
             *self.shortfall.lock() = Some(warning);
             return;

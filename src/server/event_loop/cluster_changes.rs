@@ -45,7 +45,7 @@ impl EventLoop {
                 let router = self.router.borrow();
                 let members = router.group().raft().membership();
                 let facts = self.lifecycle.facts();
-                status.warnings.extend(self.lifecycle.machine().warnings(facts, members));
+                status.add_warnings(self.lifecycle.machine().warnings(facts, members));
             }
         }
     }

@@ -27,6 +27,7 @@ use crate::format::Feature;
 use crate::group::Peer;
 use crate::lifecycle::machine::{Invitation, UNPROVED};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
+use crate::request::released::Reason;
 use crate::server::config::addresses::parse_join_address;
 use crate::server::peers::Peers;
 use crate::server::peers::auth::accept::NO_COMMON_KEY;
@@ -69,7 +70,7 @@ async fn probe_until_new(
         let found = peers.probe_address(address).await;
         let is_foreign = match &found {
             Ok(peer) => peer.cluster.is_some() && peer.cluster != peers.access.cluster(),
-            Err(reason) => reason.ends_with(NO_COMMON_KEY),
+            Err(reason) => Reason::NoCommonKey.matches(&reason),
         };
         if lifecycle.machine().is_ending() || (!is_foreign && (found.is_ok() || !has_agreed)) {
             return found;
@@ -99,7 +100,7 @@ async fn probe_until_new(
 
 /// Whether an error says why a node of another cluster stays there.
 fn is_refusal(error: &io::Error) -> bool {
-    error.kind() == PermissionDenied && error.to_string() != NO_COMMON_KEY
+    error.kind() == PermissionDenied && !Reason::NoCommonKey.matches(&error.to_string())
 }
 
 async fn invite(address: &str, name: &str, peers: &Peers) -> io::Result<()> {

@@ -14,11 +14,13 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use super::dial::{TLS_FAILED, dial_member};
+use super::dial::dial_member;
 use super::{Peers, names};
 use crate::group::Run;
 use crate::protocol::peer::LinkClass;
 use crate::raft::{Index, NodeId};
+use crate::request::released::Reason;
+use crate::request::warnings::{self, Warning};
 use crate::request::{Problem, Severity};
 use crate::router::{Router, STALLED_AFTER, stalled};
 use crate::server::system::os;
@@ -74,15 +76,12 @@ pub async fn run(
         if let Some(tls) = tls.as_ref().filter(|tls| tls.days_left() < 0) {
             let is_needed = tls.serves_nodes() && peers.access.requires_tls();
             let severity = if is_needed { Severity::Broken } else { Severity::Warning };
-            let text = format!("the TLS certificate of {} has expired: renew it", own.name);
-            problems.push(Problem::new([own.node.0; 2], severity, &text));
+            let warning = warnings::certificate_expired(&own.name);
+            problems.push(Problem::new([own.node.0; 2], severity, warning.text()));
         }
         if let Some(why) = tls.as_ref().and_then(|tls| tls.files_problem()) {
-            let name = &own.name;
-            let text = format!(
-                "{name} can't use its TLS certificate files, so repair them before its next start: {why}"
-            );
-            problems.push(Problem::new([own.node.0; 2], Severity::Warning, &text));
+            let warning = warnings::certificate_files_unusable(&own.name, why);
+            problems.push(Problem::new([own.node.0; 2], Severity::Warning, warning.text()));
         }
         router.borrow_mut().set_checked(problems);
         router.borrow_mut().set_linked(os::now().time, &linked);
@@ -114,9 +113,8 @@ async fn check_member(peers: Rc<Peers>, node: NodeId) -> Vec<Problem> {
     let patience = peers.patience(peers.limits.dial_timeout);
     let dialled = dial_member(node, &address, &hello, &peers.access, patience);
     let (own, name) = (&hello.sender, peers.describe(node));
-    let problem = |severity, text: String| {
-        Problem::new([own.node.0, node.0], severity, &format!("{} {text}", own.name))
-    };
+    let problem =
+        |severity, warning: Warning| Problem::new([own.node.0, node.0], severity, warning.text());
     let of_link = match dialled.await {
         Ok((opened, _)) => {
             if !peers.lifecycle.is_stopping() {
@@ -124,13 +122,15 @@ async fn check_member(peers: Rc<Peers>, node: NodeId) -> Vec<Problem> {
                     [LinkClass::Urgent, LinkClass::Entries].map(|it| peers.link_to(node, it));
                 links.iter().flatten().for_each(|link| link.open());
             }
-            let why = opened.tls_problem.filter(|why| why.starts_with(TLS_FAILED));
-            why.map(|why| problem(Severity::Warning, format!("reaches {name} unencrypted: {why}")))
+            let why = opened.tls_problem.filter(|why| Reason::TlsFailed.matches(why));
+            why.map(|why| {
+                problem(Severity::Warning, warnings::link_unencrypted(&own.name, &name, why))
+            })
         }
-        Err(why) => Some(problem(Severity::Broken, format!("can't connect to {name}: {why}"))),
+        Err(why) => Some(problem(Severity::Broken, warnings::link_down(&own.name, &name, why))),
     };
     let of_name = names::error(&address).map(|why| {
-        problem(Severity::Warning, format!("can't resolve {address}, the address of {name}: {why}"))
+        problem(Severity::Warning, warnings::address_unresolved(&own.name, &address, &name, why))
     });
     of_link.into_iter().chain(of_name).collect()
 }

@@ -18,6 +18,7 @@ use crate::format::{Feature, Program};
 use crate::group::Peer;
 use crate::protocol::peer::{Hello, Intent, Refusal, Side, Step, Welcome};
 use crate::raft::NodeId;
+use crate::request::released::TLS_FAILED;
 use crate::server::system::os;
 use crate::tls;
 
@@ -27,9 +28,6 @@ const KEEPALIVE: Duration = Duration::from_secs(2);
 
 /// After this number of unanswered checks, the connection counts as broken.
 const KEEPALIVE_RETRIES: u32 = 3;
-
-/// The beginning of [`Opened::tls_problem`] if one node has refused the certificate of the other.
-pub(super) const TLS_FAILED: &str = "TLS failed";
 
 /// A connection on which both nodes have shown what keys they have.
 pub struct Opened {

@@ -21,6 +21,7 @@ use super::reports::{INTERVAL, Reports};
 use crate::raft::Time;
 use crate::request::Reply;
 use crate::request::shards::{Change, Map, Move, Order, Report, Shard, ShardId, Slots, Stage};
+use crate::request::warnings;
 use crate::shards::errors::{Outcome, refused, unreachable};
 use crate::shards::net::Net;
 use crate::shards::task::TaskContext;
@@ -28,8 +29,6 @@ use crate::shards::task::TaskContext;
 /// The pause after a failed move doubles from the first to the second.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(16);
-
-const PAUSED: &str = "the moves are paused: run `cachecli shards resume`";
 
 /// A move that would bring the slots closer to their balance.
 #[derive(Debug, Clone, Copy)]
@@ -106,8 +105,12 @@ impl Coordinator<'_> {
         if present.shards.len() > std::mem::replace(&mut self.shard_count, present.shards.len()) {
             self.move_at = self.move_at.max(net.now + SHORTEST_PAUSE);
         }
-        let problem = if net.standing().marks.is_paused { PAUSED } else { &self.problem };
-        let map = updated(present, self.reports, problem);
+        let problem = if net.standing().marks.is_paused {
+            warnings::moves_paused().into()
+        } else {
+            self.problem.clone()
+        };
+        let map = updated(present, self.reports, &problem);
         let may_move =
             net.now >= self.move_at && !is_held(net) && !candidates(&map, self.reports).is_empty();
         (map != *present || may_move).then_some(map)
@@ -115,8 +118,7 @@ impl Coordinator<'_> {
 
     fn note_failure(&mut self, Candidate { source, target, .. }: Candidate<'_>, error: &Reply) {
         let reason = if let Reply::Error(_, reason) = error { reason } else { "no reply" };
-        self.problem =
-            format!("slots can't move from {} to {}: {reason}", source.name, target.name);
+        self.problem = warnings::move_failed(&source.name, &target.name, reason).into();
         log::warn!("{}", self.problem);
         let pause = SHORTEST_PAUSE.saturating_mul(2_u32.saturating_pow(self.failures));
         self.move_at = self.cx.now() + pause.min(LONGEST_PAUSE);

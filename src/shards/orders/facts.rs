@@ -2,6 +2,7 @@
 
 use crate::group::Group;
 use crate::request::MemberInfo;
+use crate::request::released::Terms;
 use crate::request::shards::{
     Change, Details, FIRST_NAME, Map, Node, Overview, Report, SLOTS, Settings, Shard, ShardId,
     Slots, Standing, Survey,
@@ -64,10 +65,12 @@ pub fn report(group: &Group) -> Report {
         keys: group.public_keys(),
         ..Shard::default()
     };
-    // The tool of version 0.3 compares this exact text.
-    let password = if users.admits_any_node() { "no" } else { "a" };
-    let tls = if users.requires_tls { "required" } else { "not required" };
-    let (format, policy) = (fsm.format(), memory.eviction.name());
+    let terms = Terms {
+        format: &fsm.format().to_string(),
+        policy: memory.eviction.name(),
+        has_password: !users.admits_any_node(),
+        requires_tls: users.requires_tls,
+    };
     Report {
         shard,
         standing: fsm.standing().map(|own| Standing::clone(own)),
@@ -75,7 +78,7 @@ pub fn report(group: &Group) -> Report {
         keys: fsm.keys(),
         memory_bytes: fsm.memory_bytes(),
         limit_bytes: memory.bytes,
-        settings: format!("{format}, {policy}, {password} password, TLS between nodes {tls}"),
+        settings: terms.to_string(),
         common_hash: fsm.common_hash(),
         has_messages: has_messages(group),
     }

@@ -47,17 +47,14 @@ impl Classes {
         self.0 != 0 && events.0.is_some()
     }
 
-    /// Returns a warning if a subscriber would wait for events that never come.
+    /// The letters that are set although their events are never sent, if there are any.
     #[cfg(feature = "server")]
-    pub(crate) fn warning(self) -> Option<String> {
+    pub(crate) fn never_sent(self) -> Option<String> {
         let letters: String = NEVER_SENT.chars().filter(|&letter| self.has(letter)).collect();
         if letters.is_empty() {
             return None;
         }
-        Some(format!(
-            "{SETTING} has the letters {letters}, whose events are never sent: subscribe to the \
-             events of whole keys instead"
-        ))
+        Some(letters)
     }
 
     fn has(self, letter: char) -> bool {

@@ -52,7 +52,7 @@ fn rejoin(cluster: &Cluster, password: Option<&str>) {
 }
 
 /// Connects like a member of another cluster. With an addressee it is a link, otherwise a probe.
-fn call_from_other_cluster(node: &Node, addressee: Option<u128>) {
+pub fn call_from_other_cluster(node: &Node, addressee: Option<u128>) {
     let (mut hello, access) = (hello(5, addressee), Access::default());
     hello.sender.member = true;
     let dialled =

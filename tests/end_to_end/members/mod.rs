@@ -2,7 +2,7 @@
 
 mod bootstrap;
 mod invitations;
-mod lost_first_node;
+pub mod lost_first_node;
 mod membership;
 mod read_replicas;
 mod rebuilds;

@@ -8,3 +8,4 @@ mod logs;
 pub mod operators;
 pub mod start;
 mod statistics;
+mod warnings;

@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::time::Instant;
 
 use raftcache::client::{Client, Error};
+use raftcache::request::released::Terms;
 use raftcache::request::shards::relink::Candidate;
 use raftcache::request::shards::{Change, FIRST_NAME, Map, Order, Report, Shard, Slots};
 
@@ -24,15 +25,6 @@ impl Deref for Contact {
     fn deref(&self) -> &Candidate {
         &self.candidate
     }
-}
-
-/// The parts of [`Report::settings`], which has the same wording in all versions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Terms<'a> {
-    pub format: &'a str,
-    pub policy: &'a str,
-    pub has_password: bool,
-    pub requires_tls: bool,
 }
 
 impl Contact {
@@ -99,13 +91,7 @@ impl Contact {
     }
 
     pub fn terms(&self) -> Terms<'_> {
-        let mut parts = self.report().settings.split(", ");
-        Terms {
-            format: parts.next().unwrap_or_default(),
-            policy: parts.next().unwrap_or_default(),
-            has_password: parts.next() == Some("a password"),
-            requires_tls: parts.next() == Some("TLS between nodes required"),
-        }
+        Terms::read(&self.report().settings)
     }
 
     /// Asks for a new report, and returns its map.

@@ -3,11 +3,12 @@
 use std::time::Instant;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use raftcache::request::released::Terms;
 use raftcache::request::shards::{Change, FIRST_NAME, MAX_SHARDS, Map, Order, Stage};
 use raftcache::request::{SecurityChange, Value};
 use tokio::time::sleep;
 
-use super::contact::{Contact, Terms};
+use super::contact::Contact;
 use super::orders::{PATIENCE, PAUSE, client_of, order, unless_too_new};
 use super::{fit, refused, relink};
 use crate::args::Options;
@@ -104,7 +105,9 @@ fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> 
         return Some(format!("a cluster has at most {MAX_SHARDS} shards"));
     }
     let (own, theirs) = (first.terms(), new.terms());
-    let inherited = Terms { policy: own.policy, requires_tls: own.requires_tls, ..theirs };
+    let mut inherited = theirs;
+    inherited.policy = own.policy;
+    inherited.requires_tls = own.requires_tls;
     if inherited != own || (theirs.requires_tls && !own.requires_tls) {
         let (theirs, own) = (&new.report().settings, &first.report().settings);
         return Some(format!("it has {theirs}; the cluster has {own}"));

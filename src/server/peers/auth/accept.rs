@@ -17,6 +17,7 @@ use crate::protocol::peer::{
     Hello, Intent, NOT_FOR_CLIENTS, PeerError, Proof, Refusal, Side, Step, Welcome,
 };
 use crate::protocol::{Protocol, Recognition, http, recognise};
+pub use crate::request::released::{NO_COMMON_KEY, NOT_A_MEMBER};
 use crate::request::{Reply, Request};
 use crate::server::peers::Peers;
 use crate::server::peers::hooks::Caller;
@@ -25,13 +26,6 @@ use crate::{address, tls};
 /// A new key is confirmed only after this time, in which this node's links prove it to the other
 /// members. A link whose proof comes after the old key is dropped has to connect again.
 const PROVING_TIME: Duration = Duration::from_millis(100);
-
-/// The refusal of a node that can't pass on a request to join.
-pub const NOT_A_MEMBER: &str = "it is not a member of the cluster";
-
-/// The only refusal for an unauthenticated node, whatever its hello has guessed right.
-pub const NO_COMMON_KEY: &str = "the nodes have no node key in common; if one belongs to another \
-                                 cluster, start it with an empty data directory and --join";
 
 /// The reason why a new node refuses a link that is meant for an earlier node at its address.
 pub(crate) const IN_PLACE_OF_MEMBER: &str =

@@ -1,0 +1,315 @@
+//! The catalogue: one row for each kind of warning. `make docs` copies it into the manual.
+//!
+//! A row has the kind, its code with the values that the text needs, and its level. The text follows
+//! in two parts, and then the remedy. The code is also the function that makes the warning.
+//!
+//! The first part of a text is its *opening*, by which all versions recognise the kind. So a released
+//! code or opening never changes, while the second part and the remedy may. Each value in an opening
+//! is one word. The first opening that fits counts, so a general one stands after the specific ones.
+//! A kind with an empty opening has its own rule in [`released`](crate::request::released).
+
+use std::fmt::Display;
+
+use super::{Level, Row, Warning, one_word};
+
+macro_rules! catalogue {
+    ($(
+        $kind:ident = $code:ident($($value:ident),*), $level:ident:
+        $opening:literal $rest:literal => $remedy:literal;
+    )+) => {
+        /// A kind of warning.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Kind {
+            $(#[doc = concat!($opening, $rest)] $kind,)+
+        }
+
+        /// All rows, in the order of the variants of [`Kind`].
+        pub static CATALOGUE: &[Row] = &[$(Row {
+            kind: Kind::$kind,
+            code: stringify!($code),
+            level: Level::$level,
+            opening: $opening,
+            rest: $rest,
+            remedy: $remedy,
+        },)+];
+
+        $(pub(crate) fn $code($($value: impl Display),*) -> Warning {
+            let rest = format!($rest);
+            // An opening uses only some of the values.
+            $(let $value = one_word(&$value); let _ = &$value;)*
+            Warning { kind: Kind::$kind, text: format!($opening) + &rest }
+        })+
+    };
+}
+
+catalogue! {
+    // This node
+    NotServing = not_serving(fault), Critical:
+        "not serving" ": {fault}"
+        => "Read this node's log. If its data differs from a majority's, it copies the leader's by \
+         itself. If no majority agrees, start the members that are down, or restart one after \
+         the other. Restart a node that has no peers.";
+    DiskFull = disk_full(), Critical:
+        "the disk is full" ", so this node stores only what it must: free space"
+        => "Free space on the file system of the data directory, or enlarge it.";
+    NotVoting = not_voting(), Critical:
+        "this node doesn't vote"
+        " until a majority has confirmed that its disk has lost nothing: start the members that \
+         are down"
+        => "Start the members that are down, and check their peer ports.";
+    SnapshotTooLarge = snapshot_too_large(bytes, seconds), Warning:
+        "the leader's snapshot of"
+        " {bytes} bytes doesn't fit on the disk, so this node can't catch up: free space; it \
+         waits {seconds} s before it tries again"
+        => "Make room for another copy of the data. The node tries again within 5 minutes, or at a \
+         restart.";
+    ClockOffset = clock_offset(offset_ms), Warning:
+        "this node's wall clock"
+        " and the log time, by which keys expire, differ by {offset_ms} ms: check the clocks of \
+         all nodes"
+        => "Set the clocks by NTP. Expiry isn't affected.";
+    HistoryShort = history_short(advice), Warning:
+        "the history is shorter" " than --history asks for: {advice}"
+        => "Raise --history-bytes, or free space if the disk is nearly full.";
+
+    // The leader
+    NoLeader = no_leader(detail), Warning:
+        "no leader" ": a majority of the voters must be up and reach each other{detail}"
+        => "Start the members that are down, and check their peer ports. If a majority is lost \
+         permanently, run `cached recover`.";
+    LeaderLinkLost = leader_link_lost(leader, relay), Warning:
+        "this node has lost its link"
+        " to the leader {leader}, so it sends requests by way of {relay}: check the network \
+         between the two"
+        => "Check the network and the peer ports between this node and the leader.";
+    ReadReplicaSilent = read_replica_silent(names), Warning:
+        "the leader doesn't hear the read replica" " {names}, which affects no write"
+        => "Read the log of each such replica, and start it again or remove it. If it runs, check \
+         its peer port.";
+    MemberSilent = member_silent(names, voters), Warning:
+        "the leader doesn't hear" " {names}, so {voters} may fail"
+        => "Read the log of each such member, and start it again. If it runs, check its peer port.";
+    MajorityDisksFull = majority_disks_full(), Warning:
+        "too many members have a full disk" ": writes are refused until space is freed"
+        => "Free disk space on a majority of the voters.";
+    MajorityDisksStale = majority_disks_stale(option, name), Warning:
+        "so many disks have lost entries"
+        " or conflict that no majority is left, and no node can be rebuilt: stop all nodes, \
+         keep their data directories, and run `cached recover`{option} on {name}, which has the \
+         latest entry"
+        => "Copy all data directories, and recover the cluster from the node that is named.";
+    ReplacementBlocked = replacement_blocked(address, old, reason), Warning:
+        "the node at {address} can't replace" " {old} yet: {reason}"
+        => "Remove the obstacle that is named. The replacement then continues.";
+    ReplacementPending = replacement_pending(address, old), Warning:
+        "the node at {address} replaces" " {old} once it has caught up"
+        => "Wait until the new node has copied the data.";
+
+    // Memory
+    MemoryNearlyFull = memory_nearly_full(percent), Warning:
+        "memory is {percent} % full"
+        ", and writes are refused at the limit: delete keys, raise --max-memory-bytes, or let \
+         any key be evicted"
+        => "Raise the limit, delete keys, or set a maxmemory-policy such as allkeys-lru.";
+    MemoryFlagsDiffer = memory_flags_differ(name, flags, adopted), Warning:
+        "the memory flags of"
+        " {name} ({flags}) have no effect until all members have them: the flags that the \
+         cluster last adopted are {adopted}"
+        => "Start all members with the same memory flags.";
+    MachineTooSmall = machine_too_small(name, limit_bytes, held_bytes), Warning:
+        "the machine of {name} is too small"
+        ": its limit is {limit_bytes} bytes, and the cluster holds {held_bytes}; give it more \
+         memory, raise its --max-memory-bytes, or delete keys"
+        => "Give that member more memory, or shrink the data set.";
+    MachineLimitsMemory = machine_limits_memory(name, limit_bytes, maxmemory), Warning:
+        "the machine of {name} limits"
+        " the data set to {limit_bytes} bytes, although maxmemory is {maxmemory}: give it more \
+         memory, or raise its --max-memory-bytes"
+        => "Give that member more memory, or lower maxmemory.";
+
+    // Joining and bootstrapping
+    NotJoined = not_joined(), Warning:
+        "this node has not joined" " a cluster yet: its log shows the attempts"
+        => "Read this node's log, and check --join and --peer-advertise.";
+    AwaitingCluster = awaiting_cluster(reason), Warning:
+        "waiting for a cluster" ": {reason}"
+        => "Start the nodes that --join names, and check that they reach each other.";
+    AwaitingRestore = awaiting_restore(reason), Warning:
+        "waiting to bootstrap the restored cluster" ": {reason}"
+        => "Remove the obstacle that is named. The bootstrap then continues.";
+    LoadingRestore = loading_restore(), Warning:
+        "loading the restored data" ""
+        => "Wait until the node has loaded the backup.";
+    JoinRefused = join_refused(reason), Warning:
+        "this node stays alone" " in its own cluster: {reason}"
+        => "Check --join, and this node's password and certificate.";
+    JoinLacksMajority = join_lacks_majority(addresses), Warning:
+        "--join names no majority"
+        " of the voters, so its nodes could bootstrap a second cluster after losing their \
+         disks: add {addresses}, or set --bootstrap never"
+        => "Name a majority of the voters in --join, or set --bootstrap never.";
+    JoinNamesOtherCluster = join_names_other_cluster(address, cluster), Warning:
+        "{address} belongs to another cluster"
+        ", {cluster}, but this node stays in its own: correct --join, or, if this node's data \
+         isn't needed, start it with an empty data directory to move it there"
+        => "Correct --join. If this node's data isn't needed, start it with an empty data directory.";
+    CalledByOtherCluster = called_by_other_cluster(caller, advice), Warning:
+        "" "{caller} calls this node, which belongs to another cluster: {advice}"
+        => "Find out which of the two clusters has the data that you need, before you stop either.";
+    BlockedByOtherCluster = blocked_by_other_cluster(caller, advice), Critical:
+        "" "not serving: {caller} calls this node, which belongs to another cluster: {advice}"
+        => "This node may have lost its disk. Join it to the caller's cluster, or restore its \
+         shard. Stop the caller only if its cluster was replaced.";
+    ReadReplicaFlagMissing = read_replica_flag_missing(), Warning:
+        "this node is a read replica"
+        " although it lacks --read-replica, which counts only at the first join: add the flag, \
+         or make it a voter with `cachecli promote`"
+        => "Add --read-replica, or promote the node.";
+    ReadReplicaFlagIgnored = read_replica_flag_ignored(), Warning:
+        "this node is not a read replica"
+        " although it has --read-replica, which counts only at the first join: remove the flag, \
+         and restart the node"
+        => "Restart the node without --read-replica.";
+
+    // Security
+    AuthenticationOff = authentication_off(reason), Warning:
+        "authentication stays off" ", because {reason}"
+        => "Start all members with the same password. In format 1, run `cachecli upgrade`.";
+    PasswordUnknown = password_unknown(user), Warning:
+        "this node was started with a password"
+        " that the cluster's user {user} doesn't have, and only the cluster's passwords are \
+         valid: correct CACHED_PASSWORD or --password-file"
+        => "Give this node a current password of that user.";
+    OldNodeKeyValid = old_node_key_valid(condition), Warning:
+        "the old node key stays valid" " until {condition}"
+        => "Start each member or shard that lacks the new key, free its disk, or remove it.";
+    CertificateExpired = certificate_expired(name), Warning:
+        "the TLS certificate of {name} has expired" ": renew it"
+        => "Replace that member's certificate files. It loads them without a restart.";
+    CertificateFilesUnusable = certificate_files_unusable(name, reason), Warning:
+        "{name} can't use its TLS certificate files"
+        ", so repair them before its next start: {reason}"
+        => "Complete the renewal before that member restarts. Until then it uses its old \
+         certificate.";
+
+    // Clients
+    ImportUnfinished = import_unfinished(effect), Warning:
+        "an import is unfinished"
+        ", so {effect}: if `cachecli import` doesn't run, start it again, or accept the data as \
+         it is with `cachecli import --finish`"
+        => "Let the import complete, or end it with `cachecli import --finish`.";
+    EventsNeverSent = events_never_sent(letters), Warning:
+        "notify-keyspace-events has the letters"
+        " {letters}, whose events are never sent: subscribe to the events of whole keys instead"
+        => "Remove these letters with CONFIG SET.";
+    EventsNeedUpgrade = events_need_upgrade(), Warning:
+        "a client has set notify-keyspace-events"
+        ", but a cluster sends no events before format 3: set it again after cachecli upgrade"
+        => "Run `cachecli upgrade`, and repeat the CONFIG SET.";
+    TextSetWithOptions = text_set_with_options(address), Warning:
+        "client {address} has sent a SET"
+        " that ends in options of Redis, such as NX or EX, which the text protocol doesn't \
+         have: start the nodes with --plain-lines redis, or with --plain-lines text if they are \
+         a part of the value"
+        => "Choose the protocol of plain lines with --plain-lines. The warning lasts for an hour.";
+    SaveIgnored = save_ignored(), Notice:
+        "a client has sent SAVE or BGSAVE"
+        ", which write no dump.rdb here: take backups with `cachecli backup`"
+        => "Change any job that copies dump.rdb, because that file is stale. The notice ends two \
+         days after the last such command, or at a restart.";
+
+    // Shards
+    ShardNotAdded = shard_not_added(), Warning:
+        "this shard isn't added" ": run `cachecli shards add`, or stop its nodes"
+        => "Add the shard to a cluster. Stop its nodes if it was removed.";
+    ShardRestored = shard_restored(), Warning:
+        "this shard was restored" ": run `cachecli shards relink`"
+        => "Start all shards, and relink them.";
+    ShardDismissed = shard_dismissed(), Warning:
+        "the other shards have replaced or dropped this one"
+        ": stop its nodes, or run `cachecli shards relink` with it in place of its successor"
+        => "Stop this shard, unless it has the data that you need.";
+    ShardOutdated = shard_outdated(), Warning:
+        "another shard shows that this one was replaced"
+        " or rolled back, so both may serve the same slots: stop its nodes, or run `cachecli \
+         shards relink`"
+        => "Stop this shard if it was replaced, and otherwise relink the shards.";
+    ShardRolledBack = shard_rolled_back(witness, effect), Warning:
+        "shard {witness} has proved" " that this shard was rolled back to an old copy, {effect}"
+        => "Run `cachecli shards relink`.";
+    OtherShardRolledBack = other_shard_rolled_back(name, effect), Warning:
+        "shard {name} was rolled back" " to an old copy, {effect}"
+        => "Run `cachecli shards relink`.";
+    OtherShardDown = other_shard_down(name, count), Warning:
+        "shard {name} doesn't answer"
+        " this node, so its {count} slots are unavailable here: check its nodes, and the \
+         network and the certificates between the shards"
+        => "Run `cachecli shards`, and start the nodes of that shard.";
+    ShardSettingsDiffer = shard_settings_differ(name, settings), Warning:
+        "shard {name} differs from" " this one in {settings}: use CONFIG SET in each shard"
+        => "Give these settings the same values in all shards.";
+    MovesPaused = moves_paused(), Warning:
+        "the moves are paused" ": run `cachecli shards resume`"
+        => "Resume the moves, so that the slots get balanced.";
+    MoveFailed = move_failed(source, target, reason), Warning:
+        "slots can't move" " from {source} to {target}: {reason}"
+        => "Remove the obstacle that is named. The move is retried.";
+
+    // Members and their links
+    MemberTooOld = member_too_old(name, version, format, readers), Warning:
+        "{name} runs {version}, which can't read" " {format}: start it with {readers}"
+        => "Install a newer version on that member.";
+    MemberDiskFull = member_disk_full(name), Warning:
+        "{name} has a full disk" ": free space"
+        => "Free space on the file system of that member's data directory.";
+    MemberDiskStalled = member_disk_stalled(name), Warning:
+        "{name} stores nothing" ", or lags far behind: check its disk"
+        => "Check that member's disk, which doesn't store the entries that arrive.";
+    MemberDiskStale = member_disk_stale(name, advice), Warning:
+        "{name} doesn't count, because its disk"
+        " has lost entries that it had acknowledged{advice}"
+        => "That member's disk was rolled back. Rebuild it while the other members have a leader.";
+    MemberDiverged = member_diverged(name, advice), Warning:
+        "{name} doesn't count, because it has"
+        " acknowledged writes that the other nodes have lost: {advice}"
+        => "Keep a copy of that member's data directory, because it alone has these writes.";
+    MemberNotServing = member_not_serving(name), Warning:
+        "{name} can't trust its data" ": see its status"
+        => "Follow the warnings of that member.";
+    ReadReplicaNotServing = read_replica_not_serving(name), Warning:
+        "{name} doesn't serve" ": see its status"
+        => "Follow the warnings of that replica. It may be too small for the data set.";
+    MemberLagging = member_lagging(name, suspect), Warning:
+        "{name} lags behind the leader" ", so it isn't ready: check its {suspect}"
+        => "Look for other load on that member's machine, and check the bandwidth of its link.";
+    MemberCloned = member_cloned(name), Warning:
+        "a second process has the identity" " of {name}, and is refused: stop it"
+        => "A machine or its volume was cloned. Stop the clone.";
+    RefusedAsClone = refused_as_clone(name), Warning:
+        "{name} refuses this process"
+        ", because another one with the same identity runs: stop one of them; a new node needs \
+         an empty data directory and a name of its own"
+        => "A machine or its volume was cloned. Stop the clone.";
+    LinkSlow = link_slow(name), Warning:
+        "{name} receives the leader's entries" " too slowly, or not at all: check the network"
+        => "The link is full, or loses large packets. Check its bandwidth, the MTU and the \
+         firewalls.";
+    LinkDown = link_down(name, peer, reason), Warning:
+        "{name} can't connect to" " {peer}: {reason}"
+        => "Check that both members run, that the peer port is open, and that their certificates \
+         are valid.";
+    AddressUnresolved = address_unresolved(name, address, peer, reason), Warning:
+        "{name} can't resolve" " {address}, the address of {peer}: {reason}"
+        => "Correct the name in DNS, or that member's --peer-advertise.";
+    LinkUnencrypted = link_unencrypted(name, peer, reason), Warning:
+        "{name} reaches" " {peer} unencrypted: {reason}"
+        => "Check the certificates and the TLS flags of both members.";
+
+    // The rest
+    SuspiciousFlag = suspicious_flag(flag, mistake), Warning:
+        "--{flag}" " {mistake}"
+        => "Correct the flag or its environment variable, and restart the node.";
+    Other = other(text), Warning:
+        "" "{text}"
+        => "A node of another version has reported this. See the manual of that version.";
+}
