@@ -169,5 +169,6 @@ fn two_refills_after_a_flush_cost_their_snapshots_and_no_write() {
     }
 
     cluster.run_ms(25_000);
-    assert_eq!(cluster.nodes[&leader].files.taken, 1);
+    let files = &cluster.nodes[&leader].files;
+    assert_eq!((files.taken, files.count()), (3, 1));
 }

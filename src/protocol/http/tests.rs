@@ -399,7 +399,7 @@ fn status_is_a_json_document() {
         let (address, client) = (format!("{name}:4001"), format!("{name}:3001"));
         serde_json::json!({
             "id": name, "address": address, "client_address": client, "voter": true,
-            "read_replica": false, "durable_index": durable,
+            "read_replica": false, "state": "loading", "durable_index": durable,
         })
     };
     let expected = serde_json::json!({

@@ -78,17 +78,17 @@ pub struct ClientFlags {
           value_parser = |text: &str| parse_address("--listen-cluster", text))]
     pub(super) listen_cluster: Option<String>,
 
-    /// The address of --listen-sentinel behind a port mapping, such as :36379.
+    /// The sentinel port that clients are told.
     ///
-    /// Its host is that of --advertise.
-    #[arg(long, env = "CACHED_ADVERTISE_SENTINEL", value_name = "HOST:PORT", requires = "listen_sentinel",
+    /// Behind a port mapping, give the outer port, such as :36379. The host is that of --advertise.
+    #[arg(long, env = "CACHED_ADVERTISE_SENTINEL", value_name = ":PORT", requires = "listen_sentinel",
           value_parser = |text: &str| parse_address("--advertise-sentinel", text))]
     pub(super) advertise_sentinel: Option<String>,
 
-    /// The address of --listen-cluster behind a port mapping, such as :17001.
+    /// The cluster port that clients are told.
     ///
-    /// Its host is that of --advertise.
-    #[arg(long, env = "CACHED_ADVERTISE_CLUSTER", value_name = "HOST:PORT", requires = "listen_cluster",
+    /// Behind a port mapping, give the outer port, such as :17001. The host is that of --advertise.
+    #[arg(long, env = "CACHED_ADVERTISE_CLUSTER", value_name = ":PORT", requires = "listen_cluster",
           value_parser = |text: &str| parse_address("--advertise-cluster", text))]
     pub(super) advertise_cluster: Option<String>,
 

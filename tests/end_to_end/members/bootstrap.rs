@@ -283,12 +283,16 @@ fn only_an_unused_single_node_moves_to_the_cluster_of_its_list() {
     (0..3).for_each(|node| cluster.wait_serving(node));
     cluster.nodes[2].user().set("k", "mine").unwrap();
     let id = cluster.nodes[0].user().status().unwrap().cluster;
-    for node in &mut cluster.nodes[1..3] {
-        node.join = vec![addresses[0].clone()];
-        node.restart();
-    }
+    cluster.nodes[1].join = vec![addresses[0].clone()];
+    cluster.nodes[1].restart();
     assert_eq!(wait_one_cluster(&cluster.nodes[..2]), id);
-    assert_ne!(wait_warning(&cluster.nodes[2], "--rebuild").cluster, id);
+
+    // A cluster of several members only warns of the calls of a node with data.
+    cluster.nodes[2].join = vec![addresses[0].clone()];
+    cluster.nodes[2].restart();
+    assert_ne!(wait_warning(&cluster.nodes[2], "stays in its own").cluster, id);
+    wait_warning(&cluster.nodes[0], "calls this node");
+    cluster.nodes[0].user().set_patiently("k", "ours");
     assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "mine");
     // Both clusters answer by now. A node that finds only one of them joins that one.
     cluster.nodes[3].start();

@@ -1,4 +1,6 @@
-//! Single starts, and sequences of them.
+//! Starts on real directories.
+
+mod outcomes;
 
 use std::path::Path;
 
@@ -181,6 +183,7 @@ fn files_are_moved_out_of_a_directory_that_cannot_be_renamed() {
         std::fs::remove_file(dir.join(Identity::NAME)).unwrap();
         assert_eq!(KeyFile::load(&dir).unwrap().unwrap().ring.keys.len(), 1);
         std::fs::remove_file(dir.join(key_file::NAME)).unwrap();
+        rebuilt::delete_notes(&dir).unwrap();
     }
 }
 

@@ -1,4 +1,0 @@
-//! Starts on real directories.
-
-mod outcomes;
-mod starts;
