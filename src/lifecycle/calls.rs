@@ -176,8 +176,8 @@ impl Calls {
         let Some(caller) = self.caller(origin, facts) else { return self.shards.warning(facts) };
 
         let advice = "stop that one if it was replaced, restart it with another --join if that \
-                      names this node by mistake, or else start this node with a new, empty data \
-                      directory and that address in --join";
+                      names this node by mistake, or else, if that one has the right data, start \
+                      this node with a new, empty data directory and that address in --join";
         if self.hold == Some(Hold::Refuse) {
             return Some(warnings::blocked_by_other_cluster(caller, advice));
         }

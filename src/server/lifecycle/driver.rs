@@ -3,6 +3,7 @@
 //! One performs its actions, one after the other. Another makes its calls, so that no slow survey
 //! delays them.
 
+mod calls;
 mod creation;
 
 use std::cell::RefCell;
@@ -14,14 +15,13 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::bootstrap::questions::{call, survey};
+use super::bootstrap::questions::survey;
 use super::directory;
 use super::from_backup::{self, Seed};
 use super::handle::Handle;
 use super::join::Joiner;
 use super::{old_members, rebuild};
 use crate::group::Ticket;
-use crate::lifecycle::calls::CALL_INTERVAL;
 use crate::lifecycle::decision::{Answer, Restored};
 use crate::lifecycle::machine::{Action, Event};
 use crate::raft::ClusterId;
@@ -64,7 +64,7 @@ impl Driver {
         router: Rc<RefCell<Router>>,
     ) -> Rc<Self> {
         spawn_local(directory::forget_invitation(settings.data_dir.clone(), Rc::clone(&peers)));
-        spawn_local(call_list(Rc::clone(&lifecycle), Rc::clone(&peers)));
+        spawn_local(calls::run(Rc::clone(&lifecycle), Rc::clone(&peers)));
         if lifecycle.machine().beginning.asks_for_rebuild() {
             spawn_local(rebuild::ask_while_running(
                 joiner.join_addresses.clone(),
@@ -237,22 +237,4 @@ struct Memory {
     joiner: Option<Joiner>,
     requests_to_join: usize,
     offered: Option<Offered>,
-}
-
-/// Makes the calls to the list, for as long as the process runs.
-async fn call_list(lifecycle: Rc<Handle>, peers: Rc<Peers>) {
-    loop {
-        lifecycle.machine().set_connected(peers.connected());
-        let due = lifecycle.machine().due_calls(lifecycle.facts());
-        let Some(due) = due else {
-            // The first call follows soon after the node has read its seed or its log.
-            sleep(CALL_INTERVAL / 5).await;
-            continue;
-        };
-
-        for address in due.addresses {
-            spawn_local(call(address, due.kind, due.cluster, Rc::clone(&peers)));
-        }
-        sleep(CALL_INTERVAL).await;
-    }
 }

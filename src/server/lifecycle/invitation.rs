@@ -70,7 +70,7 @@ async fn probe_until_new(
         let found = peers.probe_address(address).await;
         let is_foreign = match &found {
             Ok(peer) => peer.cluster.is_some() && peer.cluster != peers.access.cluster(),
-            Err(reason) => Reason::NoCommonKey.matches(&reason),
+            Err(reason) => Reason::NoCommonKey.matches(reason),
         };
         if lifecycle.machine().is_ending() || (!is_foreign && (found.is_ok() || !has_agreed)) {
             return found;

@@ -9,7 +9,7 @@
 //! | `directory`, [`start`] | read the data directory, carry out the plan of a start, and build the group |
 //! | `handle`, `driver` | share the state machine, and perform its actions |
 //! | `peer_hooks` | passes the requests of other nodes to it, and to the parts below |
-//! | [`bootstrap`] | surveys and calls the `--join` list, and offers it a new cluster |
+//! | [`bootstrap`] | surveys the `--join` list, and offers it a new cluster |
 //! | [`join`] | asks a cluster to add this node |
 //! | [`invitation`] | moves a node from its own unused cluster into another one |
 //! | [`rebuild`], [`rebuild_approval`] | replace this node's data with a copy, once a leader agrees |

@@ -23,7 +23,7 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`questions`] | asks and answers, calls, and offers and stores the node key |
+//! | [`questions`] | asks and answers, and offers and stores the node key |
 //! | [`name`] | names a node that has no `--id` |
 
 pub mod name;

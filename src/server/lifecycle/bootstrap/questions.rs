@@ -1,25 +1,23 @@
-//! The exchanges with the nodes of `--join`: the question which node is at an address, the call that
-//! keeps it from creating a cluster, and the offer of a node key.
+//! The exchanges with the nodes of `--join`: the question which node is at an address, and the
+//! offer of a node key.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::task::{JoinSet, spawn_local};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::format::Feature;
 use crate::group::KeyRing;
-use crate::lifecycle::calls::CallKind;
 use crate::lifecycle::decision::{Answer, Failure};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Stage, Standing, Step};
-use crate::raft::{ClusterId, Member, Membership, NodeId};
+use crate::raft::{Member, Membership, NodeId};
 use crate::server::lifecycle::handle::Handle;
 use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address, first_release_status};
 use crate::server::lifecycle::old_members;
 use crate::server::peers::Peers;
-use crate::server::peers::auth::access::Access;
 use crate::server::peers::auth::enrol::{check_caller, log_in};
 use crate::server::peers::auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
@@ -191,32 +189,6 @@ pub async fn answer(
     let (node, name, client_address) = (sender.node.0, sender.name, sender.client_address);
     talk.send(Step::Standing(Standing { node, name, client_address, peer_address, list, stage }))
         .await
-}
-
-/// Tells each node behind an address that this one lists it, and has the data of `cluster`.
-///
-/// Version 0.5 takes each hello with an addressee for a call. This one asks for the last entry, because
-/// that needs no password, and is no invitation.
-pub(crate) async fn call(address: String, kind: CallKind, cluster: ClusterId, peers: Rc<Peers>) {
-    let mut hello = peers.hello(LinkClass::Urgent, Some(NodeId(0)));
-    hello.sender.cluster = Some(cluster);
-    hello.sender.member = kind != CallKind::Restored;
-
-    let sockets = names::resolve(&address).await.unwrap_or_default();
-    for socket in BTreeSet::from_iter(sockets).into_iter().take(Membership::LIMIT) {
-        spawn_local(call_socket(socket.to_string(), hello.clone(), Rc::clone(&peers)));
-    }
-}
-
-async fn call_socket(socket: String, hello: Hello, peers: Rc<Peers>) -> io::Result<()> {
-    let Some(address) = within(PATIENCE, find_peer_address(&socket)).await? else { return Ok(()) };
-    let opened = open(&address, &hello, Intent::Inspect, &peers.access, PATIENCE).await;
-
-    // A new node may lack the certificate. A call has no secret, and has to reach it all the same.
-    if opened.is_err() && peers.access.requires_tls() {
-        open(&address, &hello, Intent::Inspect, &Access::default(), PATIENCE).await?;
-    }
-    Ok(())
 }
 
 /// Offers the node key of a new cluster to one of its voters, and waits until that has stored it.
