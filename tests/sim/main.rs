@@ -79,6 +79,7 @@ mod versions;
 mod world;
 mod wrong_disks;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -90,6 +91,7 @@ use faulty_disk::Crash;
 use node::{Machine, StateFault};
 use plan::{BULK_SEEDS, LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS};
 use raftcache::format::Feature;
+use raftcache::raft::Index;
 use raftcache::wal::Disk;
 use world::{Event, World};
 
@@ -282,22 +284,24 @@ impl World {
         assert!(happened, "waited {} s for {what}:\n{}", within_us / SECOND, self.states());
     }
 
-    /// Waits for a healthy cluster. With tiny appends and a slow disk, a new node gets only some
-    /// dozen entries a second from the journal. So the wait goes on past the timeout for as long as
-    /// the shortest log grows in every second, up to the length that the longest had then. If that
+    /// Waits for a healthy cluster. With tiny appends and chunks and a slow disk, new nodes get only some
+    /// dozen of them a second. So the wait goes on past the timeout for as long as the nodes with the
+    /// shortest log advance in every second, up to the length that the longest had then. If such a
     /// node replaces a member, the operator's pause after a removal follows.
     fn wait_until_healthy(&mut self) {
-        let ends = |world: &Self| -> Vec<_> {
-            let running = world.machines.iter().filter_map(|machine| machine.process.as_ref());
-            running.map(|process| process.raft().last().index).collect()
-        };
         let mut is_healthy = self.run_until(self.now + TIMEOUT_US, Self::is_healthy);
-        let (goal, mut reached) = (ends(self).into_iter().max(), None);
+        let goal = self.machines.iter().filter_map(end_of_log).max();
+        let mut reached = None;
         while !is_healthy {
-            let shortest = ends(self).into_iter().min().min(goal);
-            let may_wait = shortest > reached || self.operator.is_pausing(self.now);
+            let shortest = self.machines.iter().filter_map(end_of_log).min().min(goal);
+            let is_last = |machine: &&Machine| end_of_log(machine) == shortest && shortest < goal;
+            let last = self.machines.iter().filter(is_last);
+            let copied_bytes: u64 = last.clone().map(|machine| machine.disk.used_bytes()).sum();
+            let progress = Some((shortest, Reverse(last.count()), copied_bytes));
+
+            let may_wait = progress > reached || self.operator.is_pausing(self.now);
             assert!(may_wait, "the cluster doesn't become healthy:\n{}", self.states());
-            reached = shortest;
+            reached = progress;
             is_healthy = self.run_until(self.now + SECOND, Self::is_healthy);
         }
     }
@@ -321,9 +325,8 @@ impl World {
 
     /// The bytes on the disk of the running node that is furthest behind.
     fn bytes_of_shortest_log(&self) -> Option<u64> {
-        let end = |machine: &Machine| Some(machine.process.as_ref()?.raft().last().index);
         let running = self.machines.iter().filter(|machine| machine.process.is_some());
-        running.min_by_key(|machine| end(machine)).map(|machine| machine.disk.used_bytes())
+        running.min_by_key(|machine| end_of_log(machine)).map(|machine| machine.disk.used_bytes())
     }
 
     /// Lets the clients finish, and then reads all keys at each node that serves.
@@ -449,6 +452,11 @@ impl World {
     }
 }
 
+/// The last index of a machine's node, if that runs.
+fn end_of_log(machine: &Machine) -> Option<Index> {
+    Some(machine.process.as_ref()?.raft().last().index)
+}
+
 /// The result of one seed.
 struct Outcome {
     hash: u64,
@@ -551,6 +559,11 @@ fn every_check_passes_for_all_seeds() {
 #[test]
 fn a_replacement_may_end_just_after_the_timeout_if_it_kept_advancing() {
     assert!(!run(1_798_458_585_639, false).failed);
+}
+
+#[test]
+fn many_new_nodes_may_share_a_slow_disk_past_the_timeout() {
+    assert!(!run(1_798_840_629_252, false).failed);
 }
 
 #[test]
