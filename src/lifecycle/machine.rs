@@ -367,12 +367,15 @@ impl Lifecycle {
 
         if self.list.have_connections_changed() {
             self.since = facts.now;
-        } else if let Some(last) = surveyed_at
-            && holdings == Holdings::Data
-            && facts.now.since(last) < last.since(self.since).min(LONGEST_WAIT_WITH_DATA)
-        {
-            // Each pause is as long as all earlier ones together.
-            return None;
+        }
+
+        // Each pause is as long as all earlier ones together. While many nodes start, a survey for
+        // each new link would delay the other links.
+        if let Some(last) = surveyed_at.filter(|_| holdings == Holdings::Data) {
+            let pause = last.since(self.since).clamp(LONGEST_WAIT, LONGEST_WAIT_WITH_DATA);
+            if facts.now < last + pause {
+                return None;
+            }
         }
         self.phase = Phase::Member(Some(facts.now));
         Some(Action::Survey)
