@@ -291,7 +291,7 @@ fn only_an_unused_single_node_moves_to_the_cluster_of_its_list() {
     cluster.nodes[2].join = vec![addresses[0].clone()];
     cluster.nodes[2].restart();
     assert_ne!(wait_warning(&cluster.nodes[2], "stays in its own").cluster, id);
-    wait_warning(&cluster.nodes[0], "calls this node");
+    cluster.nodes[0].wait_warning("calls this node");
     cluster.nodes[0].user().set_patiently("k", "ours");
     assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "mine");
     // Both clusters answer by now. A node that finds only one of them joins that one.
