@@ -102,9 +102,6 @@ impl MemberStates {
             false => MemberRole::Learner,
         };
 
-        let is_own = node == raft.id();
-        let known = if is_own { Some(raft.durable_index()) } else { raft.durable_at(node) };
-        let told = group.evidence().acknowledged.get(&node).map(|told| told.entry.index);
         let watched = &self.0[&node];
         Listed {
             node: member.node,
@@ -113,13 +110,24 @@ impl MemberStates {
             address: member.client_address,
             cluster_port: group.fsm().cluster_port(member.node),
             sentinel_port: 0,
-            durable: known.or(told).map_or(0, |index| index.0),
+            durable: durable_index(group, node).0,
             silence: watched.report.map_or(Duration::ZERO, |report| now.since(report.at)),
             is_leader: member.leader,
             is_named: false,
-            is_own,
+            is_own: node == raft.id(),
         }
     }
+}
+
+/// The last entry that a member is known to have on its disk, or 0.
+pub fn durable_index(group: &Group, node: NodeId) -> Index {
+    let raft = group.raft();
+    if node == raft.id() {
+        return raft.durable_index();
+    }
+
+    let told = || Some(group.evidence().acknowledged.get(&node)?.entry.index);
+    raft.durable_at(node).or_else(told).unwrap_or(Index(0))
 }
 
 impl Watched {

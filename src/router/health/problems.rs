@@ -37,7 +37,7 @@ fn not_receiving(raft: &Raft, node: NodeId) -> Problem {
 
 /// The problem of a member that doesn't answer.
 pub fn unresponsive(raft: &Raft, node: NodeId) -> Problem {
-    about(raft, node, Severity::Absent, "doesn't respond to the leader")
+    absent(raft, node, "doesn't respond to the leader")
 }
 
 /// The problem of a member that doesn't count, for the reason in the warning.
@@ -45,9 +45,9 @@ fn broken(node: NodeId, warning: &Warning) -> Problem {
     Problem::new([node.0; 2], Severity::Broken, warning.text())
 }
 
-/// A problem of one member. The text continues its name.
-pub fn about(raft: &Raft, node: NodeId, severity: Severity, text: &str) -> Problem {
-    Problem::new([node.0; 2], severity, &format!("{} {text}", raft.name_of(node)))
+/// The problem of a member that is down or catches up. The text continues its name.
+fn absent(raft: &Raft, node: NodeId, text: &str) -> Problem {
+    Problem::new([node.0; 2], Severity::Absent, &format!("{} {text}", raft.name_of(node)))
 }
 
 /// The problems that this node sees, and those that it was told.
@@ -122,7 +122,7 @@ impl Problems {
                 let suspect = if has_work { "CPU and disk" } else { "network" };
                 broken(node, &warnings::member_lagging(raft.name_of(node), suspect))
             } else if node == raft.id() && !self.is_ready {
-                about(raft, node, Severity::Absent, "hasn't caught up yet")
+                absent(raft, node, "hasn't caught up yet")
             } else {
                 return None;
             })

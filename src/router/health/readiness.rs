@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::directory::MemberStates;
+use super::directory::{MemberStates, durable_index};
 use super::problems::{Problems, unresponsive};
 use crate::group::{Group, PeerMessage};
 use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
@@ -182,7 +182,8 @@ impl Monitor {
             let is_of_others = ![it.peer, group.raft().id().0].contains(&it.node);
             it.severity != Severity::Absent && !(is_of_others && is_out(it.peer))
         };
-        all.iter().filter(is_shown).map(|it| Warning::read(&it.text)).take(MAX_WARNINGS).collect()
+        let shown = all.iter().filter(is_shown).take(MAX_WARNINGS);
+        shown.map(|problem| Warning::read(&problem.text)).collect()
     }
 
     /// What this node knows about the other members.
@@ -195,8 +196,7 @@ impl Monitor {
             if silent.contains(&node) {
                 health.silent_members.push(member.name.clone());
             } else if node != raft.id() && raft.leader().is_some() && !raft.has_rolled_back(node) {
-                let told = || Some(group.evidence().acknowledged.get(&node)?.entry.index);
-                let durable = raft.durable_at(node).or_else(told).map_or(0, |index| index.0);
+                let durable = durable_index(group, node).0;
                 let client_address = member.client_address.clone();
                 health.replicas.push(Replica { client_address, durable });
             }
