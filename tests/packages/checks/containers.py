@@ -260,6 +260,11 @@ class Chart(Cluster):
             objects = render("serviceMonitor.enabled=true", release=name).values()
             self.assertEqual({it["metadata"]["name"] for it in objects}, {name, f"{name}-nodes"})
 
+    def test_both_services_get_the_sentinel_port(self) -> None:
+        objects = render("sentinelPort=26379")
+        for name in "Service/cache", "Service/cache-nodes":
+            self.assertIn(26379, [port["port"] for port in objects[name]["spec"]["ports"]])
+
     def test_all_pods_get_the_service_account(self) -> None:
         values = "serviceAccountName=own,shards=2,backup.claim=b"
         objects = render(values, "maintenance=true") | render(values)

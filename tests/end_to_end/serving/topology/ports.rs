@@ -261,3 +261,11 @@ fn client_info_has_the_flags_of_redis() {
         assert!(described.contains(&format!(" flags={flags} ")), "after {line}: {described}");
     }
 }
+
+#[test]
+fn the_fields_of_a_master_have_the_order_of_redis() {
+    let nodes = Nodes::start();
+    let master = ask(&nodes.sentinel_port(0), "SENTINEL MASTER mymaster");
+    let names = Vec::from_iter(elements(&master).iter().step_by(2).map(plain));
+    assert_eq!(names.join(" "), format!("{FIELDS} {MASTER_FIELDS}"));
+}

@@ -41,6 +41,10 @@ fn sentinels_list_it_below_their_master_and_never_name_it() {
         assert_eq!(listed["master-link-status"], "ok");
     }
 
+    // Predis reads the status of the link by its position.
+    let replicas = ask(&address, "SENTINEL REPLICAS mymaster");
+    assert_eq!(plain(&elements(&elements(&replicas)[0])[30]), "master-link-status");
+
     let mut client = RespClient::to(&address);
     let master = record(&say(&mut client, "SENTINEL MASTER mymaster"));
     let told = say(&mut client, "ROLE");
