@@ -139,7 +139,7 @@ impl EventLoop {
     }
 
     fn watch_memory(&self) {
-        spawn_local(free_memory::report(Rc::clone(&self.inbox)));
+        spawn_local(free_memory::report(Rc::clone(&self.router), Rc::clone(&self.inbox)));
         spawn_local(unused_memory::return_it(Rc::clone(&self.router), Arc::clone(&self.shared)));
     }
 }

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # cluster.sh FOLDER: starts a Kubernetes of three machines, with its files in FOLDER, and runs check.sh.
+# STEPS='install_the_chart shard' selects steps of that.
 # With TRIAL=bash, it runs that command instead. The logs stay in target/hosts/logs.
 #
 # Each machine is the Debian guest under User-mode Linux, because a kubelet and its pods are too slow
@@ -140,5 +141,6 @@ cd user
 if [[ -n ${TRIAL:-} ]]; then
     $TRIAL
 else
-    timeout 50m "$here/check.sh"
+    read -ra steps <<<"${STEPS:-}"
+    timeout 70m "$here/check.sh" "${steps[@]}"
 fi
