@@ -196,17 +196,20 @@ impl Joiner {
 
     async fn ask_at(&self, address: &str, peer_address: String) -> io::Result<()> {
         let access = &self.access;
+        let member = within(LONGEST_WAIT, find_peer_address(address)).await?;
+
         // A cluster without authentication can prove nothing. So a newcomer trusts such a cluster
         // only if the operator has named it, and a member only if it knows that its own cluster has
         // no authentication.
+        let port_for_nodes = member.as_deref().unwrap_or_default();
         let accepts_no_auth = match access.cluster() {
             // The named node may have lost its volume, and bootstrapped another cluster.
             None if access.ring().is_closed => false,
-            None if has_left(address, "", &self.remembered, access).await => false,
+            None if has_left(address, port_for_nodes, &self.remembered, access).await => false,
             None => self.join_addresses.iter().any(|named| named == address),
             Some(_) => !access.ring().is_demanded || access.users().admits_any_node(),
         };
-        let Some(member) = within(LONGEST_WAIT, find_peer_address(address)).await? else {
+        let Some(member) = member else {
             return self.ask_first_release(address, peer_address, accepts_no_auth).await;
         };
         let mut sender = Peer { cluster: access.cluster(), ..self.own.clone() };
