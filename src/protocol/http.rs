@@ -127,6 +127,8 @@ pub struct HttpCodec {
     settings: Arc<HttpSettings>,
     /// Whether the client has connected over loopback.
     is_loopback: bool,
+    /// The error for all requests but probes, if the client lacks a certificate that it needs.
+    certificate_refusal: Option<String>,
     /// Whether the last request needs no login.
     is_public: bool,
     /// How to write the responses that are still missing, the oldest first.
@@ -156,6 +158,11 @@ impl HttpCodec {
         Self { caller, ..self }
     }
 
+    /// Makes the codec serve only probes. Any other request gets this error, and ends the connection.
+    pub(crate) fn without_certificate(self, refusal: String) -> Self {
+        Self { certificate_refusal: Some(refusal), ..self }
+    }
+
     /// Decodes the head at the front of `input`. Returns `None` while it is incomplete, or while
     /// its credentials are checked.
     fn decode_head(
@@ -166,6 +173,12 @@ impl HttpCodec {
         skip_empty_lines(input);
         let Some(end) = end_of_head(input, &mut self.scanned_bytes)? else { return Ok(None) };
         Head::parse(&input[..end], |head| {
+            if let Some(why) = &self.certificate_refusal
+                && !self.settings.is_open_probe(&head)
+            {
+                return Err(Response::error(403, why));
+            }
+
             let host = head.host()?;
             if self.is_loopback {
                 self.settings.check_host(&head, host)?;

@@ -12,6 +12,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 
 use super::credentials::Files;
 use super::pem::{PemFile, parse};
+use super::verify::has_node_mark;
 use super::{DAY_S, NODE_MARK, TlsError, now_s};
 
 const CA_DAYS: u16 = 7300;
@@ -22,6 +23,30 @@ pub struct Issued {
     pub certificate: String,
     /// The private key as PEM.
     pub key: String,
+}
+
+/// The kind of program for which a certificate was issued.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Holder {
+    /// The certificate has the mark of a node.
+    Node,
+    /// The certificate is valid for clients, and not for servers.
+    Client,
+}
+
+impl Holder {
+    /// Looks at the first certificate in a file. Returns `None` if that is of neither kind, or if
+    /// the file can't be read.
+    pub fn of_file(path: &Path) -> Option<Self> {
+        let chain = PemFile::read(path).ok()?.certificates().ok()?;
+        let certificate = parse(&chain[0])?;
+        if has_node_mark(&certificate) {
+            return Some(Self::Node);
+        }
+        let usage = certificate.extended_key_usage().ok()??.value;
+        (usage.client_auth && !usage.server_auth).then_some(Self::Client)
+    }
 }
 
 /// A CA with its private key.
@@ -47,8 +72,7 @@ impl Authority {
 
     /// Reads a CA from its files.
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
-        let (certificate, key) = (PemFile::read(certificate)?, PemFile::read(key)?);
-        let files = Files { certificate, key, ca: None };
+        let files = Files::read_pair(certificate, key)?;
         let (certified, key) = files.certified_key()?;
         let own = &certified.cert[0];
         let end = parse(own).filter(|own| own.is_ca()).map(|own| own.validity().not_after);
@@ -62,11 +86,24 @@ impl Authority {
 
     /// Issues the certificate of a node that clients reach at these host names and IP addresses.
     pub fn issue(&self, name: &str, hosts: &[String], days: u16) -> Result<Issued, TlsError> {
-        let (key, mut params) = (KeyPair::generate()?, params(name, hosts, days)?);
+        let mut params = params(name, hosts, days)?;
         params.subject_alt_names.push(SanType::URI(NODE_MARK.try_into()?));
+        params.extended_key_usages = vec![ServerAuth, ClientAuth];
+        self.sign(params)
+    }
+
+    /// Issues the certificate of a client. Its holder can pose neither as a node nor as a server.
+    pub fn issue_client(&self, name: &str, days: u16) -> Result<Issued, TlsError> {
+        let mut params = params(name, &[], days)?;
+        params.extended_key_usages = vec![ClientAuth];
+        self.sign(params)
+    }
+
+    /// Generates a key, and signs a certificate for it that isn't a CA.
+    fn sign(&self, mut params: CertificateParams) -> Result<Issued, TlsError> {
+        let key = KeyPair::generate()?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![DigitalSignature];
-        params.extended_key_usages = vec![ServerAuth, ClientAuth];
         Ok(Issued { certificate: params.signed_by(&key, &self.0)?.pem(), key: key.serialize_pem() })
     }
 }

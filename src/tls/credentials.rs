@@ -1,5 +1,6 @@
 //! Checks the certificate, the key and the CAs of a node, and turns them into settings for rustls.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,16 +29,25 @@ pub struct Files {
     pub certificate: PemFile,
     pub key: PemFile,
     pub ca: Option<PemFile>,
+    pub client_ca: Option<PemFile>,
 }
 
 impl Files {
-    pub fn read(flags: &TlsFlags) -> Result<Self, TlsError> {
+    pub fn read(flags: &TlsFlags, client_ca: Option<&Path>) -> Result<Self, TlsError> {
         let (Some(certificate), Some(key)) = (&flags.tls_cert, &flags.tls_key) else {
             return Err(TlsError("TLS needs both --tls-cert and --tls-key".to_owned()));
         };
-        let (certificate, key) = (PemFile::read(certificate)?, PemFile::read(key)?);
-        let ca = flags.tls_ca.as_deref().map(PemFile::read).transpose()?;
-        Ok(Self { certificate, key, ca })
+        let mut files = Self::read_pair(certificate, key)?;
+        files.ca = flags.tls_ca.as_deref().map(PemFile::read).transpose()?;
+        files.client_ca = client_ca.map(PemFile::read).transpose()?;
+        Ok(files)
+    }
+
+    /// Reads only a certificate and its key.
+    pub fn read_pair(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
+        let certificate = PemFile::read(certificate)?;
+        let key = PemFile::read(key)?;
+        Ok(Self { certificate, key, ca: None, client_ca: None })
     }
 
     /// Returns the key with its chain, and as PKCS#8. The key's own certificate is first, wherever
@@ -65,6 +75,8 @@ impl Files {
 pub struct Credentials {
     pub files: Files,
     pub accept_clients: Arc<ServerConfig>,
+    /// Checks the certificates of clients, if the node demands them.
+    pub client_verifier: Option<Verifier>,
     pub nodes: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
     read_at_s: i64,
     begins_at_s: i64,
@@ -118,14 +130,25 @@ impl Credentials {
             dial.resumption = Resumption::disabled();
             nodes = Some((Arc::new(accept(verifier)), Arc::new(dial)));
         }
-        // Tickets take no memory here. Their key is new, so they end with the old certificate.
-        let mut clients = accept(Arc::new(NoClientAuth));
-        clients.ticketer = Ticketer::new().map_err(|error| TlsError(reason(&error)))?;
-        clients.send_tls13_tickets = 1;
+
+        let client_cas = files.client_ca.as_ref().map(PemFile::ca_certificates).transpose()?;
+        let client_verifier = client_cas.map(|cas| Verifier::new(cas, Peer::Client)).transpose()?;
+        let clients = if let Some(verifier) = &client_verifier {
+            // These clients get no ticket. It would carry their old certificate past a renewal.
+            accept(Arc::new(verifier.key_check()))
+        } else {
+            // Tickets take no memory here. Their key is new, so they end with the old certificate.
+            let mut config = accept(Arc::new(NoClientAuth));
+            config.ticketer = Ticketer::new().map_err(|error| TlsError(reason(&error)))?;
+            config.send_tls13_tickets = 1;
+            config
+        };
+
         let (accept_clients, first_to_expire) = (Arc::new(clients), names(first));
         Ok(Self {
             files,
             accept_clients,
+            client_verifier,
             nodes,
             read_at_s: now_s(),
             begins_at_s,

@@ -3,7 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `pem` | reads certificates and keys from files |
-//! | `verify` | checks the certificate of a server or a node, and explains refusals |
+//! | `verify` | checks the certificate of a server, a node or a client, and explains refusals |
 //! | `session` | encrypts and decrypts the bytes of one connection |
 //! | `trust` | holds the CAs that a client trusts |
 //! | `credentials` | turns the files of a node into settings for rustls |
@@ -30,10 +30,11 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{ClientConfig, ServerConfig};
 
-pub use ca::{Authority, Issued};
+pub use ca::{Authority, Holder, Issued};
 use credentials::{Credentials, Files};
 pub use session::Session;
 pub use trust::Trust;
+pub(crate) use verify::ClientRefusal;
 pub use verify::{NODE_MARK, explain};
 
 /// The first byte of every TLS connection.
@@ -90,6 +91,8 @@ pub enum TlsMode {
 /// The current certificate of a node. Ask it for settings again for each connection.
 pub struct Tls {
     flags: TlsFlags,
+    /// The value of `--tls-client-ca`.
+    client_ca: Option<PathBuf>,
     current: RwLock<Arc<Credentials>>,
     /// The reason why the files on the disk aren't loaded, if they differ from the current ones.
     files_problem: RwLock<Option<String>>,
@@ -97,18 +100,35 @@ pub struct Tls {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.flags.fmt(f)
+        f.debug_tuple("Tls").field(&self.flags).field(&self.client_ca).finish()
     }
 }
 
 impl Tls {
     /// Reads and checks the files. Returns `None` if the flags name no certificate.
     pub fn load(flags: TlsFlags) -> Result<Option<Arc<Self>>, TlsError> {
+        Self::load_with_client_ca(flags, None)
+    }
+
+    /// Like [`Self::load`]. With a `client_ca`, clients need TLS and a certificate of that CA.
+    pub(crate) fn load_with_client_ca(
+        mut flags: TlsFlags,
+        client_ca: Option<PathBuf>,
+    ) -> Result<Option<Arc<Self>>, TlsError> {
+        if client_ca.is_some() {
+            flags.tls = TlsMode::Only;
+        }
         if flags.tls_cert.is_none() && flags.tls == TlsMode::Optional {
             return Ok(None);
         }
-        let current = RwLock::new(Arc::new(Credentials::new(Files::read(&flags)?)?));
-        Ok(Some(Arc::new(Self { flags, current, files_problem: RwLock::default() })))
+
+        let files = Files::read(&flags, client_ca.as_deref())?;
+        let current = RwLock::new(Arc::new(Credentials::new(files)?));
+        Ok(Some(Arc::new(Self { flags, client_ca, current, files_problem: RwLock::default() })))
+    }
+
+    fn read_files(&self) -> Result<Files, TlsError> {
+        Files::read(&self.flags, self.client_ca.as_deref())
     }
 
     fn current(&self) -> Arc<Credentials> {
@@ -130,6 +150,20 @@ impl Tls {
         self.flags.tls == TlsMode::Only
     }
 
+    /// Whether clients need a certificate. This never changes.
+    pub(crate) fn demands_client_certificates(&self) -> bool {
+        self.client_ca.is_some()
+    }
+
+    /// Checks the certificate of a client whose handshake is complete, if the node demands one. The
+    /// handshake has only proved that the client owns the key.
+    pub(crate) fn check_client(&self, session: &Session) -> Result<(), ClientRefusal> {
+        match &self.current().client_verifier {
+            Some(verifier) => verifier.check_client(session.peer_certificates(), UnixTime::now()),
+            None => Ok(()),
+        }
+    }
+
     /// Whether the certificate is also for the links between nodes. This never changes.
     pub fn serves_nodes(&self) -> bool {
         self.flags.tls_ca.is_some()
@@ -140,7 +174,8 @@ impl Tls {
         (self.current().usable_until_s() - now_s()).div_euclid(DAY_S)
     }
 
-    /// The settings for accepting a client.
+    /// The settings for accepting a client. They complete a handshake with any certificate of the
+    /// client, and without one.
     pub fn accept_clients(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.current().accept_clients)
     }
@@ -183,7 +218,7 @@ struct Watch {
 
 impl Watch {
     fn reload(&mut self, tls: &Tls) -> Option<String> {
-        let files = Files::read(&tls.flags);
+        let files = tls.read_files();
         // Files count only if two checks find them the same, because they may be half written.
         if self.seen.as_ref() != Some(&files) {
             (self.seen, self.has_warned_of_files) = (Some(files), false);

@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, ErrorKind, Write};
 
 use bytes::BufMut;
+use rustls::pki_types::CertificateDer;
 
 use super::verify::reason;
 
@@ -40,6 +41,11 @@ impl Session {
     /// Whether the other side has announced that it will send no more.
     pub fn has_peer_closed(&self) -> bool {
         self.has_peer_closed
+    }
+
+    /// The chain that the other side has shown, with its own certificate first. It may be empty.
+    pub(super) fn peer_certificates(&self) -> &[CertificateDer<'static>] {
+        self.connection.peer_certificates().unwrap_or_default()
     }
 
     /// Whether the received bytes end inside a record.

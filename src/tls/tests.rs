@@ -1,4 +1,4 @@
-//! Tests of loading, reloading, and the handshake between nodes.
+//! Tests of loading, reloading, the handshake between nodes, and the certificates of clients.
 
 use std::fs;
 
@@ -52,15 +52,32 @@ impl Site {
         Tls::load(TlsFlags { tls_cert, tls_key, tls_ca, tls: TlsMode::Only }).map(Option::unwrap)
     }
 
+    /// Loads a node that demands client certificates of the CAs in this file.
+    fn load_demanding(&self, client_ca: PathBuf) -> Arc<Tls> {
+        let flags = TlsFlags { tls: TlsMode::Optional, ..self.load(true).unwrap().flags.clone() };
+        Tls::load_with_client_ca(flags, Some(client_ca)).unwrap().unwrap()
+    }
+
+    /// Returns a client that trusts this CA, and shows a certificate.
+    fn client(&self, issued: &Issued) -> Trust {
+        let file = self.path("client.pem");
+        fs::write(&file, format!("{}{}", issued.certificate, issued.key)).unwrap();
+        Trust::authority(self.path("ca.crt")).unwrap().with_certificate(&file, &file).unwrap()
+    }
+
     fn key(&self) -> CertifiedKey {
         self.load(false).unwrap().current().files.certified_key().unwrap().0
     }
 }
 
 /// Returns the data that reached the server, or the first error.
-fn talk(mut client: Session, server: Arc<ServerConfig>) -> String {
-    let (mut server, mut data) = (Session::new(ServerConnection::new(server).unwrap()), Vec::new());
-    for text in ["hello", ""] {
+fn talk(client: Session, server: Arc<ServerConfig>) -> String {
+    talk_to(client, &mut Session::new(ServerConnection::new(server).unwrap()))
+}
+
+fn talk_to(mut client: Session, server: &mut Session) -> String {
+    let mut data = Vec::new();
+    for text in ["hello", "", ""] {
         let (mut there, mut back) = (Vec::new(), Vec::new());
         client.encrypt(text.as_bytes(), &mut there).unwrap();
         let result = there.chunks(1).try_for_each(|byte| server.decrypt(byte, &mut data));
@@ -259,7 +276,7 @@ fn an_expired_ca_stops_a_renewal_only_if_clients_may_need_it() {
         let (tls, mut watch) = (site.load(false).unwrap(), Watch::default());
         install(&expired);
         (0..2).for_each(|_| drop(watch.reload(&tls)));
-        assert_eq!(tls.current().files == Files::read(&tls.flags).unwrap(), is_renewed);
+        assert_eq!(tls.current().files == tls.read_files().unwrap(), is_renewed);
         assert!((89..=90).contains(&tls.days_left()));
     }
 }
@@ -278,4 +295,125 @@ fn only_clients_resume_and_only_until_the_files_are_loaded_again() {
     }
     let nodes = tls.accept_nodes().unwrap();
     assert!(!nodes.ticketer.enabled() && !nodes.session_storage.can_cache());
+}
+
+/// Completes a handshake, and returns `served` or the node's refusal.
+fn verdict(tls: &Tls, client: &Trust) -> String {
+    let mut server = Session::new(ServerConnection::new(tls.accept_clients()).unwrap());
+    assert_eq!(talk_to(client.begin("far.example:1").unwrap(), &mut server), "hello");
+    tls.check_client(&server).map_or_else(|refusal| refusal.to_string(), |()| "served".to_owned())
+}
+
+#[test]
+fn a_client_certificate_needs_the_client_ca_its_dates_and_its_purpose() {
+    let site = Site::new();
+    let clients = Site::new();
+    let tls = site.load_demanding(clients.path("ca.crt"));
+    assert!(tls.is_only());
+
+    let key = KeyPair::generate().unwrap();
+    let with_key = |certificate: String| Issued { certificate, key: key.serialize_pem() };
+    let mut for_servers = CertificateParams::default();
+    for_servers.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+    let for_servers = for_servers.signed_by(&key, &clients.1.0).unwrap().pem();
+    let self_signed = ca_params("own", 3000).self_signed(&key).unwrap().pem();
+    for (issued, expected) in [
+        (clients.1.issue_client("app", 1).unwrap(), "served"),
+        (clients.ordinary(3000), "served"),
+        (site.1.issue_client("app", 1).unwrap(), "isn't from a CA in the node's --tls-client-ca"),
+        (site.issue(1), "(found: CN=node1"),
+        (clients.ordinary(2000), "expired"),
+        (with_key(for_servers), "client authentication"),
+        (with_key(self_signed), "is a CA certificate"),
+    ] {
+        let said = verdict(&tls, &site.client(&issued));
+        assert!(said.contains(expected), "{said}");
+    }
+
+    let without = Trust::authority(site.path("ca.crt")).unwrap();
+    assert!(verdict(&tls, &without).contains("demands a client certificate"));
+    assert_eq!(verdict(&site.load(true).unwrap(), &without), "served");
+}
+
+#[test]
+fn a_self_signed_client_certificate_counts_if_the_file_has_it() {
+    let site = Site::new();
+    let key = KeyPair::generate().unwrap();
+    let certificate = ca_params("own", 3000).self_signed(&key).unwrap().pem();
+    fs::write(site.path("clients.crt"), &certificate).unwrap();
+    let client = site.client(&Issued { certificate, key: key.serialize_pem() });
+    assert_eq!(verdict(&site.load_demanding(site.path("clients.crt")), &client), "served");
+}
+
+#[test]
+fn a_client_has_to_own_the_key_in_both_versions_of_tls() {
+    let site = Site::new();
+    let tls = site.load_demanding(site.path("ca.crt"));
+    let own = site.key();
+    let copied = CertifiedKey::new(own.cert.clone(), Site::new().key().key);
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(
+        tls.current().files.ca.as_ref().unwrap().certificates().unwrap(),
+    );
+
+    for version in rustls::ALL_VERSIONS {
+        let connect = |key: &CertifiedKey| {
+            let config = ClientConfig::builder_with_provider(provider())
+                .with_protocol_versions(&[version])
+                .unwrap()
+                .with_root_certificates(roots.clone())
+                .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
+            let client = Trust::from(Arc::new(config)).begin("far.example:1").unwrap();
+            let mut server = Session::new(ServerConnection::new(tls.accept_clients()).unwrap());
+            (talk_to(client, &mut server), server)
+        };
+        let (said, server) = connect(&own);
+        assert_eq!(said, "hello");
+        assert_eq!(tls.check_client(&server), Ok(()));
+
+        let (said, server) = connect(&copied);
+        assert!(said.contains("signature") && server.is_handshaking(), "{said}");
+    }
+}
+
+#[test]
+fn a_client_certificate_of_the_same_ca_is_neither_a_node_nor_a_server() {
+    let site = Site::new();
+    let tls = site.load_demanding(site.path("ca.crt"));
+    let issued = site.1.issue_client("far.example", 1).unwrap();
+    let client = site.client(&issued);
+    assert_eq!(verdict(&tls, &client), "served");
+
+    let said = talk(client.begin("far.example:1").unwrap(), tls.accept_nodes().unwrap());
+    assert!(said.contains("server authentication"), "{said}");
+
+    site.install(&issued);
+    assert!(site.load(true).unwrap_err().0.contains("would be refused by other nodes"));
+    let server = site.load(false).unwrap().accept_clients();
+    let said = talk(client.begin("far.example:1").unwrap(), server);
+    assert!(said.contains("server authentication"), "{said}");
+}
+
+#[test]
+fn the_client_ca_is_loaded_again_unless_its_file_is_unusable() {
+    let site = Site::new();
+    let next = Site::new();
+    let file = site.path("clients.crt");
+    let [old_ca, new_ca] = [&site, &next].map(|ca| fs::read_to_string(ca.path("ca.crt")).unwrap());
+    let clients = [&site, &next].map(|ca| site.client(&ca.1.issue_client("app", 1).unwrap()));
+    fs::write(&file, &old_ca).unwrap();
+    let tls = site.load_demanding(file.clone());
+    assert!(!tls.accept_clients().ticketer.enabled());
+
+    let mut watch = Watch::default();
+    for (content, are_served) in [
+        (String::new(), [true, false]),
+        (format!("{old_ca}{new_ca}"), [true, true]),
+        (new_ca, [false, true]),
+    ] {
+        fs::write(&file, &content).unwrap();
+        (0..2).for_each(|_| drop(watch.reload(&tls)));
+        assert_eq!(tls.files_problem().is_some(), content.is_empty());
+        assert_eq!(clients.each_ref().map(|client| verdict(&tls, client) == "served"), are_served);
+    }
 }

@@ -42,9 +42,7 @@ impl Trust {
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
     ) -> Result<Self, TlsError> {
-        let (certificate, key) =
-            (PemFile::read(certificate.as_ref())?, PemFile::read(key.as_ref())?);
-        let (key, _) = Files { certificate, key, ca: None }.certified_key()?;
+        let (key, _) = Files::read_pair(certificate.as_ref(), key.as_ref())?.certified_key()?;
         let mut config = ClientConfig::clone(&self.0);
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
         Ok(Self(Arc::new(config)))

@@ -1,7 +1,11 @@
-//! Checks the certificate of a server or a node, and explains why a handshake was refused.
+//! Checks the certificate of a server, a node or a client, and explains why it was refused.
 //!
 //! A node's certificate comes from a trusted CA and carries [`NODE_MARK`]. Its addresses
 //! aren't checked, because nodes move, and because proxies and NAT change what a peer sees.
+//!
+//! A client's certificate is checked right after its handshake, not during it. A probe of `/health`
+//! has none. And in TLS 1.3, a client sends its first request before it learns of a failed
+//! handshake, so it couldn't tell whether that request has taken effect.
 
 use std::io;
 use std::net::IpAddr;
@@ -32,6 +36,9 @@ const IS_CA: &str = "the certificate is a CA certificate: if it is self-signed a
                             meant for servers, name it in --tls-ca; if that doesn't help, issue it \
                             again with `openssl req -sha256 -addext basicConstraints=CA:FALSE`";
 
+const CLIENT_IS_CA: &str = "it is a CA certificate, which counts only if it is self-signed, in date, \
+                            valid for clients, and itself in the node's --tls-client-ca";
+
 const NO_HOST: &str = "the certificate has no alternative names: issue it again with `openssl req \
                        -addext subjectAltName=DNS:HOST` and `openssl x509 -req -copy_extensions \
                        copy`, or with `keytool -ext san=dns:HOST`";
@@ -49,6 +56,20 @@ pub enum Peer {
     Server,
     /// Another node, on either end of a link.
     Node,
+    /// A client of a node that has `--tls-client-ca`. Its names mean nothing.
+    Client,
+}
+
+/// The reason why a node with `--tls-client-ca` doesn't serve a client.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ClientRefusal {
+    #[error(
+        "this node demands a client certificate: connect with one of the CA in its \
+         --tls-client-ca, such as from `cachecli cert --client`"
+    )]
+    NoCertificate,
+    #[error("this node refuses the client certificate: {0}")]
+    BadCertificate(String),
 }
 
 /// Checks the other side of a connection.
@@ -85,8 +106,11 @@ impl Verifier {
         {
             return Ok(());
         }
-        if self.peer == Peer::Node {
+        if self.peer != Peer::Server {
             self.standard.verify_client_cert(leaf, chain, now)?;
+        }
+        if self.peer == Peer::Client {
+            return Ok(());
         }
         let algorithms = provider().signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, algorithms)
@@ -95,13 +119,15 @@ impl Verifier {
     /// Whether a certificate is self-signed, in date and meant for this role. `openssl req -x509`
     /// marks such a certificate as a CA, which rustls never accepts from a peer.
     fn is_valid_alone(&self, certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
-        let is_server = self.peer == Peer::Server;
+        let fits = |is_for_servers: bool, is_for_clients: bool| match self.peer {
+            Peer::Server => is_for_servers,
+            Peer::Node => is_for_servers && is_for_clients,
+            Peer::Client => is_for_clients,
+        };
         let has_purpose = certificate.extensions().iter().all(|it| match it.parsed_extension() {
             ParsedExtension::KeyUsage(it) => it.digital_signature(),
-            ParsedExtension::ExtendedKeyUsage(it) => {
-                it.server_auth && (is_server || it.client_auth)
-            }
-            ParsedExtension::NSCertType(it) => it.ssl_server() && (is_server || it.ssl_client()),
+            ParsedExtension::ExtendedKeyUsage(usage) => fits(usage.server_auth, usage.client_auth),
+            ParsedExtension::NSCertType(kind) => fits(kind.ssl_server(), kind.ssl_client()),
             other => other.error().is_none(),
         });
         let dates = certificate.validity().not_before.timestamp()
@@ -119,15 +145,47 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         let certificate = parse(leaf).ok_or(CertificateError::BadEncoding)?;
-        let is_marked = alternative_names(&certificate).contains(&GeneralName::URI(NODE_MARK));
         let problem = match self.check_chain(leaf, chain, now) {
-            Ok(()) if is_marked => return Ok(()),
+            Ok(()) if has_node_mark(&certificate) => return Ok(()),
             Ok(()) => format!("the certificate lacks the mark of a node, URI:{NODE_MARK}"),
             Err(error) => reason(&error),
         };
         let error = TlsError(format!("{problem} (found: {})", names(&certificate)));
         Err(CertificateError::Other(OtherError(Arc::new(error))).into())
     }
+
+    /// Checks the certificates that a client has shown in its handshake, its own first.
+    pub fn check_client(
+        &self,
+        shown: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), ClientRefusal> {
+        let (leaf, chain) = shown.split_first().ok_or(ClientRefusal::NoCertificate)?;
+        let Err(error) = self.check_chain(leaf, chain, now) else { return Ok(()) };
+        let Some(certificate) = parse(leaf) else {
+            return Err(ClientRefusal::BadCertificate(reason(&error)));
+        };
+
+        let problem = match error {
+            _ if certificate.is_ca() => CLIENT_IS_CA.to_owned(),
+            Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+                "it isn't from a CA in the node's --tls-client-ca".to_owned()
+            }
+            other => reason(&other),
+        };
+        Err(ClientRefusal::BadCertificate(format!("{problem} (found: {})", names(&certificate))))
+    }
+
+    /// Returns the check for the handshake that precedes [`Self::check_client`].
+    pub fn key_check(&self) -> KeyCheck {
+        KeyCheck { standard: Arc::clone(&self.standard) }
+    }
+}
+
+/// Asks a client for a certificate. If it shows one, this checks only that it owns the key.
+#[derive(Debug)]
+pub struct KeyCheck {
+    standard: Arc<dyn ClientCertVerifier>,
 }
 
 /// The methods that both traits have. They check that the peer owns the key of its certificate.
@@ -159,7 +217,7 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         match self.peer {
             Peer::Node => self.check_node(leaf, chain, now)?,
-            Peer::Server => {
+            Peer::Server | Peer::Client => {
                 self.check_chain(leaf, chain, now)?;
                 verify_server_name(&ParsedCertificate::try_from(leaf)?, host)?;
             }
@@ -185,6 +243,31 @@ impl ClientCertVerifier for Verifier {
     }
 
     standard_signature_checks!(verify_tls12_signature, verify_tls13_signature);
+}
+
+impl ClientCertVerifier for KeyCheck {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _leaf: &CertificateDer<'_>,
+        _chain: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    standard_signature_checks!(verify_tls12_signature, verify_tls13_signature);
+}
+
+pub fn has_node_mark(certificate: &X509Certificate<'_>) -> bool {
+    alternative_names(certificate).contains(&GeneralName::URI(NODE_MARK))
 }
 
 fn alternative_names<'a>(certificate: &'a X509Certificate<'a>) -> &'a [GeneralName<'a>] {

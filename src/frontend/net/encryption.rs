@@ -7,6 +7,9 @@
 //! Each step of a handshake runs on a [`Worker`]. The socket isn't read meanwhile. A handshake that
 //! has its answer finishes before new ones begin. Otherwise, in a flood, each client would wait in
 //! the queue twice and give up, and the work for it would be lost.
+//!
+//! The last step also checks the client's certificate, if the node demands one. The pipeline gets
+//! the result before the first byte of a request.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -21,7 +24,7 @@ use crate::frontend::context::Context;
 use crate::frontend::pipeline::pipeline::Pipeline;
 use crate::frontend::worker::{Job, Priority, Worker};
 use crate::protocol::peer::JOIN_QUESTION;
-use crate::tls::{FIRST_BYTE, Session, Tls};
+use crate::tls::{ClientRefusal, FIRST_BYTE, Session, Tls};
 
 /// Bytes of replies that are encrypted at a time.
 const PIECE_BYTES: usize = 128 << 10;
@@ -31,8 +34,17 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 const ONLY_TLS: &str = "this node accepts only TLS: connect with --tls, rediss:// or https://";
 
-/// A session at the worker, which returns it with the data that followed the handshake.
-pub type Step = Job<(Session, io::Result<Vec<u8>>)>;
+/// A session at the worker.
+pub type Step = Job<Progress>;
+
+/// The result of one step of a handshake.
+pub struct Progress {
+    pub session: Session,
+    /// The data that followed the handshake.
+    pub data: io::Result<Vec<u8>>,
+    /// Why the client isn't served, although this step has completed its handshake.
+    refusal: Option<ClientRefusal>,
+}
 
 /// The parts that all connections of a node with a certificate share.
 pub struct Acceptor {
@@ -53,10 +65,13 @@ impl Acceptor {
     /// Gives the worker the next bytes of a handshake. Returns `None` if its queue is full.
     pub fn submit(&self, id: u64, mut session: Session, received: Vec<u8>) -> Option<Step> {
         let priority = if session.has_answered_hello() { Priority::Begun } else { Priority::New };
+        let tls = Arc::clone(&self.tls);
         self.worker.submit_with(priority, id, move || {
             let mut data = Vec::new();
-            let result = session.decrypt(&received, &mut data);
-            (session, result.map(|()| data))
+            let data = session.decrypt(&received, &mut data).map(|()| data);
+            let is_complete = !session.is_handshaking();
+            let refusal = if is_complete { tls.check_client(&session).err() } else { None };
+            Progress { session, data, refusal }
         })
     }
 
@@ -146,14 +161,20 @@ impl Encryption {
     /// Continues the handshake, if the worker has finished a step of it.
     pub fn resume(&mut self, pipeline: &mut Pipeline, cx: &Context) -> io::Result<()> {
         let State::AtWorker(job) = &mut self.state else { return Ok(()) };
-        let Some((mut session, result)) = job.take() else {
+        let Some(Progress { mut session, data, refusal }) = job.take() else {
             // A client that has given up can't finish its handshake. Closing cancels the step.
             let is_useless = pipeline.has_hung_up && self.awaits_answer;
             return if is_useless { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) };
         };
 
+        // A missing certificate is no failure yet, because a probe of `/health` has none.
+        if let Some(refusal @ ClientRefusal::BadCertificate(_)) = &refusal {
+            self.acceptor.log_refusal(&refusal.to_string(), cx);
+        }
+        pipeline.certificate_refusal = refusal;
+
         session.encrypt(&[], &mut self.output.buffer)?;
-        match result {
+        match data {
             Ok(data) => {
                 pipeline.input.extend_from_slice(&data);
                 pipeline.has_requests = !data.is_empty();

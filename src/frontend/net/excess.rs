@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 
-use super::encryption::{Acceptor, Step};
+use super::encryption::{Acceptor, Progress, Step};
 use super::refusal::refusal;
 use super::sockets::{Socket, unless_blocked};
 use crate::tls::{FIRST_BYTE, Session};
@@ -85,7 +85,7 @@ impl Excess {
     fn advance(&mut self, acceptor: Option<&Acceptor>) -> io::Result<bool> {
         let request = loop {
             if let Some(step) = &mut self.step {
-                let Some((session, data)) = step.take() else { return Ok(true) };
+                let Some(Progress { session, data, .. }) = step.take() else { return Ok(true) };
                 let mut output = Vec::new();
                 self.step = None;
                 self.session.insert(session).encrypt(&[], &mut output)?;

@@ -62,13 +62,16 @@ pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> 
             }
             Box::new(RespCodec::new(limits, cx.id, seed).at_port(port))
         }
-        Protocol::Http => {
-            let is_loopback = cx.client().address.ip().to_canonical().is_loopback();
-            let codec = HttpCodec::of_client(limits, Arc::clone(&cx.common.http), is_loopback);
-            Box::new(codec.with_caller(caller))
-        }
+        Protocol::Http => Box::new(http_codec(cx).with_caller(caller)),
         Protocol::Text => Box::new(TextCodec::new(limits)),
     }
+}
+
+/// Creates a codec of HTTP with the node's settings.
+pub fn http_codec(cx: &mut Context) -> HttpCodec {
+    let limits = cx.common.limits.of(Protocol::Http);
+    let is_loopback = cx.client().address.ip().to_canonical().is_loopback();
+    HttpCodec::of_client(limits, Arc::clone(&cx.common.http), is_loopback)
 }
 
 /// Checks the permissions for a request. Returns its reply if it is denied, or is for the front

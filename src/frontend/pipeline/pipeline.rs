@@ -29,6 +29,7 @@ use crate::protocol::plain_lines::LineScanner;
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError};
 use crate::request::shards::Slots;
 use crate::request::{Command, Reply, Request, expected};
+use crate::tls::ClientRefusal;
 
 /// The size of the input and of the output buffer that an idle client keeps.
 pub const BUFFER_BYTES: usize = 16 << 10;
@@ -59,6 +60,8 @@ pub struct Pipeline {
     /// Whether the client seems to read no reply before it has sent the rest of its pipeline. Its
     /// replies then grow up to their limit.
     pub is_jammed: bool,
+    /// Why the client isn't served, if it lacks a certificate that the node demands.
+    pub(in crate::frontend) certificate_refusal: Option<ClientRefusal>,
     /// The client's protocol and its codec, as soon as the first bytes have shown it.
     pub codec: Option<(Protocol, Box<dyn Codec + Send>)>,
     /// The search of the first plain lines, until it is clear which protocol they belong to.

@@ -2,11 +2,12 @@
 
 use std::sync::Once;
 
-use super::codecs::{new_codec, port_of};
+use super::codecs::{http_codec, new_codec, port_of};
 use super::pipeline::{BYTES_BEFORE_LOGIN, Pipeline};
 use super::replies::ReplyQueue;
 use crate::commands::state::Port;
 use crate::frontend::context::Context;
+use crate::frontend::net::refusal::refusal;
 use crate::protocol::node_context::NodeContext;
 use crate::protocol::peer::JOIN_QUESTION;
 use crate::protocol::plain_lines::{Finding, LineScanner};
@@ -38,6 +39,9 @@ impl Pipeline {
                 return self.output.buffer.extend_from_slice(&reason.farewell(cx));
             }
         };
+        if let Some(why) = self.certificate_refusal.as_ref().map(ToString::to_string) {
+            return self.serve_without_certificate(protocol, why, cx);
+        }
         let protocol = match (port_of(cx), protocol) {
             // Plain lines are inline commands of Redis there, such as the PING of a health check.
             (Port::Sentinel, Protocol::Resp | Protocol::Text) => Protocol::Resp,
@@ -52,6 +56,21 @@ impl Pipeline {
         self.codec = Some((protocol, new_codec(protocol, cx)));
         // Plain lines may still turn out to be RESP, which has the largest replies.
         self.replies = ReplyQueue::new(cx.common.limits.of(Protocol::Resp).reply_bytes);
+    }
+
+    /// Refuses a client that lacks the demanded certificate. Only HTTP has requests that need none,
+    /// so there the codec refuses all others.
+    #[cold]
+    fn serve_without_certificate(&mut self, protocol: Protocol, why: String, cx: &mut Context) {
+        if protocol == Protocol::Http && port_of(cx) != Port::Sentinel {
+            self.codec = Some((protocol, Box::new(http_codec(cx).without_certificate(why))));
+            self.replies = ReplyQueue::new(cx.common.limits.of(protocol).reply_bytes);
+            return;
+        }
+
+        log::info!("closing the connection of {cx}: {why}");
+        self.is_closing = true;
+        self.output.buffer.extend_from_slice(&refusal(&self.input, 403, &why));
     }
 
     /// Changes the codec if the plain lines turn out not to be the text protocol's. Returns whether

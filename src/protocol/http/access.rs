@@ -25,8 +25,13 @@ pub struct HttpSettings {
 impl HttpSettings {
     /// Whether a request needs no login.
     pub(super) fn is_public(&self, head: &Head) -> bool {
+        self.is_open_probe(head) || matches!(head.path_and_query().0, "/ui" | "/ui/")
+    }
+
+    /// Whether a request needs neither a login nor a client certificate.
+    pub(super) fn is_open_probe(&self, head: &Head) -> bool {
         match head.path_and_query().0 {
-            "/health" | "/ui" | "/ui/" => true,
+            "/health" => true,
             "/metrics" | "/ready" => self.is_monitoring_open,
             _ => false,
         }

@@ -63,6 +63,7 @@ mod tests {
         "--tls-key=DIR/key --tls-cert=DIR/cert --tls-ca=DIR/ca",
         "--tls-key=DIR/key --tls-cert=DIR/cert --tls=only",
         "--tls-key=DIR/key --tls-cert=DIR/cert --tls-ca=DIR/ca --peer-tls=only",
+        "--tls-key=DIR/key --tls-cert=DIR/cert --password-file=DIR/password --tls-client-ca=DIR/ca",
         "--monitoring=open",
         "--http-host=proxy",
         "--log-file=DIR/log",

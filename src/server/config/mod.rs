@@ -160,7 +160,8 @@ impl TryFrom<Flags> for Settings {
             rebuild: flags.rebuild,
             repair: flags.repair == "auto",
             bootstrap,
-            tls: Tls::load(flags.tls).map_err(|error| format!("cannot use TLS: {error}"))?,
+            tls: Tls::load_with_client_ca(flags.tls, flags.clients.site.tls_client_ca.clone())
+                .map_err(|error| format!("cannot use TLS: {error}"))?,
             credentials: Credentials::load(&flags.credentials)?,
             http: HttpSettings {
                 is_monitoring_open: flags.monitoring == "open",
@@ -185,6 +186,7 @@ impl TryFrom<Flags> for Settings {
             segment_bytes: flags.segment_bytes,
             snapshot_log_bytes: flags.snapshot_log_bytes,
         };
+        flags.clients.site.check_client_ca(config.credentials.is_some())?;
         Ok(Self { config, extras })
     }
 }

@@ -74,7 +74,12 @@ impl Extras {
             advertised.as_deref().or(bound.as_deref()).map_or(0, address::port_of)
         };
         Self {
-            files: files.into_iter().flatten().cloned().collect(),
+            files: files
+                .into_iter()
+                .chain([&clients.site.tls_client_ca])
+                .flatten()
+                .cloned()
+                .collect(),
             missing_password: credentials.missing_password(),
             mistakes: mistakes::of_flags(flags),
             sentinel_name: Some(clients.sentinel_name.clone()),

@@ -1,4 +1,6 @@
-//! The flags that fit a node to its site: the format of the log, TLS between nodes, and its role.
+//! The flags that fit a node to its site: the format of the log, the rules for TLS, and its role.
+
+use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
 use clap::{Args, ValueEnum};
@@ -30,6 +32,15 @@ pub struct SiteFlags {
     #[arg(help_heading = "Security", requires_if("only", "tls_ca"), hide_possible_values = true)]
     peer_tls: TlsMode,
 
+    /// Demand a client certificate of this CA, as PEM.
+    ///
+    /// The file may hold several CAs, and is read again when it changes. This implies `--tls only`,
+    /// and needs a password or `--peer-tls only`. Users still log in by password. Only /health and
+    /// the routes of `--monitoring open` need no certificate.
+    #[arg(long, env = "CACHED_TLS_CLIENT_CA", value_name = "FILE", requires = "tls_cert")]
+    #[arg(help_heading = "Security")]
+    pub(super) tls_client_ca: Option<PathBuf>,
+
     /// Join as a member that never votes.
     ///
     /// A read replica has all data and serves all requests, but doesn't enlarge the majority. It
@@ -49,5 +60,15 @@ impl SiteFlags {
     /// Whether links to other nodes need TLS, whatever the cluster requires.
     pub fn requires_peer_tls(&self) -> bool {
         self.peer_tls == TlsMode::Only
+    }
+
+    /// Refuses to demand certificates of clients while the port for nodes is open to any caller.
+    pub(super) fn check_client_ca(&self, has_password: bool) -> Result<(), String> {
+        if self.tls_client_ca.is_none() || has_password || self.requires_peer_tls() {
+            return Ok(());
+        }
+        Err("--tls-client-ca also needs a password or --peer-tls only: otherwise a caller without \
+             a certificate could join as a node, and would get all data"
+            .to_owned())
     }
 }

@@ -27,6 +27,8 @@ pub struct Access {
     pub tls: Option<Arc<Tls>>,
     /// Whether `--peer-tls` asks for TLS on all of them.
     is_tls_only: bool,
+    /// Whether the node has `--tls-client-ca`.
+    pub(super) demands_client_certificates: bool,
     /// The user and the password that the node was started with.
     pub credentials: Option<Credentials>,
     /// Makes the requests for nodes that ask to join.
@@ -54,6 +56,10 @@ impl Access {
         let access = Self {
             tls: settings.tls.clone().filter(|tls| tls.serves_nodes()),
             is_tls_only: settings.extras.requires_peer_tls,
+            demands_client_certificates: settings
+                .tls
+                .as_ref()
+                .is_some_and(|tls| tls.demands_client_certificates()),
             credentials: settings.credentials.clone(),
             requests: Rc::new(OwnRequests::new(Rc::clone(&inbox))),
             inbox,

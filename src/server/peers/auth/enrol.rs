@@ -38,6 +38,11 @@ const WRONG_PASSWORD: &str = "the node's password is wrong, or its user lacks +j
 const UNPROVED: &str = "the cluster has proved neither the key nor the password of the node: name \
                         one of its members with --join";
 
+const NO_PROOF: &str = "the member has --tls-client-ca, so it admits a node only with a node's \
+                        certificate or with a password that the cluster has: give the node \
+                        --tls-cert, --tls-key and --tls-ca, or run `cachecli passwd` and give it \
+                        that password";
+
 type Exchange = Spake2<Ed25519Group>;
 type Start = fn(&Password, &Identity, &Identity) -> (Exchange, Vec<u8>);
 
@@ -150,10 +155,13 @@ async fn check_application(
     let users = access.users();
     let user = users.find(name.as_bytes()).filter(|user| user.may_add_nodes());
     let needs_no_auth = users.admits_any_node() || user.is_some_and(|user| user.needs_no_password);
-    if !(needs_no_auth && accepts_no_auth) {
+    // A member's own password doesn't mean that its cluster requires one. Without this, a caller
+    // that the ports for clients refuse could get all data by joining.
+    let lacks_certificate = access.demands_client_certificates && !talk.has_tls();
+    if lacks_certificate || !(needs_no_auth && accepts_no_auth) {
         let hashes = user.map(|user| user.passwords.clone()).unwrap_or_default();
         if needs_no_auth && (hashes.is_empty() || shares.is_empty()) {
-            return talk.fail(UNPROVED).await;
+            return talk.fail(if lacks_certificate { NO_PROOF } else { UNPROVED }).await;
         }
         check_password(talk, name, hashes, shares).await?;
     }
