@@ -122,7 +122,16 @@ pub struct Options {
     /// Use TLS, and trust only the CAs in this PEM file
     #[arg(long, global = true, env = "CACHECLI_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// The CAs that the options above say to trust. `None` without TLS.
+    /// Use TLS, and show this client certificate (PEM)
+    ///
+    /// Without it, a connection with TLS shows CACHED_TLS_CERT if CACHED_TLS_CLIENT_CA is set. These
+    /// are the variables of a node.
+    #[arg(long, global = true, env = "CACHECLI_TLS_CERT", value_name = "FILE")]
+    pub tls_cert: Option<PathBuf>,
+    /// Its private key (PEM)
+    #[arg(long, global = true, env = "CACHECLI_TLS_KEY", value_name = "FILE")]
+    pub tls_key: Option<PathBuf>,
+    /// The CAs and the certificate that the options above name. `None` without TLS.
     #[arg(skip)]
     pub trust: Option<Trust>,
     #[command(flatten)]
@@ -381,7 +390,7 @@ pub enum Command {
     /// clients. On a cluster with authentication, this adds a password to your user, and --retire
     /// removes the older ones.
     Passwd(Passwd),
-    /// Make or renew TLS certificates for nodes, and their CA
+    /// Make or renew TLS certificates for nodes and clients, and their CA
     Cert(Cert),
     /// Set whether nodes must use TLS with each other
     Tls { policy: TlsPolicy },

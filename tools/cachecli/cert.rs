@@ -1,4 +1,4 @@
-//! `cert`: creates a CA and the certificates of nodes. It talks to no cluster.
+//! `cert`: creates a CA and the certificates of nodes and clients. It talks to no cluster.
 
 use std::fs;
 use std::io::{self, Write};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use raftcache::command_line::split_list;
 use raftcache::os::{self, Readers};
-use raftcache::tls::{Authority, Issued};
+use raftcache::tls::{Authority, Holder, Issued};
 use rustls::pki_types::ServerName;
 use serde_json::json;
 
@@ -20,12 +20,15 @@ const ONLY: &str = "--tls only --peer-tls only";
 pub struct Cert {
     /// Each node, with the host names and IP addresses at which clients reach it, such as
     /// node1=cache1.example.com,10.0.0.1. Its name and loopback are always included
-    #[arg(required = true, value_name = "NAME[=HOST,…]", value_parser = node)]
+    #[arg(required_unless_present = "clients", value_name = "NAME[=HOST,…]", value_parser = node)]
     nodes: Vec<Node>,
+    /// Each client that gets a certificate, for nodes with --tls-client-ca
+    #[arg(long = "client", value_name = "NAME", num_args = 1.., value_parser = file_name)]
+    clients: Vec<String>,
     /// The directory for the files. A CA in it is used again
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
-    /// Days until the certificates of the nodes expire
+    /// Days until the certificates of the nodes and clients expire
     #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u16).range(1..=7300))]
     days: u16,
 }
@@ -36,12 +39,17 @@ struct Node {
     hosts: Vec<String>,
 }
 
-fn node(text: &str) -> Result<Node, String> {
-    let (name, hosts) = text.split_once('=').unwrap_or((text, ""));
+fn file_name(name: &str) -> Result<String, String> {
     let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     if !is_plain || name.is_empty() || name.eq_ignore_ascii_case("ca") {
         return Err("a name consists of letters, digits, '-', '_' and '.', and isn't 'ca'".into());
     }
+    Ok(name.to_owned())
+}
+
+fn node(text: &str) -> Result<Node, String> {
+    let (name, hosts) = text.split_once('=').unwrap_or((text, ""));
+    file_name(name)?;
     let is_host = |host: &&str| ServerName::try_from(host.trim_start_matches("*.")).is_ok();
     let mut hosts: Vec<_> = split_list(hosts).collect();
     if let Some(wrong) = hosts.iter().find(|host| !is_host(host)) {
@@ -54,7 +62,9 @@ fn node(text: &str) -> Result<Node, String> {
 }
 
 /// Executes `cert`.
-pub fn run(Cert { nodes, dir, days }: &Cert) -> Outcome {
+pub fn run(plan @ Cert { nodes, clients, dir, days }: &Cert) -> Outcome {
+    check_holders(plan)?;
+
     let failed = |error| Failure::Usage(format!("cannot write to {}: {error}", dir.display()));
     let paths = |name: &str| ["crt", "key"].map(|kind| dir.join(format!("{name}.{kind}")));
     let shown = |name: &str| paths(name).map(|path| path.display().to_string());
@@ -67,20 +77,61 @@ pub fn run(Cert { nodes, dir, days }: &Cert) -> Outcome {
     let authority = Authority::load(&own[0], &own[1])?;
     let ([ca, ca_key], verb) = (shown("ca"), if is_new { "Made" } else { "Used" });
     let mut text = format!("{verb} the CA {ca}. Keep {ca_key} secret; no node needs it.\n");
-    let mut listed = Vec::new();
+
+    let mut listed_nodes = Vec::new();
     for Node { name, hosts } in nodes {
         replace(&paths(name), &authority.issue(name, hosts, *days)?).map_err(failed)?;
         let [cert, key] = shown(name);
         text += &format!("\n{name}, valid for {}:\n", hosts.join(", "));
         text += &format!("  cached --tls-cert {cert} --tls-key {key} --tls-ca {ca} {ONLY}\n");
-        listed.push(json!({ "id": name, "hosts": hosts, "cert": cert, "key": key }));
+        listed_nodes.push(json!({ "id": name, "hosts": hosts, "cert": cert, "key": key }));
     }
-    text += &format!(
-        "\nWithout {ONLY}, passwords and data can still travel unencrypted. In a\n\
-         running cluster, add these two flags once all clients and nodes use TLS.\n"
-    );
-    text += &format!("\nClients:\n  cachecli --tls-ca {ca} status");
-    Ok(Shown::text(text, json!({ "ca": ca, "nodes": listed })))
+    if !nodes.is_empty() {
+        text += &format!(
+            "\nWithout {ONLY}, passwords and data can still travel unencrypted. In a\n\
+             running cluster, add these two flags once all clients and nodes use TLS.\n"
+        );
+    }
+
+    // The nodes' certificates may be from another CA, unless this command has issued them too.
+    let nodes_ca = if nodes.is_empty() { "CA_OF_THE_NODES" } else { &ca };
+    let mut listed_clients = Vec::new();
+    for name in clients {
+        replace(&paths(name), &authority.issue_client(name, *days)?).map_err(failed)?;
+        let [cert, key] = shown(name);
+        text += &format!("\n{name}, a client:\n");
+        text +=
+            &format!("  cachecli --tls-cert {cert} --tls-key {key} --tls-ca {nodes_ca} status\n");
+        listed_clients.push(json!({ "name": name, "cert": cert, "key": key }));
+    }
+    if clients.is_empty() {
+        text += &format!("\nClients:\n  cachecli --tls-ca {ca} status");
+    } else {
+        text += &format!("\nNodes demand such a certificate with --tls-client-ca {ca}");
+    }
+    Ok(Shown::text(text, json!({ "ca": ca, "nodes": listed_nodes, "clients": listed_clients })))
+}
+
+/// Refuses a name that is both a node's and a client's. Without this, a renewal that forgets
+/// `--client` would hand a client the certificate of a node.
+fn check_holders(Cert { nodes, clients, dir, .. }: &Cert) -> Result<(), Failure> {
+    let holder = |name: &str| Holder::of_file(&dir.join(format!("{name}.crt")));
+    for Node { name, .. } in nodes {
+        if holder(name) == Some(Holder::Client) {
+            return Err(Failure::Usage(format!(
+                "{name} has the certificate of a client: renew it with --client {name}, or give \
+                 the node another name"
+            )));
+        }
+    }
+    for name in clients {
+        // Some file systems ignore the case of letters.
+        let is_node = nodes.iter().any(|node| node.name.eq_ignore_ascii_case(name));
+        if is_node || holder(name) == Some(Holder::Node) {
+            return Err(Failure::Usage(format!("{name} is a node: give the client another name")));
+        }
+    }
+    Ok(())
 }
 
 /// Writes a certificate and its key. Fails if one of the files exists.
@@ -93,7 +144,7 @@ fn create([certificate, key]: &[PathBuf; 2], issued: &Issued) -> io::Result<()> 
     write(certificate, &issued.certificate, Readers::All)
 }
 
-/// Replaces the files of a node once the new ones are complete, so a full disk destroys nothing.
+/// Replaces a certificate and its key once the new ones are complete, so a full disk destroys nothing.
 fn replace(paths: &[PathBuf; 2], issued: &Issued) -> io::Result<()> {
     let new = paths.each_ref().map(|path| path.with_added_extension("tmp"));
     // An interrupted run may have left these files.

@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::client::{Client, Error, SetOutcome, TlsError, Trust};
+use raftcache::client::{Client, Error, SetOutcome, TlsError};
 use raftcache::format::Feature;
 use raftcache::protocol::calls::declaration_of;
 use raftcache::raft::Membership;
@@ -19,7 +19,7 @@ use crate::failover::KnownMembers;
 use crate::output::{self, Shown, item_json};
 use crate::{
     across, backup, bench, can_stop, cert, diagnosis, export, global_options, import, load, login,
-    passwd, security, seed, shards, status, subscribe, upgrade,
+    passwd, security, seed, shards, status, subscribe, trust, upgrade,
 };
 
 /// Why a command failed.
@@ -457,10 +457,9 @@ impl Options {
         Duration::from_millis(self.timeout_ms)
     }
 
-    /// Loads the login, and the CAs if an option or the scheme of an address asks for TLS.
+    /// Loads the login, and the files for TLS if an option or the scheme of an address asks for it.
     pub fn prepare(&mut self) -> Result<(), Failure> {
-        let named = self.tls_ca.as_ref().map(Trust::authority);
-        self.trust = named.or_else(|| self.tls.then(Trust::system)).transpose()?;
+        self.trust = trust::load(self)?;
         self.login = self.login_flags.load()?;
         Ok(())
     }

@@ -36,6 +36,7 @@ mod seed;
 mod shards;
 mod status;
 mod subscribe;
+mod trust;
 mod upgrade;
 
 use std::process::ExitCode;
