@@ -64,6 +64,49 @@ pub fn add_node_with_auth(cluster: &mut Cluster, names_host: bool) -> (String, S
     (address, path("ca.crt"))
 }
 
+/// Starts a node like [`add_node_with_auth`] that demands a client certificate, and returns its
+/// address. In the cluster's directory, `clients/app.crt` is one, and `stranger.crt` is from the CA
+/// of the nodes, which doesn't count.
+pub fn add_node_with_client_ca(cluster: &mut Cluster) -> String {
+    let (address, _) = add_node_with_auth(cluster, true);
+    cli(cluster, "cert --client app --dir clients", 0, "Made the CA");
+    cli(cluster, "cert --client stranger --dir .", 0, "Used the CA");
+
+    let client_ca = cluster.dir.path().join("clients/ca.crt");
+    let node = cluster.nodes.last_mut().unwrap();
+    node.flags.push(format!("--tls-client-ca={}", client_ca.display()));
+    node.restart();
+
+    let mut admin = with_certificate(log_in(&address, "default", "secret"), cluster, "clients/app");
+    eventually("the node serves", || admin.get("a").map_err(|error| error.to_string()));
+    address
+}
+
+fn with_certificate(mut user: User, cluster: &Cluster, name: &str) -> User {
+    let path = |file: String| cluster.dir.path().join(file);
+    let trust = Trust::authority(cluster.dir.path().join("ca.crt")).unwrap();
+    let trust = trust.with_certificate(path(format!("{name}.crt")), path(format!("{name}.key")));
+    user.client = user.client.with_tls(trust.unwrap());
+    user
+}
+
+#[test]
+fn the_rust_client_shows_its_certificate_and_still_logs_in() {
+    let mut cluster = Cluster::empty(&[]);
+    let address = add_node_with_client_ca(&mut cluster);
+    let mut app = with_certificate(log_in(&address, "app", "app-secret"), &cluster, "clients/app");
+    app.set("app:a", "1").unwrap();
+
+    let mut anonymous = with_certificate(User::new([&address]), &cluster, "clients/app");
+    assert!(matches!(anonymous.get("app:a"), Err(Error::Refused(ErrorKind::NoAuth, _))));
+
+    // A write that is refused for its certificate has a known outcome.
+    let mut stranger = with_certificate(User::new([&address]), &cluster, "stranger");
+    let error = stranger.set("app:a", "2").unwrap_err();
+    assert!(matches!(&error, Error::Refused(_, why) if why.contains("CN=stranger")), "{error}");
+    assert_eq!(app.get("app:a"), Ok(Some("1".into())));
+}
+
 #[test]
 fn the_rust_client_works_with_few_permissions() {
     let mut cluster = Cluster::empty(&[]);

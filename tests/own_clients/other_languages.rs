@@ -104,7 +104,9 @@ impl Client {
         let mut cluster = Cluster::one(&[]);
         let (closed, ca) = logins::add_node_with_auth(&mut cluster, true);
         let (misnamed, _) = logins::add_node_with_auth(&mut cluster, false);
+        let demanding = logins::add_node_with_client_ca(&mut cluster);
         let mut command = self.command(self.test);
+        command.env("DEMANDING_NODE", demanding).env("CERTIFICATES", cluster.dir.path());
         command.env("CLOSED_NODE", closed).env("CLOSED_NODE_CA", ca).env("MISNAMED_NODE", misnamed);
         command.env("LOSING_PROXY", losing_proxy(&cluster.nodes[0].address));
         command.env("COUNTING_SCRIPT", COUNTING_SCRIPT);
@@ -112,7 +114,7 @@ impl Client {
             command.arg(&cluster.nodes[0].address).output().expect("the tool could be run before");
         let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
         assert!(output.status.success(), "{command:?}: {}\n{stdout}\n{stderr}", output.status);
-        assert!(stdout.contains("logins: ok"), "{stdout}");
+        assert!(stdout.contains("logins: ok") && stdout.contains("certificates: ok"), "{stdout}");
         assert_eq!(cluster.user().get("runs"), Ok(Some("1".into())));
         println!("{stdout}");
     }

@@ -69,3 +69,24 @@ func TestLogins(t *testing.T) {
 	failsWith(t, New(Options{TLS: trust}, os.Getenv("MISNAMED_NODE")).Ping(), "is valid for")
 	t.Log("logins: ok")
 }
+
+func TestClientCertificates(t *testing.T) {
+	address, folder := os.Getenv("DEMANDING_NODE"), os.Getenv("CERTIFICATES")
+	if address == "" {
+		t.Skip("DEMANDING_NODE is not set")
+	}
+	trust := must(TrustAuthority(folder + "/ca.crt"))
+	client := func(name string) *Client {
+		own := must(tls.LoadX509KeyPair(folder+"/"+name+".crt", folder+"/"+name+".key"))
+		config := trust.Clone()
+		config.Certificates = []tls.Certificate{own}
+		return New(Options{Password: "secret", TLS: config}, address)
+	}
+
+	must(client("clients/app").Do(set("a", "1")))
+	expect(t, "with a certificate", must(client("clients/app").Get(key("a"))).Value, []byte("1"))
+	failsWith(t, client("stranger").Ping(), "refuses the client certificate")
+	_, err := New(Options{TLS: trust}, address).Do(set("a", "2"))
+	failsWith(t, err, "demands a client certificate")
+	t.Log("certificates: ok")
+}

@@ -151,6 +151,7 @@ type Options struct {
 	User, Password string
 	// TLS turns TLS on. An empty configuration trusts the authorities of the system, and
 	// TrustAuthority makes one from a file. A certificate has to name the host in the address.
+	// A client certificate, from tls.LoadX509KeyPair, goes into its field Certificates.
 	TLS *tls.Config
 }
 

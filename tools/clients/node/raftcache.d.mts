@@ -17,7 +17,8 @@ export interface SetOptions {
   nx?: boolean; xx?: boolean; ifValue?: Bytes; ifVersion?: Integer;
 }
 export interface ClientOptions {
-  timeoutMs?: number; session?: boolean; user?: string; password?: Bytes; tls?: boolean; tlsCa?: string;
+  timeoutMs?: number; session?: boolean; user?: string; password?: Bytes;
+  tls?: boolean; tlsCa?: string; tlsCert?: string; tlsKey?: string;
 }
 export interface Member {
   name: string; node: bigint; peerAddress: string; clientAddress: string; voter: boolean; leader: boolean;

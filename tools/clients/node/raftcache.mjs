@@ -593,7 +593,8 @@ const unsettled = (attempts) => attempts.filter((attempt) => !attempt.settled);
  *
  * With a `password`, each connection logs in as `user`, or else as "default". `tls: true` uses TLS
  * and trusts the authorities that Node trusts; `tlsCa` trusts only those in this PEM file. A node's
- * certificate has to name the host in its address.
+ * certificate has to name the host in its address. `tlsCert` uses TLS too, and shows the client
+ * certificate in this PEM file. Its key is in the file `tlsKey`, or else in the same one.
  */
 export class Client {
   #addresses; #timeoutMs; #stampsWrites; #login; #secureContext;
@@ -602,12 +603,14 @@ export class Client {
 
   constructor(addresses, options = {}) {
     if (typeof addresses === 'string') throw new TypeError('the addresses have to be an array');
-    only(options, ['timeoutMs', 'session', 'user', 'password', 'tls', 'tlsCa']);
+    only(options, ['timeoutMs', 'session', 'user', 'password', 'tls', 'tlsCa', 'tlsCert', 'tlsKey']);
 
-    const { timeoutMs = 5000, session: stampsWrites = false, user, password, tls, tlsCa } = options;
+    const { timeoutMs = 5000, session: stampsWrites = false, user, password, tls, tlsCa, tlsCert, tlsKey } = options;
+    if (tlsKey !== undefined && tlsCert === undefined) throw new TypeError('tlsKey needs tlsCert');
     if (user || password) this.#login = request.auth(user || 'default', password ?? '');
-    const ca = tlsCa === undefined ? undefined : fs.readFileSync(tlsCa);
-    if (tls || ca) this.#secureContext = createSecureContext({ ca });
+    const read = (file) => (file === undefined ? undefined : fs.readFileSync(file));
+    const files = { ca: read(tlsCa), cert: read(tlsCert), key: read(tlsKey ?? tlsCert) };
+    if (tls || files.ca || files.cert) this.#secureContext = createSecureContext(files);
     this.#addresses = [...addresses];
     this.#timeoutMs = timeoutMs;
     this.#stampsWrites = stampsWrites;

@@ -334,6 +334,17 @@ async function logins({ CLOSED_NODE: node, CLOSED_NODE_CA: ca, MISNAMED_NODE: mi
   await assert.rejects(new Client([misnamed], { tlsCa: ca }).ping(), /does not match/);
 }
 
+async function certificates({ DEMANDING_NODE: node, CERTIFICATES: folder }) {
+  const tlsCa = `${folder}/ca.crt`;
+  const client = (name) => new Client([node], {
+    password: 'secret', tlsCa, tlsCert: `${folder}/${name}.crt`, tlsKey: `${folder}/${name}.key`,
+  });
+  await client('clients/app').set('a', '1');
+  assert.equal(`${(await client('clients/app').get('a')).value}`, '1');
+  await assert.rejects(client('stranger').ping(), /refuses the client certificate/);
+  await assert.rejects(new Client([node], { tlsCa }).set('a', '2'), /demands a client certificate/);
+}
+
 /** A slip must not become another request. */
 async function slips() {
   const cache = new Client([]);
@@ -347,6 +358,7 @@ async function slips() {
     () => cache.clear({ db: 3 }), () => cache.clear('session:*'), () => cache.clear(undefined), () => cache.clear(255),
     () => cache.runCall(['FLUSHDB'], 3), () => cache.runCall(['DEL', ['a']]), () => cache.pipeline([['GET', 'k']]),
     () => new Client('host:1'), () => new Client([], { db: 3 }), () => cache.expire('k', { ttlMs: false }),
+    () => new Client([], { tlsKey: 'k' }),
   ]) {
     await assert.rejects(async () => slip(), { name: /TypeError|RangeError/ }, `${slip}`);
   }
@@ -376,6 +388,10 @@ if (process.env.LOSING_PROXY) {
 if (process.env.CLOSED_NODE) {
   await logins(process.env);
   console.log('logins: ok');
+}
+if (process.env.DEMANDING_NODE) {
+  await certificates(process.env);
+  console.log('certificates: ok');
 }
 // The fake nodes still listen, so the process would not end by itself.
 process.exit(0);

@@ -656,14 +656,21 @@ class Client:
 
     With a `password`, each connection logs in as `user`, or else as "default". `tls=True` uses TLS
     and trusts the authorities of the system; `tls_ca` trusts only those in this PEM file. A node's
-    certificate has to name the host in its address.
+    certificate has to name the host in its address. `tls_cert` uses TLS too, and shows the client
+    certificate in this PEM file. Its key is in the file `tls_key`, or else in the same one.
     """
 
     def __init__(self, addresses: Iterable[str], *, timeout_s: float = 5.0, session: bool = False,
                  user: Optional[str] = None, password: Union[str, bytes, None] = None,
-                 tls: bool = False, tls_ca: Optional[str] = None):  # fmt: skip
+                 tls: bool = False, tls_ca: Optional[str] = None,
+                 tls_cert: Optional[str] = None, tls_key: Optional[str] = None):  # fmt: skip
         self._login = _auth(user or "default", password or "") if user or password else None
-        self._tls = ssl.create_default_context(cafile=tls_ca) if tls or tls_ca is not None else None
+        uses_tls = tls or tls_ca is not None or tls_cert is not None
+        self._tls = ssl.create_default_context(cafile=tls_ca) if uses_tls else None
+        if self._tls and tls_cert is not None:
+            self._tls.load_cert_chain(tls_cert, tls_key)
+        elif tls_key is not None:
+            raise ValueError("tls_key needs tls_cert")
         self._addresses = _several(addresses, "addresses")
         self._at, self._connection = 0, None
         self._timeout_s, self._stamps_writes = timeout_s, session

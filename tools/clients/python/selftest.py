@@ -359,6 +359,18 @@ def logins(address, ca):
     assert "mismatch" in str(error_of(Client([os.environ["MISNAMED_NODE"]], tls_ca=ca).ping))
 
 
+def certificates(address: str, folder: str) -> None:
+    def client(name: str) -> Client:
+        return Client([address], password="secret", tls_ca=f"{folder}/ca.crt",
+                      tls_cert=f"{folder}/{name}.crt", tls_key=f"{folder}/{name}.key")  # fmt: skip
+
+    client("clients/app").set("a", "1")
+    expect("with a certificate", client("clients/app").get("a").value, b"1")
+    assert "refuses the client certificate" in str(error_of(client("stranger").ping))
+    without = Client([address], tls_ca=f"{folder}/ca.crt")
+    assert "demands a client certificate" in str(error_of(without.set, "a", "2"))
+
+
 def arguments():
     """A slip must not become another request."""
     for code in [
@@ -366,7 +378,7 @@ def arguments():
         "rc.set('k', 'v', if_value=0)", "rc.set('k', 'v', ttl_ms=True)", "rc.expire('k', False)",
         "rc.delete([])", "rc.mget('ab')", "rc.mset(['ab', 'cd'])", "rc.batch([], [Key('k', 3)])",
         "rc.clear(False)", "rc.clear(255)", "rc.command('DEL', [1])", "Client('host:1')",
-        "Client([], password=1234)", "rc.mset([{'key': 'a', 'value': 'b'}])",
+        "Client([], password=1234)", "rc.mset([{'key': 'a', 'value': 'b'}])", "Client([], tls_key='k')",
     ]:  # fmt: skip
         try:
             eval(code)
@@ -411,3 +423,6 @@ if __name__ == "__main__":
     if "CLOSED_NODE" in os.environ:
         logins(os.environ["CLOSED_NODE"], os.environ["CLOSED_NODE_CA"])
         print("logins: ok")
+    if "DEMANDING_NODE" in os.environ:
+        certificates(os.environ["DEMANDING_NODE"], os.environ["CERTIFICATES"])
+        print("certificates: ok")
