@@ -229,6 +229,7 @@ class Chart(Cluster):
             "replicas=3",
             "passwordSecret=,backup.claim=b",
             f"{everything},shards=3",
+            f"{everything},shards=2,tls.clientSecret=c",
             f"{own},maintenance=true,global.any=1,enabled=true",
             f"{own},serviceAccountName=s,backup.keepAtLeast=3,backup.timeoutSeconds=60",
         ):
@@ -413,6 +414,37 @@ class Chart(Cluster):
         self.run_job(self.objects["CronJob/cache-backup"]["spec"]["jobTemplate"])
         [backup] = Path("backups").glob("cache-???.backup")
         self.assertIn("100 keys", run("cachecli", "backup", "--check", backup))
+
+    def test_client_certificates_need_tls_and_a_closed_port_for_nodes(self) -> None:
+        for wrong in "tls.secret=", "tls.clients=optional", "passwordSecret=":
+            values = "tls.secret=t,tls.clientSecret=c", wrong
+            self.assertRaisesRegex(AssertionError, "tls.clientSecret needs", render, *values)
+        render("tls.secret=t,tls.clientSecret=c,passwordSecret=,tls.peers=only")
+
+    def test_probes_and_jobs_work_once_clients_need_a_certificate_of_another_ca(self) -> None:
+        self.create_secrets()
+        run("cachecli", "cert", "--client", "chart", "--dir", "clients")
+        for key, file in ("ca.crt", "ca.crt"), ("tls.crt", "chart.crt"), ("tls.key", "chart.key"):
+            run("install", "-D", f"clients/{file}", f"cache-client/{key}")
+        values = "tls.secret=cache-tls,backup.claim=backups"
+        self.settle(values)
+        self.pods["cache-0"].exec("cachecli seed --keys 100")
+
+        # Each pod is replaced in turn. Those that are left have no client certificate.
+        values += ",tls.clientSecret=cache-client"
+        for name in sorted(self.pods, reverse=True):
+            self.pods.pop(name).remove()
+            self.apply(values)
+            wait_for("a ready pod", partial(self.pods[name].probe, "readiness"))
+        self.settle(values, "shards=2")
+        first = self.pods["cache-0"]
+        first.exec("cachecli read --keys 100")
+        first.exec("cachecli can-stop cache-2 --wait 1m")
+        with self.assertRaisesRegex(AssertionError, "exit code [34]"):
+            first.exec("env -u CACHECLI_TLS_CERT -u CACHECLI_TLS_KEY cachecli get greeting")
+
+        self.run_job(self.objects["CronJob/cache-backup"]["spec"]["jobTemplate"])
+        self.assertEqual(len(list(Path("backups").glob("cache-???.shards/*"))), 2)
 
     def test_a_cluster_with_authentication_gains_and_loses_shards(self) -> None:
         self.create_secrets()

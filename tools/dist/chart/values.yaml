@@ -20,6 +20,9 @@ tls:
   # With `only`, the nodes never talk to each other without TLS. Before you set this for a cluster
   # that exists, run `cachecli tls require`.
   peers: optional
+  # With this Secret, clients need a certificate. Its key ca.crt is their CA, and tls.crt and tls.key
+  # are one such certificate, for cachecli in the pods and jobs. It needs an image of 0.6 or later.
+  clientSecret: ""
 
 # A port at which each pod is only a sentinel, such as 26379. StackExchange.Redis needs it. 0 means
 # none, and any other value needs an image of 0.5 or later.

@@ -86,6 +86,10 @@ env:
   {{- if .Values.tls.secret }}
   - {name: CACHECLI_TLS_CA, value: /secrets/tls/ca.crt}
   {{- end }}
+  {{- if .Values.tls.clientSecret }}
+  - {name: CACHECLI_TLS_CERT, value: /secrets/client/tls.crt}
+  - {name: CACHECLI_TLS_KEY, value: /secrets/client/tls.key}
+  {{- end }}
   {{- /* Most pods run on virtual machines, whose clocks may stop while they are moved. */}}
   {{- $defaults := dict "CACHED_READ_MODE" "read-index" }}
   {{- if eq (toString .Values.tls.peers) "only" }}
@@ -105,12 +109,15 @@ volumeMounts:
   {{- if .Values.tls.secret }}
   - {name: tls, mountPath: /secrets/tls, readOnly: true}
   {{- end }}
+  {{- if .Values.tls.clientSecret }}
+  - {name: client, mountPath: /secrets/client, readOnly: true}
+  {{- end }}
   {{- if .usesRclone }}
   - {name: rclone, mountPath: /secrets/rclone, readOnly: true}
   {{- end }}
 {{- end }}
 
-{{/* The volumes of the secrets, which only the group may read. tlsKeys are the keys that a pod gets. */}}
+{{/* The volumes of the secrets, which only the group may read. tlsKeys are the keys of tls.secret that a pod gets. */}}
 {{- define "raftcache.secrets" -}}
 {{- with .Values.passwordSecret }}
 - name: password
@@ -125,6 +132,13 @@ volumeMounts:
       {{- range $.tlsKeys }}
       - {key: {{ . }}, path: {{ . }}}
       {{- end }}
+{{- end }}
+{{- with .Values.tls.clientSecret }}
+- name: client
+  secret:
+    secretName: {{ quote . }}
+    defaultMode: 288
+    items: [{key: ca.crt, path: ca.crt}, {key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
 {{- end }}
 {{- end }}
 

@@ -5,7 +5,7 @@ chart `enabled`.
 */}}
 {{- define "raftcache.unknownValues" -}}
 {{- $groups := dict
-  "tls" (list "secret" "clients" "peers")
+  "tls" (list "secret" "clients" "peers" "clientSecret")
   "storage" (list "size" "class")
   "service" (list "type" "annotations")
   "serviceMonitor" (list "enabled" "labels")
@@ -48,6 +48,15 @@ even if that has no items. Only a check that would fail asks, so a valid install
 
 {{- if and (eq (toString .Values.tls.peers) "only") (not .Values.tls.secret) }}
 {{- fail "tls.peers=only needs tls.secret." }}
+{{- end }}
+
+{{- if .Values.tls.clientSecret }}
+{{- if or (not .Values.tls.secret) (ne (toString .Values.tls.clients) "only") }}
+{{- fail "tls.clientSecret needs tls.secret and tls.clients=only." }}
+{{- end }}
+{{- if and (not .Values.passwordSecret) (ne (toString .Values.tls.peers) "only") }}
+{{- fail "tls.clientSecret needs passwordSecret or tls.peers=only." }}
+{{- end }}
 {{- end }}
 
 {{- range list "name" "instance" "component" }}

@@ -41,13 +41,16 @@ spec:
         {{- with .Values.sentinelPort }}
         - --listen-sentinel=:{{ . }}
         {{- end }}
-        # The probes have no login.
+        # The probes have no login and no certificate.
         - --monitoring=open
         {{- if .Values.tls.secret }}
         - --tls={{ .Values.tls.clients }}
         - --tls-cert=/secrets/tls/tls.crt
         - --tls-key=/secrets/tls/tls.key
         - --tls-ca=/secrets/tls/ca.crt
+        {{- end }}
+        {{- if .Values.tls.clientSecret }}
+        - --tls-client-ca=/secrets/client/ca.crt
         {{- end }}
       # A node answers only after it has read its data. This allows a day for that.
       startupProbe:
