@@ -1,5 +1,6 @@
 //! Passwords, users and permissions, with real processes and in all four protocols.
 
+mod client_certificates;
 mod connections;
 mod door;
 mod enabling_auth;
