@@ -293,6 +293,8 @@ features! {
     DeliveryReports = V6,
     /// A shard tells the others which of its members serve.
     MemberStates = V6,
+    /// A request for another node says whether its client has turned CLIENT NO-TOUCH on.
+    ForwardedNoTouch = V6,
 }
 
 /// The binary that a node runs: its version, and the formats that it reads.

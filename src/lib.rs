@@ -109,6 +109,7 @@
 //! | When does a write wait, or get OOM? | `group/admission/memory.rs`, by the cost from `fsm/costs/forecast.rs` or from `group/speculation/dry_run.rs` |
 //! | Why is a transaction that exceeds a limit refused as a whole? | `group/admission/transactions.rs`, by the bounds of `fsm/costs/demand.rs` or by a dry run |
 //! | Which keys are evicted when memory is full? | `group/capacity/victims.rs`, `group/capacity/eviction.rs`, `request/eviction.rs` |
+//! | What counts as a use of a key, or as a hit? | `group/requests/key_reads.rs`, by the flags in the command's row |
 //! | Where does the memory limit come from? | `group/capacity/settings.rs`, `fsm/entries/memory.rs` |
 //! | How do clients find their node? | `router/health/sentinel.rs` names a master; `router/requests/cluster_port.rs` redirects to the leader |
 //! | How is a write forwarded to the leader? | `router/forwarding/forward.rs`; `router/forwarding/relay.rs` finds a relay if the link is lost |

@@ -4,6 +4,7 @@
 //! Redis commands with the same effect. The keys are always taken from the batch that will be
 //! executed.
 
+use std::iter::{repeat, repeat_n};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,8 @@ pub struct Claim {
     /// Whether the sender has sent READONLY at the cluster port, so that a follower serves its reads.
     /// This concerns only the sender's own node, and isn't sent to others.
     pub follows_readonly: bool,
+    /// Whether the sender has turned CLIENT NO-TOUCH on, so that its reads don't count as uses.
+    pub no_touch: bool,
     /// The deduplication table whose seal stops the request. Only a write from another shard has
     /// one, and only if its own session leaves no room for a write id.
     pub dedup_table: Option<NonZeroU64>,
@@ -46,6 +49,15 @@ pub enum Calls {
 }
 
 impl Calls {
+    /// The Redis command for each command of the batch, or `None` if it follows from that command.
+    /// This sequence has no end.
+    pub(crate) fn of_each_command(&self) -> impl Iterator<Item = Option<&'static Declaration>> {
+        let listed = if let Self::Many(calls) = self { &calls[..] } else { &[] };
+        let only = if let Self::One(command) = self { Some(*command) } else { None };
+        let repeated = |&(command, count): &(_, u32)| repeat_n(Some(command), count as usize);
+        listed.iter().flat_map(repeated).chain(repeat(only))
+    }
+
     /// Whether the request comes from WATCH, the only command about transactions that has keys.
     #[inline]
     pub(crate) fn is_watch(&self) -> bool {
@@ -65,7 +77,7 @@ impl Claim {
 
     /// The claim of a sender that has called these commands.
     pub const fn new(login: Login, calls: Calls) -> Self {
-        Self { login, calls, follows_readonly: false, dedup_table: None }
+        Self { login, calls, follows_readonly: false, no_touch: false, dedup_table: None }
     }
 
     /// The call and the timeout of a request that may block. A transaction never does.

@@ -35,7 +35,7 @@ commands! {
         |call| call.for_each_key(), verb: Some(Verb::Delete);
     /// Counts how many of the keys exist.
     "EXISTS key [key ...]"
-    "exists" -2 [] [Keyspace Read Fast] [INSPECT.rest(1, 1)], route: Route::Split =>
+    "exists" -2 [NO_TOUCH] [Keyspace Read Fast] [INSPECT.rest(1, 1)], route: Route::Split =>
         |call| call.for_each_key(), verb: Some(Verb::Exists);
     /// Sets a TTL in seconds.
     "EXPIRE key seconds [NX | XX | GT | LT]"
@@ -45,7 +45,7 @@ commands! {
     "expireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1000, true);
     /// Returns a key's expiry time as a Unix time in seconds.
     "EXPIRETIME key"
-    "expiretime" 2 [] [Keyspace Read Fast] [READ.at(1)] =>
+    "expiretime" 2 [NO_TOUCH] [Keyspace Read Fast] [READ.at(1)] =>
         |call| time(call, Command::Deadline, 1000);
     /// Returns the keys that match a pattern.
     "KEYS pattern"
@@ -77,7 +77,7 @@ commands! {
     };
     /// Returns the encoding that Redis would use for a value.
     "OBJECT ENCODING key"
-    "object|encoding" 3 [] [Keyspace Read] [INSPECT.at(2)] => |call| {
+    "object|encoding" 3 [NO_TOUCH] [Keyspace Read] [INSPECT.at(2)] => |call| {
         let beginning = Part { from: 0, to: EMBEDDED_BYTES as i64 };
         peek(call, 2, beginning, |peeked, out| match peeked.answer {
             Answer::Collection(it) => out.bulk(format!("{:?}", it.encoding).to_lowercase()),
@@ -95,7 +95,7 @@ commands! {
         |call| usage(call, false);
     /// Returns 1 if the key exists.
     "OBJECT REFCOUNT key"
-    "object|refcount" 3 [] [Keyspace Read] [INSPECT.at(2)] => |call| {
+    "object|refcount" 3 [NO_TOUCH] [Keyspace Read] [INSPECT.at(2)] => |call| {
         peek(call, 2, Part::NONE, |peeked, out| match peeked.answer.version() {
             0 => out.null(),
             _ => out.integer(1),
@@ -114,10 +114,11 @@ commands! {
     "pexpireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1, true);
     /// Returns a key's expiry time as a Unix time in milliseconds.
     "PEXPIRETIME key"
-    "pexpiretime" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Deadline, 1);
+    "pexpiretime" 2 [NO_TOUCH] [Keyspace Read Fast] [READ.at(1)] =>
+        |call| time(call, Command::Deadline, 1);
     /// Returns a key's remaining TTL in milliseconds.
     "PTTL key"
-    "pttl" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1);
+    "pttl" 2 [NO_TOUCH] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1);
     /// Returns a random key.
     "RANDOMKEY"
     "randomkey" 1 [] [Keyspace Read] => |call| {
@@ -145,16 +146,16 @@ commands! {
     /// Iterates over the keys of a database with a cursor.
     "SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]"
     "scan" -2 [] [Keyspace Read] => scan;
-    /// Counts how many of the keys exist.
+    /// Marks keys as used, and counts how many of them exist.
     "TOUCH key [key ...]"
-    "touch" -2 [] [Keyspace Read Fast] [INSPECT.rest(1, 1)], route: Route::Split =>
+    "touch" -2 [ALWAYS_TOUCHES] [Keyspace Read Fast] [INSPECT.rest(1, 1)], route: Route::Split =>
         |call| call.for_each_key(), verb: Some(Verb::Exists);
     /// Returns a key's remaining TTL in seconds.
     "TTL key"
-    "ttl" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1000);
+    "ttl" 2 [NO_TOUCH] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1000);
     /// Returns the type of a value.
     "TYPE key"
-    "type" 2 [] [Keyspace Read Fast] [INSPECT.at(1)] => |call| {
+    "type" 2 [NO_TOUCH] [Keyspace Read Fast] [INSPECT.at(1)] => |call| {
         peek(call, 1, Part::NONE, |peeked, out| out.simple(match peeked.answer {
             Answer::Collection(collection) => collection.kind.name(),
             Answer::Item(Some(_)) => "string",
@@ -179,7 +180,7 @@ commands! {
     "flushdb" -1 [] [Keyspace Write Dangerous] => |call| flush(call, Some(call.state.settings.db));
     /// Returns the memory that a key takes.
     "MEMORY USAGE key [SAMPLES count]"
-    "memory|usage" -3 [] [Read] [INSPECT.at(2)] => memory_usage;
+    "memory|usage" -3 [NO_TOUCH NO_HITS] [Read] [INSPECT.at(2)] => memory_usage;
 }
 
 /// About how many keys KEYS examines per request.

@@ -121,8 +121,9 @@ pub struct ConnectionSettings {
     pub is_readonly: bool,
     /// It is stale after READONLY, except at the cluster port.
     pub consistency: Consistency,
-    /// The switches CLIENT NO-EVICT and NO-TOUCH, which only CLIENT LIST shows.
+    /// The switch CLIENT NO-EVICT, which only CLIENT LIST shows.
     pub no_evict: bool,
+    /// The switch CLIENT NO-TOUCH, which keeps reads from counting as uses of their keys.
     pub no_touch: bool,
 }
 

@@ -45,8 +45,8 @@ commands! {
     };
     /// Makes EXEC fail if one of these keys changes.
     "WATCH key [key ...]"
-    "watch" -2 [LOCAL IMMEDIATE NO_SCRIPT NEEDS_RESP] [Fast Transaction] [INSPECT.rest(1, 1)] =>
-        watch;
+    "watch" -2 [LOCAL IMMEDIATE NO_SCRIPT NEEDS_RESP NO_TOUCH NO_HITS] [Fast Transaction]
+        [INSPECT.rest(1, 1)] => watch;
 }
 
 /// The arguments of a queued command are copied up to this size. Otherwise a short command would

@@ -194,8 +194,11 @@ impl NodeContext for Context<'_> {
     }
 
     fn client_counts(&mut self) -> ClientCounts {
-        let Counts { waiters: blocked_clients, blocking_keys, .. } = self.host.counts();
+        let Counts { waiters: blocked_clients, blocking_keys, hits, misses, .. } =
+            self.host.counts();
         let mut counts = ClientCounts { blocked_clients, blocking_keys, ..ClientCounts::default() };
+        counts.hits = hits.saturating_sub(self.common.counts_at_reset.hits);
+        counts.misses = misses.saturating_sub(self.common.counts_at_reset.misses);
         self.visit_all(|common| {
             counts.add(&common.client_counts());
             for client in common.clients.values() {
@@ -479,8 +482,6 @@ impl NodeContext for Context<'_> {
         self.visit_all(|common| {
             common.counts_at_reset = counts;
             common.statistics = Statistics::default();
-            common.metrics.earlier_hits += common.info.hits;
-            common.metrics.earlier_misses += common.info.misses;
             common.info = ClientCounts::default();
         });
     }

@@ -18,7 +18,7 @@ use crate::group::{Counts, Input, SharedPush};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::node_context::ClientCounts;
 use crate::protocol::slow_log::LatencySettings;
-use crate::request::{Answer, Reply};
+use crate::request::Reply;
 use crate::tls::Tls;
 use crate::types::Unblock;
 
@@ -156,20 +156,10 @@ impl Common {
         ClientCounts { clients, blocked_clients, ..self.info }
     }
 
-    /// Counts keys that a request has found or missed, or why it was refused.
+    /// Counts why a request was refused, if it was.
     pub fn count_reply(&mut self, reply: &Reply) {
-        match reply {
-            Reply::Answers(answers) => answers.iter().for_each(|answer| {
-                let answer = match answer {
-                    // This is the answer to GETDEL or one of its relatives.
-                    Answer::Nested(Some(two)) if two.len() == 2 => &two[0],
-                    answer => answer,
-                };
-                self.info.hits += u64::from(matches!(answer, Answer::Item(Some(_))));
-                self.info.misses += u64::from(matches!(answer, Answer::Item(None)));
-            }),
-            Reply::Error(kind, _) => self.metrics.count_refused(*kind),
-            _ => {}
+        if let Reply::Error(kind, _) = reply {
+            self.metrics.count_refused(*kind);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::data::lookups::Lookups;
 use super::data::store::Store;
 use super::data::{hash, item};
 use super::entries::command::to_wall_ms;
@@ -182,6 +183,11 @@ impl Fsm {
     /// The store, for the samples of eviction.
     pub(crate) fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// The record of the keys that queries and entries read.
+    pub(crate) fn lookups(&self) -> &Lookups {
+        &self.store.lookups
     }
 
     /// The bits of use of a key, or `None` if it is absent. They belong to no state that nodes share.

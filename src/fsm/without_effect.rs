@@ -59,9 +59,15 @@ impl Fsm {
         }
         let view = self.view(until_ms);
         let mut budget = Budget { short_rows: *rows, ..Budget::ENTRY };
-        let answers = batch.commands.iter().map(|command| match command {
-            Command::Call(call) => view.run_without_effect(call, &mut budget).map(Answer::Value),
-            _ => view.answer_without_effect(command),
+        let answers = batch.commands.iter().enumerate().map(|(position, command)| {
+            self.store.lookups.move_to(position);
+            view.record_reads(command, None);
+            match command {
+                Command::Call(call) => {
+                    view.run_without_effect(call, &mut budget).map(Answer::Value)
+                }
+                _ => view.answer_without_effect(command),
+            }
         });
         let answers: Option<Vec<Answer>> = answers.collect();
         // A call that has turned out to be long has used all its rows.

@@ -30,7 +30,8 @@ use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
 use crate::request::event::SubscriberCounts;
 use crate::request::notification::Classes;
 use crate::request::tracking::Tracked;
-use crate::request::{Batch, ErrorKind, Reply};
+use crate::request::{ErrorKind, Reply};
+use crate::types::Facts;
 
 /// A member counts as silent if it hasn't responded to its leader for this long.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
@@ -74,6 +75,10 @@ pub struct Counts {
     pub expiring_collections: [u64; crate::request::DATABASES as usize],
     /// Number of keys that were evicted by its choice, to free memory.
     pub evicted: u64,
+    /// Number of keys that the commands which it has executed have read and found.
+    pub hits: u64,
+    /// Number of keys that they have read and not found.
+    pub misses: u64,
     /// Number of requests that it has forwarded to a leader.
     pub forwarded: u64,
     /// Number of clients that are blocked on keys now.
@@ -106,6 +111,15 @@ pub struct Counts {
     pub subscribers: SubscriberCounts,
 }
 
+impl Counts {
+    /// Counts a hit or a miss.
+    #[inline]
+    pub(in crate::group) fn count_lookup(&mut self, is_found: bool) {
+        self.hits += u64::from(is_found);
+        self.misses += u64::from(!is_found);
+    }
+}
+
 /// The shared state. Each part of the group keeps its own state besides, and borrows this.
 pub struct Core {
     pub config: Config,
@@ -121,6 +135,9 @@ pub struct Core {
     pub backlog: Backlog,
     pub ceiling: Ceiling,
     pub evictions: Evictions,
+    /// The row by which the last read has counted. Most often the next is the same, which saves
+    /// a search.
+    pub last_row: Option<&'static Facts>,
     /// The versions that nodes have announced on their present connections to this one.
     pub programs: BTreeMap<NodeId, Program>,
     /// The counters that no other part of the group has.
@@ -162,6 +179,7 @@ impl Core {
             replay_time: ReplayTime::default(),
             clock: LogClock::default(),
             evictions: Evictions::new(config.memory.eviction, raft.seed()),
+            last_row: None,
             writes: Writes::default(),
             backlog: Backlog::new(&config),
             allowance: Allowance::new(config.snapshot_allowance_bytes),
@@ -268,14 +286,6 @@ impl Core {
         self.ceiling.follow(&self.config, bytes, self.fsm.sessions_bytes());
         if bytes <= self.config.memory.bytes && self.backlog.wanted_bytes.is_none() {
             self.evictions.forget_spared();
-        }
-    }
-
-    /// Tells the eviction that a batch has used its keys without an entry.
-    pub fn note_read(&mut self, now: Now, batch: &Batch) {
-        self.evictions.note_use(&batch.commands, &mut self.fsm, now.time);
-        if !self.leads {
-            self.evictions.keep_for_leader(&batch.commands, &self.fsm);
         }
     }
 

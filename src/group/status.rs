@@ -12,6 +12,7 @@ use super::integrity::clone_check::RunVerdict;
 use super::members::lookup::member_called;
 use super::members::read_replicas::flag_warning;
 use super::members::upgrade::version_warning;
+use super::requests::pending::{PendingRequest, batch_of};
 use super::time::clock_note::ClockNote;
 use super::time::log_clock::{AGREEMENT_MS, Now};
 use crate::acl::Users;
@@ -356,6 +357,13 @@ impl Group {
         Version { program: self.core.config.program.clone(), format: self.core.fsm.format() }
     }
 
+    /// Notes the uses of the reads in a request that this node is about to forward.
+    pub(crate) fn note_forwarded(&mut self, now: Time, pending: &PendingRequest) {
+        if let Some(batch) = batch_of(&pending.request) {
+            self.core.note_forwarded_reads(now, batch, &pending.claim);
+        }
+    }
+
     /// How a key is used, for OBJECT IDLETIME and OBJECT FREQ; a single `None` if it doesn't exist.
     pub(crate) fn usage(&mut self, now: Now, key: &Key) -> Reply {
         if self.core.raft.is_loading() {
@@ -363,7 +371,9 @@ impl Group {
             return Reply::Error(crate::request::ErrorKind::NotServing, reason.to_owned());
         }
         let now_ms = self.core.log_time_ms(now);
-        if !self.core.fsm.find(key).is_some_and(|item| item.is_live(now_ms)) {
+        let is_found = self.core.fsm.find(key).is_some_and(|item| item.is_live(now_ms));
+        self.core.counts.count_lookup(is_found);
+        if !is_found {
             return Reply::Answers(vec![Answer::Item(None)]);
         }
         let usage = self.core.evictions.usage_of(key, &self.core.fsm, now.time);

@@ -11,7 +11,7 @@ use parking_lot::MutexGuard;
 use super::Engine;
 use super::host::{Host, Mode, Oom, Stop};
 use super::stack::{Run, Setting};
-use crate::acl::Denial;
+use crate::acl::{Calls, Denial};
 use crate::commands::context::limits::Limits;
 use crate::commands::context::node_context::{NoNode, NodeContext};
 use crate::commands::context::slow_log::SlowLog;
@@ -109,7 +109,7 @@ impl Caller {
         if users.is_initial() {
             return Ok(());
         }
-        permissions::check(users.user_of(self.run.setting.login)?, spec, args, None)
+        permissions::check(users.user_of(self.run.setting.claim.login)?, spec, args, None)
     }
 
     fn plan(&self, spec: &'static Spec, planner: Planner, args: &Args) -> PlanResult {
@@ -124,9 +124,14 @@ impl Caller {
     fn submit(&self, spec: &'static Spec, batch: Batch) -> Result<Result<Reply, Value>, Stop> {
         match self.run.check(&spec.facts.declaration, &batch) {
             Ok(()) if batch.commands.is_empty() => Ok(Ok(Reply::Answers(Vec::new()))),
-            Ok(()) => self.run.execute(batch).map(Ok),
+            Ok(()) => self.run.execute(batch, Calls::One(&spec.facts.declaration)).map(Ok),
             Err(denial) => Ok(Err(denied(&denial))),
         }
+    }
+
+    fn execute_call(&self, call: Call) -> Result<Value, Stop> {
+        let calls = Calls::One(call.declaration());
+        self.run.execute(Batch::of(Command::Call(call)), calls).and_then(only_value)
     }
 
     /// Takes all steps of a plan.
@@ -213,14 +218,14 @@ impl Host for Caller {
         };
         let db = self.state.borrow().settings.db;
         match Call::of(definition, db, mode.resp3, args) {
-            Ok(call) => self.run.execute(Batch::of(Command::Call(call))).and_then(only_value),
+            Ok(call) => self.execute_call(call),
             Err(text) => error(text),
         }
     }
 
     fn own(&self, args: Args) -> Result<Value, Stop> {
         match Call::new(0, true, args) {
-            Ok(call) => self.run.execute(Batch::of(Command::Call(call))).and_then(only_value),
+            Ok(call) => self.execute_call(call),
             Err(text) => error(text),
         }
     }

@@ -18,7 +18,7 @@ use corosensei::{Coroutine, Yielder};
 use super::clock::ScriptClock;
 use super::host::Stop;
 use super::{Engine, calls};
-use crate::acl::{Calls, Claim, Denial, Login, Users};
+use crate::acl::{Calls, Claim, Denial, Users};
 use crate::format::Format;
 use crate::request::{Answer, Batch, Command, Declaration, Reply};
 
@@ -43,7 +43,8 @@ impl Interpreter {
 /// The facts that stay the same while a batch runs.
 pub struct Setting {
     pub users: Arc<Users>,
-    pub login: Login,
+    /// The client, and the commands of which its batch was made.
+    pub claim: Claim,
     /// The stamp of the batch, by the wall clock.
     pub unix_ms: u64,
     pub clock: Rc<ScriptClock>,
@@ -68,8 +69,8 @@ pub enum Resume {
 pub enum Need {
     /// The next turn, because the time of this one is over.
     Turn,
-    /// The reply to these commands.
-    Reply(Batch),
+    /// The reply to these commands. The claim says how their reads count.
+    Reply(Batch, Claim),
     /// The next batch, because the last one has this result.
     Batch(Result<Vec<Answer>, Stop>),
 }
@@ -114,14 +115,15 @@ impl Run {
         }
     }
 
-    /// Executes commands on the speculative state.
-    pub fn execute(&self, batch: Batch) -> Result<Reply, Stop> {
-        self.suspend(Need::Reply(batch))
+    /// Executes commands on the speculative state. `calls` names the command of Redis that they
+    /// stand for.
+    pub fn execute(&self, batch: Batch, calls: Calls) -> Result<Reply, Stop> {
+        self.suspend(Need::Reply(batch, Claim { calls, ..self.setting.claim }))
     }
 
     /// Checks the caller's permissions for a command, and for the batch that was built from it.
     pub fn check(&self, command: &'static Declaration, batch: &Batch) -> Result<(), Denial> {
-        let claim = Claim::new(self.setting.login, Calls::One(command));
+        let claim = Claim::new(self.setting.claim.login, Calls::One(command));
         claim.check_batch(&self.setting.users, batch)
     }
 
@@ -196,12 +198,13 @@ pub fn too_large() -> Stop {
 
 fn answer(engine: &mut Engine, commands: Vec<Command>, run: &Rc<Run>) -> Result<Vec<Answer>, Stop> {
     let (mut answers, mut bytes) = (Vec::new(), 0);
-    for command in commands {
+    for (command, called) in commands.into_iter().zip(run.setting.claim.calls.of_each_command()) {
+        let calls = called.map_or(Calls::Implied, Calls::One);
         let answer = match command {
             Command::Call(call) if call.is_script() => {
                 Answer::Value(calls::run(engine, &call, run)?.packed())
             }
-            command => match run.execute(Batch::of(command))? {
+            command => match run.execute(Batch::of(command), calls)? {
                 Reply::Answers(mut one) => one.swap_remove(0),
                 _ => return Err(too_large()),
             },

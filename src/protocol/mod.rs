@@ -189,6 +189,11 @@ pub trait Codec {
         false
     }
 
+    /// Whether the client has turned CLIENT NO-TOUCH on.
+    fn no_touch(&self) -> bool {
+        false
+    }
+
     /// Whether the reply to the last request has to be encoded before the next one is decoded.
     fn awaits_reply(&self) -> bool {
         false

@@ -111,6 +111,10 @@ impl Codec for RespCodec {
         self.session.state.settings.is_readonly && self.session.state.knows_slots()
     }
 
+    fn no_touch(&self) -> bool {
+        self.session.state.settings.no_touch
+    }
+
     fn awaits_reply(&self) -> bool {
         self.session.awaits_reply()
     }

@@ -283,6 +283,15 @@ impl Command {
         }
     }
 
+    /// Whether the command can change data. Unlike [`Self::is_write`], this is false for a long list
+    /// of reads.
+    pub(crate) fn changes_keys(&self) -> bool {
+        match self {
+            Self::Many(many) => matches!(many.verb(), Verb::Set | Verb::Delete),
+            _ => self.is_write(),
+        }
+    }
+
     /// Whether the command has an absolute expiry time, by the wall clock. The time 0 doesn't
     /// count, because it has passed by every clock, and also stands for a negative TTL.
     pub(crate) fn has_absolute_expiry(&self) -> bool {
@@ -389,6 +398,34 @@ impl Command {
             | Self::ScanKind { .. }
             | Self::Many(_) => {}
         }
+    }
+
+    /// Calls `see` for each key that counts as a hit or a miss, as in Redis: those that the command
+    /// reads or compares, and not those that it only writes. The keys of a `Many` are left out.
+    pub(crate) fn each_read_key<'a>(&'a self, see: &mut dyn FnMut(&'a Key)) {
+        match self {
+            Self::Get(key)
+            | Self::Exists(key)
+            | Self::Ttl(key)
+            | Self::Deadline(key)
+            | Self::Peek { key, .. }
+            | Self::Copy { from: key, .. } => see(key),
+            Self::Set { key, condition, .. } if condition.reads_value() => see(key),
+            Self::Call(call) => call.read_keys().for_each(see),
+            Self::When { tests, then } | Self::Chain { tests, then } => {
+                let comparisons = tests.iter().filter(|test| test.condition.reads_value());
+                comparisons.for_each(|test| see(&test.key));
+                then.iter().for_each(|command| command.each_read_key(see));
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the command has such a key, even in a `Many`.
+    pub(crate) fn has_read_key(&self) -> bool {
+        let mut has_key = matches!(self, Self::Many(_)) && !self.changes_keys();
+        self.each_read_key(&mut |_| has_key = true);
+        has_key
     }
 
     /// The database and the name of the first key, for [`Expected`](super::Expected). Only frequent

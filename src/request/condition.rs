@@ -26,6 +26,14 @@ pub enum Condition {
 }
 
 impl Condition {
+    /// Whether the condition compares the key's value or its digest.
+    pub(crate) fn reads_value(&self) -> bool {
+        matches!(
+            self,
+            Self::IfValue(_) | Self::UnlessValue(_) | Self::IfDigest(_) | Self::UnlessDigest(_)
+        )
+    }
+
     /// The value to compare with, if there is one.
     pub(crate) fn value(&self) -> Option<&Bytes> {
         match self {

@@ -191,6 +191,7 @@ impl Link {
             }
         }
 
+        claim.no_touch &= self.receiver_reads.has(Feature::ForwardedNoTouch);
         *self.connections.entry(ticket.connection).or_default() |= changes_of(&request).is_some();
         self.requests.insert(ticket, loss);
         self.emit(Tunnel::Request(ticket, request, claim), out);

@@ -160,6 +160,13 @@ impl Call {
         if self.0.definition.hidden.is_empty() { self.keys() } else { &[] }
     }
 
+    /// The named keys that count as hits or misses.
+    pub(crate) fn read_keys(&self) -> impl Iterator<Item = &Key> {
+        let keys = if self.is_internal() { &[] } else { self.named_keys() };
+        let counts_all = self.definition().has(Flags::WRITES_HIT);
+        keys.iter().filter(move |(_, access)| counts_all || !access.writes()).map(|(key, _)| key)
+    }
+
     pub(crate) fn definition(&self) -> &'static Definition {
         self.0.definition
     }

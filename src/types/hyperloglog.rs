@@ -36,7 +36,7 @@ commands! {
     "pfcount" -2 [] [Read HyperLogLog] [READ.rest(1, 1)] => Query(pfcount);
     /// Adds the elements of other HyperLogLogs to the first.
     "PFMERGE destkey [sourcekey ...]"
-    "pfmerge" -2 [GROWS] [Write HyperLogLog] [MERGE.at(1), READ.rest(2, 1)] =>
+    "pfmerge" -2 [GROWS WRITES_HIT] [Write HyperLogLog] [MERGE.at(1), READ.rest(2, 1)] =>
         Change(pfmerge), size: |_| DENSE_BYTES as u64, visits: ALL_ROWS, event: Some("pfadd");
 }
 

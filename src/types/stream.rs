@@ -46,10 +46,10 @@ commands! {
     group "stream"
     /// Marks pending entries of a group as done.
     "XACK key group id [id ...]"
-    "xack" -4 [] [Write Stream Fast] [UPDATE.at(1)] => Change(groups::xack), event: None;
+    "xack" -4 [WRITES_HIT] [Write Stream Fast] [UPDATE.at(1)] => Change(groups::xack), event: None;
     /// Marks pending entries of a group as done, and removes them from the stream.
     "XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"
-    "xackdel" -6 [] [Write Stream Fast] [UPDATE_AND_DELETE.at(1)], since: Format::V4 =>
+    "xackdel" -6 [WRITES_HIT] [Write Stream Fast] [UPDATE_AND_DELETE.at(1)], since: Format::V4 =>
         Change(removal::xackdel), visits: |args| removal::most_visited(args, 3), event: None;
     /// Adds an entry at the end of a stream.
     "XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] \
@@ -59,13 +59,13 @@ commands! {
         removes: Options::most_removed, reach: Options::reach;
     /// Finds idle pending entries, and gives them to a consumer.
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]"
-    "xautoclaim" -6 [] [Write Stream Fast] [DELETE_IF.at(1)] => Change(claims::xautoclaim),
+    "xautoclaim" -6 [WRITES_HIT] [Write Stream Fast] [DELETE_IF.at(1)] => Change(claims::xautoclaim),
         uses_reserve: true, visits: claims::most_visited_to_claim, event: None,
         returns: Some(claims::most_claimed);
     /// Gives pending entries to a consumer.
     "XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] \
      [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]"
-    "xclaim" -6 [] [Write Stream Fast] [UPDATE.at(1)] => Change(claims::xclaim),
+    "xclaim" -6 [WRITES_HIT] [Write Stream Fast] [UPDATE.at(1)] => Change(claims::xclaim),
         uses_reserve: true, visits: Args::len, event: None, returns: Some(Args::len),
         options_since: claims::format_of_claim;
     /// Removes entries by their ids.
@@ -129,7 +129,7 @@ commands! {
     /// Delivers new entries to a consumer, or its pending ones again.
     "XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] \
      [NOACK] STREAMS key [key ...] id [id ...]"
-    "xreadgroup" -7 [] [Write Stream Blocking] [MODIFY.streams(4)] =>
+    "xreadgroup" -7 [WRITES_HIT] [Write Stream Blocking] [MODIFY.streams(4)] =>
         Change(delivery::xreadgroup), blocking: delivery::BLOCKING, uses_reserve: true,
         reach: delivery::reach_of_group_read, visits: delivery::most_read, event: None, returns: Some(delivery::most_delivered),
         options_since: delivery::format_of_read, due_queries: delivery::due_queries;

@@ -84,7 +84,7 @@ const FOLDERS: [(&str, &str); 8] = [
     (
         "fsm",
         "data/hash data/key_hash data/form data/item data/hasher data/prefetched data/heap data/expiry \
-         data/slots data/database data/walk data/store data/objects \
+         data/slots data/database data/walk data/lookups data/store data/objects \
          entries/import_step entries/limits entries/origin entries/memory entries/command sessions \
          execution/view execution/answer_size execution/job execution/execute execution/edit \
          execution/operation execution/call execution/notify execution/import state serial \
@@ -103,7 +103,7 @@ const FOLDERS: [(&str, &str); 8] = [
          requests/ticket requests/key_hashes requests/pending requests/cutoff requests/applying requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
          capacity/allowance capacity/backlog capacity/ceiling snapshots/wanted snapshots/window snapshots/download \
          requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay \
-         requests/interests core requests/listener \
+         requests/interests core requests/key_reads requests/listener \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
          capacity/settings auth/passwords members/stopping requests/await_durable \
          members/disk_probe members/places members/removal \

@@ -40,7 +40,7 @@ commands! {
         call.state.settings.no_evict = parse_switch(call)?;
         call.ok()
     };
-    /// Has no effect.
+    /// Chooses whether reads leave the idle time and the frequency of their keys alone.
     "CLIENT NO-TOUCH <ON | OFF>"
     "client|no-touch" 3 [LOCAL NO_SCRIPT] [Connection] => |call| {
         call.state.settings.no_touch = parse_switch(call)?;
@@ -242,8 +242,8 @@ fn hello(call: &mut Invocation<'_>) -> PlanResult {
     })
 }
 
-/// Parses the ON or OFF of CLIENT NO-EVICT and NO-TOUCH. They only set a flag in CLIENT LIST: the
-/// limits on buffers hold for every client, and its commands always count as uses of a key.
+/// Parses the ON or OFF of CLIENT NO-EVICT and NO-TOUCH. The first only sets a flag in CLIENT LIST,
+/// because the limits on buffers hold for every client.
 fn parse_switch(call: &Invocation<'_>) -> Result<bool, CommandError> {
     if call.is(2, "ON") || call.is(2, "OFF") { Ok(call.is(2, "ON")) } else { Err(SYNTAX) }
 }

@@ -135,8 +135,6 @@ impl ClientCounts {
         self.requests_per_s += other.requests_per_s;
         self.received_bytes += other.received_bytes;
         self.sent_bytes += other.sent_bytes;
-        self.hits += other.hits;
-        self.misses += other.misses;
     }
 }
 

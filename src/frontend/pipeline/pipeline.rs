@@ -252,6 +252,20 @@ impl Pipeline {
             Request::Secure(_) | Request::Configure(_) => cx.client().gate.is_caught_up = None,
             _ => {}
         }
+
+        let calls = self.codec.as_ref().map_or(Calls::Implied, |(_, codec)| codec.calls());
+        let client = cx.client();
+        if calls.is_watch() {
+            // EXEC has to catch up with the writes after this WATCH, even if they arrived together.
+            client.gate.is_caught_up = None;
+        }
+        let login = client.gate.login;
+        let last_active_at = client.last_active_at;
+        let follows_readonly =
+            self.codec.as_ref().is_some_and(|(_, codec)| codec.follows_readonly());
+        let no_touch = self.codec.as_ref().is_some_and(|(_, codec)| codec.no_touch());
+        let claim = Claim { follows_readonly, no_touch, ..Claim::new(login, calls) };
+
         let is_paused = cx.common.pause.holds_until(&request, cx.now).is_some();
         let is_blocked = is_paused || matches!(request, Request::AwaitDurable { .. });
         match is_blocked {
@@ -259,17 +273,8 @@ impl Pipeline {
             false => cx.common.blocked.remove(&cx.id),
         };
         let is_next_read = self.replies.unanswered == 0 && reads_of(&request).is_some();
-        let client = cx.client();
         let is_timed = !is_blocked && request.blocking_call().is_none();
-        let requested_at = is_timed.then_some(client.last_active_at);
-        let calls = self.codec.as_ref().map_or(Calls::Implied, |(_, codec)| codec.calls());
-        if calls.is_watch() {
-            // EXEC has to catch up with the writes after this WATCH, even if they arrived together.
-            client.gate.is_caught_up = None;
-        }
-        let follows_readonly =
-            self.codec.as_ref().is_some_and(|(_, codec)| codec.follows_readonly());
-        let claim = Claim { follows_readonly, ..Claim::new(client.gate.login, calls) };
+        let requested_at = is_timed.then_some(last_active_at);
         let number = self.replies.add_slot(Some(&request), label, requested_at);
         let follows_read = matches!(permit, ReadPermit::Granted(_));
         if is_paused {

@@ -54,9 +54,6 @@ pub struct Metrics {
     streak: ((Protocol, &'static str), u64),
     refused: Counters<ErrorKind>,
     pub errors: ErrorCounts,
-    /// The hits and misses before the last CONFIG RESETSTAT. Later ones are in the counts of INFO.
-    pub earlier_hits: u64,
-    pub earlier_misses: u64,
     request_durations: RequestDurations,
 }
 
@@ -114,8 +111,6 @@ impl Default for Metrics {
             streak: ((Protocol::Text, ""), 0),
             refused: Counters::default(),
             errors: ErrorCounts::default(),
-            earlier_hits: 0,
-            earlier_misses: 0,
             request_durations: RequestDurations::default(),
         }
     }
@@ -164,8 +159,6 @@ impl Metrics {
             *self.refused.entry(kind).or_default() += count;
         }
         self.errors.add(&other.errors);
-        self.earlier_hits += other.earlier_hits;
-        self.earlier_misses += other.earlier_misses;
         for (own, other) in self.request_durations.0.iter_mut().zip(&other.request_durations.0) {
             own.0 += other.0;
             own.1.iter_mut().zip(other.1).for_each(|(sum, count)| *sum += count);
@@ -181,7 +174,7 @@ impl Metrics {
     ) -> String {
         let mut registry = Registry::with_prefix("raftcache");
         self.register_requests(&mut registry, &node.durations);
-        self.register_results(&mut registry, &node.clients);
+        self.register_results(&mut registry, &node.counts);
         register_node(&mut registry, status, node);
         register_warnings(&mut registry, &warnings::of_node(status, node.info.has_ignored_save));
         register_counts(&mut registry, &node.counts);
@@ -193,11 +186,11 @@ impl Metrics {
         if is_open_metrics { text } else { to_prometheus_format(&text) }
     }
 
-    fn register_results(&self, registry: &mut Registry, clients: &ClientCounts) {
-        let hits = ConstCounter::new(self.earlier_hits + clients.hits);
-        registry.register("keyspace_hits", "Reads of a string that found its key", hits);
-        let misses = ConstCounter::new(self.earlier_misses + clients.misses);
-        registry.register("keyspace_misses", "Reads of a string that found no key", misses);
+    fn register_results(&self, registry: &mut Registry, counts: &Counts) {
+        let hits = ConstCounter::new(counts.hits);
+        registry.register("keyspace_hits", "Reads of a key that found it", hits);
+        let misses = ConstCounter::new(counts.misses);
+        registry.register("keyspace_misses", "Reads of a key that was absent", misses);
         let errors = Family::<_, Counter>::default();
         // With this series, a query finds a rate of 0 before the first error, and not nothing.
         for (code, count) in self.errors.iter().chain([("ERR", 0)]) {

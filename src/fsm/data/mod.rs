@@ -11,6 +11,7 @@
 //! | [`expiry`] | the expiry index |
 //! | [`database`] | one database: a hash table, its expiry times and its totals |
 //! | [`walk`] | reading all items for a snapshot while writes continue |
+//! | `lookups` | a record of the keys that commands read, for statistics and eviction |
 //! | [`store`], `objects` | all databases; taking values out for a call, and storing them again |
 
 pub mod database;
@@ -21,6 +22,7 @@ pub mod hasher;
 pub mod heap;
 pub mod item;
 pub mod key_hash;
+pub(crate) mod lookups;
 mod objects;
 mod prefetched;
 pub mod slots;

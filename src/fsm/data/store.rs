@@ -26,6 +26,7 @@ use super::hasher::Hasher;
 use super::heap::COMPACTION_STEPS_PER_WRITE;
 use super::item::{Item, NEVER, NewItem};
 use super::key_hash::KeyHash;
+use super::lookups::Lookups;
 use super::slots::ItemPosition;
 use super::walk::{Piece, Walk};
 use crate::format::Format;
@@ -78,6 +79,7 @@ pub struct Store {
     /// Whether no listener needs [`Event::Changed`] and [`Event::Removed`].
     pub(in crate::fsm) omits_changes: bool,
     pub(in crate::fsm) events: Events,
+    pub(crate) lookups: Lookups,
     /// A copy of the hidden setting for keyspace notifications.
     pub(in crate::fsm) classes: Classes,
     /// A copy of the hidden setting by which subscribers get those of all shards.

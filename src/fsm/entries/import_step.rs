@@ -1,6 +1,6 @@
 //! Recognises the steps of an [import](crate::types::hidden::import) in a batch.
 
-use crate::request::{Batch, Command, Verb};
+use crate::request::{Batch, Command};
 use crate::types::Route;
 use crate::types::hidden::import::{Mode, POSITION_BYTES, follows, is_step};
 
@@ -33,8 +33,7 @@ pub(crate) fn is_kept_out(mode: Option<Mode>, batch: &Batch) -> bool {
         Command::Call(call) => {
             call.is_write() && !call.named_keys().is_empty() && !call.publishes()
         }
-        Command::Many(many) => matches!(many.verb(), Verb::Set | Verb::Delete),
-        _ => command.is_write(),
+        _ => command.changes_keys(),
     })
 }
 

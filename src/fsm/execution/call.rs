@@ -63,7 +63,11 @@ impl View<'_> {
         self.joinable_bytes.update(|bytes| bytes.min(rows.saturating_mul(CHUNK_BYTES)));
         let (mut answers, mut calls) = (Vec::with_capacity(batch.commands.len()), Vec::new());
         for (place, command) in batch.commands.iter().enumerate() {
-            answers.push(match (self.read(command), command) {
+            let plain_answer = self.read(command);
+            self.store.lookups.move_to(place);
+            self.record_reads(command, plain_answer.as_ref());
+
+            answers.push(match (plain_answer, command) {
                 (Some(answer), _) => answer,
                 (_, Command::Call(call)) if !call.is_write() => {
                     let mut opened = self.open(call, [seed, place as u64]);

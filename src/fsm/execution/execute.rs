@@ -88,6 +88,14 @@ pub struct Execution<'a> {
     pub(in crate::fsm) is_evicting: bool,
 }
 
+/// The owner of a list of commands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum List {
+    Batch,
+    When,
+    Chain,
+}
+
 /// Whether a chain has one of the shapes that the leader gives to an eviction: it tests one key for
 /// its version or for nothing, and then removes that key. Clients send a `When` for that.
 fn is_eviction(tests: &[Test], then: &[Command]) -> bool {
@@ -166,7 +174,7 @@ impl<'a> Execution<'a> {
         if self.store.import_mode.is_some() && !self.resumes() {
             self.progress.keys_hash_before = self.hash_of_keys();
         }
-        let answers = self.execute_all(&batch.commands, false)?;
+        let answers = self.execute_all(&batch.commands, List::Batch)?;
         if self.store.import_mode.is_some() {
             self.count_failures(batch, &answers);
         }
@@ -201,6 +209,9 @@ impl<'a> Execution<'a> {
                 }
                 _ => self.execute(&command).expect("a command on one key doesn't pause"),
             };
+            if self.store.lookups.is_on() {
+                self.view().record_reads(&command, Some(&answer));
+            }
             match (answer, answers.first_mut()) {
                 (Answer::Integer(found), Some(Answer::Integer(sum))) => *sum += found,
                 (item @ (Answer::Item(_) | Answer::Collection(_)), _)
@@ -233,11 +244,12 @@ impl<'a> Execution<'a> {
         self.progress.answered_bytes <= max_answer_bytes(self.format)
     }
 
-    /// Executes commands, with `until_failure` only up to the first that fails. If the answers
+    /// Executes a list of commands, and for a chain only up to the first that fails. If the answers
     /// become too large, they are dropped, and further reads are skipped. Without this limit, a
     /// batch could read a large value and change it, thousands of times: each answer would keep
     /// another copy of the value in memory.
-    fn execute_all(&mut self, commands: &[Command], until_failure: bool) -> Option<Vec<Answer>> {
+    fn execute_all(&mut self, commands: &[Command], list: List) -> Option<Vec<Answer>> {
+        let until_failure = list == List::Chain;
         let (first, mut answers) =
             self.progress.lists.pop().unwrap_or_else(|| (0, Vec::with_capacity(commands.len())));
         for (place, command) in (first..).zip(&commands[first..]) {
@@ -251,6 +263,9 @@ impl<'a> Execution<'a> {
             }
             // The first command always runs, so that each call makes progress.
             let goes_on = place == first || self.work_bytes < self.max_work_bytes;
+            if goes_on && list == List::Batch && self.store.lookups.is_on() {
+                self.record_reads(place, command);
+            }
             let Some(answer) = goes_on.then(|| self.execute(command)).flatten() else {
                 self.progress.lists.push((place, answers));
                 return None;
@@ -266,6 +281,15 @@ impl<'a> Execution<'a> {
             }
         }
         Some(answers)
+    }
+
+    /// Records the keys that a command of the batch is about to read, unless it has begun
+    /// before a pause.
+    fn record_reads(&self, position: usize, command: &Command) {
+        self.store.lookups.move_to(position);
+        if !self.resumes() && self.progress.long_call.is_none() {
+            self.view().record_reads(command, None);
+        }
     }
 
     fn execute(&mut self, command: &Command) -> Option<Answer> {
@@ -438,7 +462,8 @@ impl<'a> Execution<'a> {
                 return Ok(Some(Answer::Nested(None)));
             }
         }
-        Ok(self.execute_all(then, until_failure).map(|answers| Answer::Nested(Some(answers))))
+        let list = if until_failure { List::Chain } else { List::When };
+        Ok(self.execute_all(then, list).map(|answers| Answer::Nested(Some(answers))))
     }
 
     fn increment(&mut self, key: &Key, by: i64) -> Result<Answer, Failure> {

@@ -17,8 +17,13 @@ pub(super) struct Opened {
 
 impl Opened {
     pub(super) fn run(&mut self, view: Option<&View>, budget: &mut Budget) -> Option<Value> {
-        let key = |name: &[u8]| Key { db: self.call.db(), name: name.to_vec().into() };
-        let others = |name: &[u8]| view?.find_live(&key(name)).map(Item::object);
+        let others = |name: &[u8]| {
+            let view = view?;
+            let key = Key { db: self.call.db(), name: name.to_vec().into() };
+            let object = view.find_live(&key).map(Item::object);
+            view.store.lookups.add_unnamed(key, object.is_some());
+            object
+        };
         self.call.run(&mut self.slots, &others, self.context, budget, &mut self.events)
     }
 }

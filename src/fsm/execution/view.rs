@@ -76,6 +76,22 @@ impl<'a> View<'a> {
         store.find(key).filter(|item| item.is_live(self.now_ms))
     }
 
+    /// Records the keys that a command reads, if the group has asked for that. The `answer` to a
+    /// plain read saves looking its key up again.
+    #[inline]
+    pub(in crate::fsm) fn record_reads(&self, command: &Command, answer: Option<&Answer>) {
+        let lookups = &self.store.lookups;
+        if !lookups.is_on() {
+            return;
+        }
+
+        if let (Command::Get(key) | Command::Exists(key), Some(answer)) = (command, answer) {
+            let is_absent = matches!(answer, Answer::Item(None) | Answer::Integer(0));
+            return lookups.add_named(key, !is_absent);
+        }
+        command.each_read_key(&mut |key| lookups.add_named(key, self.find_live(key).is_some()));
+    }
+
     /// Returns the test for the items that a command lists or counts.
     pub(in crate::fsm) fn filter_of(&self, command: &Command) -> impl FnMut(Item) -> bool {
         let (pattern, kind) = match command {

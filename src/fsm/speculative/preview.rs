@@ -23,6 +23,7 @@ use foldhash::fast::FixedState;
 use hashbrown::hash_map;
 
 pub use super::changes::Changes;
+use crate::fsm::data::lookups::Lookups;
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::command::{Action, Proposal};
 use crate::fsm::entries::import_step::step_of;
@@ -90,6 +91,11 @@ impl Preview {
     /// The last entry that is accounted for.
     pub fn seen(&self) -> u64 {
         self.seen
+    }
+
+    /// The record of the keys that [`Self::run`] reads.
+    pub(crate) fn lookups(&self) -> &Lookups {
+        &self.store.lookups
     }
 
     /// Forgets all predictions, because their entries may be replaced.

@@ -9,14 +9,14 @@ use crate::fsm::speculative::preview::dry_run;
 use crate::fsm::{Action, Origin, Proposal};
 use crate::group::capacity::victims;
 use crate::group::group::Group;
-use crate::group::requests::pending::{PendingRequest, reads_of};
+use crate::group::requests::pending::{PendingRequest, batch_of, reads_of};
 use crate::group::requests::ticket::Ticket;
 use crate::group::requests::writes::{Original, PendingWrite};
 use crate::group::time::log_clock::Now;
 use crate::raft::{EntryId, Time};
 use crate::request::shards::dedup::WriteId;
 use crate::request::shards::{Change, Order};
-use crate::request::{ErrorKind, Reply, Request, max_answer_bytes};
+use crate::request::{Batch, Command, ErrorKind, Reply, Request, max_answer_bytes};
 
 /// A write that is admitted.
 struct Write {
@@ -27,6 +27,8 @@ struct Write {
     cost: Cost,
     /// The claim of its client, if this node would have to repeat the write.
     claim: Option<Claim>,
+    /// The claim of its client, if its entry reads keys.
+    reader: Option<Box<Claim>>,
     /// Its request, if that has scripts.
     scripts: Option<Box<Request>>,
     /// Whether its commands are separate writes of a pipeline.
@@ -38,7 +40,7 @@ impl Write {
         let &PendingRequest { ticket, deadline, .. } = pending;
         let claim = ticket.source().is_own_client().then(|| pending.claim.clone());
         let is_bundle = pending.claim.calls.is_bundle();
-        Self { ticket, deadline, origin, cost, claim, scripts: None, is_bundle }
+        Self { ticket, deadline, origin, cost, claim, reader: None, scripts: None, is_bundle }
     }
 }
 
@@ -77,7 +79,13 @@ impl Group {
         cost: Cost,
         stamp_ms: Option<u64>,
     ) -> Option<EntryId> {
-        let write = Write::of(&pending, origin, cost);
+        let mut write = Write::of(&pending, origin, cost);
+        let reads =
+            |batch: &Batch| batch.is_write() && batch.commands.iter().any(Command::has_read_key);
+        if batch_of(&pending.request).is_some_and(reads) {
+            write.reader = Some(Box::new(pending.claim.clone()));
+        }
+
         let action = self.start_unless_write(now, pending)?;
         if let Err((kind, reason)) = check_log(&self.core, now, cost.growth.likely_bytes) {
             self.core.refuse(write.ticket, kind, reason);
@@ -195,7 +203,7 @@ impl Group {
     /// no entry is returned.
     fn append_write(&mut self, now: Now, write: Write, proposal: Proposal) -> Option<EntryId> {
         let Self { core, queues, .. } = self;
-        let Write { ticket, deadline, origin, cost, claim, scripts, is_bundle } = write;
+        let Write { ticket, deadline, origin, cost, claim, reader, scripts, is_bundle } = write;
         let seals = matches!(&proposal.action, Action::Shard(change)
             if matches!(&**change, Change::Receipts(_, sealed) if !sealed.is_empty()));
         let (entry, command) = match core.append(origin, proposal, is_bundle).map_err(explain) {
@@ -215,7 +223,7 @@ impl Group {
         let entry_bytes = command.len();
         let original = scripts.map_or(Original::Entry(command), Original::Scripts);
         let original = claim.map(|claim| (original, claim));
-        core.writes.insert(entry, PendingWrite { ticket, deadline, entry_bytes, original });
+        core.writes.insert(entry, PendingWrite { ticket, deadline, entry_bytes, original, reader });
         Some(entry)
     }
 }

@@ -252,8 +252,14 @@ impl Group {
             return speculation.run_at_follower(core, now, pending, batch, until_ms);
         }
         let short_rows = core.config.short_rows();
-        let reply = queues.long_calls.try_write(&core.fsm, batch, until_ms, short_rows)?;
-        core.note_read(now, batch);
+        core.fsm.lookups().begin();
+        let reply = queues.long_calls.try_write(&core.fsm, batch, until_ms, short_rows);
+        let lookups = core.fsm.lookups().end();
+
+        // A write that needs an entry counts when that is applied.
+        let reply = reply?;
+        core.count_lookups(now.time, &lookups, batch, &pending.claim);
+        core.note_writes_without_entry(now.time, batch);
         Some(reply)
     }
 }

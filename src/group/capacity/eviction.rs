@@ -195,12 +195,12 @@ impl Evictions {
         self.in_flight.len() < MAX_ENTRIES_IN_FLIGHT
     }
 
-    /// Notes that the existing keys of these commands were used.
-    pub fn note_use(&mut self, commands: &[Command], fsm: &mut Fsm, now: Time) {
+    /// Notes that the writes among these commands have used their keys, as far as those exist.
+    pub fn note_writes(&mut self, commands: &[Command], fsm: &mut Fsm, now: Time) {
         if !self.notes_use() {
             return;
         }
-        for command in commands {
+        for command in commands.iter().filter(|command| command.changes_keys()) {
             command.each_key(&mut |key| self.note_use_of(key, fsm, now));
         }
     }
@@ -211,27 +211,21 @@ impl Evictions {
         self.is_by_usage() || self.asked_at.is_some()
     }
 
-    fn note_use_of(&mut self, key: &Key, fsm: &mut Fsm, now: Time) {
+    /// Notes that a key was used, if it exists.
+    pub fn note_use_of(&mut self, key: &Key, fsm: &mut Fsm, now: Time) {
         if let Some(bits) = fsm.usage_mut(key) {
             *bits = Usage(*bits).after_use(now, self.rng.random()).0;
         }
     }
 
-    /// Keeps the existing keys of a read on a follower for its leader.
-    pub fn keep_for_leader(&mut self, commands: &[Command], fsm: &Fsm) {
-        if !self.is_by_usage() {
-            return;
-        }
-        let has_slots = fsm.format().has(Feature::ReadHintsWithSlots);
-        for command in commands {
-            command.each_key(&mut |key| {
-                if self.read_keys.len() < MAX_READ_KEYS
-                    && let Some(hint) = fsm.store().hint_for(key)
-                {
-                    let hash = if has_slots { hint } else { hash_of(fsm, key.db, &key.name) };
-                    self.read_keys.push(hash);
-                }
-            });
+    /// Keeps a key that was used on a follower for its leader, if it exists.
+    pub fn keep_for_leader(&mut self, key: &Key, fsm: &Fsm) {
+        if self.is_by_usage()
+            && self.read_keys.len() < MAX_READ_KEYS
+            && let Some(hint) = fsm.store().hint_for(key)
+        {
+            let has_slots = fsm.format().has(Feature::ReadHintsWithSlots);
+            self.read_keys.push(if has_slots { hint } else { hash_of(fsm, key.db, &key.name) });
         }
     }
 
@@ -483,7 +477,8 @@ mod tests {
         fn look_up(&mut self, name: &Bytes, now: Time) -> bool {
             let key = Key::new(name.clone());
             let get = Batch::of(Command::Get(key.clone()));
-            self.evictions.note_use(&get.commands, &mut self.fsm, now);
+            get.commands[0]
+                .each_key(&mut |key| self.evictions.note_use_of(key, &mut self.fsm, now));
             if self.fsm.find(&key).is_some() {
                 return true;
             }
@@ -491,7 +486,7 @@ mod tests {
             let set = Command::Set { key, value, expiry: Expiry::Never, condition };
             let set = Batch::of(set);
             self.apply(set.clone());
-            self.evictions.note_use(&set.commands, &mut self.fsm, now);
+            self.evictions.note_writes(&set.commands, &mut self.fsm, now);
             while self.fsm.memory_bytes() - self.evictions.victim_bytes > self.limit_bytes {
                 assert!(self.evictions.choose_victim(&mut self.fsm, now));
             }

@@ -149,6 +149,10 @@ impl Applier {
             }
             _ => max_bytes,
         };
+        let reader = core.writes.get(id).and_then(|write| write.reader.clone());
+        if reader.is_some() {
+            core.fsm.lookups().begin();
+        }
         let reply = core.fsm.apply_part(id.index.0, &proposal, max_bytes);
         core.out.applied_bytes += core.fsm.last_work_bytes();
         debug_assert!(
@@ -157,6 +161,10 @@ impl Applier {
         );
         match &proposal.action {
             Action::Run { batch, .. } | Action::Scripted { batch, .. } => {
+                if let Some(claim) = reader {
+                    let lookups = core.fsm.lookups().end();
+                    core.count_lookups(now.time, &lookups, batch, &claim);
+                }
                 if matches!(reply, None | Some(Reply::Answers(_))) {
                     note_use(core, now.time, &batch.commands, first);
                 }
@@ -253,20 +261,20 @@ fn log_change(core: &Core, index: Index, action: &Action, reply: Option<&Reply>)
     }
 }
 
-/// Tells the eviction about the commands that have just been applied. They begin with command
+/// Tells the eviction about the writes that have just been applied. They begin with command
 /// `first`, and if that is a `Many`, at offset `at` of its list.
 fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (usize, usize)) {
     if !core.evictions.notes_use() {
         return;
     }
     let (last, last_at) = core.fsm.finished_commands().unwrap_or((commands.len(), 0));
-    core.evictions.note_use(&commands[first..last], &mut core.fsm, now);
+    core.evictions.note_writes(&commands[first..last], &mut core.fsm, now);
     for (place, command) in (first..last + 1).zip(&commands[first..]) {
         while let Command::Many(many) = command
             && (place < last || at < last_at)
             && let Some(command) = Command::next_of(many, &mut at)
         {
-            core.evictions.note_use(&[command], &mut core.fsm, now);
+            core.evictions.note_writes(&[command], &mut core.fsm, now);
         }
         at = 0;
     }

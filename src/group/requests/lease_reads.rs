@@ -68,8 +68,14 @@ impl Group {
         if waits || !is_valid || self.queues.long_calls.is_turn_full(rows) {
             return None;
         }
-        let reply = self.queues.long_calls.query(&self.core.fsm, batch, at_ms, rows).ok()?;
-        self.core.evictions.note_use(&batch.commands, &mut self.core.fsm, now.time);
+
+        self.core.begin_query(batch);
+        let Ok(reply) = self.queues.long_calls.query(&self.core.fsm, batch, at_ms, rows) else {
+            // A long read runs again in the next turn, and counts then.
+            self.core.fsm.lookups().end();
+            return None;
+        };
+        self.core.count_query(now.time, batch, claim, Some(&reply));
         Some(reply)
     }
 }

@@ -11,6 +11,7 @@ pub(crate) mod cutoff;
 pub(crate) mod deadlines;
 pub(crate) mod interests;
 pub(crate) mod key_hashes;
+mod key_reads;
 pub(super) mod large_entry;
 pub(super) mod lease_reads;
 pub(crate) mod listener;

@@ -141,8 +141,10 @@ impl ConnectionQueues {
         let queue = self.open(ticket);
         queue.last_write = queue.last_write.max(entry);
         self.last_appended = self.last_appended.max(entry);
-        core.writes
-            .insert(entry, PendingWrite { ticket, deadline, entry_bytes: 0, original: None });
+        core.writes.insert(
+            entry,
+            PendingWrite { ticket, deadline, entry_bytes: 0, original: None, reader: None },
+        );
     }
 
     /// Serves reads that need not wait any more, up to the limits of a turn. Returns whether there
@@ -214,10 +216,14 @@ impl ConnectionQueues {
         claim: &Claim,
         at_ms: u64,
     ) {
-        let result = match admit_read(core, now, batch, claim) {
-            Ok(()) => self.long_calls.query(&core.fsm, batch, at_ms, core.config.short_rows()),
-            Err(refusal) => Ok(refusal),
-        };
+        if let Err(denial) = claim.check_batch(core.users(), batch) {
+            return core.reply(ticket, denial.into());
+        }
+
+        core.begin_query(batch);
+        let result = self.long_calls.query(&core.fsm, batch, at_ms, core.config.short_rows());
+        core.count_query(now.time, batch, claim, result.as_ref().ok());
+
         self.long_calls.note_reply(result.as_ref().map_or(0, Reply::size_bytes));
         match result {
             Ok(reply) => core.reply(ticket, reply),
@@ -355,13 +361,6 @@ impl ConnectionQueues {
             self.active.remove(&ticket.connection);
         }
     }
-}
-
-/// Checks the permissions for a read, and notes the use of its keys.
-fn admit_read(core: &mut Core, now: Now, batch: &Batch, claim: &Claim) -> Result<(), Reply> {
-    claim.check_batch(core.users(), batch)?;
-    core.note_read(now, batch);
-    Ok(())
 }
 
 /// The log time as of which a read is executed. It is the leader's, so that no two nodes

@@ -25,6 +25,8 @@ pub struct PendingWrite {
     pub entry_bytes: usize,
     /// The request, in case its entry is replaced. It is absent if another node would repeat it.
     pub original: Option<(Original, Claim)>,
+    /// The claim of its client, if its entry reads keys and this node has to count that.
+    pub reader: Option<Box<Claim>>,
 }
 
 /// The request of a pending write.
@@ -207,7 +209,7 @@ mod tests {
 
     fn write(number: u64) -> PendingWrite {
         let (ticket, deadline) = (Ticket { connection: 1, number }, Time::from_millis(number));
-        PendingWrite { ticket, deadline, entry_bytes: 1, original: None }
+        PendingWrite { ticket, deadline, entry_bytes: 1, original: None, reader: None }
     }
 
     fn numbers(writes: &[PendingWrite]) -> Vec<u64> {

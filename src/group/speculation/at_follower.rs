@@ -94,9 +94,9 @@ impl Speculation {
         // A script whose result is of no use still runs to its end, which keeps the Lua state.
         let mut needs_leader = false;
         loop {
-            let commands = match stack.resume(with) {
-                Need::Reply(commands) if !stack.slice.is_over() => commands,
-                Need::Reply(_) | Need::Turn => break,
+            let (commands, claim) = match stack.resume(with) {
+                Need::Reply(commands, claim) if !stack.slice.is_over() => (commands, claim),
+                Need::Reply(..) | Need::Turn => break,
                 Need::Batch(Err(_)) => return Ending::Stopped,
                 Need::Batch(Ok(_)) if needs_leader || clock.was_read.get() => {
                     return Ending::NeedsLeader;
@@ -115,10 +115,10 @@ impl Speculation {
             }
             needs_leader |= core.fsm.may_see_expiry(&commands, at_ms);
             self.count += 1;
-            let Ok(reply) = core.fsm.try_query(&commands, at_ms, self.count, &mut rows) else {
-                break;
-            };
-            core.note_read(now, &commands);
+            core.begin_query(&commands);
+            let reply = core.fsm.try_query(&commands, at_ms, self.count, &mut rows).ok();
+            core.count_query(now.time, &commands, &claim, reply.as_ref());
+            let Some(reply) = reply else { break };
             with = Resume::With(Ok(reply));
         }
         stack.stop();

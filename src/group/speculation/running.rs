@@ -169,7 +169,7 @@ impl Speculation {
     /// speculative state.
     pub fn finish(&mut self, core: &mut Core, entry: Option<EntryId>, is_certain: bool) {
         let Some(running) = self.running.take() else { return };
-        if let Running::Script(ScriptState { need: Some(Need::Turn | Need::Reply(_)), .. }) =
+        if let Running::Script(ScriptState { need: Some(Need::Turn | Need::Reply(..)), .. }) =
             running
             && let Some(stack) = &mut self.stack
         {

@@ -16,7 +16,7 @@ use foldhash::quality::FixedState;
 
 use super::limits::{OUT_OF_MEMORY, check_changes, check_commands};
 use super::running::{Running, ScriptState, Speculation, slice_of, time_limit};
-use crate::acl::Calls;
+use crate::acl::{Calls, Claim};
 use crate::format::Feature;
 use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
 use crate::fsm::costs::growth::argument_bytes;
@@ -29,6 +29,7 @@ use crate::group::time::log_clock::Now;
 use crate::lua::Stop;
 use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
+use crate::raft::Time;
 use crate::request::bytes::encode_reply;
 use crate::request::released::Reason;
 use crate::request::shards::dedup::{TABLE_ENDED, WriteId};
@@ -162,7 +163,7 @@ impl Speculation {
                     Resume::Begin(batch.commands.clone(), setting)
                 }
                 // Lua may need further turns to free the script's memory.
-                Some(Need::Turn | Need::Reply(_)) if stopwatch.spent >= limit => {
+                Some(Need::Turn | Need::Reply(..)) if stopwatch.spent >= limit => {
                     let text = format!(
                         "ERR the script ran for more than {limit:?}, not applied: split its work \
                          into several calls, or raise --request-timeout-ms"
@@ -170,18 +171,11 @@ impl Speculation {
                     Resume::With(Err(Stop(text)))
                 }
                 Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
-                Some(Need::Reply(commands)) => {
+                Some(Need::Reply(commands, claim)) => {
                     check_commands(core, commands, running.place)?;
-                    match preview.run(&core.fsm, commands, core.config.applied_bytes_per_turn) {
+                    match run_and_count(core, preview, now.time, commands, claim) {
                         Ok(reply) => {
                             check_changes(core, preview)?;
-                            if !commands.is_write() {
-                                core.evictions.note_use(
-                                    &commands.commands,
-                                    &mut core.fsm,
-                                    now.time,
-                                );
-                            }
                             Resume::With(Ok(reply))
                         }
                         Err(Delay::Pause) => continue,
@@ -204,6 +198,27 @@ impl Speculation {
             running.need = Some(stack.resume(with));
         }
     }
+}
+
+/// Runs or continues the commands of one call by a script, and counts the keys that they use.
+fn run_and_count(
+    core: &mut Core,
+    preview: &mut Preview,
+    now: Time,
+    commands: &Batch,
+    claim: &Claim,
+) -> Result<Reply, Delay> {
+    let changed_bytes_before = preview.changes.bytes;
+    preview.lookups().begin();
+    let result = preview.run(&core.fsm, commands, core.config.applied_bytes_per_turn);
+    let lookups = preview.lookups().end();
+    core.count_lookups(now, &lookups, commands, claim);
+
+    // A write with an effect counts as a use when the script's entry is applied.
+    if result.is_ok() && preview.changes.bytes == changed_bytes_before {
+        core.note_writes_without_entry(now, commands);
+    }
+    result
 }
 
 /// The stamp of a batch with scripts. Only that of a deduplication table is allowed, because no write
@@ -243,7 +258,7 @@ pub(super) fn setting_of(
 ) -> Setting {
     Setting {
         users: core.users().clone(),
-        login: pending.claim.login,
+        claim: pending.claim.clone(),
         unix_ms: to_wall_ms(stamp_ms, core.fsm.wall_offset_ms()),
         clock: Rc::clone(clock),
         run: (core.raft.id().0, core.config.run.0),

@@ -56,6 +56,9 @@ const STATE_VERDICT: u8 = 66;
 /// This kind of calls says that a deduplication table precedes the true kind.
 const WITH_DEDUP_TABLE: u8 = 4;
 
+/// This kind of calls stands for CLIENT NO-TOUCH. It follows the table, and precedes the true kind.
+const WITH_NO_TOUCH: u8 = 5;
+
 /// The nodes at both ends of a connection. They are part of the checksum of every frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Endpoints {
@@ -218,10 +221,14 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
     }
 }
 
-pub(super) fn encode_claim(Claim { login, calls, dedup_table, .. }: &Claim, buffer: &mut Vec<u8>) {
+pub(super) fn encode_claim(claim: &Claim, buffer: &mut Vec<u8>) {
+    let Claim { login, calls, dedup_table, no_touch, .. } = claim;
     (login.user, login.password.map_or(0, u64::from)).encode(buffer);
     if let Some(table) = dedup_table {
         (WITH_DEDUP_TABLE, table.get()).encode(buffer);
+    }
+    if *no_touch {
+        buffer.put_u8(WITH_NO_TOUCH);
     }
     match calls {
         Calls::Implied => buffer.put_u8(0),
@@ -249,6 +256,10 @@ pub(super) fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
         dedup_table = Some(reader.u64()?.try_into().or(Err(Malformed("no table has the id 0")))?);
         kind = reader.u8()?;
     }
+    let no_touch = kind == WITH_NO_TOUCH;
+    if no_touch {
+        kind = reader.u8()?;
+    }
 
     let calls = match kind {
         0 => None,
@@ -261,7 +272,7 @@ pub(super) fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
         3 => Some(Calls::Exempt),
         _ => return Err(Malformed("unknown kind of calls")),
     };
-    Ok(Claim { dedup_table, ..Claim::new(login, calls.unwrap_or(Calls::Implied)) })
+    Ok(Claim { dedup_table, no_touch, ..Claim::new(login, calls.unwrap_or(Calls::Implied)) })
 }
 
 fn encode_state(said: StateMessage, buffer: &mut Vec<u8>) {

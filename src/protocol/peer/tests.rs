@@ -243,6 +243,17 @@ fn the_bytes_of_format_5_do_not_change() {
 }
 
 #[test]
+fn no_touch_travels_with_a_claim() {
+    for dedup_table in [None, NonZeroU64::new(7)] {
+        let claim = Claim { no_touch: true, dedup_table, ..Claim::default() };
+        let mut bytes = Vec::new();
+        claim.encode(&mut bytes);
+        assert!(bytes.ends_with(&[5, 0]), "{bytes:?}");
+        assert_eq!(Claim::decode_all(bytes.into()), Ok(claim));
+    }
+}
+
+#[test]
 fn the_bytes_of_format_2_do_not_change() {
     let claim =
         Claim { login: Login { user: 5, password: NonZeroU64::new(6) }, ..Claim::default() };

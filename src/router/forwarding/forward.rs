@@ -37,6 +37,7 @@ use std::time::Duration;
 use super::ids::{SentForward, SentForwards};
 use super::inquiries::{COMMIT_NOTICE, NOTICE_SPAN};
 use super::relay::{self, Path};
+use crate::acl::Claim;
 use crate::format::Feature;
 use crate::group::requests::pending::{
     OUTCOME_UNKNOWN, PendingRequest, Reclaimed, batch_of, is_one_entry, is_retryable, no_leader,
@@ -111,8 +112,10 @@ impl Forwarding {
         let id = self.sent.next_id();
         let first_waiting = self.sent.iter().next().map_or(id, |sent| sent.id);
         let has_author = group.fsm().format().has(Feature::ForwardedLogins);
+        let no_touch =
+            pending.claim.no_touch && group.fsm().format().has(Feature::ForwardedNoTouch);
         let author = has_author.then(|| Author {
-            claim: pending.claim.clone(),
+            claim: Claim { no_touch, ..pending.claim.clone() },
             run: group.config().run,
             ended_id: self.expired_id.max(first_waiting - 1),
         });

@@ -142,6 +142,7 @@ impl Router {
         // Otherwise each write would have to wait until the reads before it are served here,
         // and a pipeline of alternating reads and writes would take a round trip per request.
         for pending in group.take_back_reads(pending.ticket).into_iter().chain([pending]) {
+            group.note_forwarded(now, &pending);
             forwarding.send(group, clients, now, path, pending);
         }
     }
@@ -158,6 +159,7 @@ impl Router {
 
         let Self { group, clients, forwarding, .. } = self;
         for pending in group.take_back_all_reads() {
+            group.note_forwarded(now, &pending);
             forwarding.send(group, clients, now, path, pending);
         }
     }

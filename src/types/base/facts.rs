@@ -56,7 +56,7 @@ bitflags::bitflags! {
     /// The ways in which a command differs from a plain one on keys. COMMAND shows those that Redis
     /// has a name for.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub struct Flags: u16 {
+    pub struct Flags: u32 {
         /// It adds about as much memory as its arguments have, and is refused when memory is full.
         const GROWS = 1;
         /// It stores a result that may be as large as the keys that it reads.
@@ -89,6 +89,14 @@ bitflags::bitflags! {
         const READ_ONLY = 1 << 14;
         /// The sentinel port offers it, as it does all commands of the category Connection.
         const FOR_SENTINELS = 1 << 15;
+        /// It only looks at its keys, so that doesn't count as a use for eviction or the idle time.
+        const NO_TOUCH = 1 << 16;
+        /// It counts as a use even after CLIENT NO-TOUCH.
+        const ALWAYS_TOUCHES = 1 << 17;
+        /// The keys that it reads count neither in `keyspace_hits` nor in `keyspace_misses`.
+        const NO_HITS = 1 << 18;
+        /// The keys that it writes count there too. Only a call can have this flag.
+        const WRITES_HIT = 1 << 19;
     }
 }
 
@@ -160,6 +168,12 @@ impl Facts {
     #[inline]
     pub const fn has(&self, flags: Flags) -> bool {
         self.flags.intersects(flags)
+    }
+
+    /// Whether the keys that the command reads count as used. `no_touch` is the setting of its client.
+    #[inline]
+    pub const fn reads_are_uses(&self, no_touch: bool) -> bool {
+        if no_touch { self.has(Flags::ALWAYS_TOUCHES) } else { !self.has(Flags::NO_TOUCH) }
     }
 }
 

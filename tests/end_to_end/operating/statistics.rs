@@ -98,7 +98,7 @@ fn every_protocol_counts_and_is_slow_under_the_names_of_redis() {
     let metric = |name: &str| number_after(&metrics, &[&format!("\nraftcache_{name} ")]);
     assert_eq!(
         ["keyspace_hits_total", "keyspace_misses_total"].map(metric),
-        [2.0, misses_before + 1.0]
+        [4.0, misses_before + 1.0]
     );
     assert_eq!(metric("errors_total{code=\"WRONGTYPE\"}"), 2.0);
     assert!((1.0..metric("disk_size_bytes")).contains(&metric("disk_free_bytes")));
