@@ -295,6 +295,8 @@ features! {
     MemberStates = V6,
     /// A request for another node says whether its client has turned CLIENT NO-TOUCH on.
     ForwardedNoTouch = V6,
+    /// The permission for EVAL, EVALSHA or FCALL covers the read-only call that a node makes of it.
+    ScriptsAsReads = V6,
 }
 
 /// The binary that a node runs: its version, and the formats that it reads.

@@ -298,7 +298,11 @@ impl User {
             let commands;
             (commands, rest) = rest.split_at(rest.len().min(count as usize));
             self.check_command(call)?;
-            if call.is_in(Category::Scripting) {
+            // The client's node may have made EVAL_RO of an EVAL whose script has `no-writes`.
+            let is_read_only = |call: &Call| call.definition().has(Flags::READ_ONLY);
+            let is_read_only_script =
+                matches!(commands, [Command::Call(only)] if is_read_only(only));
+            if call.is_in(Category::Scripting) && !is_read_only_script {
                 self.check_effects(commands, &SYNONYMS)?;
             }
             // STRLEN and WATCH read a value, but don't reveal it.

@@ -9,6 +9,7 @@ use crate::group::{Counts, ReadPermit};
 use crate::protocol::node_context::ProcessUsage;
 use crate::request::directory::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
+use crate::types::hidden::sources::ScriptSources;
 
 /// The services that a front end borrows from the thread on which it runs.
 pub trait Host {
@@ -52,6 +53,11 @@ pub trait Host {
 
     /// The cluster as SENTINEL shows it.
     fn directory(&self) -> Arc<Directory> {
+        Arc::default()
+    }
+
+    /// The scripts and functions that the node has stored, as far as it can tell now.
+    fn script_sources(&self) -> Arc<ScriptSources> {
         Arc::default()
     }
 

@@ -13,13 +13,13 @@ use mlua::{BString, Error, RegistryKey, Result, Table};
 use super::host::{Host, Mode, Oom};
 use super::natives::sha1;
 use super::sandbox::{Sandbox, Source};
-use super::shebang;
 use crate::format::Feature;
 use crate::request::syntax::{NOT_AN_INTEGER, OUT_OF_MEMORY};
 use crate::request::{Call, Value};
 use crate::types::base::limit_errors::{LIBRARIES_TOO_LARGE, SOURCE_TOO_LONG};
 use crate::types::hidden::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT_FOUND};
 use crate::types::hidden::scripts::{Digest, NO_SCRIPT, key_count, parse_digest};
+use crate::types::hidden::shebang;
 use crate::types::{Args, Flags, Script};
 
 /// The maximum length of a script source. It also keeps the lexer from overflowing

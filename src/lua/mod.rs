@@ -8,7 +8,7 @@
 //! | `stack.rs` | the stack on which a batch with scripts pauses |
 //! | `calls.rs` | the commands that a script calls |
 //! | `clock.rs` | the time that scripts see |
-//! | `commands.rs`, `shebang.rs` | EVAL, FCALL and loading; the cache of compiled scripts |
+//! | `commands.rs` | EVAL, FCALL and loading; the cache of compiled scripts |
 //! | `sandbox.rs`, `sandbox.lua`, `natives.rs` | the read-only globals, and the table `redis` |
 //! | `libraries.rs` | `cjson`, `cmsgpack`, `bit`, `struct`, and stock functions that have to tick |
 //! | `convert.rs` | Lua's values to arguments and replies, and back |
@@ -40,7 +40,6 @@ mod host;
 mod libraries;
 mod natives;
 mod sandbox;
-mod shebang;
 pub mod stack;
 #[cfg(test)]
 mod tests;

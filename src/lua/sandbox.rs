@@ -13,12 +13,12 @@ use mlua::{
 use super::convert::{one_line, pop_reply, push_args, push_field, string_at};
 use super::guard::{Guard, Guarded, NO_MEMORY};
 use super::host::Host;
-use super::shebang::BAD_NAME;
 use super::{libraries, natives};
 use crate::request::value::{Token, Value};
 use crate::types::Args;
 use crate::types::hidden::functions::FLAGS;
 use crate::types::hidden::scripts::REDIS_VERSION;
+use crate::types::hidden::shebang::BAD_NAME;
 
 /// The kind of a source. A script gets its keys and arguments as globals, a function as parameters.
 #[derive(Clone, Copy, PartialEq, Eq)]

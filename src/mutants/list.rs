@@ -142,6 +142,8 @@ mutants_of_replication_and! {
     ScriptMissesPendingWrites,
     /// The next script sees the writes of one that has ended without effect.
     DiscardedScriptIsSeen,
+    /// A call that a node has taken for a read writes, because its function was replaced meanwhile.
+    ReplacedFunctionWrites,
     /// Nodes never compare their state hashes, because the messages about them get lost.
     StateHashIgnored,
 

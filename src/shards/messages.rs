@@ -4,6 +4,7 @@
 //! messages in an outbox, which is relayed a moment after the reply.
 
 use super::net::Net;
+use super::script_sources::may_publish;
 use crate::group::requests::pending::PendingRequest;
 use crate::request::shards::ShardId;
 use crate::request::{Batch, Command};
@@ -28,7 +29,7 @@ pub fn shard_to_await(
     }
     // A shard is dropped from the map only with an empty outbox.
     net.standing().map.get(earlier)?;
-    net.own.script_sources.may_publish(batch).then_some(earlier)
+    may_publish(&net.own.script_sources, batch).then_some(earlier)
 }
 
 /// Whether a read has to wait for an earlier SUBSCRIBE to the channel with the name of its key.

@@ -14,7 +14,7 @@ use super::errors::{is_undecided, unknown};
 use super::health::Probes;
 use super::link::{Link, Traffic};
 use super::pulse::Pulse;
-use super::script_sources::ScriptSources;
+use super::script_sources::may_publish;
 use crate::acl::{Calls, Claim};
 use crate::format::{Feature, Format};
 use crate::group::requests::pending::is_one_entry;
@@ -24,6 +24,7 @@ use crate::request::directory::Directory;
 use crate::request::shards::{Health, ShardId, Standing, Testimony};
 use crate::request::{Reply, Request};
 use crate::types::Unblock;
+use crate::types::hidden::sources::ScriptSources;
 
 /// The pause before a request that had no effect is sent again.
 pub const RETRY_AFTER: Duration = Duration::from_millis(5);
@@ -269,7 +270,7 @@ impl Net {
         }
         if let Request::Run { batch, .. } = &request
             && self.own.is_sharded
-            && self.own.script_sources.may_publish(batch)
+            && may_publish(&self.own.script_sources, batch)
         {
             self.published.insert(connection_id, to);
         }

@@ -12,7 +12,6 @@ use super::ledger::Ledger;
 use super::net::{Net, Paused};
 use super::orders::facts;
 use super::receiver::ReceivingNode;
-use super::script_sources::ScriptSources;
 use super::warnings;
 use crate::acl::Claim;
 use crate::format::{Feature, Format};
@@ -155,8 +154,10 @@ impl Shards {
         net.own.is_sharded = needs_routes(group);
         net.own.has_users = !group.users().is_initial();
         net.own.notifies_all_shards = fsm.notifies_all_shards();
-        if net.own.is_sharded && !fsm.is_applying() {
-            net.own.script_sources = ScriptSources::of(fsm);
+        if net.own.is_sharded
+            && let Some(sources) = fsm.script_sources()
+        {
+            net.own.script_sources = sources;
         }
         net.own.has_leader = group.raft().leader().is_some() && group.serves();
         net.keeps_dedup_tables = group.config().program.reads.has(Feature::TunnelRetries);

@@ -204,6 +204,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::WaitingWriteUndoesVote, "lib", "storage::journal::"),
     (Mutant::ScriptMissesPendingWrites, "replicas", "scripts"),
     (Mutant::DiscardedScriptIsSeen, "replicas", "scripts"),
+    (Mutant::ReplacedFunctionWrites, "end_to_end", "replaced_meanwhile"),
     (Mutant::RebuildWithoutMajority, "replicas", "rebuilds"),
     (Mutant::RepairBesideFault, "replicas", "rebuilds"),
     (Mutant::RepairByName, "end_to_end", "a_replaced_machine"),

@@ -23,6 +23,11 @@ impl ClientPause {
         });
     }
 
+    /// Whether a pause is in force that lets reads pass.
+    pub fn holds_only_writes(&self, now: Instant) -> bool {
+        self.0.is_some_and(|(end, allows_reads)| now < end && allows_reads)
+    }
+
     /// The time until which a request has to wait, if it has to. Requests about nodes or
     /// subscriptions don't wait, and neither do those that only count keys, because INFO makes them.
     pub fn holds_until(&self, request: &Request, now: Instant) -> Option<Instant> {
@@ -30,7 +35,7 @@ impl ClientPause {
         let is_held = match request {
             _ if changes_of(request).is_some() => false,
             Request::Run { batch, .. } if batch.commands.iter().all(counts_keys) => false,
-            Request::Run { batch, .. } => !allows_reads || batch.is_write(),
+            Request::Run { batch, .. } => !allows_reads || !batch.only_reads(),
             request => matches!(request, Request::OpenSession),
         };
         is_held.then_some(end)

@@ -9,6 +9,7 @@
 //! | [`codecs`] | creates the codec for that protocol |
 //! | [`failures`] | names the requests that were read, but not decoded, when an earlier one failed |
 //! | [`orphans`] | lets the requests run on after the socket has failed |
+//! | [`read_only_scripts`] | makes reads of the scripts that have the flag `no-writes` |
 //! | [`replies`] | keeps the replies in order, and estimates their sizes |
 //!
 //! Each of the other files has one reason for which a connection waits.
@@ -29,5 +30,6 @@ mod orphans;
 mod pauses;
 #[expect(clippy::module_inception, reason = "the module is named after its type `Pipeline`")]
 pub mod pipeline;
+mod read_only_scripts;
 mod recognition;
 pub mod replies;

@@ -12,8 +12,8 @@ use bytes::{Buf, BytesMut};
 use super::codecs::{authorize_request, check_text_set};
 use super::delays::Delayed;
 use super::failures::Failure;
-use super::pauses;
 use super::replies::{Label, ReplyQueue, SlotReply};
+use super::{pauses, read_only_scripts};
 use crate::acl::{Calls, Claim};
 use crate::address;
 use crate::commands::native;
@@ -265,6 +265,7 @@ impl Pipeline {
             self.codec.as_ref().is_some_and(|(_, codec)| codec.follows_readonly());
         let no_touch = self.codec.as_ref().is_some_and(|(_, codec)| codec.no_touch());
         let claim = Claim { follows_readonly, no_touch, ..Claim::new(login, calls) };
+        read_only_scripts::mark_as_reads(&mut request, &claim, cx);
 
         let is_paused = cx.common.pause.holds_until(&request, cx.now).is_some();
         let is_blocked = is_paused || matches!(request, Request::AwaitDurable { .. });

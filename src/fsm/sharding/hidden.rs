@@ -11,6 +11,8 @@ use crate::fsm::state::Fsm;
 use crate::request::Key;
 use crate::request::shards::{SlotSize, Standing};
 use crate::types::base::key::HIDDEN;
+use crate::types::hidden::sources::ScriptSources;
+use crate::types::hidden::{functions, scripts};
 use crate::types::{Content, Object};
 
 /// The hidden key with the highest id of a session that has ended in this shard.
@@ -54,6 +56,15 @@ impl Fsm {
     #[inline]
     pub(crate) fn version_at(&self, index: u64) -> u64 {
         self.serial_at(index) + self.standing().map_or(0, |it| it.version_offset)
+    }
+
+    /// The stored scripts and libraries, unless an entry is applied in part.
+    pub(crate) fn script_sources(&self) -> Option<ScriptSources> {
+        if self.is_applying() {
+            return None;
+        }
+        let scripts = self.hidden_rows(scripts::HIDDEN[0]);
+        Some(ScriptSources::new(scripts, self.hidden_rows(functions::HIDDEN[0])))
     }
 
     /// The rows of a hidden collection. No entry may be applied in part.

@@ -12,6 +12,7 @@ use crate::request::directory::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
 use crate::router::Router;
 use crate::server::system::{logging, memory, os};
+use crate::types::hidden::sources::ScriptSources;
 
 /// The greatest age of a [`View`], unless the event loop is held up.
 const VIEW_AGE: Duration = Duration::from_millis(50);
@@ -53,6 +54,10 @@ impl Host for Router {
         self.directory()
     }
 
+    fn script_sources(&self) -> Arc<ScriptSources> {
+        Arc::new(self.group().fsm().script_sources().unwrap_or_default())
+    }
+
     fn read(
         &mut self,
         permit: &mut ReadPermit,
@@ -79,6 +84,7 @@ pub struct View {
     memory: MemoryLimit,
     availability: Availability,
     directory: Arc<Directory>,
+    script_sources: Arc<ScriptSources>,
     health: Arc<Health>,
     /// The time at which `health` was found out. `None` before the first turn.
     checked_at: Option<Instant>,
@@ -95,6 +101,9 @@ impl View {
         }
         (self.counts, self.memory) = (router.counts(), router.memory_limit());
         (self.availability, self.directory) = (availability, router.directory());
+        if let Some(sources) = router.group().fsm().script_sources() {
+            self.script_sources = Arc::new(sources);
+        }
         self.checked_at.unwrap_or(now) + VIEW_AGE
     }
 }
@@ -132,6 +141,10 @@ impl Host for View {
 
     fn directory(&self) -> Arc<Directory> {
         Arc::clone(&self.directory)
+    }
+
+    fn script_sources(&self) -> Arc<ScriptSources> {
+        Arc::clone(&self.script_sources)
     }
 }
 

@@ -179,6 +179,21 @@ pub fn library_source_in<'a>(rows: &'a Rows, function: &[u8]) -> Option<&'a [u8]
     rows.get(Name::new(LIBRARIES, 0, owner.get(size_of::<Digest>()..)?))
 }
 
+/// Finds the flags of a function.
+pub fn flags_in(rows: &Rows, function: &[u8]) -> Option<u8> {
+    let owner = rows.get(Name::new(OWNERS, 0, &function.to_ascii_lowercase()))?;
+    let library = owner.get(size_of::<Digest>()..)?;
+    let name = [library, function].join(&b' ');
+
+    // Most calls spell the name as it was registered, which saves a search.
+    let details = rows.get(Name::new(FUNCTIONS, 0, &name)).or_else(|| {
+        let row =
+            functions_of(rows, library).find(|row| row.name.bytes.eq_ignore_ascii_case(&name))?;
+        Some(row.value)
+    });
+    details?.first().copied()
+}
+
 fn dump(_: &Args, data: &Data) -> Outcome {
     let rows = data.get(KEY, Kind::Set)?;
     data.spend_all(rows)?;

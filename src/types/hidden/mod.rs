@@ -6,6 +6,7 @@
 //! | file | what is stored |
 //! |---|---|
 //! | `scripts`, `functions` | the sources of scripts, and the libraries of functions |
+//! | `shebang`, `sources` | nothing; they read the first line of a source, and find what a call would run |
 //! | `subscriptions` | the subscriptions of all nodes, by which PUBLISH counts its receivers |
 //! | `outbox` | the messages of a shard that the first shard has yet to publish |
 //! | `notifications` | the choice of keyspace notifications |
@@ -18,4 +19,6 @@ pub mod import;
 pub mod notifications;
 pub mod outbox;
 pub mod scripts;
+pub mod shebang;
+pub mod sources;
 pub mod subscriptions;

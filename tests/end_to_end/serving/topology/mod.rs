@@ -2,6 +2,7 @@
 
 mod operators;
 mod ports;
+mod read_only_scripts;
 mod read_replicas;
 mod replays;
 mod states;

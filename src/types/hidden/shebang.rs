@@ -2,7 +2,7 @@
 //!
 //! The rest of the source keeps the line break, so that errors name the right lines.
 
-use crate::types::hidden::functions::FLAGS;
+use super::functions::FLAGS;
 
 pub const BAD_NAME: &str = "ERR Library names can only contain letters, numbers, or \
                             underscores(_) and must be at least one character long";
