@@ -293,6 +293,8 @@ features! {
     DeliveryReports = V6,
     /// A shard tells the others which of its members serve.
     MemberStates = V6,
+    /// A transaction lists keys in steps, as a script does, so its entry needs no scan.
+    KeysAsInScripts = V6,
     /// A request for another node says whether its client has turned CLIENT NO-TOUCH on.
     ForwardedNoTouch = V6,
     /// The permission for EVAL, EVALSHA or FCALL covers the read-only call that a node makes of it.

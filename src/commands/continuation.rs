@@ -3,13 +3,13 @@
 use super::connection::subscriptions;
 use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
-use super::exec;
 use super::node::info;
 use super::peek::Part;
 use super::plan::{Continuation, Step, batch_request};
 use super::reply::shape;
 use super::reply::writer::Writer;
 use super::state::State;
+use super::{before_exec, exec};
 use crate::request::shards::moved::Moved;
 use crate::request::{Consistency, Reply, Request};
 
@@ -69,7 +69,23 @@ pub fn write(
         // The keys can't be counted now, but INFO can still report the node's status.
         (Continuation::Info(write, Some(status)), Reply::Error(..)) => write(&status, &[], out),
         (Continuation::Status(write), Reply::Status(status)) => write(status, node, out),
+        (Continuation::BeforeExec(before), Reply::Answers(answers)) => {
+            return Some(before_exec::resume(before, answers, state));
+        }
         (Continuation::Exec(_), Reply::GuardFailed) => out.null_array(),
+        (Continuation::Exec(mut exec), Reply::Answers(answers)) if exec.needs_disks() => {
+            exec.answers.clone_from(answers);
+            return Some((exec::request_for_disks(&exec), Continuation::ExecAfterWait(exec)));
+        }
+        (Continuation::ExecAfterWait(mut exec), _) => {
+            exec.disks = Some(match reply {
+                Reply::Answers(disks) => disks.clone(),
+                _ => Vec::new(),
+            });
+            let reply = Reply::Answers(std::mem::take(&mut exec.answers));
+            let command = (name, Continuation::Exec(exec));
+            return write(state, limits, has_later, command, &reply, out, node);
+        }
         (Continuation::Exec(mut exec), Reply::Answers(answers)) if exec.needs_status() => {
             exec.answers.clone_from(answers);
             return Some(match exec::cluster_change(&exec, state, node, limits) {

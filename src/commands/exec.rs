@@ -1,5 +1,7 @@
 //! Writes the reply to EXEC. The queued commands about the node run only now.
 
+use std::time::Duration;
+
 use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
 use super::context::statistics::CommandEvent;
@@ -10,7 +12,7 @@ use super::reply::writer::Writer;
 use super::state::{Exec, Queued, State};
 use super::table;
 use crate::request::call::pubsub::Changes;
-use crate::request::{Answer, SettingsChange, Status};
+use crate::request::{Answer, Request, SettingsChange, Status};
 use crate::types::Args;
 
 /// The largest encoded reply. Besides the answers, a transaction may have replies that were made
@@ -45,6 +47,23 @@ pub fn cluster_change(
     (all != SettingsChange::default()).then_some(all)
 }
 
+/// The one request that counts the disks for each WAIT and WAITAOF of a transaction.
+pub fn request_for_disks(exec: &Exec) -> Request {
+    let mut most_others = 0;
+    let mut needs_own = false;
+    let mut longest = Duration::ZERO;
+    for queued in &exec.queued {
+        if let Queued::Wait(query) = queued
+            && let Request::AwaitDurable { others, own, within } = query.request
+        {
+            most_others = most_others.max(others);
+            needs_own |= own;
+            longest = longest.max(within);
+        }
+    }
+    Request::AwaitDurable { others: most_others, own: needs_own, within: longest }
+}
+
 fn spec_of(args: &Args) -> &'static Spec {
     table::look_up(args).expect("only known commands are queued")
 }
@@ -66,12 +85,23 @@ pub fn write_exec(
         let name = match queued {
             Queued::Planned(name, _) => name,
             Queued::AtExec(args, _) => spec_of(args).name,
+            Queued::Usage(query) => query.command.name,
+            Queued::Wait(query) => query.name,
         };
         node.count_command(name, CommandEvent::Called);
         match queued {
             // The reply is too large already and will be replaced by an error.
             _ if own_start - start > max_encoded_bytes(limits) => {}
             Queued::Planned(name, shape) => shape.write(name, &mut answers, out),
+            Queued::Usage(query) if answers.next() == Some(&Answer::Integer(1)) => {
+                let usage = [query.idle_s, query.frequency].map(Answer::Integer);
+                query.shape.write(name, &mut usage.iter(), out);
+            }
+            Queued::Usage(_) => out.null(),
+            Queued::Wait(query) => {
+                let disks = exec.disks.as_deref().unwrap_or_default();
+                query.shape.write(name, &mut disks.iter(), out);
+            }
             Queued::AtExec(args, count) => {
                 let status = status.expect("such a command has made EXEC request the status");
                 let spec = spec_of(args);

@@ -14,10 +14,11 @@ use crate::encoding::parse_i64;
 use crate::format::Feature;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, parse_cursor};
 use crate::request::{
-    Answer, Command, Consistency, EvictionOrder, Expiry, Key, Only, Request, Verb,
+    Answer, Batch, Call, Command, Consistency, EvictionOrder, Expiry, Key, MAX_PARTS, Only,
+    Request, Verb,
 };
 use crate::types::base::limit_errors::{TOO_MANY_KEYS_TO_LIST, TOO_MANY_KEYS_TO_SCAN};
-use crate::types::{Route, commands};
+use crate::types::{Args, Route, commands};
 
 /// Redis calls a string up to this length embedded.
 const EMBEDDED_BYTES: usize = 44;
@@ -50,15 +51,10 @@ commands! {
     /// Returns the keys that match a pattern.
     "KEYS pattern"
     "keys" 2 [] [Keyspace Read Dangerous] => |call| {
-        let (db, pattern) = (call.state.settings.db, Some(call.bytes(1)));
         if call.state.is_in_transaction() {
-            let scan = Command::Scan { db, cursor: 0, count: MAX_KEYS_IN_TRANSACTION, pattern };
-            let shape = ReplyShape::of(|answer, out| match answer {
-                Answer::Names { cursor: 0, names } => out.list(names),
-                _ => out.error(TOO_MANY_KEYS_TO_SCAN),
-            });
-            return execute(scan, shape);
+            return keys_in_transaction(call);
         }
+        let (db, pattern) = (call.state.settings.db, Some(call.bytes(1)));
         let search = Search { db, pattern, found: Vec::new(), max_bytes: call.limits.reply_bytes };
         Ok(Plan::Request(search.step(0, 0, call.state.settings.consistency)))
     }, answer_limit: Some(|answers| match answers {
@@ -87,11 +83,11 @@ commands! {
     };
     /// Returns a key's access frequency, if the node has an LFU policy.
     "OBJECT FREQ key"
-    "object|freq" 3 [LOCAL NO_MULTI NO_SCRIPT] [Keyspace Read] [INSPECT.at(2)] =>
+    "object|freq" 3 [LOCAL NO_SCRIPT NO_TOUCH NO_HITS] [Keyspace Read] [INSPECT.at(2)] =>
         |call| usage(call, true);
     /// Returns a key's idle time, unless the node has an LFU policy.
     "OBJECT IDLETIME key"
-    "object|idletime" 3 [LOCAL NO_MULTI NO_SCRIPT] [Keyspace Read] [INSPECT.at(2)] =>
+    "object|idletime" 3 [LOCAL NO_SCRIPT NO_TOUCH NO_HITS] [Keyspace Read] [INSPECT.at(2)] =>
         |call| usage(call, false);
     /// Returns 1 if the key exists.
     "OBJECT REFCOUNT key"
@@ -186,8 +182,8 @@ commands! {
 /// About how many keys KEYS examines per request.
 const KEYS_PER_STEP: u32 = 4096;
 
-/// About how many keys KEYS examines in a transaction, where it can't continue later. No scan
-/// examines more.
+/// About how many keys KEYS examines in a transaction that can't run like a script. No scan examines
+/// more.
 const MAX_KEYS_IN_TRANSACTION: u32 = 10_000;
 
 /// About how many keys RANDOMKEY chooses from.
@@ -314,6 +310,45 @@ fn scan(call: &mut Invocation<'_>) -> PlanResult {
     execute(scan, shape)
 }
 
+/// Plans KEYS in a transaction. One scan covers only a small database, so the transaction runs like
+/// a script, which can take several turns.
+fn keys_in_transaction(call: &Invocation<'_>) -> PlanResult {
+    let db = call.state.settings.db;
+    let command = if call.node.format().has(Feature::KeysAsInScripts) {
+        Command::Call(Call::new(db, false, Args::of([b"_keys", &call[1]].into_iter()))?)
+    } else {
+        one_scan(db, call.bytes(1))
+    };
+
+    let shape = ReplyShape::of(|answer, out| match answer {
+        Answer::Value(value) => out.value(value),
+        Answer::Names { cursor: 0, names } => out.list(names),
+        _ => out.error(TOO_MANY_KEYS_TO_SCAN),
+    });
+    execute(command, shape)
+}
+
+fn one_scan(db: u8, pattern: Bytes) -> Command {
+    Command::Scan { db, cursor: 0, count: MAX_KEYS_IN_TRANSACTION, pattern: Some(pattern) }
+}
+
+/// Turns each KEYS of a transaction into one scan, if the transaction can't run like a script,
+/// because it flushes or names too many keys.
+pub fn fall_back_to_scans(batch: &mut Batch) {
+    let flushes = batch.commands.iter().any(|command| matches!(command, Command::Clear { .. }));
+    if !flushes && batch.work() <= MAX_PARTS {
+        return;
+    }
+
+    for command in &mut batch.commands {
+        if let Command::Call(call) = command
+            && call.lists_keys()
+        {
+            *command = one_scan(call.db(), call.args().bytes(1));
+        }
+    }
+}
+
 /// The state of KEYS, which scans a database in several steps.
 struct Search {
     db: u8,
@@ -378,7 +413,8 @@ fn encoding_of(value: &[u8]) -> &'static str {
     }
 }
 
-/// OBJECT FREQ, which needs an LFU policy on this node, and IDLETIME, which needs another.
+/// OBJECT FREQ, which needs an LFU policy on this node, and IDLETIME, which needs another. Their
+/// [`Request::Usage`] counts as a hit or a miss, so their rows keep a transaction from counting again.
 fn usage(call: &Invocation<'_>, frequency: bool) -> PlanResult {
     const NOTE: &str = "Please note that when switching between policies at runtime LRU and LFU \
                         data will take some time to adjust.";
@@ -398,11 +434,21 @@ fn usage(call: &Invocation<'_>, frequency: bool) -> PlanResult {
         [Answer::Integer(idle_s), _] => out.integer(uptime_s.min(*idle_s)),
         _ => out.null(),
     }));
-    // The first read waits for the connection's earlier commands. A follower may forward it behind
-    // them, so only the second is sure to wait until this node has applied them. Neither uses the key.
-    let read = batch_request(vec![Command::Count { db: key.db }], consistency);
+    let read = read_before_usage(key.db, consistency);
+    let query = (Request::Usage(key), Continuation::Write(shape));
+    if call.state.is_in_transaction() {
+        return Ok(Plan::Request(query));
+    }
+
     let before = |next: Step| (read.clone(), Continuation::Then(0, Box::new(|_, _| Some(next))));
-    Ok(Plan::Request(before(before((Request::Usage(key), Continuation::Write(shape))))))
+    Ok(Plan::Request(before(before(query))))
+}
+
+/// The read that is sent twice before a [`Request::Usage`], and uses no key. The first time, it waits
+/// for the connection's earlier commands. A follower may forward it behind them, so only the second
+/// is sure to wait until this node has applied them.
+pub fn read_before_usage(db: u8, consistency: Consistency) -> Request {
+    batch_request(vec![Command::Count { db }], consistency)
 }
 
 fn memory_usage(call: &mut Invocation<'_>) -> PlanResult {

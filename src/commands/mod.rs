@@ -29,12 +29,13 @@
 //! | `describe`, `table` | `COMMAND`; the table, which finds commands by their names |
 //! | `answer_limits` | the limits of `LCS` and `KEYS`, which the leader checks for a transaction |
 //! | `effect` | what a command may do, for clients that want to send it again |
-//! | `exec`, `continuation` | the reply to `EXEC`; what follows the reply to a request |
+//! | `before_exec`, `exec`, `continuation` | the questions that precede a transaction; the reply to `EXEC`; what follows the reply to a request |
 //! | `session` | all of this for one client |
 //! | `native` | the requests of the other protocols under the names of commands, for statistics |
 
 #[cfg(feature = "server")]
 pub mod answer_limits;
+mod before_exec;
 mod connection;
 pub mod context;
 mod continuation;

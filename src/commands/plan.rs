@@ -9,7 +9,7 @@ use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
 use super::reply::shape::{NO_VALID_REPLY, ReplyShape};
 use super::reply::writer::{Dialect, Writer};
-use super::state::{Exec, State};
+use super::state::{BeforeExec, Exec, State};
 use crate::acl::Denial;
 use crate::format::Format;
 use crate::request::call::pubsub::{Changes, request_for};
@@ -96,8 +96,12 @@ pub enum Continuation {
     Then(usize, Box<Resume>),
     /// WATCH stores the versions of these keys.
     Watch(Vec<Key>),
+    /// EXEC asks about the use of keys before it sends its transaction.
+    BeforeExec(Box<BeforeExec>),
     /// EXEC writes the replies of all commands.
     Exec(Box<Exec>),
+    /// EXEC continues after the disks were counted for WAIT or WAITAOF.
+    ExecAfterWait(Box<Exec>),
     /// EXEC continues after the change of the cluster's settings that its commands ask for.
     ExecAfterConfigure(Box<Exec>),
     /// CONFIG SET and SENTINEL FAILOVER change this node, once the cluster has done its part.

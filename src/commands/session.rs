@@ -267,7 +267,9 @@ impl Session {
             self.state.wants_reply() || matches!(continuation, Continuation::Confirm(_));
         self.awaits_reply = match &continuation {
             Continuation::Confirm(_) => !spec.has(Flags::SUBSCRIBES),
-            Continuation::Exec(exec) => exec.settings.is_some() || exec.needs_status(),
+            Continuation::Exec(exec) => {
+                exec.settings.is_some() || exec.needs_status() || exec.needs_disks()
+            }
             Continuation::Write(_) => request.blocking_call().is_some(),
             Continuation::Status(_) => false,
             _ => true,
@@ -357,6 +359,13 @@ impl Session {
         self.state.calls.clone()
     }
 
+    /// Whether the session holds a transaction that it hasn't sent yet, before or after its EXEC.
+    pub fn holds_transaction(&self) -> bool {
+        let last = || self.pending.back().map(|pending| &pending.continuation);
+        self.state.is_in_transaction()
+            || (self.awaits_reply && matches!(last(), Some(Continuation::BeforeExec(_))))
+    }
+
     /// Whether the last request needs its reply before the next command can begin.
     pub fn awaits_reply(&self) -> bool {
         self.awaits_reply
@@ -394,6 +403,7 @@ impl Session {
         let watched = self.state.watched.memory_bytes();
         let gathered = match self.pending.back().map(|pending| &pending.continuation) {
             Some(Continuation::Then(bytes, _)) => *bytes,
+            Some(Continuation::BeforeExec(before)) => before.memory_bytes,
             _ => 0,
         };
         let held = self.held.as_ref().map_or(0, Input::memory_bytes);

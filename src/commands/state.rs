@@ -13,7 +13,7 @@ use super::watched::Watched;
 use crate::acl::Calls;
 use crate::request::call::pubsub::Topic;
 use crate::request::tracking::Mode;
-use crate::request::{Answer, Command, Consistency, Declaration, Reply};
+use crate::request::{Answer, Batch, Command, Consistency, Declaration, Key, Reply, Request};
 use crate::types::Args;
 pub use crate::types::hidden::scripts::REDIS_VERSION;
 
@@ -59,6 +59,32 @@ pub enum Queued {
     Planned(&'static str, ReplyShape),
     /// A command about the node, and the number of answers that it uses. It runs after the others.
     AtExec(Box<Args>, usize),
+    /// OBJECT IDLETIME or OBJECT FREQ. Its only answer in the batch says whether its key exists.
+    Usage(Box<UsageQuery>),
+    /// WAIT or WAITAOF, which counts disks after the transaction is applied.
+    Wait(Box<DiskQuery>),
+}
+
+/// A question about the use of a key. The node answers it before the transaction runs, because the
+/// later commands of the transaction must not count.
+pub struct UsageQuery {
+    pub command: &'static Declaration,
+    pub key: Key,
+    /// The number of commands before it in the batch.
+    pub position: usize,
+    pub shape: ReplyShape,
+    /// The seconds since the last use.
+    pub idle_s: i64,
+    /// The frequency, on the logarithmic scale of Redis.
+    pub frequency: i64,
+}
+
+/// A question about the disks that have the writes of a connection.
+pub struct DiskQuery {
+    pub name: &'static str,
+    /// A [`Request::AwaitDurable`].
+    pub request: Request,
+    pub shape: ReplyShape,
 }
 
 /// The commands since MULTI.
@@ -102,12 +128,50 @@ pub struct Exec {
     pub answers: Vec<Answer>,
     /// The error, if the cluster's settings could not be changed as its commands ask.
     pub configure_error: Option<Reply>,
+    /// The answers for WAIT and WAITAOF, once they were requested. They are empty if that has failed.
+    pub disks: Option<Vec<Answer>>,
+}
+
+/// A transaction whose [questions about the use of keys](UsageQuery) are being answered.
+pub struct BeforeExec {
+    pub batch: Batch,
+    /// The commands of which the batch was made.
+    pub calls: Calls,
+    pub exec: Exec,
+    /// The request that is in flight.
+    pub stage: UsageStage,
+    /// The memory that the transaction takes, in bytes.
+    pub memory_bytes: usize,
+}
+
+/// The requests that precede such a transaction, in their order.
+#[derive(Debug, Clone, Copy)]
+pub enum UsageStage {
+    /// The read that waits for the connection's earlier commands.
+    FirstRead,
+    /// The read that waits until this node has applied them.
+    SecondRead,
+    /// The question at this position among the queued commands.
+    Query(usize),
 }
 
 impl Exec {
     /// Whether a command needs the node's status.
     pub fn needs_status(&self) -> bool {
         self.queued.iter().any(|queued| matches!(queued, Queued::AtExec(..)))
+    }
+
+    /// Whether the disks have yet to be counted for WAIT or WAITAOF.
+    pub fn needs_disks(&self) -> bool {
+        self.disks.is_none() && self.queued.iter().any(|queued| matches!(queued, Queued::Wait(_)))
+    }
+
+    /// The first question about the use of a key from this position on, with its position.
+    pub fn usage_query_from(&self, first: usize) -> Option<(usize, &UsageQuery)> {
+        (first..).zip(&self.queued[first..]).find_map(|(position, queued)| match queued {
+            Queued::Usage(query) => Some((position, &**query)),
+            _ => None,
+        })
     }
 }
 

@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::keys;
 use super::peek::Part;
-use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_request};
+use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request};
 use super::reply::shape::ReplyShape;
-use super::state::{Exec, Queued, State, Transaction};
+use super::state::{
+    BeforeExec, DiskQuery, Exec, Queued, State, Transaction, UsageQuery, UsageStage,
+};
 use crate::acl::Calls;
 use crate::request::syntax::CommandError;
 use crate::request::{Batch, Category, Command, Key, MAX_PARTS, Request, USUAL_WATCHED_KEYS};
@@ -57,6 +60,9 @@ const MAX_COPIED_BYTES: usize = 64 << 10;
 /// written. An LCS takes about a millisecond, and a CLIENT KILL that compares thousands of clients
 /// takes longer. The node does nothing else meanwhile.
 const MAX_SLOW_COMMANDS: usize = 32;
+
+/// The reply to OBJECT FREQ for a key that was just created.
+const NEW_KEY_FREQUENCY: i64 = 5;
 
 /// About the memory that the allocator adds to a block, or that `Bytes` needs for sharing it.
 const BLOCK_BYTES: usize = 24;
@@ -133,6 +139,7 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
         return Ok(Plan::Pending);
     }
     let transaction = call.state.transaction.take().ok_or("ERR EXEC without MULTI")?;
+    let memory_bytes = transaction.memory_bytes();
     let after = std::mem::replace(&mut call.state.settings, transaction.previous_settings);
     let settings = (after != call.state.settings).then_some(after);
     if transaction.failed {
@@ -147,13 +154,32 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
     // The group checks the permissions for MULTI and EXEC too.
     let own = COMMANDS.iter().filter(|spec| matches!(spec.name, "multi" | "exec"));
     let calls = own.map(|spec| (&spec.declaration, 0)).chain(transaction.calls);
-    call.state.calls = Calls::Many(calls.collect::<Vec<_>>().into());
-    let batch = Batch { guards: call.state.watched.take_guards(), commands: transaction.commands };
-    let consistency = call.state.settings.consistency;
-    let request = Request::Run { batch, consistency, session: None };
-    let exec =
-        Exec { queued: transaction.queued, settings, answers: Vec::new(), configure_error: None };
-    Ok(Plan::Request((request, Continuation::Exec(Box::new(exec)))))
+    let calls = Calls::Many(calls.collect::<Vec<_>>().into());
+    let mut batch =
+        Batch { guards: call.state.watched.take_guards(), commands: transaction.commands };
+    keys::fall_back_to_scans(&mut batch);
+    let exec = Exec {
+        queued: transaction.queued,
+        settings,
+        answers: Vec::new(),
+        configure_error: None,
+        disks: None,
+    };
+
+    let Some((_, query)) = exec.usage_query_from(0) else {
+        return Ok(Plan::Request(send(batch, calls, exec, call.state)));
+    };
+    call.state.calls = Calls::One(query.command);
+    let read = keys::read_before_usage(call.state.settings.db, call.state.settings.consistency);
+    let before = BeforeExec { batch, calls, exec, stage: UsageStage::FirstRead, memory_bytes };
+    Ok(Plan::Request((read, Continuation::BeforeExec(Box::new(before)))))
+}
+
+/// Returns the step that executes the batch of a transaction, which is made of these `calls`.
+pub fn send(batch: Batch, calls: Calls, exec: Exec, state: &mut State) -> Step {
+    state.calls = calls;
+    let request = Request::Run { batch, consistency: state.settings.consistency, session: None };
+    (request, Continuation::Exec(Box::new(exec)))
 }
 
 /// Whether a command is MULTI.
@@ -192,6 +218,9 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
     } else {
         match call.plan() {
             Ok(Plan::Execute(commands, shape)) => (commands, Queued::Planned(spec.name, shape)),
+            Ok(Plan::Request((request, Continuation::Write(shape)))) => {
+                queue_query(call, request, shape)
+            }
             Ok(Plan::Reply(reply)) => known(reply),
             Ok(Plan::Pending) => return Ok(Plan::Pending),
             Ok(_) => unreachable!("commands with such a plan are not queued"),
@@ -209,6 +238,8 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
         Queued::AtExec(args, _) => (args.memory_bytes(), true),
         Queued::Planned(_, ReplyShape::Encoded(bytes)) => (bytes.len(), false),
         Queued::Planned(_, shape) => (0, matches!(shape, ReplyShape::Lcs(_))),
+        Queued::Usage(_) => (size_of::<UsageQuery>(), false),
+        Queued::Wait(_) => (size_of::<DiskQuery>(), false),
     };
     let transaction = call.state.transaction.as_mut().expect("MULTI has begun a transaction");
     if spec.has(Flags::SUBSCRIBES) {
@@ -250,6 +281,28 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
     transaction.queued.push(queued);
     call.state.publish_description(call.node);
     Ok(Plan::Reply(call.state.dialect.status("+QUEUED\r\n")))
+}
+
+/// Queues a command that needs a request of its own beside the batch. Also returns its part of
+/// the batch.
+fn queue_query(
+    call: &Invocation<'_>,
+    request: Request,
+    shape: ReplyShape,
+) -> (Vec<Command>, Queued) {
+    let command = &call.spec.facts.declaration;
+    let Request::Usage(key) = request else {
+        let query = DiskQuery { name: command.name, request, shape };
+        return (Vec::new(), Queued::Wait(Box::new(query)));
+    };
+
+    let transaction = call.state.transaction.as_ref().expect("MULTI has begun a transaction");
+    let position = transaction.commands.len();
+    let exists = Command::Exists(key.clone());
+    // These figures stay if the transaction itself creates the key.
+    let query =
+        UsageQuery { command, key, position, shape, idle_s: 0, frequency: NEW_KEY_FREQUENCY };
+    (vec![exists], Queued::Usage(Box::new(query)))
 }
 
 /// The memory that a command points to, besides its arguments.

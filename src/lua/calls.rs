@@ -39,6 +39,11 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Sto
     let shown = ShownToScript { unix_us: clock.next_us(*unix_ms), node: *node, run: *run_number };
     let (state, has_written) = (state.into(), false.into());
     let caller = Rc::new(Caller { run: run.clone(), state, shown, has_written });
+    if call.lists_keys() {
+        let mode = Mode { resp3: false, may_write: false, oom: Oom::Refuse };
+        return caller.call(Args::of([b"keys", &call.args()[1]].into_iter()), mode);
+    }
+
     let value = engine.run(call, &(caller.clone() as Rc<dyn Host>))?;
     // A client may have received the digest of a known script before the cluster stored script
     // sources.

@@ -109,6 +109,7 @@ impl Interpreter {
             }
             Script::LoadLibrary => self.load(args),
             Script::RestoreLibraries => self.restore(args),
+            Script::Keys => unreachable!("`calls.rs` lists keys without the interpreter"),
         }
     }
 

@@ -104,7 +104,7 @@ impl Codec for RespCodec {
     }
 
     fn is_in_transaction(&self) -> bool {
-        self.session.state.is_in_transaction()
+        self.session.holds_transaction()
     }
 
     fn follows_readonly(&self) -> bool {

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use super::base::args::Args;
 use super::base::data::{Budget, Context, Data, Object, OtherKeys, Slot};
 use super::base::declaration::{Access, Category, Declaration};
-use super::base::definition::{Code, Definition};
+use super::base::definition::{Code, Definition, Script};
 use super::base::event::Events;
 use super::base::facts::{Flags, Route};
 use super::base::key::{DATABASES, HIDDEN, Key};
@@ -129,6 +129,11 @@ impl Call {
     /// Whether the call needs Lua.
     pub fn is_script(&self) -> bool {
         self.0.definition.script().is_some()
+    }
+
+    /// Whether the call stands for KEYS in a transaction.
+    pub(crate) fn lists_keys(&self) -> bool {
+        self.0.definition.script() == Some(Script::Keys)
     }
 
     /// The first cluster format that has the command and the options in its arguments.

@@ -147,7 +147,7 @@ const FOLDERS: [(&str, &str); 8] = [
          peek strings keys transaction connection/subscriptions permissions \
          connection/clients connection/tracking connection/settings \
          node/sentinel node/cluster node/role node/server node/info node/redis_settings node/config node/slow \
-         node/acl describe table answer_limits effect exec continuation session native",
+         node/acl describe table answer_limits effect before_exec exec continuation session native",
     ),
     ("lua/libraries", "stack call pattern strings bit structs message_pack json wide_integers"),
 ];

@@ -8,6 +8,7 @@ use crate::commands::context::node_context::NodeContext;
 use crate::commands::plan::{
     Continuation, Invocation, Plan, PlanResult, ShownToScript, Spec, Step, WriteStatus, mismatch,
 };
+use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::Writer;
 use crate::commands::state::REDIS_VERSION;
 use crate::request::syntax::{CommandError, SYNTAX};
@@ -79,13 +80,13 @@ commands! {
     "time" 1 [LOCAL AT_EXEC] [Fast] => |_| about_node(write_time), in_script: Some(time_in_script);
     /// Waits until followers have the writes of this connection on disk.
     "WAIT numreplicas timeout"
-    "wait" 3 [LOCAL NO_MULTI] [Connection] => |call| {
+    "wait" 3 [LOCAL] [Connection] => |call| {
         let others = u32::try_from(call.integer(1)?.max(0)).unwrap_or(u32::MAX);
-        Ok(Plan::Request(wait_step(others, None, parse_remaining(call, 2)?)))
+        wait(call, others, None, parse_remaining(call, 2)?)
     }, in_script: Some(|_| NO_FOLLOWERS);
     /// Waits until the leader and followers have the writes of this connection on disk.
     "WAITAOF numlocal numreplicas timeout"
-    "waitaof" 4 [LOCAL NO_MULTI] [Blocking Connection] => |call| {
+    "waitaof" 4 [LOCAL] [Blocking Connection] => |call| {
         let negative = CommandError::from("ERR value is out of range, must be positive");
         let own = match call.integer(1)? {
             own @ 0..=1 => own == 1,
@@ -93,7 +94,7 @@ commands! {
             _ => return Err("ERR value is out of range, value must between 0 and 1".into()),
         };
         let others = u32::try_from(call.integer(2)?).map_err(|_| negative)?;
-        Ok(Plan::Request(wait_step(others, Some(own), parse_remaining(call, 3)?)))
+        wait(call, others, Some(own), parse_remaining(call, 3)?)
     }, in_script: Some(|_| Value::List(vec![NO_FOLLOWERS; 2]));
 }
 
@@ -156,6 +157,42 @@ fn write_leader(status: &Status, _: &dyn NodeContext, out: &mut Writer<'_>) {
 /// to answer it if leadership changes.
 const WAIT_STEP: Duration = Duration::from_secs(1);
 
+/// The longest wait in a transaction. Redis doesn't wait there at all. But the leader counts the disks
+/// that have its whole log, so without any wait, the writes of other clients would lower the count.
+const WAIT_IN_TRANSACTION: Duration = Duration::from_millis(100);
+
+/// Plans WAIT or WAITAOF. The arguments are those of [`wait_step`].
+fn wait(
+    call: &Invocation<'_>,
+    others: u32,
+    own: Option<bool>,
+    remaining: Option<Duration>,
+) -> PlanResult {
+    if !call.state.is_in_transaction() {
+        return Ok(Plan::Request(wait_step(others, own, remaining)));
+    }
+
+    let within = remaining.unwrap_or(Duration::MAX).min(WAIT_IN_TRANSACTION);
+    let request = Request::AwaitDurable { others, own: own == Some(true), within };
+    let shape = ReplyShape::Custom(Box::new(move |answers, out| match *answers.as_slice() {
+        [Answer::Integer(followers), Answer::Integer(leader)] => {
+            write_disks(followers, own.map(|_| leader), out);
+        }
+        // The transaction has taken effect, so a failed count must not look like its failure.
+        _ => write_disks(0, own.map(|_| 0), out),
+    }));
+    Ok(Plan::Request((request, Continuation::Write(shape))))
+}
+
+/// Writes the reply to WAIT, or with the count of the `leader`, that to WAITAOF.
+fn write_disks(followers: i64, leader: Option<i64>, out: &mut Writer<'_>) {
+    if let Some(leader) = leader {
+        out.array(2);
+        out.integer(leader);
+    }
+    out.integer(followers);
+}
+
 /// Asks until `others` followers have the writes on disk, or the `remaining` time is up. For
 /// WAITAOF, `own` says whether the leader must have them too, and the reply has two numbers.
 fn wait_step(others: u32, own: Option<bool>, remaining: Option<Duration>) -> Step {
@@ -169,11 +206,7 @@ fn wait_step(others: u32, own: Option<bool>, remaining: Option<Duration>) -> Ste
         if !is_there && remaining != Some(Duration::ZERO) {
             return Some(wait_step(others, own, remaining));
         }
-        if own.is_some() {
-            out.array(2);
-            out.integer(leader);
-        }
-        out.integer(followers);
+        write_disks(followers, own.map(|_| leader), out);
         None
     };
     let request = Request::AwaitDurable { others, own: own == Some(true), within };

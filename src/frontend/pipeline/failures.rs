@@ -64,6 +64,12 @@ impl Failure {
         self.taken_bytes += bytes;
     }
 
+    /// Whether a part of the next request has left the input.
+    #[inline]
+    pub fn has_taken_bytes(&self) -> bool {
+        self.taken_bytes > 0
+    }
+
     /// Notes that the next request begins with the first byte of the input.
     #[inline]
     pub fn end_request(&mut self) {

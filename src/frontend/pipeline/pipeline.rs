@@ -354,6 +354,8 @@ impl Pipeline {
         let pause_bytes = self.pause_bytes(&cx.common.limits).min(part_end);
         let Some((protocol, codec)) = &mut self.codec else { return };
         let begun = cx.now;
+        // A transaction that asks about the use of keys is sent only after the replies to that.
+        let had_transaction = self.failure.has_taken_bytes() && codec.is_in_transaction();
         let (before, mut follow_up, mut may_be_slow) = (self.output.remaining(), None, false);
         while self.output.remaining() < pause_bytes
             && follow_up.is_none()
@@ -413,6 +415,9 @@ impl Pipeline {
                     codec.farewell(&error, &mut self.output.buffer);
                 }
             }
+        }
+        if had_transaction && !self.has_begun_request() {
+            self.failure.end_request();
         }
     }
 

@@ -62,7 +62,9 @@ impl Place {
                         see(Self::of_key(many.db(), name));
                     }
                 }
-                Command::Call(call) if call.reads_other_keys() => see(whole(call.db())),
+                Command::Call(call) if call.reads_other_keys() || call.lists_keys() => {
+                    see(whole(call.db()));
+                }
                 Command::Call(call) => {
                     if matches!(call.definition().route, Route::First | Route::EveryShard) {
                         see(Self::First);

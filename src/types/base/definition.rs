@@ -52,6 +52,8 @@ pub enum Script {
     LoadLibrary,
     /// Loads each library in a payload of FUNCTION DUMP.
     RestoreLibraries,
+    /// Runs KEYS with the pattern in argument 1, as if a script had called it.
+    Keys,
 }
 
 /// The facts by which the router makes a command wait.

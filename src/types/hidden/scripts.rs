@@ -70,6 +70,9 @@ commands! {
     /// Stores a digest and a script source, for EVAL or for LOAD.
     "_PUTSCRIPT sha1 script <EVAL | LOAD>"
     "_putscript" 4 [INTERNAL] [] => Change(put), hidden: HIDDEN;
+    /// Returns the keys that match a pattern, for a transaction.
+    "_KEYS pattern"
+    "_keys" 2 [INTERNAL READ_ONLY] [], since: Format::V6 => Lua(Script::Keys);
 }
 
 pub const HIDDEN: &[&str] = &["scripts"];

@@ -9,6 +9,7 @@
 
 mod acl;
 mod declared;
+mod lookups;
 mod notifications;
 mod scripts;
 mod statistics;

@@ -407,9 +407,8 @@ fn commands_about_the_node_work_in_a_transaction() {
     assert!(replies[6].starts_with("*[$master "), "{replies:?}");
     assert_eq!(replies[7..], ["+OK", "$v"]);
     assert!(ask(&mut client, "CLIENT INFO").contains("lib-name=some"));
-    // Commands that have to wait are refused in a transaction.
     assert_reply(&mut client, "MULTI", "+OK");
-    assert_reply(&mut client, "WAIT 1 0", "-ERR Command not allowed inside a transaction");
+    assert_reply(&mut client, "DEBUG SLEEP 0", "-ERR Command not allowed inside a transaction");
     assert_reply(
         &mut client,
         "EXEC",

@@ -1,6 +1,8 @@
-//! Transactions of Redis' clients that meet a limit, with the default timeouts.
+//! Transactions of Redis' clients: their limits, and the commands that need more than their batch.
 
-use crate::support::processes::Cluster;
+use raftcache::format::Format;
+
+use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::{Reply, RespClient};
 
 fn transaction(client: &mut RespClient, commands: &[&[&str]]) -> Reply {
@@ -46,6 +48,117 @@ fn a_limit_on_a_reply_cancels_the_transaction_at_a_follower() {
     assert_eq!(client.ask(&fill).text(), "+OK");
     assert!(transaction(&mut client, &[&["KEYS", "*"], &["FLUSHDB"]]).text().starts_with("-ERR"));
     assert_eq!(transaction(&mut client, &[&["FLUSHDB"], &["KEYS", "*"]]).text(), "*[+OK *[]]");
+}
+
+/// Stores more keys than one scan covers.
+fn fill(client: &mut RespClient) {
+    let names = Vec::from_iter((0..12_000).map(|number| format!("item:{number}")));
+    let pairs = names.iter().flat_map(|name| [name.as_str(), "v"]);
+    assert_eq!(client.ask(&Vec::from_iter(["MSET"].into_iter().chain(pairs))).text(), "+OK");
+}
+
+#[test]
+fn keys_in_a_transaction_lists_a_large_database_as_of_its_place() {
+    let cluster = Cluster::of(3, &["--request-timeout-ms=60000"]);
+    let mut client = follower_of(&cluster);
+    fill(&mut client);
+
+    let keys = ["KEYS", "lock:*"];
+    let commands: &[&[&str]] = &[&keys, &["SET", "lock:a", "1"], &keys, &["DEL", "lock:a"], &keys];
+    assert_eq!(transaction(&mut client, commands).text(), "*[*[] +OK *[$lock:a] :1 *[]]");
+    assert_eq!(transaction(&mut client, &[&["KEYS", "*:11999"]]).text(), "*[*[$item:11999]]");
+    let all = transaction(&mut client, &[&["INCR", "sweeps"], &["KEYS", "*"]]).text();
+    assert_eq!(all.matches('$').count(), 12_001);
+
+    client.ask(&["WATCH", "sweeps"]);
+    client.ask(&["INCR", "sweeps"]);
+    assert_eq!(transaction(&mut client, &[&["INCR", "sweeps"], &keys]).text(), "*-1");
+    assert_eq!(client.ask(&["GET", "sweeps"]).text(), "$2");
+
+    // As in Redis, the patterns of a user don't restrict KEYS.
+    client.ask(&["ACL", "SETUSER", "app", "on", ">secret", "~lock:*", "+keys", "+multi", "+exec"]);
+    assert_eq!(client.ask(&["AUTH", "app", "secret"]).text(), "+OK");
+    assert_eq!(transaction(&mut client, &[&["KEYS", "sw*"]]).text(), "*[*[$sweeps]]");
+}
+
+/// A leader of version 0.5 wouldn't know the call that stands for KEYS.
+#[test]
+fn keys_in_a_transaction_is_one_scan_in_format_5() {
+    let cluster = Cluster::in_format(Format::V5, 1, &["--request-timeout-ms=60000"]);
+    let mut client = RespClient::to(&cluster.nodes[0].address);
+    let commands: &[&[&str]] = &[&["INCR", "sweeps"], &["KEYS", "sw*"]];
+    assert_eq!(transaction(&mut client, commands).text(), "*[:1 *[$sweeps]]");
+
+    fill(&mut client);
+    let reply = transaction(&mut client, commands).text();
+    assert!(reply.starts_with("-ERR too many keys for KEYS"), "{reply}");
+    assert_eq!(client.ask(&["GET", "sweeps"]).text(), "$1");
+}
+
+#[test]
+fn object_idletime_in_a_transaction_counts_only_the_commands_before_it() {
+    let cluster = Cluster::of(3, &[]);
+    let mut client = RespClient::to(&cluster.nodes[(cluster.hold_leader() + 1) % 3].address);
+    client.ask(&["SET", "key", "v"]);
+    let idle = ["OBJECT", "IDLETIME", "key"];
+    eventually("the key is idle for a second", || {
+        let reply = client.ask(&idle);
+        if reply.integer() >= Some(1) { Ok(()) } else { Err(reply.text()) }
+    });
+
+    let new = ["OBJECT", "IDLETIME", "new"];
+    let commands: &[&[&str]] = &[
+        &["TYPE", "key"],
+        &idle,
+        &["GET", "key"],
+        &idle,
+        &["DEL", "key"],
+        &idle,
+        &new,
+        &["SET", "new", "v"],
+        &new,
+    ];
+    let reply = transaction(&mut client, commands).text();
+    let (idle_s, rest) = reply.strip_prefix("*[+string :").unwrap().split_once(' ').unwrap();
+    assert!(idle_s.parse::<u64>().unwrap() >= 1, "{reply}");
+    assert_eq!(rest, "$v :0 :1 $-1 $-1 +OK :0]");
+
+    // A key browser describes many keys at once, and the next request has to stay behind them.
+    let questions = "OBJECT IDLETIME new\r\n".repeat(100);
+    client.send(format!("MULTI\r\n{questions}SET new w\r\nEXEC\r\nGET new\r\n").as_bytes());
+    let replies = Vec::from_iter((0..104).map(|_| client.receive().text()));
+    assert_eq!(replies[102].matches(':').count(), 100, "{}", replies[102]);
+    assert_eq!(replies[103], "$w");
+
+    // The wrong policy concerns only its own command, and WATCH still protects the transaction.
+    let reply = transaction(&mut client, &[&["OBJECT", "FREQ", "new"], &["GET", "new"]]).text();
+    assert!(reply.starts_with("*[-ERR An LFU") && reply.ends_with("$w]"), "{reply}");
+    client.ask(&["WATCH", "absent"]);
+    client.ask(&["SET", "absent", "v"]);
+    client.ask(&["DEL", "absent"]);
+    assert_eq!(transaction(&mut client, &[&new, &["DEL", "new"]]).text(), "*-1");
+}
+
+#[test]
+fn wait_in_a_transaction_counts_the_disks_and_never_blocks() {
+    let cluster = Cluster::of(3, &[]);
+    let mut client = RespClient::to(&cluster.nodes[(cluster.hold_leader() + 1) % 3].address);
+
+    // No number of followers is enough for these commands, and they have no timeout.
+    let commands: &[&[&str]] = &[
+        &["WAIT", "9", "0"],
+        &["WAITAOF", "1", "9", "0"],
+        &["WAIT", "x", "0"],
+        &["SET", "k", "v"],
+    ];
+    let expected = "*[:2 *[:1 :2] -ERR value is not an integer or out of range +OK]";
+    eventually("all disks have the transaction in time", || {
+        let reply = transaction(&mut client, commands).text();
+        if reply == expected { Ok(()) } else { Err(reply) }
+    });
+
+    let reply = transaction(&mut client, &[&["WAIT", "0", "0"], &["ROLE"], &["GET", "k"]]).text();
+    assert!(reply.starts_with("*[:") && reply.ends_with("$v]"), "{reply}");
 }
 
 /// A fast machine finds the limit, and a slow one runs out of time. Either way the client is told.

@@ -1,0 +1,73 @@
+//! Answers OBJECT IDLETIME and OBJECT FREQ in a transaction.
+//!
+//! Each node has its own figures about the use of keys, so the state machine can't return them with
+//! the other answers. After the transaction, a later command such as GET would have spoiled them. So
+//! EXEC asks for them first, and corrects them for the commands that precede each question. The
+//! transaction itself only finds out whether the key exists.
+
+use std::collections::BTreeMap;
+
+use super::plan::{Continuation, Step};
+use super::state::{BeforeExec, Queued, State, UsageStage};
+use super::{keys, table, transaction};
+use crate::acl::Calls;
+use crate::request::{Answer, Command, Key, Request};
+
+/// Takes the answers to a request that precedes a transaction. Returns the next one, or the transaction.
+pub fn resume(mut before: Box<BeforeExec>, answers: &[Answer], state: &mut State) -> Step {
+    let next = match before.stage {
+        UsageStage::FirstRead => {
+            before.stage = UsageStage::SecondRead;
+            let read = keys::read_before_usage(state.settings.db, state.settings.consistency);
+            return (read, Continuation::BeforeExec(before));
+        }
+        UsageStage::SecondRead => 0,
+        UsageStage::Query(position) => {
+            if let Queued::Usage(query) = &mut before.exec.queued[position]
+                && let [Answer::Integer(idle_s), Answer::Integer(frequency)] = *answers
+            {
+                query.idle_s = idle_s;
+                query.frequency = frequency;
+            }
+            position + 1
+        }
+    };
+
+    if let Some((position, query)) = before.exec.usage_query_from(next) {
+        let request = Request::Usage(query.key.clone());
+        state.calls = Calls::One(query.command);
+        before.stage = UsageStage::Query(position);
+        return (request, Continuation::BeforeExec(before));
+    }
+
+    count_own_uses(&mut before, state.settings.no_touch);
+    let BeforeExec { batch, calls, exec, .. } = *before;
+    transaction::send(batch, calls, exec, state)
+}
+
+/// Clears the idle time of each key that the transaction uses before it asks about it.
+fn count_own_uses(BeforeExec { batch, calls, exec, .. }: &mut BeforeExec, no_touch: bool) {
+    let mut first_uses = BTreeMap::new();
+    for (position, (command, called)) in
+        batch.commands.iter().zip(calls.of_each_command()).enumerate()
+    {
+        let row = called.and_then(|called| table::find(called.name.as_bytes()));
+        if !command.changes_keys() && !row.is_some_and(|row| row.reads_are_uses(no_touch)) {
+            continue;
+        }
+
+        let mut note = |key: &Key| _ = first_uses.entry(key.clone()).or_insert(position);
+        command.each_key(&mut |key| note(key));
+        if let Command::Many(many) = command {
+            Command::all_of(many).for_each(|single| single.each_key(&mut |key| note(key)));
+        }
+    }
+
+    for queued in &mut exec.queued {
+        if let Queued::Usage(query) = queued
+            && first_uses.get(&query.key).is_some_and(|&first_use| first_use < query.position)
+        {
+            query.idle_s = 0;
+        }
+    }
+}
