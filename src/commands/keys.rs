@@ -14,10 +14,11 @@ use crate::encoding::parse_i64;
 use crate::format::Feature;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, parse_cursor};
 use crate::request::{
-    Answer, Command, Consistency, EvictionOrder, Expiry, Key, Only, Request, Verb,
+    Answer, Batch, Call, Command, Consistency, EvictionOrder, Expiry, Key, MAX_PARTS, Only,
+    Request, Verb,
 };
 use crate::types::base::limit_errors::{TOO_MANY_KEYS_TO_LIST, TOO_MANY_KEYS_TO_SCAN};
-use crate::types::{Route, commands};
+use crate::types::{Args, Route, commands};
 
 /// Redis calls a string up to this length embedded.
 const EMBEDDED_BYTES: usize = 44;
@@ -35,7 +36,7 @@ commands! {
         |call| call.for_each_key(), verb: Some(Verb::Delete);
     /// Counts how many of the keys exist.
     "EXISTS key [key ...]"
-    "exists" -2 [] [Keyspace Read Fast] [INSPECT.rest(1, 1)], route: Route::Split =>
+    "exists" -2 [NO_TOUCH] [Keyspace Read Fast] [INSPECT.rest(1, 1)], route: Route::Split =>
         |call| call.for_each_key(), verb: Some(Verb::Exists);
     /// Sets a TTL in seconds.
     "EXPIRE key seconds [NX | XX | GT | LT]"
@@ -45,20 +46,15 @@ commands! {
     "expireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1000, true);
     /// Returns a key's expiry time as a Unix time in seconds.
     "EXPIRETIME key"
-    "expiretime" 2 [] [Keyspace Read Fast] [READ.at(1)] =>
+    "expiretime" 2 [NO_TOUCH] [Keyspace Read Fast] [READ.at(1)] =>
         |call| time(call, Command::Deadline, 1000);
     /// Returns the keys that match a pattern.
     "KEYS pattern"
     "keys" 2 [] [Keyspace Read Dangerous] => |call| {
-        let (db, pattern) = (call.state.settings.db, Some(call.bytes(1)));
         if call.state.is_in_transaction() {
-            let scan = Command::Scan { db, cursor: 0, count: MAX_KEYS_IN_TRANSACTION, pattern };
-            let shape = ReplyShape::of(|answer, out| match answer {
-                Answer::Names { cursor: 0, names } => out.list(names),
-                _ => out.error(TOO_MANY_KEYS_TO_SCAN),
-            });
-            return execute(scan, shape);
+            return keys_in_transaction(call);
         }
+        let (db, pattern) = (call.state.settings.db, Some(call.bytes(1)));
         let search = Search { db, pattern, found: Vec::new(), max_bytes: call.limits.reply_bytes };
         Ok(Plan::Request(search.step(0, 0, call.state.settings.consistency)))
     }, answer_limit: Some(|answers| match answers {
@@ -77,7 +73,7 @@ commands! {
     };
     /// Returns the encoding that Redis would use for a value.
     "OBJECT ENCODING key"
-    "object|encoding" 3 [] [Keyspace Read] [INSPECT.at(2)] => |call| {
+    "object|encoding" 3 [NO_TOUCH] [Keyspace Read] [INSPECT.at(2)] => |call| {
         let beginning = Part { from: 0, to: EMBEDDED_BYTES as i64 };
         peek(call, 2, beginning, |peeked, out| match peeked.answer {
             Answer::Collection(it) => out.bulk(format!("{:?}", it.encoding).to_lowercase()),
@@ -87,15 +83,15 @@ commands! {
     };
     /// Returns a key's access frequency, if the node has an LFU policy.
     "OBJECT FREQ key"
-    "object|freq" 3 [LOCAL NO_MULTI NO_SCRIPT] [Keyspace Read] [INSPECT.at(2)] =>
+    "object|freq" 3 [LOCAL NO_SCRIPT NO_TOUCH NO_HITS] [Keyspace Read] [INSPECT.at(2)] =>
         |call| usage(call, true);
     /// Returns a key's idle time, unless the node has an LFU policy.
     "OBJECT IDLETIME key"
-    "object|idletime" 3 [LOCAL NO_MULTI NO_SCRIPT] [Keyspace Read] [INSPECT.at(2)] =>
+    "object|idletime" 3 [LOCAL NO_SCRIPT NO_TOUCH NO_HITS] [Keyspace Read] [INSPECT.at(2)] =>
         |call| usage(call, false);
     /// Returns 1 if the key exists.
     "OBJECT REFCOUNT key"
-    "object|refcount" 3 [] [Keyspace Read] [INSPECT.at(2)] => |call| {
+    "object|refcount" 3 [NO_TOUCH] [Keyspace Read] [INSPECT.at(2)] => |call| {
         peek(call, 2, Part::NONE, |peeked, out| match peeked.answer.version() {
             0 => out.null(),
             _ => out.integer(1),
@@ -114,10 +110,11 @@ commands! {
     "pexpireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1, true);
     /// Returns a key's expiry time as a Unix time in milliseconds.
     "PEXPIRETIME key"
-    "pexpiretime" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Deadline, 1);
+    "pexpiretime" 2 [NO_TOUCH] [Keyspace Read Fast] [READ.at(1)] =>
+        |call| time(call, Command::Deadline, 1);
     /// Returns a key's remaining TTL in milliseconds.
     "PTTL key"
-    "pttl" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1);
+    "pttl" 2 [NO_TOUCH] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1);
     /// Returns a random key.
     "RANDOMKEY"
     "randomkey" 1 [] [Keyspace Read] => |call| {
@@ -145,16 +142,16 @@ commands! {
     /// Iterates over the keys of a database with a cursor.
     "SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]"
     "scan" -2 [] [Keyspace Read] => scan;
-    /// Counts how many of the keys exist.
+    /// Marks keys as used, and counts how many of them exist.
     "TOUCH key [key ...]"
-    "touch" -2 [] [Keyspace Read Fast] [INSPECT.rest(1, 1)], route: Route::Split =>
+    "touch" -2 [ALWAYS_TOUCHES] [Keyspace Read Fast] [INSPECT.rest(1, 1)], route: Route::Split =>
         |call| call.for_each_key(), verb: Some(Verb::Exists);
     /// Returns a key's remaining TTL in seconds.
     "TTL key"
-    "ttl" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1000);
+    "ttl" 2 [NO_TOUCH] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1000);
     /// Returns the type of a value.
     "TYPE key"
-    "type" 2 [] [Keyspace Read Fast] [INSPECT.at(1)] => |call| {
+    "type" 2 [NO_TOUCH] [Keyspace Read Fast] [INSPECT.at(1)] => |call| {
         peek(call, 1, Part::NONE, |peeked, out| out.simple(match peeked.answer {
             Answer::Collection(collection) => collection.kind.name(),
             Answer::Item(Some(_)) => "string",
@@ -179,14 +176,14 @@ commands! {
     "flushdb" -1 [] [Keyspace Write Dangerous] => |call| flush(call, Some(call.state.settings.db));
     /// Returns the memory that a key takes.
     "MEMORY USAGE key [SAMPLES count]"
-    "memory|usage" -3 [] [Read] [INSPECT.at(2)] => memory_usage;
+    "memory|usage" -3 [NO_TOUCH NO_HITS] [Read] [INSPECT.at(2)] => memory_usage;
 }
 
 /// About how many keys KEYS examines per request.
 const KEYS_PER_STEP: u32 = 4096;
 
-/// About how many keys KEYS examines in a transaction, where it can't continue later. No scan
-/// examines more.
+/// About how many keys KEYS examines in a transaction that can't run like a script. No scan examines
+/// more.
 const MAX_KEYS_IN_TRANSACTION: u32 = 10_000;
 
 /// About how many keys RANDOMKEY chooses from.
@@ -313,6 +310,45 @@ fn scan(call: &mut Invocation<'_>) -> PlanResult {
     execute(scan, shape)
 }
 
+/// Plans KEYS in a transaction. One scan covers only a small database, so the transaction runs like
+/// a script, which can take several turns.
+fn keys_in_transaction(call: &Invocation<'_>) -> PlanResult {
+    let db = call.state.settings.db;
+    let command = if call.node.format().has(Feature::KeysAsInScripts) {
+        Command::Call(Call::new(db, false, Args::of([b"_keys", &call[1]].into_iter()))?)
+    } else {
+        one_scan(db, call.bytes(1))
+    };
+
+    let shape = ReplyShape::of(|answer, out| match answer {
+        Answer::Value(value) => out.value(value),
+        Answer::Names { cursor: 0, names } => out.list(names),
+        _ => out.error(TOO_MANY_KEYS_TO_SCAN),
+    });
+    execute(command, shape)
+}
+
+fn one_scan(db: u8, pattern: Bytes) -> Command {
+    Command::Scan { db, cursor: 0, count: MAX_KEYS_IN_TRANSACTION, pattern: Some(pattern) }
+}
+
+/// Turns each KEYS of a transaction into one scan, if the transaction can't run like a script,
+/// because it flushes or names too many keys.
+pub fn fall_back_to_scans(batch: &mut Batch) {
+    let flushes = batch.commands.iter().any(|command| matches!(command, Command::Clear { .. }));
+    if !flushes && batch.work() <= MAX_PARTS {
+        return;
+    }
+
+    for command in &mut batch.commands {
+        if let Command::Call(call) = command
+            && call.lists_keys()
+        {
+            *command = one_scan(call.db(), call.args().bytes(1));
+        }
+    }
+}
+
 /// The state of KEYS, which scans a database in several steps.
 struct Search {
     db: u8,
@@ -377,7 +413,8 @@ fn encoding_of(value: &[u8]) -> &'static str {
     }
 }
 
-/// OBJECT FREQ, which needs an LFU policy on this node, and IDLETIME, which needs another.
+/// OBJECT FREQ, which needs an LFU policy on this node, and IDLETIME, which needs another. Their
+/// [`Request::Usage`] counts as a hit or a miss, so their rows keep a transaction from counting again.
 fn usage(call: &Invocation<'_>, frequency: bool) -> PlanResult {
     const NOTE: &str = "Please note that when switching between policies at runtime LRU and LFU \
                         data will take some time to adjust.";
@@ -397,11 +434,21 @@ fn usage(call: &Invocation<'_>, frequency: bool) -> PlanResult {
         [Answer::Integer(idle_s), _] => out.integer(uptime_s.min(*idle_s)),
         _ => out.null(),
     }));
-    // The first read waits for the connection's earlier commands. A follower may forward it behind
-    // them, so only the second is sure to wait until this node has applied them. Neither uses the key.
-    let read = batch_request(vec![Command::Count { db: key.db }], consistency);
+    let read = read_before_usage(key.db, consistency);
+    let query = (Request::Usage(key), Continuation::Write(shape));
+    if call.state.is_in_transaction() {
+        return Ok(Plan::Request(query));
+    }
+
     let before = |next: Step| (read.clone(), Continuation::Then(0, Box::new(|_, _| Some(next))));
-    Ok(Plan::Request(before(before((Request::Usage(key), Continuation::Write(shape))))))
+    Ok(Plan::Request(before(before(query))))
+}
+
+/// The read that is sent twice before a [`Request::Usage`], and uses no key. The first time, it waits
+/// for the connection's earlier commands. A follower may forward it behind them, so only the second
+/// is sure to wait until this node has applied them.
+pub fn read_before_usage(db: u8, consistency: Consistency) -> Request {
+    batch_request(vec![Command::Count { db }], consistency)
 }
 
 fn memory_usage(call: &mut Invocation<'_>) -> PlanResult {

@@ -104,11 +104,15 @@ impl Codec for RespCodec {
     }
 
     fn is_in_transaction(&self) -> bool {
-        self.session.state.is_in_transaction()
+        self.session.holds_transaction()
     }
 
     fn follows_readonly(&self) -> bool {
         self.session.state.settings.is_readonly && self.session.state.knows_slots()
+    }
+
+    fn no_touch(&self) -> bool {
+        self.session.state.settings.no_touch
     }
 
     fn awaits_reply(&self) -> bool {

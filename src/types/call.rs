@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use super::base::args::Args;
 use super::base::data::{Budget, Context, Data, Object, OtherKeys, Slot};
 use super::base::declaration::{Access, Category, Declaration};
-use super::base::definition::{Code, Definition};
+use super::base::definition::{Code, Definition, Script};
 use super::base::event::Events;
 use super::base::facts::{Flags, Route};
 use super::base::key::{DATABASES, HIDDEN, Key};
@@ -131,6 +131,11 @@ impl Call {
         self.0.definition.script().is_some()
     }
 
+    /// Whether the call stands for KEYS in a transaction.
+    pub(crate) fn lists_keys(&self) -> bool {
+        self.0.definition.script() == Some(Script::Keys)
+    }
+
     /// The first cluster format that has the command and the options in its arguments.
     pub(crate) fn format(&self) -> Format {
         self.0.definition.since.max((self.0.definition.options_since)(self.args()))
@@ -158,6 +163,13 @@ impl Call {
     /// The keys that the arguments name.
     pub(crate) fn named_keys(&self) -> &[(Key, Access)] {
         if self.0.definition.hidden.is_empty() { self.keys() } else { &[] }
+    }
+
+    /// The named keys that count as hits or misses.
+    pub(crate) fn read_keys(&self) -> impl Iterator<Item = &Key> {
+        let keys = if self.is_internal() { &[] } else { self.named_keys() };
+        let counts_all = self.definition().has(Flags::WRITES_HIT);
+        keys.iter().filter(move |(_, access)| counts_all || !access.writes()).map(|(key, _)| key)
     }
 
     pub(crate) fn definition(&self) -> &'static Definition {

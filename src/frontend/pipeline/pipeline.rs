@@ -12,8 +12,8 @@ use bytes::{Buf, BytesMut};
 use super::codecs::{authorize_request, check_text_set};
 use super::delays::Delayed;
 use super::failures::Failure;
-use super::pauses;
 use super::replies::{Label, ReplyQueue, SlotReply};
+use super::{pauses, read_only_scripts};
 use crate::acl::{Calls, Claim};
 use crate::address;
 use crate::commands::native;
@@ -255,6 +255,21 @@ impl Pipeline {
             Request::Secure(_) | Request::Configure(_) => cx.client().gate.is_caught_up = None,
             _ => {}
         }
+
+        let calls = self.codec.as_ref().map_or(Calls::Implied, |(_, codec)| codec.calls());
+        let client = cx.client();
+        if calls.is_watch() {
+            // EXEC has to catch up with the writes after this WATCH, even if they arrived together.
+            client.gate.is_caught_up = None;
+        }
+        let login = client.gate.login;
+        let last_active_at = client.last_active_at;
+        let follows_readonly =
+            self.codec.as_ref().is_some_and(|(_, codec)| codec.follows_readonly());
+        let no_touch = self.codec.as_ref().is_some_and(|(_, codec)| codec.no_touch());
+        let claim = Claim { follows_readonly, no_touch, ..Claim::new(login, calls) };
+        read_only_scripts::mark_as_reads(&mut request, &claim, cx);
+
         let is_paused = cx.common.pause.holds_until(&request, cx.now).is_some();
         let is_blocked = is_paused || matches!(request, Request::AwaitDurable { .. });
         match is_blocked {
@@ -262,17 +277,8 @@ impl Pipeline {
             false => cx.common.blocked.remove(&cx.id),
         };
         let is_next_read = self.replies.unanswered == 0 && reads_of(&request).is_some();
-        let client = cx.client();
         let is_timed = !is_blocked && request.blocking_call().is_none();
-        let requested_at = is_timed.then_some(client.last_active_at);
-        let calls = self.codec.as_ref().map_or(Calls::Implied, |(_, codec)| codec.calls());
-        if calls.is_watch() {
-            // EXEC has to catch up with the writes after this WATCH, even if they arrived together.
-            client.gate.is_caught_up = None;
-        }
-        let follows_readonly =
-            self.codec.as_ref().is_some_and(|(_, codec)| codec.follows_readonly());
-        let claim = Claim { follows_readonly, ..Claim::new(client.gate.login, calls) };
+        let requested_at = is_timed.then_some(last_active_at);
         let number = self.replies.add_slot(Some(&request), label, requested_at);
         let follows_read = matches!(permit, ReadPermit::Granted(_));
         if is_paused {
@@ -351,6 +357,8 @@ impl Pipeline {
         let pause_bytes = self.pause_bytes(&cx.common.limits).min(part_end);
         let Some((protocol, codec)) = &mut self.codec else { return };
         let begun = cx.now;
+        // A transaction that asks about the use of keys is sent only after the replies to that.
+        let had_transaction = self.failure.has_taken_bytes() && codec.is_in_transaction();
         let (before, mut follow_up, mut may_be_slow) = (self.output.remaining(), None, false);
         while self.output.remaining() < pause_bytes
             && follow_up.is_none()
@@ -410,6 +418,9 @@ impl Pipeline {
                     codec.farewell(&error, &mut self.output.buffer);
                 }
             }
+        }
+        if had_transaction && !self.has_begun_request() {
+            self.failure.end_request();
         }
     }
 
