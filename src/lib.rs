@@ -122,6 +122,7 @@
 //! | How is a backup made and restored? | `group/snapshots/backups.rs`; `server/offline/restore.rs`, `storage/backup.rs` |
 //! | How does a slot move to another shard? | `shards/duties/coordinator.rs`, `fsm/sharding/maps.rs`, `fsm/sharding/moves.rs` |
 //! | How does an import survive a failover? | `types/hidden/import.rs`, `fsm/execution/import.rs` |
+//! | What becomes of a `redis.conf`? | `server/config/redis/table.rs` |
 //! | When does a node create a cluster? | `lifecycle/machine.rs` |
 //! | How do nodes with the same `--join` list bootstrap one cluster? | [`server::lifecycle::bootstrap`] |
 //! | How does a node join, move or leave? | `group/members/joining.rs`, `group/members/replacement.rs`, `group/members/removal.rs`, `raft/membership_change.rs`, `server/lifecycle/join.rs` |

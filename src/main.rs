@@ -37,6 +37,7 @@ fn main() -> ExitCode {
     if let Some(result) = os::supervise() {
         return result.unwrap_or_else(|error| fail(&format!("cannot start the node: {error}")));
     }
+    flags.hide_passwords();
     os::return_freed_blocks();
     ALLOCATOR.start();
     os::survive_signals();
@@ -50,6 +51,13 @@ fn main() -> ExitCode {
     panics::abort_process();
     for warning in variables::warnings_of_node() {
         log::warn!("{warning}");
+    }
+    for warning in flags.warnings_about_redis() {
+        log::warn!("{warning}");
+        // An operator who waits for a daemon to detach looks at the terminal.
+        if log_file.is_some() {
+            eprintln!("cached: warning: {warning}");
+        }
     }
 
     let run = |settings| run_with(settings).map_err(|error| error.to_string());

@@ -166,7 +166,9 @@ jobs:
           image=raftcache:${GITHUB_REF_NAME#v}
           docker build --file tools/dist/Containerfile --tag "$image" .
           docker run --rm "$image" --version
-          docker save "$image" | gzip >raftcache-image.tar.gz
+          docker build --file tools/dist/Containerfile --target like-redis --tag "$image-redis" .
+          docker run --rm "$image-redis" redis-cli --version
+          docker save "$image" "$image-redis" | gzip >raftcache-image.tar.gz
       - uses: actions/upload-artifact@v6
         with:
           name: image-${{ runner.arch }}

@@ -1,10 +1,12 @@
 //! One user, and the reasons for which a request is denied.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 
 use crate::request::glob::{Pattern, first_special};
 use crate::request::security::{KeyAccess, PasswordHash, Rule, Target};
-use crate::request::{Declaration, ErrorKind, Reply};
+use crate::request::{Declaration, ErrorKind, KEYS_WITHHELD, Reply};
 
 /// A denial keeps at most this much of a key's name.
 const SHOWN_KEY_BYTES: usize = 256;
@@ -25,6 +27,9 @@ pub enum Denial {
          started with: try later, or use another node"
     )]
     Loading,
+    /// The node [withholds its keys](super::Users::withholding_keys).
+    #[error("{KEYS_WITHHELD}")]
+    KeysWithheld,
     /// The user with this name may not run this command.
     #[error("User {0} has no permissions to run the '{1}' command")]
     Command(String, &'static str),
@@ -42,7 +47,7 @@ impl Denial {
         match self {
             Self::NoLogin => ErrorKind::NoAuth,
             Self::WrongPassword => ErrorKind::WrongPassword,
-            Self::Loading => ErrorKind::NoLeader,
+            Self::Loading | Self::KeysWithheld => ErrorKind::NoLeader,
             Self::Command(..) | Self::Key(..) | Self::Channel(..) => ErrorKind::NoPermission,
         }
     }
@@ -81,6 +86,16 @@ pub struct User {
 impl User {
     pub(super) fn new(id: u64, name: String) -> Self {
         Self { id, name, ..Self::default() }
+    }
+
+    /// Returns a user who may do all that reveals neither data nor the names of keys.
+    pub(crate) fn without_data() -> &'static Self {
+        static USER: LazyLock<User> = LazyLock::new(|| {
+            let forbidden = ["backup", "client|tracking", "cluster|getkeysinslot", "monitor"];
+            let exceptions = forbidden.map(|name| (false, Target::Command(name.to_owned()))).into();
+            User { permits_all: true, exceptions, ..User::default() }
+        });
+        &USER
     }
 
     /// Applies a rule. Patterns are copied, because they may be slices of a large buffer.

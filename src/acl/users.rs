@@ -88,6 +88,8 @@ pub struct Users {
     /// The index of the last entry that has asked for a new node key, or 0.
     pub key_epoch: u64,
     is_provisional: bool,
+    /// The password of a node that withholds its keys. It isn't replicated.
+    awaited_password: Option<PasswordHash>,
     hash: u64,
     size_bytes: usize,
 }
@@ -108,6 +110,7 @@ impl Default for Users {
             requires_tls,
             key_epoch,
             is_provisional: false,
+            awaited_password: None,
             hash,
             size_bytes,
         }
@@ -134,6 +137,27 @@ impl Users {
     /// Whether the node doesn't know the users of its cluster yet.
     pub fn is_provisional(&self) -> bool {
         self.is_provisional
+    }
+
+    /// Returns these users as the front ends see them on a node that serves no keys until its cluster
+    /// requires this password. There, a user that accepts any password accepts only this one and its
+    /// own. The hash differs from that of the replicated users.
+    pub(crate) fn withholding_keys(&self, password: PasswordHash) -> Self {
+        let hash = digest(&self.hash.to_le_bytes());
+        Self { awaited_password: Some(password), hash, ..self.clone() }
+    }
+
+    /// Whether these are the users of a node that withholds its keys.
+    pub(crate) fn withhold_keys(&self) -> bool {
+        self.awaited_password.is_some()
+    }
+
+    /// Whether clients have to log in, and a password that the user has lost can't take the place of
+    /// this one. No password works for a user that is off.
+    pub(crate) fn require_password(&self, name: &str, password: PasswordHash) -> bool {
+        let has_password = |user: &User| !user.is_on || user.passwords.contains(&password);
+        self.login_mode() == LoginMode::Required
+            && self.find(name.as_bytes()).is_some_and(has_password)
     }
 
     /// The size of the encoding, or 0 before the first change.
@@ -171,17 +195,33 @@ impl Users {
         user.needs_no_password || (user.id == 0 && self.is_password_optional)
     }
 
+    /// Whether a user accepts the password with this fingerprint, even if it isn't one of its own.
+    fn accepts_foreign_password(&self, user: &User, fingerprint: Option<NonZeroU64>) -> bool {
+        let is_given =
+            |awaited: PasswordHash| fingerprint.map(u64::from) == Some(awaited.fingerprint());
+        self.accepts_any_password(user) && self.awaited_password.is_none_or(is_given)
+    }
+
+    /// The user of a client without a login, as the cluster has it.
+    fn anonymous_user(&self) -> Option<&User> {
+        Some(self.default_user()).filter(|user| user.is_on && self.accepts_any_password(user))
+    }
+
     /// Checks a name and a password. The login lasts as long as this password is accepted.
     pub fn log_in(&self, name: &[u8], password: PasswordHash) -> Result<Login, Denial> {
-        let accepts = |it: &User| self.accepts_any_password(it) || it.passwords.contains(&password);
+        let fingerprint = NonZeroU64::new(password.fingerprint()).or(Login::ANONYMOUS.password);
+        let accepts = |user: &User| {
+            self.accepts_foreign_password(user, fingerprint) || user.passwords.contains(&password)
+        };
         let user = self.find(name).filter(|user| user.is_on && accepts(user));
-        let password = NonZeroU64::new(password.fingerprint()).or(Login::ANONYMOUS.password);
-        Ok(Login { user: user.ok_or(Denial::WrongPassword)?.id, password })
+        Ok(Login { user: user.ok_or(Denial::WrongPassword)?.id, password: fingerprint })
     }
 
     /// The user of a login that is still valid.
     pub fn user_of(&self, login: Login) -> Result<&User, Denial> {
-        let accepts = |user: &User| self.accepts_any_password(user) || login.is_proved_for(user);
+        let accepts = |user: &User| {
+            self.accepts_foreign_password(user, login.password) || login.is_proved_for(user)
+        };
         let user = self.get(login.user).filter(|_| login.password != Login::ENDED);
         user.filter(|user| user.is_on && accepts(user)).ok_or(Denial::NoLogin)
     }
@@ -193,7 +233,7 @@ impl Users {
 
     /// Whether clients have to log in.
     pub fn login_mode(&self) -> LoginMode {
-        match self.user_of(Login::ANONYMOUS).is_ok_and(User::has_access) {
+        match self.anonymous_user().is_some_and(User::has_access) {
             false => LoginMode::Required,
             true if self.is_password_optional => LoginMode::Optional,
             true => LoginMode::Open,

@@ -65,6 +65,8 @@ mod watched;
 
 #[cfg(feature = "server")]
 pub(crate) use connection::clients::client_line;
+#[cfg(feature = "server")]
+pub(crate) use node::config::{Changeable, LOG_LEVELS, MAX_SLOWLOG_LENGTH, change};
 pub use session::{Action, Input, Session};
 pub use unknown::advice_for_command;
 

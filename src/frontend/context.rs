@@ -11,7 +11,6 @@ use parking_lot::MutexGuard;
 
 use super::client::Client;
 use super::host::Host;
-use super::limits::ClientLimits;
 use super::logins::gate::Authorizer;
 use super::node_state::{Shared, now_ms, now_s};
 use super::reports::metrics::{Metrics, NodeState};
@@ -125,7 +124,7 @@ impl Context<'_> {
         const SHOWN_NAME_BYTES: usize = 256;
         let Poll::Ready(Err(denial)) = &verdict else { return verdict };
         self.common.metrics.count_refused(denial.kind());
-        if *denial == Denial::Loading {
+        if matches!(denial, Denial::Loading | Denial::KeysWithheld) {
             return verdict;
         }
         self.client().gate.was_refused = true;
@@ -441,13 +440,9 @@ impl NodeContext for Context<'_> {
     }
 
     fn set_client_settings(&mut self, settings: ClientSettings) {
-        let most_bytes = ClientLimits::default().output_limit_bytes;
         self.visit_all(|Common { limits, woken, clients, budget, .. }| {
             limits.idle_timeout = Duration::from_secs(settings.idle_timeout_s.into());
-            limits.output_limit_bytes = match settings.output_limit_bytes {
-                0 => most_bytes,
-                bytes => bytes.min(most_bytes),
-            };
+            limits.set_output_limit(settings.output_limit_bytes);
             // Each connection sets its timer again.
             woken.extend(clients.keys());
             *budget = budget.saturating_sub(clients.len());

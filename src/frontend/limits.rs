@@ -56,6 +56,13 @@ impl ClientLimits {
         }
     }
 
+    /// Takes the hard limit of `client-output-buffer-limit`. It can only lower the default, which 0
+    /// stands for.
+    pub(crate) fn set_output_limit(&mut self, bytes: usize) {
+        let most_bytes = Self::default().output_limit_bytes;
+        self.output_limit_bytes = if bytes == 0 { most_bytes } else { bytes.min(most_bytes) };
+    }
+
     /// Bytes up to which a connection is read although its requests have to wait, because it
     /// doesn't read its replies.
     pub fn buffers_per_client_bytes(&self) -> usize {

@@ -84,6 +84,7 @@ pub use crate::os::DiskSpace;
 use crate::acl::Users;
 use crate::group::{Input, SharedPush, Ticket};
 use crate::protocol::http::HttpSettings;
+use crate::protocol::slow_log::LatencySettings;
 use crate::request::Reply;
 use crate::tls::Tls;
 use client::Client;
@@ -192,6 +193,12 @@ impl<S: Sockets> Frontend<S> {
     /// Sets the time for which the requests of a failed socket may still begin.
     pub fn set_request_timeout(&mut self, timeout: Duration) {
         self.common().request_timeout = timeout;
+    }
+
+    /// Sets what the slow log and the latency monitor keep.
+    pub(crate) fn set_latency_settings(&mut self, settings: LatencySettings) {
+        self.common().latency = settings;
+        self.shared.slow_log.lock().set_settings(settings);
     }
 
     /// Makes Redis clients at these addresses of the node speak Redis Cluster.

@@ -22,6 +22,7 @@ use crate::encoding::Reader;
 use crate::format::{Format, Secret};
 use crate::request::bytes::decode_reply;
 use crate::request::event::Event;
+use crate::request::notification::Classes;
 use crate::request::shards::{Change, UNREACHABLE, elsewhere};
 use crate::request::{
     Answer, Batch, Command, ErrorKind, Reply, SecurityChange, SessionStamp, SettingsChange,
@@ -173,6 +174,11 @@ impl Fsm {
     pub fn listen(&mut self, listens: bool) {
         let events = &mut self.store.events.0;
         *events = listens.then(|| events.take().unwrap_or_default());
+    }
+
+    /// Sets the keyspace notifications that are recorded in addition to those of the cluster.
+    pub(crate) fn set_own_classes(&mut self, classes: Classes) {
+        self.store.own_classes = classes;
     }
 
     /// Sets whether the events leave out the changed keys, each of which costs an allocation.

@@ -7,6 +7,7 @@ use super::time::clock_note::ClockNote;
 use crate::format::Program;
 use crate::lua::stack::Interpreter;
 use crate::raft::ClusterId;
+use crate::request::notification::Classes;
 use crate::request::security::{DEFAULT_USER, PasswordHash, SecurityChange};
 use crate::request::{Key, MemoryLimit};
 
@@ -77,6 +78,11 @@ pub struct Config {
     pub machine_limit_bytes: u64,
     /// The user and the password that the node was started with.
     pub credentials: Option<(String, PasswordHash)>,
+    /// Whether the node serves no keys unless its cluster requires that password. This ends once the
+    /// node has caught up and found that it does.
+    pub demands_password: bool,
+    /// The keyspace notifications that this node's subscribers get in addition to the cluster's.
+    pub own_classes: Classes,
     /// Whether the node has a certificate for its links to other nodes.
     pub has_certificate: bool,
     /// Whether a cluster that this node bootstraps requires TLS between nodes.
@@ -113,6 +119,8 @@ impl Config {
             slots_per_move: 128,
             cluster: None,
             credentials: None,
+            demands_password: false,
+            own_classes: Classes::default(),
             has_certificate: false,
             clock_note: None,
             run: Run::default(),

@@ -336,6 +336,7 @@ impl Group {
             core.early_users.take_if(|early| early.are_outdated(&core.raft));
         }
         core.fsm.listen(core.interests.any());
+        core.fsm.set_own_classes(core.config.own_classes);
         // A leader that doesn't know log time yet applies nothing, so reads and writes wait.
         if core.clock.undecided_until.is_none() {
             turn.has_more_work |= self.applier.apply(core, queues, agreement, now, listener);

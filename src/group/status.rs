@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::auth::key_rotation::{self, KeyWork};
+use super::auth::passwords;
 use super::capacity::settings::explain_too_small;
 use super::config::Config;
 use super::core::Counts;
@@ -20,6 +21,8 @@ use crate::format::Feature;
 use crate::fsm::{Fsm, to_wall_ms};
 use crate::raft::{EntryId, NodeId, Raft, Role, Time};
 use crate::request::call::pubsub;
+use crate::request::notification::Classes;
+use crate::request::security::PasswordHash;
 use crate::request::warnings::{self, Warning};
 use crate::request::{
     Answer, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version,
@@ -83,6 +86,19 @@ impl Group {
     /// The users against which this node authorises requests.
     pub fn users(&self) -> &Arc<Users> {
         self.core.users()
+    }
+
+    /// The password that the cluster has to require before this node serves keys, unless it does.
+    pub(crate) fn awaited_password(&self) -> Option<PasswordHash> {
+        passwords::awaited(&self.core)
+    }
+
+    /// Ends the check of the node's password, if it passes. So a running node goes on serving when its
+    /// password is retired. Call this only once the node has caught up.
+    pub(crate) fn confirm_password(&mut self) {
+        if self.awaited_password().is_none() {
+            self.core.config.demands_password = false;
+        }
     }
 
     /// Whether this member has a leader, and has applied the entries of all earlier ones.
@@ -187,13 +203,18 @@ impl Group {
         key_rotation::work(&self.core, now.time)
     }
 
+    /// The keyspace notifications that this node's subscribers get.
+    fn sent_classes(&self) -> Classes {
+        self.core.fsm.notified_classes().union(self.core.config.own_classes)
+    }
+
     /// The counters since the start, with the router's.
     pub(crate) fn counts(&self, forwarded: u64) -> Counts {
         Counts {
             serves: self.serves(),
             read_replicas: self.core.raft.membership().read_replicas().len(),
             loads_snapshot: self.core.raft.is_loading(),
-            notified: self.core.fsm.notified_classes(),
+            notified: self.sent_classes(),
             expiring_collections: self.core.fsm.expiring_collections(),
             format: self.core.fsm.format(),
             election_timeout: self.core.raft.election_timeout(),
@@ -347,7 +368,7 @@ impl Group {
         warnings.extend(self.memory.warnings(&self.core));
         warnings.extend(self.passwords.warning(&self.core));
         warnings.extend(key_rotation::warning(&self.core));
-        if let Some(letters) = self.core.fsm.notified_classes().never_sent() {
+        if let Some(letters) = self.sent_classes().never_sent() {
             warnings.push(warnings::events_never_sent(letters));
         }
         warnings

@@ -331,12 +331,21 @@ pub fn supervise() -> Option<io::Result<ExitCode>> {
 /// Replaces the process with a new one with the same arguments and the same process id. This
 /// returns only if it fails.
 pub fn start_over() -> io::Error {
-    let mut arguments = std::env::args_os();
-    let name = arguments.next().unwrap_or_default();
-    match std::env::current_exe() {
-        Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
-        Err(error) => error,
-    }
+    replace_process(|command| {
+        command.args(std::env::args_os().skip(1));
+    })
+}
+
+/// Runs this binary anew, with the same name and process id. `prepare` gives it its arguments. This
+/// returns only if it fails.
+pub fn replace_process(prepare: impl FnOnce(&mut Command)) -> io::Error {
+    let mut command = match std::env::current_exe() {
+        Ok(program) => Command::new(program),
+        Err(error) => return error,
+    };
+    command.arg0(std::env::args_os().next().unwrap_or_default());
+    prepare(&mut command);
+    command.exec()
 }
 
 /// The CPU time of this process in its own code, and in the kernel.

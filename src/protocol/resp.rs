@@ -22,8 +22,9 @@ pub use crate::old_paths::resp::*;
 use crate::request::shards::Slots;
 use crate::request::{Declaration, Expected, Reply, Request};
 pub use crate::types::hidden::scripts::REDIS_VERSION;
+pub(super) use parse::check_limits;
+pub(crate) use parse::split_args;
 use parse::{Parser, second_args};
-pub(super) use parse::{check_limits, split_args};
 
 /// Finds the declaration of a command, or of a subcommand such as `client|id`.
 pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {

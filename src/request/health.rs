@@ -22,7 +22,13 @@ pub enum Availability {
     Unlisted,
     /// The node is so far behind its leader that its reads may time out.
     Lagging,
+    /// The node was started with a `requirepass` that its cluster doesn't require.
+    KeysWithheld,
 }
+
+/// The error of a node that was started with a `requirepass` that its cluster doesn't require.
+pub(crate) const KEYS_WITHHELD: &str = "LOADING this node serves no keys until its cluster requires \
+                                        the password of its requirepass: run `cachecli passwd`";
 
 impl Availability {
     /// The error that PING returns instead of PONG. Its first word is the error code that Redis
@@ -35,6 +41,7 @@ impl Availability {
                 Some("LOADING this node's shard isn't a part of the cluster: see its status")
             }
             Self::Lagging => Some("LOADING this node lags behind its leader: use another node"),
+            Self::KeysWithheld => Some(KEYS_WITHHELD),
             Self::NoLeader => Some("MASTERDOWN this node has no leader: use another node"),
             Self::NotServing => Some("MASTERDOWN this node doesn't trust its data: use another"),
         }

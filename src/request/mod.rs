@@ -79,6 +79,7 @@ pub use eviction::{
     EvictionOrder, EvictionPolicy, MemoryChange, MemoryLimit, MemoryValues, SMALLEST_MEMORY_BYTES,
 };
 pub use expected::Expected;
+pub(crate) use health::KEYS_WITHHELD;
 pub use health::{Availability, Health, Problem, Replica, Severity, spare_voters};
 pub use many::{Many, Packer, Verb};
 pub use operation::Operation;

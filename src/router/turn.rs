@@ -251,6 +251,10 @@ impl Router {
             self.group.fix_memory_limit();
             self.group.check_role();
         }
+        if self.monitor.is_ready(self.group.raft()) {
+            self.group.confirm_password();
+        }
+
         let Self { group, clients, .. } = self;
         clients.take_outputs(group);
         self.monitor.report(group, now.time, &mut clients.outbox.messages);

@@ -49,6 +49,9 @@ pub enum StartError {
          raft-cache: raftcache can't read that data, so name an empty directory"
     )]
     OfAnotherProgram(PathBuf),
+    /// A new node would ignore data that its operator expects it to have. The text has the steps.
+    #[error("{0}")]
+    DataOfRedis(String),
     /// The node has never been a member of a cluster, and there is no `--join`.
     #[error(
         "the node of {0} was started to join a cluster and hasn't joined yet: start it with \

@@ -91,6 +91,7 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
             .unwrap_or_else(|| settings.name.clone());
     }
 
+    settings.check_data_of_redis().map_err(StartError::DataOfRedis)?;
     let started = lifecycle::rebuild::open(&settings)?;
     let bound =
         clients.usual.iter().chain(&clients.cashe).chain(&nodes).flat_map(TcpListener::local_addr);

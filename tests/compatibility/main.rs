@@ -10,6 +10,7 @@ mod commands;
 mod differential;
 mod export;
 mod import;
+mod like_redis;
 mod manual;
 mod rust_api;
 #[expect(dead_code, reason = "other suites use the rest")]

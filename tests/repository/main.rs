@@ -9,6 +9,7 @@ mod dist;
 mod docs;
 mod limits;
 mod mutants;
+mod redis_conf;
 mod scripts;
 mod tidy;
 #[expect(dead_code, reason = "other suites use the rest")]

@@ -40,7 +40,7 @@ commands! {
         call.node.reset_counts();
         call.ok()
     };
-    /// Fails, because there is no configuration file.
+    /// Fails, because a node never writes a configuration file.
     "CONFIG REWRITE"
     "config|rewrite" 2 [LOCAL NO_SCRIPT] [Admin] =>
         |_| Err("ERR The server is running without a config file".into());
@@ -173,15 +173,7 @@ fn check_changes(
     let (mut ignored, settings) = (Vec::new(), settings(call, |_| true));
     let (latency, clients) =
         (call.node.latency_settings(), call.node.node_settings().client_settings);
-    let mut changed = Changeable {
-        cluster: SettingsChange::default(),
-        notified: None,
-        all_shards: None,
-        tracked_keys: None,
-        log_level: None,
-        latency,
-        clients,
-    };
+    let mut changed = Changeable { latency, clients, ..Changeable::default() };
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.len()).step_by(2) {
         let (arg, value) = (call.text(i), call.text(i + 1));
@@ -234,7 +226,7 @@ fn check_changes(
 }
 
 /// The levels of Redis, which has none for `--log-level error`. `redis.log` has the same.
-const LOG_LEVELS: [(&str, LevelFilter); 6] = [
+pub const LOG_LEVELS: [(&str, LevelFilter); 6] = [
     ("debug", LevelFilter::Trace),
     ("verbose", LevelFilter::Debug),
     ("notice", LevelFilter::Info),
@@ -252,22 +244,22 @@ fn name_of_level(level: LevelFilter) -> &'static str {
 const MAX_SETTING_BYTES: usize = 256;
 
 /// The maximum number of slow requests that are kept. Each takes a few kilobytes at most.
-const MAX_SLOWLOG_LENGTH: i64 = 1024;
+pub const MAX_SLOWLOG_LENGTH: i64 = 1024;
 
 /// The settings that can be changed and have an effect.
-#[derive(Clone, Copy)]
-struct Changeable {
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Changeable {
     cluster: SettingsChange,
-    notified: Option<Classes>,
+    pub notified: Option<Classes>,
     all_shards: Option<bool>,
-    tracked_keys: Option<usize>,
+    pub tracked_keys: Option<usize>,
     log_level: Option<LevelFilter>,
-    latency: LatencySettings,
-    clients: ClientSettings,
+    pub latency: LatencySettings,
+    pub clients: ClientSettings,
 }
 
 /// Changes a setting. Returns false if it can't be changed.
-fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, String> {
+pub fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, String> {
     let Changeable {
         cluster: SettingsChange { memory, election_timeout }, latency, clients, ..
     } = settings;

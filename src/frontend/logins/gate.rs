@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use siphasher::sip128::SipHasher13;
 
-use crate::acl::{Denial, Login, Users};
+use crate::acl::{Denial, Login, User, Users};
 use crate::frontend::worker::{Job, Worker};
 use crate::group::Input;
 use crate::protocol::node_context::{Check, Judgement, LoginScope, Verdict};
@@ -137,6 +137,12 @@ fn needs_current_users(users: &Users, judgement: Judgement) -> bool {
     }
 }
 
+/// Whether a request reads or changes data, as opposed to describing or administering the node.
+fn uses_data(judgement: Judgement, check: Check<'_>) -> bool {
+    !matches!(judgement, Judgement::Final | Judgement::Admin)
+        || check(User::without_data()).is_err()
+}
+
 /// A gate, with all that it needs for one decision.
 pub struct Authorizer<'a> {
     /// The number of the connection.
@@ -164,11 +170,15 @@ impl Authorizer<'_> {
     pub fn authorize(&mut self, judgement: Judgement, check: Check<'_>) -> Verdict {
         let (users, login) = (&self.logins.users, self.gate.login);
         let user = users.user_of(login);
+        if users.withhold_keys() && user.is_ok() && uses_data(judgement, check) {
+            return self.catch_up().map(|_| Err(Denial::KeysWithheld));
+        }
+
         let is_repeated = matches!(judgement, Judgement::Repeated | Judgement::Message);
         self.gate.is_anonymous = user.as_ref().is_ok_and(|user| !login.is_proved_for(user));
         let is_unrestricted = user.as_ref().is_ok_and(|user| user.is_unrestricted());
-        self.gate.unrestricted_by =
-            (is_unrestricted && !users.is_provisional()).then(|| users.hash());
+        let serves_keys = !users.is_provisional() && !users.withhold_keys();
+        self.gate.unrestricted_by = (is_unrestricted && serves_keys).then(|| users.hash());
         let mut verdict = user.and_then(check);
         // Only a request of `default` can wait for the real users, because no other id is known.
         if users.is_provisional() && is_repeated && (verdict.is_err() || login.user != 0) {

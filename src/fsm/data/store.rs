@@ -82,6 +82,8 @@ pub struct Store {
     pub(crate) lookups: Lookups,
     /// A copy of the hidden setting for keyspace notifications.
     pub(in crate::fsm) classes: Classes,
+    /// The further classes that this node alone sends. They affect no data.
+    pub(in crate::fsm) own_classes: Classes,
     /// A copy of the hidden setting by which subscribers get those of all shards.
     pub(in crate::fsm) notifies_all_shards: bool,
     /// A copy of the hidden time of the last backup, in milliseconds since 1970, or 0.

@@ -33,7 +33,7 @@ impl View<'_> {
             grace_ms: self.grace_ms,
             offset_ms: self.offset_ms,
             seed,
-            classes: self.store.classes,
+            classes: self.store.sent_classes(),
             format: self.format,
         }
     }

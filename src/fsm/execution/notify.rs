@@ -18,7 +18,7 @@ impl Execution<'_> {
     /// Announces that a value of type `old` was replaced, if there was one.
     pub(super) fn notify_replaced(&mut self, old: Option<Kind>, key: &Key) {
         let kinds = [old, self.notified_kind(key)];
-        self.store.classes.notify_replaced(&mut self.store.events, kinds, key);
+        self.store.sent_classes().notify_replaced(&mut self.store.events, kinds, key);
     }
 
     /// Deletes a key, and announces its deletion or its eviction if it existed.

@@ -3,6 +3,9 @@
 //! Only the replicated users decide who can log in. The node's own password becomes that of a
 //! cluster which the node bootstraps. A cluster without authentication begins to accept it from
 //! clients once all members have it. In all other cases, a difference causes only a warning.
+//!
+//! A node that is started like Redis promises more, because Redis would admit only that password.
+//! It votes, but [withholds its keys](awaited) until its cluster requires the password.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -70,7 +73,8 @@ impl Passwords {
             ),
             LoginMode::Required => log::info!("{name}: clients have to log in"),
         }
-        let warning = self.warning(core);
+        let withheld = awaited(core).map(|_| warnings::keys_withheld(name));
+        let warning = withheld.or_else(|| self.warning(core));
         if warning != self.logged_warning {
             warning.iter().for_each(|warning| log::warn!("{name}: {warning}"));
             self.logged_warning = warning;
@@ -108,6 +112,17 @@ impl Passwords {
             Some(warnings::password_unknown(format!("{name:?}")))
         }
     }
+}
+
+/// Returns the password that the cluster has to require before this node serves keys, unless it
+/// does.
+pub fn awaited(core: &Core) -> Option<PasswordHash> {
+    if !core.config.demands_password {
+        return None;
+    }
+
+    let (name, password) = core.config.credentials.as_ref()?;
+    if core.users().require_password(name, *password) { None } else { Some(*password) }
 }
 
 /// Whether the cluster could take its first password.

@@ -138,5 +138,10 @@ pub fn start_over() -> io::Error {
     if std::env::var_os(IS_CHILD).is_some() {
         std::process::exit(START_OVER);
     }
+    replace_process(|_| ())
+}
+
+/// Fails, because only Unix can run another binary in a process.
+pub fn replace_process(_prepare: impl FnOnce(&mut Command)) -> io::Error {
     io::Error::other("Windows can't replace a process")
 }

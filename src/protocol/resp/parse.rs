@@ -258,7 +258,7 @@ const TOO_LONG_LENGTH: ProtocolError = ProtocolError::Resp("too big bulk count s
 const UNBALANCED: ProtocolError = ProtocolError::Resp("unbalanced quotes in request");
 
 /// Splits a line into arguments like a shell. Between double quotes, the escapes of C are allowed.
-pub(in crate::protocol) fn split_args(line: &[u8]) -> Result<Args, ProtocolError> {
+pub(crate) fn split_args(line: &[u8]) -> Result<Args, ProtocolError> {
     let (mut bytes, mut spans, mut at) = (Vec::with_capacity(line.len()), Spans::new(), 0);
     loop {
         at += line[at..].iter().take_while(|byte| is_space(**byte)).count();

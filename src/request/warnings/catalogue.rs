@@ -180,6 +180,13 @@ catalogue! {
         " that the cluster's user {user} doesn't have, and only the cluster's passwords are \
          valid: correct CACHED_PASSWORD or --password-file"
         => "Give this node a current password of that user.";
+    KeysWithheld = keys_withheld(member), Critical:
+        "keys are withheld"
+        " by {member}, because its cluster doesn't require the password of its requirepass: run \
+         `cachecli passwd`"
+        => "Run `cachecli passwd`, and then `cachecli passwd --require`. If the cluster has another \
+            password, add this one with `--new-password-file`, or correct `requirepass`. If the node \
+            leads, Sentinel may name it, so run `cachecli transfer` meanwhile.";
     OldNodeKeyValid = old_node_key_valid(condition), Warning:
         "the old node key stays valid" " until {condition}"
         => "Start each member or shard that lacks the new key, free its disk, or remove it.";

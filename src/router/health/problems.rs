@@ -123,6 +123,8 @@ impl Problems {
                 broken(node, &warnings::member_lagging(raft.name_of(node), suspect))
             } else if node == raft.id() && !self.is_ready {
                 absent(raft, node, "hasn't caught up yet")
+            } else if node == raft.id() && group.awaited_password().is_some() {
+                broken(node, &warnings::keys_withheld(raft.name_of(node)))
             } else {
                 return None;
             })

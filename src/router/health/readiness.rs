@@ -106,7 +106,7 @@ impl Monitor {
     }
 
     /// Whether this node has caught up, and a committed entry makes it a voter or a read replica.
-    fn is_ready(&self, raft: &Raft) -> bool {
+    pub fn is_ready(&self, raft: &Raft) -> bool {
         let members = raft.applied_membership();
         let has_role = members.is_voter(raft.id()) || members.is_read_replica(raft.id());
         self.has_caught_up && has_role
@@ -132,6 +132,7 @@ impl Monitor {
         match self.leaderless_since {
             _ if !group.serves() => Availability::NotServing,
             _ if !self.is_ready(raft) => Availability::Loading,
+            _ if group.awaited_password().is_some() => Availability::KeysWithheld,
             _ if self.has_given_up(now) => Availability::NoLeader,
             _ if group.is_behind_leader() => Availability::Lagging,
             Some(since) if now.since(since) >= raft.election_timeout() => Availability::Interrupted,

@@ -6,6 +6,7 @@ use clap::{Args, value_parser};
 
 use super::addresses::parse_address;
 use super::history::HistoryFlags;
+use super::redis::LikeRedis;
 use super::site::SiteFlags;
 use crate::address;
 use crate::frontend::ClientLimits;
@@ -103,6 +104,8 @@ pub struct ClientFlags {
     pub(super) history: HistoryFlags,
     #[command(flatten)]
     pub(super) site: SiteFlags,
+    #[arg(skip)]
+    pub(super) like_redis: Option<Box<LikeRedis>>,
 }
 
 fn one_word(text: &str) -> Result<String, &'static str> {
@@ -143,7 +146,7 @@ impl ClientFlags {
     /// The limits that these flags ask for.
     pub fn limits(&self) -> ClientLimits {
         let cores = || std::thread::available_parallelism().map_or(1, usize::from);
-        ClientLimits {
+        let mut limits = ClientLimits {
             io_threads: self.io_threads.map_or_else(|| io_threads_for(cores()), usize::from),
             connections: self.max_connections as usize,
             idle_timeout: Duration::from_secs(self.idle_timeout_s.into()),
@@ -154,7 +157,12 @@ impl ClientFlags {
                 None => PlainLines::Text,
             },
             ..ClientLimits::default()
+        };
+
+        if let Some(like_redis) = &self.like_redis {
+            limits.set_output_limit(like_redis.tunables.clients.output_limit_bytes);
         }
+        limits
     }
 }
 

@@ -12,7 +12,8 @@ use crate::request::security::{
     DEFAULT_USER, MAX_PASSWORD_BYTES, Password, PasswordHash, SecurityChange,
 };
 
-/// The variable with the password. It has no flag, because any user can see a process' arguments.
+/// The variable with the password. Only Redis' `--requirepass` takes one on the command line, where
+/// other users can see it.
 pub const PASSWORD_VARIABLE: &str = "CACHED_PASSWORD";
 
 /// The flags that name a user and a password.

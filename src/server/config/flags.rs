@@ -16,7 +16,10 @@ use crate::{command_line, units};
 
 const ENVIRONMENT: &str = "\
 Each flag can also be set by the environment variable that is named beside it. The
-flag takes precedence. An empty variable counts as not set. There is no configuration file.
+flag takes precedence. An empty variable counts as not set.
+
+A node also starts as Redis does, with a redis.conf as its first argument, or with flags such as
+--port and --requirepass. Redis' defaults apply then. Flags beat variables, and variables beat the file.
 
 Commas or spaces separate the elements of a list.
 

@@ -1,6 +1,6 @@
 //! Reads the settings of a node from flags and environment variables, and checks them.
 //!
-//! This folder reads the files that flags name. It opens no socket, and writes nothing.
+//! This folder reads the files that flags name. It listens on no port, and writes nothing.
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/configuration.md"))]
 
@@ -12,6 +12,7 @@ mod flags;
 mod history;
 mod mistakes;
 mod peer_limits;
+pub mod redis;
 mod settings;
 mod site;
 pub mod variables;
@@ -147,6 +148,11 @@ impl TryFrom<Flags> for Settings {
             log::warn!("{warning}");
         }
         let bootstrap = flags.bootstrap == BootstrapFlag::Auto && extras.missing_password.is_none();
+        let credentials =
+            match flags.clients.like_redis.as_ref().and_then(|start| start.password.clone()) {
+                Some(password) => Some(Credentials::new(flags.credentials.user.clone(), password)?),
+                None => Credentials::load(&flags.credentials)?,
+            };
         let config = ServerConfig {
             is_named: flags.id.is_some(),
             run: Run((os::random_u128() as u64).max(1)),
@@ -162,7 +168,7 @@ impl TryFrom<Flags> for Settings {
             bootstrap,
             tls: Tls::load_with_client_ca(flags.tls, flags.clients.site.tls_client_ca.clone())
                 .map_err(|error| format!("cannot use TLS: {error}"))?,
-            credentials: Credentials::load(&flags.credentials)?,
+            credentials,
             http: HttpSettings {
                 is_monitoring_open: flags.monitoring == "open",
                 hosts: elements(&flags.http_host).map(str::to_owned).collect(),

@@ -4,11 +4,14 @@
 //! setting becomes a field of [`Extras`] instead. Both travel as [`Settings`].
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
+use super::redis::data::{self, Places};
 use super::{Flags, ServerConfig, mistakes};
 use crate::address;
+use crate::commands::Changeable;
 use crate::request::warnings::Warning;
 use crate::storage::history::retention::Limits;
 
@@ -19,6 +22,19 @@ use crate::storage::history::retention::Limits;
 pub struct Settings {
     pub(super) config: ServerConfig,
     pub(crate) extras: Extras,
+}
+
+impl Settings {
+    /// Refuses a first start that would ignore the data of a Redis.
+    pub(in crate::server) fn check_data_of_redis(&self) -> Result<(), String> {
+        let address = address::with_host(&self.advertise, Ipv4Addr::LOCALHOST.into());
+        if let Some(places) = &self.extras.redis_data {
+            places.check(&self.data_dir, &address)?;
+        }
+
+        // A rebuild sets all files of the data directory aside, as its operator has asked.
+        if self.rebuild { Ok(()) } else { data::check_data_dir(&self.data_dir, &address) }
+    }
 }
 
 impl Deref for Settings {
@@ -62,25 +78,33 @@ pub(crate) struct Extras {
     pub requires_peer_tls: bool,
     /// The value of `--read-replica`.
     pub read_replica: bool,
+    /// The places at which a Redis would have its data, if the node is started like one.
+    pub redis_data: Option<Places>,
+    /// The settings of a `redis.conf` that have no flag.
+    pub tunables: Changeable,
 }
 
 impl Extras {
     /// Takes the settings from the flags of a node.
     pub(super) fn of_flags(flags: &Flags) -> Self {
         let Flags { tls, credentials, log_file, clients, .. } = flags;
-        let files =
-            [log_file, &credentials.password_file, &tls.tls_cert, &tls.tls_key, &tls.tls_ca];
+        let files = [
+            log_file,
+            &credentials.password_file,
+            &tls.tls_cert,
+            &tls.tls_key,
+            &tls.tls_ca,
+            &clients.site.tls_client_ca,
+        ];
         let announced = |advertised: &Option<String>, bound: &Option<String>| {
             advertised.as_deref().or(bound.as_deref()).map_or(0, address::port_of)
         };
+        let like_redis = clients.like_redis.as_deref();
+        let has_requirepass = like_redis.is_some_and(|start| start.password.is_some());
+
         Self {
-            files: files
-                .into_iter()
-                .chain([&clients.site.tls_client_ca])
-                .flatten()
-                .cloned()
-                .collect(),
-            missing_password: credentials.missing_password(),
+            files: files.into_iter().flatten().cloned().collect(),
+            missing_password: credentials.missing_password().filter(|_| !has_requirepass),
             mistakes: mistakes::of_flags(flags),
             sentinel_name: Some(clients.sentinel_name.clone()),
             listen_sentinel: clients.listen_sentinel.clone(),
@@ -91,6 +115,8 @@ impl Extras {
             history: clients.history.limits(),
             requires_peer_tls: clients.site.requires_peer_tls(),
             read_replica: clients.site.read_replica,
+            redis_data: like_redis.map(|start| start.data.clone()),
+            tunables: like_redis.map(|start| start.tunables).unwrap_or_default(),
         }
     }
 

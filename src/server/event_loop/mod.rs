@@ -68,8 +68,9 @@ use super::queues::disk_reports::Reports;
 use super::queues::inbox::Inbox;
 use super::queues::own_requests::OwnRequests;
 use super::system::os;
+use crate::acl::Users;
 use crate::frontend::{Output, Shared};
-use crate::group::{Effects, Input};
+use crate::group::{Effects, Group, Input};
 use crate::raft::Index;
 use crate::router::Router;
 use crate::storage::JournalJob;
@@ -301,9 +302,9 @@ impl EventLoop {
         if !std::mem::replace(&mut self.leads, leads) && leads {
             self.outputs.push(Output::Promoted);
         }
-        let users = router.group().users();
+        let users = users_for_clients(router.group());
         if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {
-            self.outputs.push(Output::Users(Arc::clone(users)));
+            self.outputs.push(Output::Users(users));
         }
         self.own_requests.take_replies(&mut effects.replies);
         self.outputs.extend(effects.closed.drain(..).map(Output::Kill));
@@ -312,5 +313,13 @@ impl EventLoop {
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
         self.front_ends.deliver(self.outputs.drain(..), &mut router);
         Ok(effects)
+    }
+}
+
+/// The users against which the front ends authorise clients.
+fn users_for_clients(group: &Group) -> Arc<Users> {
+    match group.awaited_password() {
+        Some(password) => Arc::new(group.users().withholding_keys(password)),
+        None => Arc::clone(group.users()),
     }
 }

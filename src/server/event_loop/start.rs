@@ -11,8 +11,9 @@ use tokio::task::spawn_local;
 
 use super::turn_timer::TurnTimer;
 use super::{EventLoop, backup_notes, free_memory};
-use crate::group::{Group, Peer};
+use crate::group::{Group, Input, Peer, Ticket};
 use crate::lifecycle::machine::Beginning;
+use crate::request::tracking::Note;
 use crate::router::Router;
 use crate::server::config::{PeerLimits, Settings};
 use crate::server::disk::acknowledged_file::EvidenceFile;
@@ -57,6 +58,9 @@ impl EventLoop {
         event_loop.serve_other_nodes(nodes)?;
         event_loop.keep_files(disk, history);
         event_loop.watch_memory();
+        if let Some(keys) = settings.extras.tunables.tracked_keys {
+            event_loop.inbox.submit(Input::Track(Ticket::OWN, Note::Limit(keys)));
+        }
 
         let clients = settings.listen.join(", ");
         let nodes = settings.peer_listen.join(", ");
@@ -71,7 +75,10 @@ impl EventLoop {
         clients: ClientPorts,
     ) -> Result<Self, StartError> {
         let Started { group, unjoined, own, disk, keys, beginning, .. } = started;
-        let frontends = clients.open(settings)?;
+        let mut frontends = clients.open(settings)?;
+        for frontend in &mut frontends {
+            frontend.set_latency_settings(settings.extras.tunables.latency);
+        }
         let shared = Arc::clone(frontends[0].shared());
         shared.set_warnings("flags", settings.extras.mistakes.clone());
         let (mut front_ends, bell) = FrontEnds::start(frontends)?;

@@ -79,7 +79,11 @@ pub fn clean_up(settings: &Settings, cleanup: Cleanup) -> io::Result<()> {
 pub fn prepare_restart(settings: &Settings, restart: &Restart) -> io::Result<()> {
     let dir = &settings.data_dir;
     match restart {
-        Restart::AsNewNode => set_aside::put_aside(dir, &settings.extras.files),
+        Restart::AsNewNode => {
+            set_aside::put_aside(dir, &settings.extras.files)?;
+            // Without its folder, a node would refuse to start beside the files of a Redis.
+            os::create_private_dir(dir)
+        }
         Restart::Invited(address) => small_file::write(dir, LEAVING, address.as_bytes(), None),
         Restart::Rebuilt => {
             set_aside::put_aside(dir, &settings.extras.files)?;

@@ -17,13 +17,13 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 
-use super::config::Flags;
+use super::config::{Flags, redis};
 use super::demo::Demo;
 use crate::command_line;
 
 /// Shown when an argument is unknown, for example in `cached start` or `cached --config FILE`.
-const USAGE_TIP: &str = "cached starts a node if it gets only flags. There is no configuration \
-                         file: each flag is also an environment variable, such as CACHED_LISTEN";
+const USAGE_TIP: &str = "cached starts a node if it gets only flags. Each is also an environment \
+                         variable, such as CACHED_LISTEN. A redis.conf has to be the first argument";
 
 /// The arguments of `cached`.
 #[derive(Debug, Parser)]
@@ -42,7 +42,13 @@ impl CommandLine {
         let command = Command::augment_subcommands(Flags::command())
             .args_conflicts_with_subcommands(true)
             .disable_help_subcommand(true);
-        command_line::parse(command, args).map_err(|mut error| {
+        let parsed = match redis::parse(&command, args) {
+            Ok(Some(flags)) => Ok(Self { command: None, flags }),
+            Ok(None) => command_line::parse(command, args),
+            Err(error) => Err(error),
+        };
+
+        parsed.map_err(|mut error| {
             use ErrorKind::{ArgumentConflict, InvalidSubcommand, UnknownArgument};
             let is_unknown = match error.kind() {
                 ArgumentConflict => error.get(ContextKind::InvalidSubcommand).is_some(),
@@ -98,10 +104,10 @@ mod tests {
         for line in ["cached start", "cached --id a start", "cached --config cached.conf"] {
             let error = read(line).unwrap_err();
             assert_eq!(error.exit_code(), 2);
-            assert!(error.to_string().contains("There is no configuration file"), "{error}");
+            assert!(error.to_string().contains("A redis.conf has to be the first"), "{error}");
         }
         let error = read("cached --listn x").unwrap_err().to_string();
-        assert!(error.contains("'--listen'") && !error.contains("configuration file"), "{error}");
+        assert!(error.contains("'--listen'") && !error.contains("redis.conf"), "{error}");
     }
 
     #[test]

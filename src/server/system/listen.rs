@@ -111,6 +111,13 @@ fn bind_one(address: SocketAddr, is_only_v6: bool) -> io::Result<StdListener> {
     Ok(socket.into())
 }
 
+/// Whether a host is this machine, whose addresses alone can be bound. The socket neither listens
+/// nor sends. It uses TCP, because Wine binds a UDP socket to any address.
+pub(crate) fn is_local(address: SocketAddr) -> bool {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None);
+    socket.and_then(|socket| socket.bind(&SocketAddr::new(address.ip(), 0).into())).is_ok()
+}
+
 /// Lets the system accept connections on the sockets of [`bind`].
 pub fn open(flag: &'static str, sockets: &[StdListener]) -> Result<(), StartError> {
     for socket in sockets {

@@ -41,6 +41,13 @@ impl Classes {
         text.iter().try_fold(0, |all, letter| Some(all | bits(letter)?)).map(Self)
     }
 
+    /// Returns the classes of both values.
+    #[cfg(feature = "server")]
+    #[inline]
+    pub(crate) fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
     /// Whether notifications have to be added to these events.
     #[inline]
     pub fn are_wanted(self, events: &Events) -> bool {

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# run.sh NAME…: runs the checks containers, uploads, package or clients; ../README.md describes them.
+# run.sh NAME…: runs the checks containers, redis_conf, uploads, package or clients; ../README.md describes them.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 TARGET=$(realpath "${CARGO_TARGET_DIR:-target}")

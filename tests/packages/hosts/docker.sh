@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Builds the last stage of the image with a real Docker, and runs the Compose file.
+# Builds the last stages of both images with a real Docker, and runs a Compose file with each.
 
 compose() { ./docker-compose --progress quiet --file source/tools/dist/compose.yaml "$@"; }
 cachecli() { ./cachecli --timeout-ms 30000 "$@"; }
@@ -31,4 +31,41 @@ compose up --detach --no-build
 wait_for cachecli read --keys 100
 expect '^kill$' cachecli --addr :3003 get after
 wait_for expect '(\(healthy\).*){3}' compose ps
+compose down --volumes
+
+# The second image takes the place of Redis' in a Compose file.
+DOCKER_BUILDKIT=0 docker build --quiet --file source/tools/dist/Containerfile --target like-redis \
+    --tag raftcache-redis source
+sed -i 's/image: redis:8/image: raftcache-redis/' for-redis/compose.yaml
+compose() { ./docker-compose --progress quiet --file for-redis/compose.yaml "$@"; }
+# ask SERVICE ARGUMENT…: sends a command from another container, as an application would.
+ask() { compose exec -T plain redis-cli --no-auth-warning -h "$@"; }
+
+compose up --detach
+wait_for expect '(\(healthy\).*){4}' compose ps
+wait_for cachecli --addr :6379 set from host
+wait_for expect '^host$' ask plain get from
+expect NOAUTH ask flags get key
+wait_for expect '^OK$' ask flags -a secret set key named
+expect '104857600.*allkeys-lru' ask flags -a secret config get maxmemory maxmemory-policy
+wait_for expect xE ask file config get notify-keyspace-events
+wait_for expect '^OK$' ask mounted set key mounted
+expect '^999$' stat --format %u for-redis/data/raftcache/identity
+expect leader compose exec -T mounted cachecli --timeout-ms 30000 status
+
+compose down
+compose up --detach
+wait_for expect '^named$' ask flags -a secret get key
+wait_for expect '^mounted$' ask mounted get key
+
+# The volume of a Redis stops the first start. These are the manual's steps for its import.
+compose exec -T mounted cachecli --timeout-ms 30000 export /data/dump.rdb
+compose stop mounted
+rm -r for-redis/data/raftcache
+fails() { ! "$@"; }
+expect 'dump.rdb is data of Redis' fails compose run --rm mounted
+compose run --rm mounted mkdir raftcache
+compose up --detach mounted
+wait_for compose exec -T mounted cachecli --timeout-ms 30000 import dump.rdb
+expect '^mounted$' ask mounted get key
 compose down --volumes

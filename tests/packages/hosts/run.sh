@@ -53,7 +53,7 @@ prepare_systemd() {
 run_build_stage() {
     if [[ -d $stage ]]; then return; fi
     mkdir "$stage"
-    sed -En "1,/^FROM.*slim/ { s,^RUN ,,; T; s, /(unpacked|rclone), $stage/\1,g; p }" tools/dist/Containerfile |
+    sed -En "1,/^FROM.*slim/ { s,^RUN ,,; T; s, /(unpacked|rclone|redis), $stage/\1,g; p }" tools/dist/Containerfile |
         while read -r line; do sh -ec "$line" </dev/null >/dev/null; done
     install -D -t "$stage/etc/ssl/certs" /etc/ssl/certs/ca-certificates.crt
 }
@@ -64,6 +64,7 @@ prepare_docker() {
     mkdir -p "$job/source/tools/dist"
     sed -n '/^FROM.*slim/,$p' tools/dist/Containerfile >"$job/source/tools/dist/Containerfile"
     cp tools/dist/compose.yaml "$job/source/tools/dist"
+    cp -r tests/packages/hosts/for-redis "$job"
     cp "$built/base.tar" "$target/servers/compose/bin/docker-compose" "$stage/unpacked/bin/cachecli" "$job"
 }
 

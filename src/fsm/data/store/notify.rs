@@ -4,17 +4,24 @@ use bytes::Bytes;
 
 use super::Store;
 use crate::request::Key;
+use crate::request::notification::Classes;
 
 impl Store {
+    /// The classes of notifications that this node's subscribers get.
+    #[inline]
+    pub(in crate::fsm) fn sent_classes(&self) -> Classes {
+        self.classes.union(self.own_classes)
+    }
+
     #[inline]
     pub(in crate::fsm) fn notifies(&self) -> bool {
-        self.classes.are_wanted(&self.events)
+        self.sent_classes().are_wanted(&self.events)
     }
 
     #[inline]
     pub(in crate::fsm) fn notify(&mut self, class: char, event: &'static str, key: &Key) {
         if self.notifies() {
-            self.classes.notify(&mut self.events, class, event, key);
+            self.sent_classes().notify(&mut self.events, class, event, key);
         }
     }
 

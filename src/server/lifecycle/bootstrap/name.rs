@@ -5,11 +5,10 @@
 
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
-use socket2::{Domain, Socket, Type};
-
 use crate::server::config::{ServerConfig, check_name};
 use crate::server::disk::rebuilt;
 use crate::server::lifecycle::start::stored_identity;
+use crate::server::system::listen::is_local;
 
 /// Returns the name in the data directory, or else this node's address in a `--join` list of
 /// several nodes.
@@ -32,13 +31,6 @@ fn own_address(list: &[String], advertised: &str, bound: &[SocketAddr]) -> Optio
     let list = if list.len() > 1 { list } else { &[] };
     let own = list.iter().find(|it| *it == advertised).or_else(|| list.iter().find(resolves_here));
     own.filter(|name| check_name(name).is_ok()).cloned()
-}
-
-/// Only an address of this machine can be bound. The socket neither listens nor sends. It uses TCP,
-/// because Wine binds a UDP socket to any address.
-fn is_local(address: SocketAddr) -> bool {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None);
-    socket.and_then(|socket| socket.bind(&SocketAddr::new(address.ip(), 0).into())).is_ok()
 }
 
 #[cfg(test)]

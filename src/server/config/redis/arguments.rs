@@ -1,0 +1,147 @@
+//! Sorts the arguments of `cached` into files, the flags of Redis, and its own.
+
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+
+use clap::{Arg, Command};
+
+use super::directive::{Directive, Origin};
+use super::table;
+
+/// The settings whose values are passwords.
+const SECRETS: [&str; 4] = ["requirepass", "masterauth", "primaryauth", "tls-client-key-file-pass"];
+
+/// The arguments of a node that is started like Redis.
+#[derive(Default)]
+pub struct Arguments {
+    pub files: Vec<PathBuf>,
+    pub directives: Vec<Directive>,
+    /// The name of the program, and the arguments that clap reads.
+    pub own: Vec<OsString>,
+    /// The names of the flags among those, without dashes.
+    pub own_flags: BTreeSet<String>,
+    /// All arguments behind the name of the program, with an empty value for each password.
+    pub without_secrets: Vec<OsString>,
+    /// Whether that has removed one.
+    pub has_secrets: bool,
+}
+
+impl Arguments {
+    /// Returns `None` unless the arguments have a file or a flag that only Redis has, or the program
+    /// is called `redis-server`.
+    pub fn sort(command: &Command, args: &[OsString]) -> Result<Option<Self>, String> {
+        let Some((program, mut rest)) = args.split_first() else { return Ok(None) };
+        if rest.first().is_some_and(|first| command.find_subcommand(first).is_some()) {
+            return Ok(None);
+        }
+        let has_name = Path::new(program).file_stem() == Some(OsStr::new("redis-server"));
+        let mut sorted = Self { own: vec![program.clone()], ..Self::default() };
+
+        while let Some(file) = rest.first().filter(|first| is_file(first, has_name)) {
+            sorted.files.push(file.into());
+            sorted.without_secrets.push(file.clone());
+            rest = &rest[1..];
+        }
+
+        // The few names that both programs know don't make a start one like Redis'.
+        let is_only_of_redis = |name: &str| own_flag(command, name).is_none();
+        let mut is_like_redis = has_name || !sorted.files.is_empty();
+        while !rest.is_empty() {
+            let count = match redis_flag(rest)? {
+                Some((directive, count)) => {
+                    is_like_redis |= is_only_of_redis(&directive.name);
+                    sorted.add_directive(directive, &rest[..count]);
+                    count
+                }
+                None => sorted.add_own(command, rest),
+            };
+            rest = &rest[count..];
+        }
+        Ok(is_like_redis.then_some(sorted))
+    }
+
+    fn add_directive(&mut self, directive: Directive, args: &[OsString]) {
+        if SECRETS.contains(&&*directive.name) {
+            self.has_secrets |= directive.values.iter().any(|value| !value.is_empty());
+            self.without_secrets.extend([format!("--{}", directive.name).into(), OsString::new()]);
+        } else {
+            self.without_secrets.extend_from_slice(args);
+        }
+        self.directives.push(directive);
+    }
+
+    /// Adds the first argument, and its value if it is a flag with one. Returns their number.
+    fn add_own(&mut self, command: &Command, args: &[OsString]) -> usize {
+        let mut count = 1;
+        if let Some((name, rest)) = split_flag(&args[0])
+            && let Some(flag) = own_flag(command, &name)
+        {
+            if rest.is_empty() && flag.get_action().takes_values() {
+                count = args.len().min(2);
+            }
+            self.own_flags.insert(name);
+        }
+
+        self.own.extend_from_slice(&args[..count]);
+        self.without_secrets.extend_from_slice(&args[..count]);
+        count
+    }
+}
+
+/// Whether a leading argument names a file. For `cached`, a plain word such as `start` is more likely
+/// a wrong subcommand.
+fn is_file(arg: &OsStr, has_name_of_redis: bool) -> bool {
+    let text = arg.to_string_lossy();
+    let looks_like_path = text.contains(['.', '/', '\\']) && !text.contains("://");
+    !text.starts_with('-') && (has_name_of_redis || looks_like_path || Path::new(arg).is_file())
+}
+
+/// Reads the flag of Redis at the start of `args`, if there is one. Also returns the number of its
+/// arguments.
+fn redis_flag(args: &[OsString]) -> Result<Option<(Directive, usize)>, String> {
+    let Some((name, rest)) = split_flag(&args[0]) else { return Ok(None) };
+    let name = name.to_ascii_lowercase();
+    if table::find(&name).is_none() {
+        return Ok(None);
+    }
+
+    let mut directive = Directive { name, values: Vec::new(), origin: Origin::Flag };
+    if let Some(value) = rest.strip_prefix(b"=") {
+        directive.values.push(value.to_vec());
+    } else if !rest.is_empty() {
+        // Compose files often have a name and its values in one argument.
+        let parsed = Directive::parse(&args[0].as_encoded_bytes()[2..], Origin::Flag);
+        directive = parsed.ok_or_else(|| directive.explain("the quotes are unbalanced"))?;
+    }
+
+    let mut count = 1;
+    for arg in args[1..].iter().map(|arg| arg.as_encoded_bytes()) {
+        // A password may begin with dashes.
+        let is_password = SECRETS.contains(&&*directive.name) && directive.values.is_empty();
+        if (arg.starts_with(b"--") || arg == b"-h") && !is_password {
+            break;
+        }
+        directive.values.push(arg.to_vec());
+        count += 1;
+    }
+
+    // Redis' `user` has rules behind the name, and ours has none.
+    if directive.name == "user" && directive.words().len() <= 1 {
+        return Ok(None);
+    }
+    Ok(Some((directive, count)))
+}
+
+/// Splits `--name=value` or `--name value` into the name and the rest.
+fn split_flag(arg: &OsStr) -> Option<(String, &[u8])> {
+    let text = arg.as_encoded_bytes().strip_prefix(b"--")?;
+    let is_end = |byte: &u8| *byte == b'=' || byte.is_ascii_whitespace();
+    let (name, rest) = text.split_at(text.iter().position(is_end).unwrap_or(text.len()));
+    Some((String::from_utf8_lossy(name).into_owned(), rest))
+}
+
+/// Finds a flag of `cached` by its name without dashes.
+pub fn own_flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
+    command.get_arguments().find(|flag| flag.get_long() == Some(name))
+}

@@ -1,0 +1,188 @@
+//! Starts a node with the command line and the `redis.conf` of a Redis.
+//!
+//! This is a thin layer in front of [`Flags`]. It takes part only if the arguments have a file or a
+//! flag that only Redis has, or if the program is called `redis-server`.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `directive` | holds one setting, and reads its values |
+//! | `table` | says for each setting whether it is translated, needless or refused |
+//! | `arguments` | sorts the arguments into files, the flags of Redis, and our own |
+//! | `files` | reads the files |
+//! | `own_flags` | turns settings into our flags, and decides which source prevails |
+//! | `ports` | finds the addresses to listen on, and applies protected mode |
+//! | `tunables` | reads the settings that CONFIG SET changes |
+//! | `data` | refuses to hide the data of a Redis |
+//!
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../../docs/redis-conf.md"))]
+
+mod arguments;
+pub(in crate::server) mod data;
+mod directive;
+mod files;
+mod own_flags;
+mod ports;
+mod table;
+#[cfg(test)]
+mod tests;
+mod tunables;
+
+use std::ffi::OsString;
+
+use clap::Command;
+use clap::error::ErrorKind;
+
+use super::Flags;
+use super::credentials::PASSWORD_VARIABLE;
+use crate::command_line;
+use crate::commands::Changeable;
+use crate::request::security::{MAX_PASSWORD_BYTES, Password};
+use crate::server::system::os;
+use arguments::Arguments;
+use directive::Directives;
+use files::Reader;
+use own_flags::Translation;
+pub use table::rows_for_manual;
+
+/// What a start like Redis' adds to the flags.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LikeRedis {
+    /// The value of `requirepass`, if it prevails.
+    pub password: Option<Password>,
+    /// The settings that CONFIG SET could change later.
+    pub tunables: Changeable,
+    pub data: data::Places,
+    /// What the operator has to know about settings that have no effect, or another one.
+    warnings: Vec<String>,
+    /// The arguments without their passwords, if they have any.
+    args_without_secrets: Option<Vec<OsString>>,
+}
+
+/// Reads the arguments of a node that is started like Redis. Returns `None` for any other start.
+pub(in crate::server) fn parse(
+    command: &Command,
+    args: &[OsString],
+) -> Result<Option<Flags>, clap::Error> {
+    let invalid = |reason: String| clap::Error::raw(ErrorKind::InvalidValue, reason + "\n");
+    let Some(arguments) = Arguments::sort(command, args).map_err(invalid)? else { return Ok(None) };
+    let directives = read_directives(&arguments).map_err(invalid)?;
+    let warnings = check_all(&directives).map_err(invalid)?;
+
+    let mut translation = Translation::new(command.clone(), &arguments);
+    translation.add_all(&directives).map_err(invalid)?;
+    let mut flags = command_line::parse(translation.command.clone(), &translation.args)?;
+
+    let mut like_redis = LikeRedis { warnings, ..LikeRedis::default() };
+    like_redis.complete(&mut flags, &directives, &translation).map_err(invalid)?;
+    if arguments.has_secrets {
+        like_redis.args_without_secrets = Some(arguments.without_secrets.clone());
+    }
+    flags.clients.like_redis = Some(Box::new(like_redis));
+    Ok(Some(flags))
+}
+
+fn read_directives(arguments: &Arguments) -> Result<Directives, String> {
+    let mut reader = Reader::default();
+    for file in &arguments.files {
+        reader.read(file)?;
+    }
+    for directive in &arguments.directives {
+        reader.add(directive.clone())?;
+    }
+    Ok(reader.directives)
+}
+
+/// Checks the directives against the table, and returns its warnings. An error names all refused
+/// settings, so that the operator needn't find them one by one.
+fn check_all(directives: &Directives) -> Result<Vec<String>, String> {
+    const MAX_ERRORS: usize = 10;
+    let mut warnings = Vec::new();
+    let mut errors = Vec::new();
+    for directive in directives.in_force() {
+        match table::check(directive) {
+            Ok(warning) => warnings.extend(warning),
+            Err(error) => errors.push(error),
+        }
+        if errors.len() == MAX_ERRORS {
+            break;
+        }
+    }
+
+    if errors.is_empty() { Ok(warnings) } else { Err(errors.join("\nerror: ")) }
+}
+
+impl LikeRedis {
+    /// Applies the settings that depend on several flags, or that have none.
+    fn complete(
+        &mut self,
+        flags: &mut Flags,
+        directives: &Directives,
+        translation: &Translation,
+    ) -> Result<(), String> {
+        self.tunables = tunables::read(directives)?;
+        self.data = data::Places::of(directives)?;
+        ports::set_addresses(flags, directives, translation)?;
+
+        let has_variable = std::env::var_os(PASSWORD_VARIABLE).is_some();
+        self.password = required_password(directives, translation, has_variable)?;
+        let has_password =
+            self.password.is_some() || has_variable || flags.credentials.password_file.is_some();
+
+        let protected_mode = directives.get("protected-mode");
+        let is_protected = protected_mode.map_or(Ok(true), |mode| mode.is_yes())?;
+        if is_protected && !has_password {
+            self.warnings.extend(ports::protect(flags)?);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the value of `requirepass`, if it prevails. An empty one removes that of the file, but
+/// never the password of a variable.
+fn required_password(
+    directives: &Directives,
+    translation: &Translation,
+    has_variable: bool,
+) -> Result<Option<Password>, String> {
+    let Some(directive) = directives.get("requirepass") else { return Ok(None) };
+    let password = Password(directive.value()?.to_vec().into());
+    if password.0.is_empty() {
+        return Ok(None);
+    }
+    if !password.is_valid() {
+        let reason = format!("the password has to be one line of up to {MAX_PASSWORD_BYTES} bytes");
+        return Err(directive.explain(reason));
+    }
+
+    let yields_to_variable = has_variable && !directive.is_flag();
+    if yields_to_variable || !translation.prevails(directive, "password-file")? {
+        return Ok(None);
+    }
+    Ok(Some(password))
+}
+
+impl Flags {
+    /// The warnings about settings of Redis that have no effect, or another one.
+    pub fn warnings_about_redis(&self) -> &[String] {
+        self.clients.like_redis.as_ref().map_or(&[], |like_redis| &like_redis.warnings)
+    }
+
+    /// Replaces the process with one whose arguments have no password, and gives it that of the node
+    /// in its environment. Otherwise every user of the machine could read them in the list of
+    /// processes, where Redis hides them. This returns if there is nothing to hide, or if the system
+    /// can't do it.
+    pub fn hide_passwords(&self) {
+        let Some(like_redis) = &self.clients.like_redis else { return };
+        let Some(args) = &like_redis.args_without_secrets else { return };
+        let password = like_redis.password.as_ref();
+        let password = password.and_then(|password| os::string_from_bytes(password.0.to_vec()));
+
+        let error = os::replace_process(|command| {
+            command.args(args);
+            if let Some(password) = password {
+                command.env(PASSWORD_VARIABLE, password).env_remove("CACHED_PASSWORD_FILE");
+            }
+        });
+        eprintln!("cached: warning: other users can see the passwords in the arguments: {error}");
+    }
+}

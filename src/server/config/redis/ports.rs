@@ -1,0 +1,210 @@
+//! Finds the addresses on which a node listens if it is started like Redis.
+
+use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs};
+
+use super::directive::{Directive, Directives};
+use super::own_flags::Translation;
+use crate::address::{Url, has_password, port_of, with_brackets};
+use crate::server::config::Flags;
+use crate::server::config::addresses::{elements, parse_addresses, parse_join_address};
+use crate::server::system::listen::is_local;
+
+const DEFAULT_PORT: u16 = 6379;
+
+/// The distance of the peer port from that for clients. Redis Cluster has the same for its bus.
+const PEER_OFFSET: u16 = 10_000;
+
+const LOOPBACK: &str = "127.0.0.1";
+
+/// Returns the directive that gives a port for TLS, if there is one.
+pub fn tls_port(directives: &Directives) -> Result<Option<&Directive>, String> {
+    let Some(tls_port) = directives.get("tls-port") else { return Ok(None) };
+    if port_in(tls_port)? == 0 {
+        return Ok(None);
+    }
+
+    // With both, the port for TLS would also serve clients without it.
+    if directives.get("port").map(port_in).transpose()? != Some(0) {
+        return Err(tls_port.explain(
+            "all ports of a node have the same rule for TLS: add `port 0`, or remove it and give \
+             --tls-cert and --tls-key, with which `port` serves clients with TLS and without",
+        ));
+    }
+    Ok(Some(tls_port))
+}
+
+fn port_in(directive: &Directive) -> Result<u16, String> {
+    Ok(directive.number(0..=u16::MAX.into())? as u16)
+}
+
+/// Sets the addresses for clients and for other nodes.
+pub fn set_addresses(
+    flags: &mut Flags,
+    directives: &Directives,
+    translation: &Translation,
+) -> Result<(), String> {
+    let mut addresses = match translation.is_given("listen") {
+        true => parse_addresses("--listen", &flags.listen)?,
+        false => vec![format!(":{DEFAULT_PORT}")],
+    };
+    let mut port = addresses.first().map_or(DEFAULT_PORT, |first| port_of(first));
+
+    if let Some(directive) = tls_port(directives)?.or(directives.get("port"))
+        && translation.prevails(directive, "listen")?
+    {
+        port = port_in(directive)?;
+        if port == 0 {
+            return Err(directive.explain("a node needs a TCP port, such as 6379"));
+        }
+        addresses = with_port(addresses.iter().map(|address| host_of(address)), port);
+    }
+    if let Some(bind) = directives.get("bind")
+        && translation.prevails(bind, "listen")?
+    {
+        addresses = with_port(hosts_in(bind)?.iter().map(String::as_str), port);
+    }
+
+    if !translation.is_given("peer-listen") {
+        flags.peer_listen = peer_addresses(&addresses, port, !flags.join.is_empty())?;
+    }
+    flags.listen = addresses;
+
+    // The other nodes most likely have the same port.
+    if !has_password(&flags.join.join(",")) && elements(&flags.join).next().is_some() {
+        flags.join = elements(&flags.join).map(|address| or_port(address, port)).collect();
+    }
+    Ok(())
+}
+
+/// Adds a port to an address of `--join` that is only a host.
+fn or_port(address: &str, port: u16) -> String {
+    match Url::parse(address) {
+        Ok(Url { scheme: None, port: None, host, .. }) => format!("{host}:{port}"),
+        _ => address.to_owned(),
+    }
+}
+
+/// Returns the hosts of `bind`. The empty one stands for all addresses of the machine.
+fn hosts_in(bind: &Directive) -> Result<Vec<String>, String> {
+    let mut hosts = Vec::new();
+    for word in bind.words() {
+        let host = match word.trim_start_matches('-') {
+            "*" => "0.0.0.0".to_owned(),
+            "::*" => "[::]".to_owned(),
+            other => with_brackets(other),
+        };
+        parse_addresses("bind", &[format!("{host}:0")])
+            .map_err(|_| bind.explain(format!("{word:?} is no address or name of a host")))?;
+
+        // A dash marks an address that the machine may lack.
+        if !word.starts_with('-') || is_available(&host) {
+            hosts.push(host);
+        }
+    }
+
+    if hosts.iter().any(|host| host == "[::]") {
+        // Redis would accept no client of IPv4 there.
+        if !hosts.iter().any(|host| host == "0.0.0.0") {
+            return Err(bind.explain(
+                "all addresses of IPv6 include those of IPv4 here: add `*`, or name the addresses",
+            ));
+        }
+        return Ok(vec![String::new()]);
+    }
+    if hosts.is_empty() {
+        return Err(bind.explain("it needs an address of this machine"));
+    }
+
+    // The first address is the one that other machines are told.
+    hosts.sort_by_key(|host| is_loopback(host));
+    Ok(hosts)
+}
+
+fn peer_addresses(clients: &[String], port: u16, has_peers: bool) -> Result<Vec<String>, String> {
+    let peer_port = if port == 0 { Some(0) } else { port.checked_add(PEER_OFFSET) };
+    if !has_peers {
+        // No other node has to know the port, so any free one will do.
+        return Ok(with_port([LOOPBACK], peer_port.unwrap_or(0)));
+    }
+
+    let Some(peer_port) = peer_port else {
+        return Err(format!("the port {port} plus {PEER_OFFSET} is no port: give --peer-listen"));
+    };
+    Ok(with_port(clients.iter().map(|address| host_of(address)), peer_port))
+}
+
+/// Moves all ports to loopback, as protected mode demands. Returns a warning if that changes one.
+pub fn protect(flags: &mut Flags) -> Result<Option<String>, String> {
+    const ADVICE: &str =
+        "set `requirepass`, or `protected-mode no` if only trusted machines can connect";
+
+    let joined = elements(&flags.join).flat_map(parse_join_address);
+    if let Some(remote) =
+        Vec::from_iter(joined).iter().find(|address| !is_loopback(host_of(address)))
+    {
+        return Err(format!(
+            "in protected mode, a node without a password listens only on loopback, so it can't form \
+             a cluster with {remote}: {ADVICE}"
+        ));
+    }
+
+    let mut has_moved = false;
+    for list in [&mut flags.listen, &mut flags.peer_listen, &mut flags.listen_cashe] {
+        let addresses = parse_addresses("--listen", list)?;
+        *list = Vec::new();
+        for address in addresses.iter().flat_map(|address| on_loopback(address)) {
+            if !list.contains(&address) {
+                list.push(address);
+            }
+        }
+        has_moved |= *list != addresses;
+    }
+    for address in [&mut flags.clients.listen_cluster, &mut flags.clients.listen_sentinel] {
+        let moved = address.as_deref().map(|address| on_loopback(address).remove(0));
+        has_moved |= moved != *address;
+        *address = moved;
+    }
+
+    if !has_moved {
+        return Ok(None);
+    }
+    Ok(Some(format!("this node listens only on loopback, because it has no password: {ADVICE}")))
+}
+
+/// Returns the addresses that take the place of one in protected mode. There is at least one.
+fn on_loopback(address: &str) -> Vec<String> {
+    let host = host_of(address);
+    if is_loopback(host) {
+        return vec![address.to_owned()];
+    }
+
+    let mut hosts = vec![LOOPBACK];
+    let has_ipv6 = host.is_empty() || host.starts_with('[');
+    if has_ipv6 && is_local((Ipv6Addr::LOCALHOST, 0).into()) {
+        hosts.push("[::1]");
+    }
+    with_port(hosts, port_of(address))
+}
+
+fn with_port<'a>(hosts: impl IntoIterator<Item = &'a str>, port: u16) -> Vec<String> {
+    let mut addresses = Vec::new();
+    for address in hosts.into_iter().map(|host| format!("{host}:{port}")) {
+        if !addresses.contains(&address) {
+            addresses.push(address);
+        }
+    }
+    addresses
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+fn is_loopback(host: &str) -> bool {
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
+}
+
+fn is_available(host: &str) -> bool {
+    format!("{host}:0").to_socket_addrs().is_ok_and(|mut addresses| addresses.any(is_local))
+}

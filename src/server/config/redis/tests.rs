@@ -1,0 +1,336 @@
+use std::fs;
+use std::path::Path;
+
+use clap::CommandFactory;
+use tempfile::TempDir;
+
+use super::table::{self, TABLE, Treatment};
+use super::*;
+use crate::protocol::plain_lines::PlainLines;
+use crate::server::config::Settings;
+
+/// A directory with a `redis.conf`. `DIR` stands for its path in that file and in the arguments.
+struct Site(TempDir);
+
+impl Site {
+    fn new(file: &str) -> Self {
+        let site = Self(tempfile::tempdir().unwrap());
+        site.write("redis.conf", file);
+        site
+    }
+
+    fn dir(&self) -> &Path {
+        self.0.path()
+    }
+
+    fn write(&self, name: &str, content: &str) {
+        let path = self.dir().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        let escaped = self.dir().to_str().unwrap().replace('\\', "/");
+        fs::write(path, content.replace("DIR", &escaped)).unwrap();
+    }
+
+    fn flags(&self, args: &str) -> Result<Flags, String> {
+        let args = format!("cached DIR/redis.conf {args}");
+        let args =
+            args.split_whitespace().map(|arg| arg.replace("DIR", self.dir().to_str().unwrap()));
+        Ok(read(args)?.expect("a file makes it a start like Redis'"))
+    }
+}
+
+fn read(args: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Option<Flags>, String> {
+    let args = Vec::from_iter(args.into_iter().map(Into::into));
+    parse(&Flags::command(), &args).map_err(|error| error.to_string())
+}
+
+fn flags(line: &str) -> Flags {
+    read(format!("cached {line}").split(' ')).unwrap().unwrap()
+}
+
+fn error(line: &str) -> String {
+    read(format!("cached {line}").split(' ')).unwrap_err()
+}
+
+fn password(flags: &Flags) -> Option<&[u8]> {
+    flags.clients.like_redis.as_ref()?.password.as_ref().map(|password| &password.0[..])
+}
+
+#[test]
+fn a_command_line_without_a_setting_of_redis_is_left_alone() {
+    let command = Flags::command();
+    let names = command.get_arguments().filter_map(|flag| flag.get_long());
+    let shared = Vec::from_iter(names.filter(|name| table::find(name).is_some()));
+    assert_eq!(shared, ["user", "io-threads", "log-format"]);
+
+    for line in [
+        "cached",
+        "cached --io-threads 2 --log-format json --user admin",
+        "cached --data-dir port.d --id=--port",
+        "cached --rebuild --join a.example:1",
+        "cached start",
+        "cached redis://user:secret@host.example",
+    ] {
+        assert!(read(line.split(' ')).unwrap().is_none(), "{line}");
+    }
+}
+
+#[test]
+fn a_file_a_flag_and_the_name_bring_the_defaults_of_redis() {
+    let of_name = read(["/usr/bin/redis-server"]).unwrap().unwrap();
+    for flags in [of_name, flags("--appendonly no"), Site::new("").flags("").unwrap()] {
+        assert_eq!(flags.listen[0], "127.0.0.1:6379");
+        assert_eq!(flags.peer_listen, ["127.0.0.1:16379"]);
+        assert_eq!(flags.data_dir, Path::new("raftcache"));
+        assert_eq!(flags.clients.limits().plain_lines, PlainLines::Redis);
+    }
+}
+
+#[test]
+fn each_translated_setting_changes_the_node() {
+    const EXAMPLES: &[&str] = &[
+        "bind 127.0.0.2",
+        "port 7000",
+        "protected-mode no",
+        "requirepass secret",
+        "dir DIR",
+        "dbfilename other.db",
+        "appendfilename other.log",
+        "appenddirname other",
+        "maxmemory 3mb",
+        "maxmemory-policy ALLKEYS-lru",
+        "maxclients 5",
+        "timeout 5",
+        "tcp-keepalive 5",
+        "io-threads 128",
+        "logfile log",
+        "loglevel warning",
+        "log-format json",
+        "notify-keyspace-events KEA",
+        "slowlog-log-slower-than -1",
+        "commandlog-execution-slower-than 5",
+        "slowlog-max-len 100000",
+        "commandlog-slow-execution-max-len 5",
+        "latency-monitor-threshold 5",
+        "client-output-buffer-limit normal 1mb 0 0",
+        "tracking-table-max-keys 5",
+    ];
+    let describe = |file| format!("{:?}", Site::new(file).flags("").unwrap());
+    for example in EXAMPLES {
+        assert_ne!(describe(example), describe(""), "{example}");
+    }
+
+    // These have tests of their own.
+    let others = ["include", "databases", "tls-"];
+    let translated = TABLE.iter().filter(|row| row.treatment == Treatment::Translated);
+    for name in translated.flat_map(|row| row.names.split(' ')) {
+        let has_example = EXAMPLES
+            .iter()
+            .chain(&others)
+            .any(|example| example.starts_with(&format!("{name} ")) || name.starts_with(example));
+        assert!(has_example, "add {name} to EXAMPLES");
+    }
+}
+
+#[test]
+fn a_file_may_be_saved_by_any_editor() {
+    let site = Site::new(
+        "\u{feff}PORT 7000\r\n\r\n  # it's a comment\r\n\tMaxMemory\t\"2GB\"  \r\n\
+         requirepass \"open \\\"sesame\\x21\"\r\ndir 'DIR'\r\nlogfile 'my log'",
+    );
+    let flags = site.flags("").unwrap();
+    assert_eq!(flags.listen, [":7000"]);
+    assert_eq!(flags.max_memory_bytes, Some(2 << 30));
+    assert_eq!(password(&flags), Some(&b"open \"sesame!"[..]));
+    assert_eq!(flags.log_file, Some(site.dir().join("my log")));
+    assert_eq!(flags.data_dir, site.dir().join("raftcache"));
+}
+
+#[test]
+fn the_last_value_counts_among_includes_and_flags() {
+    let site = Site::new("port 1\ndir DIR\ninclude conf.d/*.conf\ninclude absent/*\nmaxmemory 9mb");
+    site.write("conf.d/b.conf", "port 3\nmaxmemory 3mb");
+    site.write("conf.d/a.conf", "port 2\ninclude timeout");
+    site.write("conf.d/.hidden.conf", "wrong");
+    site.write("conf.d/b.conf.old", "wrong");
+    site.write("timeout", "timeout 7");
+
+    let flags = site.flags("").unwrap();
+    assert_eq!(flags.listen[0], "127.0.0.1:3");
+    assert_eq!(flags.max_memory_bytes, Some(9 << 20));
+    assert_eq!(flags.clients.limits().idle_timeout.as_secs(), 7);
+
+    let flags = site.flags("--port 4 --maxmemory 0 --idle-timeout-s 8").unwrap();
+    assert_eq!(flags.listen[0], "127.0.0.1:4");
+    assert_eq!(flags.max_memory_bytes, None);
+    assert_eq!(flags.clients.limits().idle_timeout.as_secs(), 8);
+}
+
+#[test]
+fn flags_have_the_forms_that_compose_files_use() {
+    let args =
+        ["cached", "--save", "--maxmemory 2mb", "--save", "60", "1", "--port=7", "--save", ""];
+    let flags =
+        read([&args[..], &["--requirepass", "--secret", "--id", "a"]].concat()).unwrap().unwrap();
+    assert_eq!(flags.max_memory_bytes, Some(2 << 20));
+    assert_eq!(flags.listen, [":7"]);
+    assert_eq!(password(&flags), Some(&b"--secret"[..]));
+    assert_eq!(flags.id.as_deref(), Some("a"));
+
+    // With empty values in their place, the arguments mean the same.
+    let hidden = flags.clients.like_redis.unwrap().args_without_secrets.unwrap();
+    assert_eq!(hidden, [&args[1..], &["--requirepass", "", "--id", "a"]].concat());
+}
+
+#[test]
+fn an_error_names_the_file_and_the_line_and_no_password() {
+    for (line, expected) in [
+        ("prot 7000", "did you mean port?"),
+        ("replica-of a 1", "did you mean replicaof?"),
+        ("listen :1", "is unknown"),
+        ("port 70000", "from 0 to 65535"),
+        ("port 0", "needs a TCP port"),
+        ("port 1 # a comment", "on its own line"),
+        ("requirepass \"sesame", "unbalanced"),
+        ("requirepass open sesame", "takes one value"),
+        ("requirepass \"sesame\\n\"", "one line"),
+        ("maxmemory lots", "like 512mb"),
+        ("maxmemory 5", "minimum"),
+        ("maxmemory-policy lru", "allkeys-lru"),
+        ("protected-mode maybe", "yes, no"),
+        ("databases 17", "there are 16"),
+        ("dir DIR/absent", "no directory"),
+        ("bind ::*", "add `*`"),
+        ("bind -192.0.2.1", "an address of this machine"),
+        ("include DIR/absent", "cannot read"),
+        ("include DIR/redis.conf", "circle"),
+        ("notify-keyspace-events Q", "no class"),
+        ("client-output-buffer-limit normal 1", "Wrong number"),
+        ("rename-command FLUSHALL \"\"", "ACL SETUSER"),
+        ("user alice on >sesame", "ACL SETUSER"),
+        ("aclfile users.acl", "ACL SETUSER"),
+        ("replicaof a 6379", "--join"),
+        ("SLAVEOF a 6379", "--join"),
+        ("unixsocket /run/redis.sock", "only on TCP"),
+        ("tls-protocols TLSv1.3", "TLS 1.2"),
+        ("tls-port 6380", "add `port 0`"),
+    ] {
+        let error = Site::new(&format!("# first\n\n{line}\n")).flags("").unwrap_err();
+        assert!(
+            error.contains("redis.conf, line 3: ") && error.contains(expected),
+            "{line}: {error}"
+        );
+        assert!(!error.contains("sesame"), "{error}");
+    }
+
+    assert!(Site::new("p\0o\0r\0t\0").flags("").unwrap_err().contains("UTF-16"));
+    assert!(error("absent.conf").contains("cannot read absent.conf"));
+    assert!(error("./").contains("no regular file"));
+    assert!(error("--port 1 --user alice on >sesame").contains("--user: users are replicated"));
+    assert!(error("--port 1 --listen :2").contains("give only one"));
+    assert!(error("--requirepass a --password-file b").contains("give only one"));
+}
+
+#[test]
+fn one_error_names_all_refused_settings_unless_a_flag_takes_them_back() {
+    let site = Site::new("replicaof a 1\nunixsocket a\n");
+    let error = site.flags("").unwrap_err();
+    assert!(error.contains("line 1: replicaof") && error.contains("line 2: unixsocket"), "{error}");
+    assert!(site.flags("--replicaof no one --unixsocket=").is_ok());
+}
+
+#[test]
+fn the_peer_port_is_reachable_only_with_join() {
+    let ports = |line: &str| {
+        let flags = flags(&format!("--requirepass a {line}"));
+        format!("{} | {}", flags.listen.join(" "), flags.peer_listen.join(" "))
+    };
+    assert_eq!(ports("--port 7000"), ":7000 | 127.0.0.1:17000");
+    assert_eq!(ports("--bind * ::* --join a"), ":6379 | :16379");
+    assert_eq!(ports("--bind * --join a"), "0.0.0.0:6379 | 0.0.0.0:16379");
+    assert_eq!(
+        ports("--bind 127.0.0.1 -192.0.2.1 fd00::1 --join a"),
+        "[fd00::1]:6379 127.0.0.1:6379 | [fd00::1]:16379 127.0.0.1:16379"
+    );
+    assert_eq!(ports("--listen a:1 --join a"), "a:1 | a:10001");
+    assert_eq!(ports("--peer-listen a:1"), ":6379 | a:1");
+    assert_eq!(ports("--port 60000"), ":60000 | 127.0.0.1:0");
+    assert_eq!(
+        flags("--requirepass a --port 7 --join a,b:1,[::1]").join,
+        ["a:7", "b:1", "[::1]:7"]
+    );
+    assert!(error("--requirepass a --port 60000 --join a").contains("give --peer-listen"));
+}
+
+#[test]
+fn protected_mode_moves_all_ports_to_loopback() {
+    let ports = "--bind 10.0.0.1 127.0.0.2 --peer-listen 0.0.0.0:1 --listen-cashe a:2 \
+                 --listen-cluster :3 --listen-sentinel 10.0.0.1:4";
+    let ports = ports.split_whitespace().collect::<Vec<_>>().join(" ");
+    let all = |flags: &Flags| {
+        let single = [&flags.clients.listen_cluster, &flags.clients.listen_sentinel];
+        let lists = [&flags.listen, &flags.peer_listen, &flags.listen_cashe];
+        Vec::from_iter(lists.into_iter().flatten().chain(single.into_iter().flatten()).cloned())
+            .join(" ")
+    };
+
+    for no_password in ["--protected-mode yes", "--requirepass="] {
+        let protected = flags(&format!("{ports} {no_password}"));
+        assert_eq!(
+            all(&protected),
+            "127.0.0.1:6379 127.0.0.2:6379 127.0.0.1:1 127.0.0.1:2 127.0.0.1:3 127.0.0.1:4"
+        );
+        assert!(protected.warnings_about_redis()[0].contains("only on loopback"));
+    }
+    for reason in ["--protected-mode no", "--requirepass a", "--password-file a"] {
+        let reachable = flags(&format!("{ports} {reason}"));
+        assert_eq!(all(&reachable), "10.0.0.1:6379 127.0.0.2:6379 0.0.0.0:1 a:2 :3 10.0.0.1:4");
+    }
+
+    assert!(
+        flags("--bind 127.0.0.1 --join :6379,localhost:6380").warnings_about_redis().is_empty()
+    );
+    assert!(error("--bind 10.0.0.1 --join 10.0.0.2:6379").contains("set `requirepass`"));
+}
+
+#[test]
+fn a_port_for_tls_demands_certificates_unless_the_file_says_otherwise() {
+    let site = Site::new(
+        "dir DIR\nrequirepass a\nport 0\ntls-port 6380\ntls-cert-file cert\ntls-key-file key\n\
+         tls-ca-cert-file clients",
+    );
+    let names_ca = |flags: &Flags| format!("{:?}", flags.clients.site).contains("clients\"");
+
+    let flags = site.flags("").unwrap();
+    assert_eq!(flags.listen, [":6380"]);
+    assert_eq!(flags.tls.tls, crate::tls::TlsMode::Only);
+    assert_eq!(flags.tls.tls_key, Some(site.dir().join("key")));
+    assert_eq!(flags.tls.tls_ca, None, "the CA of clients must not admit nodes");
+    assert!(names_ca(&flags));
+
+    assert!(!names_ca(&site.flags("--tls-auth-clients optional").unwrap()));
+    assert!(site.flags("--tls-ca-cert-file=").unwrap_err().contains("`tls-auth-clients no`"));
+    assert_eq!(site.flags("--tls-port 0 --port 1").unwrap().tls.tls_cert, None);
+}
+
+#[test]
+fn data_in_the_directory_stops_only_the_first_start() {
+    for (file, found, expected) in [
+        ("", "dump.rdb", "import"),
+        ("", "backup.rdb", "import"),
+        ("dbfilename cache.db", "cache.db", "import"),
+        ("", "appendonly.aof", "redis-cli save"),
+        ("", "appendonlydir/appendonly.aof.manifest", "redis-cli save"),
+        ("appenddirname logs", "logs/a", "redis-cli save"),
+        ("", "identity", "the data of a node"),
+        ("", "data/identity", "the data of a node"),
+    ] {
+        let site = Site::new(&format!("dir DIR\n{file}"));
+        let check = || Settings::try_from(site.flags("").unwrap()).unwrap().check_data_of_redis();
+        check().unwrap();
+
+        site.write(found, "");
+        assert!(check().unwrap_err().contains(expected), "{found}");
+        fs::create_dir(site.dir().join("raftcache")).unwrap();
+        check().unwrap();
+    }
+}
