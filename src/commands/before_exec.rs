@@ -47,16 +47,28 @@ pub fn resume(mut before: Box<BeforeExec>, answers: &[Answer], state: &mut State
 
 /// Clears the idle time of each key that the transaction uses before it asks about it.
 fn count_own_uses(BeforeExec { batch, calls, exec, .. }: &mut BeforeExec, no_touch: bool) {
+    // A transaction may name a million keys, so only those in questions are kept.
     let mut first_uses = BTreeMap::new();
-    for (position, (command, called)) in
-        batch.commands.iter().zip(calls.of_each_command()).enumerate()
-    {
+    let mut last_question = 0;
+    for queued in &exec.queued {
+        if let Queued::Usage(query) = queued {
+            first_uses.insert(query.key.clone(), usize::MAX);
+            last_question = query.position;
+        }
+    }
+
+    let commands = batch.commands[..last_question].iter().zip(calls.of_each_command());
+    for (position, (command, called)) in commands.enumerate() {
         let row = called.and_then(|called| table::find(called.name.as_bytes()));
         if !command.changes_keys() && !row.is_some_and(|row| row.reads_are_uses(no_touch)) {
             continue;
         }
 
-        let mut note = |key: &Key| _ = first_uses.entry(key.clone()).or_insert(position);
+        let mut note = |key: &Key| {
+            if let Some(first_use) = first_uses.get_mut(key) {
+                *first_use = position.min(*first_use);
+            }
+        };
         command.each_key(&mut |key| note(key));
         if let Command::Many(many) = command {
             Command::all_of(many).for_each(|single| single.each_key(&mut |key| note(key)));
@@ -65,7 +77,7 @@ fn count_own_uses(BeforeExec { batch, calls, exec, .. }: &mut BeforeExec, no_tou
 
     for queued in &mut exec.queued {
         if let Queued::Usage(query) = queued
-            && first_uses.get(&query.key).is_some_and(|&first_use| first_use < query.position)
+            && first_uses[&query.key] < query.position
         {
             query.idle_s = 0;
         }

@@ -154,10 +154,8 @@ impl Shards {
         net.own.is_sharded = needs_routes(group);
         net.own.has_users = !group.users().is_initial();
         net.own.notifies_all_shards = fsm.notifies_all_shards();
-        if net.own.is_sharded
-            && let Some(sources) = fsm.script_sources()
-        {
-            net.own.script_sources = sources;
+        if net.own.is_sharded && !fsm.is_applying() {
+            net.own.script_sources = fsm.script_sources();
         }
         net.own.has_leader = group.raft().leader().is_some() && group.serves();
         net.keeps_dedup_tables = group.config().program.reads.has(Feature::TunnelRetries);

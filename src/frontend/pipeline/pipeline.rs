@@ -271,7 +271,7 @@ impl Pipeline {
         read_only_scripts::mark_as_reads(&mut request, &claim, cx);
 
         let is_paused = cx.common.pause.holds_until(&request, cx.now).is_some();
-        let is_blocked = is_paused || matches!(request, Request::AwaitDurable { .. });
+        let is_blocked = is_paused || is_long_wait(&request, &claim.calls);
         match is_blocked {
             true => cx.common.blocked.insert(cx.id),
             false => cx.common.blocked.remove(&cx.id),
@@ -405,7 +405,7 @@ impl Pipeline {
         cx.spend(took_us, self.output.remaining() - before);
         match follow_up {
             // The wait could take forever, and the connection has to end.
-            Some((_, Request::AwaitDurable { .. })) if self.is_closing => {}
+            Some((_, request)) if self.is_closing && is_long_wait(&request, &codec.calls()) => {}
             // Each step waits in the queue again. KEYS may need thousands, and other clients
             // and nodes would have to wait for all of them.
             Some((label, request)) => {
@@ -499,4 +499,11 @@ fn is_one_quick_read(request: &Request) -> bool {
         Some([Command::Call(call)]) => call.args().len() <= 3 && call.visited_rows() == 0,
         _ => false,
     }
+}
+
+/// Whether a request is a step of WAIT or WAITAOF that may be repeated without end. In a transaction,
+/// they take one short step, and the reply to EXEC depends on it.
+#[inline]
+fn is_long_wait(request: &Request, calls: &Calls) -> bool {
+    matches!(request, Request::AwaitDurable { .. }) && !matches!(calls, Calls::Many(_))
 }

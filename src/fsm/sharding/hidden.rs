@@ -58,16 +58,14 @@ impl Fsm {
         self.serial_at(index) + self.standing().map_or(0, |it| it.version_offset)
     }
 
-    /// The stored scripts and libraries, unless an entry is applied in part.
-    pub(crate) fn script_sources(&self) -> Option<ScriptSources> {
-        if self.is_applying() {
-            return None;
-        }
+    /// The stored scripts and libraries. While an entry is applied in part, they may already have its
+    /// changes, or lack the collection that it is changing.
+    pub(crate) fn script_sources(&self) -> ScriptSources {
         let scripts = self.hidden_rows(scripts::HIDDEN[0]);
-        Some(ScriptSources::new(scripts, self.hidden_rows(functions::HIDDEN[0])))
+        ScriptSources::new(scripts, self.hidden_rows(functions::HIDDEN[0]))
     }
 
-    /// The rows of a hidden collection. No entry may be applied in part.
+    /// The rows of a hidden collection. They are exact only if no entry is applied in part.
     pub(crate) fn hidden_rows(&self, name: &'static str) -> Rows {
         match self.store.find(&hidden(name)).map(|item| item.object().content) {
             Some(Content::Rows(_, rows)) => rows,

@@ -55,7 +55,7 @@ impl Host for Router {
     }
 
     fn script_sources(&self) -> Arc<ScriptSources> {
-        Arc::new(self.group().fsm().script_sources().unwrap_or_default())
+        Arc::new(self.group().fsm().script_sources())
     }
 
     fn read(
@@ -101,9 +101,7 @@ impl View {
         }
         (self.counts, self.memory) = (router.counts(), router.memory_limit());
         (self.availability, self.directory) = (availability, router.directory());
-        if let Some(sources) = router.group().fsm().script_sources() {
-            self.script_sources = Arc::new(sources);
-        }
+        self.script_sources = Host::script_sources(router);
         self.checked_at.unwrap_or(now) + VIEW_AGE
     }
 }

@@ -161,6 +161,36 @@ fn wait_in_a_transaction_counts_the_disks_and_never_blocks() {
     assert!(reply.starts_with("*[:") && reply.ends_with("$v]"), "{reply}");
 }
 
+#[test]
+fn waitaof_in_a_transaction_needs_only_its_own_permission() {
+    let cluster = Cluster::one(&[]);
+    let mut client = RespClient::to(&cluster.nodes[0].address);
+    let rules = ["ACL", "SETUSER", "app", "on", "nopass", "~*", "+@all", "-wait"];
+    assert_eq!(client.ask(&rules).text(), "+OK");
+    assert_eq!(client.ask(&["AUTH", "app", "any"]).text(), "+OK");
+
+    eventually("the disk has the transaction in time", || {
+        let reply =
+            transaction(&mut client, &[&["SET", "k", "v"], &["WAITAOF", "1", "0", "0"]]).text();
+        if reply == "*[+OK *[:1 :0]]" { Ok(()) } else { Err(reply) }
+    });
+}
+
+#[test]
+fn wait_in_a_transaction_drops_no_later_write_of_a_client_that_has_closed() {
+    let cluster = Cluster::one(&["--request-timeout-ms", "60000"]);
+    let mut closing = RespClient::to(&cluster.nodes[0].address);
+    assert_eq!(closing.ask(&["COMMAND", "COUNT"]).text().as_bytes()[0], b':');
+    closing.send(b"MULTI\r\nINCR count\r\nWAIT 9 0\r\nEXEC\r\nINCR count\r\n");
+    drop(closing);
+
+    let mut client = RespClient::to(&cluster.nodes[0].address);
+    eventually("both writes are applied", || {
+        let reply = client.ask(&["GET", "count"]).text();
+        if reply == "$2" { Ok(()) } else { Err(reply) }
+    });
+}
+
 /// A fast machine finds the limit, and a slow one runs out of time. Either way the client is told.
 #[test]
 fn merges_that_take_too_many_steps_delete_no_source() {
