@@ -18,13 +18,14 @@ pub fn load(options: &Options) -> Result<Option<Trust>, Failure> {
             return Err(Failure::Usage(reason.to_owned()));
         }
     };
+    let own = own.or_else(certificate_of_node);
 
     let trust = match &options.tls_ca {
         Some(file) => Trust::authority(file)?,
         None if options.tls || own.is_some() => Trust::system()?,
         None => return Ok(None),
     };
-    match own.or_else(certificate_of_node) {
+    match own {
         Some((certificate, key)) => Ok(Some(trust.with_certificate(certificate, key)?)),
         None => Ok(Some(trust)),
     }

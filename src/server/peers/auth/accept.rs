@@ -96,7 +96,7 @@ pub async fn open(
     {
         peers.lifecycle.on_hello(hello, Intent::Link, source);
         let may_be_added = !peers.lifecycle.is_restored() && !would_be_promoted(hello, peers);
-        if access.trusts_unproved(hello) && may_be_added {
+        if access.trusts_unproved(hello) && access.may_skip_proof(talk.has_tls()) && may_be_added {
             return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
         }
         talk.write(&Welcome::Refused(Refusal::UnknownVersion).encode()).await?;
@@ -137,9 +137,10 @@ pub async fn check(
     peers: &Peers,
 ) -> io::Result<Option<Vec<Proof>>> {
     let (access, binding) = (&peers.access, talk.binding());
+    let may_skip_proof = access.may_skip_proof(talk.has_tls());
     let is_trusted = || {
         binding.is_some_and(|it| it.verify(Side::Dialer, &access.ring(), &proofs))
-            || access.trusts_unproved(hello)
+            || (may_skip_proof && access.trusts_unproved(hello))
     };
     match intent {
         Intent::Link | Intent::Deliver if peers.lifecycle.is_restored() => {

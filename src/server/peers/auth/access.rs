@@ -96,6 +96,12 @@ impl Access {
         self.cluster.get()
     }
 
+    /// Whether a caller may be taken for a node without a proof of any secret. If the ports for clients
+    /// demand a certificate, the peer port must not be a way around that.
+    pub fn may_skip_proof(&self, has_tls: bool) -> bool {
+        has_tls || !self.demands_client_certificates
+    }
+
     /// Whether a node is let in that has proved no key.
     pub fn trusts_unproved(&self, hello: &Hello) -> bool {
         trusts_unproved(hello, &self.ring(), self.cluster().is_some(), self.credentials.is_some())

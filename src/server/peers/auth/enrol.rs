@@ -157,7 +157,7 @@ async fn check_application(
     let needs_no_auth = users.admits_any_node() || user.is_some_and(|user| user.needs_no_password);
     // A member's own password doesn't mean that its cluster requires one. Without this, a caller
     // that the ports for clients refuse could get all data by joining.
-    let lacks_certificate = access.demands_client_certificates && !talk.has_tls();
+    let lacks_certificate = !access.may_skip_proof(talk.has_tls());
     if lacks_certificate || !(needs_no_auth && accepts_no_auth) {
         let hashes = user.map(|user| user.passwords.clone()).unwrap_or_default();
         if needs_no_auth && (hashes.is_empty() || shares.is_empty()) {
