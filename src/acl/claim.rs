@@ -221,14 +221,17 @@ impl User {
         self.is_on && self.may_run(JOIN)
     }
 
-    /// Whether the user can read, write or administer, and not only check the node's health.
+    /// Whether the user can read, write or administer, and not only find a node and check its health.
     pub(super) fn has_access(&self) -> bool {
         const HARMLESS: &str = "acl|cat acl|genpass acl|whoami auth client|getname client|id \
                                 client|info client|no-touch client|reply client|setinfo \
                                 client|setname cluster command dbsize discard echo exec hello \
                                 info lastsave leader multi ping quit readonly readwrite reset \
-                                role select time unwatch wait waitaof";
+                                role select sentinel time unwatch wait waitaof";
         let is_harmless = |name: &str| {
+            if matches!(name, "subscribe" | "unsubscribe") {
+                return self.has_only_sentinel_channels();
+            }
             let (command, subcommand) = name.split_once('|').unwrap_or_default();
             subcommand == "help" || HARMLESS.split(' ').any(|it| it == name || it == command)
         };
@@ -265,6 +268,8 @@ impl User {
                 INFO
             }
             (Request::Members | Request::ReadReplicas, _) => LEADER,
+            // The transaction was authorised with its WAIT or WAITAOF.
+            (Request::AwaitDurable { .. }, Calls::Many(_)) => return Ok(()),
             (Request::AwaitDurable { .. }, _) => WAIT,
             (Request::Join { .. } | Request::Found { .. } | Request::Shards(_), _) => JOIN,
             (Request::Replace { .. }, _) => self.check_command(LEAVE).map(|()| JOIN)?,

@@ -223,12 +223,19 @@ fn a_cluster_counts_as_requiring_login_only_if_anonymous_clients_can_only_check_
         "resetpass",
         "-@all +ping +info +acl|whoami +command|docs",
         "-@all +@connection -@dangerous",
+        "-@all +sentinel +subscribe resetchannels &+*",
     ] {
         assert_eq!(mode(words), LoginMode::Required, "{words}");
     }
-    for words in
-        ["on", "-@admin", "-@all +@read", "-@all +mget", "-@all +config|set", "-@all +@connection"]
-    {
+    for words in [
+        "on",
+        "-@admin",
+        "-@all +@read",
+        "-@all +mget",
+        "-@all +config|set",
+        "-@all +@connection",
+        "-@all +subscribe",
+    ] {
         assert_eq!(mode(words), LoginMode::Open, "{words}");
     }
 }

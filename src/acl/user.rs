@@ -177,6 +177,11 @@ impl User {
         self.keys.iter().any(|(access, _)| access.write)
     }
 
+    /// Whether all its channels are named like the events of Sentinel, such as `+switch-master`.
+    pub(super) fn has_only_sentinel_channels(&self) -> bool {
+        self.channels.iter().all(|pattern| matches!(pattern.first(), Some(b'+' | b'-')))
+    }
+
     pub(super) fn has_channels(&self) -> bool {
         !self.channels.is_empty()
     }
