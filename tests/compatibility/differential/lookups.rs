@@ -59,6 +59,12 @@ impl Server {
 
     /// The hits and the misses of all nodes.
     fn lookups(&mut self) -> [u64; 2] {
+        // A follower may answer a write before the leader has applied and counted it. A read waits
+        // for that, and this one counts as nothing.
+        for node in &mut self.nodes {
+            ask(node, "DBSIZE");
+        }
+
         let infos =
             Vec::from_iter(self.nodes.iter_mut().map(|node| ask(node, "INFO stats").text()));
         ["keyspace_hits:", "keyspace_misses:"].map(|name| {
