@@ -59,6 +59,12 @@ impl Server {
 
     /// The hits and the misses of all nodes.
     fn lookups(&mut self) -> [u64; 2] {
+        // A follower may answer a write before the leader has applied and counted it. A read waits
+        // for that, and this one counts as nothing.
+        for node in &mut self.nodes {
+            ask(node, "DBSIZE");
+        }
+
         let infos =
             Vec::from_iter(self.nodes.iter_mut().map(|node| ask(node, "INFO stats").text()));
         ["keyspace_hits:", "keyspace_misses:"].map(|name| {
@@ -146,6 +152,10 @@ fn compare(node_count: usize, wrap: impl Fn(&str, &str) -> Option<String>) {
         if example.starts_with("XREAD") {
             expected.hits /= 2;
             expected.misses /= 2;
+        }
+        // If the leader executes a SORT, the follower doesn't learn which keys its patterns find.
+        if node_count > 1 && example.starts_with("SORT") && found.used == ["list"] {
+            expected.used.retain(|&key| key == "list");
         }
         hits += expected.hits;
         if found != expected {
