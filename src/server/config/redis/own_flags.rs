@@ -172,7 +172,7 @@ fn memory_limit(directive: &Directive) -> Result<Option<String>, String> {
         units::bytes(text).map_err(|error| directive.explain(format!("{text:?}: {error}")))?;
     match bytes {
         0 => Ok(None),
-        ..SMALLEST_MEMORY_BYTES => Err(directive.explain("the minimum is 1mb")),
+        1..SMALLEST_MEMORY_BYTES => Err(directive.explain("the minimum is 1mb")),
         _ => Ok(Some(bytes.to_string())),
     }
 }
