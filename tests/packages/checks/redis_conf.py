@@ -36,7 +36,11 @@ class LikeRedis(Network):
         return self.machines[caller].sh(f"redis-cli --no-auth-warning -h {host} {line}").strip()
 
     def wait_reply(self, host: str, line: str, reply: str, caller: int = 2) -> None:
-        wait_for(line, lambda: self.assertEqual(self.ask(host, line, caller), reply) or True)
+        def has_reply() -> bool:
+            self.assertEqual(self.ask(host, line, caller), reply)
+            return True
+
+        wait_for(line, has_reply)
 
     def listening(self, machine: Machine) -> set[str]:
         return {line.split()[3] for line in machine.sh("ss -Hltn").splitlines()}

@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # Builds the last stages of both images with a real Docker, and runs a Compose file with each.
 
-compose() { ./docker-compose --progress quiet --file source/tools/dist/compose.yaml "$@"; }
+compose_file=source/tools/dist/compose.yaml
+compose() { ./docker-compose --progress quiet --file "$compose_file" "$@"; }
 cachecli() { ./cachecli --timeout-ms 30000 "$@"; }
 all=(--addr ':3001,:3002,:3003')
 
@@ -36,8 +37,8 @@ compose down --volumes
 # The second image takes the place of Redis' in a Compose file.
 DOCKER_BUILDKIT=0 docker build --quiet --file source/tools/dist/Containerfile --target like-redis \
     --tag raftcache-redis source
-sed -i 's/image: redis:8/image: raftcache-redis/' for-redis/compose.yaml
-compose() { ./docker-compose --progress quiet --file for-redis/compose.yaml "$@"; }
+compose_file=for-redis/compose.yaml
+sed -i 's/image: redis:8/image: raftcache-redis/' "$compose_file"
 # ask SERVICE ARGUMENT…: sends a command from another container, as an application would.
 ask() { compose exec -T plain redis-cli --no-auth-warning -h "$@"; }
 

@@ -50,7 +50,7 @@ impl Arguments {
         while !rest.is_empty() {
             let count = match redis_flag(rest)? {
                 Some((directive, count)) => {
-                    is_like_redis |= is_only_of_redis(&directive.name);
+                    is_like_redis |= is_only_of_redis(&directive.setting);
                     sorted.add_directive(directive, &rest[..count]);
                     count
                 }
@@ -62,9 +62,10 @@ impl Arguments {
     }
 
     fn add_directive(&mut self, directive: Directive, args: &[OsString]) {
-        if SECRETS.contains(&&*directive.name) {
+        if SECRETS.contains(&&*directive.setting) {
             self.has_secrets |= directive.values.iter().any(|value| !value.is_empty());
-            self.without_secrets.extend([format!("--{}", directive.name).into(), OsString::new()]);
+            self.without_secrets
+                .extend([format!("--{}", directive.setting).into(), OsString::new()]);
         } else {
             self.without_secrets.extend_from_slice(args);
         }
@@ -106,7 +107,7 @@ fn redis_flag(args: &[OsString]) -> Result<Option<(Directive, usize)>, String> {
         return Ok(None);
     }
 
-    let mut directive = Directive { name, values: Vec::new(), origin: Origin::Flag };
+    let mut directive = Directive { setting: name, values: Vec::new(), origin: Origin::Flag };
     if let Some(value) = rest.strip_prefix(b"=") {
         directive.values.push(value.to_vec());
     } else if !rest.is_empty() {
@@ -118,7 +119,7 @@ fn redis_flag(args: &[OsString]) -> Result<Option<(Directive, usize)>, String> {
     let mut count = 1;
     for arg in args[1..].iter().map(|arg| arg.as_encoded_bytes()) {
         // A password may begin with dashes.
-        let is_password = SECRETS.contains(&&*directive.name) && directive.values.is_empty();
+        let is_password = SECRETS.contains(&&*directive.setting) && directive.values.is_empty();
         if (arg.starts_with(b"--") || arg == b"-h") && !is_password {
             break;
         }
@@ -127,7 +128,7 @@ fn redis_flag(args: &[OsString]) -> Result<Option<(Directive, usize)>, String> {
     }
 
     // Redis' `user` has rules behind the name, and ours has none.
-    if directive.name == "user" && directive.words().len() <= 1 {
+    if directive.setting == "user" && directive.words().len() <= 1 {
         return Ok(None);
     }
     Ok(Some((directive, count)))

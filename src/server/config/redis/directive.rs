@@ -21,7 +21,7 @@ pub enum Origin {
 #[derive(Clone)]
 pub struct Directive {
     /// The name of the setting, in lower case.
-    pub name: String,
+    pub setting: String,
     pub values: Vec<Vec<u8>>,
     pub origin: Origin,
 }
@@ -30,7 +30,7 @@ pub struct Directive {
 impl Display for Directive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const SHOWN_CHARS: usize = 64;
-        let name: String = self.name.escape_debug().take(SHOWN_CHARS).collect();
+        let name: String = self.setting.escape_debug().take(SHOWN_CHARS).collect();
         match &self.origin {
             Origin::Line { file, number } => write!(f, "{}, line {number}: {name}", file.display()),
             Origin::Flag => write!(f, "--{name}"),
@@ -44,9 +44,9 @@ impl Directive {
     pub fn parse(text: &[u8], origin: Origin) -> Option<Self> {
         let args = split_args(text).ok()?;
         let mut words = args.from(0);
-        let name = String::from_utf8_lossy(words.next()?).to_ascii_lowercase();
+        let setting = String::from_utf8_lossy(words.next()?).to_ascii_lowercase();
         let values = words.map(<[u8]>::to_vec).collect();
-        Some(Self { name, values, origin })
+        Some(Self { setting, values, origin })
     }
 
     pub fn is_flag(&self) -> bool {
@@ -122,7 +122,7 @@ impl Directives {
     /// Adds a directive. Redis changes its working directory at each `dir`, so later paths count from
     /// there.
     pub fn push(&mut self, directive: Directive) -> Result<(), String> {
-        if directive.name == "dir" {
+        if directive.setting == "dir" {
             self.dir = self.dir.join(directive.path()?);
         }
         self.all.push(directive);
@@ -131,14 +131,14 @@ impl Directives {
 
     /// Returns the directive that is in force for a setting.
     pub fn get(&self, name: &str) -> Option<&Directive> {
-        self.all.iter().rfind(|directive| directive.name == name)
+        self.all.iter().rfind(|directive| directive.setting == name)
     }
 
     /// Returns the directives that no later one overrides.
     pub fn in_force(&self) -> impl Iterator<Item = &Directive> {
         let mut seen = std::collections::BTreeSet::new();
         let mut last: Vec<_> =
-            self.all.iter().rev().filter(|directive| seen.insert(&directive.name)).collect();
+            self.all.iter().rev().filter(|directive| seen.insert(&directive.setting)).collect();
         last.reverse();
         last.into_iter()
     }

@@ -34,7 +34,7 @@ impl Reader {
 
     /// Adds a directive. For an `include`, it adds those of the files.
     pub fn add(&mut self, directive: Directive) -> Result<(), String> {
-        if directive.name != "include" {
+        if directive.setting != "include" {
             return self.directives.push(directive);
         }
         if self.depth == MAX_DEPTH {

@@ -217,7 +217,7 @@ pub fn find(name: &str) -> Option<&'static Row> {
 
 /// Refuses a directive that can't be honoured. Returns what the node has to say about it, if anything.
 pub fn check(directive: &Directive) -> Result<Option<String>, String> {
-    let Some(row) = find(&directive.name) else { return Err(unknown(directive)) };
+    let Some(row) = find(&directive.setting) else { return Err(unknown(directive)) };
 
     let value = directive.words().join(" ");
     let is_among = |values: &[&str]| values.iter().any(|known| known.eq_ignore_ascii_case(&value));
@@ -233,7 +233,7 @@ pub fn check(directive: &Directive) -> Result<Option<String>, String> {
 fn unknown(directive: &Directive) -> String {
     const MAX_TYPOS: usize = 2;
     let names = TABLE.iter().flat_map(|row| row.names.split(' '));
-    let is_near = |name: &&str| strsim::osa_distance(name, &directive.name) <= MAX_TYPOS;
+    let is_near = |name: &&str| strsim::osa_distance(name, &directive.setting) <= MAX_TYPOS;
     let near = names.filter(|name| !name.ends_with('*')).find(is_near);
     match near {
         Some(name) => directive.explain(format!("this setting is unknown; did you mean {name}?")),

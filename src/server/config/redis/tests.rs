@@ -1,3 +1,5 @@
+//! Reads files and command lines of Redis, and checks the flags or the errors that they become.
+
 use std::fs;
 use std::path::Path;
 

@@ -8,7 +8,7 @@ use crate::request::notification::{Classes, SETTING};
 pub fn read(directives: &Directives) -> Result<Changeable, String> {
     let mut settings = Changeable::default();
     for directive in &directives.all {
-        let (name, value) = match &*directive.name {
+        let (name, value) = match &*directive.setting {
             name @ "client-output-buffer-limit" => (name, directive.words().join(" ")),
             name @ ("latency-monitor-threshold" | "tracking-table-max-keys") => {
                 (name, directive.text()?.to_owned())
