@@ -96,7 +96,7 @@ pub async fn open(
     {
         peers.lifecycle.on_hello(hello, Intent::Link, source);
         let may_be_added = !peers.lifecycle.is_restored() && !would_be_promoted(hello, peers);
-        if access.trusts_unproved(hello) && access.may_skip_proof(talk.has_tls()) && may_be_added {
+        if admits_unproved(hello, talk.has_tls(), peers) && may_be_added {
             return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
         }
         talk.write(&Welcome::Refused(Refusal::UnknownVersion).encode()).await?;
@@ -113,6 +113,13 @@ pub async fn open(
     let own = if is_proved { binding.prove(Side::Acceptor, &access.ring()) } else { Vec::new() };
     talk.send(Step::Proofs(own)).await?;
     Ok(Opening { intent, proofs, is_proved })
+}
+
+/// Whether a caller is let in that has proved no key. A node without a cluster has no data to give
+/// away, and has to answer the probes of those that bootstrap with it.
+fn admits_unproved(hello: &Hello, has_tls: bool, peers: &Peers) -> bool {
+    let access = &peers.access;
+    access.trusts_unproved(hello) && (access.cluster().is_none() || access.may_skip_proof(has_tls))
 }
 
 /// Whether this node has neither a cluster nor a key to demand.
@@ -137,10 +144,10 @@ pub async fn check(
     peers: &Peers,
 ) -> io::Result<Option<Vec<Proof>>> {
     let (access, binding) = (&peers.access, talk.binding());
-    let may_skip_proof = access.may_skip_proof(talk.has_tls());
+    let has_tls = talk.has_tls();
     let is_trusted = || {
         binding.is_some_and(|it| it.verify(Side::Dialer, &access.ring(), &proofs))
-            || (may_skip_proof && access.trusts_unproved(hello))
+            || admits_unproved(hello, has_tls, peers)
     };
     match intent {
         Intent::Link | Intent::Deliver if peers.lifecycle.is_restored() => {
