@@ -152,6 +152,11 @@ impl Users {
         self.awaited_password.is_some()
     }
 
+    /// Whether neither `default` nor the node has a password.
+    pub(crate) fn knows_no_password(&self) -> bool {
+        self.default_user().needs_no_password && !self.withhold_keys()
+    }
+
     /// Whether clients have to log in, and a password that the user has lost can't take the place of
     /// this one. No password works for a user that is off.
     pub(crate) fn require_password(&self, name: &str, password: PasswordHash) -> bool {
@@ -213,8 +218,12 @@ impl Users {
         let accepts = |user: &User| {
             self.accepts_foreign_password(user, fingerprint) || user.passwords.contains(&password)
         };
-        let user = self.find(name).filter(|user| user.is_on && accepts(user));
-        Ok(Login { user: user.ok_or(Denial::WrongPassword)?.id, password: fingerprint })
+        match self.find(name).filter(|user| user.is_on && accepts(user)) {
+            Some(user) => Ok(Login { user: user.id, password: fingerprint }),
+            // An operator who has edited `requirepass` has to learn why it doesn't work.
+            None if self.awaited_password == Some(password) => Err(Denial::KeysWithheld),
+            None => Err(Denial::WrongPassword),
+        }
     }
 
     /// The user of a login that is still valid.

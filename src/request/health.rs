@@ -28,7 +28,8 @@ pub enum Availability {
 
 /// The error of a node that was started with a `requirepass` that its cluster doesn't require.
 pub(crate) const KEYS_WITHHELD: &str = "LOADING this node serves no keys until its cluster requires \
-                                        the password of its requirepass: run `cachecli passwd`";
+    the password of its requirepass: run `cachecli passwd`, logged in with the cluster's old password \
+    if it has one, and otherwise follow it with `cachecli passwd --require`";
 
 impl Availability {
     /// The error that PING returns instead of PONG. Its first word is the error code that Redis

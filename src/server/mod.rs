@@ -93,8 +93,9 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
 
     settings.check_data_of_redis().map_err(StartError::DataOfRedis)?;
     let started = lifecycle::rebuild::open(&settings)?;
-    let bound =
-        clients.usual.iter().chain(&clients.cashe).chain(&nodes).flat_map(TcpListener::local_addr);
+    let of_clients = clients.usual.iter().chain(&clients.cashe);
+    let unguarded = of_clients.filter(|_| !settings.demands_password()).chain(&nodes);
+    let bound = unguarded.flat_map(TcpListener::local_addr);
     for warning in bound.filter_map(|it| system::listen::exposure(it, started.requires_login())) {
         log::warn!("{warning}");
     }

@@ -270,6 +270,7 @@ fn a_node_serves_no_keys_until_its_cluster_requires_its_requirepass() {
     // After an edit of `requirepass`, the old password must not go on reaching the keys.
     let mut client = site.start(&["--requirepass", "new"]);
     assert_keys_withheld(&site, "old");
+    wait_reply(&mut client, "AUTH new", "the cluster\\'s old password");
     fs::write(site.path("new"), "new").unwrap();
     assert_success(site.cachecli("old", &["passwd", "--new-password-file", "new"]));
     wait_reply(&mut client, "AUTH new", "+OK");
@@ -298,8 +299,10 @@ fn a_node_that_withholds_its_keys_still_votes() {
 
     cluster.nodes[1].kill9();
     cluster.nodes[0].user().set_patiently("key", "with its vote");
-    let reply = ask(&mut RespClient::to(&cluster.nodes[third].address), "GET key");
-    assert!(reply.text().starts_with("-NOAUTH"), "{reply:?}");
+    let mut client = RespClient::to(&cluster.nodes[third].address);
+    wait_reply(&mut client, "GET key", "-NOAUTH");
+    wait_reply(&mut client, "AUTH secret", "+OK");
+    wait_reply(&mut client, "GET key", "serves no keys");
 }
 
 /// Returns the command in a refusal that begins with this word.

@@ -148,7 +148,7 @@ const MAX_NAME_BYTES: usize = 1 << 10;
 fn auth(call: &mut Invocation<'_>) -> PlanResult {
     let user = match call.len() {
         2 if call.node.catch_up().is_pending() => return Ok(Plan::Pending),
-        2 if call.node.users().default_user().needs_no_password => {
+        2 if call.node.users().knows_no_password() => {
             return Err("ERR AUTH <password> called without any password configured for the \
                         default user. Are you sure your configuration is correct?"
                 .into());

@@ -25,6 +25,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Whether the node admits no client without a password, whatever its cluster does.
+    pub(in crate::server) fn demands_password(&self) -> bool {
+        self.extras.redis_data.is_some() && self.credentials.is_some()
+    }
+
     /// Refuses a first start that would ignore the data of a Redis.
     pub(in crate::server) fn check_data_of_redis(&self) -> Result<(), String> {
         let address = address::with_host(&self.advertise, Ipv4Addr::LOCALHOST.into());

@@ -260,7 +260,7 @@ pub(super) fn group_config(settings: &Settings, cluster: Option<ClusterId>) -> g
         default_memory_bytes: settings.is_memory_default.then_some(settings.memory.bytes),
         machine_limit_bytes: settings.machine_limit_bytes,
         credentials: settings.credentials.as_ref().map(hashed),
-        demands_password: extras.redis_data.is_some() && settings.credentials.is_some(),
+        demands_password: settings.demands_password(),
         own_classes: extras.tunables.notified.unwrap_or_default(),
         has_certificate: settings.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
         clock_note: cluster.and_then(|_| clock_file::load(&settings.data_dir)),

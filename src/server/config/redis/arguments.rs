@@ -84,7 +84,11 @@ impl Arguments {
             self.own_flags.insert(name);
         }
 
-        self.own.extend_from_slice(&args[..count]);
+        if args[0] == "-v" {
+            self.own.push("--version".into());
+        } else {
+            self.own.extend_from_slice(&args[..count]);
+        }
         self.without_secrets.extend_from_slice(&args[..count]);
         count
     }
@@ -120,7 +124,7 @@ fn redis_flag(args: &[OsString]) -> Result<Option<(Directive, usize)>, String> {
     for arg in args[1..].iter().map(|arg| arg.as_encoded_bytes()) {
         // A password may begin with dashes.
         let is_password = SECRETS.contains(&&*directive.setting) && directive.values.is_empty();
-        if (arg.starts_with(b"--") || arg == b"-h") && !is_password {
+        if (arg.starts_with(b"--") || arg == b"-h" || arg == b"-v") && !is_password {
             break;
         }
         directive.values.push(arg.to_vec());

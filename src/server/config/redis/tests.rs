@@ -78,6 +78,8 @@ fn a_command_line_without_a_setting_of_redis_is_left_alone() {
 
 #[test]
 fn a_file_a_flag_and_the_name_bring_the_defaults_of_redis() {
+    assert!(read(["redis-server", "-v"]).unwrap_err().contains(env!("CARGO_PKG_VERSION")));
+
     let of_name = read(["/usr/bin/redis-server"]).unwrap().unwrap();
     for flags in [of_name, flags("--appendonly no"), Site::new("").flags("").unwrap()] {
         assert_eq!(flags.listen[0], "127.0.0.1:6379");
