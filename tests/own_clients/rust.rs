@@ -307,6 +307,8 @@ async fn a_closed_idle_connection_is_replaced() {
     client.ping().await.unwrap();
     for count in 1..=2 {
         fakes[0].hang_up().await;
+        // A connection counts as idle after 100 ms. Blocking keeps the runtime from seeing the close.
+        std::thread::sleep(Duration::from_millis(101));
         assert_eq!(client.increment(key("n"), 1).await, Ok(count));
     }
 }
