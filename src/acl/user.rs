@@ -27,7 +27,7 @@ pub enum Denial {
          started with: try later, or use another node"
     )]
     Loading,
-    /// The node [withholds its keys](super::Users::withholding_keys).
+    /// The node serves no keys until its cluster requires the password of its `requirepass`.
     #[error("{KEYS_WITHHELD}")]
     KeysWithheld,
     /// The user with this name may not run this command.
