@@ -7,6 +7,8 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use raftcache::format::Format;
+
 use crate::differential::{REDIS_8, Redis, VALKEY_9, ask, elements};
 use crate::support::processes::{Cluster, cachecli_command, cached, eventually};
 use crate::support::resp_client::{Reply, RespClient};
@@ -303,6 +305,39 @@ fn a_node_that_withholds_its_keys_still_votes() {
     wait_reply(&mut client, "GET key", "-NOAUTH");
     wait_reply(&mut client, "AUTH secret", "+OK");
     wait_reply(&mut client, "GET key", "serves no keys");
+}
+
+#[test]
+fn a_node_that_withholds_its_keys_admits_only_a_newcomer_with_its_password() {
+    let mut cluster = Cluster::one(&[]);
+    cluster.user().set_patiently("key", "value");
+    cluster.nodes[0].kill9();
+    cluster.nodes[0].flags.extend(["--requirepass".to_owned(), "secret".to_owned()]);
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_log("keys are withheld by");
+
+    let newcomer = cluster.add_joining();
+    cluster.nodes[newcomer].start();
+    cluster.nodes[newcomer].wait_log("give it the same requirepass");
+    cluster.nodes[newcomer].kill9();
+    cluster.nodes[newcomer].start_with_variables(&[("CACHED_PASSWORD", "guess")]);
+    cluster.nodes[newcomer].wait_log("the node's password is wrong");
+    assert!(!cluster.nodes[0].log().contains("admitted the newcomer"));
+
+    cluster.nodes[newcomer].kill9();
+    cluster.nodes[newcomer].start_with_variables(&[("CACHED_PASSWORD", "secret")]);
+    cluster.nodes[0].wait_log("admitted the newcomer");
+    cluster.wait_serving(newcomer);
+    assert_eq!(cluster.nodes[newcomer].user().get("key").unwrap().unwrap(), "value");
+}
+
+#[test]
+fn a_node_with_a_requirepass_takes_no_unproved_link_in_format_1() {
+    let mut cluster = Cluster::in_format(Format::V1, 2, &[]);
+    cluster.nodes[1].kill9();
+    cluster.nodes[1].flags.extend(["--requirepass".to_owned(), "secret".to_owned()]);
+    cluster.nodes[1].start();
+    cluster.nodes[1].wait_log("start it without the password, and run `cachecli upgrade`");
 }
 
 /// Returns the command in a refusal that begins with this word.

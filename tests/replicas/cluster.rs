@@ -17,6 +17,7 @@ use raftcache::raft::{
     self, ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, NodeId,
     Payload, Raft, ReadMode, Recovered, Role, Term, Time,
 };
+use raftcache::request::security::PasswordHash;
 use raftcache::request::{MemoryLimit, Reply, Request};
 use raftcache::router::Router;
 
@@ -118,6 +119,8 @@ pub struct Cluster {
     pub with_ports: BTreeSet<NodeId>,
     /// The nodes that have `--read-replica` from their next start on.
     pub with_replica_flag: BTreeSet<NodeId>,
+    /// The nodes that have a `requirepass` from their next start on, which the cluster doesn't require.
+    pub with_requirepass: BTreeSet<NodeId>,
     last_number: u64,
 }
 
@@ -212,6 +215,7 @@ impl Cluster {
             old: BTreeSet::new(),
             with_ports: BTreeSet::new(),
             with_replica_flag: BTreeSet::new(),
+            with_requirepass: BTreeSet::new(),
             last_number: 0,
         };
         set(&mut cluster);
@@ -242,8 +246,12 @@ impl Cluster {
         let raft = Raft::new(config, journal.clone(), self.now().time);
         let run = self.next_instance.take().unwrap_or(Run(seed));
         let has_ports = self.with_ports.contains(&id(number));
+        let demands_password = self.with_requirepass.contains(&id(number));
         let config = Config {
             run,
+            demands_password,
+            credentials: demands_password
+                .then(|| ("default".to_owned(), PasswordHash::of(b"secret"))),
             cluster_port: if has_ports { 5001 } else { 0 },
             sentinel_port: if has_ports { 26379 } else { 0 },
             has_read_replica_flag: self.with_replica_flag.contains(&id(number)),

@@ -4,7 +4,7 @@ use raftcache::format::Format;
 use raftcache::group::{Input, PeerMessage};
 use raftcache::raft::{Index, NodeId};
 use raftcache::request::call::pubsub::{TopicKind, request_for};
-use raftcache::request::{Reply, Request};
+use raftcache::request::{Availability, Reply, Request};
 
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::read_replicas::add_read_replica;
@@ -261,4 +261,56 @@ fn only_a_master_dismisses_its_clients_and_only_after_ten_seconds() {
     cluster.cut_links.clear();
     cluster.run_ms(2000);
     assert_eq!(dismissing(&cluster), [false; 3]);
+}
+
+fn restart_with_requirepass(cluster: &mut Cluster, node: NodeId) {
+    cluster.with_requirepass.insert(node);
+    cluster.restart(node);
+    cluster.run_ms(2000);
+    let availability = cluster.nodes[&node].router.availability(cluster.now().time);
+    assert_eq!(availability, Availability::KeysWithheld);
+}
+
+#[test]
+fn a_leader_that_withholds_its_keys_hands_over_to_the_voter_that_serves() {
+    let (mut cluster, [serving, second, third]) = start();
+    restart_with_requirepass(&mut cluster, second);
+    restart_with_requirepass(&mut cluster, third);
+
+    let journal = cluster.crash_process(serving);
+    cluster.run_ms(3000);
+    assert_all_name(&cluster, cluster.leader().unwrap());
+
+    cluster.start(serving.0, journal);
+    cluster.run_ms(5000);
+    assert_eq!(cluster.leader(), Some(serving));
+    assert_all_name(&cluster, serving);
+}
+
+#[test]
+fn voters_that_all_withhold_their_keys_keep_their_leader() {
+    let (mut cluster, roles) = start();
+    for node in roles {
+        restart_with_requirepass(&mut cluster, node);
+    }
+
+    let term = cluster.raft(id(1)).term();
+    cluster.run_ms(10_000);
+    assert_eq!(cluster.raft(id(1)).term(), term);
+}
+
+/// In format 3, a healthy voter reports nothing.
+#[test]
+fn a_leader_that_withholds_its_keys_waits_a_moment_and_needs_no_report_of_its_successor() {
+    let mut cluster = start_with(3, |it| it.format = Format::V3);
+    let [stopping, withholding, serving] = cluster.roles();
+    restart_with_requirepass(&mut cluster, withholding);
+
+    transfer(&mut cluster, withholding);
+    cluster.run_ms(1000);
+    assert_eq!(cluster.leader(), Some(withholding));
+
+    cluster.crash_process(stopping);
+    cluster.run_ms(2000);
+    assert_eq!(cluster.leader(), Some(serving));
 }

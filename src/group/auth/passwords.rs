@@ -5,7 +5,8 @@
 //! clients once all members have it. In all other cases, a difference causes only a warning.
 //!
 //! A node that is started like Redis promises more, because Redis would admit only that password.
-//! It votes, but [withholds its keys](awaited) until its cluster requires the password.
+//! It votes, but [withholds its keys](awaited) until its cluster requires the password. Meanwhile
+//! it admits no node without a password, and lets a voter lead that serves.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

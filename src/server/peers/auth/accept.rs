@@ -34,6 +34,9 @@ pub(crate) const IN_PLACE_OF_MEMBER: &str =
 const NEEDS_JOIN: &str = "a waiting node that has a password can't be added to a cluster of \
                           format 1: start it with a member's address in --join";
 
+const NEEDS_UPGRADE: &str = "a node with a requirepass takes no link in format 1, where nodes prove \
+                             nothing: start it without the password, and run `cachecli upgrade`";
+
 const IS_RESTORED: &str =
     "the node waits to bootstrap a cluster from restored data: see its status";
 
@@ -163,6 +166,9 @@ pub async fn check(
                     IN_PLACE_OF_MEMBER
                 }
                 _ if is_waiting(peers) => NEEDS_JOIN,
+                _ if access.trusts_unproved(hello) && access.awaited_password.get().is_some() => {
+                    NEEDS_UPGRADE
+                }
                 _ => NO_COMMON_KEY,
             };
             let refused = talk.fail(reason).await;

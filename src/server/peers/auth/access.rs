@@ -12,6 +12,7 @@ use crate::format::Feature;
 use crate::group::{Group, Input, KeyReport, KeyRing};
 use crate::protocol::peer::{Hello, trusts_unproved};
 use crate::raft::{ClusterId, EntryId};
+use crate::request::security::PasswordHash;
 use crate::server::config::Settings;
 use crate::server::config::credentials::Credentials;
 use crate::server::disk::key_file::KeyFile;
@@ -29,6 +30,8 @@ pub struct Access {
     is_tls_only: bool,
     /// Whether the node has `--tls-client-ca`.
     pub(super) demands_client_certificates: bool,
+    /// The node's own password, while it withholds its keys.
+    pub(super) awaited_password: Cell<Option<PasswordHash>>,
     /// The user and the password that the node was started with.
     pub credentials: Option<Credentials>,
     /// Makes the requests for nodes that ask to join.
@@ -97,9 +100,9 @@ impl Access {
     }
 
     /// Whether a caller may be taken for a node without a proof of any secret. If the ports for clients
-    /// demand a certificate, the peer port must not be a way around that.
+    /// demand a password or a certificate, the peer port must not be a way around that.
     pub fn may_skip_proof(&self, has_tls: bool) -> bool {
-        has_tls || !self.demands_client_certificates
+        self.awaited_password.get().is_none() && (has_tls || !self.demands_client_certificates)
     }
 
     /// Whether a node is let in that has proved no key.
@@ -136,6 +139,7 @@ impl Access {
     pub fn observe(&self, group: &Group) {
         let (users, raft) = (group.users(), group.raft());
         self.last_entry.set(raft.last());
+        self.awaited_password.set(group.awaited_password());
         // The entry that adds a learner may be lost. Then no leader tells it of later terms.
         let is_member = raft.applied_membership().contains(raft.id())
             || raft.membership().get(raft.id()).is_some_and(|own| own.voter);
@@ -216,7 +220,7 @@ mod tests {
     use crate::protocol::peer::{Intent, LinkClass, Step};
     use crate::raft::NodeId;
     use crate::request::Reply;
-    use crate::request::security::{PasswordHash, SecurityChange};
+    use crate::request::security::SecurityChange;
     use crate::server::config::PeerLimits;
     use crate::server::disk::journal::Journal;
     use crate::server::lifecycle::handle::Handle;

@@ -43,6 +43,9 @@ const NO_PROOF: &str = "the member has --tls-client-ca, so it admits a node only
                         --tls-cert, --tls-key and --tls-ca, or run `cachecli passwd` and give it \
                         that password";
 
+const NO_REQUIREPASS: &str = "the member has a requirepass, and the node has no password: give it \
+                              the same requirepass";
+
 type Exchange = Spake2<Ed25519Group>;
 type Start = fn(&Password, &Identity, &Identity) -> (Exchange, Vec<u8>);
 
@@ -155,17 +158,29 @@ async fn check_application(
     let users = access.users();
     let user = users.find(name.as_bytes()).filter(|user| user.may_add_nodes());
     let needs_no_auth = users.admits_any_node() || user.is_some_and(|user| user.needs_no_password);
-    // A member's own password doesn't mean that its cluster requires one. Without this, a caller
-    // that the ports for clients refuse could get all data by joining.
-    let lacks_certificate = !access.may_skip_proof(talk.has_tls());
-    if lacks_certificate || !(needs_no_auth && accepts_no_auth) {
-        let hashes = user.map(|user| user.passwords.clone()).unwrap_or_default();
-        if needs_no_auth && (hashes.is_empty() || shares.is_empty()) {
-            return talk.fail(if lacks_certificate { NO_PROOF } else { UNPROVED }).await;
-        }
-        check_password(talk, name, hashes, shares).await?;
+    let mut hashes = user.map(|user| user.passwords.clone()).unwrap_or_default();
+    if !needs_no_auth {
+        return check_password(talk, name, hashes, shares).await;
     }
-    Ok(())
+
+    // This node's ports for clients may demand more than its cluster does. A caller that they refuse
+    // must not get all data by joining.
+    if let Some(own_password) = access.awaited_password.get() {
+        if shares.is_empty() {
+            return talk.fail(NO_REQUIREPASS).await;
+        }
+        hashes.push(own_password);
+        return check_password(talk, name, hashes, shares).await;
+    }
+    let lacks_certificate = !access.may_skip_proof(talk.has_tls());
+    if accepts_no_auth && !lacks_certificate {
+        return Ok(());
+    }
+
+    if hashes.is_empty() || shares.is_empty() {
+        return talk.fail(if lacks_certificate { NO_PROOF } else { UNPROVED }).await;
+    }
+    check_password(talk, name, hashes, shares).await
 }
 
 async fn check_password(
