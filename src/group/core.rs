@@ -149,6 +149,8 @@ pub struct Core {
     pub log_holder: Option<Ticket>,
     /// The last entry with which this node has sealed deduplication tables as the leader.
     pub last_seal: EntryId,
+    /// The last entry that this node has proposed, and that may change the slots which its shard serves.
+    pub last_slot_change: EntryId,
     pub allowance: Allowance,
     pub wanted_snapshot: WantedSnapshot,
     /// The events that the router wants.
@@ -191,6 +193,7 @@ impl Core {
             log_holder: None,
             wanted_snapshot: WantedSnapshot::default(),
             last_seal: EntryId::ZERO,
+            last_slot_change: EntryId::ZERO,
             interests: Interests::default(),
             has_gap: false,
             fault: None,

@@ -226,6 +226,18 @@ macro_rules! mutants_of_replication_and {
         OptionsStoredAsValue,
         /// A bundle adds an entry to a stream and removes it, so a blocked XREAD misses it.
         BundleHidesEntries,
+        /// A bundle that doesn't fit into memory is refused whole, also its writes that would fit.
+        BundleRefusedWhole,
+        /// A former leader forwards a bundle that its successor may refuse, and can't split.
+        UnsafeBundleForwarded,
+        /// A bundle follows an unapplied map, so a moving slot refuses the writes on other slots.
+        BundleIgnoresPendingMap,
+        /// A node that withholds its keys admits a newcomer without a password.
+        WithheldKeysReplicated,
+        /// A node that withholds its keys stays the leader, although another voter serves.
+        WithholdingLeaderStays,
+        /// Voters that all withhold their keys hand leadership to each other without end.
+        WithholdingLeadersTakeTurns,
         /// A backup begins before its node has applied everything that is committed.
         BackupWithoutReadIndex,
         /// An upload deletes all old sets, however few are left.

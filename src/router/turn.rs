@@ -2,6 +2,7 @@
 //! handle the inputs that have arrived and the timers that have expired.
 
 use std::time::Duration;
+use std::vec::Drain;
 
 use super::forwarding::relay::Path;
 use super::requests::replies::Clients;
@@ -92,13 +93,11 @@ impl Router {
         let mut inbox = std::mem::take(&mut self.inbox);
         self.clients.waiters.look_ahead(&inbox);
         let mut inputs = inbox.drain(..);
-        while let Some(mut input) = inputs.next() {
+        while let Some(input) = inputs.next() {
             if self.shards.wants(&input) {
                 self.shards.take(&self.group, input);
             } else {
-                let cluster_clients = &self.clients.cluster_clients;
-                self.bundles.gather(&self.group, cluster_clients, &mut input, &mut inputs);
-                self.take_input(now, input);
+                self.take_input(now, input, &mut inputs);
             }
         }
         drop(inputs);
@@ -106,9 +105,12 @@ impl Router {
         self.inbox = inbox;
 
         // The sharding layer hands back the inputs that this shard has to handle itself.
-        let shard_inputs = self.shards.inputs(&self.group);
+        let mut shard_inputs = self.shards.inputs(&self.group);
         self.clients.waiters.look_ahead(&shard_inputs);
-        shard_inputs.into_iter().for_each(|input| self.take_input(now, input));
+        let mut inputs = shard_inputs.drain(..);
+        while let Some(input) = inputs.next() {
+            self.take_input(now, input, &mut inputs);
+        }
 
         // Requests that backpressure has paused may now be able to begin: their client may have
         // read its replies, or the replies of the last turn may have made room in its connection's
@@ -116,7 +118,10 @@ impl Router {
         self.release_paused(now);
     }
 
-    fn take_input(&mut self, now: Now, input: Input) {
+    /// Handles an input, together with those of the next ones that can form a bundle with it.
+    fn take_input(&mut self, now: Now, mut input: Input, rest: &mut Drain<Input>) {
+        self.bundles.gather(&self.group, &self.clients, &mut input, rest);
+
         match input {
             Input::Request { ticket, request, claim } => {
                 self.on_arrival(now, ticket, request, claim)
@@ -268,10 +273,10 @@ impl Router {
         clients.outbox.empty_into(effects);
         effects.messages.retain(|(to, message)| group.may_send(*to, message));
 
-        // Backpressure counts a bundle as one request. So the bundle's reply is counted first, and
+        // Backpressure has one charge for a bundle. So the bundle's reply is counted first, and
         // only then split into the replies to its commands.
         effects.paused = clients.connections.end_turn(group, &effects.replies);
-        self.bundles.split(&mut effects.replies);
+        self.bundles.split_replies(&mut effects.replies);
 
         effects.drained &= clients.connections.loads.waiting.count == 0
             && !clients.connections.is_any_due()

@@ -79,7 +79,7 @@ fn different_writes_share_an_entry_and_get_the_replies_that_they_would_get_alone
 }
 
 #[test]
-fn a_full_cache_takes_bundles_only_if_it_can_evict_any_key() {
+fn near_the_limit_a_follower_makes_bundles_only_if_any_key_can_be_evicted() {
     for (eviction, entries) in [(EvictionPolicy::AllKeysLru, 2), (EvictionPolicy::VolatileLru, 40)]
     {
         let mut cluster = Cluster::with(3, |it| {
@@ -110,12 +110,14 @@ fn a_blocked_reader_gets_an_entry_that_the_next_command_of_a_pipeline_removes() 
 }
 
 #[test]
-fn sets_share_entries_from_format_3_on_while_memory_is_ample() {
-    for (format, bytes, entries) in
-        [(Format::V3, 1 << 30, 2), (Format::V2, 1 << 30, 40), (Format::V3, 1 << 20, 40)]
-    {
+fn sets_share_entries_from_format_3_on_at_the_leader_or_while_memory_is_ample() {
+    for (format, bytes, entries_by_role) in [
+        (Format::V3, 1 << 30, [2; 3]),
+        (Format::V2, 1 << 30, [40; 3]),
+        (Format::V3, 1 << 20, [2, 40, 40]),
+    ] {
         let mut cluster = start(format, bytes);
-        for node in cluster.roles() {
+        for (node, entries) in cluster.roles().into_iter().zip(entries_by_role) {
             let mut replies = run(&mut cluster, node, sets(40));
             assert!(replies.iter().all(is_stored));
             replies.dedup();
@@ -166,4 +168,80 @@ fn every_command_of_a_bundle_reports_an_unknown_outcome() {
     cluster.stuck_disks.extend(followers);
     let replies = run(&mut cluster, leader, sets(5));
     assert!(replies.iter().all(|reply| error(reply).0 == ErrorKind::Unknown), "{replies:?}");
+}
+
+const SMALL_LIMIT_BYTES: u64 = 100_000;
+
+/// Returns SETs that exceed the small limit, and then a DEL.
+fn overflowing_writes() -> Vec<Request> {
+    let key = |number: usize| Key::new(format!("key{number:03}"));
+    let mut writes = Vec::new();
+    for number in 0..70 {
+        writes.push(Request::run(Command::set(key(number), "x".repeat(2000))));
+    }
+    writes.push(Request::run(Command::Delete(key(0))));
+    writes
+}
+
+/// Checks that the writes have filled the cache, and that only the SETs beyond that were refused.
+#[track_caller]
+fn assert_only_surplus_refused(replies: &[Reply]) {
+    let mut alone = start(Format::NEWEST, SMALL_LIMIT_BYTES);
+    let leader = alone.leader().unwrap();
+    let one_by_one = overflowing_writes().into_iter().map(|write| alone.call(leader, 1, write));
+    let fitting = one_by_one.filter(is_stored).count();
+    assert!((33..64).contains(&fitting), "the limit has to fall into the second bundle: {fitting}");
+
+    let (deleted, sets) = replies.split_last().unwrap();
+    assert!(sets[..fitting].iter().all(is_stored), "{sets:?}");
+    assert!(sets[fitting..].iter().all(|reply| error(reply).0 == ErrorKind::OutOfMemory));
+    assert_eq!(*deleted, Reply::Answers(vec![Answer::Integer(1)]));
+}
+
+#[test]
+fn a_bundle_that_does_not_fit_is_split_in_its_place() {
+    let mut cluster = start(Format::NEWEST, SMALL_LIMIT_BYTES);
+    let leader = cluster.leader().unwrap();
+    let replies = run(&mut cluster, leader, overflowing_writes());
+
+    assert_eq!(replies[0], replies[31], "the first bundle fits, so it has one version");
+    assert_only_surplus_refused(&replies);
+}
+
+#[test]
+fn a_former_leader_splits_the_bundles_that_its_successor_might_refuse() {
+    let mut cluster = start(Format::NEWEST, SMALL_LIMIT_BYTES);
+    let [leader, successor, _] = cluster.roles();
+    cluster.send(leader, 1, Request::Transfer { to: Some(format!("node{}", successor.0)) });
+    cluster.run_until("the handover begins", |it| it.raft(leader).is_transferring());
+
+    let replies = run(&mut cluster, leader, overflowing_writes());
+    assert_eq!(cluster.leader(), Some(successor));
+    assert_only_surplus_refused(&replies);
+}
+
+#[test]
+fn many_pipelines_whose_bundles_are_split_stay_below_the_limit_on_requests() {
+    let mut cluster = Cluster::with(3, |it| {
+        it.format = Format::NEWEST;
+        it.memory.bytes = 1 << 20;
+        it.max_pending_requests = 300;
+    });
+    cluster.run_ms(200);
+    let [leader, successor, _] = cluster.roles();
+
+    // The handover waits for the successor's disk, so all pipelines are queued and then split.
+    cluster.stuck_disks.insert(successor);
+    cluster.call(leader, 1, set("k", "first"));
+    cluster.send(leader, 1, Request::Transfer { to: Some(format!("node{}", successor.0)) });
+    cluster.run_until("the handover begins", |it| it.raft(leader).is_transferring());
+    let mut asked = Vec::new();
+    for _ in 0..20 {
+        asked.extend(send(&mut cluster, leader, sets(32)));
+        cluster.run_ms(1);
+    }
+    cluster.stuck_disks.clear();
+
+    assert!(asked.into_iter().all(|asked| is_stored(&cluster.wait_for(asked))));
+    assert_eq!(cluster.leader(), Some(successor));
 }

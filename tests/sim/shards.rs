@@ -2,6 +2,7 @@
 //! of all. The operator adds and removes shards as `cachecli shards` does, but never waits for the
 //! slots, and begins anew after each step, like a tool that is killed.
 
+mod bundles;
 mod disasters;
 mod outcomes;
 mod tests;

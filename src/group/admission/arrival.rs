@@ -1,14 +1,9 @@
 //! The checks that a request passes once, when it arrives.
 
 use crate::acl::Users;
-use crate::group::capacity::victims;
-use crate::group::core::Core;
 use crate::group::group::Group;
 use crate::group::requests::pending::{TOO_MANY_PENDING, is_retryable};
 use crate::request::{ErrorKind, Request};
-
-/// With less room for keys, eviction may fail to make room for several small writes at once.
-const LEAST_EVICTABLE_BYTES: u64 = 8 << 20;
 
 impl Group {
     /// Checks a new request. Returns an error if it is invalid, or if this node can't handle it at
@@ -58,15 +53,5 @@ impl Group {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Whether no small write will be refused for lack of memory, whatever is pending. That is so far
-    /// below the limit, and in a cache that can evict any key.
-    pub(crate) fn has_memory_for_small_writes(&self) -> bool {
-        let Core { fsm, config, .. } = &self.core;
-        let can_always_evict = victims::is_allowed(&self.core)
-            && !config.memory.eviction.is_volatile()
-            && fsm.sessions_bytes() + LEAST_EVICTABLE_BYTES <= config.memory.bytes;
-        can_always_evict || fsm.fits(2 * config.max_pending_bytes as u64, 0, config.memory.bytes)
     }
 }

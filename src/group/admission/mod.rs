@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `arrival` | refuses a new request that is invalid, or for which the node has no room |
 //! | `route` | finds the node that executes a request |
+//! | `bundles` | has a bundle split if its writes might have different outcomes |
 //! | `without_entry` | answers a write that changes nothing |
 //! | `prepare` | admits a write by its estimate, or after its scripts or its dry run |
 //! | `estimate`, `transactions` | the cost of a write, and whether a transaction may exceed a limit |
@@ -18,6 +19,7 @@
 //! | `propose` | appends an admitted write to the log, or starts another request |
 
 mod arrival;
+mod bundles;
 mod estimate;
 pub(super) mod memory;
 pub(crate) mod offer;

@@ -38,6 +38,9 @@ impl Group {
             pending.shortcut = None;
         }
         let executor = self.route(pending, position)?;
+        if position.is_own_bundle {
+            self.check_bundle(pending, executor)?;
+        }
 
         // Any node can answer a write that changes nothing, so this precedes forwarding.
         if pending.shortcut.is_some() {
@@ -51,7 +54,7 @@ impl Group {
         }
 
         // An admission holds only for the present end of the log, so the entry follows at once.
-        let admission = self.prepare(now, pending)?;
+        let admission = self.prepare(now, pending, position)?;
         let origin = caller.origin(pending.ticket);
         self.propose(now, pending.take(), origin, admission);
         Ok(())

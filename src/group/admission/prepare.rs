@@ -2,7 +2,8 @@
 
 use super::estimate::{cost_before_scripts, estimate};
 use super::memory::{OUT_OF_MEMORY, Verdict, check_disks, check_memory, check_write};
-use super::transactions;
+use super::route::Position;
+use super::{bundles, transactions};
 use crate::format::Feature;
 use crate::fsm::Proposal;
 use crate::fsm::costs::forecast::{Basis, Cost, Measuring};
@@ -36,7 +37,12 @@ pub enum Admission {
 
 impl Group {
     /// Admits a request that this node executes.
-    pub(super) fn prepare(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
+    pub(super) fn prepare(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+        position: &Position,
+    ) -> Stage<Admission> {
         if !is_one_entry(&pending.request) {
             return Ok(Admission::Estimated(Cost::NOTHING));
         }
@@ -56,16 +62,21 @@ impl Group {
 
         check_seal(&self.core, pending)?;
         check_import(&self.core, pending)?;
-        check_last_cost(&mut self.core, now, pending)?;
+        check_last_cost(&mut self.core, now, pending, position)?;
         if batch_of(&pending.request).is_some_and(Batch::has_script) {
             self.admit_scripts(now, pending)
         } else {
-            self.admit_by_estimate(now, pending)
+            self.admit_by_estimate(now, pending, position)
         }
     }
 
     /// Admits a write without scripts, or begins its dry run.
-    fn admit_by_estimate(&mut self, now: Now, pending: &mut PendingRequest) -> Stage<Admission> {
+    fn admit_by_estimate(
+        &mut self,
+        now: Now,
+        pending: &mut PendingRequest,
+        position: &Position,
+    ) -> Stage<Admission> {
         let core = &mut self.core;
         let mut cost = estimate(core, pending);
         let mut verdict = check_write(core, now, cost);
@@ -73,6 +84,9 @@ impl Group {
             return Ok(Admission::Estimated(cost));
         }
 
+        if position.is_own_bundle {
+            bundles::check_verdict(core, verdict)?;
+        }
         check_before_waiting(core, now, pending)?;
         if verdict == Verdict::Try {
             if let Some(batch) = batch_of(&pending.request) {
@@ -222,9 +236,19 @@ fn refusal_for_import(core: &Core, request: &Request) -> Option<String> {
 
 /// Lets a write wait on if its last cost still doesn't fit. That spares a new estimate or dry run in
 /// each turn of the wait.
-fn check_last_cost(core: &mut Core, now: Now, pending: &PendingRequest) -> Stage {
+fn check_last_cost(
+    core: &mut Core,
+    now: Now,
+    pending: &PendingRequest,
+    position: &Position,
+) -> Stage {
     let Some(&cost) = pending.cost.as_deref() else { return Ok(()) };
-    match reason_to_wait(core, check_write(core, now, cost), cost) {
+    let verdict = check_write(core, now, cost);
+    if position.is_own_bundle {
+        bundles::check_verdict(core, verdict)?;
+    }
+
+    match reason_to_wait(core, verdict, cost) {
         Some(reason) => Err(reason.into()),
         None => Ok(()),
     }

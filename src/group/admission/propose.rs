@@ -206,6 +206,8 @@ impl Group {
         let Write { ticket, deadline, origin, cost, claim, reader, scripts, is_bundle } = write;
         let seals = matches!(&proposal.action, Action::Shard(change)
             if matches!(&**change, Change::Receipts(_, sealed) if !sealed.is_empty()));
+        let changes_slots = matches!(&proposal.action, Action::Shard(change)
+            if matches!(**change, Change::Link { .. } | Change::Map(..) | Change::Doubt(_)));
         let (entry, command) = match core.append(origin, proposal, is_bundle).map_err(explain) {
             Ok(appended) => appended,
             Err((kind, reason)) => {
@@ -216,6 +218,9 @@ impl Group {
 
         if seals {
             core.last_seal = entry;
+        }
+        if changes_slots {
+            core.last_slot_change = entry;
         }
         core.backlog.add(entry.index, now.time, cost);
         queues.open(ticket).last_write = entry;

@@ -20,6 +20,8 @@ pub struct Position {
     pub follows_forward: bool,
     /// The older writes of its keys. They matter only if the request has a shortcut.
     pub older: Older,
+    /// Whether the request is a bundle that this node has made, and so can split.
+    pub is_own_bundle: bool,
 }
 
 /// The writes of a request's keys that were queued at this node when it arrived.

@@ -170,6 +170,8 @@ pub enum NotTaken {
     Answered(Reply),
     /// It has to go to the leader, which is another node.
     Forward,
+    /// It is a bundle, whose writes have to be offered one by one.
+    Split,
 }
 
 impl NotTaken {

@@ -26,7 +26,7 @@
 use std::collections::VecDeque;
 
 use crate::group::Group;
-use crate::group::requests::pending::PendingRequest;
+use crate::group::requests::pending::{PendingRequest, batch_of};
 use crate::request::{Reply, Request};
 
 /// A request begins only while the requests in flight before it, and their expected replies, are
@@ -43,7 +43,7 @@ const ALL_REPLIES_BYTES: usize = 64 << 20;
 const ALL_REQUESTS_DIVISOR: usize = 4;
 
 /// The number of requests in a window while this node has its [share](share_of_requests) in flight.
-const NARROW_WINDOW_REQUESTS: usize = 4;
+pub const NARROW_WINDOW_REQUESTS: usize = 4;
 
 /// Expected replies of less than this size together don't prolong a pause.
 const SMALL_REPLIES_BYTES: usize = 16 << 10;
@@ -90,6 +90,20 @@ fn share_of_requests(group: &Group) -> usize {
     group.config().max_pending_requests / 2 / members.max(1)
 }
 
+/// The number of requests for which this one counts.
+#[inline]
+fn count_requests(group: &Group, pending: &PendingRequest) -> usize {
+    // Thousands of idle workers must not narrow the other windows.
+    if pending.claim.blocking_call(&pending.request).is_some() {
+        return 0;
+    }
+    // Such a bundle is likely to be split, and its writes must not exceed the leader's limit then.
+    if pending.claim.calls.is_bundle() && !group.may_forward_bundle(pending.ticket) {
+        return batch_of(&pending.request).map_or(1, |batch| batch.commands.len());
+    }
+    1
+}
+
 /// A request that has begun and has no reply yet.
 #[derive(Debug)]
 struct Charge {
@@ -103,6 +117,14 @@ pub struct Totals {
     charged: Sizes,
     /// The rows that estimates have used in this turn.
     pub tried_rows: usize,
+}
+
+impl Totals {
+    /// Whether so many requests are in flight that each window takes only a few.
+    #[inline]
+    pub fn has_share_in_flight(&self, group: &Group) -> bool {
+        self.charged.requests >= share_of_requests(group)
+    }
 }
 
 /// The requests that one connection has in flight.
@@ -147,15 +169,11 @@ impl Window {
             return false;
         }
         // Tiny writes reach the limit on pending requests long before that on their bytes.
-        if self.charged.requests >= NARROW_WINDOW_REQUESTS
-            && totals.charged.requests >= share_of_requests(group)
-        {
+        if self.charged.requests >= NARROW_WINDOW_REQUESTS && totals.has_share_in_flight(group) {
             return false;
         }
-        // Thousands of idle workers must not narrow the other windows.
-        let is_blocking = pending.claim.blocking_call(&pending.request).is_some();
         let sizes = Sizes {
-            requests: usize::from(!is_blocking),
+            requests: count_requests(group, pending),
             request_bytes: pending.request.size_bytes(),
             reply_bytes: self.forecast_reply(totals, group, pending),
         };
@@ -163,6 +181,22 @@ impl Window {
         self.charged.add(sizes);
         totals.charged.add(sizes);
         true
+    }
+
+    /// Replaces the charge of a bundle with one for each of its writes, whose replies are all small.
+    pub fn split_charge(&mut self, totals: &mut Totals, writes: &[PendingRequest]) {
+        let first = self.charges.partition_point(|charge| charge.number < writes[0].ticket.number);
+        let bundle = self.charges.remove(first).expect("a begun bundle has a charge");
+        self.charged.remove(bundle.sizes);
+        totals.charged.remove(bundle.sizes);
+
+        for (place, write) in (first..).zip(writes) {
+            let request_bytes = write.request.size_bytes();
+            let sizes = Sizes { requests: 1, request_bytes, reply_bytes: 0 };
+            self.charges.insert(place, Charge { number: write.ticket.number, sizes });
+            self.charged.add(sizes);
+            totals.charged.add(sizes);
+        }
     }
 
     /// Estimates the size of the reply to the next request.

@@ -3,7 +3,7 @@
 //!
 //! Up to a third of the cost of a small write is the overhead of its request and its entry. A
 //! bundle is refused or applied as a whole, so it takes only commands that would all have the same
-//! fate by themselves: each is valid and allowed, and none can be refused for lack of memory. Its
+//! fate by themselves: each is valid and allowed. If the group can't admit it whole, it is split. Its
 //! keys get the same version. Therefore it takes only commands of Redis, whose replies name none.
 //! Its entry has a mark, so that `cached rewind` can stop between its writes.
 //!
@@ -11,8 +11,8 @@
 //!
 //! | rule | reason |
 //! |---|---|
-//! | There are 128 MiB of room below the memory limit, or a policy that evicts any key and a limit of at least 8 MiB. | Near the limit, each write is admitted by itself. |
-//! | The cluster has no shards. | A slot that begins to move would refuse the commands on other slots. |
+//! | This node leads. Or there are 128 MiB of room below the memory limit, or a policy that evicts any key and a limit of at least 8 MiB. | Only the node that has made a bundle can split it when it doesn't fit. |
+//! | With shards, this node leads, and no slot is moving. | A slot that begins to move would refuse the commands on other slots. |
 //! | No command has an absolute expiry time, or returns or tests a version. | The leader may refuse that time, and all keys of an entry get one version. |
 //! | No command returns elements, or trims without a limit. | The commands of an entry share its limits on work and replies. |
 //!
@@ -24,10 +24,12 @@ use std::vec::Drain;
 
 use smallvec::SmallVec;
 
-use super::cluster_port::ClusterClients;
+use super::backpressure::NARROW_WINDOW_REQUESTS;
+use super::replies::Clients;
 use crate::acl::{Calls, Claim};
 use crate::format::Feature;
-use crate::group::{Group, Input, Ticket};
+use crate::group::requests::pending::PendingRequest;
+use crate::group::{Group, Input, Source, Ticket};
 use crate::request::shards::moved::Moved;
 use crate::request::shards::slot_of;
 use crate::request::{Batch, Call, Category, Command, Condition, Declaration, Key, Reply, Request};
@@ -57,11 +59,11 @@ impl Bundles {
     pub fn gather(
         &mut self,
         group: &Group,
-        cluster_clients: &ClusterClients,
+        clients: &Clients,
         first: &mut Input,
         rest: &mut Drain<Input>,
     ) {
-        let count = count_sharing(group, first, rest.as_slice());
+        let count = count_sharing(group, clients, first, rest.as_slice());
         let Input::Request { ticket, request: Request::Run { batch, .. }, claim } = first else {
             return;
         };
@@ -82,14 +84,46 @@ impl Bundles {
         // By this list, the leader tells two DELs from one DEL of two keys.
         claim.calls = Calls::Many(called.into());
         let mut slots = Vec::new();
-        if cluster_clients.has(ticket.connection) {
+        if clients.cluster_clients.has(ticket.connection) {
             slots.extend(batch.commands.iter().map(slot_of_write));
         }
         self.0.insert(*ticket, Bundle { count: count as u64, slots });
     }
 
+    /// Whether a request is one of these bundles.
+    #[inline]
+    pub fn has(&self, pending: &PendingRequest) -> bool {
+        matches!(pending.claim.calls, Calls::Many(_)) && self.0.contains_key(&pending.ticket)
+    }
+
+    /// Turns a bundle that has had no effect into the writes of which it was made.
+    pub fn split(&mut self, bundle: PendingRequest) -> Vec<PendingRequest> {
+        self.0.remove(&bundle.ticket);
+        let Request::Run { batch, consistency, .. } = bundle.request else {
+            unreachable!("a bundle is a batch")
+        };
+
+        let mut writes = Vec::with_capacity(batch.commands.len());
+        let mut ticket = bundle.ticket;
+        for (command, called) in
+            batch.commands.into_iter().zip(bundle.claim.calls.of_each_command())
+        {
+            let calls = Calls::One(called.expect("a bundle lists all its commands"));
+            writes.push(PendingRequest {
+                ticket,
+                request: Request::Run { batch: Batch::of(command), consistency, session: None },
+                claim: Claim { calls, ..bundle.claim },
+                cost: None,
+                shortcut: None,
+                ..bundle
+            });
+            ticket.number += 1;
+        }
+        writes
+    }
+
     /// Replaces the reply to each bundle with the replies to its commands.
-    pub fn split(&mut self, replies: &mut Vec<(Ticket, Reply)>) {
+    pub fn split_replies(&mut self, replies: &mut Vec<(Ticket, Reply)>) {
         if self.0.is_empty() {
             return;
         }
@@ -137,18 +171,17 @@ fn note_call(called: &mut Vec<(&'static Declaration, u32)>, claim: &Claim) {
 }
 
 /// The number of inputs that can share an entry, from `first` on.
-fn count_sharing(group: &Group, first: &Input, rest: &[Input]) -> usize {
+fn count_sharing(group: &Group, clients: &Clients, first: &Input, rest: &[Input]) -> usize {
     let Input::Request { ticket: first_ticket, claim: first_claim, .. } = first else { return 0 };
     let has_next = matches!(rest.first(), Some(Input::Request { ticket, .. })
         if ticket.connection == first_ticket.connection);
-    if !has_next
-        || !group.fsm().format().has(Feature::Bundles)
-        || !group.has_memory_for_small_writes()
-    {
+    if !has_next {
         return 0;
     }
+
     let mut streams = WrittenStreams::default();
-    let inputs = std::iter::once(first).chain(rest).take(MAX_COMMANDS);
+    let inputs =
+        std::iter::once(first).chain(rest).take(max_commands(group, clients, *first_ticket));
     let sharing = inputs.zip(first_ticket.number..).take_while(|&(input, number)| {
         let Input::Request { ticket, request, claim } = input else { return false };
         *ticket == Ticket { number, ..*first_ticket }
@@ -156,6 +189,25 @@ fn count_sharing(group: &Group, first: &Input, rest: &[Input]) -> usize {
             && small_write_in(group, request, claim).is_some_and(|it| streams.admit(it))
     });
     sharing.count()
+}
+
+/// The largest number of commands in a bundle that begins with this request, or 0 if none may.
+fn max_commands(group: &Group, clients: &Clients, first: Ticket) -> usize {
+    if first.source() != Source::Client || !group.fsm().format().has(Feature::Bundles) {
+        return 0;
+    }
+    if group.may_forward_bundle(first) {
+        return MAX_COMMANDS;
+    }
+    if !group.may_append_bundle() {
+        return 0;
+    }
+
+    // If the bundle is split, its writes have to fit into the window of its connection.
+    if clients.connections.totals.has_share_in_flight(group) {
+        return NARROW_WINDOW_REQUESTS;
+    }
+    MAX_COMMANDS
 }
 
 /// The command of a request, if that is one small write of Redis which is valid and allowed.

@@ -25,7 +25,7 @@ pub struct Connections {
     pub now: Time,
     table: HashMap<u64, Connection, FixedState>,
     pub loads: Loads,
-    totals: Totals,
+    pub totals: Totals,
     /// The connections with begun requests, in the order in which they are tried. One whose
     /// requests have left stays in the list until the end of the turn.
     waiting: Vec<u64>,
@@ -122,6 +122,17 @@ impl Connections {
         connection.add_waiting(&mut self.loads, pending);
         if !std::mem::replace(&mut connection.is_listed, true) {
             self.waiting.push(id);
+        }
+    }
+
+    /// Queues the writes of a bundle, which take over its place and its charge.
+    pub fn queue_split(&mut self, writes: Vec<PendingRequest>) {
+        let id = writes[0].ticket.connection;
+        let connection = self.table.get_mut(&id).expect("the bundle's arrival has made a record");
+        connection.window.split_charge(&mut self.totals, &writes);
+
+        for write in writes {
+            self.queue(write, None);
         }
     }
 

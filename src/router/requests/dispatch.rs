@@ -81,6 +81,12 @@ impl Router {
                 pending.deadline = deadline;
                 connections.queue(pending, Some(reason));
             }
+            Err(NotTaken::Split) => {
+                let id = pending.ticket.connection;
+                connections.queue(pending, None);
+                self.split_first(id);
+                while self.dispatch_first(now, id, path) {}
+            }
             Err(NotTaken::Forward) => self.forward(now.time, pending, path),
             Err(NotTaken::Answered(reply)) => {
                 self.clients.reply(&self.group, pending.ticket, reply)
@@ -108,18 +114,24 @@ impl Router {
             true => Err(NotTaken::Answered(no_leader())),
             false => try_request(group, now, first, older, view),
         };
-        if let Err(NotTaken::Wait(reason)) = result {
+        if let Err(NotTaken::Wait(_) | NotTaken::Split) = result {
             // The new timeout is only for a request that proceeds. One that stays has to fail at
             // once if an earlier one does.
             first.arrived_at = arrived_at;
             first.deadline = deadline;
-            connection.waits_for = reason;
-            return false;
         }
 
         let exit = match result {
+            Err(NotTaken::Wait(reason)) => {
+                connection.waits_for = reason;
+                return false;
+            }
+            Err(NotTaken::Split) => {
+                self.split_first(id);
+                return true;
+            }
             Err(NotTaken::Answered(_)) => Exit::Ended,
-            _ => Exit::Proceeds,
+            Ok(()) | Err(NotTaken::Forward) => Exit::Proceeds,
         };
         let pending = connections.pop(id, exit);
         match result {
@@ -127,11 +139,18 @@ impl Router {
             Err(NotTaken::Answered(reply)) => {
                 self.clients.reply(&self.group, pending.ticket, reply)
             }
-            Ok(()) | Err(NotTaken::Wait(_)) => {}
+            Ok(()) | Err(NotTaken::Wait(_) | NotTaken::Split) => {}
         }
         // A failure of this request has to refuse the next one before that is tried.
         self.clients.take_outputs(&mut self.group);
         true
+    }
+
+    /// Replaces the bundle at the front of a connection's queue with its writes.
+    fn split_first(&mut self, id: u64) {
+        let connections = &mut self.clients.connections;
+        let bundle = connections.pop(id, Exit::Proceeds);
+        connections.queue_split(self.bundles.split(bundle));
     }
 
     /// Sends a request to the leader.

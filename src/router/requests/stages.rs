@@ -1,6 +1,7 @@
 //! Decides what becomes of the next request of a connection. The router's own stages come first,
 //! and then those of the group.
 
+use super::bundles::Bundles;
 use super::cluster_port::{self, ClusterClients};
 use super::connection::Forwarded;
 use super::connections::Connections;
@@ -53,7 +54,8 @@ pub fn try_request(
         pending.deadline = timeouts::gives_up_at(pending.arrived_at, pending.deadline);
     }
 
-    group.offer(now, pending, &view.position(older), &mut view)
+    let position = view.position(pending, older);
+    group.offer(now, pending, &position, &mut view)
 }
 
 /// Answers a request at the [cluster port](cluster_port) with MOVED, or lets it wait for that. It
@@ -141,11 +143,12 @@ pub struct View<'a> {
     cluster_clients: &'a mut ClusterClients,
     waiters: &'a Waiters,
     monitor: &'a Monitor,
+    bundles: &'a Bundles,
 }
 
 impl View<'_> {
     #[inline]
-    fn position(&self, older: Older) -> Position {
+    fn position(&self, pending: &PendingRequest, older: Older) -> Position {
         let leader = match self.path {
             Some(path) if self.forwarded.may_follow(path) => Ok(path.leader),
             Some(_) => Err(Wait::OwnForwards),
@@ -156,6 +159,7 @@ impl View<'_> {
             is_relayed: self.path.is_some_and(|path| path.relay.is_some()),
             follows_forward: self.forwarded.count > 0,
             older,
+            is_own_bundle: self.bundles.has(pending),
         }
     }
 }
@@ -196,6 +200,7 @@ impl Router {
             cluster_clients: &mut clients.cluster_clients,
             waiters: &clients.waiters,
             monitor: &self.monitor,
+            bundles: &self.bundles,
         };
         (&mut self.group, &mut clients.connections, view)
     }

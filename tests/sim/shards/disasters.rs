@@ -19,7 +19,7 @@ use crate::faulty_disk::{Crash, FaultyDisk};
 use crate::node::wal_config;
 
 /// The connection on which the operator waits for each reply.
-const CONSOLE: u64 = 3;
+pub(super) const CONSOLE: u64 = 3;
 
 /// The number of keys that show what was lost.
 const MARKERS: usize = 24;

@@ -57,7 +57,7 @@ impl World {
     }
 
     /// Has the leader propose a change, as another node would. Returns the reply if it comes soon.
-    fn propose(&mut self, change: Change) -> Option<Reply> {
+    pub(super) fn propose(&mut self, change: Change) -> Option<Reply> {
         let (ticket, request) =
             (Ticket { connection: TOOL, number: self.next_number() }, change.into());
         self.shards.replies.clear();
