@@ -14,8 +14,9 @@ PEER_BASE = 4001
 DATA      = data
 SEEDS     = 1000
 CARGO     = cargo
-# dev builds fastest and release runs fastest. optimized lies between them, and is the default of the
-# commands that run nodes. test reuses the binaries of `make test`.
+# dev builds fastest and release runs fast. optimized lies between them, and is the default of the
+# commands that run nodes. test reuses the binaries of `make test`. packaged is release with
+# profile-guided optimization.
 PROFILE   = dev
 run runfollower1 runfollower2 cluster: PROFILE = optimized
 node%: PROFILE = optimized
@@ -49,7 +50,10 @@ SERVERS   = $(abspath $(TARGET))/servers
 # Any build of cachecli serves `runset` and `runget`. Unless PROFILE is given, they take the newest.
 BUILT_CLI = $(if $(filter file,$(origin PROFILE)),$(shell ls -t '$(TARGET)'/*/cachecli 2>/dev/null | head -n 1))
 CLI       = $(if $(BUILT_CLI),'$(BUILT_CLI)',$(BUILD) && '$(BIN)/cachecli') --addr $(ADDRESSES:%,=%)
-BUILD     = $(CARGO) build --locked --profile $(PROFILE) --bins
+BUILD     = $(if $(filter packaged,$(PROFILE)),$(BUILD_PGO),$(CARGO) build --locked --profile $(PROFILE) --bins)
+BUILD_PGO = CARGO='$(CARGO)' bash tools/dist/pgo.sh '$(TARGET)'
+# PROGRAMS names a folder with a ready cached and cachecli, which `bench` and `soak` then don't build.
+UNDER_TEST = $(or $(PROGRAMS),$(BIN))
 FRESH_SEED = $(shell date +%s)000
 LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
@@ -79,8 +83,8 @@ build-nodes:
 	$(BUILD)
 
 # A second make keeps `make build dist` from packing the binaries of another profile.
-dist: PROFILE = release
-dist: ## build a tarball and a .deb in target/dist
+dist: PROFILE = packaged
+dist: ## build a tarball and a .deb in target/dist; PROFILE=release skips the profile-guided optimization
 	@$(MAKE) --no-print-directory build PROFILE=$(PROFILE)
 	@bash tools/dist/build.sh '$(BIN)' '$(TARGET)/dist'
 
@@ -144,15 +148,15 @@ endif
 # The soak gets no SETTINGS, because their SHARDS would keep it from choosing the number of shards.
 soak: PROFILE = release
 soak: RUN_SOAK = PATH="$(SERVERS)/redis/bin:$$PATH" RESULTS='$(TARGET)/soak' '$(TARGET)/debug/raftcache-soak'
-soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1, REPLICAS=1, MOVES=1, CONTROL=1
+soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1, REPLICAS=1, MOVES=1, CONTROL=1, PROFILE=packaged, PROGRAMS=folder
 	$(CARGO) build --locked $(SOAK)
 ifeq ($(CONTROL),)
 	@CONTROL=1 MINUTES= $(RUN_SOAK)
 endif
 ifneq ($(CONTROL),1)
-	@$(MAKE) --no-print-directory build PROFILE=$(PROFILE)
+	@$(if $(PROGRAMS),:,$(MAKE) --no-print-directory build PROFILE=$(PROFILE))
 endif
-	@CACHED='$(BIN)/cached' CACHECLI='$(BIN)/cachecli' $(RUN_SOAK)
+	@CACHED='$(UNDER_TEST)/cached' CACHECLI='$(UNDER_TEST)/cachecli' $(RUN_SOAK)
 
 clients: build ## run the installed Redis and HTTP clients against a cluster; ONLY='curl django' selects some
 	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' PATH="$$PATH:$(SERVERS)/traefik/bin" bash tests/compatibility/third_party/run.sh $(ONLY)
@@ -181,7 +185,7 @@ verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) mutants
 	$(MAKE) memcheck
 	$(MAKE) platforms
-	$(MAKE) soak MINUTES=5 SHARDS=1
+	$(MAKE) soak MINUTES=5 SHARDS=1 PROFILE=packaged
 	FUZZ_SECONDS=60 $(CARGO) test --locked --lib types::rdb
 	$(OPTIMIZED) --test end_to_end the_longest_commands_cause_no_election -- --ignored
 	$(MAKE) upgrades RELEASE=eec5430d
@@ -217,8 +221,9 @@ docs: ## write the manual's tables of warnings, of metrics and of Redis' setting
 	RECORD=1 $(CARGO) test --locked --test repository --test compatibility -- the_table_of_warnings the_table_of_metrics \
 		the_table_of_redis_settings
 
+bench bench-build: PROFILE = packaged
 bench-build:
-	@$(MAKE) --no-print-directory build PROFILE=release
+	@$(if $(PROGRAMS),:,$(MAKE) --no-print-directory build PROFILE=$(PROFILE))
 	$(CARGO) build --locked --release $(COMPARISON) $(if $(PROTOBUF),--features etcd)
 
 # The build of `make upgrades` is hardly optimized and checks assertions, so it can't be compared.
@@ -232,9 +237,10 @@ bench-release: ## build the last release with optimizations, so that `make bench
 	cp '$(RELEASED)/build/release/cached' '$(RELEASED)/build/release/cachecli' '$(RELEASED)'
 	rm -rf '$(RELEASED)/source' '$(RELEASED)/build'
 
-bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=commands for one table (TLS=1 adds TLS, ROUNDS=8 more rounds), ONLY=zones, links, replicas, scale, growth or stability for further ones
-	@CACHED='$(TARGET)/release/cached' CACHECLI='$(TARGET)/release/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
+bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=commands for one table (TLS=1 adds TLS, ROUNDS=8 more rounds), ONLY=zones, links, replicas, scale, growth or stability for further ones; PROFILE=release or PROGRAMS=folder measures another build than the packaged one
+	@CACHED='$(UNDER_TEST)/cached' CACHECLI='$(UNDER_TEST)/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
 		TLS='$(TLS)' ROUNDS='$(ROUNDS)' \
+		BUILD_NAME="$$(cat '$(UNDER_TEST)/BUILD' 2>/dev/null || echo $(if $(PROGRAMS),unknown,$(PROFILE)))" \
 		RELEASED='$(RELEASED)' RESULTS='$(TARGET)/bench-results' NODE_PACKAGES='$(TARGET)/clients/node' \
 		PATH="$(SERVERS)/redis/bin:$(SERVERS)/valkey/bin:$$PATH" \
 		bash tools/bench/run.sh '$(TARGET)/release/raftcache-bench'

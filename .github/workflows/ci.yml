@@ -128,7 +128,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 120
     # The programs run on no older Linux than the one that has built them.
     container: rust:1.95-bookworm
     steps:
@@ -138,10 +138,12 @@ jobs:
       - name: Build the tarball and the .deb
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          rustup component add llvm-tools
           make dist
+          grep -x profile-guided target/packaged/BUILD
       - name: Check that the tag names this version
         run: |
-          read -r _ version _ < <(target/release/cached --version)
+          read -r _ version _ < <(target/packaged/cached --version)
           test "v$version" = "$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v6
         with:
@@ -156,7 +158,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
         with:

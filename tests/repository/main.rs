@@ -9,6 +9,7 @@ mod dist;
 mod docs;
 mod limits;
 mod mutants;
+mod pgo;
 mod redis_conf;
 mod scripts;
 mod tidy;

@@ -121,6 +121,28 @@ fn nodes_run_an_optimized_build_unless_another_is_named() {
 }
 
 #[test]
+fn the_packaged_build_is_packed_and_measured_unless_another_is_named() {
+    for (args, folder) in [
+        ("dist", "built/packaged"),
+        ("dist PROFILE=test", "built/debug"),
+        ("bench", "built/packaged"),
+        ("bench PROFILE=release", "built/release"),
+        ("bench PROGRAMS=ready", "ready"),
+        ("soak", "built/release"),
+        ("soak PROFILE=packaged", "built/packaged"),
+        ("soak PROGRAMS=ready", "ready"),
+    ] {
+        let commands = planned(Path::new("built"), args);
+        let uses = [format!("build.sh '{folder}'"), format!("CACHED='{folder}/cached'")];
+        assert!(uses.iter().any(|text| commands.contains(text)), "{args}: {commands}");
+
+        let is_packaged = folder == "built/packaged";
+        assert_eq!(commands.contains("pgo.sh"), is_packaged, "{args}: {commands}");
+        assert_eq!(commands.contains("--bins"), !is_packaged && folder != "ready", "{args}");
+    }
+}
+
+#[test]
 fn runset_and_runget_build_only_if_there_is_no_cachecli() {
     let temp = tempfile::tempdir().unwrap();
     let target = temp.path().join("my target");

@@ -50,10 +50,11 @@ prepare_systemd() {
 }
 
 # The build stage needs a network, so its commands run here, in a folder that stands for its image.
+# Those before WORKDIR are left out, because they would change this machine's toolchain.
 run_build_stage() {
     if [[ -d $stage ]]; then return; fi
     mkdir "$stage"
-    sed -En "1,/^FROM.*slim/ { s,^RUN ,,; T; s, /(unpacked|rclone|redis), $stage/\1,g; p }" tools/dist/Containerfile |
+    sed -En "/^WORKDIR .source/,/^FROM.*slim/ { s,^RUN ,,; T; s, /(unpacked|rclone|redis), $stage/\1,g; p }" tools/dist/Containerfile |
         while read -r line; do sh -ec "$line" </dev/null >/dev/null; done
     install -D -t "$stage/etc/ssl/certs" /etc/ssl/certs/ca-certificates.crt
 }

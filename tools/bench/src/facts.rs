@@ -29,6 +29,7 @@ pub fn collect(settings: &Settings) -> Outcome<Vec<(&'static str, String)>> {
         ("file system", output_of("stat", &["-f", "-c", "%T", &dir])),
         ("fdatasync of 4 KiB", format!("{:.0} µs, the median of 200", sync_us(&settings.dir)?)),
         ("raftcache", settings.binaries.version()?),
+        ("build", settings.build_name.clone()),
         ("the last release", orelse(settings.release().and_then(Binaries::version))),
         ("redis", orelse(redis::REDIS.version())),
         ("valkey", orelse(redis::VALKEY.version())),

@@ -10,6 +10,7 @@
 //!
 //! ```text
 //! CACHED, CACHECLI   the two binaries of raftcache
+//! BUILD_NAME         how they were built, such as "profile-guided" or "release"; optional
 //! RELEASED           the directory with an optimized build of the last release; optional
 //! NODE_PACKAGES      the directory in which BullMQ is installed; optional
 //! WORK               an empty directory on the disk to measure
@@ -93,6 +94,8 @@ pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 /// The settings of a run.
 pub struct Settings {
     pub binaries: Binaries,
+    /// How the binaries were built, such as "profile-guided".
+    pub build_name: String,
     /// The binaries of the last release, if they have been built.
     pub released: Option<Binaries>,
     /// The directory in which BullMQ is installed, if it is.
@@ -161,6 +164,7 @@ impl Settings {
                 cachecli: variable("CACHECLI")?.into(),
                 launcher: Vec::new(),
             },
+            build_name: optional("BUILD_NAME").unwrap_or_else(|| "unknown".to_owned()),
             dir: variable("WORK")?.into(),
             results: variable("RESULTS")?.into(),
             only: env::var("ONLY").unwrap_or_default(),
@@ -259,7 +263,8 @@ fn run() -> Outcome<()> {
     let settings = Settings::of_environment()?;
     let facts = facts::collect(&settings)?;
     let fact = |of| facts.iter().find(|(name, _)| *name == of).map_or("", |(_, fact)| fact);
-    let caption = format!("Medians, {}, commit {}", fact("processor"), fact("commit"));
+    let caption =
+        format!("Medians, {}, {}, {} build", fact("processor"), fact("raftcache"), fact("build"));
     let named = facts.iter().map(|(name, fact)| ((*name).to_owned(), json!(fact)));
     let named: serde_json::Map<_, _> = named.collect();
     let write = |name, text: &str| fs::write(settings.results.join(name), text);
