@@ -6,12 +6,12 @@ use std::fmt::Write;
 use crate::rows::{Cell, Row};
 use crate::table::number;
 
-const WIDTH: usize = 860;
+pub const WIDTH: usize = 860;
 const NAMES: usize = 250;
 /// The length of the longest bar. Its figure is printed to the right of it.
 const BAR: f64 = 440.0;
-const LINE: usize = 20;
-const TITLE: usize = 38;
+pub const LINE: usize = 20;
+pub const TITLE: usize = 38;
 
 const STYLE: &str = "\
 text { font: 13px system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; fill: #24292f }
@@ -56,7 +56,8 @@ pub fn page(width: usize, height: usize, body: &str) -> String {
     )
 }
 
-fn put_bar(body: &mut String, cell: &Cell, most: f64, y: usize) {
+/// Appends a server's name, bar and figure. `most` is the figure of the longest bar.
+pub fn put_bar(body: &mut String, cell: &Cell, most: f64, y: usize) {
     put_text(body, 20, y, "", &cell.name);
     let Some(median) = cell.median() else {
         let why = cell.note.as_deref().unwrap_or("not measured");

@@ -14,7 +14,7 @@
 //! RELEASED           the directory with an optimized build of the last release; optional
 //! NODE_PACKAGES      the directory in which BullMQ is installed; optional
 //! WORK               an empty directory on the disk to measure
-//! RESULTS            the directory for the table, the JSON file and the chart
+//! RESULTS            the directory for the table, the JSON file and the charts
 //! QUICK              if set, the run is too short for figures and only shows that it works
 //! ONLY               measures only the rows whose title contains this text, such as "commands";
 //!                    `|` separates several texts
@@ -56,6 +56,7 @@ mod noise;
 mod ordering_thread;
 mod process;
 mod read_replicas;
+mod readme_chart;
 mod relay;
 mod resp_client;
 mod rows;
@@ -283,6 +284,11 @@ fn run() -> Outcome<()> {
         write("results.md", &table)?;
         write("results.json", &format!("{:#}\n", json!({ "facts": named, "rows": json })))?;
         write("results.svg", &chart::render(&rows, &caption))?;
+
+        let peers = [fact("etcd"), fact("valkey")];
+        if let Some(chart) = readme_chart::render(&rows, &caption, &peers) {
+            write("readme.svg", &chart)?;
+        }
     }
     Ok(())
 }

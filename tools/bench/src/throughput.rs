@@ -20,9 +20,12 @@ const BYTES_PER_KEY: u64 = 1024;
 /// The number of connections that send nothing, in the row about them.
 const IDLE: usize = 9900;
 
+/// The beginning of the title of each row.
+pub const PREFIX: &str = "throughput: ";
+
 /// The server, and the way to it, that a cell measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Who {
+pub enum Who {
     /// raftcache's leader, with Redis' protocol.
     Ours,
     OursInBinary,
@@ -31,6 +34,7 @@ enum Who {
     OursAlone,
     Released,
     ValkeyReplicated,
+    ValkeyWaitAof,
     Valkey,
     Redis,
     Memcached,
@@ -38,7 +42,7 @@ enum Who {
 }
 
 impl Who {
-    fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Ours => "raftcache",
             Self::OursInBinary => "raftcache, binary protocol",
@@ -47,6 +51,7 @@ impl Who {
             Self::OursAlone => "raftcache, one node",
             Self::Released => RELEASE_NAME,
             Self::ValkeyReplicated => "valkey with two replicas",
+            Self::ValkeyWaitAof => "valkey with WAITAOF",
             Self::Valkey => VALKEY.durable_name,
             Self::Redis => REDIS.durable_name,
             Self::Memcached => "memcached",
@@ -67,6 +72,7 @@ impl Who {
                 .release()
                 .and_then(|binaries| Ok(Cluster::start(binaries, dir, 3, &[])?.server)),
             Self::ValkeyReplicated => VALKEY.start_replicated(dir, Links::Plain),
+            Self::ValkeyWaitAof => VALKEY.start_with_wait_aof(dir, Links::Plain),
             Self::Valkey => VALKEY.start_durable(dir, &[]),
             Self::Redis => REDIS.start_durable(dir, &[]),
             Self::Memcached => memcached::start(dir),
@@ -86,12 +92,14 @@ struct Spec {
 }
 
 fn specs(settings: &Settings) -> Vec<Spec> {
-    use Who::{Etcd, Memcached, OurFollower, OursAlone, OursInACrowd, OursInBinary, Redis};
+    use Who::{
+        Etcd, Memcached, OurFollower, OursAlone, OursInACrowd, OursInBinary, Redis, ValkeyWaitAof,
+    };
     let spec = |verb, (bytes, size), clients, pipeline, goals, further: &[Who]| {
         let keys = settings.keys.min(settings.keys * BYTES_PER_KEY / bytes as u64);
         let read_share = f64::from(verb == "GET");
         Spec {
-            title: format!("throughput: {verb}, {size}, clients {clients}, pipeline {pipeline}"),
+            title: format!("{PREFIX}{verb}, {size}, clients {clients}, pipeline {pipeline}"),
             who: [&[Who::Ours, Who::ValkeyReplicated, Who::Valkey, Who::Released], further]
                 .concat(),
             work: Work {
@@ -105,8 +113,15 @@ fn specs(settings: &Settings) -> Vec<Spec> {
     };
     let [small, page, large] = SIZES;
     vec![
-        spec("SET", small, 50, 1, [1.3, 0.8], &[Redis, Etcd, Memcached, OursAlone, OursInBinary]),
-        spec("SET", small, 1, 1, [0.8, 1.5], &[]),
+        spec(
+            "SET",
+            small,
+            50,
+            1,
+            [1.3, 0.8],
+            &[Redis, Etcd, ValkeyWaitAof, Memcached, OursAlone, OursInBinary],
+        ),
+        spec("SET", small, 1, 1, [0.8, 1.5], &[Etcd, ValkeyWaitAof]),
         spec("GET", small, 50, 1, [1.0, 1.0], &[Redis, Etcd, Memcached, OurFollower, OursInACrowd]),
         spec("GET", small, 50, 16, [1.2, 0.8], &[]),
         spec("SET", page, 20, 1, [1.1, 1.2], &[]),

@@ -4,6 +4,7 @@ pub mod etcd;
 pub mod memcached;
 pub mod ours;
 pub mod redis;
+mod wait_aof;
 
 use std::net::SocketAddr;
 use std::ops::Range;

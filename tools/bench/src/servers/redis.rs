@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use super::wait_aof::WaitAof;
 use super::{Promise, Server, Speaks, wait_for};
 use crate::Outcome;
 use crate::delay::delayed;
@@ -100,6 +101,13 @@ impl Flavour {
             (info.matches("state=online").count() == 2).then_some(())
         })?;
         Ok(server)
+    }
+
+    /// Does the same for clients that wait until a replica has synced each write.
+    pub fn start_with_wait_aof(self, dir: &Path, links: Links) -> Outcome<Server> {
+        let server = self.start_replicated(dir, links)?;
+        let promise = Promise { writes: "on most disks", ..server.promise };
+        Ok(Server { promise, speaks: Speaks::Wire(&WaitAof), ..server })
     }
 
     /// Starts a server that keeps everything in memory, unless it is told to `SAVE`.

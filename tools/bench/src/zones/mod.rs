@@ -4,18 +4,15 @@
 //! The peers are etcd, and a Valkey whose clients wait until a replica has synced each write.
 
 mod round_trip;
-mod wait_aof;
 
 use std::thread;
 use std::time::Duration;
-
-use wait_aof::WaitAof;
 
 use crate::load::Work;
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::{Cluster, note_new_leader};
 use crate::servers::redis::{Links, VALKEY};
-use crate::servers::{Promise, Server, Speaks, etcd, filling, run, writing};
+use crate::servers::{Promise, Server, etcd, filling, run, writing};
 use crate::{Outcome, Settings, facts};
 
 const ROUND_TRIP: Duration = Duration::from_millis(1);
@@ -90,12 +87,7 @@ fn start(settings: &Settings, delay: Duration) -> Outcome<[Contestant; 4]> {
         let flags = ["--read-mode", mode];
         Ok(Cluster::start_apart(&settings.binaries, &dir.join(mode), 3, &flags, delay)?.server)
     };
-    let valkey = VALKEY.start_replicated(&dir.join("valkey"), Links::Delayed(delay));
-    let valkey = valkey.map(|server| Server {
-        promise: Promise { writes: "on most disks", ..server.promise },
-        speaks: Speaks::Wire(&WaitAof),
-        ..server
-    });
+    let valkey = VALKEY.start_with_wait_aof(&dir.join("valkey"), Links::Delayed(delay));
     let field = [
         Contestant { name: "raftcache", server: Ok(ours("lease")?) },
         Contestant { name: "raftcache, read-index", server: Ok(ours("read-index")?) },
