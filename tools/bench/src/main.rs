@@ -10,10 +10,11 @@
 //!
 //! ```text
 //! CACHED, CACHECLI   the two binaries of raftcache
+//! BUILD_NAME         how they were built, such as "profile-guided" or "release"; optional
 //! RELEASED           the directory with an optimized build of the last release; optional
 //! NODE_PACKAGES      the directory in which BullMQ is installed; optional
 //! WORK               an empty directory on the disk to measure
-//! RESULTS            the directory for the table, the JSON file and the chart
+//! RESULTS            the directory for the table, the JSON file and the charts
 //! QUICK              if set, the run is too short for figures and only shows that it works
 //! ONLY               measures only the rows whose title contains this text, such as "commands";
 //!                    `|` separates several texts
@@ -55,6 +56,7 @@ mod noise;
 mod ordering_thread;
 mod process;
 mod read_replicas;
+mod readme_chart;
 mod relay;
 mod resp_client;
 mod rows;
@@ -93,6 +95,8 @@ pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 /// The settings of a run.
 pub struct Settings {
     pub binaries: Binaries,
+    /// How the binaries were built, such as "profile-guided".
+    pub build_name: String,
     /// The binaries of the last release, if they have been built.
     pub released: Option<Binaries>,
     /// The directory in which BullMQ is installed, if it is.
@@ -161,6 +165,7 @@ impl Settings {
                 cachecli: variable("CACHECLI")?.into(),
                 launcher: Vec::new(),
             },
+            build_name: optional("BUILD_NAME").unwrap_or_else(|| "unknown".to_owned()),
             dir: variable("WORK")?.into(),
             results: variable("RESULTS")?.into(),
             only: env::var("ONLY").unwrap_or_default(),
@@ -259,7 +264,8 @@ fn run() -> Outcome<()> {
     let settings = Settings::of_environment()?;
     let facts = facts::collect(&settings)?;
     let fact = |of| facts.iter().find(|(name, _)| *name == of).map_or("", |(_, fact)| fact);
-    let caption = format!("Medians, {}, commit {}", fact("processor"), fact("commit"));
+    let caption =
+        format!("Medians, {}, {}, {} build", fact("processor"), fact("raftcache"), fact("build"));
     let named = facts.iter().map(|(name, fact)| ((*name).to_owned(), json!(fact)));
     let named: serde_json::Map<_, _> = named.collect();
     let write = |name, text: &str| fs::write(settings.results.join(name), text);
@@ -278,6 +284,11 @@ fn run() -> Outcome<()> {
         write("results.md", &table)?;
         write("results.json", &format!("{:#}\n", json!({ "facts": named, "rows": json })))?;
         write("results.svg", &chart::render(&rows, &caption))?;
+
+        let peers = [fact("etcd"), fact("valkey")];
+        if let Some(chart) = readme_chart::render(&rows, &caption, &peers) {
+            write("readme.svg", &chart)?;
+        }
     }
     Ok(())
 }
