@@ -246,6 +246,10 @@ impl Host for Caller {
         self.run.setting.format
     }
 
+    fn sources_version(&self) -> Option<u64> {
+        self.run.setting.sources_version
+    }
+
     fn is_full(&self) -> bool {
         self.run.setting.is_full
     }

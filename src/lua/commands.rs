@@ -56,8 +56,16 @@ struct Compiled {
     function: RegistryKey,
     /// `None` for a script without a shebang.
     flags: Option<u8>,
-    /// The reply of `_FINDSCRIPT` at the script's last run.
+    /// The last reply of `_FINDSCRIPT` for this script.
     seen_sources: Option<Value>,
+    /// A version of the stored sources that has this script.
+    found_in: Option<u64>,
+}
+
+impl Compiled {
+    fn new(function: RegistryKey, flags: Option<u8>) -> Self {
+        Self { function, flags, seen_sources: None, found_in: None }
+    }
 }
 
 /// Scripts by their digest, and functions by that of their library and their name in lower case.
@@ -164,11 +172,19 @@ impl Interpreter {
         if !self.sandbox.guard().ask(|host| Ok(host.format()))?.has(Feature::ScriptRenewal) {
             return Ok(self.own(&[b"_hasscript", digest])? != Value::Integer(0));
         }
+
+        // The lookup costs as much as a command of the script, and the sources seldom change.
+        let version = self.sandbox.guard().ask(|host| Ok(host.sources_version()))?;
+        if version.is_some() && self.cache[&digest[..]].found_in == version {
+            return Ok(true);
+        }
+
         let sources = self.own(&[b"_findscript", digest])?;
         if sources == Value::Null {
             return Ok(false);
         }
         let compiled = self.cache.get_mut(&digest[..]).expect("the script is compiled");
+        compiled.found_in = version;
         if compiled.seen_sources.replace(sources.clone()) != Some(sources) {
             self.own(&[b"_renewscript", digest])?;
         }
@@ -184,7 +200,7 @@ impl Interpreter {
             let (flags, code) = shebang::of_script(source).or_else(refuse)?;
             let function = self.sandbox.compile(code, Source::Script)?;
             let function = self.sandbox.state.lua.create_registry_value(function)?;
-            self.cache.insert(digest.to_vec(), Compiled { function, flags, seen_sources: None });
+            self.cache.insert(digest.to_vec(), Compiled::new(function, flags));
         }
         Ok(())
     }
@@ -240,11 +256,7 @@ impl Interpreter {
             let description: Option<BString> = fields.get("description")?;
             let flags = fields.get::<u8>("flags")? | description.as_ref().map_or(0, |_| DESCRIBED);
             add([b"function", &name, &[flags], &description.unwrap_or_default()]);
-            let compiled = Compiled {
-                function: fields.get("callback")?,
-                flags: Some(flags),
-                seen_sources: None,
-            };
+            let compiled = Compiled::new(fields.get("callback")?, Some(flags));
             loaded.cache.insert([&digest[..], &name.to_ascii_lowercase()].concat(), compiled);
         }
         let fits = loaded.size_bytes <= functions::MAX_BYTES;

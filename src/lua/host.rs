@@ -40,6 +40,11 @@ pub trait Host {
     /// command.
     fn may_run(&self, args: Args) -> Result<Value, Stop>;
 
+    /// The version of the stored script sources when the script began, if it is known.
+    fn sources_version(&self) -> Option<u64> {
+        None
+    }
+
     /// The cluster format.
     fn format(&self) -> Format;
 

@@ -54,6 +54,8 @@ pub struct Setting {
     pub format: Format,
     /// Whether memory was full at the beginning.
     pub is_full: bool,
+    /// The version of the stored script sources, if they can't change before the script begins.
+    pub sources_version: Option<u64>,
     /// The name of a command that is to panic, in a test.
     pub planted_panic: Option<Bytes>,
 }

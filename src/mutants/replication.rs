@@ -232,6 +232,8 @@ macro_rules! mutants_of_replication_and {
         UnsafeBundleForwarded,
         /// A bundle follows an unapplied map, so a moving slot refuses the writes on other slots.
         BundleIgnoresPendingMap,
+        /// A script counts as stored although an unapplied entry has flushed it.
+        PendingScriptFlushIgnored,
         /// A node that withholds its keys admits a newcomer without a password.
         WithheldKeysReplicated,
         /// A node that withholds its keys stays the leader, although another voter serves.

@@ -210,6 +210,10 @@ impl Connection {
     }
 
     fn place_of(&self, number: u64) -> Option<usize> {
+        // Most replies come in order.
+        if self.sent.front()?.number == number {
+            return Some(0);
+        }
         self.sent.binary_search_by_key(&number, |sent| sent.number).ok()
     }
 

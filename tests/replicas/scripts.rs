@@ -413,3 +413,41 @@ fn a_read_only_script_finds_a_key_expired_only_when_the_log_says_so() {
     cluster.run_ms(40);
     assert_eq!(cluster.reply(asked), None);
 }
+
+/// Returns a cluster whose leader has found a stored script twice, and the command that runs that.
+fn with_found_script() -> (Cluster, Command) {
+    let mut cluster = cluster();
+    let load = Call::parse(0, &["SCRIPT", "LOAD", "return 7"]).unwrap();
+    let [digest] = together(&mut cluster, [Request::run(Command::Call(load))]);
+    let by_digest = Command::Call(Call::parse(0, &["EVALSHA", &digest, "0"]).unwrap());
+    for _ in 0..2 {
+        assert_eq!(together(&mut cluster, [Request::run(by_digest.clone())]), ["7"]);
+    }
+    (cluster, by_digest)
+}
+
+fn flush_scripts() -> Command {
+    Command::Call(Call::parse(0, &["SCRIPT", "FLUSH"]).unwrap())
+}
+
+#[test]
+fn a_script_that_was_found_before_is_gone_behind_a_flush_that_is_pending_or_applied() {
+    let (mut cluster, by_digest) = with_found_script();
+    let [_, reply] = together(&mut cluster, [flush_scripts(), by_digest.clone()].map(Request::run));
+    assert!(reply.starts_with("NOSCRIPT"), "{reply}");
+
+    assert_eq!(together(&mut cluster, [eval("return 8")]), ["8"]);
+    let [reply] = together(&mut cluster, [Request::run(by_digest)]);
+    assert!(reply.starts_with("NOSCRIPT"), "{reply}");
+}
+
+#[test]
+fn a_script_that_was_found_before_is_gone_behind_a_flush_of_its_transaction() {
+    let (mut cluster, by_digest) = with_found_script();
+    let batch = Batch { guards: Vec::new(), commands: vec![flush_scripts(), by_digest] };
+    let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
+    let asked = cluster.send_with_claim(cluster.leader().unwrap(), 1, request, Claim::OF_NODE);
+
+    let reply = format!("{:?}", cluster.wait_for(asked));
+    assert!(reply.contains("NOSCRIPT"), "{reply}");
+}

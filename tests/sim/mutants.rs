@@ -148,6 +148,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::BundleRefusedWhole, "replicas", "bundles"),
     (Mutant::UnsafeBundleForwarded, "replicas", "bundles"),
     (Mutant::BundleIgnoresPendingMap, "sim", "shards::bundles"),
+    (Mutant::PendingScriptFlushIgnored, "replicas", "was_found_before"),
     (Mutant::WithheldKeysReplicated, "compatibility", "admits_only_a_newcomer"),
     (Mutant::WithholdingLeaderStays, "replicas", "withhold"),
     (Mutant::WithholdingLeadersTakeTurns, "replicas", "withhold"),

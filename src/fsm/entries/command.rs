@@ -133,8 +133,10 @@ impl Proposal {
     /// advance; see [`Expected`](crate::request::Expected).
     pub fn first_key(encoded: &[u8]) -> Option<(u8, &[u8])> {
         // The version, the stamp, a batch without a session, no guards, and the number of commands.
-        let (&[VERSION, _, _, _, _, _, _, _, _, RUN | BUNDLE, 0, 0, 0, 0, _, _, _, _], batch) =
-            encoded[Origin::length_in(encoded)..].split_first_chunk()?
+        let (
+            &[VERSION, _, _, _, _, _, _, _, _, RUN | BUNDLE | SCRIPT, 0, 0, 0, 0, _, _, _, _],
+            batch,
+        ) = encoded[Origin::length_in(encoded)..].split_first_chunk()?
         else {
             return None;
         };

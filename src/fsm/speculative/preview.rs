@@ -34,6 +34,7 @@ use crate::fsm::execution::view::{Beneath, Use, Uses, View};
 use crate::fsm::state::Fsm;
 use crate::request::{Batch, Command, Condition, Expected, Key, MAX_PARTS, Reply};
 use crate::types::base::key::HIDDEN;
+use crate::types::hidden::scripts;
 
 /// The speculative state is rebuilt after this many entries. Otherwise it would come to hold a
 /// second copy of a busy collection.
@@ -199,6 +200,16 @@ impl Preview {
             self.now_ms = self.now_ms.max(fsm.log_time_ms).max(now_ms);
             self.now_ms
         })
+    }
+
+    /// The version of the stored script sources for a script that has just begun; `None` if there are
+    /// none, or if an unapplied entry may change them.
+    pub(crate) fn sources_version(&self, fsm: &Fsm) -> Option<u64> {
+        let key = Key { db: HIDDEN, name: scripts::HIDDEN[0].into() };
+        if self.keys.contains_key(&key) {
+            return None;
+        }
+        fsm.store.find(&key).map(|item| item.version())
     }
 
     /// Ends a script, with the index of its entry if it has one. `is_certain` says that the entry

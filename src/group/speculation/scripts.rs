@@ -158,8 +158,12 @@ impl Speculation {
                     running.stamp_ms = stamp_ms;
                     preview.seed = running.seed;
                     clock.was_read.set(false);
-                    let setting = setting_of(core, pending, stamp_ms, clock);
-                    let setting = Setting { is_full: running.is_full, ..setting };
+                    let mut setting = setting_of(core, pending, stamp_ms, clock);
+                    setting.is_full = running.is_full;
+                    // In a transaction, an earlier command may flush or evict the sources.
+                    if batch.commands.len() == 1 {
+                        setting.sources_version = preview.sources_version(&core.fsm);
+                    }
                     Resume::Begin(batch.commands.clone(), setting)
                 }
                 // Lua may need further turns to free the script's memory.
@@ -264,6 +268,7 @@ pub(super) fn setting_of(
         run: (core.raft.id().0, core.config.run.0),
         format: core.fsm.format(),
         is_full: false,
+        sources_version: None,
         planted_panic: core.config.planted_panic.as_ref().map(|key| key.name.clone()),
     }
 }
