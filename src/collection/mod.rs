@@ -24,6 +24,8 @@ pub(crate) use leaf::CACHE_LINE_BYTES;
 pub use row::{DEADLINES, MEMBERS, Name, Row, put_varint, take_varint};
 pub use rows::{FLAT_BYTES, Iter, Rows, Totals};
 pub use tree::Garbage;
+#[cfg(feature = "server")]
+pub(crate) use tree::Relocation;
 
 use crate::encoding::{Malformed, Reader, wire_enum};
 

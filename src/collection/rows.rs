@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use super::leaf::Leaf;
 use super::row::{DEADLINES, Name, Row};
+#[cfg(feature = "server")]
+use super::tree::Relocation;
 use super::tree::{Edit, Garbage, Node, Root, cut};
 
 /// Rows whose leaf has ever been larger than this are a tree. A part of the format.
@@ -240,6 +242,14 @@ impl Rows {
             self.root.share();
         }
         edit.old.is_some()
+    }
+
+    /// Moves a tree to new allocations, from the row of rank `start` on. Returns the rank at which to
+    /// continue, or `None` at the end.
+    #[cfg(feature = "server")]
+    pub(crate) fn relocate(&mut self, start: usize, relocation: &mut Relocation) -> Option<usize> {
+        let Root::Shared(root) = &mut self.root else { return None };
+        relocation.move_tree(root, start)
     }
 
     /// Frees the rows, or leaves that to `garbage` if it would take long.

@@ -1,5 +1,7 @@
 //! A copy-on-write B+ tree of rows. Each inner node knows the number of rows below each child.
 
+#[cfg(feature = "server")]
+mod relocation;
 mod root;
 
 use std::ops::Range;
@@ -9,6 +11,8 @@ use smallvec::SmallVec;
 
 use super::leaf::{LEAF_BYTES, Leaf, size_of_row};
 use super::row::{Name, Row};
+#[cfg(feature = "server")]
+pub use relocation::Relocation;
 pub use root::Root;
 
 /// The maximum number of children of an inner node.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::data::lookups::Lookups;
-use super::data::store::Store;
+use super::data::store::{DefragCursor, Store};
 use super::data::{hash, item};
 use super::entries::command::to_wall_ms;
 use super::entries::limits::Limits;
@@ -351,5 +351,15 @@ impl Fsm {
     /// there is more to free.
     pub fn reclaim(&mut self, budget_keys: usize) -> bool {
         self.store.reclaim(budget_keys)
+    }
+
+    /// Continues a pass of [`Store::defragment`]. Returns whether there is more to do.
+    pub(crate) fn defragment(&mut self, cursor: &mut DefragCursor, budget_bytes: usize) -> bool {
+        self.store.defragment(cursor, budget_bytes)
+    }
+
+    /// Whether a snapshot is being taken.
+    pub(crate) fn is_taking_snapshot(&self) -> bool {
+        self.store.walk.is_some()
     }
 }

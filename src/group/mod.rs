@@ -57,6 +57,7 @@ pub use crate::old_paths::group::*;
 
 pub use self::core::Counts;
 pub use crate::fsm::Origin;
+pub(crate) use crate::fsm::data::store::DefragCursor;
 pub use crate::lua::stack::Interpreter;
 pub use auth::key_holders::{KeyReport, Recipient, Visit};
 pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};

@@ -18,6 +18,7 @@ use super::time::clock_note::ClockNote;
 use super::time::log_clock::{AGREEMENT_MS, Now};
 use crate::acl::Users;
 use crate::format::Feature;
+use crate::fsm::data::store::DefragCursor;
 use crate::fsm::{Fsm, to_wall_ms};
 use crate::raft::{EntryId, NodeId, Raft, Role, Time};
 use crate::request::call::pubsub;
@@ -81,6 +82,11 @@ impl Group {
     /// The state machine, read-only.
     pub fn fsm(&self) -> &Fsm {
         &self.core.fsm
+    }
+
+    /// Continues a pass of [`Fsm::defragment`], which changes no state and so needs no turn.
+    pub(crate) fn defragment(&mut self, cursor: &mut DefragCursor, budget_bytes: usize) -> bool {
+        self.core.fsm.defragment(cursor, budget_bytes)
     }
 
     /// The users against which this node authorises requests.

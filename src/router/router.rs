@@ -17,7 +17,7 @@ use super::tracking::watches::Watches;
 use crate::acl::Claim;
 use crate::format::Format;
 use crate::group::requests::pending::reads_of;
-use crate::group::{Counts, Group, Input, Now, ReadPermit};
+use crate::group::{Counts, DefragCursor, Group, Input, Now, ReadPermit};
 use crate::raft::{NodeId, Time};
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
@@ -67,6 +67,11 @@ impl Router {
     /// The group, read-only.
     pub fn group(&self) -> &Group {
         &self.group
+    }
+
+    /// Continues a pass of [`Group::defragment`]. Returns whether there is more to do.
+    pub(crate) fn defragment(&mut self, cursor: &mut DefragCursor, budget_bytes: usize) -> bool {
+        self.group.defragment(cursor, budget_bytes)
     }
 
     /// The counters since the start.

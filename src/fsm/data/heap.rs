@@ -14,14 +14,15 @@
 //!
 //! A large item has an allocation of its own, with a reference count. Replies and snapshots can
 //! share it without a copy, and it is not changed while they do. The record of a tree counts as
-//! large, and its rows are kept under the same number.
+//! large, and its rows are kept under the same number. Writes never move these allocations. The node
+//! moves them between turns, when it finds that the gaps between them take much memory.
 
 mod holes;
 
 use std::sync::Arc;
 
 use super::item::{Item, LARGE_BYTES, NewItem, mark_removed, set_deadline};
-use crate::collection::{Garbage, Rows};
+use crate::collection::{Garbage, Relocation, Rows};
 use holes::{Hole, Holes};
 
 /// The maximum size of a block. `cached` makes the allocator get blocks of this size directly from
@@ -144,6 +145,15 @@ pub enum CompactionStep {
     Item(Location),
     /// No block needs to be compacted.
     Done,
+}
+
+/// The position at which [`Heap::move_large`] continues.
+#[derive(Debug, Default)]
+pub(super) struct LargeCursor {
+    /// The number of a large item.
+    number: usize,
+    /// The rank of a row in its tree.
+    rank: usize,
 }
 
 impl Heap {
@@ -337,6 +347,34 @@ impl Heap {
         new.bytes.extend_from_slice(&old.bytes[offset..][..length]);
         self.leave_hole(from);
         to
+    }
+
+    /// Moves large items and their trees to new allocations, until the budget is used up. They keep
+    /// their locations. Returns whether any are left.
+    pub(super) fn move_large(
+        &mut self,
+        cursor: &mut LargeCursor,
+        relocation: &mut Relocation,
+    ) -> bool {
+        while let Some(record) = self.large.get_mut(cursor.number) {
+            if relocation.is_spent() {
+                return true;
+            }
+            if let Some(Some(tree)) = self.trees.get_mut(cursor.number)
+                && let Some(rank) = tree.relocate(cursor.rank, relocation)
+            {
+                cursor.rank = rank;
+                return true;
+            }
+
+            match record {
+                Some(record) => relocation.move_record(record),
+                None => relocation.charge(0),
+            }
+            cursor.number += 1;
+            cursor.rank = 0;
+        }
+        false
     }
 
     /// Frees a block or a large item. Returns how long this took, as the number of small items that

@@ -9,6 +9,7 @@
 //! The store doesn't know the time. It keeps an expired item like any other until it is removed,
 //! and [`execute`](crate::fsm::execution::execute) hides it from commands.
 
+mod defragment;
 mod due;
 mod grace;
 mod notify;
@@ -38,6 +39,7 @@ use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::backups;
 use crate::types::hidden::import::Mode;
+pub(crate) use defragment::DefragCursor;
 
 /// A database with at most this many keys is cleared key by key. This takes no longer than writing
 /// the keys did.

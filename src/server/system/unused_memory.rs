@@ -8,6 +8,9 @@
 //! pages of each piece to the system, and frees all pieces at the end. The call that returns
 //! everything follows only if the node is small by then.
 //!
+//! Only whole pages can be returned. If the node still occupies too much, it defragments: a *pass*
+//! moves all trees and large items together, in slices too, and returns the pages that they leave.
+//!
 //! A node does this only if it is likely to help, or after MEMORY PURGE. A busy node waits for a quiet
 //! second, unless it holds much more than it needs.
 
@@ -21,6 +24,7 @@ use tokio::time::sleep;
 
 use super::{os, recent_blocks};
 use crate::frontend::Shared;
+use crate::fsm::data::store::DefragCursor;
 use crate::router::Router;
 
 /// Memory that a node needs besides 5/4 of its data set: for the log, for buffers, and for free
@@ -48,6 +52,12 @@ const SLICE_BYTES: usize = 8 << 20;
 /// The number of pieces that are freed at a time.
 const FREED_PIECES: usize = 1024;
 
+/// The memory that one slice of a pass moves, which takes less than a millisecond.
+const MOVED_BYTES: usize = 512 << 10;
+
+/// A change of the node's size matters from this share on: one in so many.
+const NOTABLE_SHARE: u64 = 16;
+
 const PAUSE_AFTER_SLICE: Duration = Duration::from_millis(1);
 
 /// The time between two looks at the node's memory.
@@ -64,14 +74,17 @@ pub async fn return_it(router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
     };
     let mut skips = 0;
     let mut skipped = 0;
+    let mut defragmenter = Defragmenter::default();
     loop {
         let time_before = used_time();
         sleep(INTERVAL).await;
         let is_busy = used_time() - time_before > INTERVAL / BUSY_SHARE;
-        let used_bytes = router.borrow().group().fsm().memory_bytes();
-        let before = resident_bytes();
-        if !shared.is_purge_due.swap(false, Relaxed) {
-            if !has_surplus(before, used_bytes, is_busy) {
+        let before = Footprint::of(&router);
+        defragmenter.observe(before);
+
+        let is_purge = shared.is_purge_due.swap(false, Relaxed);
+        if !is_purge {
+            if !has_surplus(before.resident_bytes, before.used_bytes, is_busy) {
                 skips = 0;
                 continue;
             }
@@ -80,16 +93,123 @@ pub async fn return_it(router: Rc<RefCell<Router>>, shared: Arc<Shared>) {
                 continue;
             }
         }
-        recent_blocks::renew();
-        if before > AT_ONCE_BYTES {
-            return_in_slices().await;
+
+        return_free_pages().await;
+        if is_purge || defragmenter.is_due(Footprint::of(&router), is_busy) {
+            defragmenter.run(&router).await;
         }
-        if resident_bytes() <= MAX_TRIMMED_BYTES {
-            os::return_free_memory();
-        }
-        let is_worth_it = resident_bytes() < before / 16 * 15;
+
+        let is_worth_it = Footprint::of(&router).is_notably_below(before);
         skips = if is_worth_it { 0 } else { (2 * skips + 1).min(MAX_SKIPPED) };
         skipped = 0;
+    }
+}
+
+/// The size of the process, and that of its data set.
+#[derive(Debug, Clone, Copy)]
+struct Footprint {
+    resident_bytes: u64,
+    used_bytes: u64,
+}
+
+impl Footprint {
+    fn of(router: &RefCell<Router>) -> Self {
+        let used_bytes = router.borrow().group().fsm().memory_bytes();
+        Self { resident_bytes: resident_bytes(), used_bytes }
+    }
+
+    fn overhead_bytes(self) -> u64 {
+        self.resident_bytes.saturating_sub(self.used_bytes)
+    }
+
+    fn notable_bytes(self) -> u64 {
+        self.resident_bytes / NOTABLE_SHARE
+    }
+
+    /// The memory by which the process has shrunk, apart from the data that clients have added.
+    fn returned_bytes_since(self, earlier: Self) -> u64 {
+        let added_bytes = self.used_bytes.saturating_sub(earlier.used_bytes);
+        (earlier.resident_bytes + added_bytes).saturating_sub(self.resident_bytes)
+    }
+
+    fn is_notably_below(self, earlier: Self) -> bool {
+        self.resident_bytes + earlier.notable_bytes() < earlier.resident_bytes
+    }
+}
+
+/// Runs passes, and remembers their results so that it doesn't repeat a useless one.
+#[derive(Debug, Default)]
+struct Defragmenter {
+    /// The overhead that a pass couldn't remove, such as the log and buffers.
+    lasting_overhead_bytes: u64,
+    /// Whether the last pass was stopped because it made the node grow.
+    was_stopped: bool,
+}
+
+impl Defragmenter {
+    fn observe(&mut self, footprint: Footprint) {
+        self.lasting_overhead_bytes = self.lasting_overhead_bytes.min(footprint.overhead_bytes());
+    }
+
+    fn is_due(&self, footprint: Footprint, is_busy: bool) -> bool {
+        // Such a large node can't return what other threads have allocated, as for a loaded snapshot.
+        // Each further pass would make it grow again.
+        if self.was_stopped && footprint.resident_bytes > MAX_TRIMMED_BYTES {
+            return false;
+        }
+
+        has_surplus(footprint.resident_bytes, footprint.used_bytes, is_busy)
+            && footprint.overhead_bytes() > self.lasting_overhead_bytes + footprint.notable_bytes()
+    }
+
+    async fn run(&mut self, router: &RefCell<Router>) {
+        let before = Footprint::of(router);
+        let max_growth_bytes = before.notable_bytes().max(SPARE_BYTES);
+        self.was_stopped = !move_in_slices(router, max_growth_bytes).await;
+
+        // Another pass may help if this one did, or if it had to skip what a snapshot shares.
+        let after = Footprint::of(router);
+        let is_taking_snapshot = router.borrow().group().fsm().is_taking_snapshot();
+        let may_gain_more = after.is_notably_below(before) || is_taking_snapshot;
+        self.lasting_overhead_bytes = if may_gain_more { 0 } else { after.overhead_bytes() };
+    }
+}
+
+/// Runs a pass, and lets other tasks run meanwhile. Returns false if it had to stop, because the
+/// copies took new pages and those of the originals couldn't be returned.
+async fn move_in_slices(router: &RefCell<Router>, max_growth_bytes: u64) -> bool {
+    let mut cursor = DefragCursor::default();
+    let mut growth_bytes = 0;
+    let mut has_more = true;
+    while has_more {
+        sleep(PAUSE_AFTER_SLICE).await;
+
+        // Each slice is measured by itself, so that the writes of clients don't count.
+        let bytes_before = resident_bytes();
+        has_more = router.borrow_mut().defragment(&mut cursor, MOVED_BYTES);
+        growth_bytes = (growth_bytes + resident_bytes()).saturating_sub(bytes_before);
+
+        if growth_bytes > max_growth_bytes || !has_more {
+            let grown = Footprint::of(router);
+            return_free_pages().await;
+            let returned_bytes = Footprint::of(router).returned_bytes_since(grown);
+            growth_bytes = growth_bytes.saturating_sub(returned_bytes);
+            if growth_bytes > max_growth_bytes / 4 * 3 {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+/// Gives the pages without data to the system.
+async fn return_free_pages() {
+    recent_blocks::renew();
+    if resident_bytes() > AT_ONCE_BYTES {
+        return_in_slices().await;
+    }
+    if resident_bytes() <= MAX_TRIMMED_BYTES {
+        os::return_free_memory();
     }
 }
 
@@ -147,6 +267,28 @@ fn take_slice(pieces: &mut Vec<Vec<u8>>, piece_bytes: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn occupying(mib: u64) -> Footprint {
+        Footprint { resident_bytes: mib << 20, used_bytes: 100 << 20 }
+    }
+
+    #[test]
+    fn a_useless_pass_is_repeated_only_after_the_overhead_has_grown() {
+        let mut defragmenter =
+            Defragmenter { lasting_overhead_bytes: 100 << 20, was_stopped: false };
+        assert!(!defragmenter.is_due(occupying(205), false));
+        assert!(defragmenter.is_due(occupying(220), false));
+
+        defragmenter.observe(occupying(150));
+        assert!(defragmenter.is_due(occupying(205), false));
+    }
+
+    #[test]
+    fn a_large_node_does_not_repeat_a_pass_that_made_it_grow() {
+        let defragmenter = Defragmenter { lasting_overhead_bytes: 0, was_stopped: true };
+        assert!(!defragmenter.is_due(occupying(2000), false));
+        assert!(defragmenter.is_due(occupying(1000), false));
+    }
 
     #[test]
     fn a_busy_node_holds_up_its_clients_only_to_return_much() {

@@ -268,3 +268,27 @@ fn a_node_above_a_gigabyte_returns_its_memory_after_flushall() {
         mib => Err(format!("{mib} MiB")),
     });
 }
+
+/// The hashes grow in turns, so those that remain have rows on nearly every page.
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn a_node_returns_the_memory_between_the_rows_of_remaining_collections() {
+    let cluster = Cluster::one(&["--max-memory-bytes=1gb", "--request-timeout-ms=30000"]);
+    let node = &cluster.nodes[0];
+    let client = &mut RespClient::to(&node.address);
+    let add_field = "local value = string.rep('x', 1500) \
+        for key = 1, 1000 do redis.call('HSET', key, ARGV[1], value) end return 1";
+    for field in 0..80 {
+        assert_eq!(client.ask(&["EVAL", add_field, "0", &field.to_string()]).text(), ":1");
+    }
+    let full_mib = node.own_resident_bytes() / MIB;
+
+    // These hashes hold 86 MiB.
+    let deleted = (1..=1000).filter(|key| key % 4 != 0);
+    let names: String = deleted.map(|key| format!(" {key}")).collect();
+    assert_eq!(ask(client, &format!("DEL{names}")), ":750");
+    eventually("the node returns its memory", || match node.own_resident_bytes() / MIB {
+        mib if mib + 60 < full_mib => Ok(()),
+        mib => Err(format!("{mib} of {full_mib} MiB")),
+    });
+}
