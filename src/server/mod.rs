@@ -104,7 +104,6 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     }
     system::os::warn_about_missing_statistics(&settings.data_dir);
 
-    system::recent_blocks::renew();
     let runtime = Runtime::start()?;
     system::panics::spawn_planted(&runtime.handle);
     let local = LocalSet::new();

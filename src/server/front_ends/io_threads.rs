@@ -25,7 +25,7 @@ use crate::group::{Input, READ_REPLY_BYTES_PER_TURN, ReadPermit, Ticket};
 use crate::request::{Expected, Reply, expected};
 use crate::router::Router;
 use crate::server::queues::bell::Bell;
-use crate::server::system::{os, recent_blocks};
+use crate::server::system::os;
 
 /// An I/O thread runs a round at least this often, so that its rate of requests is current.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
@@ -276,7 +276,6 @@ impl Drop for IoThread {
 
 impl IoThread {
     fn run(mut self) {
-        recent_blocks::renew();
         let failure = self.serve().err();
         *self.exchange.failure.lock() = failure;
     }

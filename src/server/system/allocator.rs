@@ -1,5 +1,5 @@
 //! The allocator of `cached`: mimalloc for small blocks, and that of the system for all others.
-//! The smallest blocks are reused at once (see `recent_blocks`), and a thread frees the largest.
+//! A thread frees the largest blocks.
 //!
 //! A script makes hundreds of small blocks, for which mimalloc is much faster. Most of the data set
 //! lies in larger ones, whose return to the system `os` controls.
@@ -17,7 +17,6 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use mimalloc::MiMalloc;
 
 use super::os;
-use super::recent_blocks::Size;
 use crate::fsm::data::heap::BLOCK_BYTES;
 
 /// The size up to which a block comes from mimalloc.
@@ -78,23 +77,12 @@ impl Allocator {
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if let Some(size) = Size::of(layout) {
-            return size.allocate();
-        }
         // SAFETY: the caller keeps the contract of this function, which is the same.
         unsafe { if is_small(layout) { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if let Some(size) = Size::of(layout) {
-            let block = size.allocate();
-            if !block.is_null() {
-                // SAFETY: the block has at least this length.
-                unsafe { block.write_bytes(0, layout.size()) };
-            }
-            return block;
-        }
         // SAFETY: the caller keeps the contract of this function, which is the same.
         unsafe {
             if is_small(layout) {
@@ -111,12 +99,9 @@ unsafe impl GlobalAlloc for Allocator {
         // names the block's owner. A copy goes to a new block, and fits both.
         unsafe {
             let wanted = Layout::from_size_align_unchecked(size, layout.align());
-            match (Size::of(layout), Size::of(wanted)) {
-                (Some(old), Some(new)) if old == new => block,
-                (None, None) if is_small(layout) && is_small(wanted) => {
-                    MiMalloc.realloc(block, layout, size)
-                }
-                _ if !is_small(layout) && !is_small(wanted) => System.realloc(block, layout, size),
+            match (is_small(layout), is_small(wanted)) {
+                (true, true) => MiMalloc.realloc(block, layout, size),
+                (false, false) => System.realloc(block, layout, size),
                 _ => {
                     let new = self.alloc(wanted);
                     if !new.is_null() {
@@ -131,10 +116,6 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        if let Some(size) = Size::of(layout) {
-            // SAFETY: a block with this layout was allocated for this size.
-            return unsafe { size.free(block) };
-        }
         if is_small(layout) {
             // SAFETY: a block with a small layout has come from mimalloc.
             return unsafe { MiMalloc.dealloc(block, layout) };

@@ -8,7 +8,6 @@ pub mod logging;
 pub mod memory;
 pub mod os;
 pub mod panics;
-pub(super) mod recent_blocks;
 pub(super) mod unused_memory;
 
 use std::sync::LazyLock;

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{os, recent_blocks};
+use super::os;
 use crate::frontend::Shared;
 use crate::fsm::data::store::DefragCursor;
 use crate::router::Router;
@@ -52,7 +52,7 @@ const SLICE_BYTES: usize = 8 << 20;
 /// The number of pieces that are freed at a time.
 const FREED_PIECES: usize = 1024;
 
-/// The memory that one slice of a pass moves, which takes less than a millisecond.
+/// The memory that one slice of a pass moves.
 const MOVED_BYTES: usize = 512 << 10;
 
 /// A change of the node's size matters from this share on: one in so many.
@@ -204,7 +204,6 @@ async fn move_in_slices(router: &RefCell<Router>, max_growth_bytes: u64) -> bool
 
 /// Gives the pages without data to the system.
 async fn return_free_pages() {
-    recent_blocks::renew();
     if resident_bytes() > AT_ONCE_BYTES {
         return_in_slices().await;
     }
