@@ -245,3 +245,34 @@ fn many_pipelines_whose_bundles_are_split_stay_below_the_limit_on_requests() {
     assert!(asked.into_iter().all(|asked| is_stored(&cluster.wait_for(asked))));
     assert_eq!(cluster.leader(), Some(successor));
 }
+
+#[test]
+fn a_write_gets_the_memory_that_an_earlier_one_of_its_pipeline_frees() {
+    let script = call("EVAL redis.call('SET','new','value') 0");
+    for write in [set("new", &"x".repeat(2000)), script] {
+        for role in 0..2 {
+            let mut cluster = start(Format::NEWEST, SMALL_LIMIT_BYTES);
+            let node = cluster.roles()[role];
+            // Only a script can go beyond the limit.
+            cluster.call(node, 1, call("EVAL redis.call('SET','large',string.rep('x',100000)) 0"));
+            cluster.call(node, 1, write.clone());
+            assert_eq!(value(&cluster.call(node, 1, get("new"))), None, "the cache has to be full");
+
+            let replies = run(&mut cluster, node, vec![delete("large"), write.clone(), get("new")]);
+            assert!(value(&replies[2]).is_some(), "{replies:?}");
+        }
+    }
+}
+
+#[test]
+fn refusals_wait_for_no_write_that_frees_nothing() {
+    let mut cluster = start(Format::NEWEST, SMALL_LIMIT_BYTES);
+    let [leader, followers @ ..] = cluster.roles();
+    assert!(is_stored(&cluster.call(leader, 1, set("large", &"x".repeat(99_000)))));
+
+    cluster.stuck_disks.extend(followers);
+    let asked =
+        send(&mut cluster, leader, vec![call("PUBLISH news text"), set("new", &"x".repeat(2000))]);
+    assert_eq!(error(&cluster.wait_for(asked[1])).0, ErrorKind::OutOfMemory);
+    assert_eq!(cluster.reply(asked[0]), None);
+}

@@ -16,6 +16,7 @@
 //! | `prepare` | admits a write by its estimate, or after its scripts or its dry run |
 //! | `estimate`, `transactions` | the cost of a write, and whether a transaction may exceed a limit |
 //! | `memory` | compares a cost with the memory, the backlog and the disks |
+//! | `own_removals` | lets a write wait for the memory that its own pipeline frees |
 //! | `propose` | appends an admitted write to the log, or starts another request |
 
 mod arrival;
@@ -23,6 +24,7 @@ mod bundles;
 mod estimate;
 pub(super) mod memory;
 pub(crate) mod offer;
+mod own_removals;
 mod prepare;
 mod propose;
 pub(crate) mod route;

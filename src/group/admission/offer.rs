@@ -54,7 +54,13 @@ impl Group {
         }
 
         // An admission holds only for the present end of the log, so the entry follows at once.
-        let admission = self.prepare(now, pending, position)?;
+        let admission = match self.prepare(now, pending, position) {
+            Err(NotTaken::Answered(reply)) => {
+                self.put_off_oom(pending, &reply)?;
+                return Err(reply.into());
+            }
+            other => other?,
+        };
         let origin = caller.origin(pending.ticket);
         self.propose(now, pending.take(), origin, admission);
         Ok(())

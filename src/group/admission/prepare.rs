@@ -62,6 +62,10 @@ impl Group {
 
         check_seal(&self.core, pending)?;
         check_import(&self.core, pending)?;
+        // Without this, its scripts or its dry run would be repeated in each turn of the wait.
+        if pending.awaits_removals {
+            self.await_own_removals(pending)?;
+        }
         check_last_cost(&mut self.core, now, pending, position)?;
         if batch_of(&pending.request).is_some_and(Batch::has_script) {
             self.admit_scripts(now, pending)
@@ -110,6 +114,11 @@ impl Group {
         let cost = cost_before_scripts(batch_in(pending));
         let verdict = check_write(core, now, cost);
         let is_full = verdict == Verdict::Refuse;
+        if is_full {
+            self.await_own_removals(pending)?;
+        }
+
+        let core = &mut self.core;
         if !is_full || argument_bytes(batch_in(pending)) > 0 {
             enforce(core, pending, verdict, cost)?;
         }

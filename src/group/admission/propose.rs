@@ -1,6 +1,7 @@
 //! Appends an admitted write to the log, or starts a request that needs no entry.
 
 use super::memory::{check_log, explain};
+use super::own_removals::may_remove;
 use super::prepare::Admission;
 use crate::acl::{Calls, Claim};
 use crate::format::Format;
@@ -208,6 +209,7 @@ impl Group {
             if matches!(&**change, Change::Receipts(_, sealed) if !sealed.is_empty()));
         let changes_slots = matches!(&proposal.action, Action::Shard(change)
             if matches!(**change, Change::Link { .. } | Change::Map(..) | Change::Doubt(_)));
+        let is_removal = may_remove(&proposal.action);
         let (entry, command) = match core.append(origin, proposal, is_bundle).map_err(explain) {
             Ok(appended) => appended,
             Err((kind, reason)) => {
@@ -223,7 +225,11 @@ impl Group {
             core.last_slot_change = entry;
         }
         core.backlog.add(entry.index, now.time, cost);
-        queues.open(ticket).last_write = entry;
+        let queue = queues.open(ticket);
+        queue.last_write = entry;
+        if is_removal {
+            queue.last_removal = entry;
+        }
         queues.last_appended = entry;
         let entry_bytes = command.len();
         let original = scripts.map_or(Original::Entry(command), Original::Scripts);

@@ -78,6 +78,8 @@ pub struct PendingRequest {
     /// Whether this write was appended or forwarded before, and was returned to its queue because
     /// it had no effect.
     pub(crate) has_come_back: bool,
+    /// Whether this write has lacked memory, and waits for earlier removals of its connection.
+    pub(crate) awaits_removals: bool,
 }
 
 impl PendingRequest {
@@ -93,6 +95,7 @@ impl PendingRequest {
             cost: None,
             shortcut: None,
             has_come_back: false,
+            awaits_removals: false,
         }
     }
 

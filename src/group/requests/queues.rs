@@ -34,6 +34,8 @@ pub struct ConnectionQueue {
     /// The last write of the connection, or the last entry that the leader had applied when it
     /// replied to a forwarded request. Later reads wait for this entry.
     pub last_write: EntryId,
+    /// The last write of the connection that this node has appended, and that may free memory.
+    pub last_removal: EntryId,
     /// Equal to `last_write` if the outcome of that write will stay unknown, but pending reads
     /// still wait for it.
     abandoned_write: EntryId,
