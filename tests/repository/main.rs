@@ -13,7 +13,6 @@ mod pgo;
 mod redis_conf;
 mod scripts;
 mod tidy;
-#[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/tools.rs"]
 mod tools;
 mod warnings;

@@ -114,15 +114,15 @@ const FOLDERS: [(&str, &str); 8] = [
          requests/apply speculation/limits speculation/running speculation/scripts speculation/dry_run \
          speculation/at_follower group status requests/committed requests/lease_reads requests/pacing \
          requests/order admission/arrival admission/route admission/without_entry admission/transactions \
-         admission/estimate admission/prepare admission/propose admission/offer",
+         admission/bundles admission/own_removals admission/estimate admission/prepare admission/propose admission/offer",
     ),
     (
         "router",
-        "outbox forwarding/id_map requests/hold forwarding/peers forwarding/relay requests/cluster_port requests/bundles \
+        "outbox forwarding/id_map requests/hold forwarding/peers forwarding/relay requests/cluster_port \
          health/problems health/directory health/readiness \
          requests/backpressure requests/queued_writes requests/connection requests/connections requests/unsettled \
          blocking/wait_queues blocking/idle_entries blocking/waiter blocking/waiters blocking/fairness \
-         tracking/trackers tracking/watches forwarding/ids forwarding/inquiries forwarding/remote requests/replies \
+         tracking/trackers tracking/watches forwarding/ids forwarding/inquiries forwarding/remote requests/replies requests/bundles \
          requests/timeouts pubsub/delivery pubsub/topics pubsub/held_messages pubsub/starts \
          pubsub/subscribers health/events health/sentinel tracking/delayed_replies forwarding/forward router listeners \
          requests/stages requests/dispatch requests/arrival forwarding/from_peers turn",
