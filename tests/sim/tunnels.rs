@@ -40,6 +40,8 @@ pub struct Tunnels {
     peers: BTreeMap<End, End>,
     /// The arrival time of the last event for each end that hasn't closed.
     arrivals: BTreeMap<End, u64>,
+    /// The format that the sender of each hello in flight reads, by the receiving end.
+    hellos: BTreeMap<End, Format>,
     /// The last fault of each shard, and the time at which it ends.
     troubles: BTreeMap<usize, (Trouble, u64)>,
     /// The next batch arrives only at this time, and its sender finds the tunnel closed at once.
@@ -131,8 +133,8 @@ impl World {
         }
         self.tunnels.arrivals.insert(to, 0);
         self.tunnels.peers.extend([(from, to), (to, from)]);
+        self.tunnels.hellos.insert(to, reads);
         self.transmit(from, open);
-        self.transmit(from, Tunnel::Reads(reads));
     }
 
     fn reads_at(&self, end: End) -> Format {
@@ -204,7 +206,13 @@ impl World {
                 self.tunnels.peers.remove(&end);
                 self.tunnels.arrivals.remove(&end);
             }
+            let is_hello = matches!(*event, Tunnel::Open(..));
             self.input(end.machine, Input::Tunnel(end.tunnel, event));
+
+            // The server makes both inputs from one hello, so no turn comes between them.
+            if let Some(reads) = self.tunnels.hellos.remove(&end).filter(|_| is_hello) {
+                self.input(end.machine, Input::Tunnel(end.tunnel, Box::new(Tunnel::Reads(reads))));
+            }
         }
     }
 }
