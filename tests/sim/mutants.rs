@@ -114,7 +114,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ReplacedTailIsLoss, "replicas", "wrong_disks"),
     (Mutant::SecondRunAdmitted, "replicas", "wrong_disks"),
     (Mutant::FoundingIgnoresCalls, "lib", "tests::decisions"),
-    (Mutant::UnusedNodeServesAtOnce, "end_to_end", "lost_first_node::"),
+    (Mutant::UnusedNodeServesAtOnce, "lib", "tests::simulation"),
     (Mutant::CalledNodeServes, "end_to_end", "lost_first_node::"),
     (Mutant::ShardCallsIgnored, "end_to_end", "shards::lost_disks::"),
     (Mutant::RestoreIgnoresCluster, "lib", "tests::decisions"),
