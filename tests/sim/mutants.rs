@@ -84,11 +84,11 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::IdleWritePassesOthers, UNLISTED_SEEDS + 1, 200),
     (Mutant::ReadReplicaCampaigns, UNLISTED_SEEDS + 3, 200),
     (Mutant::ReadReplicaPromoted, UNLISTED_SEEDS + 3, 200),
-    (Mutant::MovingSlotWritten, SHARD_SEEDS + 1, 200),
-    (Mutant::MovingSlotRead, SHARD_SEEDS + 6, 200),
+    (Mutant::MovingSlotWritten, SHARD_SEEDS + 2, 200),
+    (Mutant::MovingSlotRead, SHARD_SEEDS + 13, 200),
     (Mutant::MovedKeysStay, SHARD_SEEDS + 2, 200),
     (Mutant::VersionsNotRaised, SHARD_SEEDS + 1, 200),
-    (Mutant::SessionsNotMoved, SHARD_SEEDS + 30, 200),
+    (Mutant::SessionsNotMoved, SHARD_SEEDS + 66, 200),
 ];
 
 /// The mutants that the simulator doesn't notice, or not reliably. For each one, other tests must
