@@ -83,14 +83,11 @@ impl Group {
     ) -> Stage<Admission> {
         let core = &mut self.core;
         let mut cost = estimate(core, pending);
-        let mut verdict = check_write(core, now, cost);
+        let mut verdict = verdict_or_split(core, now, cost, position)?;
         if verdict == Verdict::Admit {
             return Ok(Admission::Estimated(cost));
         }
 
-        if position.is_own_bundle {
-            bundles::check_verdict(core, verdict)?;
-        }
         check_before_waiting(core, now, pending)?;
         if verdict == Verdict::Try {
             if let Some(batch) = batch_of(&pending.request) {
@@ -252,15 +249,20 @@ fn check_last_cost(
     position: &Position,
 ) -> Stage {
     let Some(&cost) = pending.cost.as_deref() else { return Ok(()) };
-    let verdict = check_write(core, now, cost);
-    if position.is_own_bundle {
-        bundles::check_verdict(core, verdict)?;
-    }
-
+    let verdict = verdict_or_split(core, now, cost, position)?;
     match reason_to_wait(core, verdict, cost) {
         Some(reason) => Err(reason.into()),
         None => Ok(()),
     }
+}
+
+/// Returns the verdict on a write, unless that is a bundle whose writes each need their own.
+fn verdict_or_split(core: &Core, now: Now, cost: Cost, position: &Position) -> Stage<Verdict> {
+    let verdict = check_write(core, now, cost);
+    if position.is_own_bundle {
+        bundles::check_verdict(core, verdict)?;
+    }
+    Ok(verdict)
 }
 
 /// Ends a write that will be refused anyway. It must neither wait nor make the leader evict keys.
