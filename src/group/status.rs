@@ -99,6 +99,18 @@ impl Group {
         passwords::awaited(&self.core)
     }
 
+    /// Whether this node has a `requirepass`, and hasn't yet seen its cluster require it.
+    pub(crate) fn demands_password(&self) -> bool {
+        self.core.config.demands_password
+    }
+
+    /// Whether this node withholds its keys, while callers without a password may have the node key.
+    pub(crate) fn has_exposed_node_key(&self) -> bool {
+        self.awaited_password().is_some()
+            && self.users().admits_any_node()
+            && self.core.fsm.format().has(Feature::NodeKey)
+    }
+
     /// Ends the check of the node's password, if it passes. So a running node goes on serving when its
     /// password is retired. Call this only once the node has caught up.
     pub(crate) fn confirm_password(&mut self) {

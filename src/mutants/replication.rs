@@ -236,6 +236,10 @@ macro_rules! mutants_of_replication_and {
         PendingScriptFlushIgnored,
         /// A node that withholds its keys admits a newcomer without a password.
         WithheldKeysReplicated,
+        /// A node that withholds its keys keeps the node key that it gave to any caller before.
+        ExposedNodeKeyKept,
+        /// A write gets OOM although an earlier request of its connection is about to free memory.
+        OwnRemovalsIgnored,
         /// A node that withholds its keys stays the leader, although another voter serves.
         WithholdingLeaderStays,
         /// Voters that all withhold their keys hand leadership to each other without end.

@@ -150,6 +150,8 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::BundleIgnoresPendingMap, "sim", "shards::bundles"),
     (Mutant::PendingScriptFlushIgnored, "replicas", "was_found_before"),
     (Mutant::WithheldKeysReplicated, "compatibility", "admits_only_a_newcomer"),
+    (Mutant::ExposedNodeKeyKept, "end_to_end", "does_not_bypass_a_requirepass"),
+    (Mutant::OwnRemovalsIgnored, "replicas", "an_earlier_one_of_its_pipeline_frees"),
     (Mutant::WithholdingLeaderStays, "replicas", "withhold"),
     (Mutant::WithholdingLeadersTakeTurns, "replicas", "withhold"),
     (Mutant::UnknownWriteOvertaken, "replicas", "without_entry"),

@@ -6,7 +6,7 @@
 //!
 //! A node that is started like Redis promises more, because Redis would admit only that password.
 //! It votes, but [withholds its keys](awaited) until its cluster requires the password. Meanwhile
-//! it admits no node without a password, and lets a voter lead that serves.
+//! it admits no node without a password, asks for a new node key, and lets a voter lead that serves.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

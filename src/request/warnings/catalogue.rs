@@ -183,7 +183,7 @@ catalogue! {
     KeysWithheld = keys_withheld(member), Critical:
         "keys are withheld"
         " by {member}, because its cluster doesn't require the password of its requirepass: run \
-         `cachecli passwd`"
+         `cachecli passwd`, and then the same with `--require`"
         => "Run `cachecli passwd`, and then `cachecli passwd --require`. If the cluster has another \
             password, add this one with `--new-password-file`, or correct `requirepass`. If the node \
             leads, Sentinel may name it, so run `cachecli transfer` meanwhile.";

@@ -128,6 +128,7 @@ impl EventLoop {
         let synced_file = self.settings.data_dir.join(clock_file::NAME);
         spawn_local(checks::run(router(), peers(), self.settings.tls.clone(), synced_file));
         spawn_local(key_rotation::run(router(), peers()));
+        spawn_local(key_rotation::replace_exposed_key(router(), Rc::clone(&self.own_requests)));
         spawn_local(client_lists::run(router(), peers(), Arc::clone(&self.shared)));
         spawn_local(backup_notes::run(router(), Rc::clone(&self.own_requests)));
         Ok(())

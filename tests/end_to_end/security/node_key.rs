@@ -245,6 +245,36 @@ fn the_old_key_counts_until_every_member_has_the_new_one() {
 }
 
 #[test]
+fn a_key_that_an_open_cluster_gave_away_does_not_bypass_a_requirepass() {
+    let mut cluster = Cluster::of(2, &[]);
+    let mut user = cluster.user();
+
+    // The second node still hands out the key that the first one has asked for.
+    for number in 0..2 {
+        let node = &mut cluster.nodes[number];
+        let status = wait_status(node, |_| true);
+        let hello = hello(status.cluster, Some(status.node));
+        let address = node.peer_address.clone();
+        let old_keys = keys(node);
+        let old_access = user.ask(async |_| access_of(node).await);
+        let mut is_old_key_accepted = || {
+            let opening = open(&address, &hello, Intent::Join, &old_access, PATIENCE);
+            user.ask(async |_| opening.await).unwrap().is_proved
+        };
+        assert!(is_old_key_accepted());
+
+        node.flags.push(format!("--requirepass={PASSWORD}"));
+        node.restart();
+        node.wait_log("keys are withheld by");
+
+        wait_new_key(&cluster, &old_keys);
+        eventually("the old key is refused", || {
+            if is_old_key_accepted() { Err("it is accepted".to_owned()) } else { Ok(()) }
+        });
+    }
+}
+
+#[test]
 fn members_move_and_rebuild_without_a_password() {
     let mut cluster = start_with_auth(3);
     for node in &mut cluster.nodes {

@@ -15,10 +15,12 @@ use super::handshake::{denied, out_of_turn};
 use crate::group::{Group, Input, KeyChange, KeyReport, KeyWork, Recipient, Stamp, Visit};
 use crate::protocol::peer::{Intent, LinkClass, Step};
 use crate::raft::NodeId;
+use crate::request::{Reply, Request, SecurityChange};
 use crate::router::Router;
 use crate::server::disk::key_file::KeyFile;
 use crate::server::peers::Peers;
 use crate::server::peers::dial::{Opened, explain_failure, open};
+use crate::server::queues::own_requests::OwnRequests;
 use crate::server::system::os;
 
 /// The time between two looks at the group.
@@ -52,6 +54,33 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
             (_, Some(KeyChange::Draw(_))) => log::info!("generated a new node key"),
             (_, Some(KeyChange::Retire)) => log::info!("all members have the new node key"),
             _ => {}
+        }
+    }
+}
+
+/// Asks for a new node key if this node withholds its keys in a cluster that admits any node.
+///
+/// Any caller may have obtained the present key, and a proof of it would spare that caller this node's
+/// password. Each such node asks once after its start, so the key also changes after the last member
+/// has stopped handing it out.
+pub(crate) async fn replace_exposed_key(router: Rc<RefCell<Router>>, requests: Rc<OwnRequests>) {
+    let is_exposed = || router.borrow().group().has_exposed_node_key();
+
+    while router.borrow().group().demands_password() {
+        sleep(INTERVAL).await;
+        if !is_exposed() {
+            continue;
+        }
+
+        // A node that replays its log sees users which the cluster has long replaced.
+        let has_caught_up = requests.catch_up().await;
+        if !has_caught_up || !is_exposed() {
+            continue;
+        }
+
+        let reply = requests.call(Request::Secure(SecurityChange::NewNodeKey)).await;
+        if !matches!(reply, Reply::Error(..)) {
+            return;
         }
     }
 }
