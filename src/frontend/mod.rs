@@ -85,7 +85,7 @@ use crate::acl::Users;
 use crate::group::{Input, SharedPush, Ticket};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::slow_log::LatencySettings;
-use crate::request::Reply;
+use crate::request::{Reply, Request};
 use crate::tls::Tls;
 use client::Client;
 use context::Context;
@@ -322,6 +322,20 @@ impl<S: Sockets> Frontend<S> {
         let can_wait = |input| matches!(input, &Input::ConnectionClosed { .. }) && !is_stopping;
         let has_inputs = inputs.len() > CLOSES_PER_ROUND || !inputs.iter().all(can_wait);
         has_inputs || !woken.is_empty() || self.connections.have_work(true)
+    }
+
+    /// Whether writes wait for a turn, and nothing else would suffer if they waited a little longer.
+    pub(crate) fn has_only_writes(&self) -> bool {
+        if !self.has_budget() || self.needs_round() {
+            return false;
+        }
+
+        let is_write = |input: &Input| match input {
+            Input::Request { request: Request::Run { batch, .. }, .. } => !batch.only_reads(),
+            _ => false,
+        };
+        let inputs = &self.common().inputs;
+        !inputs.is_empty() && inputs.iter().all(is_write)
     }
 
     /// Whether a round would make progress now, without a new budget.

@@ -20,7 +20,8 @@
 //!
 //! Before a turn, all sockets that are ready are read. So all requests that had arrived by then
 //! share one append to the log and one write to the disk. And no timeout expires while the awaited
-//! message lies in a socket, even if the process was paused.
+//! message lies in a socket, even if the process was paused. Only a busy leader lets writes wait for a
+//! later turn; see `write_hold.rs`.
 //!
 //! # The way of a request
 //!
@@ -45,6 +46,7 @@ mod free_memory;
 mod start;
 pub(super) mod tasks;
 pub mod turn_timer;
+mod write_hold;
 
 use std::cell::RefCell;
 use std::io;
@@ -70,12 +72,13 @@ use super::queues::own_requests::OwnRequests;
 use super::system::os;
 use crate::acl::Users;
 use crate::frontend::{Output, Shared};
-use crate::group::{Effects, Group, Input};
+use crate::group::{CanWait, Effects, Group, Input};
 use crate::raft::Index;
 use crate::router::Router;
 use crate::storage::JournalJob;
 use tasks::Tasks;
 use turn_timer::TurnTimer;
+use write_hold::WriteHold;
 
 #[doc(hidden)]
 pub use crate::old_paths::event_loop::*;
@@ -113,6 +116,7 @@ pub(super) struct EventLoop {
     own_requests: Rc<OwnRequests>,
     /// The journal keeps the entries after this index, as it was last told.
     pinned: Option<Index>,
+    write_hold: WriteHold,
     turn_timer: TurnTimer,
     /// The time at which a stopping node exits, even if requests are unanswered. `None` until it is
     /// asked to stop.
@@ -145,6 +149,7 @@ impl EventLoop {
             if is_done || self.stop_by.is_some_and(|by| Instant::now() >= by) {
                 break;
             }
+
             let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(os::now().time));
             if wait.is_zero() {
                 os::sort_freed_memory();
@@ -167,11 +172,14 @@ impl EventLoop {
         let mut has_caught_up = false;
         loop {
             let due_at = self.front_ends.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
+            let due_at = self.writes_held_until().map_or(due_at, |until| due_at.min(until));
             let has_work = self.needs_turn() || self.front_ends.have_news();
             let timeout = if has_work { Duration::ZERO } else { due_at - Instant::now() };
+
             self.end_turn();
             self.poll(timeout, tasks)?;
             self.front_ends.serve(&mut self.router.borrow_mut())?;
+
             let now = Instant::now();
             // If the process was paused since the poll, the turn would see a timeout although the
             // awaited message has arrived. One more poll is enough, and busy clients get no more.
@@ -194,7 +202,15 @@ impl EventLoop {
     }
 
     fn needs_turn(&self) -> bool {
-        self.inbox.needs_turn() || self.reports.needs_turn() || self.front_ends.needs_turn()
+        self.inbox.needs_turn()
+            || self.reports.needs_turn()
+            || (self.front_ends.needs_turn() && self.writes_held_until().is_none())
+    }
+
+    /// The time until which the waiting inputs of clients may stay in the front end, if they may.
+    fn writes_held_until(&self) -> Option<Instant> {
+        let until = self.write_hold.until(Instant::now)?;
+        (self.stop_by.is_none() && self.front_ends.have_only_writes()).then_some(until)
     }
 
     /// Lets the other nodes receive the last messages, and closes the connections to them.
@@ -228,42 +244,99 @@ impl EventLoop {
     /// Passes all inputs to the router and carries out its effects.
     fn turn(&mut self) -> Result<Effects, StartError> {
         let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
+
         // This comes first, because the front ends serve some reads as soon as they take them.
         self.restrict_requests();
         self.stop_if_due();
-        self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
+        if self.writes_held_until().is_none() {
+            self.write_hold.end();
+            self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
+        }
         if self.driver.is_waiting() {
             self.take_bootstrap_requests();
         }
 
-        let mut router = self.router.borrow_mut();
-        let (begun, applied) = (Instant::now(), router.group().fsm().applied());
-        let mut effects = {
-            let (mut postponed, mut inbox) = (self.inbox.postponed(), self.inbox.open());
-            let earlier = reports.into_iter().chain(postponed.drain(..));
-            router.turn(earlier.chain(self.inputs.drain(..)).chain(inbox.drain(..)), os::now)
-        };
-        self.inbox.can_wait.set(effects.can_wait);
-        self.reports.let_wait(effects.can_wait);
-        if router.group().fsm().applied() > applied {
-            self.shared.durations.apply.observe(begun.elapsed().as_secs_f64());
+        let mut effects = self.run_router(reports);
+        self.let_inputs_wait(effects.can_wait);
+
+        // Messages go first, because a commit waits for a follower, whose way is the longer one.
+        self.send_to_peers(&mut effects);
+        self.submit_disk_jobs(&mut effects);
+
+        for (node, list) in effects.client_lists.drain(..) {
+            self.shared.named.set_list_of(node.0, list, Instant::now().into_std());
         }
-        effects.slowest_commit.into_iter().for_each(|took| self.shared.note_commit(took));
+        if effects.removed {
+            self.lifecycle.machine().on_removed();
+            self.stop_if_due();
+        }
+
+        self.complete_replies(&mut effects.replies);
+        self.announce_changes();
+        self.deliver_to_clients(&mut effects);
+        Ok(effects)
+    }
+
+    /// Lets the router take a turn with all inputs, and records the metrics of that turn.
+    fn run_router(&mut self, reports: Vec<Input>) -> Effects {
+        let mut router = self.router.borrow_mut();
+        let started_at = Instant::now();
+        let applied_before = router.group().fsm().applied();
+
+        let mut postponed = self.inbox.postponed();
+        let mut inbox = self.inbox.open();
+        let earlier = reports.into_iter().chain(postponed.drain(..));
+        let inputs = earlier.chain(self.inputs.drain(..)).chain(inbox.drain(..));
+        let effects = router.turn(inputs, os::now);
+
+        // An idle turn would make applying look faster than it is.
+        if router.group().fsm().applied() > applied_before {
+            self.shared.durations.apply.observe(started_at.elapsed().as_secs_f64());
+        }
+        if let Some(duration) = effects.slowest_commit {
+            self.shared.note_commit(duration);
+        }
+        effects
+    }
+
+    /// Decides which of the next inputs need no turn of their own.
+    fn let_inputs_wait(&mut self, mut can_wait: CanWait) {
+        if self.front_ends.is_local() && self.router.borrow().group().is_syncing_many_writes() {
+            self.write_hold.begin(Instant::now());
+            // The report of the sync has to end the hold.
+            can_wait.own_disk = false;
+        } else {
+            self.write_hold.end();
+        }
+
+        self.inbox.can_wait.set(can_wait);
+        self.reports.let_wait(can_wait);
+    }
+
+    /// Tells the links to other nodes the state of the group, and gives them the messages of a turn.
+    fn send_to_peers(&self, effects: &mut Effects) {
+        let router = self.router.borrow();
         let raft = router.group().raft();
         // An uncommitted entry doesn't count, because it may be replaced.
         self.peers.set_member(raft.applied_membership().contains(raft.id()));
         self.peers.election_timeout.set(raft.election_timeout());
         self.peers.access.observe(router.group());
+
         let standing = router.group().fsm().standing();
         tunnels::dispatch(&self.peers, standing, std::mem::take(&mut effects.tunnels));
         drop(router);
-        // Messages go first, because a commit waits for a follower, whose way is the longer one.
-        effects.closed_runs.drain(..).for_each(|(node, run)| self.peers.close_run(node, run));
+
+        for (node, run) in effects.closed_runs.drain(..) {
+            self.peers.close_run(node, run);
+        }
         self.peers.dispatch(
             effects.peer_addresses.take(),
             std::mem::take(&mut effects.messages),
             std::mem::take(&mut effects.probes),
         );
+    }
+
+    fn submit_disk_jobs(&mut self, effects: &mut Effects) {
         if let Some(index) = effects.truncated {
             self.journal.submit(JournalJob::Withdraw(index));
         }
@@ -273,46 +346,52 @@ impl EventLoop {
         for fetch in effects.fetch.drain(..) {
             self.journal.submit(JournalJob::Fetch(fetch));
         }
-        effects.work.drain(..).for_each(|work| self.journal.submit_work(work));
+        for work in effects.work.drain(..) {
+            self.journal.submit_work(work);
+        }
+
         for job in effects.snapshots.drain(..) {
             self.journal.submit_snapshot(job);
         }
         if let Some(last) = effects.snapshot_taken.take() {
             self.journal.submit(JournalJob::SnapshotTaken(last));
         }
-        if std::mem::replace(&mut self.pinned, effects.pinned) != effects.pinned {
+        if self.pinned != effects.pinned {
+            self.pinned = effects.pinned;
             self.journal.submit(JournalJob::Pin(effects.pinned));
         }
-        for (node, list) in effects.client_lists.drain(..) {
-            self.shared.named.set_list_of(node.0, list, Instant::now().into_std());
-        }
-        if effects.removed {
-            self.lifecycle.machine().on_removed();
-            self.stop_if_due();
-        }
-        self.complete_replies(&mut effects.replies);
+    }
 
-        let mut router = self.router.borrow_mut();
+    /// Queues notices for the front ends if this node stops, has become the leader, or has other users.
+    fn announce_changes(&mut self) {
+        let router = self.router.borrow();
         if self.is_close_due && !router.keeps_connections(os::now().time) {
             self.is_close_due = false;
             self.outputs.push(Output::Close);
         }
+
         let raft = router.group().raft();
         let leads = raft.leader() == Some(raft.id());
-        if !std::mem::replace(&mut self.leads, leads) && leads {
+        if leads && !self.leads {
             self.outputs.push(Output::Promoted);
         }
+        self.leads = leads;
+
         let users = users_for_clients(router.group());
-        if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {
+        if self.users_hash != users.hash() {
+            self.users_hash = users.hash();
             self.outputs.push(Output::Users(users));
         }
+    }
+
+    fn deliver_to_clients(&mut self, effects: &mut Effects) {
         self.own_requests.take_replies(&mut effects.replies);
+
         self.outputs.extend(effects.closed.drain(..).map(Output::Kill));
         self.outputs.extend(effects.pushes.drain(..).map(Output::Push));
         self.outputs.extend(effects.paused.drain(..).map(Output::Paused));
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
-        self.front_ends.deliver(self.outputs.drain(..), &mut router);
-        Ok(effects)
+        self.front_ends.deliver(self.outputs.drain(..), &mut self.router.borrow_mut());
     }
 }
 
