@@ -59,6 +59,7 @@ impl Candidate {
         if self.has_requested_votes || !is_durable {
             return;
         }
+
         self.has_requested_votes = true;
         self.votes.insert(core.config.id, true);
         let request = RequestVote { last: core.log.last(), transfer: self.transfer };

@@ -80,7 +80,8 @@ impl Config {
 
     /// Sets the shortest election timeout, and the other times in the proportions of the defaults.
     pub fn set_election_timeout(&mut self, timeout: Duration) {
-        (self.election_timeout_min, self.election_timeout_max) = (timeout, 2 * timeout);
+        self.election_timeout_min = timeout;
+        self.election_timeout_max = 2 * timeout;
         self.promise = (timeout / 3).min(self.longest_promise);
         self.heartbeat_interval = self.promise / 4;
     }

@@ -10,65 +10,79 @@ use super::membership::{Membership, remember};
 /// Invariants: there is at least one, and their indexes increase.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Configurations {
-    list: Vec<(Index, Membership)>,
+    list: Vec<Configuration>,
     /// The last nodes whose removal was applied here. Format 1 has no other record of them.
     removed: VecDeque<NodeId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Configuration {
+    /// The index from which the configuration is in force.
+    since: Index,
+    membership: Membership,
 }
 
 impl Configurations {
     /// Starts with the configuration that is in force at an index.
     pub fn new(index: Index, membership: Membership) -> Self {
-        Self { list: vec![(index, membership)], removed: VecDeque::new() }
+        Self { list: vec![Configuration { since: index, membership }], removed: VecDeque::new() }
     }
 
     /// The configuration in use: the latest one in the log, committed or not.
     pub fn effective(&self) -> &Membership {
-        &self.list.last().expect("there is always a configuration").1
+        &self.list.last().expect("there is always a configuration").membership
     }
 
     /// The index of the entry that holds the configuration in use.
     pub fn index(&self) -> Index {
-        self.list.last().expect("there is always a configuration").0
+        self.list.last().expect("there is always a configuration").since
     }
 
     /// The configuration in force at an index, which must not be before the oldest one here.
     pub fn at(&self, index: Index) -> &Membership {
-        let in_force = self.list.iter().rev().find(|(since, _)| *since <= index);
-        &in_force.unwrap_or(&self.list[0]).1
+        let in_force = self.list.iter().rev().find(|config| config.since <= index);
+        &in_force.unwrap_or(&self.list[0]).membership
     }
 
     /// Whether an entry up to `commit` is known to have removed this node.
     pub fn has_removed(&self, node: NodeId, commit: Index) -> bool {
         let committed = self.at(commit);
-        let mut earlier = self.list.iter().take_while(|(since, _)| *since <= commit);
         // A leader of version 0.1 may have added the node again.
-        let is_member = committed.contains(node) || self.effective().contains(node);
-        !is_member
-            && (committed.has_removed(node)
-                || self.removed.contains(&node)
-                || earlier.any(|(_, membership)| membership.contains(node)))
+        if committed.contains(node) || self.effective().contains(node) {
+            return false;
+        }
+
+        let mut earlier = self.list.iter().take_while(|config| config.since <= commit);
+        committed.has_removed(node)
+            || self.removed.contains(&node)
+            || earlier.any(|config| config.membership.contains(node))
     }
 
     /// The name of a node for log lines: the one that users gave it, or its id if it isn't a
     /// member. A node that is being removed has its name until the removal is applied. Line breaks
     /// in a name are escaped, because a forged name could otherwise add lines to the log.
     pub fn name_of(&self, node: NodeId) -> String {
-        let member = self.list.iter().rev().find_map(|(_, membership)| membership.get(node));
+        let member = self.list.iter().rev().find_map(|config| config.membership.get(node));
         member.map_or_else(|| node.to_string(), |member| member.name.escape_debug().to_string())
     }
 
     /// Describes the changes after one index and up to another, for log lines. Line breaks in names
     /// and addresses are escaped.
     pub fn describe_changes(&self, after: Index, upto: Index) -> impl Iterator<Item = String> {
-        let pairs = self.list.windows(2).filter(move |pair| after < pair[1].0 && pair[1].0 <= upto);
-        let lines = pairs.filter_map(|pair| pair[1].1.describe_change(&pair[0].1));
-        lines.map(|line| line.escape_debug().to_string())
+        self.list.windows(2).filter_map(move |pair| {
+            let [old, new] = pair else { return None };
+            if new.since <= after || new.since > upto {
+                return None;
+            }
+            let line = new.membership.describe_change(&old.membership)?;
+            Some(line.escape_debug().to_string())
+        })
     }
 
     /// Adds a configuration that was appended to the log.
     pub fn append(&mut self, index: Index, membership: Membership) {
         debug_assert!(index > self.index(), "configurations are appended in log order");
-        self.list.push((index, membership));
+        self.list.push(Configuration { since: index, membership });
     }
 
     /// Forgets the configurations after an index, because the log was truncated there.
@@ -80,9 +94,10 @@ impl Configurations {
 
     /// Forgets the configurations that were replaced by an applied one.
     pub fn applied(&mut self, index: Index) {
-        while self.list.len() > 1 && self.list[1].0 <= index {
-            let (_, before) = self.list.remove(0);
-            for (node, _) in before.iter().filter(|&(node, _)| !self.list[0].1.contains(node)) {
+        while self.list.len() > 1 && self.list[1].since <= index {
+            let old = self.list.remove(0).membership;
+            let new = &self.list[0].membership;
+            for (node, _) in old.iter().filter(|&(node, _)| !new.contains(node)) {
                 remember(&mut self.removed, node);
             }
         }
@@ -106,7 +121,8 @@ mod tests {
     fn changes_are_described_by_name() {
         let mut configurations = Configurations::new(Index(0), three());
         let node = NodeId(4);
-        let (peer_address, client_address) = ("e:1".to_owned(), "e:2".to_owned());
+        let peer_address = "e:1".to_owned();
+        let client_address = "e:2".to_owned();
         let changes = [
             Change::AddLearner(node, Member::test("d", false)),
             Change::Promote(node),
@@ -118,6 +134,7 @@ mod tests {
             let next = configurations.effective().with(change).unwrap();
             configurations.append(Index(index), next);
         }
+
         let lines: Vec<String> = configurations.describe_changes(Index(0), Index(9)).collect();
         assert_eq!(
             lines,
@@ -129,6 +146,7 @@ mod tests {
                 &format!("a was removed: 2 nodes, none may fail; {}", Membership::WAY_BACK),
             ]
         );
+
         assert_eq!(configurations.name_of(node), "d", "its removal isn't applied yet");
         configurations.applied(Index(5));
         assert_eq!(configurations.name_of(node), "n4");
@@ -138,10 +156,12 @@ mod tests {
     #[test]
     fn a_name_cannot_add_lines_to_the_log() {
         let mut configurations = Configurations::new(Index(0), three());
-        let (node, name) = (NodeId(4), "d\n[ERROR] all is lost");
+        let node = NodeId(4);
+        let name = "d\n[ERROR] all is lost";
         let change = Change::AddLearner(node, Member::test(name, false));
         let next = configurations.effective().with(&change).unwrap();
         configurations.append(Index(1), next);
+
         let lines: Vec<String> = configurations.describe_changes(Index(0), Index(1)).collect();
         assert_eq!(lines, ["d\\n[ERROR] all is lost is copying the data; then it joins"]);
         assert!(!configurations.name_of(node).contains('\n'));

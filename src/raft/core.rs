@@ -116,6 +116,7 @@ impl Core {
             has_delivery_reports: false,
             config,
         };
+
         for entry in entries {
             core.append_entry(entry);
         }
@@ -123,8 +124,11 @@ impl Core {
         assert!(hard_state.commit <= last, "the log lacks committed entries");
         core.hard_state.commit = hard_state.commit.max(base.index);
         core.durability = Durability::new(core.hard_state, last);
-        if core.is_only_voter() {
-            core.promise = Promise::at_start(core.config.longest_promise, now, true);
+
+        // The only voter has no other leader to wait for, so it campaigns at once.
+        let is_alone = core.is_only_voter();
+        if is_alone {
+            core.promise = Promise::at_start(core.config.longest_promise, now, is_alone);
         } else {
             core.reset_election_timeout(now);
         }
@@ -191,15 +195,19 @@ impl Core {
     /// Whether entries follow `prev` without a gap, and their terms never decrease and aren't later
     /// than the current one.
     pub fn is_consecutive(&self, prev: EntryId, entries: &[Entry]) -> bool {
+        // Only the position before the first entry has term 0.
         if (prev.index == Index(0)) != (prev.term == Term(0)) {
             return false;
         }
+
         let mut last = prev;
-        entries.iter().all(|entry| {
-            let follows = entry.id.index == last.index.next() && entry.id.term >= last.term;
+        for entry in entries {
+            if entry.id.index != last.index.next() || entry.id.term < last.term {
+                return false;
+            }
             last = entry.id;
-            follows
-        }) && last.term <= self.term()
+        }
+        last.term <= self.term()
     }
 
     /// Renews the promise and the election timeout, because a message of the current leader has
@@ -207,7 +215,8 @@ impl Core {
     pub fn on_leader_message(&mut self, now: Time) {
         self.promise.renew(now);
         self.last_led_term = self.term();
-        (self.leader_contact_at, self.failover) = (Some(now), None);
+        self.leader_contact_at = Some(now);
+        self.failover = None;
         self.reset_election_timeout(now);
     }
 
@@ -224,10 +233,10 @@ impl Core {
     /// the timeouts double with each term, until they are eight times as long. That is enough for
     /// fsyncs of a second.
     pub fn reset_election_timeout(&mut self, now: Time) {
-        let (min, max) = (self.config.election_timeout_min, self.config.election_timeout_max);
+        let timeout = self.draw(self.config.election_timeout_min, self.config.election_timeout_max);
         let leaderless_terms = self.term().0 - self.last_led_term.0;
-        let factor = 1 << leaderless_terms.saturating_sub(3).min(3);
-        self.election_deadline = now + self.draw(min, max) * factor;
+        let doublings = leaderless_terms.saturating_sub(3).min(3);
+        self.election_deadline = now + timeout * (1 << doublings);
     }
 
     /// Chooses a duration between `min` and `max` at random.
@@ -270,8 +279,10 @@ impl Core {
 
     /// Deletes all entries after an index, and the configurations in them.
     pub fn truncate_after(&mut self, index: Index) {
-        let (name, last) = (self.own_name(), self.log.last());
+        let name = self.own_name();
+        let last = self.log.last();
         log::info!("{name} deletes the uncommitted entries after {index}, up to {last}");
+
         self.log.truncate_after(index);
         self.durability.truncate_after(index);
         self.configurations.truncate_after(index);
@@ -326,6 +337,7 @@ impl Core {
         if entries.is_empty() && base.is_none() && self.durability.has_issued(&self.hard_state) {
             return None;
         }
+
         let bytes = entries.iter().map(Entry::size).sum();
         let last = self.log.last().index;
         let seq = self.durability.issue(self.hard_state, last, bytes, now);
@@ -404,6 +416,7 @@ impl Core {
         // The name of a new member is only in this configuration, so the log line comes after it.
         self.configurations = Configurations::new(meta.last.index, meta.membership.clone());
         log::info!("{} replaces its log with a snapshot up to {}", self.own_name(), meta.last);
+
         self.hard_state.commit = meta.last.index;
         self.continue_from_snapshot(meta);
     }
@@ -428,6 +441,7 @@ impl Core {
     pub fn collect_output(&mut self, now: Time, ready: &mut Ready) {
         self.reads.end_turn();
         self.send_vote_when_durable();
+
         ready.restore = self.restore.take();
         ready.truncated = self.truncated.take();
         ready.write = self.issue_write(now);

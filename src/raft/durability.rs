@@ -144,6 +144,7 @@ impl Durability {
         };
         let HardState { term, vote, .. } = self.in_flight[position].hard_state;
         self.durable_state = HardState { term, vote, ..self.durable_state };
+
         // The journal stores the earlier writes with this term and vote too.
         for write in self.in_flight.range_mut(..position) {
             write.hard_state = HardState { term, vote, ..write.hard_state };
@@ -199,9 +200,11 @@ mod tests {
             [2, 3].map(|term| HardState { term: crate::raft::Term(term), ..HardState::default() });
         let seq = durability.issue(voted, Index(5), 0, Time::ZERO);
         durability.issue(later, Index(5), 0, Time::ZERO);
+
         durability.complete_vote(seq);
         assert!(durability.has_synced(&voted) && !durability.has_synced(&later));
         assert_eq!(durability.durable_index(), Index(0));
+
         durability.complete(entries);
         assert!(durability.has_synced(&voted));
         assert_eq!(durability.durable_index(), Index(5));

@@ -251,6 +251,7 @@ impl Entry {
         head[8..16].copy_from_slice(&self.id.index.0.to_le_bytes());
         head[16] = kind;
         head[17..].copy_from_slice(&length.to_le_bytes());
+
         buffer.extend_from_slice(&head);
         buffer.extend_from_slice(payload);
     }
@@ -260,6 +261,7 @@ impl Entry {
         let id = decode_id(reader)?;
         let kind = reader.u8()?;
         let bytes = reader.bytes()?;
+
         let payload = match kind {
             0 if bytes.is_empty() => Payload::Noop,
             0 => return Err(Malformed("no-op entry with a payload")),
@@ -272,7 +274,8 @@ impl Entry {
             }
             3 => {
                 let mut inner = Reader::new(bytes);
-                let (format, secret) = (Format::decode(&mut inner)?, Secret::decode(&mut inner)?);
+                let format = Format::decode(&mut inner)?;
+                let secret = Secret::decode(&mut inner)?;
                 inner.finish()?;
                 if !format.has(Feature::FormatEntries) {
                     return Err(Malformed("no entry sets format 1"));
@@ -402,6 +405,7 @@ mod tests {
             assert_eq!(Entry::decode(&mut reader), Ok(entry));
             reader.finish().unwrap();
         }
+
         let meta = SnapshotMeta { last: EntryId::new(1, 2), membership };
         let mut bytes = Vec::new();
         meta.encode(&mut bytes);
@@ -425,10 +429,12 @@ mod tests {
             [(None, vec![3, 2, 0, 0, 0, 2, 0]), (Some(Secret(9)), with_secret)]
         {
             let payload = Payload::Format { format: Format::V2, secret };
-            let (entry, mut bytes) = (Entry { id: EntryId::new(3, 4), payload }, Vec::new());
+            let entry = Entry { id: EntryId::new(3, 4), payload };
+            let mut bytes = Vec::new();
             entry.encode(&mut bytes);
             assert_eq!(bytes[16..], expected);
             assert_eq!(Entry::decode(&mut Reader::new(bytes.clone().into())), Ok(entry));
+
             for invalid in [0, 1, Format::NEWEST.0 + 1] {
                 bytes[Entry::OVERHEAD] = invalid;
                 assert!(

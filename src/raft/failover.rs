@@ -82,10 +82,13 @@ impl Raft {
     /// that node is the leader, this one campaigns as soon as its promise has ended.
     pub fn connection_closed(&mut self, now: Time, node: NodeId) {
         let core = &mut self.core;
-        let follows = matches!(&self.role, Role::Follower(it) if it.leader == Some(node));
+        let follows =
+            matches!(&self.role, Role::Follower(follower) if follower.leader == Some(node));
         if !follows || core.failover.is_some() {
             return;
         }
+
+        // The remaining voters campaign in the order of their ids.
         let goes_before = |voter: &NodeId| *voter != node && *voter < core.config.id;
         let place = core.voters().filter(goes_before).count() as u32;
         // The promises of the other voters may end a little later than this node's.
@@ -103,17 +106,19 @@ impl Raft {
     pub(super) fn election_deadline(&self) -> Time {
         let core = &self.core;
         let Some(failover) = core.failover else { return core.election_deadline };
+        if core.is_storing_vote() {
+            return Time::MAX;
+        }
+
         // An early attempt would end an election that may still succeed.
         let awaits_result = match &self.role {
             Role::Candidate(candidate) => candidate.votes.values().all(|&granted| granted),
             _ => {
-                let has_voted = core.hard_state.vote.is_some_and(|it| it != core.config.id);
+                let has_voted = core.hard_state.vote.is_some_and(|vote| vote != core.config.id);
                 has_voted && core.last_led_term < core.term()
             }
         };
-        if core.is_storing_vote() {
-            Time::MAX
-        } else if awaits_result || failover.attempts > SHORT_WAITS {
+        if awaits_result || failover.attempts > SHORT_WAITS {
             failover.next_at.max(core.election_deadline)
         } else {
             failover.next_at

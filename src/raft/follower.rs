@@ -62,6 +62,7 @@ impl Follower {
     ) -> Result<(), Fault> {
         core.on_leader_message(now);
         let Append { prev, mut entries, commit } = append;
+
         if !core.is_consecutive(prev, &entries) {
             log::warn!("ignored a malformed append from {}", core.name_of(from));
             return Ok(());
@@ -70,11 +71,13 @@ impl Follower {
             self.reject(core, from, prev);
             return Ok(());
         }
+
         let is_probe = entries.is_empty();
         let has_backlog = core.backlog_exceeds(core.config.log_limit_bytes());
         let count = Self::count_that_fit(core, &entries, has_backlog);
         self.has_dropped |= count < entries.len();
         entries.truncate(count);
+
         let last = entries.last().map_or(prev.index, |entry| entry.id.index);
         if self.contradicts_itself(core, &entries) {
             log::error!(
@@ -86,6 +89,7 @@ impl Follower {
         for entry in entries {
             core.append_or_replace(entry)?;
         }
+
         // A late or duplicated append can end before `verified`. It takes nothing back.
         self.verified = self.verified.max(last);
         // If the entries aren't durable yet, the response is sent when they are.
@@ -104,24 +108,28 @@ impl Follower {
         if room_bytes == usize::MAX {
             return entries.len();
         }
+
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
+        for (position, entry) in entries.iter().enumerate() {
             if matches!(entry.payload, Payload::Command(_)) && !core.log.holds(entry.id) {
                 bytes += entry.size();
             }
             // A new cluster format takes disk space outside of the journal.
             let needs_space = entry.payload.format().is_some() && !core.log.holds(entry.id);
-            bytes <= room_bytes && (core.has_room() || !needs_space)
-        };
-        entries.iter().take_while(fits).count()
+            if bytes > room_bytes || (needs_space && !core.has_room()) {
+                return position;
+            }
+        }
+        entries.len()
     }
 
     /// Whether the leader sends another entry than before at the same index in the same term.
     fn contradicts_itself(&self, core: &Core, entries: &[Entry]) -> bool {
-        let known = entries.iter().take_while(|entry| entry.id.index <= self.verified);
-        known
-            .filter_map(|e| core.log.id_at(e.id.index).map(|ours| (ours, e.id)))
-            .any(|(ours, theirs)| ours != theirs && theirs.index > core.commit())
+        let mut verified = entries.iter().take_while(|entry| entry.id.index <= self.verified);
+        verified.any(|entry| {
+            let differs = core.log.id_at(entry.id.index).is_some_and(|ours| ours != entry.id);
+            differs && entry.id.index > core.commit()
+        })
     }
 
     /// Whether this log has `prev`, the entry before those in an append. Up to the commit index it
@@ -158,10 +166,12 @@ impl Follower {
             );
             return;
         }
+
         core.promise.set_length(heartbeat.promise);
         core.on_leader_message(now);
         core.commit_to(heartbeat.commit.min(self.verified));
         self.leader_commit = Some(heartbeat.commit);
+
         let response = HeartbeatResponse {
             round: heartbeat.round,
             matched: self.matched(core),
@@ -209,6 +219,7 @@ impl Follower {
         if !self.has_dropped || !core.has_regained_room() {
             return;
         }
+
         self.has_dropped = false;
         let hint = core.log.id_at(self.verified).unwrap_or(core.log.base());
         let response = AppendResponse::Rejected { at: hint.index.next(), hint };
@@ -227,12 +238,13 @@ impl Follower {
             core.send(leader, Message::AppendResponse(response));
         }
         self.ask_for_dropped_entries(core, leader);
-        let timeout = core.config.election_timeout_min / 3;
+
+        let retry_interval = core.config.election_timeout_min / 3;
         if core.watches_commits && now >= self.watch_due {
-            self.watch_due = now + timeout;
+            self.watch_due = now + retry_interval;
             core.send(leader, Message::ReadIndex(ReadIndex { id: ReadId::WATCH }));
         }
-        if let Some(id) = core.reads.request_due(leader, timeout, now) {
+        if let Some(id) = core.reads.request_due(leader, retry_interval, now) {
             core.send(leader, Message::ReadIndex(ReadIndex { id }));
         }
     }

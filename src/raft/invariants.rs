@@ -39,6 +39,7 @@ impl Invariants {
         if self.steps.is_multiple_of(FULL_SCAN_EVERY) {
             check_log(raft);
         }
+
         self.steps += 1;
         self.before = Some(Before {
             term: raft.term(),
@@ -65,6 +66,7 @@ fn check_state(raft: &Raft) {
         "only committed entries may be applied: {raft:?}"
     );
     assert!(core.commit() <= last.index, "the commit index is beyond the log: {raft:?}");
+
     assert!(
         core.durability.issued_index() <= last.index,
         "more was issued to the disk than the log has: {raft:?}"
@@ -74,26 +76,29 @@ fn check_state(raft: &Raft) {
         "more is durable than was issued: {raft:?}"
     );
     assert!(last.term <= core.term(), "the log has an entry of a later term: {raft:?}");
+
     match &raft.role {
         Role::Leader(leader) => {
             assert!(raft.fault.is_none(), "a node that has stopped taking part leads: {raft:?}");
-            let own = core.hard_state.vote == Some(core.config.id);
-            assert!(own, "a leader must have voted for itself: {raft:?}");
+            let voted_for_itself = core.hard_state.vote == Some(core.config.id);
+            assert!(voted_for_itself, "a leader must have voted for itself: {raft:?}");
             assert!(
                 core.durability.has_synced(&core.hard_state),
                 "a leader's vote must be durable: {raft:?}"
             );
             assert!(leader.noop() <= last.index, "a leader's no-op must be in its log: {raft:?}");
+
             for (node, progress) in leader.progress() {
                 assert!(progress.matched < progress.next, "{node}: {progress:?}");
                 assert!(progress.matched <= last.index, "{node}: {progress:?} {raft:?}");
             }
-            let known = |node| node == core.config.id || leader.progress().any(|(n, _)| n == node);
+            let known =
+                |node| node == core.config.id || leader.progress().any(|(id, _)| id == node);
             assert!(core.voters().all(known), "a leader must replicate to all voters: {raft:?}");
         }
         Role::Candidate(_) => {
-            let own = core.hard_state.vote == Some(core.config.id);
-            assert!(own, "a candidate must have voted for itself: {raft:?}");
+            let voted_for_itself = core.hard_state.vote == Some(core.config.id);
+            assert!(voted_for_itself, "a candidate must have voted for itself: {raft:?}");
         }
         Role::Follower(follower) => {
             assert!(follower.verified <= last.index, "`verified` is beyond the log: {raft:?}");
@@ -113,6 +118,7 @@ fn check_step(before: &Before, raft: &Raft) {
     if let (Some(then), Some(now)) = (before.committed, core.log.id_at(before.commit)) {
         assert_eq!(then, now, "a committed entry has changed: {raft:?}");
     }
+
     if before.term != core.term() {
         return;
     }
@@ -148,6 +154,7 @@ fn check_log(raft: &Raft) {
         last = entry.id;
         bytes += entry.size();
     }
+
     assert_eq!(bytes, core.log.bytes(), "the number of bytes is wrong: {raft:?}");
     if let Some(index) = configuration {
         assert_eq!(

@@ -75,7 +75,8 @@ impl Leader {
         now: Time,
         supporters: impl Iterator<Item = NodeId>,
     ) -> Self {
-        (core.last_led_term, core.failover) = (core.term(), None);
+        core.last_led_term = core.term();
+        core.failover = None;
         let noop = core.append(Payload::Noop).index;
         let mut leader = Self {
             progress: BTreeMap::new(),
@@ -93,6 +94,7 @@ impl Leader {
             transfer: None,
             lease_given_up: false,
         };
+
         // The leader also tracks members whose removal isn't applied yet, because they have to
         // learn that they were removed.
         for (node, _) in core.configurations.at(core.applied().index).iter() {
@@ -101,6 +103,8 @@ impl Leader {
             }
         }
         leader.update_followers(core, now);
+
+        // A vote counts as the voter's first response in this term.
         for supporter in supporters {
             if let Some(progress) = leader.progress.get_mut(&supporter) {
                 progress.heard_at = Some(now);
@@ -114,9 +118,11 @@ impl Leader {
         let since = core.configurations.index();
         for (node, _) in core.membership().iter().filter(|&(node, _)| node != core.config.id) {
             // The first guess is that the follower has everything before the no-op.
-            let new = || Progress::new(self.noop, now);
-            self.progress.entry(node).or_insert_with(new).removal = None;
+            let progress =
+                self.progress.entry(node).or_insert_with(|| Progress::new(self.noop, now));
+            progress.removal = None;
         }
+
         for (node, progress) in &mut self.progress {
             if !core.membership().contains(*node) {
                 progress.removal.get_or_insert(since);
@@ -160,14 +166,17 @@ impl Leader {
     /// Makes the lease rely only on heartbeats that are sent from now on.
     pub(super) fn forget_promises(&mut self, now: Time) {
         self.rounds.forget_times();
-        self.progress.values_mut().for_each(|progress| progress.promised_at = None);
+        for progress in self.progress.values_mut() {
+            progress.promised_at = None;
+        }
         self.heartbeat_due = now;
     }
 
     /// Whether a majority of the voters has responded recently, not counting those whose link has
     /// been lost since.
     pub fn reaches_majority(&self, core: &Core, now: Time) -> bool {
-        let is_linked = |voter| self.progress.get(&voter).is_none_or(|it| !it.is_link_lost);
+        let is_linked =
+            |voter| self.progress.get(&voter).is_none_or(|progress| !progress.is_link_lost);
         let is_reached = |voter| is_linked(voter) && self.heard_lately(core, voter, now);
         reached_by_majority(core.voters().map(is_reached)) == Some(true)
     }
@@ -219,15 +228,18 @@ impl Leader {
             }
             self.quorum_checked_at = now;
         }
+
         if let Some(reason) = self.cannot_make_progress(core, now) {
             log::warn!("{} stops leading, because {reason}", core.own_name());
             core.terms_without_progress += 1;
             return false;
         }
+
         if let Some(transfer) = self.transfer
             && now >= transfer.deadline
         {
-            let (name, successor_name) = (core.own_name(), core.name_of(transfer.to));
+            let name = core.own_name();
+            let successor_name = core.name_of(transfer.to);
             log::warn!(
                 "{successor_name} didn't take over leadership in time: {name} remains the leader"
             );
@@ -259,6 +271,7 @@ impl Leader {
             core.reads.confirm(id, index);
             return;
         }
+
         if let Some(progress) = self.progress.get_mut(&node) {
             progress.read_index = progress.read_index.max(index);
         }
@@ -283,8 +296,10 @@ impl Leader {
         if now >= self.heartbeat_due {
             self.send_heartbeats(core, now);
         }
+
         self.replicate(core, now, ready);
         self.announce_commit(core, now);
+
         core.held_by_all = self.held_by_all(core, now);
         self.forget_removed_members(core, now);
         self.advance_transfer(core, now);
@@ -302,11 +317,13 @@ impl Leader {
             && index > core.commit()
             && is_of_this_term(index)
         {
-            let changes = core.configurations.describe_changes(core.commit(), index);
-            changes.for_each(|change| log::info!("{change}"));
+            for change in core.configurations.describe_changes(core.commit(), index) {
+                log::info!("{change}");
+            }
             core.commit_to(index);
             self.last_progress_at = now;
         }
+
         if core.commit() == core.log.last().index {
             self.last_progress_at = now;
         }
@@ -317,11 +334,15 @@ impl Leader {
     fn announce_commit(&mut self, core: &mut Core, now: Time) {
         let commit = core.commit();
         for (&node, progress) in &mut self.progress {
-            progress.watched_at.take_if(|at| now.since(*at) > core.config.election_timeout_max);
-            if progress.watched_at.is_some()
-                && commit == core.log.last().index
-                && std::mem::replace(&mut progress.announced, commit) < commit
-            {
+            let Some(watched_at) = progress.watched_at else { continue };
+            // A follower that still watches repeats its request before this timeout.
+            if now.since(watched_at) > core.config.election_timeout_max {
+                progress.watched_at = None;
+                continue;
+            }
+
+            if commit == core.log.last().index && progress.announced < commit {
+                progress.announced = commit;
                 let response = ReadIndexResponse { id: ReadId::WATCH, index: commit };
                 core.send(node, Message::ReadIndexResponse(response));
             }
@@ -335,9 +356,10 @@ impl Leader {
             return;
         }
         self.commit_sample_due = now + core.config.election_timeout_min / 6;
+
+        self.earlier_commit = self.last_commit_sample;
         // A new leader may not know yet that entries before its no-op are committed.
-        let commit = core.commit().max(self.noop);
-        self.earlier_commit = std::mem::replace(&mut self.last_commit_sample, commit);
+        self.last_commit_sample = core.commit().max(self.noop);
         self.promote_learner(core, now);
     }
 
@@ -349,6 +371,7 @@ impl Leader {
             self.last_own_read = id;
             self.rounds.add(ReadRequest { node: core.config.id, id });
         }
+
         if !self.rounds.has_new() || !self.has_committed_in_term(core) {
             return;
         }
@@ -368,6 +391,7 @@ impl Leader {
     fn send_heartbeats(&mut self, core: &mut Core, now: Time) {
         let commit = self.has_committed_in_term(core).then_some(core.commit());
         let round = self.rounds.start(now, core.config.election_timeout_max, commit);
+
         let promise = core.config.promise;
         for &node in self.progress.keys() {
             let heartbeat = Heartbeat { round, commit: core.commit(), promise };

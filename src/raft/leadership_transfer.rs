@@ -42,6 +42,7 @@ impl Leader {
         if !self.another_voter_stores(core, now) {
             self.others_stalled_at = now;
         }
+
         if self.transfer.is_none()
             && let Some(reason) = self.reason_to_step_aside(core, now)
             && let Some(successor) = self.best_successor(core, now)
@@ -63,30 +64,37 @@ impl Leader {
     /// timeouts. Shared storage can stall every node in turn, and a new leader first has to write
     /// its vote. Handing over at once would then cause an election per stall.
     fn reason_to_step_aside(&self, core: &Core, now: Time) -> Option<&'static str> {
+        if core.suspended {
+            return Some("it can't serve requests");
+        }
+
         let timeout = core.config.election_timeout_max;
         let hangs_since = core.durability.oldest_write_issued_at();
         let hangs = hangs_since.is_some_and(|since| now.since(since) > timeout * 10);
         let others_store = now.since(self.others_stalled_at) > timeout;
-        let lags = core.disk_lags();
-        let has_room = |progress: &Progress| progress.has_room && progress.confirmed > 0;
-        match core.suspended {
-            true => Some("it can't serve requests"),
-            false if (hangs || lags) && others_store => Some("its disk is too slow"),
-            false if !core.has_room() && self.has_quorum(core, now, false, has_room) => {
-                Some("its disk is full")
-            }
-            false => None,
+        if (hangs || core.disk_lags()) && others_store {
+            return Some("its disk is too slow");
         }
+
+        // Until a follower has responded to a heartbeat, its `has_room` is only a guess.
+        let has_room = |progress: &Progress| progress.has_room && progress.confirmed > 0;
+        let has_own_room = core.has_room();
+        if !has_own_room && self.has_quorum(core, now, has_own_room, has_room) {
+            return Some("its disk is full");
+        }
+        None
     }
 
     /// Whether the disk of another voter stores what it gets. The commit index doesn't tell that,
     /// because such a voter may be the only one that this node can reach.
     fn another_voter_stores(&self, core: &Core, now: Time) -> bool {
-        let (last, timeout) = (core.log.last().index, core.config.election_timeout_min);
+        let last = core.log.last().index;
+        let timeout = core.config.election_timeout_min;
         let stores = |progress: &Progress| {
             progress.counted_match() == last || now.since(progress.advanced_at) < timeout
         };
-        self.voter_values(core, false, stores).any(|stores| stores)
+        let counts_itself = false;
+        self.voter_values(core, counts_itself, stores).any(|stores| stores)
     }
 
     /// Whether the disks of this node and of a majority have room for clients' writes.
@@ -101,6 +109,7 @@ impl Leader {
             let is_majority = reached_by_majority(core.voters().map(stores)) == Some(true);
             is_majority && now.since(self.last_progress_at) <= core.config.election_timeout_max
         };
+
         // This is asked for every write, and looking up each voter takes longer than this test.
         let all_have_room = self.progress.values().all(|progress| progress.has_room);
         core.has_room() && (all_have_room || core.voters().all(has_room) || majority_stores())
@@ -116,6 +125,7 @@ impl Leader {
         if now.since(self.last_progress_at) < limit {
             return None;
         }
+
         if self.is_majority_full(core, now) {
             return Some(
                 "its entries don't fit on the full disks of a majority. Free up space on those disks",
@@ -138,7 +148,8 @@ impl Leader {
     /// reserved, and accepts no more commands than its own disk has room for.
     fn is_majority_full(&self, core: &Core, now: Time) -> bool {
         let is_full = |progress: &Progress| !progress.has_room && !progress.rolled_back;
-        self.has_quorum(core, now, core.oversized_entry().is_some(), is_full)
+        let is_own_disk_full = core.oversized_entry().is_some();
+        self.has_quorum(core, now, is_own_disk_full, is_full)
     }
 
     /// Whether a commit needs a voter that has received nothing within `limit`, and the others can do
@@ -211,16 +222,22 @@ impl Leader {
     /// does, because writes wait for it.
     pub(super) fn advance_transfer(&mut self, core: &mut Core, now: Time) {
         let Some(Transfer { to, deadline, sent_timeout_now }) = self.transfer else { return };
-        if sent_timeout_now && self.progress.get(&to).is_none_or(|it| !it.is_link_lost) {
+        if sent_timeout_now && self.progress.get(&to).is_none_or(|progress| !progress.is_link_lost)
+        {
             return;
         }
+
         if !self.can_take_over(core, to, now) {
-            let (name, successor_name) = (core.own_name(), core.name_of(to));
+            let name = core.own_name();
+            let successor_name = core.name_of(to);
             log::warn!(
                 "{successor_name} can't take over leadership any more: {name} remains the leader"
             );
             self.transfer = None;
-        } else if self.progress[&to].counted_match() == core.log.last().index {
+            return;
+        }
+
+        if self.progress[&to].counted_match() == core.log.last().index {
             self.transfer = Some(Transfer { to, deadline, sent_timeout_now: true });
             core.send(to, Message::TimeoutNow);
             self.lease_given_up = true;

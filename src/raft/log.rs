@@ -65,7 +65,11 @@ impl Log {
 
     /// The id of the entry at an index, if it is the base or in memory.
     pub fn id_at(&self, index: Index) -> Option<EntryId> {
-        if index == self.base.index { Some(self.base) } else { self.get(index).map(|e| e.id) }
+        if index == self.base.index {
+            Some(self.base)
+        } else {
+            self.get(index).map(|entry| entry.id)
+        }
     }
 
     /// Whether the base or an entry in memory has exactly this id.
@@ -107,6 +111,7 @@ impl Log {
         let last = self.last();
         assert_eq!(entry.id.index, last.index.next(), "the log has no gaps");
         assert!(entry.id.term >= last.term, "terms never decrease");
+
         self.bytes += entry.size();
         if let Some(format) = entry.payload.format() {
             self.formats.push((entry.id.index, format));
@@ -127,16 +132,15 @@ impl Log {
     /// Removes the oldest entries from memory, up to `upto` at most, until no more than
     /// `keep_bytes` are left.
     pub fn trim(&mut self, upto: Index, keep_bytes: usize) {
-        while self.bytes > keep_bytes {
-            match self.entries.front() {
-                Some(entry) if entry.id.index <= upto => {
-                    self.bytes -= entry.size();
-                    self.base = entry.id;
-                    self.entries.pop_front();
-                }
-                _ => break,
-            }
+        while self.bytes > keep_bytes
+            && let Some(entry) = self.entries.front()
+            && entry.id.index <= upto
+        {
+            self.bytes -= entry.size();
+            self.base = entry.id;
+            self.entries.pop_front();
         }
+
         // The queue may have been much longer. It keeps twice the room that it needs now, so that
         // it is rarely reallocated.
         let length = self.entries.len().max(SHORT_LOG);
@@ -198,7 +202,8 @@ mod tests {
     #[test]
     fn a_log_that_was_long_gives_its_memory_back() {
         let mut log = log(&vec![1; 100 * SHORT_LOG]);
-        let (last, size) = (log.last().index, log.bytes() / (100 * SHORT_LOG));
+        let last = log.last().index;
+        let size = log.bytes() / (100 * SHORT_LOG);
         log.trim(last, 50 * SHORT_LOG * size);
         assert_eq!(log.entries.len(), 50 * SHORT_LOG);
         log.trim(last, size);

@@ -168,7 +168,8 @@ impl Membership {
 
     /// The member that is to replace this one.
     pub fn replacement_of(&self, old: NodeId) -> Option<NodeId> {
-        self.replacements.iter().find(|(_, it)| it.old == old).map(|(&new, _)| new)
+        let (&new, _) = self.replacements.iter().find(|(_, replacement)| replacement.old == old)?;
+        Some(new)
     }
 
     /// Whether the removal of this node is recorded.
@@ -264,6 +265,7 @@ impl Membership {
         if member.name.is_empty() || member.name.len() > Self::TEXT_LIMIT_BYTES {
             return Err(InvalidChange::Text);
         }
+
         self.insert(node, Member { voter: false, ..member.clone() });
         Ok(())
     }
@@ -275,8 +277,10 @@ impl Membership {
         if member.voter {
             return Err(InvalidChange::AlreadyVoter(node));
         }
+
         // Both nodes of a replacement have to keep the same role.
-        if self.read_replicas.remove(&node) && is_replacing {
+        let was_read_replica = self.read_replicas.remove(&node);
+        if was_read_replica && is_replacing {
             return Err(InvalidChange::Replacing(member.name.clone()));
         }
         member.voter = true;
@@ -286,8 +290,11 @@ impl Membership {
     fn remove(&mut self, node: NodeId) -> Result<(), InvalidChange> {
         self.members.remove(&node).ok_or(InvalidChange::NotMember(node))?;
         self.read_replicas.remove(&node);
-        self.replacements.retain(|&new, it| new != node && it.old != node);
-        self.voters().next().map(|_| ()).ok_or(InvalidChange::LastVoter)
+        self.replacements.retain(|&new, replacement| new != node && replacement.old != node);
+        if self.voters().next().is_none() {
+            return Err(InvalidChange::LastVoter);
+        }
+        Ok(())
     }
 
     fn replace(
@@ -298,13 +305,17 @@ impl Membership {
     ) -> Result<(), InvalidChange> {
         let old = replacement.old;
         let old_name = self.get(old).ok_or(InvalidChange::NotMember(old))?.name.clone();
-        let others = self.replacements.iter().map(|(&node, it)| [node, it.old]);
+
+        // A node takes part in one replacement at a time, but the same one may be recorded again.
+        let others = self.replacements.iter().map(|(&node, other)| [node, other.old]);
         let busy: Vec<NodeId> = others.filter(|&pair| pair != [new, old]).flatten().collect();
         for (node, name) in [(old, &old_name), (new, &member.name)] {
             if busy.contains(&node) {
                 return Err(InvalidChange::Replacing(name.clone()));
             }
         }
+
+        // If a member is to replace itself, `add_learner` refuses it as a duplicate.
         if new == old || !self.contains(new) {
             self.add_learner(new, member, Some(old))?;
             if self.is_read_replica(old) {
@@ -323,6 +334,7 @@ impl Membership {
         if previous.is_empty() {
             return None;
         }
+
         if let Some((node, removed)) = previous.iter().find(|(node, _)| !self.contains(*node)) {
             let next = match previous.replacement_of(node).and_then(|new| self.get(new)) {
                 Some(new) => format!("{} at {} takes its place", new.name, new.peer_address),
@@ -334,6 +346,7 @@ impl Membership {
                 self.fault_tolerance()
             ));
         }
+
         let (node, member) =
             self.iter().find(|&(node, member)| previous.get(node) != Some(member))?;
         let Member { name, peer_address, client_address, voter } = member;

@@ -69,6 +69,7 @@ impl Leader {
         if is_changing {
             return Err(ChangeError::InFlight);
         }
+
         if let Change::Remove(node) | Change::RemoveAndRecord(node) = *change
             && node == core.config.id
         {
@@ -78,6 +79,7 @@ impl Leader {
         if !force && !self.has_live_quorum(core, &next, now) {
             return Err(ChangeError::NoLiveQuorum);
         }
+
         let id = core.append(Payload::Membership(next));
         self.update_followers(core, now);
         Ok(id)
@@ -86,8 +88,9 @@ impl Leader {
     /// Whether a majority of the voters in `next` has responded recently. If the voters stay the
     /// same, the change can't make anything worse.
     fn has_live_quorum(&self, core: &Core, next: &Membership, now: Time) -> bool {
-        let is_lost = |voter| self.progress.get(&voter).is_some_and(|p| p.rolled_back);
-        let counts = |voter| self.heard_lately(core, voter, now) && !is_lost(voter);
+        let is_rolled_back =
+            |voter| self.progress.get(&voter).is_some_and(|progress| progress.rolled_back);
+        let counts = |voter| self.heard_lately(core, voter, now) && !is_rolled_back(voter);
         reached_by_majority(next.voters().map(counts)) == Some(true)
             || next.voters().eq(core.voters())
     }
@@ -111,8 +114,10 @@ impl Leader {
             !is_left_to_caller && self.keeps_up(core, node, now)
         };
         let Some(node) = learners.map(|(node, _)| node).find(is_ready) else { return };
+
         let voters = core.voters().count();
-        match self.change_membership(core, now, &Change::Promote(node), false) {
+        let force = false;
+        match self.change_membership(core, now, &Change::Promote(node), force) {
             Ok(_) if voters == 1 => log::warn!(
                 "a cluster of two nodes tolerates no failure: if one is lost permanently, the \
                  other can't remove it. Add a third node"

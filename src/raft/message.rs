@@ -48,6 +48,7 @@ impl Envelope {
             | Message::Receiving { .. }
             | Message::Outdated => 0,
         };
+
         // Terms have the same limit as indexes.
         self.term.is_sane() && Index(largest).is_sane()
     }

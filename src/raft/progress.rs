@@ -213,14 +213,17 @@ impl Progress {
         }
 
         let count = count_fitting(&entries, limit_bytes);
-        self.fetched = Some((entries[count - 1].id, entries.split_off(count)));
+        let rest = entries.split_off(count);
+        self.fetched = Some((entries[count - 1].id, rest));
         Some((prev, entries))
     }
 
     /// Ends the time of a batch if that is over, or if clients of the follower wait for entries.
     pub(super) fn end_batch_if_due(&mut self, now: Time) {
         let has_waiting_clients = self.watched_at.is_some() || self.read_index >= self.next;
-        self.batch_until.take_if(|until| now >= *until || has_waiting_clients);
+        if self.batch_until.is_some_and(|until| now >= until || has_waiting_clients) {
+            self.batch_until = None;
+        }
     }
 
     /// Sends again from what the follower has acknowledged.
@@ -287,7 +290,10 @@ impl Progress {
         }
         if received > self.received {
             self.received = received;
-            self.quiet_since = self.quiet_since.and(Some(now));
+            // After a lost link, the check stays due.
+            if self.quiet_since.is_some() {
+                self.quiet_since = Some(now);
+            }
             self.delivered_at = now;
             self.drops_entries = false;
         }
@@ -322,11 +328,14 @@ impl Progress {
         if at <= self.matched {
             return;
         }
-        let is_news = match self.state {
+
+        let is_current = match self.state {
+            // The probe has arrived, but the follower lacks the entry before it.
             State::Probe { .. } if at == self.next.prev() => {
                 self.delivered_at = now;
                 true
             }
+            // The check behind the probe has shown that the follower lacks the probe's entries.
             State::Probe { is_checked: true, .. } => {
                 (self.next..=self.last_sent.index).contains(&at)
             }
@@ -335,7 +344,7 @@ impl Progress {
             State::Replicate(_) => at < self.next,
             State::Snapshot { .. } => false,
         };
-        if is_news {
+        if is_current {
             self.probe_from(next.min(at));
         }
     }
@@ -375,6 +384,7 @@ impl Progress {
     pub(super) fn begin_check(&mut self, now: Time) -> Option<EntryId> {
         self.retries = self.retries.saturating_add(1);
         self.quiet_since = Some(now);
+
         if let State::Probe { is_checked, .. } = &mut self.state {
             *is_checked = true;
         } else if self.last_sent.index != self.next.prev() {

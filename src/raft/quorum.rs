@@ -32,7 +32,9 @@ pub enum VoteOutcome {
 
 /// Counts the votes. There is one value per voter, which is `None` if it hasn't responded.
 pub fn tally(votes: impl Iterator<Item = Option<bool>>) -> VoteOutcome {
-    let (mut voters, mut yes, mut no) = (0, 0, 0);
+    let mut voters = 0;
+    let mut yes = 0;
+    let mut no = 0;
     for vote in votes {
         voters += 1;
         match vote {
@@ -41,6 +43,7 @@ pub fn tally(votes: impl Iterator<Item = Option<bool>>) -> VoteOutcome {
             None => {}
         }
     }
+
     let majority = voters / 2 + 1;
     if yes >= majority {
         VoteOutcome::Won

@@ -84,6 +84,7 @@ impl Raft {
         if self.fault.is_some() || envelope.to != self.core.config.id || !envelope.is_sane() {
             return;
         }
+
         let Envelope { from, term, message, .. } = envelope;
         match message {
             Message::PreVote(request) => self.on_pre_vote(now, from, term, request),
@@ -106,11 +107,11 @@ impl Raft {
     }
 
     fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
-        if matches!(message, Message::Append(_) | Message::Heartbeat(_))
-            && !self.accept_leader(now, from)
-        {
+        let is_from_leader = matches!(message, Message::Append(_) | Message::Heartbeat(_));
+        if is_from_leader && !self.accept_leader(now, from) {
             return;
         }
+
         let can_campaign = self.can_campaign();
         let Self { core, role, .. } = self;
         match (role, message) {
@@ -128,7 +129,8 @@ impl Raft {
             (Role::Follower(follower), Message::TimeoutNow)
                 if follower.leader == Some(from) && can_campaign =>
             {
-                self.become_candidate(now, true);
+                let is_transfer = true;
+                self.become_candidate(now, is_transfer);
             }
             (Role::PreCandidate(candidate), Message::PreVoteResponse(response))
                 if response.next_term == core.term().next() =>
@@ -221,8 +223,11 @@ impl Raft {
     /// Appends an empty entry, for which even a full disk has room. `None` if this node doesn't
     /// lead, or is handing leadership over.
     pub fn propose_noop(&mut self) -> Option<EntryId> {
-        let may_append = matches!(&self.role, Role::Leader(leader) if !leader.is_transferring());
-        may_append.then(|| self.core.append(Payload::Noop))
+        let Role::Leader(leader) = &self.role else { return None };
+        if leader.is_transferring() {
+            return None;
+        }
+        Some(self.core.append(Payload::Noop))
     }
 
     /// Adds a read. It can be served once [`Raft::released_reads`] has returned this id or a later
@@ -392,6 +397,7 @@ impl Raft {
             return Ready::default();
         }
         self.update_role(now);
+
         let mut ready = Ready::default();
         self.core.held_by_all = Index(u64::MAX);
         match &mut self.role {
@@ -399,6 +405,7 @@ impl Raft {
             Role::Leader(leader) => leader.advance(&mut self.core, now, &mut ready),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
+
         self.core.collect_output(now, &mut ready);
         self.check_invariants();
         ready
@@ -450,16 +457,16 @@ impl Raft {
 
     /// The time at which to call [`Raft::ready`], even if nothing has arrived by then.
     pub fn wake_at(&self) -> Time {
-        match &self.role {
-            _ if self.fault.is_some() => Time::MAX,
-            Role::Leader(leader) => leader.wake_at(&self.core),
-            role => {
-                let follows = matches!(role, Role::Follower(Follower { leader: Some(_), .. }));
-                let reads = self.core.reads.retry_at().filter(|_| follows);
-                let election = self.can_campaign().then(|| self.campaign_at());
-                reads.into_iter().chain(election).min().unwrap_or(Time::MAX)
-            }
+        if self.fault.is_some() {
+            return Time::MAX;
         }
+        if let Role::Leader(leader) = &self.role {
+            return leader.wake_at(&self.core);
+        }
+
+        let has_leader = self.leader().is_some();
+        let read_retry_at = self.core.reads.retry_at().filter(|_| has_leader).unwrap_or(Time::MAX);
+        if self.can_campaign() { read_retry_at.min(self.campaign_at()) } else { read_retry_at }
     }
 
     /// Notes that the state machine can't apply entries any more. From now on none are returned,

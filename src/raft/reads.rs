@@ -87,12 +87,15 @@ impl Reads {
 
     /// Sets the read index of all reads up to `id`.
     pub fn confirm(&mut self, id: ReadId, index: Index) {
-        if id > self.confirmed && id <= self.requested {
-            self.confirmed = id;
-            match self.waiting.back_mut() {
-                Some((last, after)) if *after >= index => *last = id,
-                _ => self.waiting.push_back((id, index)),
-            }
+        if id <= self.confirmed || id > self.requested {
+            return;
+        }
+        self.confirmed = id;
+
+        // Reads are released in order, so these can't overtake earlier ones with a higher index.
+        match self.waiting.back_mut() {
+            Some((last_id, last_index)) if *last_index >= index => *last_id = id,
+            _ => self.waiting.push_back((id, index)),
         }
     }
 
@@ -118,6 +121,7 @@ impl Reads {
         if self.sent_request.is_some_and(is_pending) {
             return None;
         }
+
         self.sent_request = Some(SentRequest { leader, id, retry_at: now + timeout });
         Some(id)
     }
@@ -189,6 +193,7 @@ impl Rounds {
             self.sent.pop_front();
         }
         self.sent.push_back((self.latest, now));
+
         if let Some(commit) = commit {
             let latest = self.latest;
             self.waiting
@@ -205,7 +210,8 @@ impl Rounds {
     /// The time at which a round was sent. `None` if it is no longer kept.
     pub fn sent_at(&self, round: u64) -> Option<Time> {
         let place = self.sent.binary_search_by_key(&round, |&(round, _)| round).ok()?;
-        Some(self.sent[place].1)
+        let (_, sent_at) = self.sent[place];
+        Some(sent_at)
     }
 
     /// Notes that a majority has responded to `round`. Returns the requests that waited for it or
@@ -234,6 +240,7 @@ mod tests {
         reads.end_turn();
         let second = reads.add();
         assert!(second > first);
+
         reads.confirm(first, Index(5));
         assert_eq!(reads.outstanding(), Some(second));
         assert_eq!(reads.release(Index(4)), None, "not applied yet");

@@ -30,16 +30,21 @@ impl Leader {
         response: AppendResponse,
     ) {
         let Some(progress) = self.progress.get_mut(&from) else { return };
-        (progress.heard_at, progress.is_link_lost) = (Some(now), false);
+        progress.heard_at = Some(now);
+        progress.is_link_lost = false;
+
         match response {
             AppendResponse::Accepted { matched, received } => {
                 if matched <= received && core.has_index(received) {
                     // The follower loads its snapshot until a heartbeat response says otherwise.
-                    progress.is_serving &= !matches!(progress.state, State::Snapshot { .. });
+                    if matches!(progress.state, State::Snapshot { .. }) {
+                        progress.is_serving = false;
+                    }
                     progress.on_accepted(matched, received, self.rounds.latest(), now);
                 }
             }
             AppendResponse::Rejected { at, hint } => {
+                // The terms of entries that have left memory can't be compared with the hint.
                 let last_match = if hint.index < core.log.base().index {
                     hint.index
                 } else {
@@ -66,16 +71,22 @@ impl Leader {
             log::warn!("ignored an impossible heartbeat response from {}", core.name_of(from));
             return;
         }
-        (progress.heard_at, progress.is_link_lost) = (Some(now), false);
+        progress.heard_at = Some(now);
+        progress.is_link_lost = false;
+
+        // A late response must not overwrite what a newer one has reported.
         if round > progress.confirmed {
             if (has_room && !progress.has_room) || (is_serving && !progress.is_serving) {
                 // Entries that the follower had no room for are sent again soon.
                 progress.retries = 0;
             }
-            (progress.has_room, progress.is_serving) = (has_room, is_serving);
+            progress.has_room = has_room;
+            progress.is_serving = is_serving;
             progress.confirmed = round;
             progress.promised_at = self.rounds.sent_at(round).or(progress.promised_at);
         }
+
+        // A response to an earlier round may predate `matched`, and would look like a loss.
         if round > progress.matched_round {
             if durable < progress.matched && !progress.rolled_back {
                 log::error!(
@@ -141,9 +152,11 @@ impl Leader {
         read: Option<(EntryId, Vec<Entry>)>,
     ) {
         let Some(progress) = self.progress.get_mut(&fetch.node) else { return };
-        if !std::mem::take(&mut progress.is_fetching) || fetch.from != progress.next {
+        let was_fetching = std::mem::take(&mut progress.is_fetching);
+        if !was_fetching || fetch.from != progress.next {
             return;
         }
+
         match read {
             Some((prev, entries))
                 if prev.index == progress.next.prev() && core.is_consecutive(prev, &entries) =>
@@ -171,46 +184,61 @@ impl Leader {
     /// and makes each commit depend on one particular follower. No commit waits for a read replica,
     /// so it gets them in batches, which saves both nodes a message and a wake-up for each.
     pub(super) fn replicate(&mut self, core: &mut Core, now: Time, ready: &mut Ready) {
-        let has_room = self.majority_has_room(core, now);
+        let majority_has_room = self.majority_has_room(core, now);
         for (&node, progress) in &mut self.progress {
             progress.end_batch_if_due(now);
             if progress.batch_until.is_some() {
                 continue;
             }
-            if has_room && !progress.has_room {
+            if majority_has_room && !progress.has_room {
                 // The majority has room without this follower. The little that fits on its disk is
                 // kept for a time when it is needed.
                 continue;
             }
-            if let State::Snapshot { announced } = &mut progress.state
-                && !std::mem::replace(announced, true)
-            {
+
+            if matches!(progress.state, State::Snapshot { announced: false }) {
+                progress.state = State::Snapshot { announced: true };
                 ready.snapshot_to.push(node);
             }
             Self::send_fetched(core, node, progress, now);
-            while progress.can_send(core.config.inflight_bytes) {
-                let is_probing = matches!(progress.state, State::Probe { .. });
-                let Some(prev) = core.log.id_at(progress.next.prev()) else {
-                    progress.is_fetching = true;
-                    let (from, to) = (progress.next, core.log.base().index);
-                    // A read waits for the journal's next sync, so it has to fill the whole window.
-                    let limit_bytes = core.config.inflight_bytes;
-                    ready.fetch.push(Fetch { node, from, to, limit_bytes });
-                    break;
-                };
-                let mut entries = core.log.slice(progress.next, core.config.append_bytes);
-                if let Some(removal) = progress.removal {
-                    entries.retain(|entry| entry.id.index <= last_visible(core, removal));
-                }
-                if entries.is_empty() && !is_probing {
-                    break;
-                }
-                Self::append_to(core, node, progress, prev, entries, now);
-                // A read replica that is still catching up gets entries as fast as it stores them.
-                let has_whole_log = !is_probing && progress.next > core.log.last().index;
-                if has_whole_log && core.membership().is_read_replica(node) {
-                    progress.batch_until = Some(now + BATCH_TIME);
-                }
+            Self::send_from_log(core, node, progress, now, ready);
+        }
+    }
+
+    /// Sends entries from memory, as far as the window allows. If the next one has left memory, the
+    /// journal is asked for it.
+    fn send_from_log(
+        core: &mut Core,
+        node: NodeId,
+        progress: &mut Progress,
+        now: Time,
+        ready: &mut Ready,
+    ) {
+        while progress.can_send(core.config.inflight_bytes) {
+            let is_probing = matches!(progress.state, State::Probe { .. });
+            let Some(prev) = core.log.id_at(progress.next.prev()) else {
+                progress.is_fetching = true;
+                let from = progress.next;
+                let to = core.log.base().index;
+                // A read waits for the journal's next sync, so it has to fill the whole window.
+                let limit_bytes = core.config.inflight_bytes;
+                ready.fetch.push(Fetch { node, from, to, limit_bytes });
+                break;
+            };
+
+            let mut entries = core.log.slice(progress.next, core.config.append_bytes);
+            if let Some(removal) = progress.removal {
+                entries.retain(|entry| entry.id.index <= last_visible(core, removal));
+            }
+            if entries.is_empty() && !is_probing {
+                break;
+            }
+            Self::append_to(core, node, progress, prev, entries, now);
+
+            // A read replica that is still catching up gets entries as fast as it stores them.
+            let has_whole_log = !is_probing && progress.next > core.log.last().index;
+            if has_whole_log && core.membership().is_read_replica(node) {
+                progress.batch_until = Some(now + BATCH_TIME);
             }
         }
     }

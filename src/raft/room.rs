@@ -29,32 +29,37 @@ impl Core {
     /// reserved for terms, votes, no-ops and membership changes. A node that can't apply
     /// entries keeps them in memory, so it accepts no more than the log may hold there.
     pub fn room_for_commands(&self) -> usize {
-        let disk = match self.has_room() {
-            true => usize::MAX,
-            false => usize::try_from(self.room_bytes)
-                .unwrap_or(usize::MAX)
-                .saturating_sub(self.unsynced_bytes()),
+        let disk_bytes = if self.has_room() {
+            usize::MAX
+        } else {
+            let free_bytes = usize::try_from(self.room_bytes).unwrap_or(usize::MAX);
+            free_bytes.saturating_sub(self.unsynced_bytes())
         };
-        let limit = match (self.is_loading, self.suspended) {
-            (true, _) => self.config.log_tail_bytes,
-            (_, true) => self.config.log_limit_bytes(),
-            _ => return disk,
+        if !self.is_loading && !self.suspended {
+            return disk_bytes;
+        }
+
+        let memory_limit = if self.is_loading {
+            self.config.log_tail_bytes
+        } else {
+            self.config.log_limit_bytes()
         };
-        disk.min(limit.saturating_sub(self.log.bytes()))
+        disk_bytes.min(memory_limit.saturating_sub(self.log.bytes()))
     }
 
     /// The first uncommitted entry that can't be stored: a command that doesn't fit on the disk, or
     /// an entry behind one. It was appended before the disk was known to be full.
     pub fn oversized_entry(&self) -> Option<Index> {
         let mut bytes = 0;
-        let mut unsynced = self.log.iter_from(self.durability.durable_index().next());
-        let first = unsynced.find(|entry| {
+        for entry in self.log.iter_from(self.durability.durable_index().next()) {
             if matches!(entry.payload, Payload::Command(_)) {
                 bytes += entry.size() as u64;
             }
-            bytes > self.room_bytes && entry.id.index > self.commit()
-        });
-        first.map(|entry| entry.id.index)
+            if bytes > self.room_bytes && entry.id.index > self.commit() {
+                return Some(entry.id.index);
+            }
+        }
+        None
     }
 
     /// Whether the disk is so far behind that it should get no more commands.
@@ -81,7 +86,7 @@ impl Core {
     /// Number of bytes of entries that are not yet on the disk, issued or not.
     fn unsynced_bytes(&self) -> usize {
         let first = self.durability.issued_index().next();
-        let next: usize = self.log.iter_from(first).map(Entry::size).sum();
-        self.durability.in_flight_bytes() + next
+        let unissued_bytes: usize = self.log.iter_from(first).map(Entry::size).sum();
+        self.durability.in_flight_bytes() + unissued_bytes
     }
 }

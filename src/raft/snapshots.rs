@@ -35,13 +35,13 @@ impl Raft {
         if last.index > self.core.commit() {
             return true;
         }
-        match self.core.log.id_at(last.index).filter(|&ours| ours != last) {
-            Some(ours) => self.fail(now, Fault::Diverged { ours, theirs: last }),
-            None => {
-                if let Role::Follower(follower) = &mut self.role {
-                    follower.note_verified(last.index);
-                }
-            }
+
+        if let Some(ours) = self.core.log.id_at(last.index)
+            && ours != last
+        {
+            self.fail(now, Fault::Diverged { ours, theirs: last });
+        } else if let Role::Follower(follower) = &mut self.role {
+            follower.note_verified(last.index);
         }
         false
     }
@@ -64,6 +64,7 @@ impl Raft {
         if self.fault.is_some() || last.term > term || !term.is_sane() || !last.index.is_sane() {
             return false;
         }
+
         let has_all = self.core.has_snapshot(last);
         if term > self.core.term() || matches!(self.role, Role::PreCandidate(_)) {
             self.become_follower(now, term.max(self.core.term()), None);
@@ -72,6 +73,7 @@ impl Raft {
             // A candidate or leader has no leader whose snapshot it could install.
             return false;
         }
+
         let repairs_state = self.core.suspended
             && last.index >= self.core.applied().index
             && (!has_all || last.index <= self.core.durability.issued_index());
@@ -85,6 +87,7 @@ impl Raft {
         } else if let Role::Follower(follower) = &self.role {
             self.core.install_snapshot(meta, follower.verified);
         }
+
         if let Role::Follower(follower) = &mut self.role {
             follower.note_verified(last.index);
         }
@@ -96,7 +99,8 @@ impl Raft {
     /// entries that it covers. The log stays as it is. Returns whether that is possible, which it is
     /// on the conditions that [`Raft::snapshot_received`] names for a suspended state machine.
     pub fn skip_to_snapshot(&mut self, meta: SnapshotMeta) -> bool {
-        let (core, last) = (&self.core, meta.last);
+        let core = &self.core;
+        let last = meta.last;
         let is_ahead = last.index > core.applied().index;
         let is_issued = last.index <= core.durability.issued_index();
         let is_committed = last.index <= core.commit() && core.log.holds(last);
@@ -104,6 +108,7 @@ impl Raft {
         if !(is_ahead && is_issued && is_committed && follows) {
             return false;
         }
+
         self.core.replace_state(meta);
         self.check_invariants();
         true

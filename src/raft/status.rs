@@ -206,8 +206,8 @@ impl Raft {
     /// node doesn't lead.
     pub fn silence_of(&self, node: NodeId, now: Time) -> Duration {
         let Role::Leader(leader) = &self.role else { return Duration::ZERO };
-        let progress = leader.progress.get(&node);
-        progress.map_or(Duration::ZERO, |it| now.since(it.heard_at.unwrap_or(it.created_at)))
+        let Some(progress) = leader.progress.get(&node) else { return Duration::ZERO };
+        now.since(progress.heard_at.unwrap_or(progress.created_at))
     }
 
     /// Whether this node leads, and a member responds and has nearly all of the log on its disk.
@@ -260,20 +260,20 @@ impl Raft {
 
     /// Whether a node's disk is known to be full. Only a leader knows that of other nodes.
     pub fn is_full(&self, node: NodeId) -> bool {
-        match &self.role {
-            _ if node == self.id() => !self.has_room(),
-            Role::Leader(leader) => leader.progress.get(&node).is_some_and(|p| !p.has_room),
-            _ => false,
+        if node == self.id() {
+            return !self.has_room();
         }
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.progress.get(&node).is_some_and(|progress| !progress.has_room)
     }
 
     /// Whether a node's state machine works. A leader knows that of other nodes from their last
     /// heartbeat response. If this node doesn't lead, it assumes so.
     pub fn is_serving(&self, node: NodeId) -> bool {
-        match &self.role {
-            _ if node == self.id() => !self.core.suspended,
-            Role::Leader(leader) => leader.progress.get(&node).is_some_and(|p| p.is_serving),
-            _ => true,
+        if node == self.id() {
+            return !self.core.suspended;
         }
+        let Role::Leader(leader) = &self.role else { return true };
+        leader.progress.get(&node).is_some_and(|progress| progress.is_serving)
     }
 }

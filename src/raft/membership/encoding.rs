@@ -17,11 +17,18 @@ const READ_REPLICA: u8 = 2;
 impl Membership {
     /// Number of bytes of the encoding.
     pub fn size(&self) -> usize {
-        let member =
-            |m: &Member| 16 + 1 + 12 + m.name.len() + m.peer_address.len() + m.client_address.len();
-        let records = 4 + (16 + 16 + 1) * self.replacements.len() + 4 + 16 * self.removed.len();
-        let records = if self.has_records() { records } else { 0 };
-        4 + self.members.values().map(member).sum::<usize>() + records
+        let member_size = |member: &Member| {
+            let texts = member.name.len() + member.peer_address.len() + member.client_address.len();
+            16 + 1 + 3 * 4 + texts
+        };
+        let members = 4 + self.members.values().map(member_size).sum::<usize>();
+        if !self.has_records() {
+            return members;
+        }
+
+        let replacements = 4 + (16 + 16 + 1) * self.replacements.len();
+        let removed = 4 + 16 * self.removed.len();
+        members + replacements + removed
     }
 
     /// Appends the number of members (u32), then for each member its id (u128), its role (u8: 0
@@ -41,6 +48,7 @@ impl Membership {
             put_bytes(buffer, member.peer_address.as_bytes());
             put_bytes(buffer, member.client_address.as_bytes());
         }
+
         if self.has_records() {
             buffer.put_u32_le(self.replacements.len() as u32);
             for (new, replacement) in &self.replacements {
@@ -48,8 +56,11 @@ impl Membership {
                 buffer.put_u128_le(replacement.old.0);
                 buffer.put_u8(u8::from(replacement.is_requested));
             }
+
             buffer.put_u32_le(self.removed.len() as u32);
-            self.removed.iter().for_each(|node| buffer.put_u128_le(node.0));
+            for node in &self.removed {
+                buffer.put_u128_le(node.0);
+            }
         }
     }
 
@@ -60,6 +71,7 @@ impl Membership {
         if count > Self::LIMIT {
             return Err(Malformed("too many members"));
         }
+
         let mut membership = Self::default();
         for _ in 0..count {
             let node = NodeId(reader.u128()?);
@@ -71,12 +83,14 @@ impl Membership {
             if role == READ_REPLICA {
                 membership.read_replicas.insert(node);
             }
+
             let voter = role == VOTER;
             let name = reader.string()?;
             let peer_address = reader.string()?;
             let client_address = reader.string()?;
             membership.insert(node, Member { name, peer_address, client_address, voter });
         }
+
         if head & HAS_RECORDS != 0 {
             membership.decode_records(reader)?;
         }
@@ -85,12 +99,14 @@ impl Membership {
 
     fn decode_records(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
         for _ in 0..reader.count(16 + 16 + 1)? {
-            let (new, old) = (NodeId(reader.u128()?), NodeId(reader.u128()?));
+            let new = NodeId(reader.u128()?);
+            let old = NodeId(reader.u128()?);
             if new == old || !self.contains(new) || !self.contains(old) {
                 return Err(Malformed("a replacement isn't between two members"));
             }
             self.replacements.insert(new, Replacement { old, is_requested: reader.bool()? });
         }
+
         for _ in 0..reader.count(16)? {
             remember(&mut self.removed, NodeId(reader.u128()?));
         }
