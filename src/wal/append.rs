@@ -53,6 +53,13 @@ impl Content {
     }
 }
 
+/// Whether a mark says that the log continues in the next segment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SegmentState {
+    Open,
+    Closed,
+}
+
 impl<D: Disk> Wal<D> {
     /// Makes writes durable as one batch, and returns the last write that is durable. It and all
     /// earlier ones may be acknowledged.
@@ -77,10 +84,11 @@ impl<D: Disk> Wal<D> {
         for base in writes.iter().filter_map(|write| write.base.as_ref()) {
             self.check_base(base.last)?;
         }
-        let bound = writes.iter().map(max_encoded_bytes).sum();
+
+        let max_bytes = writes.iter().map(max_encoded_bytes).sum();
         let hard_state = last.hard_state;
         let seq = last.seq;
-        self.append_batch(bound, Content::of(writes), hard_state, |wal, batch| {
+        self.append_batch(max_bytes, Content::of(writes), hard_state, |wal, batch| {
             for write in writes {
                 wal.put_write(write, batch);
             }
@@ -100,29 +108,36 @@ impl<D: Disk> Wal<D> {
         if hard_state == self.contents.hard_state {
             return Ok(false);
         }
+
         self.append_batch(0, Content::Consensus, hard_state, |_, _| {})?;
         self.sync_batch()?;
         Ok(true)
     }
 
-    /// Writes one batch with the records that `fill` adds. `bound` is the largest size they may
+    /// Writes one batch with the records that `fill` adds. `max_bytes` is the largest size they may
     /// have.
     fn append_batch(
         &mut self,
-        bound: usize,
+        max_bytes: usize,
         content: Content,
         hard_state: HardState,
         fill: impl FnOnce(&mut Self, &mut Batch),
     ) -> Result<()> {
         assert!(self.unsynced_seq.is_none(), "the previous batch must be synced first");
         assert!(hard_state.term >= self.contents.hard_state.term, "the term must not decrease");
-        let bound = round_up(bound + HEADER_BYTES + SMALL_PAYLOAD_BYTES);
-        let made = self.make_room(bound as u64, content);
+
+        // The seal is one more record, and a batch fills whole sectors.
+        let max_bytes = round_up(max_bytes + HEADER_BYTES + SMALL_PAYLOAD_BYTES);
+        let made = self.make_room(max_bytes as u64, content);
         self.stop_on_error(made)?;
-        let mut batch = Batch::new(self.current().header.tag(), self.position, bound);
+
+        let mut batch = Batch::new(self.current().header.tag(), self.position, max_bytes);
         fill(self, &mut batch);
         let (mut bytes, position) = batch.seal(&hard_state);
-        assert!(bytes.len() <= bound, "a batch fits into the room made for it");
+        assert!(bytes.len() <= max_bytes, "a batch fits into the room made for it");
+
+        // The first write to reserved space updates the file's metadata. With zeros behind a small
+        // batch, the next batches share that update.
         let end = self.end + bytes.len() as u64;
         if end > self.written {
             if bytes.len() < LARGE_BATCH_BYTES {
@@ -131,8 +146,10 @@ impl<D: Disk> Wal<D> {
             }
             self.written = self.end + bytes.len() as u64;
         }
+
         let written = self.current_file().write_uncached_at(self.end, &bytes);
         self.stop_on_error(written.at("write", || self.current_path()))?;
+
         self.contents.hard_state = hard_state;
         self.position = position;
         self.end = end;
@@ -172,8 +189,9 @@ impl<D: Disk> Wal<D> {
 
     /// Records which snapshots are kept, in a batch of its own, and syncs it.
     pub(super) fn save_kept_snapshots(&mut self, kept: KeptSnapshots) -> Result<()> {
-        let (bound, hard_state) = (HEADER_BYTES + SMALL_PAYLOAD_BYTES, self.contents.hard_state);
-        self.append_batch(bound, Content::Consensus, hard_state, |wal, batch| {
+        let max_bytes = HEADER_BYTES + SMALL_PAYLOAD_BYTES;
+        let hard_state = self.contents.hard_state;
+        self.append_batch(max_bytes, Content::Consensus, hard_state, |wal, batch| {
             wal.put_kept_snapshots(kept, batch);
         })?;
         self.sync_batch()
@@ -210,17 +228,19 @@ impl<D: Disk> Wal<D> {
         self.sync_current()?;
         self.unmarked_batches += 1;
         if self.unmarked_batches >= self.config.mark_every_batches {
-            self.write_mark(false)?;
+            self.write_mark(SegmentState::Open)?;
         }
         Ok(())
     }
 
-    fn write_mark(&mut self, closed: bool) -> Result<()> {
+    fn write_mark(&mut self, state: SegmentState) -> Result<()> {
         assert!(!self.mark_unsynced, "the previous mark must be synced first");
         let segment = self.current().header.number;
+        let closed = state == SegmentState::Closed;
         let mark = Mark { segment, end: self.end, position: self.position, closed };
         let written = self.current_file().write_at(Mark::SLOTS[self.mark_slot], &mark.encode());
         self.stop_on_error(written.at("write", || self.current_path()))?;
+
         self.mark_slot = 1 - self.mark_slot;
         self.mark_unsynced = true;
         self.unmarked_batches = 0;
@@ -230,7 +250,7 @@ impl<D: Disk> Wal<D> {
     /// Marks the current segment as closed, once its successor is durable. If the successor is
     /// missing at a later start, recovery knows by this mark that it was lost.
     fn close_segment(&mut self) -> Result<()> {
-        self.write_mark(true)?;
+        self.write_mark(SegmentState::Closed)?;
         self.sync_current()?;
         if let Some(closed) = self.segments.back_mut() {
             closed.file = None;
@@ -252,11 +272,12 @@ impl<D: Disk> Wal<D> {
         self.check_running()?;
         assert!(self.unsynced_seq.is_none(), "the last batch must be synced first");
         if self.unmarked_batches > 0 {
-            self.write_mark(false)?;
+            self.write_mark(SegmentState::Open)?;
         }
         if self.mark_unsynced {
             self.sync_current()?;
         }
+
         if self.compaction_due {
             self.compact()?;
         }
@@ -282,12 +303,15 @@ impl<D: Disk> Wal<D> {
             Some(spare) => spare.grown(&self.disk, size),
             None => Spare::create(&self.disk).and_then(|spare| spare.grown(&self.disk, size)),
         };
+
         match grown {
             Ok(spare) => {
-                let more = spare.size < size;
+                let is_complete = spare.size >= size;
                 self.spare = Some(spare);
-                self.disk_full = self.disk_full && more;
-                Ok(more)
+                if is_complete {
+                    self.disk_full = false;
+                }
+                Ok(!is_complete)
             }
             Err(error) => {
                 if let WalError::Full { .. } = error {
@@ -302,7 +326,8 @@ impl<D: Disk> Wal<D> {
 
     /// Notes that the disk is full, and frees the space of the next segment.
     fn give_up_spare(&mut self) {
-        (self.disk_full, self.spare) = (true, None);
+        self.disk_full = true;
+        self.spare = None;
         // Creating the file again truncates it, which frees the space at once. The space of a
         // removed file may be freed later.
         let _ = self.disk.create(segment::SPARE_NAME);
@@ -328,6 +353,7 @@ impl<D: Disk> Wal<D> {
         if self.free_bytes() >= self.least_reserve_bytes() {
             return Ok(());
         }
+
         let started = self.start_segment(self.next_segment_bytes() / 2);
         // There is still no room for a whole segment, so Raft has to hold back entries.
         self.disk_full = true;
@@ -344,14 +370,17 @@ impl<D: Disk> Wal<D> {
         let Some(left_bytes) = self.free_bytes().checked_sub(bytes) else {
             return self.make_room_in_next_segment(bytes, content);
         };
+
         // Raft stops sending commands once it knows that the disk is full, but those in flight can
         // be larger than the whole reserve. They get it only if the next segment can replace it.
         let needs_next = content == Content::Commands && left_bytes < self.vote_reserve_bytes();
         if needs_next {
             return self.prepare(self.next_segment_bytes());
         }
+
         if left_bytes < self.config.reserve_bytes && !self.disk_full {
             match self.prepare(self.next_segment_bytes()) {
+                // This batch still fits, and `has_room` reports the full disk from now on.
                 Err(WalError::Full { .. }) => {}
                 other => return other,
             }
@@ -361,11 +390,13 @@ impl<D: Disk> Wal<D> {
 
     /// Makes room for a batch that doesn't fit into the current segment.
     fn make_room_in_next_segment(&mut self, bytes: u64, content: Content) -> Result<()> {
-        let had_next = self.spare.as_ref().is_some_and(|it| it.size >= self.next_segment_bytes());
+        let had_next =
+            self.spare.as_ref().is_some_and(|spare| spare.size >= self.next_segment_bytes());
         let full = match self.rotate(bytes) {
             Err(full @ WalError::Full { .. }) => full,
             other => return other,
         };
+
         // Commands may have used up the reserve while a next segment was ready. That segment is
         // gone now, either through this attempt or through a restart.
         if had_next || content == Content::Consensus {
@@ -398,6 +429,7 @@ impl<D: Disk> Wal<D> {
         if self.mark_unsynced {
             self.sync_current()?;
         }
+
         let spare = self.spare.take().expect("prepare has just succeeded");
         let Contents { hard_state, kept, .. } = self.contents;
         let header = Header {
@@ -410,14 +442,18 @@ impl<D: Disk> Wal<D> {
             hard_state,
             kept,
         };
+
         let written = spare.written;
         let begun = spare.begin(&self.disk, header);
         let segment = self.stop_on_error(begun)?;
         if !self.segments.is_empty() {
             self.close_segment()?;
         }
+
         self.segments.push_back(segment);
-        (self.end, self.mark_slot, self.mark_unsynced) = (DATA_START, 0, false);
+        self.end = DATA_START;
+        self.mark_slot = 0;
+        self.mark_unsynced = false;
         self.written = written;
         Ok(())
     }

@@ -66,6 +66,7 @@ impl<D: Disk> Wal<D> {
         if let Some(last) = self.contents.replaced_until {
             self.disk.note_gap(last);
         }
+
         // A history takes a snapshot here as proof that the journal has all entries after it.
         let result = self.remove_snapshots().and_then(|()| self.remove_segments());
         self.stop_on_error(result)
@@ -77,6 +78,7 @@ impl<D: Disk> Wal<D> {
             if first > self.first_needed() {
                 return Ok(());
             }
+
             let name = segment::name(self.segments[0].header.number);
             self.disk.retire(&name).at("remove", || self.disk.path(&name))?;
             self.disk.sync_dir().synced(|| self.disk.path(""))?;

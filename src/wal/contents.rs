@@ -158,12 +158,15 @@ impl Contents {
         if id.index == Index(0) || id.index > self.last.index.next() {
             return Err(Malformed("an entry is missing before this one"));
         }
+
         let follows = id.index == self.last.index.next();
         self.truncate(id.index);
         if self.terms.back().is_none_or(|last| last.term != id.term) {
             self.terms.push_back(id);
         }
         self.last = id;
+
+        // An entry that replaces others begins a new run, because a run has consecutive indexes.
         match self.runs.back_mut() {
             Some(run)
                 if follows
@@ -254,6 +257,7 @@ mod tests {
         contents.add_entry(EntryId::new(3, 3), 1, 700..800).unwrap();
         assert_eq!(contents.last(), EntryId::new(3, 3));
         assert!(!contents.holds(EntryId::new(2, 4)) && contents.holds(EntryId::new(1, 2)));
+
         let (run, end) = contents.find_run(Index(2)).unwrap();
         assert_eq!((run.start, end), (100, Index(3)), "the old run is valid up to the new one");
         assert_eq!(contents.find_run(Index(3)).unwrap().0.start, 700);
@@ -272,6 +276,7 @@ mod tests {
         contents.restart_after(EntryId::new(5, 90));
         assert_eq!((contents.first(), contents.last()), (Index(91), EntryId::new(5, 90)));
         assert!(contents.holds(EntryId::new(5, 90)) && !contents.holds(EntryId::new(4, 90)));
+
         contents.add_entry(EntryId::new(5, 91), 2, 0..10).unwrap();
         assert_eq!(contents.term(Index(91)), Some(Term(5)));
         assert_eq!(contents.bytes_after(Index(90)), 10);
@@ -292,6 +297,7 @@ mod tests {
                 KeptSnapshots { previous: None, newest: Some(id(index)) }
             );
         }
+
         let mut contents = Contents { kept, ..contents() };
         contents.restart_after(id(9));
         assert_eq!(contents.kept, KeptSnapshots { previous: None, newest: Some(id(9)) });
@@ -305,6 +311,7 @@ mod tests {
         assert_eq!(contents.term(Index(4)), None);
         assert_eq!(contents.term(Index(5)), Some(Term(2)));
         assert!(contents.find_run(Index(5)).is_some());
+
         contents.forget_before(Index(7));
         assert_eq!(contents.find_run(Index(7)).unwrap().0.segment, 2);
         assert!(contents.find_run(Index(6)).is_none());

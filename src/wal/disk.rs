@@ -170,7 +170,9 @@ impl StdDisk {
     pub fn open_with(root: impl AsRef<Path>, calls: SystemCalls) -> io::Result<Self> {
         let root = root.as_ref().to_path_buf();
         create_durably(&root, os::sync_directory)?;
-        let lock = create_private(&root, Self::LOCK, false)?;
+
+        let truncate = false;
+        let lock = create_private(&root, Self::LOCK, truncate)?;
         match os::try_lock(&lock, Lock::Exclusive) {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -182,6 +184,7 @@ impl StdDisk {
             }
             Err(TryLockError::Error(error)) => return Err(error),
         }
+
         let directory = os::open_directory(&root)?;
         os::check_durability(&directory)?;
         let archive = OnceLock::new();
@@ -217,7 +220,8 @@ impl StdDisk {
     }
 
     fn file(&self, file: File) -> StdFile {
-        let (direct, content) = (Default::default(), Mutex::new(Content::Unsynced));
+        let direct = Default::default();
+        let content = Mutex::new(Content::Unsynced);
         let archive = self.shared.archive.get().cloned();
         StdFile { file, direct, content, calls: self.shared.calls, archive }
     }
@@ -238,8 +242,11 @@ fn create_private(root: &Path, name: &str, truncate: bool) -> io::Result<File> {
 ///
 /// This stops at a mount point, whose name belongs to another file system.
 fn create_durably(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
     os::create_private_dir(path)?;
+
     let path = path.canonicalize()?;
     let device = os::file_id(&path)?.device;
     for parent in path.ancestors().skip(1) {
@@ -295,6 +302,27 @@ impl StdFile {
         let before = std::mem::replace(&mut *content, Content::Unsynced);
         (content, before)
     }
+
+    /// Writes whole sectors past the cache. Returns false if the system can't do that.
+    fn try_write_direct(&self, offset: u64, bytes: &[u8]) -> io::Result<bool> {
+        // `O_DSYNC` covers only this write, so it saves the sync only if all others are durable.
+        let (mut content, before) = self.change();
+        let syncs = before != Content::Unsynced;
+        let open = || (self.calls.open_direct)(&self.file, syncs);
+        let Some(direct) = self.direct[usize::from(syncs)].get_or_init(open) else {
+            return Ok(false);
+        };
+
+        match write_sectors(direct, offset, bytes) {
+            // The disk has larger sectors than we assume.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(false),
+            other => other?,
+        }
+        if syncs {
+            *content = Content::WrittenThrough;
+        }
+        Ok(true)
+    }
 }
 
 impl Drop for StdFile {
@@ -335,7 +363,8 @@ impl Disk for StdDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<StdFile> {
-        let create = || create_private(&self.shared.root, name, true);
+        let truncate = true;
+        let create = || create_private(&self.shared.root, name, truncate);
         let file = with_space(self.archive(), create)?;
         (self.shared.calls.overwrite_in_place)(&file);
         Ok(self.file(file))
@@ -365,7 +394,9 @@ impl Disk for StdDisk {
     }
 
     fn note_gap(&self, last: Index) {
-        self.archive().inspect(|archive| archive.note_gap(last));
+        if let Some(archive) = self.archive() {
+            archive.note_gap(last);
+        }
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -381,11 +412,17 @@ impl Disk for StdDisk {
         aside: impl FnOnce() -> A + Send,
         here: impl FnOnce() -> B,
     ) -> (A, B) {
-        let (mut aside, mut here) = (Some(aside), Some(here));
-        let (mut first, mut second) = (None, None);
-        let aside = &mut || first = aside.take().map(|aside| aside());
-        (self.shared.calls.in_parallel)(aside, &mut || second = here.take().map(|here| here()));
-        first.zip(second).expect("both have run")
+        // A function pointer can't be generic, so it gets two `FnMut`s that store their results.
+        let mut aside = Some(aside);
+        let mut aside_result = None;
+        let mut run_aside = || aside_result = aside.take().map(|aside| aside());
+
+        let mut here = Some(here);
+        let mut here_result = None;
+        let mut run_here = || here_result = here.take().map(|here| here());
+
+        (self.shared.calls.in_parallel)(&mut run_aside, &mut run_here);
+        aside_result.zip(here_result).expect("both have run")
     }
 }
 
@@ -410,19 +447,9 @@ impl DiskFile for StdFile {
     fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let is_whole = |at: usize| at.is_multiple_of(SECTOR_BYTES);
         if bytes.len() <= DIRECT_BYTES && is_whole(bytes.len()) && is_whole(offset as usize) {
-            let (mut content, before) = self.change();
-            let syncs = before != Content::Unsynced;
-            let open = || (self.calls.open_direct)(&self.file, syncs);
-            let direct = self.direct[usize::from(syncs)].get_or_init(open);
-            match direct.as_ref().map(|direct| write_sectors(direct, offset, bytes)) {
-                // The disk has larger sectors than we assume.
-                Some(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {}
-                Some(Ok(())) if syncs => {
-                    *content = Content::WrittenThrough;
-                    return Ok(());
-                }
-                Some(written) => return written,
-                None => {}
+            let is_written = self.try_write_direct(offset, bytes)?;
+            if is_written {
+                return Ok(());
             }
         }
         self.write_at(offset, bytes)
@@ -499,12 +526,14 @@ mod tests {
         disk.rename("a.tmp", "a").unwrap();
         disk.sync_dir().unwrap();
         drop(file);
+
         let file = disk.open("a").unwrap();
         assert_eq!(file.size().unwrap(), 8);
         let mut bytes = [1; 8];
         file.read_at(0, &mut bytes).unwrap();
         assert_eq!(&bytes, b"\0\0\0\0text");
         assert!(file.read_at(1, &mut bytes).is_err(), "the file ends before");
+
         // Wine and older releases of Windows list a removed file for as long as it is open.
         drop(file);
         disk.remove("a").unwrap();

@@ -91,13 +91,17 @@ impl Identity {
             let what = "the file is missing, or belongs to another node";
             identity = real.ok_or_else(|| WalError::damaged(disk.path(SECOND_FILE), 0, what))?;
         }
+
         disk.sync_dir().synced(|| disk.path(""))?;
         Ok(Some(identity))
     }
 
     /// Reads the node's id, for which one intact file of the two is enough.
     pub(crate) fn load_node<D: Disk>(disk: &D) -> Option<NodeId> {
-        [Self::NAME, SECOND_FILE].iter().find_map(|name| Some(Self::read(disk, name).ok()??.node))
+        [Self::NAME, SECOND_FILE].iter().find_map(|name| {
+            let identity = Self::read(disk, name).ok().flatten()?;
+            Some(identity.node)
+        })
     }
 
     /// Replaces the identity, durably.
@@ -105,6 +109,8 @@ impl Identity {
         if !self.format.has(Feature::MarkedIdentity) {
             return self.write(disk, Self::NAME);
         }
+
+        // The real identity has to be durable before the mark refers to it.
         self.write(disk, SECOND_FILE)?;
         let mark = format!("{MARK}{}, needs {})", self.format.0, self.format.readers());
         // Version 0.1 would take a longer name for damage.
@@ -118,6 +124,7 @@ impl Identity {
         if !format.has(Feature::MarkedIdentity) {
             return Ok(());
         }
+
         let _guard = MARKING.lock().unwrap_or_else(PoisonError::into_inner);
         match Self::load(disk)? {
             Some(identity) if identity.format >= format => Ok(()),
@@ -132,6 +139,7 @@ impl Identity {
         let size = file.size().at("get the size", path)?.min(1 + LIMIT_BYTES as u64);
         let mut bytes = vec![0; size as usize];
         file.read_at(0, &mut bytes).at("read", path)?;
+
         if !bytes.starts_with(&MAGIC.to_le_bytes()) {
             return Err(WalError::Foreign { file: path(), what: "is not a raftcache file".into() });
         }
@@ -157,6 +165,7 @@ impl Identity {
             self.name.len() <= NAME_LIMIT_BYTES,
             "the server has checked the length of its name"
         );
+
         let mut body = Vec::new();
         body.put_u128_le(self.node.0);
         body.put_u8(match (self.cluster, self.founder) {
@@ -167,6 +176,7 @@ impl Identity {
         body.put_u128_le(self.cluster.map_or(0, |cluster| cluster.0));
         body.put_u8(u8::from(self.has_journal));
         put_bytes(&mut body, self.name.as_bytes());
+
         let mut bytes = Vec::new();
         bytes.put_u64_le(MAGIC);
         bytes.put_u32_le(self.format.0.into());
@@ -186,7 +196,9 @@ impl Identity {
         let has_journal = reader.bool()?;
         let name = reader.string()?;
         reader.finish()?;
-        let (cluster, founder) = ((joined > 0).then_some(cluster), joined == 1);
+
+        let cluster = (joined > 0).then_some(cluster);
+        let founder = joined == 1;
         Ok(Self { node, cluster, founder, has_journal, name, format })
     }
 }
@@ -195,10 +207,13 @@ impl Identity {
 /// formats, so that a later format can be told from damage.
 fn checked_body(bytes: Bytes) -> Result<(Format, Bytes), Malformed> {
     let mut reader = Reader::new(bytes);
-    reader.u64()?;
-    let format = u8::try_from(reader.u32()?).ok().map(Format).filter(|&it| it >= Format::OLDEST);
+    let _magic = reader.u64()?;
+    let format =
+        u8::try_from(reader.u32()?).ok().map(Format).filter(|&format| format >= Format::OLDEST);
     let format = format.ok_or(Malformed("the file has an invalid format"))?;
-    let (crc, body) = (reader.u32()?, reader.take(reader.remaining())?);
+
+    let crc = reader.u32()?;
+    let body = reader.take(reader.remaining())?;
     if crc != checksum(format, &body) {
         return Err(Malformed("the checksum is wrong"));
     }
@@ -236,15 +251,15 @@ mod tests {
         identity(false).save(&disk).unwrap();
         let first = disk.operations();
         identity(true).save(&disk).unwrap();
+
         for at in 0..=disk.operations() {
             for crash in [Crash::Lost, Crash::Kept, Crash::Torn(1), Crash::Killed] {
                 let image = disk.image(at, crash);
                 let found = Identity::load(&image).unwrap();
                 let old = (at < first && found.is_none()) || found == Some(identity(false));
-                assert!(
-                    if at == disk.operations() { found == Some(identity(true)) } else { true },
-                    "a saved identity must not get lost"
-                );
+                if at == disk.operations() {
+                    assert_eq!(found, Some(identity(true)), "a saved identity must not get lost");
+                }
                 assert!(old || found == Some(identity(true)), "{at} {crash:?}: {found:?}");
                 // What was read is durable from then on.
                 assert_eq!(Identity::load(&image.crash(Crash::Lost)).unwrap(), found);
@@ -274,6 +289,7 @@ mod tests {
                 other => panic!("{other}"),
             }
         }
+
         disk.damage(Identity::NAME, |content| content.truncate(20)).unwrap();
         assert!(matches!(Identity::load(&disk), Err(WalError::Damaged { .. })));
     }
@@ -288,6 +304,7 @@ mod tests {
         identity(true).save(&disk).unwrap();
         let first = disk.operations();
         Identity::mark(&disk, Format::V2).unwrap();
+
         for at in first..=disk.operations() {
             for crash in [Crash::Lost, Crash::Kept, Crash::Torn(1), Crash::Killed] {
                 let image = disk.image(at, crash);
@@ -306,7 +323,8 @@ mod tests {
     #[test]
     fn the_longest_name_can_be_marked() {
         for name in ["ä".repeat(127) + "a", "a".to_owned() + &"ä".repeat(127)] {
-            let (disk, long) = (FaultyDisk::default(), Identity { name, ..marked(Format::V2) });
+            let disk = FaultyDisk::default();
+            let long = Identity { name, ..marked(Format::V2) };
             long.save(&disk).unwrap();
             assert_eq!(Identity::load(&disk).unwrap(), Some(long));
         }
@@ -318,12 +336,14 @@ mod tests {
         marked(Format(Format::NEWEST.0 + 1)).save(&disk).unwrap();
         let error = Identity::load(&disk).unwrap_err().to_string();
         assert!(error.contains("later version") && !error.contains("rebuild"), "{error}");
+
         marked(Format::V2).save(&disk).unwrap();
         for bit in 8 * 8..8 * disk.content(SECOND_FILE).unwrap().len() as u64 {
             let disk = disk.crash(Crash::Lost);
             disk.flip_bit(SECOND_FILE, bit / 8, bit as u8 % 8).unwrap();
             assert!(matches!(Identity::load(&disk), Err(WalError::Damaged { .. })), "{bit}");
         }
+
         disk.remove(SECOND_FILE).unwrap();
         assert!(matches!(Identity::load(&disk), Err(WalError::Damaged { .. })));
     }

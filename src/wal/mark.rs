@@ -75,6 +75,7 @@ impl Mark {
         LittleEndian::write_u64(&mut sector[24..32], self.end);
         LittleEndian::write_u32(&mut sector[32..36], self.position.chain);
         LittleEndian::write_u32(&mut sector[36..40], u32::from(self.closed));
+
         let crc = crc32fast::hash(&sector[8..USED_BYTES]);
         LittleEndian::write_u32(&mut sector[4..8], crc);
         sector
@@ -83,14 +84,18 @@ impl Mark {
     /// Decodes a sector. `None` if it holds no intact mark of this segment.
     pub fn decode(sector: &[u8], segment: u64) -> Option<Self> {
         let sector = sector.get(..USED_BYTES)?;
-        let whole = LittleEndian::read_u32(&sector[0..4]) == MAGIC
+        let is_intact = LittleEndian::read_u32(&sector[0..4]) == MAGIC
             && LittleEndian::read_u32(&sector[4..8]) == crc32fast::hash(&sector[8..])
             && LittleEndian::read_u64(&sector[8..16]) == segment;
+        if !is_intact {
+            return None;
+        }
+
         let batch = LittleEndian::read_u64(&sector[16..24]).checked_add(1)?;
         let chain = LittleEndian::read_u32(&sector[32..36]);
         let end = LittleEndian::read_u64(&sector[24..32]);
         let closed = LittleEndian::read_u32(&sector[36..40]) != 0;
-        whole.then_some(Self { segment, end, position: Position { batch, chain }, closed })
+        Some(Self { segment, end, position: Position { batch, chain }, closed })
     }
 
     /// Finds the latest mark in the bytes of a segment. Returns the number of its sector, 0 or 1,
@@ -129,11 +134,13 @@ mod tests {
     fn the_latest_intact_mark_counts() {
         let mut bytes = vec![0; 3 * SECTOR_BYTES];
         assert_eq!(Mark::find(&bytes, 4), None, "zeros are not a mark");
+
         for (slot, mark) in Mark::SLOTS.into_iter().zip([mark(2), mark(3)]) {
             bytes[slot as usize..slot as usize + SECTOR_BYTES].copy_from_slice(&mark.encode());
         }
         assert_eq!(Mark::find(&bytes, 4), Some((1, mark(3))));
         assert_eq!(Mark::find(&bytes, 5), None, "a mark of another segment");
+
         bytes[Mark::SLOTS[1] as usize + 30] ^= 1;
         assert_eq!(Mark::find(&bytes, 4), Some((0, mark(2))), "the other mark is left");
     }

@@ -246,25 +246,33 @@ impl<D: Disk> Wal<D> {
             stopped: false,
         };
         wal.remove_leftovers(|name| name.ends_with(".tmp"))?;
+
         let Some(found) = found else {
             wal.rotate(0)?;
             return Ok((wal, Recovered::default(), None));
         };
-        (wal.segments, wal.contents) = (found.segments, found.contents);
-        (wal.position, wal.end, wal.mark_slot) = (found.position, found.end, found.mark_slot);
+        wal.segments = found.segments;
+        wal.contents = found.contents;
+        wal.position = found.position;
+        wal.end = found.end;
+        wal.mark_slot = found.mark_slot;
+
         let kept = found.kept;
         if kept != wal.contents.kept {
             // The next segment's header will repeat which snapshots are kept, and recovery compares
             // it with the records. So a record has to say it first.
             wal.save_kept_snapshots(kept)?;
         }
+
         // Compaction retires the snapshots before the kept ones.
         let oldest = kept.iter().last().map_or(Index(0), |oldest| oldest.index);
         wal.remove_leftovers(|name| {
-            let is_abandoned = |id: EntryId| id.index >= oldest && kept.iter().all(|it| it != id);
+            let is_abandoned =
+                |id: EntryId| id.index >= oldest && kept.iter().all(|listed| listed != id);
             snapshot_file::id(name).is_some_and(is_abandoned)
         })?;
         wal.compact()?;
+
         let (snapshot, state) = found.snapshot.unzip();
         let recovered = wal.recovered(snapshot)?;
         Ok((wal, recovered, state))
@@ -272,11 +280,12 @@ impl<D: Disk> Wal<D> {
 
     /// What consensus starts with: the hard state, the snapshot, and the entries after it.
     fn recovered(&self, snapshot: Option<SnapshotMeta>) -> Result<Recovered> {
-        let (covered, last) = (snapshot.as_ref().map(|meta| meta.last.index), self.last().index);
+        let last = self.last().index;
         let mut hard_state = self.contents.hard_state;
         hard_state.commit = hard_state.commit.min(last);
-        let first = covered.unwrap_or(Index(0)).next();
-        let entries = self.read_entries(first, last, usize::MAX)?;
+
+        let covered = snapshot.as_ref().map_or(Index(0), |meta| meta.last.index);
+        let entries = self.read_entries(covered.next(), last, usize::MAX)?;
         Ok(Recovered { hard_state, snapshot, entries })
     }
 
@@ -330,11 +339,13 @@ impl<D: Disk> Wal<D> {
     /// and 0 after a failure. On a full disk, it is the free part of the current segment, without a
     /// reserve for hard states, which the node needs to vote.
     pub fn room_bytes(&self) -> u64 {
-        match self.has_room() {
-            true => u64::MAX,
-            false if self.stopped => 0,
-            false => self.free_bytes().saturating_sub(self.vote_reserve_bytes()),
+        if self.stopped {
+            return 0;
         }
+        if !self.disk_full {
+            return u64::MAX;
+        }
+        self.free_bytes().saturating_sub(self.vote_reserve_bytes())
     }
 
     /// The free part of the current segment.

@@ -50,7 +50,9 @@ impl<F: DiskFile> PastSegment<F> {
         let mut bytes = vec![0; size.min(self.header.size).min(MAX_SEGMENT_BYTES) as usize];
         if self.file.read_at(0, &mut bytes).is_err() {
             for (sector, at) in bytes.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
-                self.file.read_at(at, sector).unwrap_or_else(|_| sector.fill(0xff));
+                if self.file.read_at(at, sector).is_err() {
+                    sector.fill(0xff);
+                }
             }
         }
         Ok(bytes.into())
@@ -68,11 +70,13 @@ impl<F: DiskFile> PastSegment<F> {
         let mark = Mark::find(bytes, self.header.number);
         let is_marked = mark.is_some_and(|(_, mark)| mark.position.batch > position.batch);
         let is_later = |at| {
-            Record::parse(bytes, at, self.header.tag()).is_some_and(|it| it.batch > position.batch)
+            Record::parse(bytes, at, self.header.tag())
+                .is_some_and(|record| record.batch > position.batch)
         };
         if !is_marked && !(at..bytes.len()).step_by(SECTOR_BYTES).any(is_later) {
             return Ok(false);
         }
+
         // A running node may have written both batches while the file was read.
         Ok(SealedBatch::parse(&self.read()?, at, self.header.tag(), position).is_none())
     }
@@ -136,6 +140,7 @@ impl<F: DiskFile> PastLog<F> {
     pub fn scan(mut segments: Vec<PastSegment<F>>, snapshots: &[EntryId]) -> Result<Self> {
         segments.sort_by_key(|segment| segment.header.number);
         segments.dedup_by_key(|segment| segment.header.number);
+
         let mut scan = Scan { snapshots, stretches: Vec::new(), open: None };
         for segment in &segments {
             scan.add(segment)?;
@@ -154,8 +159,9 @@ impl<F: DiskFile> PastLog<F> {
         let mut next = from.max(stretch.first());
         let found = stretch.contents.find_run(next).filter(|_| next <= stretch.last);
         let Some((run, _)) = found else { return Ok(None) };
+
         let mut path = "";
-        for segment in self.segments.iter().filter(|it| it.header.number >= run.segment) {
+        for segment in self.segments.iter().filter(|segment| segment.header.number >= run.segment) {
             path = &segment.path;
             let bytes = segment.read()?;
             let records = segment.batches(&bytes).flat_map(|batch| batch.records);
@@ -166,6 +172,7 @@ impl<F: DiskFile> PastLog<F> {
                 if entry.id.index != next || !has_survived {
                     continue;
                 }
+
                 if let ControlFlow::Break(result) = see(entry) {
                     return Ok(Some(result));
                 }
@@ -205,8 +212,10 @@ impl Scan<'_> {
             position: header.position,
             has_next_segment: false,
         });
+
         let bytes = segment.read()?;
-        let (mut end, mut is_malformed) = (DATA_START as usize, false);
+        let mut end = DATA_START as usize;
+        let mut is_malformed = false;
         for batch in segment.batches(&bytes) {
             let add = |record| self.add_record(&mut open.contents, record, header.number);
             is_malformed = batch.records.iter().try_for_each(add).is_err();
@@ -217,6 +226,7 @@ impl Scan<'_> {
             open.position = batch.position;
             end = batch.end;
         }
+
         open.has_next_segment = segment.was_closed;
         let is_damaged = is_malformed || segment.is_damaged_at(&bytes, end, open.position)?;
         self.open = Some(open);

@@ -31,10 +31,13 @@ impl<D: Disk> Wal<D> {
         if from < self.contents.first() {
             return Err(WalError::Compacted { first: self.contents.first() });
         }
+
         // The entries are copied into memory of their own. Small batches are mostly padding, which
         // would otherwise stay in memory with them.
-        let (mut entries, mut memory) = (Vec::new(), Arena::default());
-        let (mut next, mut bytes) = (from, 0);
+        let mut memory = Arena::default();
+        let mut entries = Vec::new();
+        let mut next = from;
+        let mut bytes = 0;
         while next <= to {
             let Some((run, end)) = self.contents.find_run(next) else { return Ok(entries) };
             for entry in self.read_run(&run, next, end.min(to.next()), &mut memory)? {
@@ -66,32 +69,38 @@ impl<D: Disk> Wal<D> {
             index: Some(index),
             what: "the entry is not what was written".to_owned(),
         };
+
         let mut bytes = vec![0; (run.end - run.start) as usize];
         match &held.file {
-            Some(file) => file.read_at(run.start, &mut bytes),
+            Some(file) => file.read_at(run.start, &mut bytes).at("read", path)?,
             None => {
                 let file = self.disk.open(&segment::name(run.segment)).at("open", path)?;
-                file.read_at(run.start, &mut bytes)
+                file.read_at(run.start, &mut bytes).at("read", path)?;
             }
         }
-        .at("read", path)?;
         let bytes = Bytes::from(bytes);
+
+        // Only the offset of the run's first entry is known, so decoding starts there.
         let mut entries = Vec::new();
-        let (mut at, mut next) = (0, run.first);
+        let mut at = 0;
+        let mut next = run.first;
         while next < to {
             let record = Record::parse(&bytes, at, held.header.tag());
             let record = record.ok_or_else(|| damaged(at, next))?;
-            let here = std::mem::replace(&mut at, self.next_in_file(run, &record));
+            let record_at = at;
+            at = self.next_in_file(run, &record);
             if record.kind != Kind::Entry {
                 continue;
             }
+
             let payload = memory.write(|buffer| buffer.extend_from_slice(&record.payload));
             let entry = Entry::decode(&mut Reader::new(payload));
             let entry = entry.ok().filter(|entry| {
                 entry.id.index == next
-                    && self.contents.term(next).is_none_or(|t| t == entry.id.term)
+                    && self.contents.term(next).is_none_or(|term| term == entry.id.term)
             });
-            let entry = entry.ok_or_else(|| damaged(here, next))?;
+            let entry = entry.ok_or_else(|| damaged(record_at, next))?;
+
             if next >= from {
                 entries.push(entry);
             }

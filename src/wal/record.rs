@@ -120,11 +120,13 @@ impl Record {
         if end > bytes.len() || segment != tag.segment || group != GROUP {
             return None;
         }
+
         let crc = LittleEndian::read_u32(&header[4..8]);
         let is_whole = crc == checksum(tag.salt, &bytes[at..end]);
         if !is_whole {
             return None;
         }
+
         Some(Self {
             kind: Kind::decode(header[12])?,
             batch: LittleEndian::read_u64(&header[24..32]),
@@ -179,6 +181,7 @@ impl Batch {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; HEADER_BYTES]);
         encode(&mut self.bytes);
+
         let record = &mut self.bytes[start..];
         let length = u32::try_from(record.len() - HEADER_BYTES).expect("entries are much smaller");
         LittleEndian::write_u32(&mut record[0..4], length);
@@ -187,6 +190,7 @@ impl Batch {
         LittleEndian::write_u64(&mut record[16..24], self.tag.segment);
         LittleEndian::write_u64(&mut record[24..32], self.number);
         LittleEndian::write_u32(&mut record[32..36], GROUP);
+
         // With a copy of the length in the place of the CRC, one pass covers what `checksum` does.
         LittleEndian::write_u32(&mut record[4..8], length);
         let mut hasher = crc32fast::Hasher::new_with_initial(self.tag.salt);
@@ -223,14 +227,17 @@ impl SealedBatch {
     /// it isn't complete up to its seal, or if a record doesn't continue the chain.
     pub fn parse(bytes: &Bytes, at: usize, tag: SegmentTag, position: Position) -> Option<Self> {
         let mut records = Vec::new();
-        let (mut at, mut chain) = (at, position.chain);
+        let mut at = at;
+        let mut chain = position.chain;
         loop {
             let record = Record::parse(bytes, at, tag)?;
             let follows = record.previous == chain;
             if record.batch != position.batch || !follows {
                 return None;
             }
-            (at, chain) = (record.next_at(), record.crc);
+
+            at = record.next_at();
+            chain = record.crc;
             if record.kind == Kind::Seal {
                 let hard_state = decode_seal(record.payload).ok()?;
                 let position = Position { batch: position.batch + 1, chain };
@@ -277,6 +284,7 @@ mod tests {
         let hex = |range: Range<usize>| -> String {
             bytes[range].iter().map(|byte| format!("{byte:02x}")).collect()
         };
+
         assert_eq!(hex(0..16), "1c0000002345b044ddccbbaa01000000");
         assert_eq!(hex(16..40), "030000000000000009000000000000000000000000000000");
         assert_eq!(hex(40..68), "05000000000000000400000000000000010700000073657420612031");

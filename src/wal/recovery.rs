@@ -99,31 +99,34 @@ pub fn recover<D: Disk, S>(
     let names = disk.list().at("list", || disk.path(""))?;
     let numbers = segment_numbers(disk, &names)?;
     if numbers.is_empty() {
-        return check_first_start(disk, config, &names).map(|()| None);
+        check_first_start(disk, config, &names)?;
+        return Ok(None);
     }
+
     let mut read = |id| snapshot_file::read(disk, config.cluster, id, &mut restore);
     // The journal almost always lists the newest snapshot file, so it is read during the scan.
     let newest = names.iter().filter_map(|name| snapshot_file::id(name)).max_by_key(|id| id.index);
-    let aside = disk.clone();
-    let (scanned, mut preread) =
-        disk.in_parallel(move || scan(&aside, config, numbers), || newest.map(|id| (id, read(id))));
+    let scanned_disk = disk.clone();
+    let scan_segments = move || scan(&scanned_disk, config, numbers);
+    let read_newest = || newest.map(|id| (id, read(id)));
+    let (scanned, mut preread) = disk.in_parallel(scan_segments, read_newest);
     let ScannedJournal { segments, replay, bytes, end, closing } = scanned?;
+
     let (kept, snapshot) = choose_snapshot(disk, &replay.contents, |id| {
         // If another snapshot was read, its state is dropped first, so that only one is in memory.
-        match preread.take().filter(|(there, _)| *there == id) {
+        match preread.take().filter(|(preread_id, _)| *preread_id == id) {
             Some((_, found)) => found,
             None => read(id),
         }
     })?;
+
+    // All checks have passed, so the disk may be changed from here on.
     let segment = segments.back().expect("there is a segment");
     let mark_slot = repair(disk, segment, &bytes, end, replay.position)?;
-    if let Some((slot, mark)) = closing {
-        let name = segment::name(mark.segment);
-        let path = || disk.path(&name);
-        let file = disk.open(&name).at("open", path)?;
-        file.write_at(Mark::SLOTS[slot], &mark.encode()).at("write", path)?;
-        file.sync_data().synced(path)?;
+    if let Some(closing) = closing {
+        closing.write(disk)?;
     }
+
     let Replay { contents, position } = replay;
     let end = end as u64;
     Ok(Some(Recovery { segments, contents, position, end, mark_slot, kept, snapshot }))
@@ -136,35 +139,55 @@ struct ScannedJournal<F> {
     /// The bytes of the last segment, and the offset after its last batch.
     bytes: Bytes,
     end: usize,
-    /// The sector and the mark that close the segment before it, unless that counts as closed.
-    closing: Option<(usize, Mark)>,
+    /// The mark that closes the segment before it, unless that is known to be durable.
+    closing: Option<ClosingMark>,
+}
+
+/// The mark that says that a segment has a successor.
+struct ClosingMark {
+    mark: Mark,
+    /// Which of the two mark sectors it belongs in.
+    slot: usize,
+    /// Whether the scan has found such a mark in the segment.
+    was_found: bool,
+}
+
+impl ClosingMark {
+    fn write<D: Disk>(&self, disk: &D) -> Result<()> {
+        let name = segment::name(self.mark.segment);
+        let path = || disk.path(&name);
+        let file = disk.open(&name).at("open", path)?;
+        file.write_at(Mark::SLOTS[self.slot], &self.mark.encode()).at("write", path)?;
+        file.sync_data().synced(path)
+    }
 }
 
 /// Reads and checks all segments.
 fn scan<D: Disk>(disk: &D, config: &Config, numbers: Vec<u64>) -> Result<ScannedJournal<D::File>> {
     let mut replay: Option<Replay> = None;
     let mut segments: VecDeque<Segment<D::File>> = VecDeque::new();
-    let (mut bytes, mut end, mut previous) = (Bytes::new(), 0, None);
+    let mut bytes = Bytes::new();
+    let mut end = 0;
+    let mut closing: Option<ClosingMark> = None;
     for number in numbers {
         let segment = open_segment(disk, config, number)?;
         let replay = replay.get_or_insert_with(|| Replay::new(&segment.header));
+
+        // `bytes` and `end` still belong to the previous segment.
         if let Some(before) = segments.back_mut() {
             before.file = None;
             let scan = Scan { disk, header: &before.header, bytes: &bytes };
             scan.check_next_header(end, replay, &segment.header)?;
-            let (segment, position) = (before.header.number, replay.position);
-            let closed = Mark { segment, end: end as u64, position, closed: true };
-            let found = Mark::find(&bytes, segment);
-            let slot = found.map_or(0, |(slot, mark)| if mark.closed { slot } else { 1 - slot });
-            let slot = if Mark::is_destroyed(&bytes, segment, 1 - slot) { 1 - slot } else { slot };
-            previous = Some((found.is_some_and(|(_, mark)| mark.closed), (slot, closed)));
+            closing = Some(scan.closing_mark(end, replay.position));
         }
+
         // Reusing the memory of the previous segment saves the system from providing new pages.
         let memory = std::mem::take(&mut bytes).try_into_mut().unwrap_or_default();
         bytes = read_segment(disk, &segment, memory)?;
         end = Scan { disk, header: &segment.header, bytes: &bytes }.replay_batches(replay)?;
         segments.push_back(segment);
     }
+
     let replay = replay.expect("there is a segment");
     let segment = segments.back().expect("there is a segment");
     let number = segment.header.number;
@@ -173,9 +196,10 @@ fn scan<D: Disk>(disk: &D, config: &Config, numbers: Vec<u64>) -> Result<Scanned
         return Err(WalError::damaged(missing, 0, "this segment is missing"));
     }
     Scan { disk, header: &segment.header, bytes: &bytes }.check_end(end, &replay)?;
+
     // Until a batch follows, a closing mark may only be in the page cache.
-    let closing = previous.filter(|&(is_closed, _)| !is_closed || end as u64 == DATA_START);
-    let closing = closing.map(|(_, closing)| closing);
+    let has_batch = end as u64 != DATA_START;
+    let closing = closing.filter(|closing| !closing.was_found || !has_batch);
     Ok(ScannedJournal { segments, replay, bytes, end, closing })
 }
 
@@ -195,8 +219,8 @@ fn segment_numbers<D: Disk>(disk: &D, names: &[String]) -> Result<Vec<u64>> {
 
 /// Checks that the missing journal is no damage: the node may create it, and there is no snapshot.
 fn check_first_start<D: Disk>(disk: &D, config: &Config, names: &[String]) -> Result<()> {
-    let snapshots = names.iter().any(|name| snapshot_file::id(name).is_some());
-    if config.create && !snapshots {
+    let has_snapshot = names.iter().any(|name| snapshot_file::id(name).is_some());
+    if config.create && !has_snapshot {
         return Ok(());
     }
     Err(WalError::damaged(disk.path(&segment::name(1)), 0, "the write-ahead log is missing"))
@@ -209,6 +233,7 @@ fn open_segment<D: Disk>(disk: &D, config: &Config, number: u64) -> Result<Segme
     let file = disk.open(&name).at("open", path)?;
     let size = file.size().at("get the size", path)?;
     let header = Header::read(&file, path)?;
+
     if (header.cluster, header.node) != (config.cluster, config.node) {
         let what = format!("belongs to node {} of cluster {}", header.node, header.cluster);
         return Err(WalError::Foreign { file: path(), what });
@@ -234,10 +259,14 @@ fn read_segment<D: Disk>(
     if file.read_at(0, &mut memory).is_ok() {
         return Ok(memory.freeze());
     }
-    let (path, mut has_unreadable) = (|| disk.path(&segment::name(segment.header.number)), false);
+
+    // A power cut can leave one sector unreadable, which counts as garbage. A second one is damage.
+    let path = || disk.path(&segment::name(segment.header.number));
+    let mut has_unreadable = false;
     for (sector, at) in memory.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
         match file.read_at(at, sector) {
-            Err(error) if !std::mem::replace(&mut has_unreadable, true) => {
+            Err(error) if !has_unreadable => {
+                has_unreadable = true;
                 log::warn!("{}: the sector at byte {at} is unreadable: {error}", path());
                 sector.fill(0xff);
             }
@@ -251,8 +280,8 @@ fn read_segment<D: Disk>(
 /// known. That sector may hold the end of the last seal, because a file system can turn written
 /// zeros into a hole. It is checked, because file systems have reported holes that held data.
 fn written_bytes(file: &impl DiskFile) -> Option<usize> {
-    let (at, mut sector) =
-        (round_up(file.zeros_from()?.max(DATA_START) as usize), [1; SECTOR_BYTES]);
+    let at = round_up(file.zeros_from()?.max(DATA_START) as usize);
+    let mut sector = [1; SECTOR_BYTES];
     file.read_at(at as u64, &mut sector).ok()?;
     (sector == [0; SECTOR_BYTES]).then_some(at + SECTOR_BYTES)
 }
@@ -288,6 +317,7 @@ impl Replay {
         for record in &batch.records {
             self.apply_record(record, segment)?;
         }
+
         if batch.hard_state.term < self.contents.hard_state.term {
             return Err(Malformed("the term decreases"));
         }
@@ -317,7 +347,9 @@ impl<D: Disk> Scan<'_, D> {
             let at = Mark::SLOTS[0] as usize;
             return Err(self.damaged(at, replay, "both marks of the segment are unreadable"));
         }
-        let (mut at, tag) = (DATA_START as usize, self.header.tag());
+
+        let tag = self.header.tag();
+        let mut at = DATA_START as usize;
         self.check_mark(at, replay)?;
         while let Some(batch) = SealedBatch::parse(self.bytes, at, tag, replay.position) {
             let result = replay.apply_batch(&batch, self.header.number);
@@ -332,12 +364,13 @@ impl<D: Disk> Scan<'_, D> {
     /// batch has to end exactly where the mark says.
     fn check_mark(&self, at: usize, replay: &Replay) -> Result<()> {
         let Some((_, mark)) = Mark::find(self.bytes, self.header.number) else { return Ok(()) };
-        let here = (mark.end, mark.position) == (at as u64, replay.position);
-        let begun = mark.position.batch >= self.header.position.batch;
-        if begun && (mark.position.batch != replay.position.batch || here) {
-            return Ok(());
+        let is_before_segment = mark.position.batch < self.header.position.batch;
+        let is_for_this_batch = mark.position.batch == replay.position.batch;
+        let ends_here = mark.end == at as u64 && mark.position == replay.position;
+        if is_before_segment || (is_for_this_batch && !ends_here) {
+            return Err(self.damaged(at, replay, "the mark contradicts the batches"));
         }
-        Err(self.damaged(at, replay, "the mark contradicts the batches"))
+        Ok(())
     }
 
     /// Tells an interrupted write from damage: rules 1 to 3 of the module.
@@ -349,6 +382,8 @@ impl<D: Disk> Scan<'_, D> {
             let what = format!("unreadable, although the file was synced up to byte {}", mark.end);
             return Err(self.damaged(end, replay, what));
         }
+
+        // A batch is only written when the previous one is synced.
         let later = (end..self.bytes.len()).step_by(SECTOR_BYTES).find(|&at| {
             Record::parse(self.bytes, at, self.header.tag())
                 .is_some_and(|record| record.batch > replay.position.batch)
@@ -367,6 +402,7 @@ impl<D: Disk> Scan<'_, D> {
         if next.position != replay.position {
             return Err(self.damaged(end, replay, "unreadable, although there is a later segment"));
         }
+
         let contents = &replay.contents;
         let agrees = next.hard_state == contents.hard_state
             && next.last == contents.last()
@@ -375,6 +411,26 @@ impl<D: Disk> Scan<'_, D> {
             return Ok(());
         }
         Err(self.damaged(end, replay, "the next segment's header contradicts this one"))
+    }
+
+    /// The mark that closes this segment, whose batches end at `end`.
+    fn closing_mark(&self, end: usize, position: Position) -> ClosingMark {
+        let segment = self.header.number;
+        let found = Mark::find(self.bytes, segment);
+        let was_found = found.is_some_and(|(_, mark)| mark.closed);
+
+        let mut slot = match found {
+            Some((latest, _)) if was_found => latest,
+            Some((latest, _)) => 1 - latest,
+            None => 0,
+        };
+        // Without this, a crash during the write could leave both sectors destroyed.
+        if Mark::is_destroyed(self.bytes, segment, 1 - slot) {
+            slot = 1 - slot;
+        }
+
+        let mark = Mark { segment, end: end as u64, position, closed: true };
+        ClosingMark { mark, slot, was_found }
     }
 }
 
@@ -387,7 +443,8 @@ fn choose_snapshot<D: Disk, S>(
 ) -> Result<(KeptSnapshots, Option<(SnapshotMeta, S)>)> {
     let kept = contents.kept;
     let first = contents.first();
-    let mut refusal = None;
+    let mut first_damage = None;
+
     if kept.newest.is_none_or(|newest| contents.covers(newest)) {
         for id in kept.iter().filter(|id| first <= id.index.next()) {
             match read(id) {
@@ -395,7 +452,7 @@ fn choose_snapshot<D: Disk, S>(
                 Ok(found) => return Ok((KeptSnapshots::only(id), Some(found))),
                 Err(error @ WalError::Damaged { .. }) => {
                     log::error!("{error}");
-                    refusal.get_or_insert(error);
+                    first_damage.get_or_insert(error);
                 }
                 Err(error) => return Err(error),
             }
@@ -405,7 +462,8 @@ fn choose_snapshot<D: Disk, S>(
             return Ok((KeptSnapshots::default(), None));
         }
     }
-    Err(refusal.unwrap_or_else(|| {
+
+    Err(first_damage.unwrap_or_else(|| {
         let file = disk.path(&kept.newest.map_or(segment::name(1), snapshot_file::name));
         let what = "the write-ahead log doesn't continue any intact snapshot".to_owned();
         WalError::Damaged { file, offset: 0, index: Some(first), what }
@@ -427,7 +485,10 @@ fn repair<D: Disk>(
     let synced = found.map_or(DATA_START as usize, |(_, mark)| mark.end as usize);
     let file = segment.file.as_ref().expect("the last segment is open");
     let write = |at: usize, bytes: &[u8]| file.write_at(at as u64, bytes);
+
+    // The batches behind the mark may only be in the page cache.
     write(synced, &bytes[synced..end]).at("write", path)?;
+    // The rest of an interrupted batch could seem to follow the batch that is written next.
     for at in (end..bytes.len()).step_by(SECTOR_BYTES) {
         let sector = &bytes[at..bytes.len().min(at + SECTOR_BYTES)];
         if sector.iter().any(|&byte| byte != 0) {
@@ -436,6 +497,8 @@ fn repair<D: Disk>(
     }
     file.sync_data().synced(path)?;
     disk.sync_dir().synced(|| disk.path(""))?;
+
+    // A mark may only be written after the sync that it reports.
     let slot = found.map_or(0, |(slot, _)| 1 - slot);
     let mark = Mark { segment: number, end: end as u64, position, closed: false };
     write(Mark::SLOTS[slot] as usize, &mark.encode()).at("write", path)?;

@@ -110,6 +110,7 @@ impl Header {
         sector.put_u64_le(MAGIC);
         sector.put_u32_le(VERSION);
         sector.put_u32_le(0);
+
         sector.put_u128_le(self.cluster.0);
         sector.put_u128_le(self.node.0);
         sector.put_u64_le(self.number);
@@ -121,6 +122,7 @@ impl Header {
         self.hard_state.encode(&mut sector);
         self.kept.encode(&mut sector);
         sector.resize(SECTOR_BYTES, 0);
+
         let crc = checksum(&sector);
         LittleEndian::write_u32(&mut sector[12..16], crc);
         sector
@@ -139,6 +141,7 @@ impl Header {
         if sector.len() != SECTOR_BYTES {
             return Err(Malformed("the header ends early"));
         }
+
         let crc = checksum(&sector);
         let mut reader = Reader::new(sector);
         if reader.u64()? != MAGIC {
@@ -151,10 +154,13 @@ impl Header {
         if version != VERSION {
             return Err(Malformed("the write-ahead log has an unknown version"));
         }
-        let (cluster, node) = (ClusterId(reader.u128()?), NodeId(reader.u128()?));
-        let (number, size) = (reader.u64()?, reader.u64()?);
+
+        let cluster = ClusterId(reader.u128()?);
+        let node = NodeId(reader.u128()?);
+        let number = reader.u64()?;
+        let size = reader.u64()?;
         let position = Position { batch: reader.u64()?, chain: reader.u32()? };
-        reader.u32()?;
+        let _padding = reader.u32()?;
         let last = decode_id(&mut reader)?;
         let hard_state = HardState::decode(&mut reader)?;
         let kept = KeptSnapshots::decode(&mut reader)?;
@@ -201,7 +207,8 @@ impl<F: DiskFile> Spare<F> {
     pub fn grown<D: Disk>(mut self, disk: &D, size: u64) -> Result<Self> {
         let bytes = size.saturating_sub(self.size).min(Self::PIECE_BYTES as u64);
         let path = || disk.path(SPARE_NAME);
-        if !self.file.reserve(self.size, bytes).growing("lengthen", path)? {
+        let is_reserved = self.file.reserve(self.size, bytes).growing("lengthen", path)?;
+        if !is_reserved {
             self.file.write_at(self.size, &vec![0; bytes as usize]).growing("write", path)?;
             self.file.sync_data().synced_growing(path)?;
             self.written = self.size + bytes;
@@ -216,6 +223,7 @@ impl<F: DiskFile> Spare<F> {
         let name = name(header.number);
         self.file.write_at(0, &header.encode()).at("write", || disk.path(SPARE_NAME))?;
         self.file.sync_data().synced(|| disk.path(SPARE_NAME))?;
+
         disk.rename(SPARE_NAME, &name).at("rename", || disk.path(&name))?;
         disk.sync_dir().synced(|| disk.path(""))?;
         Ok(Segment { file: Some(self.file), header })
@@ -247,6 +255,7 @@ mod tests {
         let hex = |range: std::ops::Range<usize>| -> String {
             sector[range].iter().map(|byte| format!("{byte:02x}")).collect()
         };
+
         assert_eq!(&sector[..8], b"RAFTJRNL");
         assert_eq!(hex(8..16), "0100000063a95eec");
         assert_eq!(hex(16..32), "11000000000000000000000000000000");

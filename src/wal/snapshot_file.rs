@@ -88,7 +88,9 @@ fn temporary_name(kind: &str, last: EntryId) -> String {
 /// The CRC of `parts`, which starts from the CRC `chain`.
 fn chained_crc(chain: u32, parts: &[&[u8]]) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(chain);
-    parts.iter().for_each(|part| hasher.update(part));
+    for part in parts {
+        hasher.update(part);
+    }
     hasher.finalize()
 }
 
@@ -119,6 +121,7 @@ impl<D: Disk> SnapshotWriter<D> {
         body.put_u128_le(cluster.0);
         meta.encode(&mut body);
         put_bytes(&mut body, state);
+
         let mut header = vec![0; HEADER_BYTES];
         LittleEndian::write_u64(&mut header[0..8], MAGIC);
         LittleEndian::write_u32(&mut header[8..12], VERSION);
@@ -126,6 +129,7 @@ impl<D: Disk> SnapshotWriter<D> {
         let chain = chained_crc(0, &[&header[..12], &header[16..], &body]);
         LittleEndian::write_u32(&mut header[12..16], chain);
         header.extend_from_slice(&body);
+
         let file = TemporaryFile::create(disk, temporary)?;
         let mut writer = Self { file, last: meta.last, chain, count: 0, compressor: None };
         match writer.file.append(&header) {
@@ -152,14 +156,16 @@ impl<D: Disk> SnapshotWriter<D> {
             !block.is_empty() && block.len() <= BLOCK_LIMIT_BYTES,
             "a block has 1 to BLOCK_LIMIT_BYTES bytes"
         );
+
         let compressor = self.compressor.as_mut().filter(|_| block.len() >= COMPRESSED_FROM_BYTES);
-        let compressed = compressor.and_then(|it| it.compress(block).ok());
+        let compressed = compressor.and_then(|compressor| compressor.compress(block).ok());
         let (flag, block) = match &compressed {
             Some(compressed) if compressed.len() < block.len() => {
                 (COMPRESSED_FLAG, &compressed[..])
             }
             _ => (0, block),
         };
+
         let header = self.block_header(block.len() as u32 | flag, block);
         self.file.append(&header)?;
         self.file.append(block)?;
@@ -191,7 +197,8 @@ impl<D: Disk> SnapshotWriter<D> {
         if durable < self.last.index {
             return Err(WalError::SnapshotTooEarly { last: self.last, durable });
         }
-        self.finish_as(&name(self.last)).map(|()| self.last)
+        self.finish_as(&name(self.last))?;
+        Ok(self.last)
     }
 
     /// Completes a file that no journal will list, and gives it this name, durably.
@@ -266,6 +273,7 @@ impl<F: DiskFile> SnapshotReader<F> {
     pub fn of_file(file: F, path: String) -> Result<Self> {
         let damaged = |what: &str| WalError::damaged(path.clone(), 0, what);
         let size = file.size().at("get the size", || path.clone())?;
+
         let mut header = [0; HEADER_BYTES];
         if size < HEADER_BYTES as u64 {
             return Err(damaged("the header ends early"));
@@ -274,6 +282,7 @@ impl<F: DiskFile> SnapshotReader<F> {
         if LittleEndian::read_u64(&header[0..8]) != MAGIC {
             return Err(damaged("it doesn't begin like a snapshot"));
         }
+
         let length = LittleEndian::read_u32(&header[16..20]) as usize;
         let end = HEADER_BYTES as u64 + length as u64;
         if length > HEADER_LIMIT_BYTES || end > size {
@@ -282,6 +291,7 @@ impl<F: DiskFile> SnapshotReader<F> {
         let mut body = vec![0; length];
         let at = HEADER_BYTES as u64;
         file.read_at(at, &mut body).read_back(at, || path.clone())?;
+
         let chain = chained_crc(0, &[&header[..12], &header[16..], &body]);
         if LittleEndian::read_u32(&header[12..16]) != chain {
             return Err(damaged("the header's checksum is wrong"));
@@ -289,9 +299,20 @@ impl<F: DiskFile> SnapshotReader<F> {
         if LittleEndian::read_u32(&header[8..12]) != VERSION {
             return Err(damaged("the snapshot has an unknown version"));
         }
+
         let (cluster, meta, state) = decode_body(body.into()).map_err(|error| damaged(error.0))?;
-        let (at, count, complete) = (end, 0, false);
-        Ok(Self { file, path, cluster, meta, state, size, at, chain, count, complete })
+        Ok(Self {
+            file,
+            path,
+            cluster,
+            meta,
+            state,
+            size,
+            at: end,
+            chain,
+            count: 0,
+            complete: false,
+        })
     }
 
     /// The cluster whose state the snapshot holds.
@@ -324,25 +345,35 @@ impl<F: DiskFile> SnapshotReader<F> {
         if self.complete {
             return Ok(None);
         }
-        let before = self.at;
+
+        let block_at = self.at;
         let header = self.take(BLOCK_BYTES)?;
-        let flagged = LittleEndian::read_u32(&header[0..4]);
-        let length = (flagged & !COMPRESSED_FLAG) as usize;
+        let length_and_flag = LittleEndian::read_u32(&header[0..4]);
+        let length = (length_and_flag & !COMPRESSED_FLAG) as usize;
         let bytes = self.take(if length == 0 { FOOTER_BYTES - BLOCK_BYTES } else { length })?;
         self.chain = chained_crc(self.chain, &[&header[0..4], &bytes]);
         if self.chain != LittleEndian::read_u32(&header[4..8]) {
             return Err(self.damaged("a block's checksum is wrong"));
         }
-        if flagged > 0 {
-            self.count += 1;
-            let bytes = if flagged & COMPRESSED_FLAG == 0 { Some(bytes) } else { expand(&bytes) };
-            let bytes = bytes.ok_or_else(|| self.damaged("a block can't be decompressed"))?;
+
+        let is_footer = length_and_flag == 0;
+        if is_footer {
+            self.complete = LittleEndian::read_u64(&bytes[0..8]) == self.count
+                && LittleEndian::read_u64(&bytes[8..16]) == block_at
+                && self.is_at_end();
+            if !self.complete {
+                return Err(self.damaged("the footer is wrong"));
+            }
+            return Ok(None);
+        }
+
+        self.count += 1;
+        if length_and_flag & COMPRESSED_FLAG == 0 {
             return Ok(Some(bytes.into()));
         }
-        self.complete = LittleEndian::read_u64(&bytes[0..8]) == self.count
-            && LittleEndian::read_u64(&bytes[8..16]) == before
-            && self.is_at_end();
-        if self.complete { Ok(None) } else { Err(self.damaged("the footer is wrong")) }
+        let block =
+            decompress(&bytes).ok_or_else(|| self.damaged("a block can't be decompressed"))?;
+        Ok(Some(block.into()))
     }
 
     fn is_at_end(&self) -> bool {
@@ -361,6 +392,7 @@ impl<F: DiskFile> SnapshotReader<F> {
         if self.size - self.at < length as u64 {
             return Err(self.damaged("the file ends early"));
         }
+
         let mut bytes = vec![0; length];
         self.file.read_at(self.at, &mut bytes).read_back(self.at, || self.path.clone())?;
         self.at += length as u64;
@@ -394,7 +426,7 @@ impl<F: DiskFile> SnapshotReader<F> {
 }
 
 /// Decompresses a block. Its size is checked before memory is allocated.
-fn expand(frame: &[u8]) -> Option<Vec<u8>> {
+fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
     let size = zstd::zstd_safe::get_frame_content_size(frame).ok()?;
     let size = size.filter(|size| (1..=BLOCK_LIMIT_BYTES as u64).contains(size))?;
     zstd::bulk::decompress(frame, size as usize).ok()
@@ -446,10 +478,10 @@ impl<D: Disk> SnapshotReceiver<D> {
     /// Stores the bytes at `offset`, and returns the new [`Self::received_bytes`]. After a lost
     /// connection, chunks may come twice or too early. It stores only bytes that continue the file.
     pub fn chunk(&mut self, offset: u64, bytes: &[u8]) -> Result<u64> {
-        let here = self.file.size;
+        let received = self.file.size;
         let end = offset.saturating_add(bytes.len() as u64);
-        if offset <= here && here < end && end <= self.limit_bytes {
-            self.file.append(&bytes[(here - offset) as usize..])?;
+        if offset <= received && received < end && end <= self.limit_bytes {
+            self.file.append(&bytes[(received - offset) as usize..])?;
         }
         Ok(self.file.size)
     }
@@ -474,6 +506,7 @@ impl<D: Disk> SnapshotReceiver<D> {
             self.file.abandon();
             return checked;
         }
+
         if let Err(error) = self.file.finish(&name(self.last)) {
             self.file.abandon();
             return Err(error);
