@@ -83,21 +83,28 @@ pub fn plant<D: Disk, F: DiskFile>(
     if is_copy {
         meta.membership = Membership::default();
     }
+
     let loading = Restore::new(backup.state().clone(), Limits::default());
     let mut loading = loading.map_err(|error| backup.damaged(error))?;
     let temporary = UNFINISHED_SEED.to_owned();
     let writer =
         SnapshotWriter::create_as(disk, temporary, backup.cluster(), &meta, &head.encoded());
     let mut writer = writer?.in_format(head.format);
-    let copy = || {
+
+    let copy = || -> Result<Fsm> {
         while let Some(block) = backup.next_block()? {
             writer.write_block(&block)?;
             loading.push(block).map_err(|error| backup.damaged(error))?;
         }
         let fsm = loading.finish().map_err(|error| backup.damaged(error))?;
-        writer.finish_as(SEED).map(|()| fsm)
+        writer.finish_as(SEED)?;
+        Ok(fsm)
     };
-    copy().inspect_err(|_| writer.abandon())
+    let copied = copy();
+    if copied.is_err() {
+        writer.abandon();
+    }
+    copied
 }
 
 /// Applies the whole journal of a stopped member, and stores the result as the seed. Entries that
@@ -105,10 +112,12 @@ pub fn plant<D: Disk, F: DiskFile>(
 pub fn plant_journal<D: Disk>(disk: &D, config: wal::Config) -> Result<Fsm> {
     let cluster = config.cluster;
     let (_, recovered, fsm) = Wal::open_with(disk.clone(), config, super::restore)?;
+
     let mut replay = Replay::new(recovered.snapshot.zip(fsm));
     for entry in recovered.entries {
         replay.apply(entry).map_err(|what| WalError::damaged(disk.path(""), 0, what))?;
     }
+
     replay.write(disk, cluster, UNFINISHED_SEED, SEED)?;
     Ok(replay.fsm)
 }
@@ -120,9 +129,10 @@ pub fn plant_journal<D: Disk>(disk: &D, config: wal::Config) -> Result<Fsm> {
 /// appended 2^40 entries that its backup lacks. That margin grows with the age of the seed; otherwise
 /// two restores of one backup could begin at the same index.
 pub fn first_index(highest: Index, written_ms: u64, now_ms: u64) -> Index {
-    let margin = most_entries_in(now_ms.saturating_sub(written_ms)) + (1 << 40);
     // Without a write, log time is still 0, and no version was given out.
-    let margin = if written_ms == 0 { 1 << 40 } else { margin };
+    let since_backup =
+        if written_ms == 0 { 0 } else { most_entries_in(now_ms.saturating_sub(written_ms)) };
+    let margin = since_backup + (1 << 40);
     Index(most_entries_in(now_ms).max(highest.0.saturating_add(margin)))
 }
 
@@ -156,8 +166,12 @@ pub fn found<D: Disk>(
             "the password doesn't fit ({reason}); restore it with --without-users"
         ))
     })?;
-    let (node, cluster, name) = (journal.node, journal.cluster, member.name.clone());
+
+    let node = journal.node;
+    let cluster = journal.cluster;
+    let name = member.name.clone();
     let (mut wal, _empty) = Wal::open(disk.clone(), wal::Config { create: true, ..journal })?;
+
     let mut membership = Membership::default();
     membership.insert(node, member);
     let meta = SnapshotMeta { last: EntryId { term: Term(1), index }, membership };
@@ -167,11 +181,21 @@ pub fn found<D: Disk>(
         writer.write_block(&block)?;
     }
     writer.finish(index)?;
+
+    // A start uses only the snapshots that the journal lists.
     let hard_state = HardState { term: Term(1), vote: None, commit: index };
-    let (seq, base, entries) = (WriteSeq(0), Some(meta), Vec::new());
-    wal.write_and_sync(&[DiskWrite { seq, hard_state, base, entries }])?;
-    let (cluster, format) = (Some(cluster), Format::NEWEST);
-    Ok((Identity { node, cluster, founder: true, has_journal: true, name, format }, head))
+    let write = DiskWrite { seq: WriteSeq(0), hard_state, base: Some(meta), entries: Vec::new() };
+    wal.write_and_sync(&[write])?;
+
+    let identity = Identity {
+        node,
+        cluster: Some(cluster),
+        founder: true,
+        has_journal: true,
+        name,
+        format: Format::NEWEST,
+    };
+    Ok((identity, head))
 }
 
 #[cfg(test)]
@@ -190,7 +214,8 @@ mod tests {
     const THEN_MS: u64 = 1_800_000_000_000;
 
     fn member(name: &str) -> Member {
-        let (peer_address, client_address) = (format!("{name}:2"), format!("{name}:1"));
+        let peer_address = format!("{name}:2");
+        let client_address = format!("{name}:1");
         Member { name: name.to_owned(), peer_address, client_address, voter: true }
     }
 
@@ -206,15 +231,25 @@ mod tests {
     /// The seed of a member whose log holds a session and three keys, none known to be committed.
     fn backup(format: Format, users: Vec<SecurityChange>) -> Vec<u8> {
         let disk = FaultyDisk::default();
-        let (node, cluster, name) = (NodeId(1), Some(ClusterId(1)), "old".to_owned());
-        let mut identity =
-            Identity { node, cluster, founder: true, has_journal: false, name, format: Format::V1 };
+        let mut identity = Identity {
+            node: NodeId(1),
+            cluster: Some(ClusterId(1)),
+            founder: true,
+            has_journal: false,
+            name: "old".to_owned(),
+            format: Format::V1,
+        };
         let founding = || Founding { member: member("old"), format, secret: Secret(5), users };
         let mut wal = storage::open(&disk, &mut identity, journal(1), founding).unwrap().wal;
+
         let ttls = [Expiry::Never, Expiry::AfterMs(DAY_MS), Expiry::AfterMs(3 * DAY_MS)];
         let sets = ["kept", "day", "days"].into_iter().zip(ttls).map(|(name, expiry)| {
-            let (key, value, condition) = (Key::new(name), "v".into(), Condition::Always);
-            let batch = Batch::of(Command::Set { key, value, expiry, condition });
+            let batch = Batch::of(Command::Set {
+                key: Key::new(name),
+                value: "v".into(),
+                expiry,
+                condition: Condition::Always,
+            });
             Action::Run { batch, session: None }
         });
         let entries = sets.chain([Action::OpenSession(0)]).zip(wal.last().index.0 + 1..);
@@ -222,10 +257,13 @@ mod tests {
             let payload = Payload::Command(Proposal { stamp_ms: THEN_MS, action }.encode());
             Entry { id: EntryId::new(1, index), payload }
         });
+
         let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
-        let (seq, entries) = (WriteSeq(1), entries.collect());
-        wal.write_and_sync(&[DiskWrite { seq, hard_state, base: None, entries }]).unwrap();
+        let write =
+            DiskWrite { seq: WriteSeq(1), hard_state, base: None, entries: entries.collect() };
+        wal.write_and_sync(&[write]).unwrap();
         drop(wal);
+
         assert_eq!(plant_journal(&disk, journal(1)).unwrap().sessions(), 1);
         disk.crash(Crash::Lost).content(SEED).unwrap().to_vec()
     }
@@ -236,9 +274,12 @@ mod tests {
         plant(&disk, &mut open(backup, "backup").unwrap(), false, keeps_users).unwrap();
         let mut seed = SnapshotReader::of_file(disk.open(SEED).unwrap(), SEED.into()).unwrap();
         assert!(seed.meta().membership.by_name("old").is_some());
-        let (journal, now_ms) = (journal(2), THEN_MS + 2 * DAY_MS);
+
+        let journal = journal(2);
+        let now_ms = THEN_MS + 2 * DAY_MS;
         let founder = Founder { member: member("new"), users, journal: journal.clone(), now_ms };
         let (mut identity, _) = found(&disk, &mut seed, founder).unwrap();
+
         let opened = storage::open(&disk.crash(Crash::Lost), &mut identity, journal, || panic!());
         let opened = opened.unwrap();
         let members = opened.recovered.snapshot.unwrap().membership;
@@ -264,12 +305,14 @@ mod tests {
             assert_eq!(users.login_mode(), LoginMode::Required);
             users.log_in(b"default", PasswordHash::of(text.as_bytes())).is_ok()
         };
-        let (closed, open) = (backup(Format::V2, password("old")), backup(Format::V1, Vec::new()));
-        assert!(accepts(restored(&closed, true, password("new")).users(), "old"));
-        assert!(accepts(restored(&closed, true, Vec::new()).users(), "old"));
-        assert!(accepts(restored(&closed, false, password("new")).users(), "new"));
-        assert!(accepts(restored(&open, true, password("new")).users(), "new"));
-        assert!(restored(&closed, false, Vec::new()).users().is_initial());
+        let with_password = backup(Format::V2, password("old"));
+        let without_password = backup(Format::V1, Vec::new());
+
+        assert!(accepts(restored(&with_password, true, password("new")).users(), "old"));
+        assert!(accepts(restored(&with_password, true, Vec::new()).users(), "old"));
+        assert!(accepts(restored(&with_password, false, password("new")).users(), "new"));
+        assert!(accepts(restored(&without_password, true, password("new")).users(), "new"));
+        assert!(restored(&with_password, false, Vec::new()).users().is_initial());
     }
 
     #[test]
@@ -293,10 +336,11 @@ mod tests {
             bytes
         });
         let cut = (0..intact.len()).map(|length| intact[..length].to_vec());
+
         for bytes in flipped.chain(cut).chain([[&intact[..], b"\n"].concat()]) {
             let disk = FaultyDisk::default();
             let planted =
-                open(&bytes[..], "f").and_then(|mut it| plant(&disk, &mut it, true, true));
+                open(&bytes[..], "f").and_then(|mut reader| plant(&disk, &mut reader, true, true));
             let error = explain(&planted.expect_err("the damage is noticed"));
             assert!(error.starts_with("f is damaged at byte"), "{error}");
             assert_eq!(disk.list().unwrap(), [""; 0]);
@@ -308,6 +352,7 @@ mod tests {
         let first = first_index(Index(500), THEN_MS, THEN_MS + 1000);
         assert_eq!(first.0, (THEN_MS / 1000 + 1) << 20);
         assert!(first_index(Index(500), THEN_MS, THEN_MS + 1001).0 > first.0 + 1000);
+
         // The backup of a restored cluster is ahead of the clock for twelve days.
         let [second, third] = [5, 6].map(|s| first_index(first, THEN_MS, THEN_MS + s * 1000).0);
         assert!(second >= first.0 + (1 << 40) && third == second + (1 << 20));

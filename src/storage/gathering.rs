@@ -42,9 +42,11 @@ impl Gathering {
         // One slow sync doesn't make a slow disk.
         let wait = (took.min(self.last_sync) / SYNC_SHARE).min(MAX_WAIT);
         self.last_sync = took;
+
         // A client that sends one write at a time would only wait for itself.
         let is_useful = synced_entries > 1 && wait >= MIN_WAIT;
         self.longest_wait = if is_useful { wait } else { Duration::ZERO };
+
         let reachable = (wait.as_micros() / TIME_PER_ENTRY.as_micros()) as usize;
         self.expected_entries = (synced_entries + queued_entries).min(reachable);
     }

@@ -139,14 +139,16 @@ impl<D: Disk> JournalWorker<D> {
 
     /// Does one step of the idle work. Call [`JournalWorker::flush`] afterwards.
     pub fn do_idle_work(&mut self) -> Result<()> {
-        self.idle_work = if self.wal.do_idle_work()? { IdleWork::Pending } else { IdleWork::Done };
-        self.full_retry = match self.idle_work {
-            _ if self.wal.has_room() => FULL_RETRY,
-            IdleWork::Pending => self.full_retry,
+        let has_more = self.wal.do_idle_work()?;
+        self.idle_work = if has_more { IdleWork::Pending } else { IdleWork::Done };
+
+        if self.wal.has_room() {
+            self.full_retry = FULL_RETRY;
+        } else if !has_more {
             // Each try takes the little space that is left for a moment, so it is made less and
             // less often.
-            _ => (self.full_retry * 2).min(MAX_FULL_RETRY),
-        };
+            self.full_retry = (self.full_retry * 2).min(MAX_FULL_RETRY);
+        }
         Ok(())
     }
 
@@ -156,8 +158,11 @@ impl<D: Disk> JournalWorker<D> {
     /// come in between.
     pub fn idle_timeout(&self) -> Option<Duration> {
         let is_stuck = !self.writes.is_empty() || self.unrecorded_snapshot.is_some();
+        if is_stuck {
+            return Some(self.full_retry);
+        }
+
         match self.idle_work {
-            _ if is_stuck => Some(self.full_retry),
             // The next segment is prepared in many steps, without a pause between them.
             IdleWork::Pending => Some(Duration::ZERO),
             _ if self.is_full() => Some(self.full_retry),
@@ -180,8 +185,9 @@ impl<D: Disk> JournalWorker<D> {
     fn write_queued(&mut self, report: &mut impl FnMut(Input)) -> Result<()> {
         self.is_refused = false;
         while !self.writes.is_empty() {
-            let ready = self.mark_identity();
-            match ready.and_then(|count| self.wal.write_and_sync(&self.writes[..count])) {
+            let writable = self.mark_identity();
+            let synced = writable.and_then(|count| self.wal.write_and_sync(&self.writes[..count]));
+            match synced {
                 Ok(seq) => {
                     self.writes.retain(|write| write.seq > seq);
                     let (journal_bytes, room_bytes) = self.next_report();
@@ -197,7 +203,8 @@ impl<D: Disk> JournalWorker<D> {
                 Err(error) => return Err(error),
             }
         }
-        self.prepare()
+
+        self.prepare_next_segment()
     }
 
     /// Makes the newest term and vote durable, although the entries before them wait for space.
@@ -207,13 +214,15 @@ impl<D: Disk> JournalWorker<D> {
     /// after a crash, the node is one that has voted and never received them.
     fn write_vote_ahead(&mut self, report: &mut impl FnMut(Input)) -> Result<()> {
         let Some(newest) = self.writes.last() else { return Ok(()) };
-        let (seq, HardState { term, vote, .. }) = (newest.seq, newest.hard_state);
+        let seq = newest.seq;
+        let HardState { term, vote, .. } = newest.hard_state;
         match self.wal.save_vote(term, vote) {
             Ok(true) => {}
             Ok(false) | Err(WalError::Full { .. }) => return Ok(()),
             Err(error) => return Err(error),
         }
         report(Input::VoteDurable(seq));
+
         // Each batch ends with a hard state, so an earlier write would take the vote back.
         for write in &mut self.writes {
             write.hard_state = HardState { term, vote, ..write.hard_state };
@@ -268,7 +277,8 @@ impl<D: Disk> JournalWorker<D> {
         if self.is_refused { 0 } else { self.wal.room_bytes() }
     }
 
-    fn prepare(&mut self) -> Result<()> {
+    /// Prepares as many parts of the next segment as the written bytes call for.
+    fn prepare_next_segment(&mut self) -> Result<()> {
         while self.written_bytes >= PIECE_BYTES / 2 {
             self.written_bytes -= PIECE_BYTES / 2;
             match self.wal.prepare_next() {
@@ -282,8 +292,9 @@ impl<D: Disk> JournalWorker<D> {
 
     fn fetch(&self, fetch: Fetch, report: &mut impl FnMut(Input)) -> Result<()> {
         let Fetch { from, to, limit_bytes, .. } = fetch;
-        let read = match (self.wal.id_at(from.prev()), self.wal.read_entries(from, to, limit_bytes))
-        {
+        let prev = self.wal.id_at(from.prev());
+        let entries = self.wal.read_entries(from, to, limit_bytes);
+        let read = match (prev, entries) {
             (Some(prev), Ok(entries)) => Some((prev, entries)),
             (None, _) | (_, Err(WalError::Compacted { .. })) => None,
             (_, Err(error)) => return Err(error),
@@ -341,11 +352,15 @@ mod tests {
         let disk = FaultyDisk::default();
         let mut worker = worker(&disk);
         assert_eq!(reported(|mut report| worker.report_space(&mut report)), [(0, u64::MAX)]);
+
         let before = disk.operations();
         let taken = reported(|mut report| {
-            (1..=3).for_each(|number| worker.accept_job(write(number), &mut report).unwrap());
+            for number in 1..=3 {
+                worker.accept_job(write(number), &mut report).unwrap();
+            }
         });
         assert_eq!((taken, disk.operations()), (vec![], before));
+
         let settled = reported(|mut report| worker.flush(&mut report).unwrap());
         assert_eq!(settled, [(3, u64::MAX)]);
         assert_eq!(after_a_power_cut(&disk).entries.len(), 3);
@@ -360,6 +375,7 @@ mod tests {
             assert_eq!(worker.idle_timeout(), Some(Duration::ZERO));
             worker.do_idle_work().unwrap();
         }
+
         worker.accept_job(write(1), &mut |_| ()).unwrap();
         worker.flush(&mut |_| ()).unwrap();
         assert_eq!(worker.idle_timeout(), Some(IDLE_DELAY));
@@ -377,6 +393,7 @@ mod tests {
             worker.do_idle_work().unwrap();
             assert!(worker.is_full() && worker.idle_timeout() >= Some(FULL_RETRY));
         }
+
         disk.set_capacity(None);
         worker.do_idle_work().unwrap();
         let mut steps = 1;
@@ -393,6 +410,7 @@ mod tests {
         let disk = FaultyDisk::default();
         let mut worker = worker(&disk);
         disk.set_capacity(Some(disk.used_bytes()));
+
         let mut last = 0;
         let mut room = u64::MAX;
         loop {
@@ -404,9 +422,11 @@ mod tests {
                 break;
             };
             assert!(durable == last + 1 && told <= room);
-            (last, room) = (durable, told);
+            last = durable;
+            room = told;
         }
         assert!(room < u64::MAX, "the full disk was reported before writes failed");
+
         let mut idle_timeout = FULL_RETRY;
         while idle_timeout < MAX_FULL_RETRY {
             assert_eq!(worker.idle_timeout(), Some(idle_timeout));
@@ -415,6 +435,7 @@ mod tests {
             idle_timeout = (idle_timeout * 2).min(MAX_FULL_RETRY);
         }
         assert_eq!(worker.idle_timeout(), Some(MAX_FULL_RETRY));
+
         disk.set_capacity(None);
         worker.do_idle_work().unwrap();
         let settled = reported(|mut report| worker.flush(&mut report).unwrap());
@@ -431,18 +452,23 @@ mod tests {
                 worker.accept_job(job, &mut |_| ()).unwrap();
                 worker.flush(&mut |_| ()).unwrap();
             };
-            (1..=entries).map(write).for_each(&mut run);
+            for number in 1..=entries {
+                run(write(number));
+            }
+
             let JournalJob::Write(mut large) = write(entries + 1) else { unreachable!() };
             large.entries[0].payload = Payload::Command(Bytes::from(vec![7; 1 << 20]));
-            let (seq, hard_state) =
-                (WriteSeq(entries + 2), HardState { term: Term(2), ..large.hard_state });
+            let seq = WriteSeq(entries + 2);
+            let hard_state = HardState { term: Term(2), ..large.hard_state };
             let vote = DiskWrite { seq, hard_state, base: None, entries: Vec::new() };
             let withdraw = JournalJob::Withdraw(Index(entries));
+
             for job in [JournalJob::Write(large), JournalJob::Write(vote), withdraw] {
                 // Another program takes whatever space becomes free.
                 disk.set_capacity(Some(disk.used_bytes()));
                 run(job);
             }
+
             let found = after_a_power_cut(&disk);
             assert_eq!((found.hard_state.term, found.entries.len() as u64), (Term(2), entries));
         }
@@ -501,6 +527,7 @@ mod tests {
         }
         assert_eq!(worker.wal.disk_bytes(), 64 << 10, "the commands have filled one segment");
         drop(worker);
+
         disk.set_capacity(Some(disk.used_bytes() - 8000));
         let mut wal = Wal::open(disk.clone(), config(false)).unwrap().0;
         wal.write_and_sync(&[vote(1, 2, Some(1))]).unwrap();
@@ -517,10 +544,12 @@ mod tests {
         disk.set_capacity(Some(disk.used_bytes()));
         worker.do_idle_work().unwrap();
         let room_bytes = worker.wal.room_bytes();
+
         let large = command(2, room_bytes as usize - 50);
         assert!(large.entries[0].size() as u64 <= room_bytes);
         worker.accept_job(JournalJob::Write(large), &mut |_| ()).unwrap();
         assert_eq!(reported(|mut report| worker.flush(&mut report).unwrap()), [(0, 0)]);
+
         worker.accept_job(JournalJob::Withdraw(Index(1)), &mut |_| ()).unwrap();
         let settled = reported(|mut report| worker.flush(&mut report).unwrap());
         assert_eq!(settled, [(2, room_bytes - SECTOR_BYTES as u64)]);
@@ -532,6 +561,7 @@ mod tests {
         let mut worker = worker(&disk);
         flush(&mut worker, vec![command(1, 100)]);
         disk.set_capacity(Some(disk.used_bytes()));
+
         // The leader of term 2 has replaced entry 1, and has committed its own.
         let mut replacement = command(1, 45_000);
         replacement.seq = WriteSeq(2);
@@ -566,9 +596,14 @@ mod tests {
 
     /// A worker on a directory whose identity has format 1.
     fn unmarked_worker(disk: &FaultyDisk) -> JournalWorker<FaultyDisk> {
-        let (node, cluster, name) = (NodeId(1), Some(ClusterId(1)), "a".to_owned());
-        let identity =
-            Identity { node, cluster, founder: false, has_journal: true, name, format: Format::V1 };
+        let identity = Identity {
+            node: NodeId(1),
+            cluster: Some(ClusterId(1)),
+            founder: false,
+            has_journal: true,
+            name: "a".to_owned(),
+            format: Format::V1,
+        };
         identity.save(disk).unwrap();
         worker(disk)
     }
@@ -592,6 +627,7 @@ mod tests {
         worker.flush(&mut |_| ()).unwrap();
         assert_eq!(after_a_power_cut(&disk).entries.len(), 1);
         assert!(worker.is_full());
+
         disk.set_capacity(None);
         worker.flush(&mut |_| ()).unwrap();
         assert_eq!(after_a_power_cut(&disk).entries.len(), 3);
@@ -611,6 +647,7 @@ mod tests {
                 worker.do_idle_work().unwrap();
             }
             disk.set_capacity(Some(disk.used_bytes()));
+
             let vote = |term| {
                 let hard_state =
                     HardState { term: Term(term), vote: Some(NodeId(2)), commit: Index(0) };
@@ -633,6 +670,7 @@ mod tests {
         let config = Config { reserve_bytes: 1 << 20, ..config(false) };
         let mut wal = Wal::open(disk.clone(), config).unwrap().0;
         while wal.do_idle_work().unwrap() {}
+
         disk.set_capacity(Some(disk.used_bytes()));
         wal.mark_identity(Format::V2).unwrap();
         assert!((32 << 10..64 << 10).contains(&wal.room_bytes()), "{}", wal.room_bytes());
@@ -647,10 +685,12 @@ mod tests {
             worker.do_idle_work().unwrap();
         }
         disk.set_capacity(Some(disk.used_bytes()));
+
         let first = disk.operations();
         worker.accept_job(format_write(1), &mut |_| ()).unwrap();
         let settled = reported(|mut report| worker.flush(&mut report).unwrap());
         assert!(matches!(settled[..], [(1, room)] if room < u64::MAX), "{settled:?}");
+
         for at in first..=disk.operations() {
             let image = disk.image(at, Crash::Kept);
             let is_marked = Identity::load(&image).unwrap().unwrap().format == Format::V2;

@@ -65,6 +65,7 @@ pub fn open_with_voters<D: Disk>(
     let config =
         wal::Config { create: !identity.has_journal, ..owned_by(identity, cluster, config) };
     let (mut wal, mut recovered, state) = Wal::open_with(disk.clone(), config, restore)?;
+
     if identity.founder && recovered == Recovered::default() {
         recovered = bootstrap(identity, founding(), voters, &mut wal)?;
         log::info!("{}: bootstrapped the new cluster {cluster}", identity.name);
@@ -73,6 +74,7 @@ pub fn open_with_voters<D: Disk>(
         identity.has_journal = true;
         identity.save(disk)?;
     }
+
     let (fsm, newest_snapshot) = state.unzip();
     let fsm = fsm.unwrap_or_else(|| Fsm::new(Limits::default()));
     Ok(Opened { wal, recovered, fsm, newest_snapshot })
@@ -90,8 +92,10 @@ pub fn adopt<D: Disk>(
     identity.cluster = Some(cluster);
     identity.founder = false;
     identity.save(disk)?;
+
     let config = wal::Config { create: true, ..owned_by(identity, cluster, config) };
     let (wal, _empty) = Wal::open(disk.clone(), config)?;
+
     identity.has_journal = true;
     identity.save(disk)?;
     Ok(wal)
@@ -105,8 +109,7 @@ fn owned_by(identity: &Identity, cluster: ClusterId, config: wal::Config) -> wal
 /// Restores the state from a snapshot file, and describes that file.
 fn restore<F: DiskFile>(reader: &mut SnapshotReader<F>) -> Result<(Fsm, SnapshotInfo)> {
     let fsm = super::restore(reader)?;
-    let (last, size_bytes) = (reader.meta().last, reader.size_bytes());
-    Ok((fsm, SnapshotInfo { last, size_bytes }))
+    Ok((fsm, SnapshotInfo { last: reader.meta().last, size_bytes: reader.size_bytes() }))
 }
 
 /// Writes the first entries of a new cluster: its members, then its format, secret and users.
@@ -119,11 +122,13 @@ fn bootstrap<D: Disk>(
     let Founding { member, format, secret, users } = founding;
     membership.insert(identity.node, member);
     let first = Entry { id: EntryId::new(1, 1), payload: Payload::Membership(membership) };
-    let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
     let mut entries = vec![first];
+
     if format.has(Feature::FormatEntries) {
+        // Without the mark in the identity, an older version would take the entry for damage.
         identity.format = format;
         identity.save(wal.disk())?;
+
         let payload = Payload::Format { format, secret: Some(secret) };
         entries.push(Entry { id: EntryId::new(1, 2), payload });
         for (change, index) in users.into_iter().zip(FIRST_USER_INDEX..) {
@@ -132,6 +137,8 @@ fn bootstrap<D: Disk>(
             entries.push(Entry { id: EntryId::new(1, index), payload });
         }
     }
+
+    let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
     let write = DiskWrite { seq: WriteSeq(0), hard_state, base: None, entries: entries.clone() };
     wal.write_and_sync(&[write])?;
     Ok(Recovered { hard_state, snapshot: None, entries })
@@ -167,7 +174,8 @@ mod tests {
     }
 
     fn founding() -> Founding {
-        let (peer_address, client_address) = ("a:2".to_owned(), "a:1".to_owned());
+        let peer_address = "a:2".to_owned();
+        let client_address = "a:1".to_owned();
         let member = Member { name: "a".to_owned(), peer_address, client_address, voter: true };
         Founding { member, format: Format::V2, secret: Secret(5), users: Vec::new() }
     }
@@ -178,12 +186,14 @@ mod tests {
 
     #[test]
     fn the_journal_of_an_initial_member_gets_its_first_entries_once() {
-        let (disk, mut identity) = (FaultyDisk::default(), initial_member());
+        let disk = FaultyDisk::default();
+        let mut identity = initial_member();
         let first = start(&disk, &mut identity).unwrap().recovered;
         let payload = Payload::Format { format: Format::V2, secret: Some(Secret(5)) };
         assert_eq!(first.entries[1..], [Entry { id: EntryId::new(1, 2), payload }]);
         assert_eq!(identity.format, Format::V2);
         assert_eq!(Identity::load(&disk).unwrap().unwrap(), identity);
+
         let again =
             open(&disk, &mut identity, config(), || panic!("the log has its first entry already"))
                 .unwrap();
@@ -192,9 +202,11 @@ mod tests {
 
     #[test]
     fn a_missing_journal_is_not_created_again() {
-        let (disk, mut identity) = (FaultyDisk::default(), initial_member());
+        let disk = FaultyDisk::default();
+        let mut identity = initial_member();
         drop(start(&disk, &mut identity).unwrap());
         disk.remove("journal-0000000000000001").unwrap();
+
         let mut identity = Identity::load(&disk).unwrap().unwrap();
         let error = start(&disk, &mut identity).err().unwrap().to_string();
         assert!(error.contains("the write-ahead log is missing"), "{error}");
@@ -227,11 +239,13 @@ mod tests {
             let found = Identity::load(&disk).unwrap().unwrap();
             (found.cluster, found.founder, found.has_journal)
         };
+
         // The journal can't be created beside a snapshot, so this stops after the first step.
         let snapshot = snapshot_file::name(EntryId::new(1, 1));
         disk.create(&snapshot).unwrap();
         assert!(adopt().is_err());
         assert_eq!(belongs(), (Some(CLUSTER), false, false));
+
         disk.remove(&snapshot).unwrap();
         adopt().unwrap();
         assert_eq!(belongs(), (Some(CLUSTER), false, true));
@@ -240,11 +254,15 @@ mod tests {
     /// Writes a snapshot at `index` whose state has `applied` as its last index. With `None`, the
     /// file is intact but doesn't hold a valid state.
     fn take_snapshot(wal: &mut Wal<FaultyDisk>, index: u64, applied: Option<u64>) {
-        let (mut fsm, mut head) = (Fsm::new(Limits::default()), Vec::new());
-        (1..=applied.unwrap_or(0)).for_each(|index| fsm.apply_non_command(index));
-        if applied.is_some() {
+        let mut head = Vec::new();
+        if let Some(applied) = applied {
+            let mut fsm = Fsm::new(Limits::default());
+            for index in 1..=applied {
+                fsm.apply_non_command(index);
+            }
             fsm.begin_snapshot().encode(&mut head);
         }
+
         let last = EntryId::new(1, index);
         let meta = SnapshotMeta { last, membership: Membership::default() };
         let mut writer = SnapshotWriter::create(wal.disk(), wal.cluster(), &meta, &head).unwrap();
@@ -255,16 +273,19 @@ mod tests {
     #[test]
     fn a_snapshot_without_a_valid_state_is_skipped() {
         for (newest_snapshot, used) in [(Some(3), 3), (Some(4), 2), (None, 2)] {
-            let (disk, mut identity) = (FaultyDisk::default(), initial_member());
+            let disk = FaultyDisk::default();
+            let mut identity = initial_member();
             let mut wal = start(&disk, &mut identity).unwrap().wal;
             let hard_state = HardState { term: Term(1), vote: None, commit: Index(4) };
             let noop = |index| Entry { id: EntryId::new(1, index), payload: Payload::Noop };
             let entries = (3..=4).map(noop).collect();
             wal.write_and_sync(&[DiskWrite { seq: WriteSeq(1), hard_state, base: None, entries }])
                 .unwrap();
+
             take_snapshot(&mut wal, 2, Some(2));
             take_snapshot(&mut wal, 3, newest_snapshot);
             drop(wal);
+
             let opened = start(&disk, &mut identity).unwrap();
             let used = EntryId::new(1, used);
             assert_eq!(opened.fsm.applied(), used.index.0, "{newest_snapshot:?}");

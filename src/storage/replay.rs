@@ -40,6 +40,7 @@ impl Replay {
             }
             Payload::Noop => self.fsm.apply_non_command(index),
         }
+
         // Otherwise the keys of each FLUSHALL would stay in memory.
         while self.fsm.reclaim(PIECE_KEYS) {}
         Ok(())
@@ -57,8 +58,12 @@ impl Replay {
         let writer =
             SnapshotWriter::create_as(disk, temporary.into(), cluster, &self.meta, &head.encoded());
         let mut writer = writer?.in_format(head.format);
+
         let written = self.write_blocks(&mut writer).and_then(|()| writer.finish_as(name));
-        written.inspect_err(|_| writer.abandon())
+        if written.is_err() {
+            writer.abandon();
+        }
+        written
     }
 
     fn write_blocks(&mut self, writer: &mut SnapshotWriter<impl Disk>) -> Result<()> {

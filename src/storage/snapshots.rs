@@ -40,8 +40,10 @@ pub fn restore<F: DiskFile>(reader: &mut SnapshotReader<F>) -> Result<Fsm> {
     while let Some(block) = reader.next_block()? {
         restore.push(block).map_err(|error| reader.damaged(error))?;
     }
+
     let fsm = restore.finish().map_err(|error| reader.damaged(error))?;
-    check_index(reader, &fsm).map(|()| fsm)
+    check_index(reader, &fsm)?;
+    Ok(fsm)
 }
 
 /// Checks a snapshot like [`restore`], without the memory for its keys.
@@ -50,8 +52,10 @@ fn check<F: DiskFile>(reader: &mut SnapshotReader<F>) -> Result<Restore> {
     while let Some(block) = reader.next_block()? {
         check.push(block).map_err(|error| reader.damaged(error))?;
     }
+
     let restore = check.finish().map_err(|error| reader.damaged(error))?;
-    check_index(reader, &restore.stand_in()).map(|()| restore)
+    check_index(reader, &restore.stand_in())?;
+    Ok(restore)
 }
 
 fn check_index<F: DiskFile>(reader: &SnapshotReader<F>, fsm: &Fsm) -> Result<()> {
@@ -71,15 +75,31 @@ fn checked_chunk<F: DiskFile>(
 ) -> Result<Bytes> {
     let chunk = reader.chunk(offset, max_bytes)?;
     let end = if chunk.is_empty() { 0 } else { offset + chunk.len() as u64 };
-    while reader.read_bytes() < end && reader.next_block()?.is_some() {}
+    while reader.read_bytes() < end {
+        let block = reader.next_block()?;
+        if block.is_none() {
+            break;
+        }
+    }
     Ok(chunk)
 }
 
 /// Passes a report on to the group.
 type Report<'a> = dyn FnMut(SnapshotReport) + 'a;
 
-/// A snapshot that is being sent: its last entry, and its open file.
-type OpenSnapshot<D> = (EntryId, Arc<Mutex<SnapshotReader<<D as Disk>::File>>>);
+/// A snapshot that is being sent. All nodes that receive it share one open file.
+struct Outgoing<F> {
+    last: EntryId,
+    reader: Arc<Mutex<SnapshotReader<F>>>,
+}
+
+/// A snapshot that is being received.
+struct Incoming<D: Disk> {
+    last: EntryId,
+    /// The size of the complete file.
+    size_bytes: u64,
+    receiver: SnapshotReceiver<D>,
+}
 
 /// The snapshot files that are being written, received and read.
 pub struct SnapshotWorker<D: Disk> {
@@ -90,12 +110,12 @@ pub struct SnapshotWorker<D: Disk> {
     /// The check of the snapshot that is being written; `None` once it has failed.
     check: Option<Check>,
     loading: Option<SnapshotReader<D::File>>,
-    receiving: Option<(EntryId, u64, SnapshotReceiver<D>)>,
+    receiving: Option<Incoming<D>>,
     /// The memory in which the snapshot that is being received has to fit; `None` is no limit.
     machine_bytes: Option<u64>,
     /// The snapshot that is being sent to each node. An open file can be read to its end, even if
     /// compaction deletes it.
-    open: BTreeMap<NodeId, OpenSnapshot<D>>,
+    sending: BTreeMap<NodeId, Outgoing<D::File>>,
     /// The snapshot that each connection copies as a backup.
     backups: BTreeMap<u64, SnapshotReader<D::File>>,
 }
@@ -108,18 +128,17 @@ impl<D: Disk> SnapshotWorker<D> {
 
     /// Creates a worker.
     pub fn with_config(disk: D, cluster: ClusterId, config: SnapshotConfig) -> Self {
-        let (writing, check, loading, receiving, open, backups) = Default::default();
         Self {
             disk,
             cluster,
             config,
-            writing,
-            check,
-            loading,
-            receiving,
+            writing: None,
+            check: None,
+            loading: None,
+            receiving: None,
             machine_bytes: None,
-            open,
-            backups,
+            sending: BTreeMap::new(),
+            backups: BTreeMap::new(),
         }
     }
 
@@ -128,26 +147,30 @@ impl<D: Disk> SnapshotWorker<D> {
     pub fn run_job(&mut self, job: SnapshotJob, report: &mut Report) -> Result<()> {
         match job {
             SnapshotJob::Begin { meta, head } => {
-                let (format, head) = (head.format, head.encoded());
+                let format = head.format;
+                let head = head.encoded();
                 let begun = SnapshotWriter::create(&self.disk, self.cluster, &meta, &head);
                 self.check = Check::new(head.into()).ok();
-                self.writing = self.give_up_if_full(begun, report)?.map(|it| it.in_format(format));
+                let writer = self.give_up_if_full(begun, report)?;
+                self.writing = writer.map(|writer| writer.in_format(format));
             }
             SnapshotJob::Piece(piece) => {
                 let mut block = Vec::new();
                 piece.encode(&mut block);
                 self.write(&block, report)?;
-                self.check.take_if(|check| check.push(block.into()).is_err());
+                self.check_block(block);
                 report(SnapshotReport::PieceWritten);
             }
             SnapshotJob::Finish(durable) => self.finish(durable, report)?,
             SnapshotJob::Abandon => self.abandon_writing(),
             SnapshotJob::Read { to, last, offset } => report(self.read(to, last, offset)?),
-            SnapshotJob::Close(to) => drop(self.open.remove(&to)),
+            SnapshotJob::Close(to) => drop(self.sending.remove(&to)),
             SnapshotJob::ReadBackup { connection, last, offset } => {
                 let read = self.read_backup(connection, last, offset);
-                let bytes = read.inspect_err(|error| log::warn!("a backup fails: {error}")).ok();
-                report(SnapshotReport::BackupRead { connection, offset, bytes });
+                if let Err(error) = &read {
+                    log::warn!("a backup fails: {error}");
+                }
+                report(SnapshotReport::BackupRead { connection, offset, bytes: read.ok() });
             }
             SnapshotJob::CloseBackup(connection) => drop(self.backups.remove(&connection)),
             SnapshotJob::Receive { last, size_bytes, machine_bytes } => {
@@ -157,8 +180,8 @@ impl<D: Disk> SnapshotWorker<D> {
             SnapshotJob::Drop(fsm) => drop(fsm),
             SnapshotJob::Load(last) => report(self.load(last)?),
             SnapshotJob::StoreChunk { last, offset, bytes } => {
-                if let Some(said) = self.store_chunk(last, offset, &bytes)? {
-                    report(said);
+                if let Some(outcome) = self.store_chunk(last, offset, &bytes)? {
+                    report(outcome);
                 }
             }
         }
@@ -172,8 +195,8 @@ impl<D: Disk> SnapshotWorker<D> {
     }
 
     fn abandon_receiving(&mut self) {
-        if let Some((.., receiver)) = self.receiving.take() {
-            receiver.abandon();
+        if let Some(incoming) = self.receiving.take() {
+            incoming.receiver.abandon();
         }
     }
 
@@ -203,6 +226,15 @@ impl<D: Disk> SnapshotWorker<D> {
         Ok(())
     }
 
+    /// Checks a written block. After a failure, `finish` reports the snapshot as damaged.
+    fn check_block(&mut self, block: Vec<u8>) {
+        let Some(check) = &mut self.check else { return };
+        let is_intact = check.push(block.into()).is_ok();
+        if !is_intact {
+            self.check = None;
+        }
+    }
+
     fn finish(&mut self, durable: Index, report: &mut Report) -> Result<()> {
         let Some(writer) = &mut self.writing else { return Ok(()) };
         let is_intact = self.check.take().is_some_and(|check| check.finish().is_ok());
@@ -211,6 +243,7 @@ impl<D: Disk> SnapshotWorker<D> {
             self.abandon_writing();
             return Ok(());
         }
+
         let finished = writer.finish(durable);
         let size_bytes = writer.size_bytes();
         if let Some(last) = self.give_up_if_full(finished, report)? {
@@ -223,9 +256,13 @@ impl<D: Disk> SnapshotWorker<D> {
 
     /// Reads about a chunk of pieces of an installed snapshot.
     fn load(&mut self, last: EntryId) -> Result<SnapshotReport> {
-        let open = || SnapshotReader::open(&self.disk, self.cluster, last);
-        let mut reader = self.loading.take().map_or_else(open, Ok)?;
-        let (mut pieces, mut bytes) = (Vec::new(), 0);
+        let mut reader = match self.loading.take() {
+            Some(reader) => reader,
+            None => SnapshotReader::open(&self.disk, self.cluster, last)?,
+        };
+
+        let mut pieces = Vec::new();
+        let mut bytes = 0;
         while let Some(piece) = reader.next_block()? {
             bytes += piece.len();
             pieces.push(piece);
@@ -238,22 +275,17 @@ impl<D: Disk> SnapshotWorker<D> {
     }
 
     fn read(&mut self, to: NodeId, last: EntryId, offset: u64) -> Result<SnapshotReport> {
-        let known = self.open.values().find(|(open, _)| *open == last).cloned();
-        let open = known.map_or_else(|| self.open_for_sending(last), |known| Ok(Some(known)))?;
-        let chunk_bytes = self.config.chunk_bytes;
-        let chunk = |(_, reader): &OpenSnapshot<D>| {
-            checked_chunk(
-                &mut reader.lock().expect("only this thread takes the lock"),
-                offset,
-                chunk_bytes,
-            )
+        let Some(outgoing) = self.open_for_sending(last)? else {
+            self.sending.remove(&to);
+            return Ok(SnapshotReport::Read { to, last, offset, bytes: None });
         };
-        let bytes = open.as_ref().map(chunk).transpose()?;
-        match open {
-            Some(open) => drop(self.open.insert(to, open)),
-            None => drop(self.open.remove(&to)),
-        }
-        Ok(SnapshotReport::Read { to, last, offset, bytes })
+
+        let chunk = {
+            let mut reader = outgoing.reader.lock().expect("only this thread takes the lock");
+            checked_chunk(&mut reader, offset, self.config.chunk_bytes)?
+        };
+        self.sending.insert(to, outgoing);
+        Ok(SnapshotReport::Read { to, last, offset, bytes: Some(chunk) })
     }
 
     /// Reads a chunk of a backup. The client compares the checksums, because that covers the
@@ -266,10 +298,15 @@ impl<D: Disk> SnapshotWorker<D> {
         reader.chunk(offset, self.config.chunk_bytes)
     }
 
-    /// Opens a snapshot. `None` if compaction has deleted the file; the leader then offers a newer one.
-    fn open_for_sending(&self, last: EntryId) -> Result<Option<OpenSnapshot<D>>> {
+    /// Opens a snapshot, unless it is being sent already. `None` if compaction has deleted the file;
+    /// the leader then offers a newer one.
+    fn open_for_sending(&self, last: EntryId) -> Result<Option<Outgoing<D::File>>> {
+        if let Some(outgoing) = self.sending.values().find(|outgoing| outgoing.last == last) {
+            return Ok(Some(Outgoing { last, reader: Arc::clone(&outgoing.reader) }));
+        }
+
         let reader = SnapshotReader::find(&self.disk, self.cluster, last)?;
-        Ok(reader.map(|reader| (last, Arc::new(Mutex::new(reader)))))
+        Ok(reader.map(|reader| Outgoing { last, reader: Arc::new(Mutex::new(reader)) }))
     }
 
     /// Starts to receive a snapshot.
@@ -278,7 +315,7 @@ impl<D: Disk> SnapshotWorker<D> {
         let limit_bytes = self.config.receive_limit_bytes;
         match SnapshotReceiver::create(&self.disk, self.cluster, last, limit_bytes) {
             Ok(receiver) => {
-                self.receiving = Some((last, size_bytes, receiver));
+                self.receiving = Some(Incoming { last, size_bytes, receiver });
                 Ok(SnapshotReport::Received { last, bytes: 0 })
             }
             Err(WalError::Full { .. }) => {
@@ -295,20 +332,23 @@ impl<D: Disk> SnapshotWorker<D> {
         offset: u64,
         bytes: &Bytes,
     ) -> Result<Option<SnapshotReport>> {
-        let Some((receiving, size_bytes, receiver)) = &mut self.receiving else { return Ok(None) };
-        if *receiving != last {
+        let Some(incoming) = &mut self.receiving else { return Ok(None) };
+        if incoming.last != last {
             return Ok(None);
         }
-        let (size_bytes, before) = (*size_bytes, receiver.received_bytes());
-        let stored = match receiver.chunk(offset, bytes) {
+
+        let size_bytes = incoming.size_bytes;
+        let received_before = incoming.receiver.received_bytes();
+        let stored = match incoming.receiver.chunk(offset, bytes) {
             // The chunk doesn't continue the file.
-            Ok(here) if here == before => Ok(None),
-            Ok(here) if here < size_bytes => {
-                Ok(Some(SnapshotReport::Received { last, bytes: here }))
+            Ok(received) if received == received_before => Ok(None),
+            Ok(received) if received < size_bytes => {
+                Ok(Some(SnapshotReport::Received { last, bytes: received }))
             }
             Ok(_) => self.finish_receiving(last, size_bytes),
             Err(error) => Err(error),
         };
+
         match stored {
             Err(WalError::Full { .. }) => {
                 self.abandon_receiving();
@@ -323,7 +363,8 @@ impl<D: Disk> SnapshotWorker<D> {
         last: EntryId,
         size_bytes: u64,
     ) -> Result<Option<SnapshotReport>> {
-        let Some((.., receiver)) = self.receiving.take() else { return Ok(None) };
+        let Some(Incoming { receiver, .. }) = self.receiving.take() else { return Ok(None) };
+
         // This node may never have stored the entry that raised the cluster format, so it marks its
         // identity before the file gets its name.
         let mut is_intact = false;
@@ -333,11 +374,13 @@ impl<D: Disk> SnapshotWorker<D> {
             Identity::mark(&self.disk, restore.stand_in().format())?;
             Ok(restore)
         };
+
         let mut refusal = None;
         let finished = receiver.finish_if(check_and_mark, |restore| {
             refusal = SnapshotReport::if_too_large(last, restore, self.machine_bytes);
             refusal.is_none()
         });
+
         match finished {
             Ok(_) if refusal.is_some() => Ok(refusal),
             Ok((meta, restore)) => {
@@ -382,37 +425,45 @@ mod tests {
 
     fn begin() -> SnapshotJob {
         let mut fsm = Fsm::new(Limits::default());
-        (1..=LAST.index.0).for_each(|index| fsm.apply_non_command(index));
+        for index in 1..=LAST.index.0 {
+            fsm.apply_non_command(index);
+        }
         let meta = SnapshotMeta { last: LAST, membership: Membership::default() };
         SnapshotJob::Begin { meta, head: Box::new(fsm.begin_snapshot()) }
     }
 
     #[test]
     fn a_snapshot_is_copied_to_another_disk_in_chunks() {
-        let (from, to) = (FaultyDisk::default(), FaultyDisk::default());
-        let (mut sender, mut receiver) = (worker(&from), worker(&to));
+        let from = FaultyDisk::default();
+        let to = FaultyDisk::default();
+        let mut sender = worker(&from);
+        let mut receiver = worker(&to);
         assert_eq!(reports(&mut sender, begin()).len(), 0);
         let written = reports(&mut sender, SnapshotJob::Finish(LAST.index));
         let [SnapshotReport::Written { last: LAST, size_bytes }] = written[..] else { panic!() };
+
         let receive = SnapshotJob::Receive { last: LAST, size_bytes, machine_bytes: None };
-        let mut said = reports(&mut receiver, receive);
+        let mut reported = reports(&mut receiver, receive);
         let mut chunks = 0;
-        while let [SnapshotReport::Received { last: LAST, bytes: offset }] = said[..] {
+        while let [SnapshotReport::Received { last: LAST, bytes: offset }] = reported[..] {
             let read = SnapshotJob::Read { to: NodeId(2), last: LAST, offset };
             let mut read = reports(&mut sender, read);
             let Some(SnapshotReport::Read { bytes: Some(bytes), .. }) = read.pop() else {
                 panic!("the snapshot exists")
             };
-            said = reports(&mut receiver, SnapshotJob::StoreChunk { last: LAST, offset, bytes });
+            reported =
+                reports(&mut receiver, SnapshotJob::StoreChunk { last: LAST, offset, bytes });
             chunks += 1;
         }
+
         assert_eq!(chunks, size_bytes.div_ceil(100));
-        let [SnapshotReport::Complete { meta, restore, .. }] = &said[..] else {
-            panic!("{said:?}")
+        let [SnapshotReport::Complete { meta, restore, .. }] = &reported[..] else {
+            panic!("{reported:?}")
         };
         assert_eq!((meta.last, restore.stand_in().applied()), (LAST, LAST.index.0));
         let name = snapshot_file::name(LAST);
         assert_eq!(to.crash(Crash::Lost).content(&name).unwrap(), from.content(&name).unwrap());
+
         let another = SnapshotJob::Read { to: NodeId(3), last: LAST, offset: 0 };
         assert_eq!(reports(&mut sender, another).len(), 1);
         assert_eq!(from.open_files(), 1, "both nodes share one open file");
@@ -426,11 +477,13 @@ mod tests {
     /// time that the leader sends it a snapshot.
     #[test]
     fn a_disk_that_is_full_at_the_last_sync_does_not_stop_the_receiver() {
-        let (from, to) = (FaultyDisk::default(), FaultyDisk::default());
+        let from = FaultyDisk::default();
+        let to = FaultyDisk::default();
         let mut sender = worker(&from);
         reports(&mut sender, begin());
         reports(&mut sender, SnapshotJob::Finish(LAST.index));
         let bytes = Bytes::from(from.content(&snapshot_file::name(LAST)).unwrap());
+
         let mut receiver = worker(&to);
         let mut receive = || {
             let size_bytes = bytes.len() as u64;
@@ -439,12 +492,14 @@ mod tests {
             let bytes = bytes.clone();
             reports(&mut receiver, SnapshotJob::StoreChunk { last: LAST, offset: 0, bytes })
         };
+
         to.fill_at_next_sync();
-        let said = receive();
-        assert!(matches!(said[..], [SnapshotReport::NoSpace(_)]), "{said:?}");
+        let reported = receive();
+        assert!(matches!(reported[..], [SnapshotReport::NoSpace(_)]), "{reported:?}");
         assert_eq!(to.list().unwrap(), [""; 0], "the unfinished file is deleted");
-        let said = receive();
-        assert!(matches!(said[..], [SnapshotReport::Complete { .. }]), "{said:?}");
+
+        let reported = receive();
+        assert!(matches!(reported[..], [SnapshotReport::Complete { .. }]), "{reported:?}");
     }
 
     #[test]
@@ -452,27 +507,33 @@ mod tests {
         let disk = FaultyDisk::default();
         let mut worker = worker(&disk);
         assert_eq!(reports(&mut worker, begin()).len(), 0);
+
         disk.set_capacity(Some(20));
-        let said = reports(&mut worker, SnapshotJob::Finish(LAST.index));
-        assert!(matches!(said[..], [SnapshotReport::NotWritten]), "{said:?}");
+        let reported = reports(&mut worker, SnapshotJob::Finish(LAST.index));
+        assert!(matches!(reported[..], [SnapshotReport::NotWritten]), "{reported:?}");
         assert_eq!(reports(&mut worker, SnapshotJob::Finish(LAST.index)).len(), 0);
         assert_eq!(disk.list().unwrap(), [""; 0]);
-        let said = reports(&mut worker, begin());
-        assert!(matches!(said[..], [SnapshotReport::NotWritten]), "{said:?}");
+
+        let reported = reports(&mut worker, begin());
+        assert!(matches!(reported[..], [SnapshotReport::NotWritten]), "{reported:?}");
         assert_eq!(disk.list().unwrap(), [""; 0], "the unfinished file is deleted");
     }
 
     /// Otherwise the node would blame the snapshot, and receive it again and again.
     #[test]
     fn a_node_that_cannot_mark_its_identity_stops_without_storing_the_snapshot() {
-        let (from, to) = (FaultyDisk::default(), FaultyDisk::default());
-        let (mut sender, mut receiver) = (worker(&from), worker(&to));
+        let from = FaultyDisk::default();
+        let to = FaultyDisk::default();
+        let mut sender = worker(&from);
+        let mut receiver = worker(&to);
+
         let mut fsm = Fsm::new(Limits::default());
         fsm.apply_non_command(1);
         fsm.apply_format(2, Format::V2, None);
         let meta = SnapshotMeta { last: LAST, membership: Membership::default() };
         reports(&mut sender, SnapshotJob::Begin { meta, head: Box::new(fsm.begin_snapshot()) });
         reports(&mut sender, SnapshotJob::Finish(LAST.index));
+
         let bytes = Bytes::from(from.content(&snapshot_file::name(LAST)).unwrap());
         let size_bytes = bytes.len() as u64;
         reports(

@@ -57,8 +57,9 @@ impl Change {
     /// Whether the change is found by this name. That of a container finds its subcommands.
     pub fn is_called(&self, stored_name: &str) -> bool {
         let container = self.command.split('|').next();
-        [Some(self.command), container, self.is_scripted.then_some(SCRIPT)]
-            .contains(&Some(stored_name))
+        self.command == stored_name
+            || container == Some(stored_name)
+            || (self.is_scripted && stored_name == SCRIPT)
     }
 }
 
@@ -75,6 +76,7 @@ pub fn changes_of(action: &Action) -> Vec<Change> {
         | Action::SetWallOffset(_)
         | Action::UpdateMemory(_) => return Vec::new(),
     };
+
     let steps = batch.commands.iter().flat_map(Command::steps);
     // Loading a library runs its Lua, but is no write of a script.
     let mark =
@@ -83,8 +85,11 @@ pub fn changes_of(action: &Action) -> Vec<Change> {
 }
 
 fn change_of(step: &Command) -> Option<Change> {
+    if !step.is_write() {
+        return None;
+    }
+
     let command = match step {
-        _ if !step.is_write() => return None,
         Command::Clear { db: None } => "flushall",
         Command::Clear { db: Some(_) } => "flushdb",
         Command::Delete(_) => "del",
@@ -100,14 +105,18 @@ fn change_of(step: &Command) -> Option<Change> {
         Command::Call(call) if call.is_internal() => return None,
         _ => step.name(),
     };
+
     let mut keys = Vec::new();
     match step {
         Command::Call(call) => keys.extend(call.named_keys().iter().map(|(key, _)| key.clone())),
         Command::Many(many) => {
-            Command::all_of(many).for_each(|one| one.each_key(&mut |key| keys.push(key.clone())));
+            for single in Command::all_of(many) {
+                single.each_key(&mut |key| keys.push(key.clone()));
+            }
         }
         _ => step.each_key(&mut |key| keys.push(key.clone())),
     }
+
     let db = keys.first().map(|key| key.db).or(step.database());
     let clears = matches!(step, Command::Clear { .. });
     Some(Change { command, db, keys, clears, is_scripted: false })

@@ -85,15 +85,24 @@ pub struct History<F> {
 impl<F: DiskFile> History<F> {
     /// Reads the open files of a node of this cluster. Each comes with its path.
     pub fn of_files(cluster: ClusterId, files: Vec<(String, F)>) -> Result<Self> {
-        let (mut segments, mut snapshots, mut unusable) = (Vec::new(), Vec::new(), Vec::new());
+        let mut segments = Vec::new();
+        let mut snapshots = Vec::new();
+        let mut unusable = Vec::new();
         for (path, file) in files {
             let name = path.rsplit('/').next().unwrap_or_default();
-            let opened = match segment::number(name) {
-                Some(_) => open_segment(cluster, file, &path).map(|it| segments.push(it)),
-                None => open_snapshot(cluster, file, &path).map(|it| snapshots.push(it)),
-            };
-            unusable.extend(opened.err().as_ref().map(explain));
+            if segment::number(name).is_some() {
+                match open_segment(cluster, file, &path) {
+                    Ok(segment) => segments.push(segment),
+                    Err(error) => unusable.push(explain(&error)),
+                }
+            } else {
+                match open_snapshot(cluster, file, &path) {
+                    Ok(snapshot) => snapshots.push(snapshot),
+                    Err(error) => unusable.push(explain(&error)),
+                }
+            }
         }
+
         snapshots.sort_by_key(|snapshot| snapshot.last.index);
         let ids = Vec::from_iter(snapshots.iter().map(|snapshot| snapshot.last));
         Ok(Self { log: PastLog::scan(segments, &ids)?, snapshots, unusable })
@@ -112,12 +121,19 @@ impl<F: DiskFile> History<F> {
             if oldest.is_none() && stretch.first() > stretch.last {
                 continue;
             }
-            let base = match oldest {
-                _ if stretch.continues(EntryId::ZERO) => Some((Index(0), 0)),
-                oldest => oldest.map(|it| (it.last.index, it.head.written_ms())),
+
+            let base = if stretch.continues(EntryId::ZERO) {
+                Some((Index(0), 0))
+            } else {
+                oldest.map(|snapshot| (snapshot.last.index, snapshot.head.written_ms()))
             };
-            let (first, last, commit) = (stretch.first(), stretch.last, stretch.commit);
-            reaches.push(Reach { base, first, last, commit, end: stretch.end.clone() });
+            reaches.push(Reach {
+                base,
+                first: stretch.first(),
+                last: stretch.last,
+                commit: stretch.commit,
+                end: stretch.end.clone(),
+            });
         }
         reaches
     }
@@ -132,6 +148,7 @@ impl<F: DiskFile> History<F> {
             let oldest = self.snapshots_of(stretch).next().filter(|_| stretch.first() > Index(1));
             let offset_ms = oldest.map_or(0, |snapshot| snapshot.head.wall_offset_ms());
             let mut clock = Clock { log_time_ms: 0, offset_ms };
+
             let see_entry = |entry| see(clock.date(entry, stretch.commit));
             if let Some(result) = self.log.walk(stretch, stretch.first(), see_entry)? {
                 return Ok(Some(result));
@@ -158,6 +175,7 @@ impl Clock {
                 self.offset_ms = *offset_ms;
             }
         }
+
         Dated {
             index,
             wall_ms: to_wall_ms(self.log_time_ms, self.offset_ms),
@@ -189,7 +207,8 @@ fn check_cluster(ours: ClusterId, found: ClusterId, path: &str) -> Result<()> {
 
 fn open_segment<F: DiskFile>(cluster: ClusterId, file: F, path: &str) -> Result<PastSegment<F>> {
     let segment = PastSegment::open(file, path.to_owned())?;
-    check_cluster(cluster, segment.header.cluster, path).map(|()| segment)
+    check_cluster(cluster, segment.header.cluster, path)?;
+    Ok(segment)
 }
 
 fn open_snapshot<F: DiskFile>(cluster: ClusterId, file: F, path: &str) -> Result<Snapshot<F>> {

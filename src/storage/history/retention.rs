@@ -83,6 +83,13 @@ struct Base<'a> {
     is_needed: bool,
 }
 
+impl Base<'_> {
+    /// Whether none of the `breaks` of the log lies between this base and an index.
+    fn leads_to(&self, index: Index, breaks: &[Index]) -> bool {
+        !breaks.iter().any(|&gap_end| self.index < gap_end && gap_end <= index)
+    }
+}
+
 impl Inventory {
     /// The size of the files that only the history needs.
     pub fn retired_bytes(&self) -> u64 {
@@ -94,21 +101,9 @@ impl Inventory {
     /// Decides which files go. With a `now_ms` of 0, none goes because of its age.
     pub fn plan(&self, limits: Limits, now_ms: u64) -> Plan {
         let breaks = self.breaks();
-        let leads_to =
-            |from: &Base, to: Index| !breaks.iter().any(|&it| from.index < it && it <= to);
-        let step_ms = limits.duration.as_millis() as u64 / STEPS;
-        let mut bases: Vec<Base> = Vec::new();
-        for base in self.bases() {
-            let is_close = |before: &Base| {
-                leads_to(before, base.index)
-                    && base.wall_ms < before.wall_ms.saturating_add(step_ms)
-                    && self.log_bytes(before.index, base.index) < limits.bytes / STEPS
-            };
-            if base.is_needed || !bases.last().is_some_and(is_close) {
-                bases.push(base);
-            }
-        }
+        let bases = self.spaced_bases(limits, &breaks);
 
+        // A base is too old only when the next one covers the whole duration by itself.
         let oldest_ms = now_ms.saturating_sub(limits.duration.as_millis() as u64);
         let mut kept = &bases[..];
         while let [oldest, next, ..] = kept
@@ -117,20 +112,39 @@ impl Inventory {
         {
             kept = &kept[1..];
         }
+
         let wanted = kept.len();
         while kept.first().is_some_and(|oldest| !oldest.is_needed)
             && self.keeping(kept).bytes > limits.bytes
         {
             kept = &kept[1..];
         }
-        let since_ms =
-            kept.iter().find(|base| leads_to(base, Index(u64::MAX))).map(|it| it.wall_ms);
+
+        let unbroken = kept.iter().find(|base| base.leads_to(Index(u64::MAX), &breaks));
+        let since_ms = unbroken.map(|base| base.wall_ms);
         // Without the time, `wanted` also counts bases that are too old. Their loss is no shortfall.
         let spans_duration = kept.first().zip(kept.last()).is_some_and(|(oldest, newest)| {
             Duration::from_millis(newest.wall_ms.saturating_sub(oldest.wall_ms)) >= limits.duration
         });
         let is_cut_short = kept.len() < wanted && !spans_duration;
         Plan { since_ms, is_cut_short, ..self.keeping(kept) }
+    }
+
+    /// The bases, without those that the one before leads to within a step of time and of size.
+    fn spaced_bases(&self, limits: Limits, breaks: &[Index]) -> Vec<Base<'_>> {
+        let step_ms = limits.duration.as_millis() as u64 / STEPS;
+        let mut bases: Vec<Base> = Vec::new();
+        for base in self.bases() {
+            let is_close = |before: &Base| {
+                before.leads_to(base.index, breaks)
+                    && base.wall_ms < before.wall_ms.saturating_add(step_ms)
+                    && self.log_bytes(before.index, base.index) < limits.bytes / STEPS
+            };
+            if base.is_needed || !bases.last().is_some_and(is_close) {
+                bases.push(base);
+            }
+        }
+        bases
     }
 
     /// The indexes up to which entries are missing.
@@ -165,7 +179,8 @@ impl Inventory {
 
     /// The size of the segments that begin between two indexes.
     fn log_bytes(&self, from: Index, to: Index) -> u64 {
-        let is_between = |it: &&Segment| it.after.is_some_and(|after| from <= after && after < to);
+        let is_between =
+            |segment: &&Segment| segment.after.is_some_and(|after| from <= after && after < to);
         self.segments.iter().filter(is_between).map(|segment| segment.file.bytes).sum()
     }
 
@@ -174,16 +189,20 @@ impl Inventory {
         let oldest = bases.first().map_or(Index(u64::MAX), |base| base.index);
         let is_covered = |segment: &Segment| segment.after.is_some_and(|after| after <= oldest);
         // Once the oldest base is one of the journal's snapshots, its own segments have all entries.
-        let journal_suffices = bases.first().is_none_or(|it| it.is_needed && it.snapshot.is_some());
-        let first_needed = match journal_suffices {
-            true => self.segments.len(),
-            false => self.segments.iter().rposition(is_covered).unwrap_or(0),
+        let journal_suffices =
+            bases.first().is_none_or(|base| base.is_needed && base.snapshot.is_some());
+        let first_needed = if journal_suffices {
+            self.segments.len()
+        } else {
+            self.segments.iter().rposition(is_covered).unwrap_or(0)
         };
+
         let segments = self.segments.iter().enumerate();
         let segments = segments.map(|(place, segment)| (&segment.file, place >= first_needed));
         let snapshots = self.snapshots.iter().map(|Snapshot { file, .. }| {
             (file, bases.iter().any(|base| base.snapshot == Some(file)))
         });
+
         let mut plan = Plan { oldest, ..Plan::default() };
         for (file, stays) in segments.chain(snapshots).filter(|(file, _)| file.is_retired) {
             if stays {
@@ -214,27 +233,24 @@ mod tests {
                 is_retired: false,
                 wall_ms: hour * HOUR_MS,
             };
-            let (number, after) = (hour + 1, Some(Index(100 * hour)));
+            let number = hour + 1;
+            let after = Some(Index(100 * hour));
             inventory.segments.push(Segment { file: file("segment", 10, hour), number, after });
             let last = Index(100 * (hour + 1));
             inventory.snapshots.push(Snapshot { file: file("snapshot", 1, hour + 1), last });
+
             if hour > 0 {
-                inventory
-                    .segments
-                    .iter_mut()
-                    .rev()
-                    .skip(1)
-                    .for_each(|it| it.file.is_retired = true);
-                inventory
-                    .snapshots
-                    .iter_mut()
-                    .rev()
-                    .skip(2)
-                    .for_each(|it| it.file.is_retired = true);
+                for segment in inventory.segments.iter_mut().rev().skip(1) {
+                    segment.file.is_retired = true;
+                }
+                for snapshot in inventory.snapshots.iter_mut().rev().skip(2) {
+                    snapshot.file.is_retired = true;
+                }
             }
+
             plan = inventory.plan(limits, (hour + 1) * HOUR_MS);
-            inventory.segments.retain(|it| !plan.deleted.contains(&it.file.name));
-            inventory.snapshots.retain(|it| !plan.deleted.contains(&it.file.name));
+            inventory.segments.retain(|segment| !plan.deleted.contains(&segment.file.name));
+            inventory.snapshots.retain(|snapshot| !plan.deleted.contains(&snapshot.file.name));
             assert_eq!(inventory.retired_bytes(), plan.bytes);
             assert!(plan.bytes <= limits.bytes);
             assert_eq!(inventory.segments[0].after, Some(plan.oldest), "no segment lacks its base");
@@ -262,6 +278,7 @@ mod tests {
             let plan = run(inventory, hour..hour + 1, Limits { bytes: 130, ..DAY });
             assert!(plan.bytes >= 80, "{plan:?}");
         }
+
         let plan = run(inventory, 60..61, Limits { bytes: 0, ..DAY });
         assert!(plan.is_cut_short && plan.since_ms == Some(60 * HOUR_MS), "{plan:?}");
     }
@@ -273,6 +290,7 @@ mod tests {
         let hours = |count: u64| Duration::from_secs(count * 3600);
         let plan = inventory.plan(Limits { duration: hours(1), ..DAY }, 0);
         assert!(plan.deleted.is_empty() && plan.since_ms == Some(0), "{plan:?}");
+
         for (duration, is_cut_short) in [(hours(1), false), (hours(20), true)] {
             let plan = inventory.plan(Limits { duration, bytes: bytes - 1 }, 0);
             assert!(plan.bytes < bytes && plan.is_cut_short == is_cut_short, "{plan:?}");

@@ -106,6 +106,7 @@ impl<F: DiskFile> History<F> {
             Moment::Write { number, .. } => Some(self.writes_before(last.next(), number)?),
             _ => None,
         };
+
         let needed = part.as_ref().map_or(last, |part| part.id.index);
         if needed > stretch.last {
             return Err(RewindError::OutOfReach);
@@ -122,6 +123,7 @@ impl<F: DiskFile> History<F> {
         let entry = self.entry_at(index)?.filter(is_bundle).ok_or_else(no_such_write)?;
         let id = entry.id;
         let mut proposal = proposal_of(entry).ok_or_else(no_such_write)?;
+
         match &mut proposal.action {
             Action::Run { batch, .. } if (2..=batch.commands.len()).contains(&number) => {
                 batch.commands.truncate(number - 1);
@@ -142,7 +144,9 @@ impl<F: DiskFile> History<F> {
     pub(crate) fn writes_after(&self, target: &Target) -> Result<Vec<Change>, RewindError> {
         let Some(entry) = self.entry_at(target.last.next())? else { return Ok(Vec::new()) };
         let is_bundle = is_bundle(&entry);
-        let writes = proposal_of(entry).map_or_else(Vec::new, |it| changes_of(&it.action));
+        let writes =
+            proposal_of(entry).map_or_else(Vec::new, |proposal| changes_of(&proposal.action));
+
         Ok(match target.before {
             Moment::Write { number, .. } => writes.into_iter().skip(number - 1).take(1).collect(),
             _ if is_bundle => writes.into_iter().take(1).collect(),
@@ -164,6 +168,7 @@ impl<F: DiskFile> History<F> {
         if let Some(part) = part {
             replay.apply(part.clone()).map_err(RewindError::Unreadable)?;
         }
+
         // The first entry after a gap may be much later than that time, and so may its base. A
         // state without any time is from before the cluster's first write.
         if matches!(before, Moment::WallMs(ms) if !(1..ms).contains(&replay.fsm.written_ms())) {
@@ -178,11 +183,15 @@ impl<F: DiskFile> History<F> {
         let first_left_out = match moment {
             Moment::Index(index) => Some(Index(index)).filter(|&index| index <= end.next()),
             Moment::Write { index, .. } => Some(Index(index)).filter(|&index| index <= end),
-            Moment::WallMs(ms) => self.walk(|entry| match entry.wall_ms >= ms {
-                true => ControlFlow::Break(entry.index),
-                false => ControlFlow::Continue(()),
+            Moment::WallMs(ms) => self.walk(|entry| {
+                if entry.wall_ms >= ms {
+                    ControlFlow::Break(entry.index)
+                } else {
+                    ControlFlow::Continue(())
+                }
             })?,
         };
+
         match first_left_out {
             None => Err(RewindError::BeyondEnd(end)),
             // Before its first entry, a cluster has no members, and so no state.
@@ -208,7 +217,9 @@ impl<F: DiskFile> History<F> {
         last: Index,
         has_memory: &mut impl FnMut(u64) -> bool,
     ) -> Result<Replay, RewindError> {
-        let fits = |it: &&mut Snapshot<F>| it.last.index <= last && stretch.continues(it.last);
+        let fits = |snapshot: &&mut Snapshot<F>| {
+            snapshot.last.index <= last && stretch.continues(snapshot.last)
+        };
         let mut failure = RewindError::OutOfReach;
         for Snapshot { head, reader, .. } in self.snapshots.iter_mut().rev().filter(fits) {
             // A node occupies about a quarter more than its data set counts.
@@ -216,11 +227,14 @@ impl<F: DiskFile> History<F> {
             if !has_memory(needed_bytes) {
                 return Err(RewindError::NoMemory(needed_bytes));
             }
+
             match restore(reader) {
                 Ok(fsm) => return Ok(Replay::new(Some((reader.meta().clone(), fsm)))),
+                // An older base leads to the same state.
                 Err(error) => failure = error.into(),
             }
         }
+
         if stretch.continues(EntryId::ZERO) { Ok(Replay::new(None)) } else { Err(failure) }
     }
 
@@ -236,6 +250,7 @@ impl<F: DiskFile> History<F> {
         if base == last {
             return Ok(());
         }
+
         let mut checked_bytes = 0;
         let ended = self.log.walk(stretch, base.next(), |entry| {
             on_progress(replay.fsm.applied() - base.0, last.0 - base.0);
@@ -245,6 +260,7 @@ impl<F: DiskFile> History<F> {
                     return ControlFlow::Break(Err(RewindError::NoMemory(2 * CHECK_EVERY_BYTES)));
                 }
             }
+
             let index = entry.id.index;
             match replay.apply(entry) {
                 Ok(()) if index < last => ControlFlow::Continue(()),
