@@ -33,8 +33,10 @@ pub fn joined_part(chunks: &Rows, bytes: Range<usize>) -> Vec<u8> {
     let mut part = Vec::with_capacity(bytes.len());
     let mut skipped = bytes.start % CHUNK_BYTES;
     for chunk in chunks.range(bytes.start / CHUNK_BYTES..bytes.end.div_ceil(CHUNK_BYTES)) {
-        let rest = &chunk.value[std::mem::take(&mut skipped)..];
-        part.extend_from_slice(&rest[..rest.len().min(bytes.len() - part.len())]);
+        let rest = &chunk.value[skipped..];
+        skipped = 0;
+        let missing = bytes.len() - part.len();
+        part.extend_from_slice(&rest[..rest.len().min(missing)]);
     }
     part
 }
@@ -47,6 +49,7 @@ pub fn overwrite(chunks: &mut Rows, offset: usize, part: &[u8]) {
         *chunks = Rows::tree_of(&Vec::from_iter(part.chunks(CHUNK_BYTES).enumerate().map(row)));
         return;
     }
+
     let end = offset + part.len();
     let first = offset.min(joined_len(chunks)) / CHUNK_BYTES;
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
@@ -56,6 +59,8 @@ pub fn overwrite(chunks: &mut Rows, offset: usize, part: &[u8]) {
         chunk.clear();
         chunk.extend_from_slice(chunks.get(chunk_name(number)).unwrap_or_default());
         chunk.resize(chunk.len().max(written.end - start), 0);
+
+        // A chunk in the gap before `offset` gets only zeros.
         if !written.is_empty() {
             let source = &part[written.start - offset..written.end - offset];
             chunk[written.start - start..written.end - start].copy_from_slice(source);

@@ -40,7 +40,10 @@ impl Leaf {
             bytes.extend((offset as u16).to_le_bytes());
             offset += row.encoded_len();
         }
-        rows.iter().for_each(|row| row.encode(&mut bytes));
+
+        for row in rows {
+            row.encode(&mut bytes);
+        }
         Self(bytes)
     }
 
@@ -54,7 +57,8 @@ impl Leaf {
     /// Whether bytes that come from outside are a valid leaf.
     pub fn is_valid(&self) -> bool {
         let rows: Option<Vec<Row>> = (0..self.len()).map(|at| self.try_row(at)).collect();
-        rows.is_some_and(|it| it.is_sorted_by(|a, b| a.name < b.name) && Self::of(&it).0 == self.0)
+        let Some(rows) = rows else { return false };
+        rows.is_sorted_by(|a, b| a.name < b.name) && Self::of(&rows).0 == self.0
     }
 
     pub fn len(&self) -> usize {
@@ -63,14 +67,16 @@ impl Leaf {
 
     #[inline]
     pub fn count_rows(bytes: &[u8]) -> usize {
-        bytes.first_chunk().map_or(0, |&it| usize::from(u16::from_le_bytes(it)) / OFFSET_BYTES)
+        bytes
+            .first_chunk()
+            .map_or(0, |&offset| usize::from(u16::from_le_bytes(offset)) / OFFSET_BYTES)
     }
 
     /// The offset of a row, or the end of the leaf.
     #[inline]
     fn offset(&self, at: usize) -> usize {
         let offset = self.0.as_chunks().0.get(at).filter(|_| at < self.len());
-        offset.map_or(self.0.len(), |&it| u16::from_le_bytes(it).into())
+        offset.map_or(self.0.len(), |&offset| u16::from_le_bytes(offset).into())
     }
 
     #[inline]
@@ -110,7 +116,8 @@ impl Leaf {
     /// The positions of the rows with this name: one, or none at the place where it belongs.
     pub fn find(&self, name: Name) -> Range<usize> {
         let offsets = &self.0.as_chunks().0[..self.len()];
-        let (mut low, mut high) = (0, offsets.len());
+        let mut low = 0;
+        let mut high = offsets.len();
         while low < high {
             let middle = low.midpoint(high);
             let encoded = &self.0[u16::from_le_bytes(offsets[middle]).into()..];
@@ -128,33 +135,43 @@ impl Leaf {
     /// Replaces the rows at these positions with at most one. Returns false, and changes nothing,
     /// if the new row doesn't fit.
     pub fn splice(&mut self, old: Range<usize>, new: Option<Row>) -> bool {
-        let (start, end) = (self.offset(old.start), self.offset(old.end));
-        let (added, length) = (usize::from(new.is_some()), new.map_or(0, Row::encoded_len));
+        let start = self.offset(old.start);
+        let end = self.offset(old.end);
+        let size = self.0.len();
+        let added = usize::from(new.is_some());
         let count = self.len() + added - old.len();
+
+        // The offsets come first, so even the earlier rows move if the number of rows changes.
         let new_start = start + added * OFFSET_BYTES - old.len() * OFFSET_BYTES;
-        let (new_end, size) = (new_start + length, self.0.len());
+        let new_end = new_start + new.map_or(0, Row::encoded_len);
         let new_size = new_end + size - end;
         if new_size > LEAF_BYTES && count > 1 {
             return false;
         }
+
         let bytes = &mut self.0;
         if new_size > bytes.capacity() {
             bytes.reserve_exact(new_size.next_multiple_of(STEP_BYTES) - size);
         }
         bytes.resize(new_size.max(size), 0);
+
         // These are the later offsets with the earlier rows, and then the later rows.
         let front = (old.end * OFFSET_BYTES..start, (old.start + added) * OFFSET_BYTES);
         let back = (end..size, new_end);
+        // In this order, neither part overwrites the other before that has moved.
         for (from, to) in if new_size > size { [back, front] } else { [front, back] } {
             bytes.copy_within(from, to);
         }
-        let (before, after) = bytes.as_chunks_mut().0[..count].split_at_mut(old.start);
+
+        let (offsets, _) = bytes.as_chunks_mut::<OFFSET_BYTES>();
+        let (before, after) = offsets[..count].split_at_mut(old.start);
         shift(before, new_start.wrapping_sub(start));
         shift(after, new_end.wrapping_sub(end));
         if let Some(row) = new {
             after[0] = (new_start as u16).to_le_bytes();
             row.encode(&mut &mut bytes[new_start..new_end]);
         }
+
         bytes.truncate(new_size);
         if bytes.capacity() > new_size + new_size / 4 + STEP_BYTES {
             bytes.shrink_to_fit();

@@ -98,6 +98,8 @@ impl<'a> Row<'a> {
 pub fn split_head(encoded: &[u8]) -> Option<((u8, u64), &[u8])> {
     let (&head, after) = encoded.split_first()?;
     let (digits, rest) = after.split_at_checked(usize::from(head & 15))?;
+
+    // If eight bytes are left, one load and a mask replace the loop over the digits.
     let number = match after.first_chunk() {
         Some(&word) => u64::from_le_bytes(word) & !u64::MAX.unbounded_shl(8 * digits.len() as u32),
         None => digits.iter().rfold(0, |number, &byte| number << 8 | u64::from(byte)),
@@ -117,7 +119,8 @@ pub fn put_varint(buffer: &mut impl bytes::BufMut, mut number: u64) {
 /// Removes what [`put_varint`] wrote from the front of `bytes`. Missing bytes count as zeros.
 #[inline]
 pub fn take_varint(bytes: &mut &[u8]) -> u64 {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     while let Some(&byte) = bytes.split_off_first() {
         number |= u64::from(byte & 0x7f) << shift;
         shift += 7;

@@ -130,9 +130,11 @@ impl Rows {
     /// The ranks of the rows of a section.
     pub fn section(&self, section: u8) -> Range<usize> {
         // Every write to a hash asks for the expiry times of its fields, and few hashes have any.
-        if section == DEADLINES && self.root.last_row().is_none_or(|it| it.name.section < section) {
+        if section == DEADLINES && self.root.last_row().is_none_or(|row| row.name.section < section)
+        {
             return self.len..self.len;
         }
+
         let start = |section| match section {
             0 => 0,
             1..=DEADLINES => self.rank(Name::new(section, 0, &[])),
@@ -189,12 +191,14 @@ impl Rows {
     /// Removes the rows of these ranks. `also` gets each name, and may remove rows that belong to
     /// it, as long as they lie outside of the range.
     pub fn remove_range(&mut self, ranks: Range<usize>, mut also: impl FnMut(&mut Self, Name)) {
+        // The names are copied, because they borrow from the rows that are about to be removed.
         let mut heads = Vec::new();
         let mut bytes = Vec::new();
         for Row { name, .. } in self.range(ranks.clone()) {
             heads.push((name.section, name.number, bytes.len()..bytes.len() + name.bytes.len()));
             bytes.extend_from_slice(name.bytes);
         }
+
         self.cut(ranks);
         for (section, number, place) in heads {
             also(self, Name::new(section, number, &bytes[place]));
@@ -204,17 +208,19 @@ impl Rows {
     /// Removes the rows of these ranks, as far as they exist. It drops whole subtrees, and only reads
     /// their rows for the totals.
     pub fn cut(&mut self, ranks: Range<usize>) {
-        let mut removed = Totals::default();
         let rows = self.range(ranks.clone());
         let count = rows.len();
         if count == 0 {
             return;
         }
+
+        let mut removed = Totals::default();
         match self.totals {
             Some(totals) if count == self.len => removed = totals,
             Some(_) => rows.for_each(|row| removed.add(row)),
             None => {}
         }
+
         cut(&mut self.root, ranks.start..ranks.start + count);
         self.len -= count;
         if let Some(totals) = &mut self.totals {
@@ -229,14 +235,19 @@ impl Rows {
         let mut edit = Edit { name, value, has_totals: self.totals.is_some(), old: None };
         edit.apply(&mut self.root);
         self.len = self.len + usize::from(value.is_some()) - usize::from(edit.old.is_some());
+
         if let Some(totals) = &mut self.totals {
             let (hash, memory_bytes) = edit.old.unwrap_or_default();
             totals.hash = totals.hash.wrapping_sub(hash);
             totals.memory_bytes -= memory_bytes;
-            value.inspect(|value| totals.add(Row { name, value }));
+            if let Some(value) = value {
+                totals.add(Row { name, value });
+            }
         } else if self.flat().is_none_or(|bytes| bytes.len() > FLAT_BYTES) {
+            // The rows have outgrown the flat form, and count as a tree from now on.
             self.totals = Some(self.totals());
         }
+
         // A tree is cloned for every command on it, and its only row can be large.
         if self.totals.is_some() && matches!(self.root, Root::Owned(_)) {
             self.root.share();
@@ -275,7 +286,11 @@ pub struct Iter<'a> {
 
 impl<'a> Iter<'a> {
     fn row(&mut self, rank: usize) -> Row<'a> {
-        self.leaf.take_if(|&mut (leaf, first)| !(first..first + leaf.len()).contains(&rank));
+        if let Some((leaf, first)) = self.leaf
+            && !(first..first + leaf.len()).contains(&rank)
+        {
+            self.leaf = None;
+        }
         let (leaf, first) = *self.leaf.get_or_insert_with(|| self.root.leaf_at(rank));
         leaf.row(rank - first)
     }

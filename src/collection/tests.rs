@@ -19,6 +19,7 @@ fn assert_same(rows: &Rows, model: &Model, seed: u64) {
     let expected = rows_of(model);
     assert!(rows.iter().eq(expected.clone()), "seed {seed}");
     assert!(rows.iter().rev().eq(expected.clone().rev()), "seed {seed}");
+
     let mut rng = SmallRng::seed_from_u64(seed);
     for _ in 0..4 {
         let ranks = rng.random_range(0..=rows.len() / 2 + 1)..rng.random_range(0..rows.len() + 3);
@@ -28,6 +29,7 @@ fn assert_same(rows: &Rows, model: &Model, seed: u64) {
         rows.range(ranks).for_each(|row| folded.push(row));
         assert!(within.eq(folded), "seed {seed}");
     }
+
     let mut totals = Totals::default();
     for (rank, row) in expected.enumerate() {
         assert_eq!((rows.rank(row.name), rows.at(rank)), (rank, Some(row)), "seed {seed}");
@@ -42,8 +44,10 @@ fn assert_same(rows: &Rows, model: &Model, seed: u64) {
 fn rows_grow_and_shrink_like_a_map_and_their_clones_stay() {
     for seed in 0..24 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut rows, mut model, mut clones) = (Rows::default(), Model::new(), Vec::new());
+        let mut rows = Rows::default();
+        let mut model = Model::new();
         let (steps, longest) = [(40, 8), (3000, 20), (3000, 1500)][seed as usize % 3];
+
         for step in 0..steps {
             let numbers = [rng.random::<u64>() >> rng.random_range(0..64), step, !step, 7];
             let bytes = (0..rng.random_range(0..9)).map(|_| rng.random_range(0..2)).collect();
@@ -51,14 +55,18 @@ fn rows_grow_and_shrink_like_a_map_and_their_clones_stay() {
                 (rng.random_range(0..2) * 15, numbers[seed as usize % 4], bytes);
             let name = Name::new(key.0, key.1, &key.2);
             assert_eq!(rows.get(name), model.get(&key).map(Vec::as_slice), "seed {seed}");
+
             let length =
                 if rng.random_ratio(1, 200) { 70_000 } else { rng.random_range(0..longest) };
             let value = vec![step as u8; length];
-            match rng.random_ratio(1, 5) {
-                true => assert_eq!(rows.remove(name), model.remove(&key).is_some()),
-                false => assert_eq!(rows.put(name, &value), model.insert(key, value).is_none()),
+            if rng.random_ratio(1, 5) {
+                assert_eq!(rows.remove(name), model.remove(&key).is_some());
+            } else {
+                assert_eq!(rows.put(name, &value), model.insert(key, value).is_none());
             }
         }
+
+        let mut clones = Vec::new();
         for step in 0.. {
             if step % 200 == 0 || rows.is_empty() {
                 clones.push((rows.clone(), model.clone()));
@@ -71,7 +79,10 @@ fn rows_grow_and_shrink_like_a_map_and_their_clones_stay() {
                 model.remove(&(name.section, name.number, name.bytes.to_vec())).unwrap();
             });
         }
-        clones.iter().for_each(|(rows, model)| assert_same(rows, model, seed));
+
+        for (rows, model) in &clones {
+            assert_same(rows, model, seed);
+        }
     }
 }
 
@@ -79,19 +90,25 @@ fn rows_grow_and_shrink_like_a_map_and_their_clones_stay() {
 fn a_cut_removes_just_its_ranks_and_leaves_a_tree_that_can_be_written() {
     for seed in 0..40 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut rows, mut model) = (Rows::default(), Model::new());
+        let mut rows = Rows::default();
+        let mut model = Model::new();
         let (count, length) = [(20, 10), (500, 100), (12_000, 1500)][seed as usize % 3];
         for added in [count, count / 10, 0, 0, 5] {
             for _ in 0..added {
-                let (number, value) = (rng.random(), vec![7; rng.random_range(0..length)]);
+                let number = rng.random();
+                let value = vec![7; rng.random_range(0..length)];
                 rows.put(Name::new(0, number, &[]), &value);
                 model.insert((0, number, Vec::new()), value);
             }
-            let (clone, before) = (rows.clone(), model.len());
+
+            let clone = rows.clone();
+            let before = model.len();
             let mut end = || rng.random_range(0..=before * 3 / 2).saturating_sub(before / 4);
-            let (one, other) = (end(), end());
+            let one = end();
+            let other = end();
             let ranks = one.min(other)..one.max(other);
             rows.cut(ranks.clone());
+
             let mut all_ranks = 0..;
             model.retain(|_, _| !ranks.contains(&all_ranks.next().unwrap()));
             assert_same(&rows, &model, seed);
@@ -114,11 +131,13 @@ fn a_tree_that_is_built_at_once_equals_a_map_and_can_be_written() {
             (4097, 1100..1200),
         ][seed as usize % 6]
             .clone();
+
         let mut model = Model::new();
         for _ in 0..count {
             let key = (0, rng.random_range(0..50), rng.random::<u64>().to_le_bytes().to_vec());
             model.insert(key, vec![7; rng.random_range(lengths.clone())]);
         }
+
         let mut rows = Rows::tree_of(&Vec::from_iter(rows_of(&model)));
         assert!(rows.flat().is_none(), "seed {seed}");
         assert_same(&rows, &model, seed);
@@ -138,17 +157,20 @@ fn a_tree_that_is_built_at_once_equals_a_map_and_can_be_written() {
 fn chunks_are_read_and_overwritten_like_one_string() {
     let mut rng = SmallRng::seed_from_u64(1);
     for _ in 0..100 {
-        let (mut chunks, mut whole) = (Rows::empty_tree(), Vec::new());
+        let mut chunks = Rows::empty_tree();
+        let mut whole = Vec::new();
         for byte in 1..10 {
             let mut near_border = || {
                 let border: usize = rng.random_range(0..=4) * CHUNK_BYTES;
                 (border + rng.random_range(0..3)).saturating_sub(1)
             };
-            let (offset, part) = (near_border(), vec![byte; near_border().max(1)]);
+            let offset = near_border();
+            let part = vec![byte; near_border().max(1)];
             overwrite(&mut chunks, offset, &part);
             whole.resize(whole.len().max(offset + part.len()), 0);
             whole[offset..offset + part.len()].copy_from_slice(&part);
             assert_eq!((joined(&chunks), joined_len(&chunks)), (whole.clone(), whole.len()));
+
             let end = near_border().min(whole.len());
             let start = near_border().min(end);
             assert_eq!(joined_part(&chunks, start..end), whole[start..end]);
@@ -163,6 +185,7 @@ fn flat_rows_have_the_recorded_bytes_and_damaged_ones_never_panic() {
     rows.put(Name::new(0, 0, b""), b"");
     let flat = rows.flat().unwrap();
     assert_eq!(flat, [4, 0, 6, 0, 0x00, 0, 0x12, 2, 1, 1, b'b', b'v']);
+
     for (at, byte) in (0..flat.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
         let mut damaged = flat.to_vec();
         damaged[at] = byte;
@@ -175,7 +198,9 @@ fn flat_rows_have_the_recorded_bytes_and_damaged_ones_never_panic() {
 #[test]
 fn a_large_tree_is_freed_in_steps() {
     let mut rows = Rows::default();
-    (0..2000).for_each(|number| _ = rows.put(chunk_name(number), &[0; CHUNK_BYTES]));
+    for number in 0..2000 {
+        rows.put(chunk_name(number), &[0; CHUNK_BYTES]);
+    }
     let mut garbage = Garbage::default();
     rows.discard(&mut garbage);
     assert!(garbage.free_some(100) && !garbage.free_some(1000));

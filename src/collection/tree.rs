@@ -57,14 +57,18 @@ impl Inner {
     fn child_for(&self, name: Name) -> usize {
         debug_assert_eq!(self.prefixes.len() + 1, self.children.len());
         let prefix = prefix_of(name);
+
         // The loads of the first count don't wait for each other, as those of a binary search would.
         let lines = self.prefixes.iter().step_by(PREFIXES_PER_CACHE_LINE);
         let lower_lines = lines.filter(|&&other| other < prefix).count();
         let start = lower_lines.saturating_sub(1) * PREFIXES_PER_CACHE_LINE;
         let line = self.prefixes[start..].iter().take(PREFIXES_PER_CACHE_LINE);
         let lower = start + line.filter(|&&other| other < prefix).count();
+
+        // Only the separators with an equal prefix have to be compared in full.
         let tied = self.prefixes[lower..].iter().take_while(|&&other| other == prefix).count();
-        lower + self.children[lower + 1..][..tied].partition_point(|child| child.low.name() <= name)
+        let tied_children = &self.children[lower + 1..][..tied];
+        lower + tied_children.partition_point(|child| child.low.name() <= name)
     }
 }
 
@@ -79,22 +83,23 @@ pub struct Child {
 
 /// The fields of a [`Name`].
 #[derive(Debug, Clone, Default)]
-struct Separator(u8, u64, Box<[u8]>);
+struct Separator {
+    section: u8,
+    number: u64,
+    bytes: Box<[u8]>,
+}
 
 impl Separator {
     fn name(&self) -> Name<'_> {
-        Name::new(self.0, self.1, &self.2)
+        Name::new(self.section, self.number, &self.bytes)
     }
 
     /// The shortest name above `before` that isn't above `after`.
     fn between(before: Name, after: Name) -> Self {
         let common = before.bytes.iter().zip(after.bytes).take_while(|(a, b)| a == b).count();
         let is_tied = (before.section, before.number) == (after.section, after.number);
-        Self(
-            after.section,
-            after.number,
-            after.bytes[..if is_tied { common + 1 } else { 0 }].into(),
-        )
+        let length = if is_tied { common + 1 } else { 0 };
+        Self { section: after.section, number: after.number, bytes: after.bytes[..length].into() }
     }
 }
 
@@ -140,8 +145,11 @@ impl Node {
                 Self::Leaf(leaf) => return leaf,
                 Self::Inner(inner) => inner,
             };
+
             let at = inner.child_for(name);
-            inner.children[..at].iter().for_each(|child| skip(child.rows));
+            for child in &inner.children[..at] {
+                skip(child.rows);
+            }
             node = inner.children[at].load();
         }
     }
@@ -156,14 +164,16 @@ impl Node {
 
     /// The leaf with the row of this rank, and the rank of its first row.
     pub fn leaf_at(&self, rank: usize) -> (&Leaf, usize) {
-        let (mut node, mut first) = (self, 0);
+        let mut node = self;
+        let mut first = 0;
         loop {
             let mut children = match node {
                 Self::Leaf(leaf) => return (leaf, first),
                 Self::Inner(inner) => &inner.children[..],
             };
             while first + children[0].rows <= rank {
-                (first, children) = (first + children[0].rows, &children[1..]);
+                first += children[0].rows;
+                children = &children[1..];
             }
             node = &children[0].node;
         }
@@ -247,9 +257,12 @@ pub fn build(rows: &[Row], mut visit: impl FnMut(Row)) -> Arc<Node> {
             _ => Separator::between(rows[start - 1].name, own[0].name),
         };
         level.push(Child::new(low, Arc::new(Node::Leaf(Leaf::of(own)))));
-        own.iter().copied().for_each(&mut visit);
+        for &row in own {
+            visit(row);
+        }
         start += own.len();
     }
+
     while level.len() > 1 {
         let parent_of = |children: &[Child]| {
             let inner = Inner::new(children.to_vec());
@@ -277,24 +290,29 @@ impl Edit<'_> {
             Node::Leaf(leaf) => return self.write(leaf),
             Node::Inner(inner) => inner,
         };
+
         let at = inner.child_for(self.name);
         let children = &mut inner.children;
         let count_before = children.len();
         children[at].load();
         let siblings = self.descend(Arc::make_mut(&mut children[at].node));
-        let moved: usize = siblings.iter().map(|sibling| sibling.rows).sum();
+
+        let moved_rows: usize = siblings.iter().map(|sibling| sibling.rows).sum();
         children[at].rows += usize::from(self.value.is_some());
-        children[at].rows -= usize::from(self.old.is_some()) + moved;
-        if moved > 0 {
+        children[at].rows -= usize::from(self.old.is_some()) + moved_rows;
+        if moved_rows > 0 {
             let last = at + siblings.len();
             children.splice(at + 1..at + 1, siblings);
-            mend(children, last);
+            rebalance(children, last);
         } else if self.old.is_some() {
-            mend(children, at);
+            rebalance(children, at);
         }
-        if moved == 0 && children.len() == count_before {
+
+        // With the same children, this node needs neither a split nor new prefixes.
+        if moved_rows == 0 && children.len() == count_before {
             return Vec::new();
         }
+
         let mut split_off = Vec::new();
         if children.len() > FANOUT {
             let upper = children.split_off(FANOUT / 2);
@@ -306,18 +324,27 @@ impl Edit<'_> {
         split_off
     }
 
+    /// Writes the row into a leaf. Returns the siblings that were split off, if any.
     fn write(&mut self, leaf: &mut Leaf) -> Vec<Child> {
         let found = leaf.find(self.name);
-        self.old = found.clone().next().map(|at| match self.has_totals {
-            true => (leaf.row(at).hash(), leaf.row(at).memory_bytes()),
-            false => (0, 0),
-        });
+        self.old = if found.is_empty() {
+            None
+        } else if self.has_totals {
+            let old = leaf.row(found.start);
+            Some((old.hash(), old.memory_bytes()))
+        } else {
+            Some((0, 0))
+        };
+
         let new = self.value.map(|value| Row { name: self.name, value });
         let has_fitted = leaf.splice(found.clone(), new);
         let Some(new) = new.filter(|_| !has_fitted) else { return Vec::new() };
+
         let mut leaves = split(std::mem::take(leaf), found, new);
-        let between = |two: &[Leaf]| {
-            Separator::between(two[0].row(two[0].len() - 1).name, two[1].row(0).name)
+        let between = |pair: &[Leaf]| {
+            let last_of_left = pair[0].row(pair[0].len() - 1);
+            let first_of_right = pair[1].row(0);
+            Separator::between(last_of_left.name, first_of_right.name)
         };
         let lows: Vec<_> = leaves.windows(2).map(between).collect();
         *leaf = leaves.remove(0);
@@ -355,6 +382,7 @@ fn cut_below(node: &mut Node, ranks: Range<usize>) {
             return;
         }
     };
+
     // The positions of the children that lose only some of their rows. There are at most two.
     let mut thinned = Vec::new();
     let mut first = 0;
@@ -366,6 +394,7 @@ fn cut_below(node: &mut Node, ranks: Range<usize>) {
         if lost == own {
             return false;
         }
+
         if !lost.is_empty() {
             child.rows -= lost.len();
             let node = Arc::make_mut(&mut child.node);
@@ -375,9 +404,10 @@ fn cut_below(node: &mut Node, ranks: Range<usize>) {
         kept += 1;
         true
     });
+
     // A merge moves only the later children, so the positions of the earlier ones stay valid.
     for at in thinned.into_iter().rev() {
-        mend(&mut inner.children, at);
+        rebalance(&mut inner.children, at);
     }
     inner.update_prefixes();
 }
@@ -387,28 +417,34 @@ fn split(leaf: Leaf, old: Range<usize>, new: Row) -> Vec<Leaf> {
     // A queue grows at its ends, and so leaves full leaves behind.
     if old.end == 0 {
         return vec![Leaf::of(&[new]), trimmed(leaf)];
-    } else if old.start == leaf.len() {
+    }
+    if old.start == leaf.len() {
         return vec![trimmed(leaf), Leaf::of(&[new])];
     }
+
     let mut rows: Vec<Row> = leaf.rows().collect();
     rows.splice(old, [new]);
-    let (mut rest, mut leaves) = (&rows[..], Vec::new());
+
+    let mut rest = &rows[..];
+    let mut leaves = Vec::new();
     while !rest.is_empty() {
         let room = if leaves.is_empty() { LEAF_BYTES / 2 } else { LEAF_BYTES };
-        let taken;
-        (taken, rest) = rest.split_at(fitting_rows(rest, room));
+        let (taken, later) = rest.split_at(fitting_rows(rest, room));
         leaves.push(Leaf::of(taken));
+        rest = later;
     }
     leaves
 }
 
 /// The number of first rows that fit into `room` bytes of a leaf, and at least 1.
 fn fitting_rows(rows: &[Row], mut room: usize) -> usize {
-    let fitting = rows.iter().map_while(|&row| {
-        room = room.checked_sub(size_of_row(row))?;
-        Some(())
-    });
-    fitting.count().max(1)
+    let mut count: usize = 0;
+    for &row in rows {
+        let Some(left) = room.checked_sub(size_of_row(row)) else { break };
+        room = left;
+        count += 1;
+    }
+    count.max(1)
 }
 
 fn trimmed(mut leaf: Leaf) -> Leaf {
@@ -417,19 +453,23 @@ fn trimmed(mut leaf: Leaf) -> Leaf {
 }
 
 /// Removes a child that is empty, and merges one that is under a quarter full with a neighbour.
-fn mend(children: &mut Vec<Child>, at: usize) {
+fn rebalance(children: &mut Vec<Child>, at: usize) {
     if children[at].rows == 0 {
         children.remove(at);
         return;
-    } else if children[at].node.fill() >= LEAF_BYTES / 4 {
+    }
+    if children[at].node.fill() >= LEAF_BYTES / 4 {
         return;
     }
-    let fits = |&right: &usize| {
+
+    let fits_into_left = |&right: &usize| {
         (1..children.len()).contains(&right)
             && children[right - 1].node.fill() + children[right].node.fill() <= LEAF_BYTES * 7 / 8
     };
-    let Some(at) = [at, at + 1].into_iter().find(fits) else { return };
-    let (right, left) = (children.remove(at), &mut children[at - 1]);
+    let Some(right_at) = [at, at + 1].into_iter().find(fits_into_left) else { return };
+
+    let right = children.remove(right_at);
+    let left = &mut children[right_at - 1];
     left.rows += right.rows;
     left.node = Arc::new(match (&*left.node, &*right.node) {
         (Node::Leaf(a), Node::Leaf(b)) => {
@@ -437,6 +477,7 @@ fn mend(children: &mut Vec<Child>, at: usize) {
         }
         (Node::Inner(a), Node::Inner(b)) => {
             let mut both = [&a.children[..], &b.children].concat();
+            // The separator of a first child has no meaning, so this one takes that of its parent.
             both[a.children.len()].low = right.low;
             Node::Inner(Inner::new(both))
         }
