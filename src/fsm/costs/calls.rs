@@ -121,21 +121,28 @@ impl Forecast {
         let named_bytes = (definition.size)(args);
         let visit_bytes = self.visit_bytes(fsm, call, named_bytes, measuring);
         sum.cost.work_bytes += (args.len() * ROW_COST_BYTES) as u64 + visit_bytes;
+
         if !definition.hidden.is_empty() {
             self.note_hidden(fsm, call);
         }
         if !definition.has(Flags::GROWS) && !definition.uses_reserve {
             return;
         }
+
         let reserve = if definition.uses_reserve { Reserve::Whole } else { Reserve::None };
         sum.add(Growth { likely_bytes, max_bytes: 0 }, reserve);
+
         let keys = call.named_keys();
         // These may each go through all arguments, so they aren't computed for each key.
         let by_args = change_by_args(call);
         let result = self.result(fsm, call, named_bytes);
         let delivered_rows = if definition.uses_reserve { call.visited_rows() as u64 } else { 0 };
-        for (place, (key, _)) in keys.iter().enumerate().filter(|(_, (_, access))| access.writes())
-        {
+
+        for (place, (key, access)) in keys.iter().enumerate() {
+            if !access.writes() {
+                continue;
+            }
+
             let mut change = by_args;
             sum.cost.growth.max_bytes += change.added.bytes + SMALL_BYTES;
             change.added.likely_bytes = likely_bytes;
@@ -146,6 +153,7 @@ impl Forecast {
             } else if named_bytes > 0 && !replaces(call) {
                 change.added.extension_bytes = self.lengthening_bytes(fsm, key, named_bytes);
             }
+
             let max_bytes = result.bytes + change.added.extension_bytes;
             sum.add_unsure(Growth { likely_bytes: 0, max_bytes });
             if result != Bound::default() {
@@ -155,9 +163,11 @@ impl Forecast {
                 change.added.likely_bytes +=
                     made_bytes.saturating_sub(self.size(fsm, key).likely_bytes);
             }
+
             // An element that moves here takes no more memory than before, but it enlarges this key.
             if definition.uses_reserve && place > 0 && delivered_rows == 0 {
-                let moved_bytes = self.size(fsm, &keys[0].0).most.longest_row_bytes;
+                let (source, _) = &keys[0];
+                let moved_bytes = self.size(fsm, source).most.longest_row_bytes;
                 change.added.bytes += moved_bytes + moved_bytes / 8;
                 change.longest_row_bytes = change.longest_row_bytes.max(moved_bytes);
             }
@@ -169,7 +179,7 @@ impl Forecast {
     fn note_hidden(&mut self, fsm: &Fsm, call: &Call) {
         // A message can enlarge only the outbox, which is its last key. Only a shard has one.
         let is_kept = if call.publishes() { fsm.standing().is_some() } else { call.is_write() };
-        if let (true, Some((key, _))) = (is_kept, call.keys().last()) {
+        if is_kept && let Some((key, _)) = call.keys().last() {
             self.sizes.note(key, change_by_args(call));
         }
     }
@@ -188,6 +198,7 @@ impl Forecast {
             // The size that RESTORE names leaves out a few bytes of each row.
             return Bound::of_memory(named_bytes + named_bytes / 4);
         }
+
         let mut result = Bound::default();
         for (key, _) in call.keys().iter().filter(|(_, access)| !access.writes()) {
             let source = self.size(fsm, key).most;
@@ -197,6 +208,7 @@ impl Forecast {
                 ..result.or(source)
             };
         }
+
         // A member of a set gains a score.
         result.longest_row_bytes += size_of::<f64>() as u64;
         result.or(Bound::of_memory(named_bytes))
@@ -228,6 +240,7 @@ impl Forecast {
         if visited_rows == 0 && named_bytes == 0 {
             return 0;
         }
+
         // The key that gets a result isn't visited.
         let visited = || call.keys().iter().filter(|&&(_, access)| access != Access::REPLACE);
         let keys = || visited().map(|(key, _)| key);
@@ -235,19 +248,25 @@ impl Forecast {
         let most_bytes = (visited_rows * ROW_COST_BYTES) as u64;
         let by_size = |bytes: u64| bytes.saturating_mul(VISIT_FACTOR).min(most_bytes);
         let bound_bytes = by_size(key_bytes) + named_bytes.saturating_sub(key_bytes);
-        let rows = measuring.rows.min(MEASURED_ROWS_PER_TURN.saturating_sub(self.rows_in_turn));
-        if bound_bytes <= measuring.above_bytes || rows == 0 {
+
+        let rows_left_in_turn = MEASURED_ROWS_PER_TURN.saturating_sub(self.rows_in_turn);
+        let max_rows = measuring.rows.min(rows_left_in_turn);
+        if bound_bytes <= measuring.above_bytes || max_rows == 0 {
             return bound_bytes;
         }
+
         // A worker may have a collection of an entry that is applied in part.
         let is_lent = |(key, _): &(Key, Access)| fsm.find(key).is_some_and(|item| item.is_lent());
         if fsm.is_applying() && (call.reads_other_keys() || call.keys().iter().any(is_lent)) {
             return bound_bytes;
         }
+
         let view = View::new(&fsm.store, fsm.log_time_ms, fsm.wall_offset_ms);
-        let measured_rows = view.count_rows(call, rows);
-        self.rows_in_turn += measured_rows.unwrap_or(rows);
+        let measured_rows = view.count_rows(call, max_rows);
+        self.rows_in_turn += measured_rows.unwrap_or(max_rows);
         let Some(measured_rows) = measured_rows else { return bound_bytes };
+
+        // The measurement hasn't seen the pending writes, so they still count by their size.
         let pending_bytes = keys().map(|key| self.sizes.likely_added_bytes(key)).sum();
         (measured_rows * ROW_COST_BYTES) as u64 + by_size(pending_bytes)
     }
@@ -259,6 +278,7 @@ fn change_by_args(call: &Call) -> Change {
     let count = args.len() as u64;
     let size_bytes = args.size_bytes() as u64;
     let bytes = size_bytes * 9 / 4 + count * ARG_BYTES;
+
     // A row holds a field and its value, or all fields of a stream's entry. Only the arguments of a
     // long call are worth measuring.
     let mut longest_row_bytes = size_bytes;
@@ -266,6 +286,7 @@ fn change_by_args(call: &Call) -> Change {
         let longest_arg_bytes = args.from(1).map(<[u8]>::len).max().unwrap_or(0) as u64;
         longest_row_bytes = size_bytes.min(2 * longest_arg_bytes);
     }
+
     Change {
         added: Addition { bytes, rows: count * ARG_ROWS, ..Addition::default() },
         longest_row_bytes: longest_row_bytes + ARG_BYTES,
@@ -282,10 +303,11 @@ impl<'a> Demand<'a> {
     pub(super) fn add_call(&mut self, keys: Keys, call: &'a Call) {
         let definition = call.definition();
         let args = call.args();
-        let word_bytes = args.size_bytes() as u64;
-        self.add_work(args.len() as u64 * STEP + word_bytes);
-        self.add_reply(SHORT_REPLY_BYTES + word_bytes.min(QUOTED_BYTES));
+        let arg_bytes = args.size_bytes() as u64;
+        self.add_work(args.len() as u64 * STEP + arg_bytes);
+        self.add_reply(SHORT_REPLY_BYTES + arg_bytes.min(QUOTED_BYTES));
         self.add_reply(args.len() as u64 * NUMBER_BYTES);
+
         let reach = (definition.reach)(args);
         if reach == Reach::Unbounded {
             self.is_unbounded = true;
@@ -320,6 +342,7 @@ impl<'a> Demand<'a> {
                 self.forget(key);
                 continue;
             }
+
             let size = keys.size(key);
             // Each argument may name an element of the first key, and the same one again.
             let named_rows = match place {
@@ -327,6 +350,7 @@ impl<'a> Demand<'a> {
                 0 => args.len() as u64,
                 _ => 1,
             };
+
             if returned_rows > 0 && *access != Access::EXTEND {
                 let (rows, bytes) = part_of(size.most, returned_rows, named_rows);
                 let mut reply_bytes = key.name.len() as u64;
@@ -335,6 +359,7 @@ impl<'a> Demand<'a> {
                 self.add_reply(reply_bytes);
                 self.add_work(reply_bytes.saturating_mul(prices.work_per_reply_byte));
             }
+
             let (rows, bytes) = part_of(size.most, visited_rows.max(named_rows), named_rows);
             self.add_work((rows * prices.steps_per_row * STEP).saturating_mul(passes_over_rows));
             // An intersection looks each member up in all other keys.
@@ -351,6 +376,7 @@ impl<'a> Demand<'a> {
         if !is_dump && !is_in(Category::Bitmap) && !is_in(Category::HyperLogLog) {
             return;
         }
+
         self.add_work(STEPS_FOR_STRING * STEP);
         if is_in(Category::HyperLogLog) || call.visited_rows() > 0 {
             self.add_work(string_bytes * (PASSES_OVER_STRING + call.keys().len() as u64));
@@ -378,6 +404,7 @@ impl<'a> Demand<'a> {
         if !cleans_up && !grows_bitmap && removed_rows == 0 {
             return;
         }
+
         let removable_rows = rows.min(rows.saturating_sub(size.lasting_rows) + 2 * SMALL as u64);
         let work_on =
             |rows: u64| rows * STEP + bytes.min(rows.saturating_mul(longest_row_bytes + STEP));
@@ -386,6 +413,7 @@ impl<'a> Demand<'a> {
             0 => whole_work,
             _ => work_on(removed_rows.min(removable_rows)),
         };
+
         let paid = self.paid.entry(key).or_default();
         let work = own_work.min(whole_work.saturating_sub(paid.call_work));
         paid.call_work += work;
@@ -397,6 +425,7 @@ impl<'a> Demand<'a> {
         let [(subscriptions, _), (outbox, _)] = call.keys() else {
             unreachable!("a message has these two keys")
         };
+
         let args = call.args();
         let mut patterns = keys.size(subscriptions).most.rows;
         if let Some(item) = keys.store.find(subscriptions).filter(|item| !item.is_lent())
@@ -406,6 +435,7 @@ impl<'a> Demand<'a> {
         }
         // A pattern has at most 1 KiB, and each of its bytes may meet each byte of the channel.
         self.add_work((patterns * STEP).saturating_mul(1 + args[1].len() as u64));
+
         if keys.store.find(outbox).is_some() {
             let waiting_bytes = keys.size(outbox).most.bytes + args.size_bytes() as u64;
             self.is_unbounded |= waiting_bytes > outbox::OUTBOX_BYTES as u64;

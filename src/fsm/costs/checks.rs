@@ -37,8 +37,7 @@ impl Fsm {
 
     /// Returns the error for a batch whose answers would exceed a limit if it were applied now.
     pub fn check_answers(&self, batch: &Batch, limit_bytes: usize) -> Result<(), Reply> {
-        let (now_ms, offset_ms) = (self.log_time_ms, self.wall_offset_ms);
-        let view = View::new(&self.store, now_ms, offset_ms);
+        let view = View::new(&self.store, self.log_time_ms, self.wall_offset_ms);
         let fits = answer_size::answers_fit(batch, &view, limit_bytes);
         if fits { Ok(()) } else { Err(Reply::too_large_to_answer(limit_bytes)) }
     }

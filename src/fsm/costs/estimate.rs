@@ -17,8 +17,10 @@ pub struct WorkEstimate {
 impl WorkEstimate {
     /// Estimates the work of a batch on the present values.
     pub fn of(batch: &Batch, store: &Store) -> Self {
-        let (mut sizes, mut demand) = (Sizes::default(), Demand::default());
+        let mut sizes = Sizes::default();
+        let mut demand = Demand::default();
         let format = Format::NEWEST;
+
         for command in &batch.commands {
             demand.add_tests(Keys { store, sizes: &sizes, format }, command);
             for step in command.steps() {

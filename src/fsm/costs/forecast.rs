@@ -184,6 +184,7 @@ impl Forecast {
         mut demand: Option<&mut Demand<'a>>,
     ) -> Cost {
         self.sizes.drop_notes(fsm.applied);
+
         let mut sum = Sum { cost: Cost::NOTHING, unsure_bytes: 0, guessed_bytes: 0 };
         for command in &batch.commands {
             if let Some(demand) = &mut demand {
@@ -194,6 +195,7 @@ impl Forecast {
                     sum.cost.work_bytes += self.size(fsm, &test.key).likely_string_bytes();
                 }
             }
+
             for step in command.steps() {
                 // A command meets the sizes that the commands before it have left.
                 if let Some(demand) = &mut demand {

@@ -29,7 +29,8 @@ const UNKNOWN_BYTES: usize = 256 << 10;
 const SMALL_BYTES: usize = 64 << 10;
 
 /// The reply of a script is expected to be as large as its declared keys, within these limits.
-const SCRIPT_BYTES: (usize, usize) = (64 << 10, 256 << 10);
+const MIN_SCRIPT_BYTES: usize = 64 << 10;
+const MAX_SCRIPT_BYTES: usize = 256 << 10;
 
 /// The keys of a longer list aren't looked up.
 const MAX_LISTED_KEYS: usize = 1024;
@@ -77,8 +78,12 @@ impl LargeWrites {
                 let key = Key { db: key.db, name: Bytes::copy_from_slice(&key.name) };
                 self.writes.push_back(LargeWrite { index, key, bytes: command.len() });
             };
-            batch.commands.iter().take(MAX_LARGE_WRITES).for_each(|it| it.each_key(&mut note));
-            self.writes.drain(..self.writes.len().saturating_sub(MAX_LARGE_WRITES));
+            for written in batch.commands.iter().take(MAX_LARGE_WRITES) {
+                written.each_key(&mut note);
+            }
+
+            let excess = self.writes.len().saturating_sub(MAX_LARGE_WRITES);
+            self.writes.drain(..excess);
         }
     }
 
@@ -126,8 +131,10 @@ impl Fsm {
     }
 
     fn forecast_command(&self, command: &Command, context: &mut ForecastContext<'_>) -> usize {
-        let view = (!context.is_loading && !self.is_applying()).then(|| self.view(0));
+        let is_readable = !context.is_loading && !self.is_applying();
+        let view = is_readable.then(|| self.view(0));
         let sizes = Sizes(view.as_ref());
+
         let (reply_bytes, copied_bytes) = match command {
             Command::Get(key) => (Some(sizes.of_string(key)), 0),
             Command::Peek { key, from, to } => {
@@ -136,7 +143,8 @@ impl Fsm {
             Command::Many(many) if many.verb() == Verb::Get => (Some(sizes.of_strings(many)), 0),
             Command::Rename { from, .. } | Command::Copy { from, .. } => (None, sizes.of_key(from)),
             Command::Call(call) if call.is_script() => {
-                let bytes = sizes.of_keys(call.named_keys()).clamp(SCRIPT_BYTES.0, SCRIPT_BYTES.1);
+                let bytes =
+                    sizes.of_keys(call.named_keys()).clamp(MIN_SCRIPT_BYTES, MAX_SCRIPT_BYTES);
                 // A sum would throttle scripts by each other, although most of them write little.
                 *context.written_bytes = bytes.max(*context.written_bytes);
                 return *context.written_bytes;
@@ -145,11 +153,14 @@ impl Fsm {
             Command::Call(call) => (Some(sizes.of_read(call, context.rows.as_deref_mut())), 0),
             _ => (None, 0),
         };
+
+        // Writes that aren't applied yet may enlarge the value that the command returns.
         let returns_data = reply_bytes.is_some();
         let mut reply_bytes = reply_bytes.map_or(0, |bytes| bytes.max(*context.written_bytes));
         if context.rows.is_some() && returns_data {
             reply_bytes = reply_bytes.max(context.large_writes.bytes_for(command));
         }
+
         *context.written_bytes += copied_bytes + growth_of(command) as usize;
         reply_bytes
     }
@@ -194,12 +205,14 @@ impl Sizes<'_> {
         let bytes = self.of_keys(call.keys());
         let Some(view) = self.0 else { return bytes };
         let Some(rows) = rows else { return bytes.min(SMALL_BYTES) };
+
         // Each argument may name the same element again, and a random choice may repeat one any
         // number of times.
         let is_small = bytes.saturating_mul(call.args().len()) <= SMALL_BYTES;
         if is_small && !call.definition().repeats && !call.reads_other_keys() {
             return bytes;
         }
+
         let tried = view.try_query(&Batch::of(Command::Call(call.clone())), 0, rows);
         tried.map_or(HUGE_BYTES, |reply| reply.size_bytes())
     }
@@ -213,6 +226,7 @@ impl Sizes<'_> {
             let bytes = self.of_keys(call.named_keys());
             return if stores { (None, bytes) } else { (Some(bytes), 0) };
         }
+
         let mut bytes = None;
         for (key, access) in call.named_keys().iter().take(MAX_LISTED_KEYS) {
             if access.reads() || call.definition().returns.is_some() {
@@ -229,9 +243,11 @@ fn size_of_elements(item: Item, call: &Call) -> usize {
     let bytes = item.memory_bytes() as usize;
     if item.string_len() > 0 {
         return 0;
-    } else if !item.form().is_tree() {
+    }
+    if !item.form().is_tree() {
         return bytes;
     }
+
     let Content::Rows(_, rows) = item.object().content else { return 0 };
     let returned = call.definition().returns.unwrap_or(Args::len)(call.args());
     (bytes / rows.len().max(1)).saturating_mul(returned).min(bytes)

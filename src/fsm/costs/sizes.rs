@@ -67,6 +67,7 @@ impl Bound {
         if item.kind() == Kind::String {
             return Self { bytes, ..Self::of_string(item.string_len() as u64) };
         }
+
         let (rows, longest_row_bytes) = match item.tree {
             Some(tree) => (tree.len(), tree.longest_row_bytes()),
             None => (Rows::count_flat(item.value()), item.value().len()),
@@ -198,14 +199,16 @@ impl Sizes {
             rows: (base.rows + added.rows).min(MAX_BYTES),
             longest_row_bytes: base.longest_row_bytes.max(longest_row_bytes),
         };
+
         let has_chunks = item.is_some_and(|item| item.form().is_tree());
+        let whole_string_bytes = if has_chunks { written.string_bytes } else { base.string_bytes };
         let is_lasting = |item: Item| item.kind() == Kind::Hash && !item.form().is_timed();
         let has_lasting_rows = replacements == 0 && item.is_some_and(is_lasting);
         Size {
             likely_bytes: (stored.bytes + added.likely_bytes).min(most.bytes),
             most,
             extension_bytes: added.extension_bytes.min(most.bytes - base.bytes.min(most.bytes)),
-            whole_string_bytes: after_appends(if has_chunks { written } else { base }.string_bytes),
+            whole_string_bytes: after_appends(whole_string_bytes),
             lasting_rows: if has_lasting_rows { stored.rows } else { 0 },
         }
     }
@@ -231,6 +234,7 @@ impl Sizes {
     ) {
         let replaces = replacement.is_some();
         self.notes.push_back(Note { index: None, key_hash, added, replaces });
+
         let pending = self.by_key.entry(key_hash).or_default();
         pending.notes += 1;
         pending.added.combine(added, |sum, more| sum + more);
@@ -243,8 +247,9 @@ impl Sizes {
 
     /// Notes that the batch of the last notes has this index in the log.
     pub fn on_proposed(&mut self, index: u64) {
-        let new = self.notes.iter_mut().rev().take_while(|note| note.index.is_none());
-        new.for_each(|note| note.index = Some(index));
+        for note in self.notes.iter_mut().rev().take_while(|note| note.index.is_none()) {
+            note.index = Some(index);
+        }
     }
 
     /// Drops the notes of the applied entries, and those of a batch that wasn't proposed.
@@ -267,6 +272,7 @@ impl Sizes {
             entry.remove();
             return;
         }
+
         pending.added.combine(note.added, |sum, less| sum - less);
         pending.replacements -= usize::from(note.replaces);
         // The bound on a result can be far too high, so it must not stay with a key that is busy.

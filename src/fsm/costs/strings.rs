@@ -119,6 +119,7 @@ impl Forecast {
         let likely_bytes = growth_of(command) - gap_bytes(command);
         let by_args = Growth { likely_bytes, max_bytes: likely_bytes + DEADLINE_BYTES };
         sum.cost.work_bytes += likely_bytes;
+
         match command {
             Command::Set { key, condition, .. } => {
                 sum.add(by_args, Reserve::None);
@@ -232,7 +233,9 @@ impl<'a> Demand<'a> {
                 self.is_unbounded |= grown_bytes > GROWN_VALUE_BYTES as u64;
                 self.altered_bytes += grown_bytes * operation.keys().len() as u64;
                 self.answer_bytes += value_bytes + SHORT_REPLY_BYTES;
-                operation.keys().iter().for_each(|key| self.forget(key));
+                for key in operation.keys() {
+                    self.forget(key);
+                }
             }
             Command::Many(many) if many.verb() == Verb::Get => {
                 for read in Command::all_of(many) {
@@ -272,10 +275,12 @@ impl<'a> Demand<'a> {
         let paid = self.paid.entry(key).or_default();
         // The string may be whole again, so that the next SETBIT has to split it.
         paid.call_work = 0;
+
         if !format.has(Feature::ChunkedStrings) {
             self.altered_bytes += length;
             return;
         }
+
         // A short string is copied each time. A long one is copied once, into chunks.
         self.altered_bytes += length.min(WHOLE_STRING_BYTES as u64).max(part_bytes);
         self.altered_bytes += length.saturating_sub(paid.altered_bytes);

@@ -39,9 +39,20 @@ use crate::request::{Batch, SecurityChange, SessionStamp, SettingsChange};
 pub use crate::types::base::key::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 
 const VERSION: u8 = 1;
+
+// The numbers of the actions.
+const TICK: u8 = 0;
 const RUN: u8 = 1;
+const RUN_IN_SESSION: u8 = 2;
+const OPEN_SESSION: u8 = 3;
 const SECURE: u8 = 4;
+const OPEN_SESSION_OF_USER: u8 = 5;
+const WALL_OFFSET: u8 = 6;
+const UPDATE_MEMORY: u8 = 7;
+const CONFIGURE: u8 = 8;
+const CONFIGURE_WITH_TIMEOUT: u8 = 9;
 const SCRIPT: u8 = 16;
+const SHARD: u8 = 17;
 const SCRIPT_WITH_SEED: u8 = 18;
 const BUNDLE: u8 = 19;
 const SCRIPT_WITH_WRITE_ID: u8 = 20;
@@ -140,14 +151,19 @@ impl Proposal {
         else {
             return None;
         };
+
         match *batch {
             // Set, delete, expire or increment.
-            [4..=7, db, ref key @ ..] => Some((db, split_string(key)?.0)),
+            [4..=7, db, ref key @ ..] => {
+                let (name, _) = split_string(key)?;
+                Some((db, name))
+            }
             // The flag for RESP3 and the length of all arguments come before the name of the
             // command.
             [CALL, db, _, _, _, _, _, ref args @ ..] => {
                 let (_, arguments) = split_string(args)?;
-                Some((db, split_string(arguments)?.0))
+                let (name, _) = split_string(arguments)?;
+                Some((db, name))
             }
             _ => None,
         }
@@ -157,7 +173,7 @@ impl Proposal {
     pub fn security_change(encoded: &Bytes) -> Option<SecurityChange> {
         let start = Origin::length_in(encoded);
         let &[VERSION, _, _, _, _, _, _, _, _, SECURE, ..] = &encoded[start..] else { return None };
-        Wire::decode(&mut Reader::new(encoded.slice(start + 10..))).ok()
+        Wire::decode(&mut Reader::new(encoded.slice(start + ACTION_AT + 1..))).ok()
     }
 
     /// Notes in an encoded batch without a session that its commands are separate writes of a
@@ -177,17 +193,20 @@ impl Proposal {
     /// Appends the encoding to a buffer, after the origin if there is one.
     pub fn encode_after(&self, origin: Option<Origin>, buffer: &mut Vec<u8>) {
         buffer.reserve(128 + self.action.size_bytes());
-        origin.inspect(|origin| origin.encode_to(buffer));
+        if let Some(origin) = origin {
+            origin.encode_to(buffer);
+        }
         buffer.put_u8(VERSION);
         buffer.put_u64_le(self.stamp_ms);
+
         match &self.action {
-            Action::Tick => buffer.put_u8(0),
+            Action::Tick => buffer.put_u8(TICK),
             Action::Run { batch, session: None } => {
                 buffer.put_u8(RUN);
                 encode_batch(buffer, batch);
             }
             Action::Run { batch, session: Some(stamp) } => {
-                buffer.put_u8(2);
+                buffer.put_u8(RUN_IN_SESSION);
                 encode_stamp(buffer, *stamp);
                 encode_batch(buffer, batch);
             }
@@ -208,16 +227,16 @@ impl Proposal {
                 }
             }
             Action::Shard(change) => {
-                buffer.put_u8(17);
+                buffer.put_u8(SHARD);
                 change.encode(buffer);
             }
-            Action::OpenSession(0) => buffer.put_u8(3),
-            Action::OpenSession(user) => (5u8, *user).encode(buffer),
-            Action::SetWallOffset(offset_ms) => (6u8, *offset_ms).encode(buffer),
-            Action::UpdateMemory(settings) => (7u8, *settings).encode(buffer),
+            Action::OpenSession(0) => buffer.put_u8(OPEN_SESSION),
+            Action::OpenSession(user) => (OPEN_SESSION_OF_USER, *user).encode(buffer),
+            Action::SetWallOffset(offset_ms) => (WALL_OFFSET, *offset_ms).encode(buffer),
+            Action::UpdateMemory(settings) => (UPDATE_MEMORY, *settings).encode(buffer),
             Action::Configure(change) => match change.election_timeout {
-                None => (8u8, change.memory).encode(buffer),
-                Some(timeout) => (9u8, change.memory, timeout).encode(buffer),
+                None => (CONFIGURE, change.memory).encode(buffer),
+                Some(timeout) => (CONFIGURE_WITH_TIMEOUT, change.memory, timeout).encode(buffer),
             },
             Action::Secure { change, by } => {
                 buffer.put_u8(SECURE);
@@ -231,6 +250,7 @@ impl Proposal {
     pub fn decode(mut bytes: Bytes) -> Result<Self, Malformed> {
         bytes.advance(Origin::length_in(&bytes));
         let mut reader = Reader::new(bytes);
+
         if reader.u8()? != VERSION {
             return Err(Malformed("unknown version of a proposal"));
         }
@@ -238,6 +258,7 @@ impl Proposal {
         if stamp_ms > MAX_TIME_MS {
             return Err(Malformed("a log time is too large"));
         }
+
         let action = decode_action(&mut reader)?;
         reader.finish()?;
         Ok(Self { stamp_ms, action })
@@ -252,19 +273,23 @@ fn split_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 
 fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
     Ok(match reader.u8()? {
-        0 => Action::Tick,
+        TICK => Action::Tick,
         RUN | BUNDLE => Action::Run { batch: decode_batch(reader)?, session: None },
-        2 => {
+        RUN_IN_SESSION => {
             let stamp = decode_stamp(reader)?;
             Action::Run { batch: decode_batch(reader)?, session: Some(stamp) }
         }
-        3 => Action::OpenSession(0),
-        5 => Action::OpenSession(reader.u64()?),
-        6 => Action::SetWallOffset(reader.i64()?),
-        7 => Action::UpdateMemory(Wire::decode(reader)?),
-        kind @ (8 | 9) => Action::Configure(SettingsChange {
+        OPEN_SESSION => Action::OpenSession(0),
+        OPEN_SESSION_OF_USER => Action::OpenSession(reader.u64()?),
+        WALL_OFFSET => Action::SetWallOffset(reader.i64()?),
+        UPDATE_MEMORY => Action::UpdateMemory(Wire::decode(reader)?),
+        CONFIGURE => Action::Configure(SettingsChange {
             memory: Wire::decode(reader)?,
-            election_timeout: (kind == 9).then(|| Wire::decode(reader)).transpose()?,
+            election_timeout: None,
+        }),
+        CONFIGURE_WITH_TIMEOUT => Action::Configure(SettingsChange {
+            memory: Wire::decode(reader)?,
+            election_timeout: Some(Wire::decode(reader)?),
         }),
         kind @ (SCRIPT | SCRIPT_WITH_SEED | SCRIPT_WITH_WRITE_ID) => Action::Scripted {
             batch: decode_batch(reader)?,
@@ -272,7 +297,7 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
             seed: if kind == SCRIPT { 0 } else { reader.u64()? },
             write_id: if kind == SCRIPT_WITH_WRITE_ID { Some(decode_stamp(reader)?) } else { None },
         },
-        17 => Action::Shard(Box::new(Wire::decode(reader)?)),
+        SHARD => Action::Shard(Box::new(Wire::decode(reader)?)),
         SECURE => Action::Secure { change: Wire::decode(reader)?, by: Wire::decode(reader)? },
         _ => return Err(Malformed("unknown action")),
     })
@@ -358,6 +383,7 @@ mod tests {
             Action::Run { batch: Batch::default(), session: None },
             Action::Run { batch, session },
         ];
+
         for action in actions {
             let proposal = Proposal { stamp_ms: MAX_TIME_MS, action };
             let bytes = proposal.encode();
@@ -388,6 +414,7 @@ mod tests {
         };
         let session = Some(SessionStamp { session: 8, sequence: 9 });
         let proposal = Proposal { stamp_ms: 7, action: Action::Run { batch, session } };
+
         let expected = [
             &[1, 7, 0, 0, 0, 0, 0, 0, 0][..], // version, stamp
             &[2, 8, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0], // run, session, sequence
@@ -405,8 +432,10 @@ mod tests {
     #[test]
     fn the_encoding_of_later_commands_does_not_change() {
         let key = |name: &'static str| Key { db: 2, name: name.into() };
-        let (expiry, only) = (Expiry::AtMs(5), Only::IfAnyAndEarlier);
-        let (from, to) = (key("a"), key("b"));
+        let expiry = Expiry::AtMs(5);
+        let only = Only::IfAnyAndEarlier;
+        let from = key("a");
+        let to = key("b");
         let then = || vec![Command::Get(key("a")), Command::Clear { db: None }];
         let tests = || vec![Test { key: key("t"), condition: Condition::IfVersion(6) }];
         const A: &[u8] = &[2, 1, 0, 0, 0, b'a'];
@@ -414,6 +443,7 @@ mod tests {
         const T: &[u8] = &[2, 1, 0, 0, 0, b't'];
         const V: &[u8] = &[2, 0, 0, 0, b'v', b'w'];
         let pattern = Some("vw".into());
+
         let table: Vec<(Command, Vec<&[u8]>)> = vec![
             (Command::Deadline(key("a")), vec![&[10], A]),
             (
@@ -459,11 +489,13 @@ mod tests {
                 vec![&[6], A, &[4, 0xfe, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]],
             ),
         ];
+
         for (command, expected) in table {
             let bytes = run(Batch::of(command.clone())).encode();
             // The prefix has the version, the stamp, the action, no guards and one command.
             assert_eq!(bytes[1 + 8 + 1 + 4 + 4..], expected.concat(), "{command:?}");
         }
+
         let onlys = [Only::IfNone, Only::IfAny, Only::IfLater, Only::IfEarlier];
         for (number, only) in (0..).zip(onlys) {
             let command = Command::ExpireOnly { key: key("a"), expiry, only };
@@ -473,20 +505,20 @@ mod tests {
 
     #[test]
     fn the_first_key_of_a_plain_write_is_found() {
-        let mut told = 0;
+        let mut found = 0;
         for command in every_command() {
             let mut keys = Vec::new();
             command.each_key(&mut |key| keys.push((key.db, key.name.to_vec())));
             let encoded = run(Batch::of(command)).encode();
             if let Some((db, name)) = Proposal::first_key(&encoded) {
                 assert_eq!((db, name.to_vec()), keys[0]);
-                told += 1;
+                found += 1;
             }
             for end in 0..encoded.len() {
                 assert!(Proposal::first_key(&encoded[..end]).is_none_or(|(_, name)| name == b"k"));
             }
         }
-        assert_eq!(told, 9, "five SETs, DEL, INCR and two EXPIREs");
+        assert_eq!(found, 9, "five SETs, DEL, INCR and two EXPIREs");
     }
 
     #[test]
@@ -497,6 +529,7 @@ mod tests {
             bytes[at] = byte;
             Proposal::decode(bytes.into())
         };
+
         assert!(with(0, 1).is_ok());
         assert!(with(0, 2).is_err(), "version");
         assert!(with(8, 0x80).is_err(), "stamp");
@@ -518,10 +551,12 @@ mod tests {
             Proposal::decode(bytes.into())
         };
         let scan = || Command::Scan { db: 1, cursor: 2, count: 3, pattern: None };
-        let (expiry, only) = (Expiry::Keep, Only::IfNone);
+        let expiry = Expiry::Keep;
+        let only = Only::IfNone;
         let expire_only = || Command::ExpireOnly { key: key(), expiry, only };
         let rename = || Command::Rename { from: key(), to: key(), replace: true };
         let copy = || Command::Copy { from: key(), to: key(), replace: true };
+
         assert!(ends_in(scan(), 0).is_ok() && ends_in(scan(), 2).is_err(), "a pattern");
         assert!(ends_in(expire_only(), 4).is_ok() && ends_in(expire_only(), 5).is_err(), "only");
         assert!(ends_in(rename(), 0).is_ok() && ends_in(rename(), 2).is_err(), "replace");
@@ -563,6 +598,7 @@ mod tests {
             every_command().into_iter().map(|c| growth_bytes(&Batch::of(c))).collect();
         let (old, new) = growth.split_at(14);
         assert_eq!(old, [0, 0, 0, 0, 74, 74, 74, 74, 74, 0, 0, 93, 0, 0]);
+
         let scans_and_reads = [0, 0, 0, 0];
         let edits = [74, 174, 113];
         let expiries = [0, 0, 0, 0, 0];

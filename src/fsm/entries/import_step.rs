@@ -23,6 +23,7 @@ pub(crate) fn is_kept_out(mode: Option<Mode>, batch: &Batch) -> bool {
     if mode != Some(Mode::FollowReadOnly) || batch.commands.first().and_then(step_of).is_some() {
         return false;
     }
+
     let is_marked = matches!(
         batch.commands.first(),
         Some(Command::Call(call)) if call.definition().route == Route::ImportState
@@ -46,13 +47,16 @@ pub(crate) fn is_read_only_step(batch: &Batch) -> bool {
 /// Checks the place of a step in its batch. One that changes the grace period has to be alone, or
 /// the result of the other commands would depend on where a node pauses among them.
 pub(super) fn check(batch: &Batch) -> Result<(), String> {
-    let mut steps = batch.commands.iter().enumerate().filter_map(|(i, it)| Some((i, step_of(it)?)));
-    let is_wrong = |(place, [old, new]): (usize, [&[u8]; 2])| {
-        let has_company = batch.commands.len() > 1 && follows(old) != follows(new);
-        place > 0 || has_company || new.len() > POSITION_BYTES || batch.has_script()
-    };
-    if steps.any(is_wrong) {
-        return Err("IMPORT STEP isn't allowed here: use `cachecli import`".to_owned());
+    for (place, command) in batch.commands.iter().enumerate() {
+        let Some([old, new]) = step_of(command) else { continue };
+        let changes_grace_among_others = batch.commands.len() > 1 && follows(old) != follows(new);
+        if place > 0
+            || changes_grace_among_others
+            || new.len() > POSITION_BYTES
+            || batch.has_script()
+        {
+            return Err("IMPORT STEP isn't allowed here: use `cachecli import`".to_owned());
+        }
     }
     Ok(())
 }

@@ -112,18 +112,11 @@ impl Limits {
             }
             _ => {}
         }
+
         super::import_step::check(batch)?;
         check_limit("commands in a batch", batch.parts(), self.batch_commands)?;
-        let lists = batch.commands.iter().filter_map(|command| match command {
-            Command::Many(many) => Some(many),
-            _ => None,
-        });
-        check_limit("keys in a batch", lists.clone().map(Many::count).sum(), many::MAX_KEYS)?;
-        if batch.many().is_none() {
-            // These values are measured in one turn, before the batch runs.
-            let reads = lists.filter(|list| list.verb() == Verb::Get).map(Many::count).sum();
-            check_limit("values to read beside other commands", reads, MAX_PARTS)?;
-        }
+        check_lists(batch)?;
+
         let mut bytes = 0;
         for guard in &batch.guards {
             bytes += self.check_key(&guard.key)?;
@@ -132,16 +125,11 @@ impl Limits {
             bytes += self.check_command(command)?;
         }
         check_limit("bytes in a batch", bytes, self.batch_bytes)?;
-        let scanned = |command: &Command| match command {
-            Command::Scan { count, .. } | Command::ScanKind { count, .. } => {
-                (*count).clamp(LEAST_SCANNED_KEYS, SCANNED_KEYS) as usize
-            }
-            _ => 0,
-        };
-        let scanned = batch.commands.iter().flat_map(Command::steps).map(scanned).sum();
-        check_limit("keys to scan in a batch", scanned, BATCH_SCANNED_KEYS)
+
+        check_scans(batch)
     }
 
+    /// Checks a command, and returns the length of its names and values.
     fn check_command(&self, command: &Command) -> Result<usize, String> {
         if let Command::Many(many) = command {
             let [name_bytes, value_bytes] = many.longest();
@@ -150,17 +138,23 @@ impl Limits {
             check_limit("bytes of value", value_bytes, self.value_bytes)?;
             return Ok(many.content_bytes());
         }
+
         if let Command::Call(call) = command {
-            call.named_keys().iter().try_for_each(|(key, _)| self.check_key(key).map(|_| ()))?;
+            for (key, _) in call.named_keys() {
+                self.check_key(key)?;
+            }
             return call.args().from(0).map(|arg| self.check_value(arg)).sum();
         }
+
         if command.nests_many() {
             return Err("a condition can't contain a command on many keys".to_owned());
         }
-        let (mut bytes, mut result) = (0, Ok(()));
         for database in command.steps().iter().filter_map(Command::database) {
             check_db(database)?;
         }
+
+        let mut bytes = 0;
+        let mut result = Ok(());
         command.each_key(&mut |key| match self.check_key(key) {
             Ok(length) => bytes += length,
             Err(reason) => result = Err(reason),
@@ -169,28 +163,9 @@ impl Limits {
             Ok(length) => bytes += length,
             Err(reason) => result = Err(reason),
         });
-        for command in command.steps() {
-            if let Command::Scan { pattern: Some(pattern), .. }
-            | Command::ScanKind { pattern: Some(pattern), .. } = command
-            {
-                check_limit("bytes of pattern", pattern.len(), PATTERN_BYTES)?;
-            }
-        }
-        let mut hashes = false;
-        command.each_condition(&mut |_, condition| hashes |= condition.hashes());
-        if hashes && !command.is_write() {
-            return Err("a command that only reads can't compare digests".to_owned());
-        }
-        let is_nested =
-            |command: &Command| matches!(command, Command::When { .. } | Command::Chain { .. });
-        if is_nested(command) && command.steps().iter().any(is_nested) {
-            return Err("a condition can't contain another condition".to_owned());
-        }
-        let is_operation =
-            |command: &Command| matches!(command, Command::Operation(_) | Command::Call(_));
-        if is_nested(command) && command.steps().iter().any(is_operation) {
-            return Err("a condition can't contain an operation".to_owned());
-        }
+
+        check_patterns(command)?;
+        check_conditions(command)?;
         result.map(|()| bytes)
     }
 
@@ -204,6 +179,65 @@ impl Limits {
         check_limit("bytes of value", value.len(), self.value_bytes)?;
         Ok(value.len())
     }
+}
+
+/// Checks the number of keys in the commands on many keys.
+fn check_lists(batch: &Batch) -> Result<(), String> {
+    let lists = batch.commands.iter().filter_map(|command| match command {
+        Command::Many(many) => Some(many),
+        _ => None,
+    });
+    check_limit("keys in a batch", lists.clone().map(Many::count).sum(), many::MAX_KEYS)?;
+
+    if batch.many().is_none() {
+        // These values are measured in one turn, before the batch runs.
+        let reads = lists.filter(|list| list.verb() == Verb::Get).map(Many::count).sum();
+        check_limit("values to read beside other commands", reads, MAX_PARTS)?;
+    }
+    Ok(())
+}
+
+fn check_scans(batch: &Batch) -> Result<(), String> {
+    let scanned_by = |command: &Command| match command {
+        Command::Scan { count, .. } | Command::ScanKind { count, .. } => {
+            (*count).clamp(LEAST_SCANNED_KEYS, SCANNED_KEYS) as usize
+        }
+        _ => 0,
+    };
+    let scanned = batch.commands.iter().flat_map(Command::steps).map(scanned_by).sum();
+    check_limit("keys to scan in a batch", scanned, BATCH_SCANNED_KEYS)
+}
+
+fn check_patterns(command: &Command) -> Result<(), String> {
+    for step in command.steps() {
+        if let Command::Scan { pattern: Some(pattern), .. }
+        | Command::ScanKind { pattern: Some(pattern), .. } = step
+        {
+            check_limit("bytes of pattern", pattern.len(), PATTERN_BYTES)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks what the conditions of a command compare, and which commands they contain.
+fn check_conditions(command: &Command) -> Result<(), String> {
+    let mut hashes = false;
+    command.each_condition(&mut |_, condition| hashes |= condition.hashes());
+    if hashes && !command.is_write() {
+        return Err("a command that only reads can't compare digests".to_owned());
+    }
+
+    let is_condition =
+        |step: &Command| matches!(step, Command::When { .. } | Command::Chain { .. });
+    if is_condition(command) && command.steps().iter().any(is_condition) {
+        return Err("a condition can't contain another condition".to_owned());
+    }
+
+    let is_operation = |step: &Command| matches!(step, Command::Operation(_) | Command::Call(_));
+    if is_condition(command) && command.steps().iter().any(is_operation) {
+        return Err("a condition can't contain an operation".to_owned());
+    }
+    Ok(())
 }
 
 fn check_db(db: u8) -> Result<(), String> {
@@ -262,6 +296,7 @@ mod tests {
                 |(key, value)| Test { key: name(key), condition: Condition::IfValue(bytes(value)) };
             Command::When { tests: tests.into_iter().map(test).collect(), then }
         };
+
         let only = Only::IfAny;
         let with_key: [&dyn Fn(usize) -> Command; 10] = [
             &|n| Command::Deadline(name(n)),
@@ -280,6 +315,7 @@ mod tests {
             let reason = "5 bytes of key exceed the limit of 4";
             assert_eq!(limited(with_key(5)), Err(reason.to_owned()), "{:?}", with_key(5));
         }
+
         let with_value: [&dyn Fn(usize) -> Command; 6] = [
             &|n| append(0, n),
             &|n| Command::SetRange { key: name(0), offset: 0, value: bytes(n) },
@@ -293,10 +329,12 @@ mod tests {
             let reason = "9 bytes of value exceed the limit of 8";
             assert_eq!(limited(with_value(9)), Err(reason.to_owned()), "{:?}", with_value(9));
         }
+
         let sum = when(vec![(4, 8)], vec![append(4, 5)]);
         assert_eq!(limited(sum), Err("21 bytes in a batch exceed the limit of 20".to_owned()));
         let parts = when(vec![(0, 0)], vec![append(0, 0); 2]);
         assert_eq!(limited(parts), Err("4 commands in a batch exceed the limit of 3".to_owned()));
+
         let chain = |then| Command::Chain { tests: vec![], then };
         for inner in [when(vec![], vec![]), chain(vec![])] {
             for outer in [when(vec![], vec![inner.clone()]), chain(vec![inner])] {
@@ -309,6 +347,7 @@ mod tests {
         assert_eq!(limited(chain(vec![append(0, 0); 2])), Ok(()));
         let parts = "4 commands in a batch exceed the limit of 3";
         assert_eq!(limited(chain(vec![append(0, 0); 3])), Err(parts.to_owned()));
+
         let scan = Command::Scan { db: 16, cursor: 0, count: 1, pattern: None };
         let reason = "there is no database 16".to_owned();
         assert_eq!(limited(scan.clone()), Err(reason.clone()));
@@ -329,6 +368,7 @@ mod tests {
         };
         let check = |commands: Vec<Command>| limits.check(&Batch::all(commands));
         assert_eq!(check(vec![set(4, 8, Condition::Always), Command::Clear { db: None }]), Ok(()));
+
         let refused = |commands, reason: &str| assert_eq!(check(commands), Err(reason.to_owned()));
         refused(vec![Command::Get(Key::new("12345"))], "5 bytes of key exceed the limit of 4");
         let value = "9 bytes of value exceed the limit of 8";
@@ -342,6 +382,7 @@ mod tests {
             vec![Command::Clear { db: None }; 4],
             "4 commands in a batch exceed the limit of 3",
         );
+
         refused(vec![Command::Count { db: 16 }], "there is no database 16");
         let when = |command| vec![Command::When { tests: vec![], then: vec![command] }];
         refused(when(Command::Clear { db: Some(16) }), "there is no database 16");

@@ -51,7 +51,7 @@ impl MemorySettings {
 
     /// The part of the state hash. It is a part of the format.
     pub(in crate::fsm) fn hash(&self) -> u64 {
-        let bytes = |it: MemoryValues| it.bytes.unwrap_or(0);
+        let bytes = |values: MemoryValues| values.bytes.unwrap_or(0);
         let policies = [self.values.eviction, self.flags.eviction].map(|policy| {
             // Most entries with a call compute this hash, so the number isn't read from a buffer.
             let mut number = 0;
@@ -59,6 +59,7 @@ impl MemorySettings {
             number
         });
         let policies = u16::from_le_bytes(policies).into();
+
         crate::fsm::data::hash::words([
             bytes(self.values),
             bytes(self.flags),

@@ -36,8 +36,10 @@ impl Origin {
     /// The origin that the command of an entry begins with, if any.
     pub fn of(command: &[u8]) -> Option<Self> {
         let mut fields = command.get(1..Self::length_in(command))?;
-        let (node, run) = (fields.get_u128_le(), fields.get_u64_le());
-        Some(Self { node, run, number: fields.get_u64_le() })
+        let node = fields.get_u128_le();
+        let run = fields.get_u64_le();
+        let number = fields.get_u64_le();
+        Some(Self { node, run, number })
     }
 
     /// Number of bytes before the proposal in the command of an entry.
@@ -57,7 +59,8 @@ mod tests {
     const ORIGIN: Origin = Origin { node: 1, run: 2, number: 3 };
 
     fn with_origin(action: Action) -> (Proposal, Bytes) {
-        let (proposal, mut bytes) = (Proposal { stamp_ms: 7, action }, Vec::new());
+        let proposal = Proposal { stamp_ms: 7, action };
+        let mut bytes = Vec::new();
         proposal.encode_after(Some(ORIGIN), &mut bytes);
         (proposal, bytes.into())
     }
