@@ -45,6 +45,7 @@ impl Fsm {
         max_bytes: usize,
     ) -> Option<Reply> {
         assert_eq!(index, self.applied + 1, "entries are applied in order, without gaps");
+
         let reply = match &proposal.action {
             Action::Run { batch, .. } if self.is_applying() => {
                 self.last_work_bytes = 0;
@@ -53,6 +54,7 @@ impl Fsm {
             Action::Run { batch, session } => {
                 self.unfinished = may_pause(batch).then(|| self.begin_entry(Progress::default()));
                 self.advance_log_time(proposal.stamp_ms);
+
                 let refuses = self.refuses(batch);
                 match session {
                     _ if refuses => elsewhere(),
@@ -66,12 +68,14 @@ impl Fsm {
                     self.unfinished = Some(self.begin_entry(Progress::of_script(*seed)));
                     self.advance_log_time(proposal.stamp_ms);
                 }
+
                 let reply = match self.run(index, batch, None, max_bytes)? {
                     Reply::GuardFailed => Reply::GuardFailed,
                     _ => decode_reply(&mut Reader::new(reply.clone())).unwrap_or_else(|_| {
                         Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned())
                     }),
                 };
+
                 if let Some(stamp) = write_id {
                     self.record_script(index, *stamp, &reply);
                 }
@@ -93,7 +97,7 @@ impl Fsm {
             Action::UpdateMemory(new) => {
                 self.advance_log_time_if_used(proposal.stamp_ms);
                 self.memory_settings =
-                    Some(self.memory_settings.map_or(*new, |it| it.updated(*new)));
+                    Some(self.memory_settings.map_or(*new, |old| old.updated(*new)));
                 Reply::Done
             }
             Action::Configure(change) => {
@@ -101,41 +105,57 @@ impl Fsm {
                 self.configure(*change)
             }
             Action::Shard(change) => {
-                self.last_work_bytes = 0;
-                if !self.is_applying() {
-                    self.unfinished = Some(self.begin_entry(Progress::default()));
-                    match **change {
-                        Change::Port(..) => self.advance_log_time_if_used(proposal.stamp_ms),
-                        _ => self.advance_log_time(proposal.stamp_ms),
-                    }
-                }
-                self.change_shard(change, max_bytes)?
-            }
-            // The ids of all sessions come from the first shard.
-            Action::OpenSession(_) if self.standing().is_some_and(|it| !it.is_first()) => {
-                self.advance_log_time(proposal.stamp_ms);
-                elsewhere()
-            }
-            // A first shard that was rolled back would hand out ids that other shards still know.
-            Action::OpenSession(_)
-                if self.standing().is_some_and(|it| it.marks.doubt.is_some()) =>
-            {
-                self.advance_log_time(proposal.stamp_ms);
-                Reply::Error(ErrorKind::Refused, UNREACHABLE.to_owned())
+                self.apply_shard_change(proposal.stamp_ms, change, max_bytes)?
             }
             Action::OpenSession(user) => {
                 self.advance_log_time(proposal.stamp_ms);
-                let limits = &self.limits.sessions;
-                let session = self.serial_at(index);
-                self.sessions.open(session, index, *user, self.log_time_ms, limits, self.format);
-                Reply::SessionOpened { session }
+                self.open_session(index, *user)
             }
         };
+
         if self.sessions.ended > 0 {
             self.store_horizon();
         }
-        (self.applied, self.unfinished) = (index, None);
+        self.applied = index;
+        self.unfinished = None;
         Some(reply)
+    }
+
+    /// Begins or continues an entry that changes the shard. Returns `None` if it pauses.
+    fn apply_shard_change(
+        &mut self,
+        stamp_ms: u64,
+        change: &Change,
+        max_bytes: usize,
+    ) -> Option<Reply> {
+        self.last_work_bytes = 0;
+        if !self.is_applying() {
+            self.unfinished = Some(self.begin_entry(Progress::default()));
+            match change {
+                Change::Port(..) => self.advance_log_time_if_used(stamp_ms),
+                _ => self.advance_log_time(stamp_ms),
+            }
+        }
+
+        self.change_shard(change, max_bytes)
+    }
+
+    fn open_session(&mut self, index: u64, user: u64) -> Reply {
+        if let Some(own) = self.standing() {
+            // The ids of all sessions come from the first shard.
+            if !own.is_first() {
+                return elsewhere();
+            }
+            // A first shard that was rolled back would hand out ids that other shards still know.
+            if own.marks.doubt.is_some() {
+                return Reply::Error(ErrorKind::Refused, UNREACHABLE.to_owned());
+            }
+        }
+
+        let limits = &self.limits.sessions;
+        let session = self.serial_at(index);
+        self.sessions.open(session, index, user, self.log_time_ms, limits, self.format);
+        Reply::SessionOpened { session }
     }
 
     fn begin_entry(&self, progress: Progress) -> Unfinished {
@@ -157,7 +177,7 @@ impl Fsm {
 
     /// Whether an entry can't continue before [`Fsm::finish_job`].
     pub fn awaits_job(&self) -> bool {
-        let state = self.unfinished.as_ref().and_then(|it| it.progress.long_call.as_ref());
+        let state = self.unfinished.as_ref().and_then(|entry| entry.progress.long_call.as_ref());
         matches!(state, Some(LongCall::Running))
     }
 
@@ -173,7 +193,11 @@ impl Fsm {
     /// Starts or stops recording events.
     pub fn listen(&mut self, listens: bool) {
         let events = &mut self.store.events.0;
-        *events = listens.then(|| events.take().unwrap_or_default());
+        if listens {
+            events.get_or_insert_default();
+        } else {
+            *events = None;
+        }
     }
 
     /// Sets the keyspace notifications that are recorded in addition to those of the cluster.
@@ -188,7 +212,8 @@ impl Fsm {
 
     /// Removes the events of the finished entries.
     pub fn take_events(&mut self) -> Vec<Event> {
-        let finished = self.unfinished.as_mut().map(|it| std::mem::take(&mut it.events_before));
+        let finished =
+            self.unfinished.as_mut().map(|entry| std::mem::take(&mut entry.events_before));
         let Some(events) = &mut self.store.events.0 else { return Vec::new() };
         match finished {
             Some(count) => events.drain(..count.min(events.len())).collect(),
@@ -199,15 +224,20 @@ impl Fsm {
     /// The number of finished commands of the entry that is applied in part, if there is one. If
     /// the next command is a `Many`, the second number is the offset in its list.
     pub fn finished_commands(&self) -> Option<(usize, usize)> {
-        let mut counts = self.unfinished.as_ref()?.progress.lists.iter().rev().map(|list| list.0);
-        Some((counts.next()?, counts.next().unwrap_or(0)))
+        let lists = &self.unfinished.as_ref()?.progress.lists;
+        let mut outermost_first = lists.iter().rev().map(|&(finished, _)| finished);
+        let in_batch = outermost_first.next()?;
+        let in_next_command = outermost_first.next().unwrap_or(0);
+        Some((in_batch, in_next_command))
     }
 
     /// Applies an entry without a command, such as a change of the members. It only advances the
     /// index. Panics if `index` isn't the next one.
     pub fn apply_non_command(&mut self, index: u64) {
         assert_eq!(index, self.applied + 1, "entries are applied in order, without gaps");
-        (self.applied, self.last_work_bytes, self.last_expired_count) = (index, 0, 0);
+        self.applied = index;
+        self.last_work_bytes = 0;
+        self.last_expired_count = 0;
         self.last_expired_members = 0;
     }
 
@@ -223,13 +253,16 @@ impl Fsm {
 
     fn change_users(&mut self, index: u64, change: &SecurityChange) -> Reply {
         // A change encodes and hashes all users.
-        let count = self.users.iter().len();
-        self.last_work_bytes += self.users.size_bytes() + count * COMMAND_COST_BYTES;
+        let count_before = self.users.iter().len();
+        self.last_work_bytes += self.users.size_bytes() + count_before * COMMAND_COST_BYTES;
+
         match self.users.changed_in(self.format, index, change) {
             Ok(users) => self.users = users.into(),
             Err(reason) => return Reply::Error(ErrorKind::Invalid, reason),
         }
-        Reply::Answers(vec![Answer::Integer(count.saturating_sub(self.users.iter().len()) as i64)])
+
+        let removed = count_before.saturating_sub(self.users.iter().len());
+        Reply::Answers(vec![Answer::Integer(removed as i64)])
     }
 
     fn configure(&mut self, change: SettingsChange) -> Reply {
@@ -253,16 +286,19 @@ impl Fsm {
     fn advance_log_time(&mut self, stamp_ms: u64) {
         self.set_base_at_first_write(stamp_ms);
         self.log_time_ms = self.log_time_ms.max(stamp_ms);
+
         let now_ms = self.log_time_ms.saturating_sub(self.store.grace_ms);
         self.last_expired_count = self.store.remove_due(now_ms, MAX_EXPIRED_PER_ENTRY);
         let version = self.version_at(self.applied + 1);
         let members = self.store.remove_due_members(now_ms, version, MAX_EXPIRED_PER_ENTRY);
         self.last_expired_members = members;
+
         // This comes only now, because the client of the entry hasn't caused these removals.
         if let writer @ Some(_) = self.store.writer {
             self.store.events.emit(|| Event::Writer(writer));
         }
         self.last_work_bytes = (self.last_expired_count + members) * COMMAND_COST_BYTES;
+
         self.sessions.remove_idle(self.log_time_ms, MAX_EXPIRED_PER_ENTRY, &self.limits.sessions);
     }
 
@@ -319,10 +355,13 @@ impl Fsm {
             execution.short_rows = max_bytes / ROW_COST_BYTES;
             record_as = record_as.or(entry.record_as);
         }
+
         let reply = execution.run(batch);
         self.last_work_bytes += execution.work_bytes;
+
         if let Some(entry) = &mut self.unfinished {
-            (entry.progress, entry.record_as) = (execution.progress, record_as);
+            entry.progress = execution.progress;
+            entry.record_as = record_as;
         }
         if let (Some(reply), Some(stamp)) = (&reply, record_as) {
             self.sessions.record(stamp, reply, &self.limits.sessions, self.format);

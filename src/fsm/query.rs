@@ -1,6 +1,5 @@
 //! Answers batches that only read. They don't go through the log.
 
-use super::data::item::Item;
 use super::execution::job::Job;
 use super::execution::view::View;
 use super::state::Fsm;
@@ -31,8 +30,8 @@ impl Fsm {
 
     pub(super) fn view(&self, at_ms: u64) -> View<'_> {
         debug_assert!(!self.is_applying(), "a read must not see a part of an entry");
-        let (now_ms, offset_ms) = (self.log_time_ms.max(at_ms), self.wall_offset_ms);
-        View { format: self.format, ..View::new(&self.store, now_ms, offset_ms) }
+        let now_ms = self.log_time_ms.max(at_ms);
+        View { format: self.format, ..View::new(&self.store, now_ms, self.wall_offset_ms) }
     }
 
     /// Does what [`Self::has_deadline_by`] does, but looks up no key while none is due.
@@ -45,30 +44,42 @@ impl Fsm {
     /// after `at_ms`. A read for `at_ms` should then wait until log time has reached it, because an
     /// entry that is not applied yet may extend the expiry time.
     pub fn has_deadline_by(&self, batch: &Batch, at_ms: u64) -> bool {
-        let in_reach = |deadline_ms| self.log_time_ms < deadline_ms && deadline_ms <= at_ms;
-        let live = |db, now_ms| self.store.count_live(db, now_ms);
-        let is_any_in_reach =
-            |db| at_ms > self.log_time_ms && live(db, at_ms) < live(db, self.log_time_ms);
+        self.named_key_expires_by(batch, at_ms) || self.unnamed_key_expires_by(batch, at_ms)
+    }
+
+    /// The part of [`Self::has_deadline_by`] for the keys that guards and commands name.
+    fn named_key_expires_by(&self, batch: &Batch, at_ms: u64) -> bool {
+        let in_reach = |expiry_ms: u64| self.log_time_ms < expiry_ms && expiry_ms <= at_ms;
         let mut found = false;
-        let mut see = |key: &Key| {
+        let mut check = |key: &Key| {
+            let Some(item) = self.store.find(key) else { return };
             // After a member that has expired already, another one may expire by `at_ms`.
-            let next_ms = |item: Item| item.member_deadline_ms().max(self.log_time_ms + 1);
-            found |= self
-                .store
-                .find(key)
-                .is_some_and(|it| in_reach(it.end_ms()) || in_reach(next_ms(it)));
+            let next_member_ms = || item.member_deadline_ms().max(self.log_time_ms + 1);
+            found |= in_reach(item.end_ms()) || in_reach(next_member_ms());
         };
-        batch.guards.iter().for_each(|guard| see(&guard.key));
-        batch.commands.iter().for_each(|command| command.each_key(&mut see));
-        let mut parts = batch.commands.iter().flat_map(Command::steps);
+
+        for guard in &batch.guards {
+            check(&guard.key);
+        }
+        for command in &batch.commands {
+            command.each_key(&mut check);
+        }
         found
-            || parts.any(|part| match part {
-                Command::Call(call) => {
-                    call.reads_other_keys()
-                        && at_ms > self.log_time_ms
-                        && self.next_deadline_ms().is_some_and(|due| due <= at_ms)
-                }
-                _ => part.database().is_some_and(is_any_in_reach),
-            })
+    }
+
+    /// The part of [`Self::has_deadline_by`] for counts, scans and the patterns of SORT.
+    fn unnamed_key_expires_by(&self, batch: &Batch, at_ms: u64) -> bool {
+        if at_ms <= self.log_time_ms {
+            return false;
+        }
+
+        let loses_keys =
+            |db| self.store.count_live(db, at_ms) < self.store.count_live(db, self.log_time_ms);
+        batch.commands.iter().flat_map(Command::steps).any(|step| match step {
+            Command::Call(call) => {
+                call.reads_other_keys() && self.next_deadline_ms().is_some_and(|due| due <= at_ms)
+            }
+            _ => step.database().is_some_and(loses_keys),
+        })
     }
 }

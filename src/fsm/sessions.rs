@@ -152,10 +152,9 @@ impl Session {
     fn extend_window(&mut self, id: u64, sequence: u64, window: u64) {
         self.highest = self.highest.max(sequence);
         self.floor = self.floor.max(self.highest.saturating_sub(window));
-        while let Some((&lowest, _)) = self.executed.first_key_value() {
-            if lowest > self.floor {
-                break;
-            }
+        while let Some((&lowest, _)) = self.executed.first_key_value()
+            && lowest <= self.floor
+        {
             self.remove(id, lowest);
         }
     }
@@ -166,15 +165,19 @@ impl Session {
         if self.memory_bytes <= limit_bytes {
             return;
         }
+
         let is_large = |reply: &Bytes| reply.len() > SMALL_REPLY_BYTES;
         let others = self.executed.iter().filter(|&(&sequence, _)| sequence != newest);
-        let mut large = others.filter_map(|(_, reply)| reply.as_ref().filter(|it| is_large(it)));
+        let kept = others.filter_map(|(_, reply)| reply.as_ref());
         let mut remaining_bytes = self.memory_bytes;
-        let can_fit = large.any(|reply| {
+        for reply in kept.filter(|reply| is_large(reply)) {
             remaining_bytes -= reply.len() as u64;
-            remaining_bytes <= limit_bytes
-        });
-        if !can_fit {
+            if remaining_bytes <= limit_bytes {
+                break;
+            }
+        }
+
+        if remaining_bytes > limit_bytes {
             self.drop_reply(id, newest);
         }
         self.drop_oldest_replies(id, limit_bytes, is_large);
@@ -258,11 +261,11 @@ impl Sessions {
 
     /// Whether a write may have been executed already.
     pub fn knows(&self, SessionStamp { session, sequence }: SessionStamp) -> bool {
-        let knows = |it: &Session| sequence <= it.floor || it.executed.contains_key(&sequence);
         if session >= FIRST_DEDUP_TABLE {
             return false;
         }
-        self.sessions.get(&session).is_some_and(|session| knows(session))
+        let Some(session) = self.sessions.get(&session) else { return false };
+        sequence <= session.floor || session.executed.contains_key(&sequence)
     }
 
     /// The id of the user who has opened a session.
@@ -282,6 +285,7 @@ impl Sessions {
             Some(session) if !is_idle(session, now_ms, limits) => {}
             _ => return SessionDecision::Expired,
         }
+
         self.update(stamp.session, |session| {
             session.last_used_index = index;
             session.last_used_ms = now_ms;
@@ -302,11 +306,13 @@ impl Sessions {
         format: Format,
     ) {
         let SessionStamp { session: id, sequence } = stamp;
+
         // A reply above the limit is not kept. Otherwise all other replies would be dropped first.
         let fits = |bytes: &Bytes| bytes.len() as u64 <= limits.replies_bytes;
         // A reply that is far too large is not even encoded.
         let may_fit = reply.size_bytes() as u64 <= 16 * limits.replies_bytes;
-        let bytes = may_fit.then(|| reply::encode(reply)).flatten().filter(fits);
+        let bytes = if may_fit { reply::encode(reply).filter(fits) } else { None };
+
         self.update(id, |session| {
             if let Some((write_id, oldest)) = WriteId::of(stamp) {
                 return session.record_in_dedup_table(write_id, oldest, bytes);
@@ -319,6 +325,7 @@ impl Sessions {
                 session.drop_oldest_replies(id, limits.replies_bytes, |_| true);
             }
         });
+
         self.evict(self.owner_of(id).unwrap_or_default(), limits, format);
     }
 
@@ -365,11 +372,14 @@ impl Sessions {
         if !format.has(Feature::SessionShares) {
             return (is_full || self.sessions.len() > limits.count).then_some(&self.by_use);
         }
+
         let own = self.shares.get(&user)?;
         let free_bytes = (FULL_SHARES * limits.total_bytes).saturating_sub(self.memory_bytes);
         // The last part of the memory is kept for a few sessions of each possible user.
-        let (kept_bytes, least_bytes) = (limits.total_bytes / 8, limits.total_bytes / 8 / 1024);
+        let kept_bytes = limits.total_bytes / 8;
+        let least_bytes = kept_bytes / 1024;
         let share_bytes = free_bytes.saturating_sub(kept_bytes).max(least_bytes.min(free_bytes));
+
         let has_too_much = own.memory_bytes > limits.total_bytes.min(share_bytes);
         (has_too_much || own.by_use.len() > limits.count).then_some(&own.by_use)
     }
@@ -382,6 +392,7 @@ impl Sessions {
         self.memory_bytes += session.memory_bytes;
         self.hash = self.hash.wrapping_add(session.state_hash(id));
         self.by_use.insert((session.last_used_index, id));
+
         let share = self.shares.entry(session.owner).or_default();
         share.by_use.insert((session.last_used_index, id));
         share.memory_bytes += session.memory_bytes;
@@ -400,6 +411,7 @@ impl Sessions {
         self.memory_bytes -= session.memory_bytes;
         self.hash = self.hash.wrapping_sub(session.state_hash(id));
         self.by_use.remove(&(session.last_used_index, id));
+
         let share = self.shares.entry(session.owner).or_default();
         share.by_use.remove(&(session.last_used_index, id));
         share.memory_bytes -= session.memory_bytes;

@@ -127,7 +127,8 @@ impl SnapshotHead {
     /// Leaves only the user `default`, without a password. Sessions belong to users, so they end
     /// too.
     pub fn remove_users(&mut self) {
-        (self.users, self.sessions) = (self.without_users().into(), Sessions::default());
+        self.users = self.without_users().into();
+        self.sessions = Sessions::default();
         self.update_hash();
     }
 
@@ -154,7 +155,9 @@ impl SnapshotHead {
         now_ms: u64,
         first_users: &[SecurityChange],
     ) -> Result<(), String> {
-        (self.format, self.applied, self.sessions) = (Format::NEWEST, index, Sessions::default());
+        self.format = Format::NEWEST;
+        self.applied = index;
+        self.sessions = Sessions::default();
         self.serial_base = 0;
         self.log_time_ms = self.log_time_ms.max(to_log_ms(now_ms, self.wall_offset_ms));
 
@@ -211,12 +214,14 @@ impl SnapshotHead {
         buffer.put_u64_le(self.applied);
         buffer.put_u64_le(self.log_time_ms);
         buffer.put_u64_le(self.contents_hash);
+
         for totals in &self.totals[..databases_in(self.format)] {
             buffer.put_u64_le(totals.keys);
             buffer.put_u64_le(totals.memory_bytes);
             buffer.put_u64_le(totals.hash);
         }
         self.sessions.encode(buffer);
+
         if self.wall_offset_ms != 0 {
             (HAS_OFFSET, self.wall_offset_ms).encode(buffer);
         }
@@ -241,43 +246,46 @@ impl SnapshotHead {
         let format = Format::decode(&mut reader)?;
         let secret =
             if format.has(Feature::HashSecret) { Secret::decode(&mut reader)? } else { None };
-        let (applied, log_time_ms, contents_hash) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let applied = reader.u64()?;
+        let log_time_ms = reader.u64()?;
+        let contents_hash = reader.u64()?;
+
         let mut totals = [Totals::default(); HIDDEN as usize + 1];
         for totals in &mut totals[..databases_in(format)] {
-            let (keys, memory_bytes, hash) = (reader.u64()?, reader.u64()?, reader.u64()?);
-            *totals = Totals { keys, memory_bytes, hash };
+            totals.keys = reader.u64()?;
+            totals.memory_bytes = reader.u64()?;
+            totals.hash = reader.u64()?;
         }
         let mut sessions = Sessions::decode(&mut reader)?;
-        let (mut wall_offset_ms, mut memory_settings, mut users) = (0, None, Arc::default());
-        let announces = |reader: &Reader, byte| {
-            format.has(Feature::SnapshotSections)
-                && bytes.get(bytes.len() - reader.remaining()) == Some(&byte)
-        };
-        if announces(&reader, HAS_OFFSET) {
-            (_, wall_offset_ms) = <(u8, i64)>::decode(&mut reader)?;
-        }
-        if announces(&reader, HAS_MEMORY_SETTINGS) {
-            memory_settings = Some(<(u8, MemorySettings)>::decode(&mut reader)?.1);
-        }
+
+        let mut wall_offset_ms = 0;
+        let mut memory_settings = None;
         let mut election_timeout = None;
-        if announces(&reader, HAS_ELECTION_TIMEOUT) {
-            election_timeout = Some(<(u8, ElectionTimeout)>::decode(&mut reader)?.1);
-        }
         let mut serial_base = 0;
-        if format.has(Feature::SerialBase) && announces(&reader, HAS_SERIAL_BASE) {
-            (_, serial_base) = <(u8, u64)>::decode(&mut reader)?;
+        if format.has(Feature::SnapshotSections) {
+            wall_offset_ms = decode_section::<i64>(&bytes, &mut reader, HAS_OFFSET)?.unwrap_or(0);
+            memory_settings = decode_section(&bytes, &mut reader, HAS_MEMORY_SETTINGS)?;
+            election_timeout = decode_section(&bytes, &mut reader, HAS_ELECTION_TIMEOUT)?;
+            if format.has(Feature::SerialBase) {
+                serial_base =
+                    decode_section::<u64>(&bytes, &mut reader, HAS_SERIAL_BASE)?.unwrap_or(0);
+            }
         }
+
+        let mut users = Arc::default();
         if format.has(Feature::Users) && reader.remaining() > 0 {
             users = Users::decode(&mut reader)?.into();
             sessions.decode_owners(&mut reader)?;
         }
         reader.finish()?;
+
         if log_time_ms > MAX_TIME_MS {
             return Err(Malformed("a log time is too large"));
         }
         if serial_base > most_entries_in(u64::MAX) {
             return Err(Malformed("the base of serial numbers is too large"));
         }
+
         Ok(Self {
             format,
             secret,
@@ -295,12 +303,26 @@ impl SnapshotHead {
     }
 }
 
+/// Reads an optional section, if `tag` is the next byte that the reader has of this head.
+fn decode_section<T: Wire>(
+    head: &[u8],
+    reader: &mut Reader,
+    tag: u8,
+) -> Result<Option<T>, Malformed> {
+    if head.get(head.len() - reader.remaining()) != Some(&tag) {
+        return Ok(None);
+    }
+    reader.u8()?;
+    T::decode(reader).map(Some)
+}
+
 impl Piece {
     /// Appends the encoding of the piece.
     pub fn encode(&self, buffer: &mut Vec<u8>) {
         let count = u32::try_from(self.keys()).expect("the size of a piece is limited");
         buffer.put_u32_le(count);
         buffer.extend_from_slice(&self.encoded);
+
         for (db, allocation) in &self.large {
             encode_item(buffer, *db, Item::large(allocation));
         }
@@ -321,6 +343,7 @@ impl Fsm {
     pub fn begin_snapshot(&mut self) -> SnapshotHead {
         assert!(!self.is_applying(), "a snapshot begins between two entries");
         self.store.begin_walk(self.version_at(self.applied));
+
         let mut totals = [Totals::default(); HIDDEN as usize + 1];
         for (totals, db) in totals.iter_mut().zip(0..) {
             *totals = self.store.totals_of(db);

@@ -32,9 +32,11 @@ pub(super) fn contents_hash(
     format: Format,
     serial_base: u64,
 ) -> u64 {
-    let keys = keys ^ users.hash() ^ offset_ms.cast_unsigned() ^ memory.map_or(0, |it| it.hash());
-    let keys = keys ^ election_timeout.map_or(0, |it| hash::words([it.millis().into(), 0, 0, 0]));
-    hash::words([keys, sessions.state_hash() ^ serial_base, now_ms, format.0.into()])
+    let memory_hash = memory.map_or(0, |settings| settings.hash());
+    let timeout_hash =
+        election_timeout.map_or(0, |timeout| hash::words([timeout.millis().into(), 0, 0, 0]));
+    let combined = keys ^ users.hash() ^ offset_ms.cast_unsigned() ^ memory_hash ^ timeout_hash;
+    hash::words([combined, sessions.state_hash() ^ serial_base, now_ms, format.0.into()])
 }
 
 /// An entry that is applied in part.
@@ -54,8 +56,11 @@ pub(super) struct Unfinished {
 /// The progress of an entry that deletes and installs slots.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Exchange {
+    /// The cursor of the scan that deletes the lost keys.
     pub cursor: u64,
+    /// The number of installed pieces.
     pub pieces: u32,
+    /// The highest version of their source; 0 until the last piece is installed.
     pub version: u64,
 }
 
@@ -270,7 +275,9 @@ impl Fsm {
     /// About the size of a snapshot before compression, rounded down to whole MiB. There, a key has
     /// a third of its overhead.
     pub(crate) fn snapshot_bytes(&self) -> u64 {
-        self.memory_bytes().saturating_sub(self.keys() * (item::OVERHEAD_BYTES * 2 / 3)) >> 20 << 20
+        let saved_bytes = self.keys() * (item::OVERHEAD_BYTES * 2 / 3);
+        let mebibytes = self.memory_bytes().saturating_sub(saved_bytes) >> 20;
+        mebibytes << 20
     }
 
     /// Whether an import has begun and not ended.
@@ -316,7 +323,9 @@ impl Fsm {
 
     /// Names the client of the next entry in the events.
     pub fn set_writer(&mut self, writer: Option<Writer>) {
-        if std::mem::replace(&mut self.store.writer, writer).is_some() {
+        let had_writer = self.store.writer.is_some();
+        self.store.writer = writer;
+        if had_writer {
             self.store.events.emit(|| Event::Writer(None));
         }
     }
@@ -327,6 +336,7 @@ impl Fsm {
         if let Some(entry) = &self.unfinished {
             return entry.hash_before;
         }
+
         let keys = self.store.totals().hash ^ self.store.hasher().salt();
         let time = (self.log_time_ms, self.wall_offset_ms);
         let settings = (self.memory_settings, self.election_timeout);

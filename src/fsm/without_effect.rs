@@ -38,6 +38,7 @@ impl Fsm {
         if batch.commands.len() > MAX_COMMANDS || !batch.guards.is_empty() || self.is_applying() {
             return false;
         }
+
         let view = self.view(0);
         batch.commands.iter().all(|command| match command {
             Command::Call(call) => view.is_worth_trying(call),
@@ -57,6 +58,7 @@ impl Fsm {
         if !self.seems_without_effect(batch) || !is_usual || self.may_see_expiry(batch, until_ms) {
             return None;
         }
+
         let view = self.view(until_ms);
         let mut budget = Budget { short_rows: *rows, ..Budget::ENTRY };
         let answers = batch.commands.iter().enumerate().map(|(position, command)| {
@@ -70,6 +72,7 @@ impl Fsm {
             }
         });
         let answers: Option<Vec<Answer>> = answers.collect();
+
         // A call that has turned out to be long has used all its rows.
         *rows = if answers.is_some() { budget.short_rows } else { 0 };
         answers.map(Reply::Answers)

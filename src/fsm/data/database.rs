@@ -91,6 +91,11 @@ impl Database {
         self.slots.find_due(due.key_hash, |item| item.end_ms() == due.deadline_ms)
     }
 
+    /// Finds the collection that an entry of `member_expiry` belongs to.
+    pub(super) fn find_with_due_member(&self, due: ExpiryEntry) -> Option<Item<'_>> {
+        self.slots.find_due(due.key_hash, |item| item.member_deadline_ms() == due.deadline_ms)
+    }
+
     /// Reads the share of an item, in one pass over its record.
     fn share_of(&self, db: u8, key_hash: KeyHash, found: ItemPosition) -> Share {
         let item = self.slots.get(found);

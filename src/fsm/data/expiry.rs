@@ -81,7 +81,8 @@ impl ExpiryIndex {
     pub fn choose(&self, mut number: u64) -> Option<ExpiryEntry> {
         let groups = &self.groups.parts;
         for _ in 0..MAX_ATTEMPTS {
-            let [high, low] = [number >> 40, number >> 16].map(|part| part as usize & 0xff_ffff);
+            let high = (number >> 40) as usize;
+            let low = (number >> 16) as usize & 0xff_ffff;
             let chosen = match &groups[..] {
                 [] => return None,
                 // Nearly all positions of a small index are empty, so this chooses only among the
@@ -93,6 +94,8 @@ impl ExpiryIndex {
             if chosen.is_some() {
                 return chosen;
             }
+
+            // A step of a linear congruential generator gives the number for the next attempt.
             number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         }
         self.first()
@@ -137,11 +140,13 @@ mod tests {
                     let old = naive.swap_remove(rng.random_range(0..naive.len()));
                     expiry.remove(old);
                 }
+
                 let now = rng.random_range(0..span);
                 let due = naive.iter().filter(|d| d.deadline_ms <= now).count();
                 assert_eq!(expiry.count_due(now), due, "seed {seed} step {step}");
                 assert_eq!(expiry.first(), naive.iter().min().copied(), "seed {seed}");
             }
+
             naive.sort();
             assert_eq!(flat(&expiry), naive, "seed {seed}");
         }
@@ -162,18 +167,26 @@ mod tests {
 
     #[test]
     fn groups_are_split_and_merged_and_give_all_entries_a_chance() {
-        let (mut expiry, mut rng) = (ExpiryIndex::default(), SmallRng::seed_from_u64(1));
+        let mut expiry = ExpiryIndex::default();
+        let mut rng = SmallRng::seed_from_u64(1);
         let mut all = Vec::from_iter((0..50_000).map(|i| due(rng.random_range(0..1000), i % 30)));
-        all.iter().for_each(|&entry| expiry.insert(entry));
+        for &entry in &all {
+            expiry.insert(entry);
+        }
         assert!(expiry.groups.parts.len() > 5);
+
         for kept in [50_000, 20_000, 3000, 200, 3] {
-            all.drain(kept..).for_each(|entry| expiry.remove(entry));
+            for entry in all.drain(kept..) {
+                expiry.remove(entry);
+            }
             let mut sorted = all.clone();
             sorted.sort();
             assert_eq!(flat(&expiry), sorted);
+
             let middle = sorted[kept / 2].deadline_ms;
             let due = sorted.partition_point(|entry| entry.deadline_ms <= middle);
             assert_eq!((expiry.count(), expiry.count_due(middle)), (kept, due));
+
             let samples = (0..10_000).map(|_| expiry.choose(rng.random()).unwrap());
             let early = samples.filter(|entry| entry.deadline_ms <= middle).count();
             assert!(early.abs_diff(10_000 * due / kept) < 300, "{early} for {due} of {kept}");

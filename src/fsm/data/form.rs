@@ -35,10 +35,13 @@ impl Form {
             Some(leaf) => (0, Cow::Borrowed(leaf)),
             None => (Self::TREE, pair(rows.totals().hash, rows.totals().memory_bytes).into()),
         };
+
         let timed = if kind == Kind::Hash { rows.section(DEADLINES) } else { 0..0 };
         if !timed.is_empty() {
             let time = |rank| rows.at(rank).map_or(u64::MAX, |row| row.name.number);
-            let end_ms = if timed.len() == timed.start { time(timed.end - 1) } else { u64::MAX };
+            // The fields come first, so their number is the rank of the first expiry time.
+            let all_fields_expire = timed.len() == timed.start;
+            let end_ms = if all_fields_expire { time(timed.end - 1) } else { u64::MAX };
             value.to_mut().extend(pair(time(timed.start), end_ms));
             bits |= Self::TIMED;
         }

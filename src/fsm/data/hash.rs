@@ -38,6 +38,7 @@ pub fn bytes(seed: u64, input: &[u8]) -> u64 {
     for chunk in &mut chunks {
         absorb_words(&mut accumulators, |i| LittleEndian::read_u64(&chunk[8 * i..8 * i + 8]));
     }
+
     let tail = chunks.remainder();
     if !tail.is_empty() {
         let word = |i: usize| padded_word(tail.get(8 * i..).unwrap_or_default());

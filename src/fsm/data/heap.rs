@@ -172,25 +172,14 @@ impl Heap {
     pub fn add(&mut self, new_item: &NewItem) -> Location {
         let length = new_item.record_bytes();
         if length >= LARGE_BYTES || new_item.tree.is_some() {
-            // The item is written directly into its allocation. Converting a `Vec` would copy it
-            // again.
-            let allocation = new_item.record.cloned().unwrap_or_else(|| {
-                let mut new: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
-                new_item.write(Arc::get_mut(&mut new).expect("the allocation is not shared yet"));
-                new
-            });
-            let number = self.free_numbers.pop().unwrap_or(self.large.len());
-            if number == self.large.len() {
-                self.large.push(None);
-            }
-            self.large[number] = Some(allocation);
-            self.set_tree(Location::large(number), new_item.tree);
-            return Location::large(number);
+            return self.add_large(new_item, length);
         }
+
         if let Some(at) = self.take_hole(length) {
             new_item.write(&mut self.small_mut(at)[..length]);
             return at;
         }
+
         let at = self.allocate(length);
         let bytes = &mut self.blocks[self.open_block].bytes;
         let offset = bytes.len();
@@ -199,14 +188,37 @@ impl Heap {
         at
     }
 
+    /// Stores an item in an allocation of its own. `length` is that of its record.
+    fn add_large(&mut self, new_item: &NewItem, length: usize) -> Location {
+        // The item is written directly into its allocation. Converting a `Vec` would copy it again.
+        let allocation = new_item.record.cloned().unwrap_or_else(|| {
+            let mut new: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
+            new_item.write(Arc::get_mut(&mut new).expect("the allocation is not shared yet"));
+            new
+        });
+
+        let number = self.free_numbers.pop().unwrap_or(self.large.len());
+        if number == self.large.len() {
+            self.large.push(None);
+        }
+        self.large[number] = Some(allocation);
+
+        let at = Location::large(number);
+        self.set_tree(at, new_item.tree);
+        at
+    }
+
     /// Reserves a hole for a record of its length, if one is known.
     fn take_hole(&mut self, length: usize) -> Option<Location> {
         let is_usable = |&Hole { at, serial }: &Hole| {
-            self.blocks.get(at.block_and_offset().0).is_some_and(|block| block.serial == serial)
+            let (number, _) = at.block_and_offset();
+            self.blocks.get(number).is_some_and(|block| block.serial == serial)
         };
         let at = self.holes.take(length, is_usable)?.at;
+
         debug_assert!(self.get(at).is_removed() && self.get(at).record_bytes() == length);
-        self.blocks[at.block_and_offset().0].holes_bytes -= length;
+        let (number, _) = at.block_and_offset();
+        self.blocks[number].holes_bytes -= length;
         self.holes_bytes -= length;
         Some(at)
     }
@@ -218,15 +230,18 @@ impl Heap {
             // A new block is as large as all others together, so a small database takes little
             // memory.
             let capacity = self.used_bytes.clamp(SMALLEST_BLOCK_BYTES, BLOCK_BYTES);
+
             let is_free = |block: &Block| block.bytes.capacity() == 0;
             self.open_block = self.blocks.iter().position(is_free).unwrap_or(self.blocks.len());
             if self.open_block == self.blocks.len() {
                 self.blocks.push(Block::default());
             }
+
             self.last_serial += 1;
             self.blocks[self.open_block].serial = self.last_serial;
             self.blocks[self.open_block].bytes.reserve_exact(capacity.max(length));
         }
+
         self.used_bytes += length;
         Location::small(self.open_block, self.blocks[self.open_block].bytes.len())
     }
@@ -234,7 +249,9 @@ impl Heap {
     /// Replaces an item and returns the location of the new one.
     pub fn replace(&mut self, at: Location, new_item: &NewItem) -> Location {
         let length = self.get(at).record_bytes();
-        if length == new_item.record_bytes() && (at.is_large() || new_item.tree.is_none()) {
+        let fits_in_place =
+            length == new_item.record_bytes() && (at.is_large() || new_item.tree.is_none());
+        if fits_in_place {
             // `None` if a snapshot or a reply shares the item.
             let record = match at.is_large() {
                 true => Arc::get_mut(self.large_mut(at)),
@@ -248,6 +265,7 @@ impl Heap {
                 return at;
             }
         }
+
         self.remove(at);
         self.add(new_item)
     }
@@ -266,8 +284,10 @@ impl Heap {
         if tree.is_some() && self.trees.len() <= at.large_number() {
             self.trees.resize(at.large_number() + 1, None);
         }
-        let place = self.trees.get_mut(at.large_number());
-        if let Some(old) = place.and_then(|place| std::mem::replace(place, tree.cloned())) {
+
+        let Some(stored) = self.trees.get_mut(at.large_number()) else { return };
+        let old = std::mem::replace(stored, tree.cloned());
+        if let Some(old) = old {
             old.discard(&mut self.garbage);
         }
     }
@@ -299,6 +319,7 @@ impl Heap {
         mark_removed(&mut block.bytes[offset..]);
         block.holes_bytes += length;
         self.holes_bytes += length;
+
         if block.holes_bytes == block.bytes.len() {
             self.used_bytes -= block.holes_bytes;
             self.holes_bytes -= block.holes_bytes;
@@ -316,10 +337,13 @@ impl Heap {
         else {
             return CompactionStep::Done;
         };
+
         // An item in a hole that has been examined would never be moved out.
         self.blocks[number].serial = 0;
+
         let at = Location::small(number, offset);
-        let (length, is_removed) = (self.get(at).record_bytes(), self.get(at).is_removed());
+        let length = self.get(at).record_bytes();
+        let is_removed = self.get(at).is_removed();
         self.compacting = Some((number, offset + length));
         if is_removed { CompactionStep::Hole } else { CompactionStep::Item(at) }
     }
@@ -329,6 +353,7 @@ impl Heap {
         if self.holes_bytes * HOLES_DIVISOR <= self.used_bytes {
             return None;
         }
+
         let closed =
             self.blocks.iter().enumerate().filter(|&(number, _)| number != self.open_block);
         let (number, block) = closed.max_by_key(|(_, block)| block.holes_bytes)?;
@@ -341,6 +366,7 @@ impl Heap {
     pub fn move_out(&mut self, from: Location) -> Location {
         let length = self.get(from).record_bytes();
         let to = self.allocate(length);
+
         let (block, offset) = from.block_and_offset();
         let both = self.blocks.get_disjoint_mut([block, self.open_block]);
         let [old, new] = both.expect("the newest block is never compacted");
@@ -383,13 +409,18 @@ impl Heap {
         if let Some(block) = self.blocks.pop() {
             return Some(block.bytes.len() / PAGE_BYTES);
         }
+
         if self.garbage.free_some(1) {
             return Some(1);
         }
-        let tree = self.trees.pop().flatten();
-        let pages = tree.as_ref().map_or(0, |it| it.totals().memory_bytes as usize / PAGE_BYTES);
-        tree.into_iter().for_each(|tree| tree.discard(&mut self.garbage));
-        self.large.pop().map(|_| 1 + pages)
+
+        let mut pages = 0;
+        if let Some(tree) = self.trees.pop().flatten() {
+            pages = tree.totals().memory_bytes as usize / PAGE_BYTES;
+            tree.discard(&mut self.garbage);
+        }
+        self.large.pop()?;
+        Some(1 + pages)
     }
 }
 
@@ -449,6 +480,7 @@ mod tests {
                 let item = self.heap.get(*at);
                 assert_eq!((item.name(), item.value()), (&name.to_le_bytes()[..], &value[..]));
             }
+
             let sum = |of: fn(&Block) -> usize| self.heap.blocks.iter().map(of).sum::<usize>();
             assert_eq!(sum(|block| block.bytes.len()), self.heap.used_bytes);
             assert_eq!(sum(|block| block.holes_bytes), self.heap.holes_bytes);
@@ -471,7 +503,8 @@ mod tests {
     fn items_keep_their_contents_when_they_are_moved() {
         let mut moved = 0;
         for seed in 0..8 {
-            let (mut table, mut rng) = (Table::default(), SmallRng::seed_from_u64(seed));
+            let mut table = Table::default();
+            let mut rng = SmallRng::seed_from_u64(seed);
             let max_bytes = [50, 300, 2000][seed as usize % 3];
             for step in 0..20_000 {
                 let name = rng.random_range(0..1500);
@@ -491,8 +524,11 @@ mod tests {
                 }
             }
             table.check();
+
             let names: Vec<u64> = table.items.keys().copied().collect();
-            names.into_iter().for_each(|name| table.remove(name));
+            for name in names {
+                table.remove(name);
+            }
             assert!(table.heap.blocks.iter().all(|block| block.bytes.capacity() == 0));
             assert_eq!((table.heap.used_bytes, table.heap.holes_bytes), (0, 0));
         }
@@ -503,16 +539,19 @@ mod tests {
     /// lengths.
     #[test]
     fn memory_shrinks_with_the_data() {
-        let (mut table, mut rng) = (Table::default(), SmallRng::seed_from_u64(1));
+        let mut table = Table::default();
+        let mut rng = SmallRng::seed_from_u64(1);
         let value = |length: usize| vec![7; length];
         for name in 0..100_000 {
             table.put(name, value(100));
         }
+
         for _ in 0..200_000 {
             let length = rng.random_range(50..150);
             table.put(rng.random_range(0..100_000), value(length));
         }
         table.assert_compact();
+
         for name in 0..100_000 {
             if name % 10 != 0 {
                 table.remove(name);
@@ -524,10 +563,14 @@ mod tests {
 
     #[test]
     fn new_items_take_the_places_of_deleted_ones() {
-        let (mut table, mut rng) = (Table::default(), SmallRng::seed_from_u64(1));
+        let mut table = Table::default();
+        let mut rng = SmallRng::seed_from_u64(1);
         let mut names: Vec<u64> = (0..10_000).collect();
-        names.iter().for_each(|&name| table.put(name, vec![1; 100]));
+        for &name in &names {
+            table.put(name, vec![1; 100]);
+        }
         let used_bytes = table.heap.used_bytes;
+
         for new in 10_000..100_000 {
             table.remove(std::mem::replace(&mut names[rng.random_range(0..10_000)], new));
             table.put(new, vec![2; 100]);
@@ -546,11 +589,14 @@ mod tests {
             version: 1,
             ..NewItem::default()
         };
-        let [old, new] = [vec![1; LARGE_BYTES], vec![2; LARGE_BYTES]];
+        let old = vec![1; LARGE_BYTES];
+        let new = vec![2; LARGE_BYTES];
+
         let at = heap.add(&new_item(&old));
         let held = heap.get(at).value_bytes();
         heap.set_deadline(at, 5, 2);
         assert_eq!((heap.get(at).deadline_ms(), heap.get(at).version()), (5, 2));
+
         let again = heap.get(at).value_bytes();
         let at = heap.replace(at, &new_item(&new));
         assert_eq!((held, again), (old.clone().into(), old.into()));

@@ -106,11 +106,13 @@ impl NewItem<'_> {
             length.expect("the limits on names and values are far below 2 GiB")
         };
         assert!(self.name.len() >> NAME_BITS == 0, "no request has room for such a name");
+
         let form = u32::from(self.form.0) << NAME_BITS;
         set_deadline(record, self.deadline_ms, self.version);
         LittleEndian::write_u32(&mut record[NAME_LENGTH..], length(self.name) | form);
         let (name, rest) = record[NAME..].split_at_mut(self.name.len());
         name.copy_from_slice(self.name);
+
         LittleEndian::write_u32(rest, length(self.value));
         let (value, hash) = rest[LENGTH_BYTES..].split_at_mut(self.value.len());
         value.copy_from_slice(self.value);
@@ -174,10 +176,8 @@ impl<'a> Item<'a> {
     /// The form of the value.
     #[inline(always)]
     pub fn form(self) -> Form {
-        Form(
-            ((LittleEndian::read_u32(&self.record[NAME_LENGTH..]) & !REMOVED_FLAG) >> NAME_BITS)
-                as u8,
-        )
+        let form_and_length = LittleEndian::read_u32(&self.record[NAME_LENGTH..]) & !REMOVED_FLAG;
+        Form((form_and_length >> NAME_BITS) as u8)
     }
 
     /// The type of the value.
@@ -187,7 +187,8 @@ impl<'a> Item<'a> {
 
     /// The value, if it is a string.
     pub fn string(self) -> Option<Cow<'a, [u8]>> {
-        let string = || self.tree.map_or_else(|| self.value().into(), |it| joined(it).into());
+        let string =
+            || self.tree.map_or_else(|| self.value().into(), |chunks| joined(chunks).into());
         (self.kind() == Kind::String).then(string)
     }
 
@@ -199,10 +200,16 @@ impl<'a> Item<'a> {
 
     /// Returns this item in the form in which another store can insert it.
     pub(in crate::fsm) fn shared(self) -> NewItem<'a> {
-        let (name, value, form) = (self.name(), self.value(), self.form());
-        let (deadline_ms, version) = (self.deadline_ms(), self.version());
-        let record = self.allocation().filter(|_| !form.is_tree());
-        NewItem { name, value, deadline_ms, version, form, tree: self.tree, record }
+        let form = self.form();
+        NewItem {
+            name: self.name(),
+            value: self.value(),
+            deadline_ms: self.deadline_ms(),
+            version: self.version(),
+            form,
+            tree: self.tree,
+            record: self.allocation().filter(|_| !form.is_tree()),
+        }
     }
 
     /// Whether a call has taken the item's tree, so that [`Self::object`] is not available.

@@ -23,11 +23,18 @@ impl Store {
         place: Place,
         now_ms: u64,
     ) -> Option<Object> {
-        let (slots, found) = (&self.database(key.db)?.slots, place.found?);
-        let item = Some(slots.get(found)).filter(|item| item.is_live(now_ms))?;
+        let slots = &self.database(key.db)?.slots;
+        let found = place.found?;
+        let item = slots.get(found);
+        if !item.is_live(now_ms) {
+            return None;
+        }
+
         let object = item.object();
-        let is_needed =
-            self.walk.as_ref().is_some_and(|it| it.needs(key.db, item, slots.last_snapshot(found)));
+        let is_needed = match &self.walk {
+            Some(walk) => walk.needs(key.db, item, slots.last_snapshot(found)),
+            None => false,
+        };
         if item.form().is_tree() && !is_needed {
             self.database_mut(key.db)?.slots.set_tree(found, None);
         }
@@ -86,20 +93,25 @@ impl Store {
             && let Some((due, db)) = self.first_due(|database| &database.member_expiry)
             && due.deadline_ms <= now_ms
         {
-            let slots = &self.database(db).expect("the expiry time came from this database").slots;
+            let database = self.database(db).expect("the expiry time came from this database");
             let item =
-                slots.find_due(due.key_hash, |it| it.member_deadline_ms() == due.deadline_ms);
-            let name = item.expect("every entry belongs to a stored item").name().to_vec().into();
-            let key = Key { db, name };
+                database.find_with_due_member(due).expect("every entry belongs to a stored item");
+            let key = Key { db, name: item.name().to_vec().into() };
+
             let Some(mut object) = self.lend(&key, now_ms) else {
-                removed += usize::from(self.remove(db, &key.name));
+                // The whole key has expired.
+                let existed = self.remove(db, &key.name);
+                removed += usize::from(existed);
                 continue;
             };
+
             if let Content::Rows(_, rows) = &mut object.content {
                 let due = rows.due(now_ms);
                 let count = due.len().min(limit - removed);
-                let member = |rows: &mut Rows, it: Name| _ = rows.remove(Name::member(it.bytes));
-                rows.remove_range(due.start..due.start + count, member);
+                let remove_member = |rows: &mut Rows, expiry_row: Name| {
+                    rows.remove(Name::member(expiry_row.bytes));
+                };
+                rows.remove_range(due.start..due.start + count, remove_member);
                 removed += count;
             }
             self.put_object(&key, object, version);

@@ -29,12 +29,13 @@ impl Prefetched {
         self.names.clear();
         self.hashes.clear();
         self.taken = 0;
+
         for name in names {
             let start = self.names.len();
             self.names.extend_from_slice(name);
             self.hashes.push((start..self.names.len(), hasher.key_hash(name)));
         }
-        self.hashes.iter().map(|it| it.1).collect()
+        self.hashes.iter().map(|&(_, hash)| hash).collect()
     }
 
     /// Returns the hash of a name, and computes it only if it isn't known.
@@ -46,6 +47,7 @@ impl Prefetched {
         if let Some(hash) = self.other_hash.filter(|_| self.other_name == name) {
             return hash;
         }
+
         let hash = hasher.key_hash(name);
         if name.len() <= LONGEST_NAME_BYTES {
             name.clone_into(&mut self.other_name);
@@ -57,10 +59,18 @@ impl Prefetched {
     /// Takes the hash of a name if that is the next expected one, or the one that was taken last,
     /// because most writes look up their key before they change it.
     fn take(&mut self, name: &[u8]) -> Option<KeyHash> {
-        let hash_at =
-            |at: usize| self.hashes.get(at).filter(|it| self.names[it.0.clone()] == *name);
-        let next = hash_at(self.taken).inspect(|_| self.taken += 1);
-        next.or_else(|| hash_at(self.taken.checked_sub(1)?)).map(|it| it.1)
+        if let Some(hash) = self.hash_at(self.taken, name) {
+            self.taken += 1;
+            return Some(hash);
+        }
+        self.hash_at(self.taken.checked_sub(1)?, name)
+    }
+
+    /// The hash at this position, if it belongs to this name.
+    #[inline]
+    fn hash_at(&self, position: usize, name: &[u8]) -> Option<KeyHash> {
+        let (range, hash) = self.hashes.get(position)?;
+        (self.names[range.clone()] == *name).then_some(*hash)
     }
 }
 
@@ -70,7 +80,8 @@ mod tests {
 
     #[test]
     fn a_remembered_hash_is_only_given_for_its_own_name() {
-        let (mut prefetched, hasher) = (Prefetched::default(), Hasher::default());
+        let mut prefetched = Prefetched::default();
+        let hasher = Hasher::default();
         let long = "x".repeat(LONGEST_NAME_BYTES + 1);
         for name in ["", "a", "a", &long, "a", "ab", "", ""].map(str::as_bytes) {
             assert_eq!(prefetched.hash_of(name, &hasher), hasher.key_hash(name));
@@ -79,7 +90,8 @@ mod tests {
 
     #[test]
     fn only_the_next_name_and_the_last_taken_one_have_a_hash() {
-        let (mut prefetched, hasher) = (Prefetched::default(), Hasher::default());
+        let mut prefetched = Prefetched::default();
+        let hasher = Hasher::default();
         prefetched.replace(&[b"old"], &hasher);
         prefetched.replace(&[b"ab", b"", b"c"], &hasher);
         for (name, is_next) in [

@@ -62,6 +62,18 @@ fn starting_at<T>(all: &[T], number: usize) -> impl Iterator<Item = &T> {
     from.iter().chain(before)
 }
 
+/// Given the numbers of keys in consecutive parts, returns the part with the key of this rank, and
+/// the key's rank in that part.
+fn locate_rank(key_counts: impl Iterator<Item = usize>, mut rank: usize) -> Option<(usize, usize)> {
+    for (part, keys) in key_counts.enumerate() {
+        if rank < keys {
+            return Some((part, rank));
+        }
+        rank -= keys;
+    }
+    None
+}
+
 /// Makes the CPU load these machine words into its caches. None depends on another, so they are
 /// loaded in parallel.
 fn touch(words: impl Iterator<Item = u64>) {
@@ -150,9 +162,11 @@ impl Leaf {
         let mut new = Self { last_snapshot: self.last_snapshot, ..Self::default() };
         let old =
             std::mem::replace(self, Self { last_snapshot: new.last_snapshot, ..Self::default() });
+
         for (position, &entry) in old.entries.iter().enumerate() {
             let leaf = hasher.key_hash(heap.get(entry.item()).name()).leaf(leaves);
-            if leaf == to { &mut new } else { &mut *self }.push(entry, old.usage(position));
+            let half = if leaf == to { &mut new } else { &mut *self };
+            half.push(entry, old.usage(position));
         }
         new
     }
@@ -193,6 +207,7 @@ impl Slot {
         if self.leaves[into].last_snapshot != self.leaves[last].last_snapshot {
             return;
         }
+
         if let Some(leaf) = self.leaves.pop() {
             for (position, &entry) in leaf.entries.iter().enumerate() {
                 self.leaves[into].push(entry, leaf.usage(position));
@@ -260,7 +275,8 @@ impl Slots {
         key_hash: KeyHash,
         is_wanted: impl Fn(Location) -> bool,
     ) -> Option<ItemPosition> {
-        let (slot, leaf) = (key_hash.slot(), self.slots[key_hash.slot()].leaf(key_hash)?);
+        let slot = key_hash.slot();
+        let leaf = self.slots[slot].leaf(key_hash)?;
         let position = self.slots[slot].leaves[leaf].position(key_hash, is_wanted)?;
         Some(ItemPosition { slot, leaf, position })
     }
@@ -270,6 +286,7 @@ impl Slots {
     pub fn prefetch(&self, keys: &Expected) {
         // The names are hashed first, so that the next step does little else than load memory.
         let hashes = self.prefetched.borrow_mut().replace(&keys.names, &self.hasher);
+
         let leaf = |key_hash: KeyHash| {
             let slot = &self.slots[key_hash.slot()];
             Some((key_hash, &slot.leaves[slot.leaf(key_hash)?]))
@@ -277,12 +294,15 @@ impl Slots {
         let leaves: Few<(KeyHash, &Leaf)> = hashes.into_iter().filter_map(leaf).collect();
         let entries = leaves.iter().flat_map(|(_, leaf)| leaf.entries.chunks(CACHE_LINE_BYTES / 8));
         touch(entries.map(|line| line[0].0));
+
+        // Only tags are compared, because comparing a name would wait for its item to be loaded.
         let item = |&(key_hash, leaf): &(KeyHash, &Leaf)| {
             let position = leaf.position(key_hash, |_| true)?;
             Some(self.heap.get(leaf.entries[position].item()))
         };
         let items: Few<Item> = leaves.iter().filter_map(item).collect();
         touch(items.iter().map(|item| item.version()));
+
         let lines = items
             .into_iter()
             .flat_map(|item| item.value().chunks(CACHE_LINE_BYTES).take(PREFETCHED_LINES));
@@ -333,13 +353,16 @@ impl Slots {
             slot.leaves.push(Leaf::default());
         }
         let leaf = key_hash.leaf(slot.leaves.len());
-        slot.leaves[leaf].push(Entry::new(key_hash, self.heap.add(new_item)), 0);
+        let location = self.heap.add(new_item);
+        slot.leaves[leaf].push(Entry::new(key_hash, location), 0);
+
         if slot.keys == 0 {
             self.occupied.insert(key_hash.slot());
         }
         slot.keys += 1;
         self.groups[key_hash.slot() / GROUP_SLOTS] += 1;
         slot.grow(&self.heap, &self.hasher);
+
         // The item is still the last one in its leaf, even if that leaf was split.
         let leaf = key_hash.leaf(slot.leaves.len());
         ItemPosition { slot: key_hash.slot(), leaf, position: slot.leaves[leaf].entries.len() - 1 }
@@ -348,7 +371,8 @@ impl Slots {
     /// Replaces the item at a position with one with the same name.
     pub fn replace(&mut self, key_hash: KeyHash, found: ItemPosition, new_item: &NewItem) {
         let entry = &mut self.slots[found.slot].leaves[found.leaf].entries[found.position];
-        *entry = Entry::new(key_hash, self.heap.replace(entry.item(), new_item));
+        let location = self.heap.replace(entry.item(), new_item);
+        *entry = Entry::new(key_hash, location);
         self.compact(COMPACTION_STEPS_PER_WRITE);
     }
 
@@ -366,7 +390,9 @@ impl Slots {
     /// Deletes an item.
     pub fn remove(&mut self, found: ItemPosition) {
         let slot = &mut self.slots[found.slot];
-        self.heap.remove(slot.leaves[found.leaf].remove(found.position));
+        let location = slot.leaves[found.leaf].remove(found.position);
+        self.heap.remove(location);
+
         slot.keys -= 1;
         if slot.keys == 0 {
             self.occupied.remove(found.slot);
@@ -384,13 +410,16 @@ impl Slots {
                 CompactionStep::Hole => continue,
                 CompactionStep::Done => return false,
             };
+
             let key_hash = self.hasher.key_hash(self.heap.get(from).name());
             let slot = &mut self.slots[key_hash.slot()];
             let leaf = key_hash.leaf(slot.leaves.len());
             let leaf = &mut slot.leaves[leaf];
             let position = leaf.position(key_hash, |item| item == from);
             let position = position.expect("every stored item has an entry in its leaf");
-            leaf.entries[position] = Entry::new(key_hash, self.heap.move_out(from));
+
+            let to = self.heap.move_out(from);
+            leaf.entries[position] = Entry::new(key_hash, to);
             self.moved_items += 1;
         }
         true
@@ -411,6 +440,7 @@ impl Slots {
                 None => *cursor = Cursor { slot: cursor.slot + 1, leaf: 0 },
             }
         };
+
         cursor.leaf = leaf + 1;
         let leaf = &mut self.slots[cursor.slot].leaves[leaf];
         leaf.last_snapshot = snapshot;
@@ -422,23 +452,21 @@ impl Slots {
     /// the number selects an item in it.
     pub fn choose(&self, rank: u64, number: u64) -> Option<Item<'_>> {
         let slot = &self.slots[self.slot_at(rank)?];
-        let [leaf, item] = [number >> 32, number].map(|part| part as usize);
-        let leaf = starting_at(&slot.leaves, leaf).find(|leaf| !leaf.entries.is_empty())?;
-        starting_at(&leaf.entries, item).next().map(|entry| self.heap.get(entry.item()))
+        let mut leaves = starting_at(&slot.leaves, (number >> 32) as usize);
+        let leaf = leaves.find(|leaf| !leaf.entries.is_empty())?;
+        let entry = starting_at(&leaf.entries, number as usize).next()?;
+        Some(self.heap.get(entry.item()))
     }
 
     /// The slot with the key of this rank.
     fn slot_at(&self, rank: u64) -> Option<usize> {
-        let mut rank = usize::try_from(rank).ok()?;
-        let mut within = |count: usize| match rank.checked_sub(count) {
-            Some(rest) => {
-                rank = rest;
-                false
-            }
-            None => true,
-        };
-        let first = self.groups.iter().position(|&keys| within(keys))? * GROUP_SLOTS;
-        Some(first + self.slots[first..].iter().position(|slot| within(slot.keys))?)
+        let rank = usize::try_from(rank).ok()?;
+        let (group, rank_in_group) = locate_rank(self.groups.iter().copied(), rank)?;
+
+        let first = group * GROUP_SLOTS;
+        let key_counts = self.slots[first..].iter().map(|slot| slot.keys);
+        let (offset, _) = locate_rank(key_counts, rank_in_group)?;
+        Some(first + offset)
     }
 
     /// Frees a part of the heap, then a leaf or some empty slots at a time. Returns roughly how
@@ -448,10 +476,12 @@ impl Slots {
         if let freed @ Some(_) = self.heap.free_some() {
             return freed;
         }
+
         let slot = self.slots.last_mut()?;
         if let Some(leaf) = slot.leaves.pop() {
             return Some(leaf.entries.len());
         }
+
         let last = self.slots.iter().rev().take(GROUP_SLOTS);
         let empty = last.take_while(|slot| slot.leaves.is_empty()).count();
         self.slots.truncate(self.slots.len() - empty);
@@ -519,6 +549,7 @@ mod tests {
             put(&mut slots, name, b"1");
             assert_eq!(value(&slots, &names[i / 2]), Some(&b"1"[..]), "{i}");
         }
+
         let slot = &slots.slots[slot_of(b"tag")];
         assert_eq!(slot.leaves.len(), names.len().div_ceil(LEAF_KEYS));
         let largest = slot.leaves.iter().map(|leaf| leaf.entries.len()).max();
@@ -547,6 +578,7 @@ mod tests {
                 *slots.usage_mut(found) = i;
             }
         }
+
         for i in 0..2000 {
             put(&mut slots, &name(i), b"longer");
             assert_eq!(slots.usage(find(&slots, i)), expected(i));
@@ -556,7 +588,8 @@ mod tests {
 
     #[test]
     fn names_with_the_same_tag_are_distinguished() {
-        let (mut leaf, mut heap) = (Leaf::default(), Heap::default());
+        let mut leaf = Leaf::default();
+        let mut heap = Heap::default();
         let key_hash = hash_of(b"all");
         for name in [b"a", b"b", b"c"] {
             let new_item =
@@ -581,12 +614,14 @@ mod tests {
             let name = format!("{{tag}}{i}");
             slots.remove(slots.find(hash_of(name.as_bytes()), name.as_bytes()).unwrap());
         }
+
         let mut rng = SmallRng::seed_from_u64(1);
         let mut chosen: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
         for _ in 0..75_000 {
             let item = slots.choose(rng.random_range(0..7500), rng.random()).unwrap();
             *chosen.entry(item.name().to_vec()).or_default() += 1;
         }
+
         assert!(chosen.len() > 7400, "{} of 7500 keys", chosen.len());
         let tagged: u32 =
             chosen.iter().filter(|(name, _)| name[0] == b'{').map(|(_, count)| count).sum();
@@ -599,17 +634,20 @@ mod tests {
     #[test]
     fn compaction_continues_between_writes() {
         let mut slots = Slots::new(hasher());
-        let [small, large] = [|i: u32| format!("s{i}"), |i: u32| format!("l{i}")];
+        let small = |i: u32| format!("s{i}");
+        let large = |i: u32| format!("l{i}");
         for i in 0..50_000 {
             put(&mut slots, small(i).as_bytes(), b"1");
             if i % 50 == 0 {
                 put(&mut slots, large(i).as_bytes(), &[7; 3900]);
             }
         }
+
         for i in (0..50_000).step_by(50) {
             let name = large(i);
             slots.remove(slots.find(hash_of(name.as_bytes()), name.as_bytes()).unwrap());
         }
+
         let rounds = (1..).find(|_| !slots.compact(100)).unwrap();
         assert!((50..1000).contains(&rounds), "{rounds}");
         assert!((0..50_000).all(|i| value(&slots, small(i).as_bytes()) == Some(b"1")));
@@ -622,8 +660,10 @@ mod tests {
             put(&mut slots, format!("{{tag}}{i}").as_bytes(), b"");
             put(&mut slots, format!("{i}").as_bytes(), b"");
         }
+
         let mut walk = |number| {
-            let (mut cursor, mut seen) = (Cursor::default(), 0);
+            let mut cursor = Cursor::default();
+            let mut seen = 0;
             while let Some(items) = slots.next_unseen_leaf(&mut cursor, number) {
                 seen += items.len();
             }
@@ -636,7 +676,9 @@ mod tests {
     #[test]
     fn values_are_freed_before_leaves() {
         let mut slots = Slots::new(hasher());
-        (0..100_000_u32).for_each(|i| put(&mut slots, &i.to_le_bytes(), &[7; 100]));
+        for i in 0..100_000_u32 {
+            put(&mut slots, &i.to_le_bytes(), &[7; 100]);
+        }
         for _ in 0..50 {
             assert!(slots.free_some().is_some());
         }

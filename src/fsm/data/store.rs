@@ -121,7 +121,8 @@ impl Store {
     /// Changes the hash functions, unless there are keys, which could no longer be found.
     pub fn set_hasher(&mut self, hasher: Hasher) {
         if self.totals() == Totals::default() {
-            (self.hasher, self.databases) = (hasher, Default::default());
+            self.hasher = hasher;
+            self.databases = Vec::new();
         }
     }
 
@@ -153,29 +154,25 @@ impl Store {
 
     /// Does what [`Self::put`] does. If the place of the name is given, it isn't looked up again.
     pub(super) fn put_at(&mut self, db: u8, place: Option<Place>, new_item: &NewItem) {
-        if db == HIDDEN && new_item.name == SETTING.as_bytes() {
-            self.classes = Classes::parse(new_item.value).unwrap_or_default();
-        } else if db == HIDDEN && new_item.name == ALL_SHARDS.as_bytes() {
-            self.notifies_all_shards = new_item.value == b"yes";
-        } else if db == HIDDEN && new_item.name == backups::KEY.as_bytes() {
-            self.last_backup_ms = backups::time_in(new_item.value);
-        } else if db == HIDDEN && new_item.name == Standing::KEY.as_bytes() {
-            self.standing =
-                Standing::from_stored(new_item.value.to_vec().into()).ok().map(Arc::new);
-        } else if self.notifies() {
+        let is_setting = db == HIDDEN && self.cache_setting(new_item);
+        if !is_setting && self.notifies() {
             self.notify_if_due(db, new_item.name);
         }
+
         if usize::from(db) >= self.databases.len() {
             self.databases.resize_with(usize::from(db) + 1, || None);
         }
         let create = || Box::new(Database::new(self.hasher));
         let database = self.databases[usize::from(db)].get_or_insert_with(create);
+
         let Place { key_hash, found } = place.unwrap_or_else(|| look_up(database, new_item.name));
         debug_assert_eq!(found, look_up(database, new_item.name).found, "the place is outdated");
         let found = match found {
             Some(found) => {
                 unregister(database, db, key_hash, found, self.walk.as_mut());
-                if let Some(walk) = self.walk.as_mut().filter(|_| new_item.tree.is_none()) {
+                if let Some(walk) = &mut self.walk
+                    && new_item.tree.is_none()
+                {
                     walk.retain(db, new_item.name);
                 }
                 database.slots.replace(key_hash, found, new_item);
@@ -187,19 +184,38 @@ impl Store {
         self.note_change(db, new_item.name, Event::Changed);
     }
 
+    /// Updates the copy of a hidden setting. Returns false if the item isn't one that has a copy.
+    fn cache_setting(&mut self, item: &NewItem) -> bool {
+        if item.name == SETTING.as_bytes() {
+            self.classes = Classes::parse(item.value).unwrap_or_default();
+        } else if item.name == ALL_SHARDS.as_bytes() {
+            self.notifies_all_shards = item.value == b"yes";
+        } else if item.name == backups::KEY.as_bytes() {
+            self.last_backup_ms = backups::time_in(item.value);
+        } else if item.name == Standing::KEY.as_bytes() {
+            self.standing = Standing::from_stored(item.value.to_vec().into()).ok().map(Arc::new);
+        } else {
+            return false;
+        }
+        true
+    }
+
     /// Deletes a key. Returns whether it existed.
     pub fn remove(&mut self, db: u8, name: &[u8]) -> bool {
         if self.notifies() {
             self.notify_if_due(db, name);
         }
+
         let Some(Some(database)) = self.databases.get_mut(usize::from(db)) else { return false };
         let key_hash = database.slots.key_hash(name);
         let Some(found) = database.slots.find(key_hash, name) else { return false };
+
         unregister(database, db, key_hash, found, self.walk.as_mut());
         if let Some(walk) = &mut self.walk {
             walk.retain(db, name);
         }
         database.slots.remove(found);
+
         if self.defers_compaction {
             self.deferred_steps += COMPACTION_STEPS_PER_WRITE;
         } else {
@@ -214,6 +230,7 @@ impl Store {
         let Some(Some(database)) = self.databases.get_mut(usize::from(key.db)) else { return };
         let key_hash = database.slots.key_hash(&key.name);
         let Some(found) = database.slots.find(key_hash, &key.name) else { return };
+
         unregister(database, key.db, key_hash, found, self.walk.as_mut());
         database.slots.set_deadline(found, deadline_ms, version);
         database.register(key.db, key_hash, found);
@@ -227,22 +244,24 @@ impl Store {
     /// hash table, which takes over 1 MiB even when it is empty. Otherwise a client that sets a key
     /// and clears the database, again and again, would allocate a new table each time.
     pub fn clear_some(&mut self, db: u8) -> Option<usize> {
-        if self.is_cleared_key_by_key(db) {
-            if let Some(item) = self.database(db)?.slots.choose(0, 0) {
-                let (name, bytes) = (item.name().to_vec(), item.memory_bytes());
-                // One event stands for all keys.
-                let events = std::mem::take(&mut self.events);
-                self.remove(db, &name);
-                self.events = events;
-                return Some(bytes as usize);
-            }
-        } else if let Some(database) = self.databases[usize::from(db)].take() {
+        if !self.is_cleared_key_by_key(db) {
+            let database = self.databases[usize::from(db)].take()?;
             match &mut self.walk {
                 Some(walk) => walk.add_cleared(db, *database),
                 None => self.garbage.push(*database),
             }
+            return None;
         }
-        None
+
+        let item = self.database(db)?.slots.choose(0, 0)?;
+        let name = item.name().to_vec();
+        let freed_bytes = item.memory_bytes();
+
+        // One event stands for all keys.
+        let events = std::mem::take(&mut self.events);
+        self.remove(db, &name);
+        self.events = events;
+        Some(freed_bytes as usize)
     }
 
     /// Whether [`Self::clear_some`] removes single keys, because the database is small.
@@ -260,6 +279,7 @@ impl Store {
         {
             freed_keys += piece.keys();
         }
+
         while freed_keys < budget_keys
             && let Some(database) = self.garbage.last_mut()
         {
@@ -269,6 +289,7 @@ impl Store {
                 None => drop(self.garbage.pop()),
             }
         }
+
         if self.defers_compaction {
             return true;
         }
@@ -276,8 +297,9 @@ impl Store {
         let catch_up_steps =
             self.deferred_steps.min(budget_keys.saturating_mul(2 * COMPACTION_STEPS_PER_WRITE));
         self.deferred_steps -= catch_up_steps;
-        let (steps, mut needs_compaction) =
-            (budget_keys.saturating_sub(freed_keys).max(catch_up_steps), false);
+        let steps = budget_keys.saturating_sub(freed_keys).max(catch_up_steps);
+
+        let mut needs_compaction = false;
         for database in self.databases.iter_mut().flatten() {
             needs_compaction |= database.slots.compact(steps);
             needs_compaction |= database.slots.heap.garbage.free_some(budget_keys);
@@ -290,9 +312,13 @@ impl Store {
     pub fn remove_due(&mut self, now_ms: u64, limit: usize) -> usize {
         self.due_ms = now_ms;
         for removed in 0..limit {
-            let first =
-                self.first_due(|it| &it.expiry).filter(|(due, _)| due.deadline_ms <= now_ms);
-            let Some((due, db)) = first else { return removed };
+            let Some((due, db)) = self.first_due(|database| &database.expiry) else {
+                return removed;
+            };
+            if due.deadline_ms > now_ms {
+                return removed;
+            }
+
             let database = self.database(db).expect("the expiry time came from this database");
             let item = database.find_due(due);
             let name = item.expect("every entry belongs to a stored item").name().to_vec();
@@ -308,7 +334,7 @@ impl Store {
     ) -> Option<(ExpiryEntry, u8)> {
         let mut first: Option<(ExpiryEntry, u8)> = None;
         for (db, database) in self.databases.iter().enumerate() {
-            if let Some(due) = database.as_ref().and_then(|it| index(it).first())
+            if let Some(due) = database.as_ref().and_then(|database| index(database).first())
                 && first.is_none_or(|(earlier, _)| due.deadline_ms < earlier.deadline_ms)
             {
                 first = Some((due, db as u8));
@@ -319,7 +345,9 @@ impl Store {
 
     /// Whether a client's key has an expiry time.
     pub(in crate::fsm) fn has_volatile_keys(&self) -> bool {
-        (0..DATABASES).filter_map(|db| self.database(db)).any(|it| it.expiry.count() > 0)
+        (0..DATABASES)
+            .filter_map(|db| self.database(db))
+            .any(|database| database.expiry.count() > 0)
     }
 
     /// The earliest expiry time of all keys and members.
@@ -327,7 +355,7 @@ impl Store {
         let first = |index: &ExpiryIndex| index.first().map_or(NEVER, |due| due.deadline_ms);
         let databases = self.databases.iter().flatten();
         databases
-            .map(|it| first(&it.expiry).min(first(&it.member_expiry)))
+            .map(|database| first(&database.expiry).min(first(&database.member_expiry)))
             .min()
             .filter(|&ms| ms != NEVER)
     }
@@ -360,7 +388,8 @@ impl Store {
         mut is_wanted: impl FnMut(Item) -> bool,
     ) -> (u64, Vec<Bytes>) {
         let Some(database) = self.database(db) else { return (0, Vec::new()) };
-        let (mut names, mut names_bytes) = (Vec::new(), 0);
+        let mut names = Vec::new();
+        let mut names_bytes = 0;
         let next = database.slots.scan(cursor, count, |item| {
             // An answer with more names is dropped anyway.
             if names_bytes <= max_answer_bytes(Format::NEWEST) && is_wanted(item) {
@@ -385,7 +414,9 @@ impl Store {
     pub fn totals(&self) -> Totals {
         let mut sum = self.unloaded;
         for (db, database) in self.databases.iter().enumerate() {
-            database.iter().for_each(|database| sum.include(db, database.totals));
+            if let Some(database) = database {
+                sum.include(db, database.totals);
+            }
         }
         sum
     }
@@ -449,6 +480,7 @@ mod tests {
         }
         assert_eq!(store.totals().keys, 6);
         assert_eq!(store.totals().memory_bytes, 6 * (72 + 1 + 5) + 3 * 24);
+
         for name in ["a", "b", "c"] {
             assert!(store.remove(3, name.as_bytes()));
             assert!(!store.remove(3, name.as_bytes()));
@@ -464,6 +496,7 @@ mod tests {
         store.put(2, &item("x", 5));
         store.put(1, &item("y", 5));
         store.put(1, &item("z", 4));
+
         let mut order = Vec::new();
         while store.totals().keys > 0 {
             store.remove_due(5, 1);
@@ -481,9 +514,11 @@ mod tests {
             store.put(0, &item(&format!("{i}"), i + 1));
         }
         store.put(1, &item("stays", NEVER));
+
         assert_eq!(store.clear_some(0), None);
         assert_eq!(store.totals().keys, 1);
         assert_eq!((store.count_live(0, 0), store.next_deadline_ms()), (0, None));
+
         store.put(0, &item("new", NEVER));
         let slices = (1..).find(|_| !store.reclaim(500)).unwrap();
         assert!((20..=60).contains(&slices), "{slices}");

@@ -26,7 +26,7 @@ use bytes::BufMut;
 use super::database::Database;
 use super::item::Item;
 use super::slots::Cursor;
-use crate::collection::{Row, Rows};
+use crate::collection::Rows;
 use crate::request::shards::{Slots, slot_of};
 
 /// A piece is full when its items count this much memory. This limits the time to encode it.
@@ -94,10 +94,28 @@ pub struct Walk {
     /// The slots that have come from another shard since then. Their keys keep older versions.
     pub(super) arrived: Slots,
     pub(super) pieces: Pieces,
-    pub(super) cleared: VecDeque<(u8, Database, Cursor)>,
-    pub(super) live: (u8, Cursor),
+    pub(super) cleared: VecDeque<Cleared>,
+    /// The database of the store that is being visited, and the position in it.
+    pub(super) live_db: u8,
+    pub(super) live_cursor: Cursor,
     /// The memory of all items at the beginning of the walk.
     pub(super) begun_bytes: u64,
+}
+
+/// A cleared database that the walk has taken over.
+#[derive(Debug)]
+pub(super) struct Cleared {
+    pub(super) db: u8,
+    pub(super) database: Database,
+    pub(super) cursor: Cursor,
+}
+
+/// A tree with rows that aren't in pieces yet.
+#[derive(Debug)]
+struct PendingTree {
+    rest: TreePart,
+    /// The memory that only this clone of the tree keeps.
+    retained_bytes: u64,
 }
 
 /// Pieces that have not been returned yet.
@@ -105,9 +123,8 @@ pub struct Walk {
 pub(super) struct Pieces {
     pub(super) full: VecDeque<Piece>,
     pub(super) filling: Piece,
-    /// The rest of each tree that isn't in pieces yet, by its database and name, with the memory
-    /// that only its clone keeps.
-    trees: BTreeMap<(u8, Vec<u8>), (TreePart, u64)>,
+    /// The unfinished trees, by database and name.
+    trees: BTreeMap<(u8, Vec<u8>), PendingTree>,
     /// The sum over all pieces and trees.
     retained_bytes: u64,
 }
@@ -117,7 +134,8 @@ impl Pieces {
         if let Some(rows) = item.tree {
             let mut part = TreePart { item: Vec::new(), rows: rows.clone(), ranks: 0..rows.len() };
             encode_item(&mut part.item, db, item);
-            self.trees.insert((db, item.name().to_vec()), (part, 0));
+            let tree = PendingTree { rest: part, retained_bytes: 0 };
+            self.trees.insert((db, item.name().to_vec()), tree);
         } else {
             self.filling.push(db, item);
             self.close_if_full();
@@ -127,19 +145,28 @@ impl Pieces {
     /// Moves up to `max_rows` of a tree into the piece. Returns their number, if there is a tree.
     pub(super) fn push_rows(&mut self, max_rows: usize) -> Option<usize> {
         let mut tree = self.trees.first_entry()?;
-        let (rest, piece) = (&mut tree.get_mut().0, &mut self.filling);
-        let has_room = |row: &Row| {
-            let has_room = piece.bytes < PIECE_BYTES;
+        let rest = &mut tree.get_mut().rest;
+        let piece = &mut self.filling;
+
+        let mut count = 0;
+        for row in rest.rows.range(rest.ranks.clone()).take(max_rows) {
+            let was_full = piece.bytes >= PIECE_BYTES;
             piece.bytes += row.memory_bytes();
-            has_room
-        };
-        let count = rest.rows.range(rest.ranks.clone()).take(max_rows).take_while(has_room).count();
+            if was_full {
+                break;
+            }
+            count += 1;
+        }
+
         let ranks = rest.ranks.start..rest.ranks.start + count;
         rest.ranks.start = ranks.end;
-        (piece.keys, piece.bytes) = (piece.keys + 1, piece.bytes + rest.item.len() as u64);
+        piece.keys += 1;
+        piece.bytes += rest.item.len() as u64;
         piece.trees.push(TreePart { ranks, ..rest.clone() });
+
         if rest.ranks.is_empty() {
-            piece.retained_bytes += tree.remove().1;
+            let finished = tree.remove();
+            piece.retained_bytes += finished.retained_bytes;
         }
         self.close_if_full();
         Some(count)
@@ -167,6 +194,7 @@ impl Walk {
     /// walk that visited its leaf.
     pub fn before_write(&mut self, db: u8, item: Item, seen: u32) {
         let must_be_taken = self.needs(db, item, seen);
+
         // The walk may have a large item already, in a piece that shares its memory.
         let is_shared =
             item.allocation().is_some_and(|allocation| Arc::strong_count(allocation) > 1);
@@ -174,6 +202,7 @@ impl Walk {
             self.pieces.filling.retained_bytes += item.memory_bytes();
             self.pieces.retained_bytes += item.memory_bytes();
         }
+
         if must_be_taken {
             self.pieces.push(db, item);
         }
@@ -189,22 +218,24 @@ impl Walk {
     pub fn retain(&mut self, db: u8, name: &[u8]) {
         let Pieces { trees, retained_bytes, .. } = &mut self.pieces;
         if !trees.is_empty()
-            && let Some((tree, kept @ 0)) = trees.get_mut(&(db, name.to_vec()))
+            && let Some(tree) = trees.get_mut(&(db, name.to_vec()))
+            && tree.retained_bytes == 0
         {
-            *kept = tree.rows.totals().memory_bytes;
-            *retained_bytes += *kept;
+            tree.retained_bytes = tree.rest.rows.totals().memory_bytes;
+            *retained_bytes += tree.retained_bytes;
         }
     }
 
     /// Takes over a cleared database.
     pub fn add_cleared(&mut self, db: u8, database: Database) {
-        self.cleared.push_back((db, database, Cursor::default()));
+        self.cleared.push_back(Cleared { db, database, cursor: Cursor::default() });
     }
 
     /// The memory that only the walk keeps, without pieces that were returned.
     pub fn retained_bytes(&self) -> u64 {
-        let cleared: u64 = self.cleared.iter().map(|(_, db, _)| db.totals.memory_bytes).sum();
-        cleared + self.pieces.retained_bytes
+        let cleared_bytes: u64 =
+            self.cleared.iter().map(|cleared| cleared.database.totals.memory_bytes).sum();
+        cleared_bytes + self.pieces.retained_bytes
     }
 }
 

@@ -46,17 +46,21 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
         Command::IncrementFloat { .. } => DECIMAL_BYTES as usize,
         _ => 0,
     };
+
     // Calls check their replies as they run, and keep within the other half.
     let has_calls = batch.commands.iter().any(|command| matches!(command, Command::Call(_)));
     let limit_bytes = if has_calls { limit_bytes / 2 } else { limit_bytes };
-    let parts = batch.parts() + batch.commands.iter().filter(|it| it.is_exchange()).count();
+    let parts =
+        batch.parts() + batch.commands.iter().filter(|command| command.is_exchange()).count();
     let Some(room_bytes) = limit_bytes.checked_sub(parts * ANSWER_BYTES) else {
         return false;
     };
+
     // Most batches read too few values to come near the limit, so no key has to be looked up.
     if steps().map(most_bytes).sum::<usize>() <= room_bytes {
         return true;
     }
+
     let mut sizes = Sizes { view, written: BTreeMap::new(), longest_in_list: 0 };
     steps().map(|step| sizes.follow(step)).sum::<usize>() <= room_bytes
 }
@@ -93,7 +97,9 @@ impl Sizes<'_> {
             Command::Operation(operation) => {
                 let bytes: usize = operation.keys().iter().map(|key| self.of(key)).sum();
                 let grown = bytes + operation.growth_bytes().unwrap_or(0) as usize;
-                operation.keys().iter().for_each(|key| self.raise(key, grown));
+                for key in operation.keys() {
+                    self.raise(key, grown);
+                }
                 return bytes + OPERATION_BYTES;
             }
             Command::Many(many) if many.verb() == Verb::Get => {
@@ -120,7 +126,9 @@ impl Sizes<'_> {
                     () => return 0,
                 };
                 let bytes = call.keys().iter().map(|(key, _)| self.of(key)).fold(bytes, usize::max);
-                call.keys().iter().for_each(|(key, _)| self.raise(key, bytes));
+                for (key, _) in call.keys() {
+                    self.raise(key, bytes);
+                }
             }
             Command::Set { key, value, .. } => self.raise(key, value.len()),
             Command::Append { key, value } => self.raise(key, self.of(key) + value.len()),

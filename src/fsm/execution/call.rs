@@ -9,7 +9,7 @@
 //! from the entry's stamp and the data.
 
 use super::execute::{COMMAND_COST_BYTES, Execution};
-use super::job::{Job, LongCall, Opened, steps_of};
+use super::job::{BitmapRead, Job, LongCall, Opened, steps_of};
 use super::view::View;
 use crate::collection::CHUNK_BYTES;
 use crate::format::Format;
@@ -26,8 +26,8 @@ use crate::types::{Budget, Context, Slot};
 pub const ROW_COST_BYTES: usize = 100;
 
 impl View<'_> {
-    fn context(&self, chance: [u64; 2]) -> Context {
-        let seed = hash::words([chance[0], chance[1], self.now_ms, 0]);
+    fn context(&self, entropy: [u64; 2]) -> Context {
+        let seed = hash::words([entropy[0], entropy[1], self.now_ms, 0]);
         Context {
             now_ms: self.now_ms,
             grace_ms: self.grace_ms,
@@ -39,9 +39,9 @@ impl View<'_> {
     }
 
     /// Opens clones of the keys of a call.
-    fn open(&self, call: &Call, chance: [u64; 2]) -> Opened {
+    fn open(&self, call: &Call, entropy: [u64; 2]) -> Opened {
         let slots = call.slots(|key| self.find_live(key).map(Item::object));
-        Opened { call: call.clone(), slots, context: self.context(chance), events: Events(None) }
+        Opened { call: call.clone(), slots, context: self.context(entropy), events: Events(None) }
     }
 
     /// Answers a batch of reads on this thread. A write is an error, because it needs the log.
@@ -59,43 +59,51 @@ impl View<'_> {
         if !self.guards_hold(&batch.guards) {
             return Ok(Reply::GuardFailed);
         }
+
         let mut budget = Budget { short_rows: *rows, ..Budget::QUERY };
         self.joinable_bytes.update(|bytes| bytes.min(rows.saturating_mul(CHUNK_BYTES)));
-        let (mut answers, mut calls) = (Vec::with_capacity(batch.commands.len()), Vec::new());
+
+        let mut answers = Vec::with_capacity(batch.commands.len());
+        let mut long_calls = Vec::new();
         for (place, command) in batch.commands.iter().enumerate() {
             let plain_answer = self.read(command);
             self.store.lookups.move_to(place);
             self.record_reads(command, plain_answer.as_ref());
 
-            answers.push(match (plain_answer, command) {
+            let answer = match (plain_answer, command) {
                 (Some(answer), _) => answer,
                 (_, Command::Call(call)) if !call.is_write() => {
                     let mut opened = self.open(call, [seed, place as u64]);
-                    Answer::Value(opened.run(Some(self), &mut budget).unwrap_or_else(|| {
-                        budget.short_rows = 0;
-                        calls.push((place, opened));
-                        Value::Null
-                    }))
+                    match opened.run(Some(self), &mut budget) {
+                        Some(value) => Answer::Value(value),
+                        // The call is too long for this thread. Its job will replace this answer.
+                        None => {
+                            budget.short_rows = 0;
+                            long_calls.push((place, opened));
+                            Answer::Value(Value::Null)
+                        }
+                    }
                 }
                 _ => {
                     let reason = "a query can't contain a write".to_owned();
                     return Ok(Reply::Error(ErrorKind::Invalid, reason));
                 }
-            });
+            };
+            answers.push(answer);
         }
+
         *rows = budget.short_rows.saturating_sub(self.joined_bytes.get() / CHUNK_BYTES);
         let limit_bytes = max_answer_bytes(Format::V3);
-        match calls.is_empty() && self.joined_bytes <= self.joinable_bytes {
-            _ if self.joined_bytes.get() > limit_bytes => {
-                Ok(Reply::too_large_to_answer(limit_bytes))
-            }
-            true => Ok(Reply::Answers(answers)),
-            false => {
-                let mut job = Box::new(Job { calls, bitmaps: Vec::new(), answers, budget });
-                self.add_bitmaps(batch, &mut job);
-                Err(job)
-            }
+        if self.joined_bytes.get() > limit_bytes {
+            return Ok(Reply::too_large_to_answer(limit_bytes));
         }
+        if long_calls.is_empty() && self.joined_bytes <= self.joinable_bytes {
+            return Ok(Reply::Answers(answers));
+        }
+
+        let mut job = Box::new(Job { calls: long_calls, bitmaps: Vec::new(), answers, budget });
+        self.add_bitmaps(batch, &mut job);
+        Err(job)
     }
 
     /// Leaves the bitmaps to a job that were too large to copy on this thread.
@@ -105,7 +113,9 @@ impl View<'_> {
                 if let (Command::Get(key), Answer::Failed(Failure::TooMuch)) = pair
                     && let Some(item) = self.find_live(key)
                 {
-                    job.bitmaps.push((place, step, item.version(), item.object().content));
+                    let version = item.version();
+                    let content = item.object().content;
+                    job.bitmaps.push(BitmapRead { place, step, version, content });
                 }
             }
         }
@@ -149,22 +159,27 @@ impl Execution<'_> {
             }
             Some(LongCall::Finished(mut job)) => {
                 self.progress.budget = job.budget;
-                (job.calls.swap_remove(0).1, job.answers.swap_remove(0))
+                let (_, opened) = job.calls.swap_remove(0);
+                let answer = job.answers.swap_remove(0);
+                (opened, answer)
             }
             unfinished => {
                 self.progress.long_call = unfinished;
                 return None;
             }
         };
+
         // Only a call with an effect moves the seed on, because a script's entry lacks the others.
         let has_used_random =
             call.definition().uses_random && opened.slots.iter().any(|slot| slot.is_changed);
         if has_used_random && self.progress.seed != 0 {
             self.progress.seed = hash::words([self.progress.seed, 0, 0, 0]).max(1);
         }
+
+        // A write has borrowed its keys from the store, so it returns the unchanged ones too.
         for Slot { key, object, is_changed } in opened.slots {
             let index = self.index;
-            match object.filter(|it| it.expiry_ms.is_none_or(|ms| ms > self.now_ms)) {
+            match object.filter(|object| object.expiry_ms.is_none_or(|ms| ms > self.now_ms)) {
                 Some(object) if is_changed => {
                     self.write(key.db, |store| store.put_object_at(&key, place, object, index));
                 }
@@ -173,43 +188,59 @@ impl Execution<'_> {
                 _ => {}
             }
         }
-        opened.events.0.into_iter().flatten().for_each(|event| self.store.events.emit(|| event));
+
+        if let Some(events) = opened.events.0 {
+            for event in events {
+                self.store.events.emit(|| event);
+            }
+        }
         Some(self.count_answer(answer))
     }
 
     /// Opens the keys of a call and runs it. `place` is the place of its only key, if it is known.
     fn begin_call(&mut self, call: &Call, place: Option<Place>) -> Option<(Opened, Answer)> {
-        // The random choices of a write follow from the stamp, the data and a script's seed. They
-        // can't depend on the index, because the speculative state doesn't know which one the entry
-        // will get.
-        let (mut contents, now_ms) = (0, self.now_ms);
         let mut opened = if call.is_write() {
-            let slots = call.slots(|key| {
-                if call.definition().uses_random {
-                    let item = self.store.find(key).filter(|item| item.is_live(now_ms));
-                    contents ^= item.map_or(0, Item::content_hash);
-                }
-                self.store.lend_at(key, place.or_else(|| self.store.place_of(key))?, now_ms)
-            });
-            let events = Events(self.store.events.0.is_some().then(Vec::new));
-            Opened {
-                call: call.clone(),
-                slots,
-                context: self.view().context([contents, self.progress.seed]),
-                events,
-            }
+            self.open_for_write(call, place)
         } else {
             self.view().open(call, [self.index, self.progress.budget.rows as u64])
         };
+
         let mut budget = Budget { short_rows: self.short_rows, ..self.progress.budget };
         let Some(reply) = opened.run(Some(&self.view()), &mut budget) else {
-            let (calls, answers) = (vec![(0, opened)], vec![Answer::Done]);
-            let job = Job { calls, bitmaps: Vec::new(), answers, budget };
+            let job = Job {
+                calls: vec![(0, opened)],
+                bitmaps: Vec::new(),
+                answers: vec![Answer::Done],
+                budget,
+            };
             self.progress.long_call = Some(LongCall::Waiting(job.into()));
             return None;
         };
-        let rows = std::mem::replace(&mut self.progress.budget, budget).rows - budget.rows;
-        self.work_bytes += rows * ROW_COST_BYTES + opened.slots.len() * COMMAND_COST_BYTES;
+
+        let spent_rows = self.progress.budget.rows - budget.rows;
+        self.progress.budget = budget;
+        self.work_bytes += spent_rows * ROW_COST_BYTES + opened.slots.len() * COMMAND_COST_BYTES;
         Some((opened, Answer::Value(reply)))
+    }
+
+    /// Borrows the keys of a write from the store.
+    fn open_for_write(&mut self, call: &Call, place: Option<Place>) -> Opened {
+        let now_ms = self.now_ms;
+        let mut contents_hash = 0;
+        let slots = call.slots(|key| {
+            if call.definition().uses_random {
+                let item = self.store.find(key).filter(|item| item.is_live(now_ms));
+                contents_hash ^= item.map_or(0, Item::content_hash);
+            }
+            let place = place.or_else(|| self.store.place_of(key))?;
+            self.store.lend_at(key, place, now_ms)
+        });
+
+        // The random choices of a write follow from the stamp, the data and a script's seed. They
+        // can't depend on the index, because the speculative state doesn't know which one the entry
+        // will get.
+        let context = self.view().context([contents_hash, self.progress.seed]);
+        let events = Events(self.store.events.0.is_some().then(Vec::new));
+        Opened { call: call.clone(), slots, context, events }
     }
 }

@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use super::execute::Execution;
+use super::execute::{Execution, Source};
 use crate::collection::{Kind, Rows, overwrite};
 use crate::format::Feature;
 use crate::fsm::data::item::{Item, NEVER};
@@ -55,12 +55,14 @@ impl Execution<'_> {
         let has_chunks = item.is_some_and(|item| item.form().is_tree());
         let end = checked_length(offset, part.len())?;
         let length = old_length.max(end);
+
         if self.format.has(Feature::ChunkedStrings) && (has_chunks || length > WHOLE_STRING_BYTES) {
             let changed_bytes = if has_chunks { end - offset.min(old_length) } else { length };
             self.spend(changed_bytes)?;
             self.write_chunks(key, offset, part, event);
             return Ok(integer(length));
         }
+
         self.spend(length)?;
         let (old, deadline_ms) = self.current(key);
         let mut value = Vec::with_capacity(length);
@@ -76,6 +78,7 @@ impl Execution<'_> {
         let is_new = self.notified_kind(key).is_none();
         let old = self.store.lend(key, self.now_ms);
         let expiry_ms = old.as_ref().and_then(|object| object.expiry_ms);
+
         let mut chunks = Rows::empty_tree();
         match old.map(|object| object.content) {
             Some(Content::Rows(_, rows)) => chunks = rows,
@@ -83,9 +86,11 @@ impl Execution<'_> {
             None => {}
         }
         overwrite(&mut chunks, offset, part);
+
         let object = Object { content: Content::Rows(Kind::String, chunks), expiry_ms };
         let version = self.index;
         self.write(key.db, |store| store.put_object(key, object, version));
+
         if is_new {
             self.store.notify('n', "new", key);
         }
@@ -98,6 +103,7 @@ impl Execution<'_> {
             Some((old, deadline_ms)) => (number(old)?, deadline_ms),
             None => (Decimal::ZERO, NEVER),
         };
+
         let sum = old.checked_add(number(by)?).ok_or(Failure::NotAFloat)?;
         let value = sum.to_string();
         self.put(key, value.as_bytes(), deadline_ms, "incrbyfloat");
@@ -116,36 +122,46 @@ impl Execution<'_> {
         }
     }
 
-    /// Copies a key. If it `moves`, the original is deleted.
+    /// Copies or renames a key.
     pub(super) fn copy(
         &mut self,
         from: &Key,
         to: &Key,
         replace: bool,
-        moves: bool,
+        source: Source,
     ) -> Result<Answer, Failure> {
         let item = self.view().find_live(from).ok_or(Failure::NoSuchKey)?;
+        let object = item.object();
         // The copy of a tree shares its rows, so only the record counts.
-        let (object, bytes, index) = (item.object(), item.value().len(), self.index);
-        let may = replace || self.view().find_live(to).is_none();
-        // Copying a key to itself would change nothing but its version.
-        if may && from != to {
-            self.spend(bytes)?;
-            let old = self.notified_kind(to);
-            self.write(to.db, |store| store.put_object(to, object, index));
-            self.store.notify('n', "new", to);
-            let [leaves, arrives] = if from.db == to.db {
-                ["rename_from", "rename_to"]
-            } else {
-                ["move_from", "move_to"]
-            };
-            if moves {
-                self.delete_as('g', leaves, from);
-            }
-            self.store.notify('g', if moves { arrives } else { "copy_to" }, to);
-            self.notify_replaced(old, to);
+        let copied_bytes = item.value().len();
+
+        if !replace && self.view().find_live(to).is_some() {
+            return Ok(Answer::Integer(0));
         }
-        Ok(Answer::Integer(i64::from(may)))
+        // Copying a key to itself would change nothing but its version.
+        if from == to {
+            return Ok(Answer::Integer(1));
+        }
+
+        self.spend(copied_bytes)?;
+        let old = self.notified_kind(to);
+        let version = self.index;
+        self.write(to.db, |store| store.put_object(to, object, version));
+        self.store.notify('n', "new", to);
+
+        match source {
+            Source::Keep => self.store.notify('g', "copy_to", to),
+            Source::Delete if from.db == to.db => {
+                self.delete_as('g', "rename_from", from);
+                self.store.notify('g', "rename_to", to);
+            }
+            Source::Delete => {
+                self.delete_as('g', "move_from", from);
+                self.store.notify('g', "move_to", to);
+            }
+        }
+        self.notify_replaced(old, to);
+        Ok(Answer::Integer(1))
     }
 }
 

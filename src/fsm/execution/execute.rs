@@ -55,8 +55,13 @@ pub struct Progress {
 impl Progress {
     /// The beginning of a script's entry, whose answers are all dropped.
     pub(in crate::fsm) fn of_script(seed: u64) -> Self {
-        let (budget, answered_bytes) = (Budget::UNLIMITED, usize::MAX);
-        Self { budget, answered_bytes, is_script: true, seed, ..Self::default() }
+        Self {
+            budget: Budget::UNLIMITED,
+            answered_bytes: usize::MAX,
+            is_script: true,
+            seed,
+            ..Self::default()
+        }
     }
 }
 
@@ -96,29 +101,36 @@ enum List {
     Chain,
 }
 
+/// What happens to a key after its value is copied.
+#[derive(Clone, Copy)]
+pub(super) enum Source {
+    Keep,
+    Delete,
+}
+
 /// Whether a chain has one of the shapes that the leader gives to an eviction: it tests one key for
 /// its version or for nothing, and then removes that key. Clients send a `When` for that.
 fn is_eviction(tests: &[Test], then: &[Command]) -> bool {
     let ([Test { key, condition }], [removal]) = (tests, then) else { return false };
-    let removes_it = match removal {
+    let removes_tested_key = match removal {
         Command::Delete(victim) => victim == key,
         Command::ExpireOnly { key: victim, expiry: Expiry::AfterMs(0), .. } => victim == key,
         _ => false,
     };
-    removes_it && matches!(condition, Condition::IfVersion(1..) | Condition::Always)
+    removes_tested_key && matches!(condition, Condition::IfVersion(1..) | Condition::Always)
 }
 
 impl<'a> Execution<'a> {
     /// Creates an execution that never pauses.
     pub fn new(store: &'a mut Store, now_ms: u64, offset_ms: i64, index: u64) -> Self {
-        let (progress, grace_ms) = (Progress::default(), store.grace_ms.min(now_ms));
+        let grace_ms = store.grace_ms.min(now_ms);
         Self {
             store,
             now_ms: now_ms - grace_ms,
             grace_ms,
             offset_ms,
             index,
-            progress,
+            progress: Progress::default(),
             work_bytes: 0,
             max_work_bytes: usize::MAX,
             short_rows: usize::MAX,
@@ -148,7 +160,8 @@ impl<'a> Execution<'a> {
 
     pub(super) fn view(&self) -> View<'_> {
         let Self { now_ms, grace_ms, beneath, format, .. } = *self;
-        let beneath = beneath.map(|it| Beneath { cleared_dbs: self.progress.cleared_dbs, ..it });
+        let beneath =
+            beneath.map(|beneath| Beneath { cleared_dbs: self.progress.cleared_dbs, ..beneath });
         View { now_ms, grace_ms, beneath, format, ..View::new(self.store, 0, self.offset_ms) }
     }
 
@@ -163,6 +176,7 @@ impl<'a> Execution<'a> {
             if !self.view().guards_hold(&batch.guards) || !self.allows_step(batch) {
                 return Some(Reply::GuardFailed);
             }
+
             // From format 5 on, the leader has checked this, and by no bound that may be too high.
             let is_checked_here = self.format.has(Feature::ReplyLimitOnApply)
                 && !self.format.has(Feature::ReplyLimitAtLeader);
@@ -171,6 +185,7 @@ impl<'a> Execution<'a> {
                 return Some(Reply::too_large_to_answer(limit_bytes));
             }
         }
+
         if self.store.import_mode.is_some() && !self.resumes() {
             self.progress.keys_hash_before = self.hash_of_keys();
         }
@@ -178,11 +193,15 @@ impl<'a> Execution<'a> {
         if self.store.import_mode.is_some() {
             self.count_failures(batch, &answers);
         }
-        Some(match self.has_room_for_answers() || self.progress.is_script {
-            true => Reply::Answers(answers),
-            false if is_one_list() => Reply::too_large_to_answer(limit_bytes),
-            false => Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned()),
-        })
+
+        if self.has_room_for_answers() || self.progress.is_script {
+            return Some(Reply::Answers(answers));
+        }
+        if is_one_list() {
+            return Some(Reply::too_large_to_answer(limit_bytes));
+        }
+        // The writes have had their effect, but the answers were dropped.
+        Some(Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned()))
     }
 
     /// Executes the command for each key, and sums up the answers.
@@ -194,12 +213,12 @@ impl<'a> Execution<'a> {
         };
         let (mut at, mut answers) = self.progress.lists.pop().unwrap_or_else(|| (0, start()));
         self.store.defers_compaction = many.verb() == Verb::Delete && self.beneath.is_none();
+
         for step in 0.. {
             if step % expected::MOST == 0 {
-                let mut ahead = at;
-                let keys = std::iter::from_fn(|| Some((many.db(), many.next_key(&mut ahead)?.0)));
-                self.store.prefetch(&Expected::new(keys));
+                self.prefetch_keys_of(many, at);
             }
+
             let Some(command) = Command::next_of(many, &mut at) else { break };
             let answer = match &command {
                 // These answers are summed up, so they take no room in the reply.
@@ -212,26 +231,38 @@ impl<'a> Execution<'a> {
             if self.store.lookups.is_on() {
                 self.view().record_reads(&command, Some(&answer));
             }
+
             match (answer, answers.first_mut()) {
                 (Answer::Integer(found), Some(Answer::Integer(sum))) => *sum += found,
-                (item @ (Answer::Item(_) | Answer::Collection(_)), _)
-                    if self.has_room_for_answers() =>
-                {
-                    answers.push(item)
+                (item @ (Answer::Item(_) | Answer::Collection(_)), _) => {
+                    if !self.has_room_for_answers() {
+                        break;
+                    }
+                    answers.push(item);
                 }
-                (Answer::Item(_) | Answer::Collection(_), _) => break,
                 _ => {}
             }
+
             if self.work_bytes >= self.max_work_bytes {
                 self.progress.lists.push((at, answers));
                 return None;
             }
         }
+
         self.store.defers_compaction = false;
         Some(match many.verb() {
             Verb::Get => Answer::Nested(Some(answers)),
             _ => answers.swap_remove(0),
         })
+    }
+
+    /// Loads the keys from this offset of a list on into the CPU caches.
+    fn prefetch_keys_of(&self, many: &Many, mut offset: usize) {
+        let keys = std::iter::from_fn(|| {
+            let (name, _) = many.next_key(&mut offset)?;
+            Some((many.db(), name))
+        });
+        self.store.prefetch(&Expected::new(keys));
     }
 
     /// Whether the next list of commands was begun before a pause. Its conditions were met then,
@@ -252,24 +283,32 @@ impl<'a> Execution<'a> {
         let until_failure = list == List::Chain;
         let (first, mut answers) =
             self.progress.lists.pop().unwrap_or_else(|| (0, Vec::with_capacity(commands.len())));
+
         for (place, command) in (first..).zip(&commands[first..]) {
             if place % expected::MOST == 0 && commands.len() > place + 2 {
                 let keys = commands[place..].iter().map_while(Command::expected_key);
                 self.store.prefetch(&Expected::new(keys));
             }
+
             // In a chain, a read may have to keep a write from destroying a collection.
             if !self.has_room_for_answers() && !command.is_write() && !until_failure {
                 continue;
             }
+
             // The first command always runs, so that each call makes progress.
-            let goes_on = place == first || self.work_bytes < self.max_work_bytes;
-            if goes_on && list == List::Batch && self.store.lookups.is_on() {
+            if place != first && self.work_bytes >= self.max_work_bytes {
+                self.progress.lists.push((place, answers));
+                return None;
+            }
+
+            if list == List::Batch && self.store.lookups.is_on() {
                 self.record_reads(place, command);
             }
-            let Some(answer) = goes_on.then(|| self.execute(command)).flatten() else {
+            let Some(answer) = self.execute(command) else {
                 self.progress.lists.push((place, answers));
                 return None;
             };
+
             let has_failed = matches!(answer, Answer::Failed(_) | Answer::Collection(_));
             if self.has_room_for_answers() {
                 answers.push(answer);
@@ -303,6 +342,7 @@ impl<'a> Execution<'a> {
             }
             return Some(self.count_answer(answer));
         }
+
         self.work_bytes += COMMAND_COST_BYTES;
         let result = match command {
             Command::Set { key, value, expiry, condition } => {
@@ -318,18 +358,22 @@ impl<'a> Execution<'a> {
             Command::SetRange { key, offset, value } => self.set_range(key, *offset, value),
             Command::IncrementFloat { key, by } => self.increment_float(key, by),
             Command::ExpireOnly { key, expiry, only } => self.expire_only(key, *expiry, *only),
-            Command::Rename { from, to, replace } => self.copy(from, to, *replace, true),
-            Command::Copy { from, to, replace } => self.copy(from, to, *replace, false),
+            Command::Rename { from, to, replace } => self.copy(from, to, *replace, Source::Delete),
+            Command::Copy { from, to, replace } => self.copy(from, to, *replace, Source::Keep),
             Command::Many(many) => Ok(self.execute_many(many)?),
-            Command::When { tests, then } => self.execute_if(tests, then, false).transpose()?,
+            Command::When { tests, then } => {
+                self.execute_if(tests, then, List::When).transpose()?
+            }
             // An eviction has the effect and the answer of any other chain, but another notification.
             Command::Chain { tests, then } if is_eviction(tests, then) => {
                 self.is_evicting = true;
-                let result = self.execute_if(tests, then, true);
+                let result = self.execute_if(tests, then, List::Chain);
                 self.is_evicting = false;
                 result.transpose()?
             }
-            Command::Chain { tests, then } => self.execute_if(tests, then, true).transpose()?,
+            Command::Chain { tests, then } => {
+                self.execute_if(tests, then, List::Chain).transpose()?
+            }
             Command::Get(_)
             | Command::Peek { .. }
             | Command::Exists(_)
@@ -356,6 +400,7 @@ impl<'a> Execution<'a> {
         if !self.check_condition(key, condition)? {
             return Ok(Answer::NotStored { version: self.view().version(key) });
         }
+
         if deadline_ms > self.now_ms {
             self.put(key, value, deadline_ms, "set");
             if deadline_ms != NEVER && expiry != Expiry::Keep {
@@ -399,12 +444,14 @@ impl<'a> Execution<'a> {
             ..NewItem::default()
         };
         self.write(key.db, |store| store.put(key.db, &new_item));
+
         match old {
             None => self.store.notify('n', "new", key),
             Some(_) if event == "set" => self.notify_replaced(old, key),
             Some(_) => {}
         }
         self.store.notify('$', event, key);
+
         // The caller counts these bytes as the size of the entry, but they bring a pause nearer.
         self.max_work_bytes = self.max_work_bytes.saturating_sub(key.name.len() + value.len());
     }
@@ -412,14 +459,17 @@ impl<'a> Execution<'a> {
     /// Deletes a key. A key that has expired counts as absent, and is removed later with the other
     /// expired keys.
     pub(super) fn delete(&mut self, key: &Key) -> bool {
-        self.view().find_live(key).is_some()
-            && self.write(key.db, |store| store.remove(key.db, &key.name))
+        if self.view().find_live(key).is_none() {
+            return false;
+        }
+        self.write(key.db, |store| store.remove(key.db, &key.name))
     }
 
     fn expire(&mut self, key: &Key, expiry: Expiry) -> Result<Answer, Failure> {
         let deadline_ms = self.view().deadline_ms(key, expiry)?;
         let Some(item) = self.view().find_live(key) else { return Ok(Answer::Integer(0)) };
         let old_deadline_ms = item.deadline_ms();
+
         match expiry {
             Expiry::Keep => return Ok(Answer::Integer(1)),
             Expiry::Never | Expiry::LaterMs(_) if old_deadline_ms == NEVER => {
@@ -427,11 +477,8 @@ impl<'a> Execution<'a> {
             }
             _ if deadline_ms > self.now_ms => {
                 self.store.set_deadline(key, deadline_ms, self.index);
-                self.store.notify(
-                    'g',
-                    if deadline_ms == NEVER { "persist" } else { "expire" },
-                    key,
-                );
+                let event = if deadline_ms == NEVER { "persist" } else { "expire" };
+                self.store.notify('g', event, key);
             }
             _ => {
                 self.delete_and_notify(key);
@@ -449,20 +496,22 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Executes commands if all tests succeed, with `until_failure` only up to the first that fails.
+    /// Executes the commands of a `When` or a `Chain` if all tests succeed.
     fn execute_if(
         &mut self,
         tests: &[Test],
         then: &[Command],
-        until_failure: bool,
+        list: List,
     ) -> Result<Option<Answer>, Failure> {
-        for test in if self.resumes() { &[] } else { tests } {
-            self.work_bytes += COMMAND_COST_BYTES;
-            if !self.check_condition(&test.key, &test.condition)? {
-                return Ok(Some(Answer::Nested(None)));
+        if !self.resumes() {
+            for test in tests {
+                self.work_bytes += COMMAND_COST_BYTES;
+                if !self.check_condition(&test.key, &test.condition)? {
+                    return Ok(Some(Answer::Nested(None)));
+                }
             }
         }
-        let list = if until_failure { List::Chain } else { List::When };
+
         Ok(self.execute_all(then, list).map(|answers| Answer::Nested(Some(answers))))
     }
 

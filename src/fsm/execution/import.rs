@@ -19,11 +19,10 @@ use crate::types::hidden::import::{KEY, State, follows};
 impl Execution<'_> {
     /// Whether a batch isn't a step of an import, or is the one that comes next.
     pub(super) fn allows_step(&self, batch: &Batch) -> bool {
-        batch.commands.first().and_then(step_of).is_none_or(|[old, new]| {
-            let begins_grace = follows(new) && !follows(old);
-            let is_next = self.store.import().position == old;
-            is_next && !(begins_grace && self.store.totals().keys > 0)
-        })
+        let Some([old, new]) = batch.commands.first().and_then(step_of) else { return true };
+        let begins_grace = follows(new) && !follows(old);
+        let is_next = self.store.import().position == old;
+        is_next && !(begins_grace && self.store.totals().keys > 0)
     }
 
     /// A hash that changes with each key of the clients, but not with the hidden database.
@@ -41,6 +40,7 @@ impl Execution<'_> {
                 _ => matches!(answer, Answer::Failed(_) | Answer::NotStored { .. }),
             }
         }
+
         let count = match batch.commands.first().and_then(step_of) {
             Some(_) => answers.iter().filter(|answer| has_failed(answer)).count(),
             None if self.format.has(Feature::ImportGuard)
@@ -48,15 +48,26 @@ impl Execution<'_> {
             {
                 usize::from(self.hash_of_keys() != self.progress.keys_hash_before)
             }
-            None => batch.commands.iter().filter(|it| matches!(it, Command::Clear { .. })).count(),
+            None => batch
+                .commands
+                .iter()
+                .filter(|command| matches!(command, Command::Clear { .. }))
+                .count(),
         };
-        if count > 0 {
-            let State { position, failures } = self.store.import();
-            let failures = failures.saturating_add(count as u64);
-            let (name, value) = (KEY.as_bytes(), &State { position, failures }.encode());
-            let (deadline_ms, version) = (NEVER, self.index);
-            let item = NewItem { name, value, deadline_ms, version, ..NewItem::default() };
-            self.store.put(HIDDEN, &item);
+        if count == 0 {
+            return;
         }
+
+        let State { position, failures } = self.store.import();
+        let failures = failures.saturating_add(count as u64);
+        let value = State { position, failures }.encode();
+        let item = NewItem {
+            name: KEY.as_bytes(),
+            value: &value,
+            deadline_ms: NEVER,
+            version: self.index,
+            ..NewItem::default()
+        };
+        self.store.put(HIDDEN, &item);
     }
 }

@@ -28,13 +28,22 @@ impl Opened {
     }
 }
 
+/// A bitmap that a query reads as a string.
+#[derive(Debug)]
+pub(super) struct BitmapRead {
+    /// The position of the command in its batch, and of the read among the command's steps.
+    pub(super) place: usize,
+    pub(super) step: usize,
+    pub(super) version: u64,
+    pub(super) content: Content,
+}
+
 /// Long calls, with everything that they need to run on another thread.
 #[derive(Debug)]
 pub struct Job {
     /// The calls, each with the position of its answer.
     pub(super) calls: Vec<(usize, Opened)>,
-    /// The bitmaps that a query reads as strings, with the position, the step and the version.
-    pub(super) bitmaps: Vec<(usize, usize, u64, Content)>,
+    pub(super) bitmaps: Vec<BitmapRead>,
     pub(super) answers: Vec<Answer>,
     pub(super) budget: Budget,
 }
@@ -47,11 +56,15 @@ impl Job {
             let reply = opened.run(None, &mut self.budget).expect("no call is too long here");
             self.answers[*place] = Answer::Value(reply);
             // A clone may be the last owner of a large tree by now.
-            opened.slots.retain(|_| opened.call.is_write());
+            if !opened.call.is_write() {
+                opened.slots.clear();
+            }
         }
-        for (place, step, version, bitmap) in self.bitmaps.drain(..) {
-            let item =
-                bitmap.string().map(|it| ItemAnswer { value: it.into_owned().into(), version });
+
+        for BitmapRead { place, step, version, content } in self.bitmaps.drain(..) {
+            let item = content
+                .string()
+                .map(|string| ItemAnswer { value: string.into_owned().into(), version });
             steps_of(&mut self.answers[place])[step] = Answer::Item(item);
         }
     }

@@ -12,7 +12,10 @@ impl Execution<'_> {
     /// The type of a live key. It is looked up only if notifications need it.
     #[inline]
     pub(super) fn notified_kind(&self, key: &Key) -> Option<Kind> {
-        self.store.notifies().then(|| self.view().find_live(key).map(Item::kind)).flatten()
+        if !self.store.notifies() {
+            return None;
+        }
+        self.view().find_live(key).map(Item::kind)
     }
 
     /// Announces that a value of type `old` was replaced, if there was one.

@@ -51,10 +51,14 @@ impl Execution<'_> {
         let error = |failure| failed(operation.definition().declaration.name, failure);
         let scanned_bytes = self.view().scanned_bytes(operation);
         self.spend(scanned_bytes).map_err(error)?;
+
         let mut scope = self.view().scope(operation)?;
         let value = operation.apply(&mut scope)?;
-        let (writes, mut written_bytes) = (scope.writes, 0);
+        let writes = scope.writes;
         debug_assert!(operation.is_write() || writes.is_empty(), "a read has changed a key");
+
+        // All writes are checked before the first is stored, so that a failure changes nothing.
+        let mut written_bytes = 0;
         for stored in writes.iter().filter_map(|(_, stored)| stored.as_ref()) {
             if stored.value.len() > GROWN_VALUE_BYTES {
                 return Err(error(Failure::TooLong));
@@ -66,21 +70,23 @@ impl Execution<'_> {
         }
         // A value that is read and written again counts once, as it does for APPEND.
         self.spend(written_bytes.saturating_sub(scanned_bytes)).map_err(error)?;
+
         // These are the events of INCREX, the only operation.
         let is_float = matches!(value.elements().next(), Some(Value::Double(_)));
         let event = if is_float { "incrbyfloat" } else { "incrby" };
-        for (key, stored) in writes {
-            let key = &operation.keys()[key];
-            match stored {
-                Some(Stored { value, deadline_ms }) => {
-                    let old_ms = self.view().find_live(key).map_or(NEVER, Item::deadline_ms);
-                    let new_ms = deadline_ms.map_or(NEVER, |ms| to_log_ms(ms, self.offset_ms));
-                    self.put(key, &value, new_ms, event);
-                    if new_ms != old_ms {
-                        self.store.notify('g', deadline_ms.map_or("persist", |_| "expire"), key);
-                    }
-                }
-                None => _ = self.delete_as('g', "del", key),
+        for (key_number, stored) in writes {
+            let key = &operation.keys()[key_number];
+            let Some(Stored { value, deadline_ms }) = stored else {
+                self.delete_as('g', "del", key);
+                continue;
+            };
+
+            let old_ms = self.view().find_live(key).map_or(NEVER, Item::deadline_ms);
+            let new_ms = deadline_ms.map_or(NEVER, |ms| to_log_ms(ms, self.offset_ms));
+            self.put(key, &value, new_ms, event);
+            if new_ms != old_ms {
+                let expiry_event = if deadline_ms.is_some() { "expire" } else { "persist" };
+                self.store.notify('g', expiry_event, key);
             }
         }
         Ok(value)

@@ -47,18 +47,16 @@ pub struct View<'a> {
 impl<'a> View<'a> {
     /// A view that has read nothing yet.
     pub fn new(store: &'a Store, now_ms: u64, offset_ms: i64) -> Self {
-        let joinable_bytes = max_answer_bytes(Format::V3).into();
-        let (grace_ms, joined_bytes) = (store.grace_ms.min(now_ms), Cell::new(0));
-        let now_ms = now_ms - grace_ms;
+        let grace_ms = store.grace_ms.min(now_ms);
         Self {
             store,
-            now_ms,
+            now_ms: now_ms - grace_ms,
             grace_ms,
             offset_ms,
             format: Format::NEWEST,
-            joined_bytes,
+            joined_bytes: Cell::new(0),
             beneath: None,
-            joinable_bytes,
+            joinable_bytes: Cell::new(max_answer_bytes(Format::V3)),
         }
     }
 
@@ -100,12 +98,13 @@ impl<'a> View<'a> {
             _ => (&None, None),
         };
         let mut pattern = pattern.as_deref().map(Pattern::new);
-        let needs_end = matches!(command, Command::CountExpiring { .. });
+        let only_expiring = matches!(command, Command::CountExpiring { .. });
+
         move |item| {
             item.is_live(self.now_ms)
                 && kind.is_none_or(|kind| kind == item.kind())
-                && !(needs_end && item.end_ms() == NEVER)
-                && pattern.as_mut().is_none_or(|it| it.matches(item.name()))
+                && !(only_expiring && item.end_ms() == NEVER)
+                && pattern.as_mut().is_none_or(|pattern| pattern.matches(item.name()))
         }
     }
 
@@ -122,7 +121,7 @@ impl<'a> View<'a> {
     /// Finds a key that has to hold a string.
     pub(in crate::fsm) fn find_string(&self, key: &Key) -> Result<Option<Item<'a>>, Failure> {
         let item = self.find_live(key);
-        if item.is_none_or(|it| it.kind() == Kind::String) {
+        if item.is_none_or(|item| item.kind() == Kind::String) {
             Ok(item)
         } else {
             Err(Failure::WrongType)
@@ -179,19 +178,24 @@ impl<'a> View<'a> {
 
     fn get(&self, item: Item) -> Answer {
         let version = item.version();
-        let value = match (item.form() != Form::PLAIN).then(|| item.object().content) {
-            Some(Content::Rows(Kind::String, chunks)) => {
+        if item.form() == Form::PLAIN {
+            return Answer::Item(Some(ItemAnswer { value: item.value_bytes(), version }));
+        }
+
+        let value = match item.object().content {
+            Content::Rows(Kind::String, chunks) => {
                 self.joined_bytes.update(|bytes| bytes + item.string_len());
                 if self.joined_bytes.get() > self.joinable_bytes.get() {
                     return Answer::Failed(Failure::TooMuch);
                 }
                 joined(&chunks).into()
             }
-            Some(Content::Rows(kind, rows)) => {
-                let (encoding, memory_bytes) = (encoding_of(kind, &rows), item.memory_bytes());
+            Content::Rows(kind, rows) => {
+                let encoding = encoding_of(kind, &rows);
+                let memory_bytes = item.memory_bytes();
                 return Answer::Collection(Collection { kind, encoding, version, memory_bytes });
             }
-            _ => item.value_bytes(),
+            Content::String(value) => value,
         };
         Answer::Item(Some(ItemAnswer { value, version }))
     }
@@ -200,6 +204,7 @@ impl<'a> View<'a> {
         if item.kind() != Kind::String {
             return self.get(item);
         }
+
         let value = match item.object().content {
             Content::String(whole) => whole.slice(offsets),
             Content::Rows(_, chunks) => {

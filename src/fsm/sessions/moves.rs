@@ -23,9 +23,9 @@ wire_structs! { Summary { id, owner, floor, executed } }
 impl Sessions {
     /// Returns all sessions except the deduplication tables, in the order of their ids.
     pub(crate) fn summaries(&self) -> impl Iterator<Item = Summary> {
-        self.sessions.range(..FIRST_DEDUP_TABLE).map(|(&id, it)| {
-            let executed = it.executed.keys().copied().collect();
-            Summary { id, owner: it.owner, floor: it.floor, executed }
+        self.sessions.range(..FIRST_DEDUP_TABLE).map(|(&id, session)| {
+            let executed = session.executed.keys().copied().collect();
+            Summary { id, owner: session.owner, floor: session.floor, executed }
         })
     }
 
@@ -48,14 +48,19 @@ impl Sessions {
         (first, last): (u64, u64),
         theirs: Vec<Summary>,
         [own_horizon, their_horizon]: [u64; 2],
-        (index, now_ms): (u64, u64),
+        index: u64,
+        now_ms: u64,
         limits: &SessionLimits,
     ) {
+        // An id up to a shard's horizon that the shard doesn't have belongs to an ended session.
         let own = self.sessions.range(first..).map(|(&id, _)| id);
         let old = own.take_while(|&id| id <= last.min(their_horizon));
-        for id in Vec::from_iter(old.filter(|&id| theirs.iter().all(|it| it.id != id))) {
+        let ended_at_source =
+            Vec::from_iter(old.filter(|&id| theirs.iter().all(|summary| summary.id != id)));
+        for id in ended_at_source {
             self.remove(id);
         }
+
         for Summary { id, owner, floor, executed } in theirs {
             if id > own_horizon {
                 self.adopt(id, owner, index, now_ms);

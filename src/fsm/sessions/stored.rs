@@ -18,9 +18,10 @@ impl Sessions {
 
     /// Reads what [`Sessions::encode_owners`] wrote.
     pub fn decode_owners(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
-        Vec::<(u64, u64)>::decode(reader)?.into_iter().try_for_each(|(id, owner)| {
-            self.update(id, |session| session.owner = owner).ok_or(Malformed("unknown session"))
-        })
+        for (id, owner) in Vec::<(u64, u64)>::decode(reader)? {
+            self.update(id, |session| session.owner = owner).ok_or(Malformed("unknown session"))?;
+        }
+        Ok(())
     }
 
     /// Appends the encoding of all sessions:
@@ -33,11 +34,12 @@ impl Sessions {
     pub fn encode(&self, buffer: &mut Vec<u8>) {
         put_count(buffer, self.sessions.len());
         for (&id, session) in &self.sessions {
-            for word in
-                [id, session.floor, session.highest, session.last_used_ms, session.last_used_index]
-            {
-                buffer.put_u64_le(word);
-            }
+            buffer.put_u64_le(id);
+            buffer.put_u64_le(session.floor);
+            buffer.put_u64_le(session.highest);
+            buffer.put_u64_le(session.last_used_ms);
+            buffer.put_u64_le(session.last_used_index);
+
             put_count(buffer, session.executed.len());
             for (&sequence, reply) in &session.executed {
                 buffer.put_u64_le(sequence);
@@ -73,6 +75,7 @@ fn decode_session(id: u64, reader: &mut Reader) -> Result<Session, Malformed> {
     session.highest = reader.u64()?;
     session.last_used_ms = reader.u64()?;
     session.last_used_index = reader.u64()?;
+
     for _ in 0..reader.count(8 + 1)? {
         let sequence = reader.u64()?;
         let reply = if reader.bool()? { Some(decode_kept_reply(reader.bytes()?)?) } else { None };

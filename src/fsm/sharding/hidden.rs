@@ -55,7 +55,7 @@ impl Fsm {
     /// The version of the keys that the entry with this index writes.
     #[inline]
     pub(crate) fn version_at(&self, index: u64) -> u64 {
-        self.serial_at(index) + self.standing().map_or(0, |it| it.version_offset)
+        self.serial_at(index) + self.standing().map_or(0, |own| own.version_offset)
     }
 
     /// The stored scripts and libraries. While an entry is applied in part, they may already have its
@@ -90,7 +90,7 @@ impl Fsm {
     /// An unknown session up to this id has ended. One above it was never used in this shard.
     pub(super) fn horizon(&self) -> u64 {
         match self.standing() {
-            Some(it) if !it.is_first() => self.sessions.ended.max(self.hidden_value(HORIZON)),
+            Some(own) if !own.is_first() => self.sessions.ended.max(self.hidden_value(HORIZON)),
             _ => self.serial_at(self.applied),
         }
     }
@@ -98,7 +98,7 @@ impl Fsm {
     /// Stores the horizon, at the end of an entry that has ended sessions.
     #[cold]
     pub(in crate::fsm) fn store_horizon(&mut self) {
-        if self.standing().is_some_and(|it| !it.is_first()) {
+        if self.standing().is_some_and(|own| !own.is_first()) {
             self.put_hidden_value(HORIZON, &self.horizon());
         }
         self.sessions.ended = 0;

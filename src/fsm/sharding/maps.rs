@@ -43,6 +43,7 @@ impl Fsm {
         let is_first = id == first.id;
         // Only `relink` names a horizon. Format 3 treats both links alike.
         let is_relink = horizon > 0 && self.format.has(Feature::ShardFencing);
+
         if is_new && !is_free {
             return Err("it is a shard already");
         }
@@ -65,10 +66,12 @@ impl Fsm {
             own.map = Map { shards, ..Map::default() };
             own.marks = Marks::default();
         }
+
         if own.id != id {
             // The move of these pieces may have been aborted since the backup.
             self.drop_pieces();
         }
+
         if !is_first {
             let listed = &mut own.map.shards[0];
             *listed = Shard { slots: listed.slots.clone(), ..first.clone() };
@@ -83,6 +86,7 @@ impl Fsm {
                 self.put_hidden(&hidden(OUTBOX), Content::Rows(Kind::Set, empty_outbox()));
             }
         }
+
         if is_relink {
             self.prepare_relink(&mut own, first.id, is_new);
         }
@@ -126,6 +130,7 @@ impl Fsm {
         if !map.is_valid() || map.first() != own.first || map.get(own.id).is_none() {
             return Err("the map is invalid, or belongs to another cluster");
         }
+
         let is_newer = map.revision > own.map.revision;
         // Otherwise an abort just after the end of a move would return slots that are deleted.
         if own.is_first() && (replaces != own.map.revision || !is_newer) {
@@ -134,6 +139,7 @@ impl Fsm {
         if !self.format.has(Feature::ShardFencing) || !is_newer {
             return Ok(is_newer);
         }
+
         // This shard may be the only one that still knows where the slots are.
         if map.moved_at < own.map.moved_at {
             return Err("the first shard has forgotten moves: run `cachecli shards relink`");
@@ -170,9 +176,11 @@ impl Fsm {
         let source_version = self.exchange_keys(&lost, gained, max_bytes);
         self.store.events = events;
         let least_version = source_version?.max(map.least_version);
+
         if map.open_move() != arriving {
             self.drop_pieces();
         }
+
         let least_offset = least_version.saturating_sub(self.serial_at(self.applied));
         new.version_offset = own.version_offset.max(least_offset);
         self.replace_standing(own, &new);
@@ -186,6 +194,7 @@ impl Fsm {
         if !self.format.has(Feature::ShardFencing) {
             return new;
         }
+
         // Only `relink` raises the least version.
         let awaits_relink = self.log_time_ms < own.marks.relinks_until_ms;
         if awaits_relink && map.least_version > own.map.least_version {
@@ -193,6 +202,7 @@ impl Fsm {
             new.marks.doubt = None;
             return new;
         }
+
         let leaving = own.map.open_move().filter(|open| open.source == own.id);
         let staying = leaving.map_or(own.slots.clone(), |open| own.slots.without(&open.slots));
         new.slots = self.received_slots().within(&assigned).with(&staying);

@@ -89,7 +89,9 @@ pub(super) fn put_row(bytes: &mut Vec<u8>, row: Row) {
 
 pub(super) fn each_row(mut reader: Reader, mut see: impl FnMut(Row)) {
     while let Ok(bytes) = reader.bytes() {
-        Row::decode(&bytes).into_iter().for_each(&mut see);
+        if let Some(row) = Row::decode(&bytes) {
+            see(row);
+        }
     }
 }
 
@@ -107,13 +109,14 @@ pub(crate) struct Departure {
 impl Departure {
     /// Returns the next piece, unless the last one was returned.
     pub fn next_piece(&mut self, fsm: &Fsm, slots: &Slots) -> Option<Bytes> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         while bytes < PIECE_BYTES
             && let Some(record) = self.next_record(fsm, slots)
         {
             bytes += match &record {
-                Record::String(head, it) | Record::Rows(head, _, it) => {
-                    RECORD_BYTES + head.name.len() + it.len()
+                Record::String(head, content) | Record::Rows(head, _, content) => {
+                    RECORD_BYTES + head.name.len() + content.len()
                 }
                 record => record.encoded().len(),
             };
@@ -125,23 +128,33 @@ impl Departure {
     fn next_record(&mut self, fsm: &Fsm, slots: &Slots) -> Option<Record> {
         while self.keys.is_empty() {
             let take = |item: Item| {
-                let (name, version) = (item.name().to_vec().into(), item.version());
-                let (Object { content, expiry_ms }, now_ms) = (item.object(), fsm.log_time_ms);
-                self.keys.push_back((Head { name, version, now_ms, expiry_ms }, content));
+                let Object { content, expiry_ms } = item.object();
+                let head = Head {
+                    name: item.name().to_vec().into(),
+                    version: item.version(),
+                    now_ms: fsm.log_time_ms,
+                    expiry_ms,
+                };
+                self.keys.push_back((head, content));
             };
-            if !fsm.visit(slots, &mut self.cursor, take) {
+            let has_visited = fsm.visit(slots, &mut self.cursor, take);
+            if !has_visited {
                 return self.tail.get_or_insert_with(|| tail_of(fsm)).pop_front();
             }
         }
+
         match self.keys.pop_front()? {
             (head, Content::String(value)) => Some(Record::String(head, value)),
             (head, Content::Rows(kind, rows)) => {
-                let (mut bytes, mut rest) = (Vec::new(), rows.range(self.rank..rows.len()));
+                let mut bytes = Vec::new();
+                let mut rest = rows.range(self.rank..rows.len());
                 while bytes.len() < PIECE_BYTES
                     && let Some(row) = rest.next()
                 {
                     put_row(&mut bytes, row);
                 }
+
+                // The rest of a large collection follows in the next record.
                 self.rank = if rest.len() == 0 { 0 } else { rows.len() - rest.len() };
                 if self.rank > 0 {
                     self.keys.push_front((head.clone(), Content::Rows(kind, rows.clone())));
@@ -154,15 +167,19 @@ impl Departure {
 
 /// The sessions, the horizon and the version have to be read at the same moment.
 fn tail_of(fsm: &Fsm) -> VecDeque<Record> {
-    let (horizon, mut all, mut records) =
-        (fsm.horizon(), fsm.sessions.summaries(), VecDeque::new());
+    let horizon = fsm.horizon();
+    let mut summaries = fsm.sessions.summaries();
+    let mut records = VecDeque::new();
+
+    // The ranges cover all ids, so that the target also learns which sessions don't exist.
     let mut next = Some(0);
     while let Some(first) = next {
-        let some = Vec::from_iter(all.by_ref().take(RECORD_SESSIONS));
-        let last = some.last().map_or(u64::MAX, |it| it.id);
-        records.push_back(Record::Sessions(horizon, (first, last), some));
+        let in_range = Vec::from_iter(summaries.by_ref().take(RECORD_SESSIONS));
+        let last = in_range.last().map_or(u64::MAX, |summary| summary.id);
+        records.push_back(Record::Sessions(horizon, (first, last), in_range));
         next = last.checked_add(1);
     }
+
     records.push_back(Record::End(horizon, fsm.version_at(fsm.applied)));
     records
 }
@@ -170,8 +187,11 @@ fn tail_of(fsm: &Fsm) -> VecDeque<Record> {
 impl Fsm {
     /// Shows some keys of these slots, and advances the cursor. Returns false after the last slot.
     pub(crate) fn visit(&self, slots: &Slots, cursor: &mut u64, mut see: impl FnMut(Item)) -> bool {
-        let ahead = slots.ranges().iter().find(|it| it.end > slot_at(*cursor));
-        let Some(start) = ahead.map(|it| cursor_at(it.start).max(*cursor)) else { return false };
+        let ahead = slots.ranges().iter().find(|range| range.end > slot_at(*cursor));
+        let Some(start) = ahead.map(|range| cursor_at(range.start).max(*cursor)) else {
+            return false;
+        };
+
         let (next, _) = self.store.scan(0, start, STEP_KEYS, |item| {
             if slots.has(slot_of(item.name())) {
                 see(item);
@@ -202,10 +222,13 @@ impl Fsm {
                 "the target shard was rolled back to an old copy: run `cachecli shards relink`",
             );
         }
-        let mut records = Vec::<Record>::decode_all(bytes.clone()).map_err(|error| error.0)?;
+
+        let mut records =
+            Vec::<Record>::decode_all(bytes.clone()).map_err(|Malformed(reason)| reason)?;
         if records.iter().any(|record| matches!(record, Record::Arrival(_))) {
             return Err("unknown record of a move");
         }
+
         let mut stored = bytes.clone();
         if self.format.has(Feature::MoveArrivals) {
             records.insert(0, Record::Arrival(self.log_time_ms));
@@ -246,68 +269,91 @@ impl Fsm {
         gained: Option<&Slots>,
         max_bytes: usize,
     ) -> Option<u64> {
-        let mut at = self.unfinished.as_ref().map(|entry| entry.exchange).unwrap_or_default();
+        let mut progress = self.unfinished.as_ref().map(|entry| entry.exchange).unwrap_or_default();
         loop {
+            // Each round deletes some lost keys or, once those are gone, installs one piece.
             let mut names = Vec::new();
-            if self.visit(lost, &mut at.cursor, |item| names.push(item.name().to_vec())) {
-                names.iter().for_each(|name| _ = self.store.remove(0, name));
-                self.last_work_bytes += names.len() * COMMAND_COST_BYTES;
-            } else if let Some((slots, item)) = gained.zip(self.store.find(&piece(at.pieces))) {
-                let bytes = item.value_bytes();
-                self.last_work_bytes += 2 * bytes.len();
-                self.store.hide_from_walk(slots);
-                let records = Vec::decode_all(bytes).unwrap_or_default();
-                let arrived_ms = match records.first() {
-                    Some(&Record::Arrival(at_ms)) => at_ms,
-                    _ => self.log_time_ms,
-                };
-                for record in records {
-                    self.install(record, arrived_ms, &mut at.version);
+            let is_deleting =
+                self.visit(lost, &mut progress.cursor, |item| names.push(item.name().to_vec()));
+            if is_deleting {
+                for name in &names {
+                    self.store.remove(0, name);
                 }
-                at.pieces += 1;
-            } else {
-                return Some(at.version);
-            }
-            if let Some(entry) =
-                self.unfinished.as_mut().filter(|_| self.last_work_bytes >= max_bytes)
+                self.last_work_bytes += names.len() * COMMAND_COST_BYTES;
+            } else if let Some(slots) = gained
+                && let Some(item) = self.store.find(&piece(progress.pieces))
             {
-                entry.exchange = at;
+                let bytes = item.value_bytes();
+                self.install_piece(slots, bytes, &mut progress.version);
+                progress.pieces += 1;
+            } else {
+                return Some(progress.version);
+            }
+
+            if self.last_work_bytes >= max_bytes
+                && let Some(entry) = &mut self.unfinished
+            {
+                entry.exchange = progress;
                 return None;
             }
         }
     }
 
-    fn install(&mut self, record: Record, arrived_ms: u64, highest_version: &mut u64) {
-        let (now_ms, key) = (self.log_time_ms, |head: &Head| Key::new(head.name.clone()));
-        let shift = |head: &Head, ms: u64| {
-            arrived_ms.saturating_add(ms.saturating_sub(head.now_ms)).clamp(1, MAX_TIME_MS)
+    /// Installs the records of a stored piece. The last piece sets `highest_version`.
+    fn install_piece(&mut self, slots: &Slots, bytes: Bytes, highest_version: &mut u64) {
+        self.last_work_bytes += 2 * bytes.len();
+        self.store.hide_from_walk(slots);
+
+        let records = Vec::<Record>::decode_all(bytes).unwrap_or_default();
+        let arrived_ms = match records.first() {
+            Some(&Record::Arrival(at_ms)) => at_ms,
+            _ => self.log_time_ms,
         };
+        for record in records {
+            self.install(record, arrived_ms, highest_version);
+        }
+    }
+
+    fn install(&mut self, record: Record, arrived_ms: u64, highest_version: &mut u64) {
+        let key = |head: &Head| Key::new(head.name.clone());
+        let to_own_time = |head: &Head, expiry_ms: u64| {
+            let ttl_ms = expiry_ms.saturating_sub(head.now_ms);
+            arrived_ms.saturating_add(ttl_ms).clamp(1, MAX_TIME_MS)
+        };
+
         let (head, content) = match record {
             Record::String(head, value) => (head, Content::String(value)),
             Record::Rows(head, kind, bytes) => {
-                let mut rows = match self.store.lend(&key(&head), 0).map(|it| it.content) {
+                // Earlier records may have brought the first rows of this key.
+                let installed = self.store.lend(&key(&head), 0);
+                let mut rows = match installed.map(|object| object.content) {
                     Some(Content::Rows(_, rows)) => rows,
                     _ if kind == Kind::String => Rows::empty_tree(),
                     _ => Rows::default(),
                 };
                 each_row(Reader::new(bytes), |row| match kind {
-                    Kind::Hash => put_shifted(&mut rows, row, |ms| shift(&head, ms)),
+                    Kind::Hash => put_shifted(&mut rows, row, |ms| to_own_time(&head, ms)),
                     _ => _ = rows.put(row.name, row.value),
                 });
                 (head, Content::Rows(kind, rows))
             }
             Record::Arrival(_) => return,
             Record::Sessions(horizon, ids, theirs) => {
-                let (horizons, used) = ([self.horizon(), horizon], (self.applied + 1, now_ms));
-                return self.sessions.unite(ids, theirs, horizons, used, &self.limits.sessions);
+                let horizons = [self.horizon(), horizon];
+                let index = self.applied + 1;
+                let limits = &self.limits.sessions;
+                self.sessions.unite(ids, theirs, horizons, index, self.log_time_ms, limits);
+                return;
             }
             Record::End(horizon, version) => {
                 self.sessions.ended = self.sessions.ended.max(horizon);
                 *highest_version = version;
-                return self.sessions.evict_all(&self.limits.sessions, self.format);
+                self.sessions.evict_all(&self.limits.sessions, self.format);
+                return;
             }
         };
-        let expiry_ms = head.expiry_ms.map(|ms| shift(&head, ms));
+
+        let expiry_ms = head.expiry_ms.map(|ms| to_own_time(&head, ms));
         self.store.put_object(&key(&head), Object { content, expiry_ms }, head.version);
     }
 }

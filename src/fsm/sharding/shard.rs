@@ -49,18 +49,22 @@ impl Fsm {
 
     /// Encodes what all shards have in common. The functions are left out on request.
     pub(crate) fn common(&self, with_functions: bool) -> Vec<u8> {
-        let (mut bytes, rows) = (Vec::new(), self.hidden_rows(FUNCTIONS));
+        let mut bytes = Vec::new();
+        let rows = self.hidden_rows(FUNCTIONS);
         Secret::encode(self.store.hasher().secret(), &mut bytes);
         self.users.with_key_epoch(0).encode(&mut bytes);
         if with_functions {
-            rows.iter().for_each(|row| moves::put_row(&mut bytes, row));
+            for row in rows.iter() {
+                moves::put_row(&mut bytes, row);
+            }
         }
         bytes
     }
 
     /// A hash that is the same in two shards exactly if [`Fsm::common`] is.
     pub(crate) fn common_hash(&self) -> u64 {
-        digest(&self.common(false)) ^ self.hidden_rows(FUNCTIONS).totals().hash
+        let with_functions = false;
+        digest(&self.common(with_functions)) ^ self.hidden_rows(FUNCTIONS).totals().hash
     }
 
     /// Begins or continues a change. Only a map may need several calls.
@@ -77,7 +81,10 @@ impl Fsm {
             (Change::Link { id, name, first, horizon }, _) => self.link(*id, name, first, *horizon),
             (_, None) => Err("this cluster is not a shard"),
             (Change::Map(replaces, map), Some(own)) => match self.check_map(&own, *replaces, map) {
-                Ok(true) => self.take_map(&own, map, max_bytes).map(Ok)?,
+                Ok(true) => {
+                    self.take_map(&own, map, max_bytes)?;
+                    Ok(())
+                }
                 Ok(false) => Ok(()),
                 Err(refusal) => Err(refusal),
             },
@@ -91,8 +98,8 @@ impl Fsm {
                 self.adopt_session(&own, id, owner);
                 Ok(())
             }
-            (Change::Doubt(testimony), Some(own)) => {
-                self.fence_if_stale(&own, testimony);
+            (Change::Doubt(view), Some(own)) => {
+                self.fence_if_stale(&own, view);
                 Ok(())
             }
             (&Change::Pause(is_on), Some(own)) => self.pause(&own, is_on),
@@ -101,10 +108,12 @@ impl Fsm {
                 return Some(self.change_dedup_tables(*opened, sealed));
             }
         };
+
         // A session can arrive before its user, and a snapshot has owners only beside changed users.
         if self.users.is_initial() && self.sessions.has_owners() {
             self.users = self.users.with_key_epoch(0).into();
         }
+
         Some(match result {
             Ok(()) => answer(&()),
             Err(refusal) => Reply::Error(ErrorKind::Refused, refusal.into()),
@@ -151,6 +160,7 @@ impl Fsm {
         if !own.is_first() {
             return Err(NOT_FIRST);
         }
+
         let mut new = own.clone();
         let holds = &mut new.marks.holds;
         holds.retain(|hold| hold.holder != holder && hold.until_ms > self.log_time_ms);
@@ -165,8 +175,13 @@ impl Fsm {
     }
 
     fn change_dedup_tables(&mut self, opened: u64, sealed: &[u64]) -> Reply {
-        let contents =
-            Vec::from_iter(sealed.iter().filter_map(|&id| self.sessions.seal_dedup_table(id)));
+        let mut contents = Vec::new();
+        for &id in sealed {
+            if let Some(table) = self.sessions.seal_dedup_table(id) {
+                contents.push(table);
+            }
+        }
+
         self.sessions.open_dedup_table(
             opened,
             self.applied + 1,
@@ -189,6 +204,7 @@ impl Fsm {
         if index < own.common_index {
             return Ok(());
         }
+
         self.store_standing(&Standing { common_index: index, ..own.clone() });
         self.take_common(Reader::new(common.clone())).map_err(|Malformed(reason)| reason)
     }
@@ -203,23 +219,37 @@ impl Fsm {
             let epoch = if enables_auth { self.applied + 1 } else { self.users.key_epoch };
             self.users = users.with_key_epoch(epoch).into();
         }
+
         let mut rows = Rows::default();
         moves::each_row(reader, |row| _ = rows.put(row.name, row.value));
         self.put_hidden(&hidden(FUNCTIONS), Content::Rows(Kind::Set, rows));
+
         // With one secret, all shards have the same order of keys, so the cursor of a scan survives
         // a move.
         if secret != self.store.hasher().secret() && self.store.totals().keys == 0 {
-            let mut all = Vec::new();
-            self.store.scan(HIDDEN, 0, u32::MAX, |item| {
-                all.push((hidden(item.name().to_vec()), item.object(), item.version()));
-                false
-            });
-            self.store.end_walk();
-            all.iter().for_each(|(key, ..)| _ = self.store.remove(HIDDEN, &key.name));
-            self.store.set_hasher(Hasher::new(secret));
-            all.into_iter().for_each(|(key, it, version)| self.store.put_object(&key, it, version));
+            self.change_secret(secret);
         }
         Ok(())
+    }
+
+    /// Changes the hash secret of a store that has only hidden keys.
+    fn change_secret(&mut self, secret: Option<Secret>) {
+        let mut hidden_items = Vec::new();
+        self.store.scan(HIDDEN, 0, u32::MAX, |item| {
+            hidden_items.push((hidden(item.name().to_vec()), item.object(), item.version()));
+            false
+        });
+
+        // Only an empty store accepts another hasher.
+        self.store.end_walk();
+        for (key, ..) in &hidden_items {
+            self.store.remove(HIDDEN, &key.name);
+        }
+        self.store.set_hasher(Hasher::new(secret));
+
+        for (key, object, version) in hidden_items {
+            self.store.put_object(&key, object, version);
+        }
     }
 }
 
@@ -231,8 +261,10 @@ fn refuses(own: &Standing, batch: &Batch) -> bool {
         Some(Command::Call(call)) => is_slots_query(call) || step.is_some(),
         _ => step.is_some(),
     };
+
     // Each shard has its own position in an import, so no slot may move during one.
-    let mut refuses = own.map.open_move().is_some() && matches!(step, Some([[], [_, ..]]));
+    let begins_import = step.is_some_and(|[old, new]| old.is_empty() && !new.is_empty());
+    let mut refuses = begins_import && own.map.open_move().is_some();
     Place::each(batch, &mut |place| {
         refuses |= match place {
             Place::Anywhere => false,

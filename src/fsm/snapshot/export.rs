@@ -35,7 +35,7 @@ impl Export {
     /// Begins with the head, and with a file that may have the keys of other shards. Without a file,
     /// this only checks the snapshot and finds its standing.
     pub fn new(head: SnapshotHead, writer: Option<Writer>) -> Result<Self, ExportError> {
-        let writer = writer.map(|it| it.at(head.log_time_ms, head.wall_offset_ms));
+        let writer = writer.map(|writer| writer.at(head.log_time_ms, head.wall_offset_ms));
         let check = match writer {
             Some(_) => Check::with_trees(head),
             None => Check::new(head.encoded().into()).map_err(ExportError::Damaged)?,
@@ -55,16 +55,24 @@ impl Export {
                 let mode = Mode::of(State::decode(item.value()).position);
                 self.has_unfinished_import = mode.is_some_and(|mode| mode != Mode::Merge);
             }
+
             let Some(writer) = &mut self.writer else { return };
             if is_hidden(functions::HIDDEN[0]) {
                 self.libraries = Some(item.object());
-            } else if refused.is_none() && writer.add(db, item.name(), &item.object()).is_err() {
-                refused = Some(Key { db, name: Bytes::copy_from_slice(item.name()) });
+            } else if refused.is_none() {
+                let added = writer.add(db, item.name(), &item.object());
+                if added.is_err() {
+                    refused = Some(Key { db, name: Bytes::copy_from_slice(item.name()) });
+                }
             }
         });
         checked.map_err(ExportError::Damaged)?;
+
         let bytes = self.writer.as_mut().map(Writer::take).unwrap_or_default();
-        refused.map_or(Ok(bytes), |key| Err(ExportError::TimedField(key)))
+        match refused {
+            Some(key) => Err(ExportError::TimedField(key)),
+            None => Ok(bytes),
+        }
     }
 
     /// Whether the pieces so far show that another server's data had only partly arrived.
@@ -77,10 +85,13 @@ impl Export {
         self.check.finish().map_err(ExportError::Damaged)?;
         let standing = self.standing.map(Standing::from_stored).transpose();
         let standing = standing.map_err(|error| ExportError::Damaged(error.into()))?;
-        if let (Some(writer), Some(all)) = (&mut self.writer, &self.libraries)
+
+        if let (Some(writer), Some(libraries)) = (&mut self.writer, &self.libraries)
             && standing.as_ref().is_none_or(Standing::is_first)
         {
-            writer.add(HIDDEN, functions::HIDDEN[0].as_bytes(), all).expect("it is not a hash");
+            writer
+                .add(HIDDEN, functions::HIDDEN[0].as_bytes(), libraries)
+                .expect("it is not a hash");
         }
         Ok((self.writer, standing))
     }

@@ -50,13 +50,16 @@ impl Restore {
     fn of(head: SnapshotHead, limits: Limits) -> Self {
         let mut fsm = Fsm::new(limits);
         let decoder = Decoder { builds_trees: true, ..Decoder::default() };
+
         fsm.format = head.format;
         fsm.store.set_hasher(Hasher::new(head.secret));
         fsm.applied = head.applied;
         fsm.serial_base = head.serial_base;
-        (fsm.memory_settings, fsm.election_timeout) = (head.memory_settings, head.election_timeout);
+        fsm.memory_settings = head.memory_settings;
+        fsm.election_timeout = head.election_timeout;
         fsm.users = Arc::clone(&head.users);
-        (fsm.log_time_ms, fsm.wall_offset_ms) = (head.log_time_ms, head.wall_offset_ms);
+        fsm.log_time_ms = head.log_time_ms;
+        fsm.wall_offset_ms = head.wall_offset_ms;
         fsm.sessions = head.sessions.clone();
         Self { head, fsm, decoder }
     }
@@ -106,6 +109,7 @@ impl Restore {
                 return mismatch("contents");
             }
         }
+
         if fsm.contents_hash() != self.head.contents_hash {
             return mismatch("users, sessions or log time");
         }
@@ -124,8 +128,8 @@ pub struct Check {
 impl Check {
     /// Begins with the head.
     pub fn new(head: Bytes) -> Result<Self, RestoreError> {
-        let (decoder, found) = Default::default();
-        Ok(Self { restore: Restore::new(head, Limits::default())?, decoder, found })
+        let restore = Restore::new(head, Limits::default())?;
+        Ok(Self { restore, decoder: Decoder::default(), found: Default::default() })
     }
 
     /// Begins a check that also builds each tree, for [`Check::push_and_see`].
@@ -145,13 +149,15 @@ impl Check {
         piece: Bytes,
         mut see: impl FnMut(u8, Item),
     ) -> Result<(), RestoreError> {
-        let (hasher, mut record) = (self.restore.fsm.store.hasher(), Vec::new());
+        let hasher = self.restore.fsm.store.hasher();
+        let mut record = Vec::new();
         self.decoder.each_item(piece, |db, new_item| {
             record.resize(new_item.record_bytes(), 0);
             new_item.write(&mut record);
             let mut item = Item::small(&record);
             let hash = hasher.state_hash(db, hasher.key_hash(new_item.name), item);
             self.found[usize::from(db)].add(Totals::of(item, hash));
+
             item.tree = new_item.tree;
             see(db, item);
             Ok(())
@@ -183,10 +189,13 @@ impl Decoder {
     ) -> Result<(), RestoreError> {
         let mut reader = Reader::new(piece);
         for _ in 0..reader.count(1 + 8 + 8 + 4 + 4)? {
-            let (db, deadline_ms, version) = (reader.u8()?, reader.u64()?, reader.u64()?);
-            let length = reader.u32()? as usize;
-            let form = Form((length >> NAME_BITS) as u8);
-            let (name, value) = (reader.take(length % (1 << NAME_BITS))?, reader.bytes()?);
+            let db = reader.u8()?;
+            let deadline_ms = reader.u64()?;
+            let version = reader.u64()?;
+            let form_and_length = reader.u32()? as usize;
+            let form = Form((form_and_length >> NAME_BITS) as u8);
+            let name = reader.take(form_and_length % (1 << NAME_BITS))?;
+            let value = reader.bytes()?;
             let item = NewItem {
                 name: &name,
                 value: &value,
@@ -195,13 +204,18 @@ impl Decoder {
                 form,
                 ..NewItem::default()
             };
+
             if db > HIDDEN {
                 return Err(Malformed("there is no such database").into());
-            } else if deadline_ms > MAX_TIME_MS && deadline_ms != NEVER {
+            }
+            if deadline_ms > MAX_TIME_MS && deadline_ms != NEVER {
                 return Err(Malformed("an expiry time is too large").into());
-            } else if !form.allows(&value) {
+            }
+            if !form.allows(&value) {
                 return Err(Malformed("a value doesn't match its declared type").into());
-            } else if !form.is_tree() {
+            }
+
+            if !form.is_tree() {
                 see(db, &item)?;
             } else if let Some(rows) = self.add_rows(db, &item, &mut reader)? {
                 see(db, &NewItem { tree: Some(&rows), ..item })?;
@@ -217,16 +231,22 @@ impl Decoder {
         item: &NewItem,
         reader: &mut Reader,
     ) -> Result<Option<Rows>, Malformed> {
-        let (key, empty) = ((db, item.name.to_vec()), || (Default::default(), Rows::empty_tree()));
+        let key = (db, item.name.to_vec());
+        let empty = || (Default::default(), Rows::empty_tree());
         let (mut totals, mut rows) = self.trees.remove(&key).unwrap_or_else(empty);
+
         for _ in 0..reader.count(4)? {
             let encoded = reader.bytes()?;
             let row = Row::decode(&encoded).ok_or(Malformed("a row ends early"))?;
             totals.add(row);
-            if self.builds_trees && !rows.put(row.name, row.value) {
-                return Err(Malformed("a row appears twice"));
+            if self.builds_trees {
+                let is_new = rows.put(row.name, row.value);
+                if !is_new {
+                    return Err(Malformed("a row appears twice"));
+                }
             }
         }
+
         if totals == item.form.totals(item.value) {
             return Ok(Some(rows));
         }

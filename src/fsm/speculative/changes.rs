@@ -90,6 +90,7 @@ impl Changes {
             // Otherwise a script that alternates between databases could make any number of lists.
             self.parts += 1;
         }
+
         let (_, list) = self.packed.get_or_insert_with(|| (key.db, Packer::new(Verb::Delete, 0)));
         let before = list.size_bytes();
         list.push(&key.name);

@@ -109,9 +109,11 @@ impl Preview {
 
     /// Drops the keys whose last entry is applied.
     pub fn release(&mut self, fsm: &Fsm) {
-        if std::mem::replace(&mut self.released_at, fsm.applied) != fsm.applied {
+        if self.released_at != fsm.applied {
+            self.released_at = fsm.applied;
             self.drop_keys_until(fsm.applied);
         }
+
         if self.keys.is_empty() {
             self.emptied_at = fsm.applied;
             let hasher = fsm.store.hasher();
@@ -136,6 +138,7 @@ impl Preview {
 
     /// Frees memory, like [`Fsm::reclaim`].
     pub fn reclaim(&mut self, budget_keys: usize) -> bool {
+        // Advancing an iterator drops the keys that it passes.
         self.garbage.retain_mut(|Garbage { opened, uses }| {
             opened.nth(budget_keys);
             uses.nth(budget_keys).is_some()
@@ -149,14 +152,17 @@ impl Preview {
         self.seen += 1;
         let Some(command) = command else { return };
         *budget_bytes = budget_bytes.saturating_sub(command.len());
-        let is_known = *budget_bytes > 0 && self.unknown_until <= fsm.applied && !fsm.is_applying();
-        let Some(Ok(proposal)) = is_known.then(|| Proposal::decode(command.clone())) else {
+
+        let can_predict =
+            *budget_bytes > 0 && self.unknown_until <= fsm.applied && !fsm.is_applying();
+        let Some(Ok(proposal)) = can_predict.then(|| Proposal::decode(command.clone())) else {
             self.unknown_until = self.seen;
             return;
         };
         self.now_ms = self.now_ms.max(fsm.log_time_ms).max(proposal.stamp_ms);
-        let is_wide = |it: &Command| {
-            matches!(it, Command::Many(_) | Command::Clear { .. }) || step_of(it).is_some()
+
+        let is_wide = |step: &Command| {
+            matches!(step, Command::Many(_) | Command::Clear { .. }) || step_of(step).is_some()
         };
         match &proposal.action {
             Action::Tick | Action::OpenSession(_) => {}
@@ -166,21 +172,36 @@ impl Preview {
                 self.unknown_until = self.seen;
             }
             Action::Run { batch, session } if !steps(batch).any(is_wide) => {
-                let mut is_known =
+                // The write of a session may be a retry, which has no effect.
+                let can_run =
                     session.is_none() && is_predictable(batch) && self.knows_keys_of(batch);
-                if is_known {
-                    each_key(batch, |key| self.open(fsm, key, self.seen));
-                    let mut execution = self.execution(fsm, self.seen, *budget_bytes);
-                    is_known = execution.run(batch).is_some();
-                    *budget_bytes = budget_bytes.saturating_sub(execution.work_bytes);
-                }
-                if !is_known {
-                    let last = Use { index: self.seen, changed_at: self.seen, is_known };
-                    each_key(batch, |key| _ = self.keys.insert(key.clone(), last));
+                if can_run {
+                    self.run_ahead(fsm, batch, budget_bytes);
+                } else {
+                    self.mark_keys_unknown(batch);
                 }
             }
             _ => self.unknown_until = self.seen,
         }
+    }
+
+    /// Executes the batch of the entry `seen`. If that pauses, its keys become unknown.
+    fn run_ahead(&mut self, fsm: &Fsm, batch: &Batch, budget_bytes: &mut usize) {
+        each_key(batch, |key| self.open(fsm, key, self.seen));
+        let mut execution = self.execution(fsm, self.seen, *budget_bytes);
+        let has_finished = execution.run(batch).is_some();
+        *budget_bytes = budget_bytes.saturating_sub(execution.work_bytes);
+        drop(execution);
+
+        if !has_finished {
+            self.mark_keys_unknown(batch);
+        }
+    }
+
+    /// Makes the keys of a batch unknown until the entry `seen` is applied.
+    fn mark_keys_unknown(&mut self, batch: &Batch) {
+        let last = Use { index: self.seen, changed_at: self.seen, is_known: false };
+        each_key(batch, |key| _ = self.keys.insert(key.clone(), last));
     }
 
     /// Accounts for the entry after `seen`, such that nothing is predicted until it is applied.
@@ -195,11 +216,13 @@ impl Preview {
         if self.seen - self.emptied_at > MAX_AGE_ENTRIES {
             self.unknown_until = self.seen;
         }
-        (self.unknown_until <= fsm.applied).then(|| {
-            self.store.events.0 = Some(Vec::new());
-            self.now_ms = self.now_ms.max(fsm.log_time_ms).max(now_ms);
-            self.now_ms
-        })
+        if self.unknown_until > fsm.applied {
+            return None;
+        }
+
+        self.store.events.0 = Some(Vec::new());
+        self.now_ms = self.now_ms.max(fsm.log_time_ms).max(now_ms);
+        Some(self.now_ms)
     }
 
     /// The version of the stored script sources for a script that has just begun; `None` if there are
@@ -222,10 +245,15 @@ impl Preview {
         if is_wide {
             self.unknown_until = self.seen;
         }
-        (self.progress, self.store.events.0, self.seed) = Default::default();
+
+        self.progress = Progress::default();
+        self.store.events.0 = None;
+        self.seed = 0;
+
         if opened.len() > MAX_PARTS {
             return self.forget_all_keys(opened);
         }
+
         let is_discarded = index.is_none() && !opened.is_empty();
         for key in opened {
             // If an empty entry counted as a change, each attempt to take a held lock would need an
@@ -266,10 +294,11 @@ impl Preview {
     /// Runs the commands of one `redis.call`, until their work reaches `max_bytes`.
     pub fn run(&mut self, fsm: &Fsm, batch: &Batch, max_bytes: usize) -> Result<Reply, Delay> {
         self.release(fsm);
-        let needs_all = self.seen > fsm.applied && steps(batch).any(reads_unnamed_keys);
-        if self.must_wait(fsm) || needs_all || !self.knows_keys_of(batch) {
+        let needs_applied_log = self.seen > fsm.applied && steps(batch).any(reads_unnamed_keys);
+        if self.must_wait(fsm) || needs_applied_log || !self.knows_keys_of(batch) {
             return Err(Delay::Wait);
         }
+
         if self.changes.is_empty() && !self.changes.rests_on_log {
             self.changes.rests_on_log =
                 self.uses_pending_key(fsm, batch) || fsm.may_see_expiry(batch, self.now_ms);
@@ -277,28 +306,42 @@ impl Preview {
         if !batch.is_write() {
             return self.query(fsm, batch, max_bytes);
         }
-        if self.progress.lists.is_empty() {
+
+        self.write(fsm, batch, max_bytes)
+    }
+
+    /// Begins or continues a batch that writes, and adds its effect to the script's changes.
+    fn write(&mut self, fsm: &Fsm, batch: &Batch, max_bytes: usize) -> Result<Reply, Delay> {
+        let is_beginning = self.progress.lists.is_empty();
+        if is_beginning {
             self.open_for_script(fsm, batch);
-            self.store.events.0.iter_mut().for_each(Vec::clear);
+            if let Some(events) = &mut self.store.events.0 {
+                events.clear();
+            }
             self.progress.seed = self.seed;
         }
+
         let before_bytes = self.store.totals().memory_bytes;
         let mut execution = self.execution(fsm, self.seen + 1, max_bytes);
         let reply = execution.run(batch);
         let Execution { mut progress, work_bytes, .. } = execution;
+
         let added_bytes = self.count_changes(before_bytes, work_bytes);
         self.changes.freed_bytes -= added_bytes.min(0);
         let may_use_reserve = batch.commands.iter().any(uses_reserve);
         if !may_use_reserve {
             self.changes.plain_bytes += added_bytes;
         }
+
         let Some(reply) = reply else {
             let job = progress.long_call.as_mut().and_then(LongCall::take_job);
             self.progress = progress;
             return Err(job.map_or(Delay::Pause, Delay::Job));
         };
+
         self.seed = progress.seed;
-        if self.store.events.count() > 0 {
+        let has_effect = self.store.events.count() > 0;
+        if has_effect {
             self.changes.add(batch, &reply, fsm.format);
             self.changes.takes_something |= added_bytes < 0 || may_use_reserve;
         } else {
@@ -325,18 +368,21 @@ impl Preview {
     /// Opens the keys of a batch that the running script is about to write.
     fn open_for_script(&mut self, fsm: &Fsm, batch: &Batch) {
         self.new_keys = 0;
-        let only_deletes = batch.commands.iter().all(|it| matches!(it, Command::Delete(_)));
+        let only_deletes =
+            batch.commands.iter().all(|command| matches!(command, Command::Delete(_)));
         let deleted = batch.commands.iter().filter_map(|command| match command {
             Command::Delete(key) => Some((key.db, &*key.name)),
             _ => None,
         });
         fsm.store.prefetch(&Expected::new(deleted));
+
         each_key(batch, |key| {
             let is_new = !self.keys.contains_key(key);
             // A cleanup names many keys that don't exist. Deleting them can't change anything.
             if is_new && only_deletes && fsm.store.find(key).is_none() {
                 return;
             }
+
             let count_before = self.changes.keys.len();
             self.open(fsm, key, RUNNING);
             if self.changes.keys.len() > count_before {
@@ -390,6 +436,7 @@ impl Preview {
         // The name shares the memory of all arguments of its command.
         let copy = || Key { db: key.db, name: Bytes::copy_from_slice(&key.name) };
         let last = self.keys.get_mut(key);
+
         // Only the end of a script shows whether it changes the key.
         let changed_at = match index {
             RUNNING => last.as_ref().map_or(0, |last| last.changed_at),
@@ -397,6 +444,7 @@ impl Preview {
         };
         let new = Use { index, changed_at, is_known: true };
         let before = last.map(|last| std::mem::replace(last, new));
+
         if index == RUNNING && before.is_none_or(|last| last.index != RUNNING) {
             self.changes.key_bytes += key.name.len();
             self.changes.keys.push(copy());
@@ -433,6 +481,7 @@ impl Preview {
         if let Some(LongCall::Finished(job)) = self.progress.long_call.take() {
             return Ok(job.into_reply());
         }
+
         let beneath = Beneath { store: &fsm.store, opened: &self.keys, cleared_dbs: 0 };
         let view = View { store: &self.store, beneath: Some(beneath), ..fsm.view(self.now_ms) };
         if let [command] = &batch.commands[..]
@@ -440,11 +489,16 @@ impl Preview {
         {
             return Ok(Reply::Answers(vec![answer]));
         }
+
         self.reads += 1;
-        view.try_query(batch, self.reads, &mut (max_bytes / ROW_COST_BYTES)).map_err(|job| {
-            self.progress.long_call = Some(LongCall::Running);
-            Delay::Job(job)
-        })
+        let mut rows = max_bytes / ROW_COST_BYTES;
+        match view.try_query(batch, self.reads, &mut rows) {
+            Ok(reply) => Ok(reply),
+            Err(job) => {
+                self.progress.long_call = Some(LongCall::Running);
+                Err(Delay::Job(job))
+            }
+        }
     }
 }
 
@@ -456,7 +510,9 @@ fn each_key(batch: &Batch, mut see: impl FnMut(&Key)) {
     for command in &batch.commands {
         match command {
             Command::Many(many) => {
-                Command::all_of(many).for_each(|it| it.each_key(&mut |key| see(key)))
+                for single in Command::all_of(many) {
+                    single.each_key(&mut |key| see(key));
+                }
             }
             _ => command.each_key(&mut |key| see(key)),
         }
@@ -464,7 +520,8 @@ fn each_key(batch: &Batch, mut see: impl FnMut(&Key)) {
 }
 
 fn reads_unnamed_keys(command: &Command) -> bool {
-    command.database().is_some() || matches!(command, Command::Call(it) if it.reads_other_keys())
+    command.database().is_some()
+        || matches!(command, Command::Call(call) if call.reads_other_keys())
 }
 
 /// Whether a command moves an element or a key, or otherwise helps to drain a queue.
@@ -480,7 +537,9 @@ fn uses_reserve(command: &Command) -> bool {
 fn tests_version(batch: &Batch) -> bool {
     let mut tests = false;
     for command in &batch.commands {
-        command.each_condition(&mut |_, it| tests |= matches!(it, Condition::IfVersion(_)));
+        command.each_condition(&mut |_, condition| {
+            tests |= matches!(condition, Condition::IfVersion(_))
+        });
     }
     tests
 }

@@ -123,7 +123,9 @@ impl<P: Part> Level<P> {
     /// Removes the last part.
     pub fn pop(&mut self) -> Option<P> {
         self.firsts.pop();
-        self.parts.pop().inspect(|part| self.count -= part.count())
+        let last = self.parts.pop()?;
+        self.count -= last.count();
+        Some(last)
     }
 
     /// The last part that begins with `entry` or an earlier one, or else the first part.
@@ -183,11 +185,13 @@ impl<P: Part> Part for Level<P> {
             self.firsts.push(entry);
             self.parts.push(P::default());
         }
+
         let mut at = self.find(entry);
         if self.parts[at].width() >= P::MAX_WIDTH {
             self.split(at);
             at = self.find(entry);
         }
+
         self.parts[at].insert(entry);
         self.firsts[at] = self.firsts[at].min(entry);
         self.count += 1;
@@ -197,11 +201,13 @@ impl<P: Part> Part for Level<P> {
         let at = self.find(entry);
         self.parts[at].remove(entry);
         self.count -= 1;
+
         if self.parts[at].width() == 0 {
             self.firsts.remove(at);
             self.parts.remove(at);
             return;
         }
+
         self.firsts[at] = self.parts[at].first();
         if self.parts[at].width() < P::MAX_WIDTH / 4 {
             self.merge(at);

@@ -45,7 +45,8 @@ mod tests {
     #[test]
     fn the_next_slot_is_that_of_a_sorted_set() {
         let mut rng = SmallRng::seed_from_u64(1);
-        let (mut occupied, mut model) = (Occupied::none(), BTreeSet::new());
+        let mut occupied = Occupied::none();
+        let mut model = BTreeSet::new();
         for step in 0..20_000 {
             let start = rng.random_range(0..SLOTS);
             let next = model.range(start..).next().copied();

@@ -24,8 +24,8 @@ impl Slots {
     /// bits, so each leaf is a range of cursors. If a leaf is split, each half gets a half of its
     /// range. So leaves may be split and merged between two calls: everything before the cursor has
     /// been shown, and nothing after it.
-    pub fn scan(&self, cursor: u64, count: u32, mut show: impl FnMut(Item)) -> u64 {
-        let (mut cursor, mut shown) = (cursor, 0);
+    pub fn scan(&self, mut cursor: u64, count: u32, mut show: impl FnMut(Item)) -> u64 {
+        let mut shown = 0;
         while let Some(slot) = self.slots.get((cursor >> 32) as usize) {
             // A slot keeps its leaves when its last key is deleted.
             if slot.keys == 0 {
@@ -35,6 +35,7 @@ impl Slots {
             if shown >= count.max(1) {
                 return cursor;
             }
+
             let from = cursor as u32;
             let number = leaf_number(from.reverse_bits() as usize, slot.leaves.len());
             let leaf = &slot.leaves[number];
@@ -46,6 +47,7 @@ impl Slots {
                 shown = shown.saturating_add(extra_weight(item.name()));
             }
             shown = shown.saturating_add((leaf.entries.len() as u32).max(1));
+
             let end =
                 u64::from((number as u32).reverse_bits()) + leaf_span(number, slot.leaves.len());
             cursor = ((cursor >> 32) << 32) + end;

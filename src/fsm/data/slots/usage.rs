@@ -92,6 +92,7 @@ impl Slots {
             if self.groups[slot / GROUP_SLOTS] == 0 || self.slots[slot].keys == 0 {
                 continue;
             }
+
             let leaves = &self.slots[slot].leaves;
             let start = number as usize % leaves.len();
             for (leaf, at) in starting_at(leaves, start).zip(start..) {

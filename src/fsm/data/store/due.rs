@@ -37,8 +37,7 @@ impl Store {
 impl Database {
     /// Counts the expired members of the collection that an entry of `member_expiry` belongs to.
     fn count_due_members(&self, due: ExpiryEntry, now_ms: u64) -> usize {
-        let item =
-            self.slots.find_due(due.key_hash, |it| it.member_deadline_ms() == due.deadline_ms);
+        let item = self.find_with_due_member(due);
         match item.filter(|item| !item.is_lent()).map(|item| item.object().content) {
             Some(Content::Rows(_, rows)) => rows.due(now_ms).len(),
             // A worker has the collection, which is therefore a large one.

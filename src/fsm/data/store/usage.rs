@@ -72,7 +72,7 @@ impl Store {
 
     /// The items that a key of a sample may be, if it hasn't been used since.
     pub(crate) fn unused_since(&self, db: u8, sampled: Sampled) -> impl Iterator<Item = Item<'_>> {
-        self.database(db).into_iter().flat_map(move |it| it.slots.unused_since(sampled))
+        self.database(db).into_iter().flat_map(move |database| database.slots.unused_since(sampled))
     }
 
     /// The database with the key of this rank, modulo the number of keys, and the key's rank there.
@@ -82,6 +82,7 @@ impl Store {
             false => database.totals.keys,
         };
         let databases = || (0..DATABASES).filter_map(|db| Some((db, self.database(db)?)));
+
         let total: u64 = databases().map(|(_, database)| count(database)).sum();
         let mut rank = rank.checked_rem(total)?;
         for (db, database) in databases() {

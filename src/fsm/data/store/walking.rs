@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::Store;
 use crate::fsm::data::database::Database;
 use crate::fsm::data::slots::Cursor;
-use crate::fsm::data::walk::{Pieces, SnapshotProgress, Walk, is_old};
+use crate::fsm::data::walk::{Cleared, Pieces, SnapshotProgress, Walk, is_old};
 use crate::request::shards::Slots;
 use crate::types::base::key::HIDDEN;
 
@@ -34,7 +34,8 @@ impl Store {
             arrived: Slots::default(),
             pieces: Pieces::default(),
             cleared: VecDeque::new(),
-            live: (0, Cursor::default()),
+            live_db: 0,
+            live_cursor: Cursor::default(),
             begun_bytes,
         });
     }
@@ -42,7 +43,7 @@ impl Store {
     /// Cancels the walk and leaves its memory to [`Store::reclaim`].
     pub fn end_walk(&mut self) {
         let Some(walk) = self.walk.take() else { return };
-        self.garbage.extend(walk.cleared.into_iter().map(|(_, database, _)| database));
+        self.garbage.extend(walk.cleared.into_iter().map(|cleared| cleared.database));
         self.garbage_pieces.extend(walk.pieces.full);
     }
 
@@ -59,15 +60,23 @@ impl Store {
     /// `budget_keys` keys.
     pub fn next_piece(&mut self, budget_keys: usize) -> SnapshotProgress {
         let Some(mut walk) = self.walk.take() else { return SnapshotProgress::Abandoned };
+        let budget_keys = budget_keys.max(1);
+        let budget_rows = budget_keys.saturating_mul(ROWS_PER_KEY);
+
         let mut looked_at = walk.pieces.filling.keys;
-        while walk.pieces.full.is_empty() && looked_at < budget_keys.max(1) {
-            let rows = walk.pieces.push_rows(budget_keys.max(1).saturating_mul(ROWS_PER_KEY));
-            match rows.map(|it| it.div_ceil(ROWS_PER_KEY)).or_else(|| self.visit_leaf(&mut walk)) {
+        while walk.pieces.full.is_empty() && looked_at < budget_keys {
+            // The trees that the walk has taken are finished before it visits another leaf.
+            let visited_keys = match walk.pieces.push_rows(budget_rows) {
+                Some(rows) => Some(rows.div_ceil(ROWS_PER_KEY)),
+                None => self.visit_leaf(&mut walk),
+            };
+            match visited_keys {
                 Some(keys) => looked_at += keys,
                 None if walk.pieces.filling.keys == 0 => return SnapshotProgress::Complete,
                 None => break,
             }
         }
+
         let piece = walk.pieces.pop();
         self.walk = Some(walk);
         SnapshotProgress::Piece(piece)
@@ -82,33 +91,39 @@ impl Store {
     /// Visits the next leaf, those of cleared databases first. Returns the number of its keys, or
     /// `None` if all leaves have been visited.
     fn visit_leaf(&mut self, walk: &mut Walk) -> Option<usize> {
-        let Walk { number, applied, arrived, pieces, cleared, live, .. } = walk;
+        let Walk { number, applied, arrived, pieces, cleared, live_db, live_cursor, .. } = walk;
         let mut visit = |db, database: &mut Database, cursor: &mut Cursor| {
             let items = database.slots.next_unseen_leaf(cursor, *number)?;
             let keys = items.len();
             let old = items.filter(|&item| is_old(db, item, *applied, arrived));
+
             // The items are scattered in memory. Reading all lengths first lets the CPU load the
             // items in parallel.
             let small = old.clone().filter(|item| item.allocation().is_none());
             pieces.filling.encoded.reserve(small.map(|item| 1 + item.encoded().len()).sum());
-            old.for_each(|item| pieces.push(db, item));
+            for item in old {
+                pieces.push(db, item);
+            }
             Some(keys)
         };
-        while let Some((db, database, cursor)) = cleared.front_mut() {
+
+        while let Some(Cleared { db, database, cursor }) = cleared.front_mut() {
             if let Some(keys) = visit(*db, database, cursor) {
                 return Some(keys);
             }
-            if let Some((_, database, _)) = cleared.pop_front() {
-                self.garbage.push(database);
+            if let Some(finished) = cleared.pop_front() {
+                self.garbage.push(finished.database);
             }
         }
-        while live.0 <= HIDDEN {
-            let (db, cursor) = live;
-            let keys = self.database_mut(*db).and_then(|database| visit(*db, database, cursor));
-            if keys.is_some() {
-                return keys;
+
+        while *live_db <= HIDDEN {
+            if let Some(database) = self.database_mut(*live_db)
+                && let Some(keys) = visit(*live_db, database, live_cursor)
+            {
+                return Some(keys);
             }
-            *live = (*db + 1, Cursor::default());
+            *live_db += 1;
+            *live_cursor = Cursor::default();
         }
         None
     }

@@ -52,18 +52,24 @@ impl<'a> View<'a> {
         let db = command.database()?;
         let real = View { now_ms: self.now_ms, ..View::new(beneath.store, 0, self.offset_ms) };
         let opened = || beneath.opened.keys().filter(|key| key.db == db);
-        let (mut was_listed, mut is_listed) = (real.filter_of(command), self.filter_of(command));
-        let mut was = |key: &Key| real.find_live(key).is_some_and(&mut was_listed);
-        let mut is = |key: &Key| self.find_live(key).is_some_and(&mut is_listed);
+        let mut real_filter = real.filter_of(command);
+        let mut own_filter = self.filter_of(command);
+        let mut was_listed = |key: &Key| real.find_live(key).is_some_and(&mut real_filter);
+        let mut is_listed = |key: &Key| self.find_live(key).is_some_and(&mut own_filter);
+
         let mut answer = real.read(command)?;
         match &mut answer {
             Answer::Integer(count) => {
-                opened().for_each(|key| *count += i64::from(is(key)) - i64::from(was(key)))
+                for key in opened() {
+                    *count += i64::from(is_listed(key)) - i64::from(was_listed(key));
+                }
             }
             Answer::Names { cursor, names } => {
-                names.retain(|name| is(&Key { db, name: name.clone() }));
+                names.retain(|name| is_listed(&Key { db, name: name.clone() }));
+                // The real store lacks the new keys, so they come with the last step of the scan.
                 if *cursor == 0 {
-                    let new: BTreeSet<_> = opened().filter(|key| is(key) && !was(key)).collect();
+                    let new: BTreeSet<_> =
+                        opened().filter(|key| is_listed(key) && !was_listed(key)).collect();
                     names.extend(new.into_iter().map(|key| key.name.clone()));
                 }
             }
@@ -81,14 +87,22 @@ impl<'a> View<'a> {
         count: u32,
     ) -> Option<Answer> {
         let mut answer = self.read_database(beneath, command)?;
+
         let db = command.database()?;
         let is_new = |key: &&Key| {
             key.db == db && self.store.find(key).is_some() && beneath.store.find(key).is_none()
         };
         let new_count: u32 =
             beneath.opened.keys().filter(is_new).map(|key| 1 + extra_weight(&key.name)).sum();
-        if let (Answer::Names { cursor: cursor @ 0, .. }, 1..) = (&mut answer, new_count) {
-            let is_complete = |count| beneath.store.scan(db, 0, count, |_| false).0 == 0;
+
+        if let Answer::Names { cursor, .. } = &mut answer
+            && *cursor == 0
+            && new_count > 0
+        {
+            let is_complete = |count| {
+                let (next_cursor, _) = beneath.store.scan(db, 0, count, |_| false);
+                next_cursor == 0
+            };
             // A scan always finishes its leaf, which need not be the last one any more.
             if !count.checked_sub(new_count + LEAF_KEYS as u32).is_some_and(is_complete) {
                 *cursor = 1;

@@ -62,7 +62,9 @@ impl Preview {
         if self.must_wait(fsm) || (run.needs_applied_log && self.seen > fsm.applied) {
             return Err(Delay::Wait);
         }
-        if self.progress.lists.is_empty() {
+
+        let is_beginning = self.progress.lists.is_empty();
+        if is_beginning {
             self.store.events.0 = None;
             self.open_keys(fsm, run, max_bytes)?;
             self.changes.bytes = run.batch.size_bytes();
@@ -72,17 +74,22 @@ impl Preview {
                 self.progress.budget.reply_bytes -= STEP_REPLY_BYTES;
             }
         }
+
         let before_bytes = self.store.totals().memory_bytes;
         let mut execution = self.execution(fsm, self.seen + 1, max_bytes);
         let reply = execution.run(&run.batch);
         let Execution { progress, work_bytes, .. } = execution;
         self.progress = progress;
         self.count_changes(before_bytes, work_bytes);
+
         let Some(mut reply) = reply else {
             let job = self.progress.long_call.as_mut().and_then(LongCall::take_job);
             return Err(job.map_or(Delay::Pause, Delay::Job));
         };
-        if let (true, Reply::Answers(answers)) = (run.has_step, &mut reply) {
+        // The step of an import was left out, but the answers have to match the original commands.
+        if run.has_step
+            && let Reply::Answers(answers) = &mut reply
+        {
             answers.insert(0, Answer::Done);
         }
         Ok(reply)
@@ -95,12 +102,14 @@ impl Preview {
             if self.changes.opening_bytes > until_bytes {
                 return Err(Delay::Pause);
             }
+
             let mut offset = run.next_offset;
             let listed = match command {
                 Command::Many(many) => Command::next_of(many, &mut offset),
                 _ => None,
             };
             let single = listed.as_ref().unwrap_or(command);
+
             let mut is_known = true;
             single.each_key(&mut |key| is_known &= self.knows(key));
             if !is_known {
@@ -108,6 +117,7 @@ impl Preview {
             }
             single.each_key(&mut |key| self.open(fsm, key, RUNNING));
             self.changes.opening_bytes += single.parts() * COMMAND_COST_BYTES;
+
             if listed.is_some() {
                 run.next_offset = offset;
             } else {
@@ -129,14 +139,16 @@ impl Preview {
         {
             return false;
         }
+
         // The entry may begin by removing an expired field, which changes the version of its hash.
         let has_expired_field =
             |key: &Key| fsm.find(key).is_some_and(|item| item.member_deadline_ms() <= self.now_ms);
         let mut is_reliable = true;
         for command in &run.batch.commands {
             command.each_condition(&mut |key, condition| {
-                is_reliable &=
-                    !(matches!(condition, Condition::IfVersion(_)) && has_expired_field(key));
+                if matches!(condition, Condition::IfVersion(_)) && has_expired_field(key) {
+                    is_reliable = false;
+                }
             });
         }
         is_reliable
