@@ -54,9 +54,13 @@ pub fn any_command(rng: &mut SmallRng) -> Option<Command> {
 #[test]
 fn random_calls_never_panic_and_neither_jobs_nor_snapshots_change_a_result() {
     let mut succeeded = BTreeSet::new();
-    for seed in 0..std::env::var("SEEDS").map_or(12, |it| it.parse().unwrap()) {
-        let (mut rng, mut plain, mut other) = (SmallRng::seed_from_u64(seed), node(), node().fsm);
-        let (mut head, mut pieces) = (other.begin_snapshot(), Vec::new());
+    for seed in 0..std::env::var("SEEDS").map_or(12, |count| count.parse().unwrap()) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut plain = node();
+        let mut other = node().fsm;
+        let mut head = other.begin_snapshot();
+        let mut pieces = Vec::new();
+
         for stamp_ms in 1_700_000_000_000..1_700_000_001_500 {
             let Some(command) = any_command(&mut rng) else { continue };
             plain.tick(stamp_ms);
@@ -67,8 +71,12 @@ fn random_calls_never_panic_and_neither_jobs_nor_snapshots_change_a_result() {
             if let Some(before) = before.filter(|_| has_failed || !command.is_write()) {
                 assert_eq!(plain.fsm.store.totals(), before, "seed {seed}: {command:?}");
             }
-            succeeded.extend((!has_failed).then(|| command.name()));
-            let (mut reply, mut is_complete) = (None, false);
+            if !has_failed {
+                succeeded.insert(command.name());
+            }
+
+            let mut reply = None;
+            let mut is_complete = false;
             while let Some(proposal) = plain.log.get(other.applied() as usize - 1) {
                 reply = other.apply_part(other.applied() + 1, proposal, rng.random_range(1..1500));
                 match rng.random_bool(0.3).then(|| other.next_snapshot_piece(3)) {
@@ -87,6 +95,7 @@ fn random_calls_never_panic_and_neither_jobs_nor_snapshots_change_a_result() {
                 plain.fsm.contents_hash(),
                 "seed {seed}: {command:?}"
             );
+
             if is_complete {
                 let encoded = pieces.drain(..).rev().map(|piece: Piece| {
                     let mut bytes = Vec::new();
@@ -101,10 +110,13 @@ fn random_calls_never_panic_and_neither_jobs_nor_snapshots_change_a_result() {
             }
         }
     }
+
     // The payloads of RESTORE have tests of their own.
-    let on_keys = crate::types::definitions()
-        .filter(|it| !it.declaration.keys.is_empty() && it.group != "scripting");
-    let names = on_keys.map(|it| it.declaration.name).filter(|&it| it != "restore");
+    let on_keys = crate::types::definitions().filter(|definition| {
+        !definition.declaration.keys.is_empty() && definition.group != "scripting"
+    });
+    let names =
+        on_keys.map(|definition| definition.declaration.name).filter(|&name| name != "restore");
     let untested: Vec<_> = names.filter(|name| !succeeded.contains(name)).collect();
     assert!(untested.is_empty(), "no template succeeds for {untested:?}");
 }
@@ -129,14 +141,17 @@ fn due_fields_are_hidden_at_once_and_removed_in_steps() {
     node.run(1, call(&format!("HPEXPIRE h 9 FIELDS 100 {}", many("#", 100))));
     let read = Batch::of(call("HLEN h"));
     assert!(!node.fsm.has_deadline_by(&read, 9) && node.fsm.has_deadline_by(&read, 10));
+
     node.tick(10);
     assert_eq!(shown(node.ask(0, call("HGETALL h"))), "[last 1]");
     assert_eq!(node.fsm.next_deadline_ms(), Some(10));
+
     node.run(10, call("HPEXPIRE h 10 FIELDS 1 last"));
     assert_eq!(copy(&mut node.fsm).next_deadline_ms(), Some(20));
     for command in [Command::Exists(key("h")), Command::Count { db: 0 }] {
         assert_eq!([19, 20].map(|ms| node.ask(ms, command.clone())), [1, 0].map(Answer::Integer));
     }
+
     node.tick(20);
     assert_eq!((node.fsm.memory_bytes(), node.fsm.next_deadline_ms()), (0, None));
 }
@@ -154,6 +169,7 @@ fn commands_on_strings_leave_a_collection_alone_and_join_a_large_bitmap() {
         node.run(1, command);
         assert_eq!(shown(node.ask(0, call("LRANGE l 0 -1"))), "[1]");
     }
+
     node.run(1, call("SETBIT b 79999 1"));
     let reads = Batch::all(vec![Command::Get(key("b")); 14_000]);
     assert!(matches!(node.fsm.query(&reads, 0), Reply::Error(..)));
@@ -165,6 +181,7 @@ fn commands_on_strings_leave_a_collection_alone_and_join_a_large_bitmap() {
 fn a_busy_queue_costs_a_snapshot_no_memory_but_a_replaced_one_does() {
     let mut node = Node::with(Limits::default());
     node.run(1, call(&format!("RPUSH q {}", many("element-#", 5000))));
+
     let head = node.fsm.begin_snapshot();
     for i in 0..5000 {
         node.run(1, call(&format!("LSET q {i} changed")));
@@ -172,10 +189,12 @@ fn a_busy_queue_costs_a_snapshot_no_memory_but_a_replaced_one_does() {
         node.run(1, call("RPOP q"));
     }
     assert_eq!(node.fsm.snapshot_growth_bytes(), 0);
+
     let mut pieces = rest_of_snapshot(&mut node.fsm, 100);
     assert!(restore(&head, pieces.clone(), Limits::default()).is_ok());
     pieces[1] = [&pieces[1][..pieces[1].len() - 1], b"?"].concat().into();
     assert!(restore(&head, pieces, Limits::default()).is_err());
+
     node.fsm.begin_snapshot();
     node.run(1, Command::Delete(key("q")));
     node.run(1, call(&format!("RPUSH q {}", many("element-#", 5000))));

@@ -19,12 +19,16 @@ fn an_expiry_time_is_changed_only_under_its_condition() {
         (Some(Expiry::AtMs(60)), [0, 1, 0, 0, 0]),
         (Some(Expiry::AtMs(70)), [0, 1, 0, 1, 1]),
     ];
+
     for (old, expected) in table {
         for (only, expected) in ALL_CONDITIONS.into_iter().zip(expected) {
             for expiry in [Expiry::AtMs(60), Expiry::AfterMs(40)] {
                 let mut node = Node::new();
-                old.map(|old| node.run(1, set("a", "1", old)));
+                if let Some(old) = old {
+                    node.run(1, set("a", "1", old));
+                }
                 node.tick(20);
+
                 let before = get_with_expiry(&node, &key("a"));
                 let index = node.fsm.applied() + 1;
                 let answer = node.run(20, Command::ExpireOnly { key: key("a"), expiry, only });
@@ -102,6 +106,7 @@ fn commands_run_only_if_all_tests_succeed() {
         ("absent", Condition::IfDigest(digest(b""))),
         ("a", Condition::UnlessDigest(digest(b"1"))),
     ];
+
     for one in fails {
         for at in 0..=holds.len() {
             let mut tests = holds.to_vec();
@@ -110,6 +115,7 @@ fn commands_run_only_if_all_tests_succeed() {
             assert_eq!(answer, Answer::Nested(None), "{tests:?}");
         }
     }
+
     let then = || vec![increment("b", 1), Command::Get(key("b")), add("a", "x")];
     let answer = node.run(1, when(&holds, then()));
     let got = Item { value: "1".into(), version: node.fsm.applied() };
@@ -134,12 +140,14 @@ fn a_chain_stops_at_the_first_failure() {
     };
     let expire = |name| Command::Expire { key: key(name), expiry: Expiry::AfterMs(50) };
     let hit = |name| vec![increment(name, 1), expire(name), Command::Ttl(key(name))];
+
     let answer = node.run(1, chain(&[("text", Condition::IfPresent)], hit("text")));
     assert_eq!(answer, Answer::Nested(Some(vec![failed(Failure::NotAnInteger)])));
     assert_eq!(node.run(1, Command::Ttl(key("text"))), Answer::Ttl(Ttl::Never));
 
     let all = || vec![Answer::Integer(1), Answer::Integer(1), Answer::Ttl(Ttl::Ms(50))];
     assert_eq!(node.run(1, chain(&[], hit("n"))), Answer::Nested(Some(all())));
+
     // The commands before the one that fails keep their effect.
     let answer = node.run(1, chain(&[], [hit("m"), hit("text"), hit("n")].concat()));
     let expected = [all(), vec![failed(Failure::NotAnInteger)]].concat();
@@ -148,6 +156,7 @@ fn a_chain_stops_at_the_first_failure() {
 
     let fails = chain(&[("text", Condition::IfAbsent)], hit("n"));
     assert_eq!(run_without_effect(&mut node, fails), Answer::Nested(None));
+
     let reads = chain(&[], vec![Command::Exists(key("n")), Command::Ttl(key("x"))]);
     assert!(!reads.is_write());
     let there = vec![Answer::Integer(1), Answer::Ttl(Ttl::Absent)];
@@ -172,6 +181,7 @@ fn tests_see_the_effects_of_earlier_commands() {
     let Reply::Answers(answers) = node.apply(1, Action::Run { batch, session: None }) else {
         panic!("answers")
     };
+
     let integer = |number| Answer::Integer(number);
     let expected = [
         Answer::Nested(None),

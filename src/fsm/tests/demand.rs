@@ -19,7 +19,8 @@ use crate::types::base::limit_errors;
 
 /// Runs a batch on the speculative state of a node that has applied its whole log.
 fn dry_run(fsm: &Fsm, batch: &Batch, stamp_ms: u64, max_bytes: usize) -> (Reply, Preview) {
-    let (mut preview, mut run) = (Preview::default(), DryRun::of(batch));
+    let mut preview = Preview::default();
+    let mut run = DryRun::of(batch);
     preview.release(fsm);
     preview.begin(fsm, stamp_ms).unwrap();
     loop {
@@ -40,7 +41,8 @@ fn dry_run(fsm: &Fsm, batch: &Batch, stamp_ms: u64, max_bytes: usize) -> (Reply,
 fn rare_command(rng: &mut SmallRng, fsm: &Fsm) -> Option<Command> {
     let keys: Vec<_> = templates::keys().collect();
     let name = keys.choose(rng).unwrap().as_str();
-    let (a, count) = (rng.random_range(0..3), rng.random_range(1..600));
+    let a = rng.random_range(0..3);
+    let count = rng.random_range(1..600);
     let [from, to] = [(); 2].map(|()| rng.random_range(-40_000..40_000));
     let version = fsm.find(&key(name)).map_or(0, |item| item.version());
     Some(match rng.random_range(0..22) {
@@ -98,13 +100,18 @@ impl std::fmt::Display for Shown<'_> {
 #[test]
 fn no_transaction_uses_more_than_its_bounds_and_its_dry_run_has_its_reply() {
     let mut bounded = 0;
-    for seed in 0..std::env::var("SEEDS").map_or(6, |it| it.parse().unwrap()) {
-        let (rng, mut plain, mut leader) = (&mut SmallRng::seed_from_u64(seed), node(), node().fsm);
-        let (mut forecast, mut log) = (Forecast::default(), Vec::<Proposal>::new());
+    for seed in 0..std::env::var("SEEDS").map_or(6, |count| count.parse().unwrap()) {
+        let rng = &mut SmallRng::seed_from_u64(seed);
+        let mut plain = node();
+        let mut leader = node().fsm;
+        let mut forecast = Forecast::default();
+        let mut log = Vec::<Proposal>::new();
+
         for stamp_ms in 1_700_000_000_000..1_700_000_000_600 {
             while leader.applied() < plain.fsm.applied() && rng.random_bool(0.55) {
                 apply_some(&mut leader, &log, rng);
             }
+
             // The slack in the bounds of some commands would hide the fault of another.
             let count = if rng.random_bool(0.5) { 1 } else { rng.random_range(2..8) };
             let generate = |_| match rng.random_range(0..4) {
@@ -126,11 +133,13 @@ fn no_transaction_uses_more_than_its_bounds_and_its_dry_run_has_its_reply() {
             let Reply::Answers(answers) = &reply else {
                 panic!("seed {seed}: {reply:?} for {text}")
             };
+
             // The entry removes expired fields first, which changes versions and the random choices
             // of reads.
             if is_reliable && plain.fsm.last_expired_members() == 0 {
                 assert!(dry_reply == reply, "seed {seed}: the dry run differs for {text}");
             }
+
             if !demand.is_unbounded {
                 let used = preview.progress();
                 let steps = Budget::ENTRY.rows - used.budget.rows;
@@ -153,6 +162,7 @@ fn no_transaction_uses_more_than_its_bounds_and_its_dry_run_has_its_reply() {
                 assert_eq!(limit_errors::find_in(answers), None, "seed {seed}: {text}");
                 bounded += 1;
             }
+
             log.push(Proposal { stamp_ms, action });
             forecast.on_proposed(plain.fsm.applied());
         }
@@ -167,16 +177,20 @@ fn cost_of(forecast: &mut Forecast, node: &Node, commands: Vec<Command>) -> Cost
 /// Each of the collections is larger than any reply may be.
 #[test]
 fn ordinary_transactions_on_large_keys_need_no_dry_run() {
-    let (mut node, job) = (node(), "j".repeat(1000));
+    let mut node = node();
+    let job = "j".repeat(1000);
     for round in 0..60 {
         node.run(1, call(&format!("RPUSH queue {}", many(&job, 1000))));
         node.run(1, call(&format!("HSET hash {}", many(&format!("{round}.# {job}"), 1000))));
         node.run(1, call(&format!("ZADD schedule {}", many(&format!("# {round}.#{job}"), 500))));
     }
-    (0..12_000).for_each(|_| _ = node.run(1, call("XADD events * field value")));
+    for _ in 0..12_000 {
+        node.run(1, call("XADD events * field value"));
+    }
     node.run(1, call("SETBIT bloom 100000000 1"));
     node.run(1, call(&format!("HSET counters large {}", "v".repeat(100_000))));
     node.run(1, call(&format!("RPUSH jobs {}", "j".repeat(4 << 20))));
+
     let transactions: [(usize, &[&str]); 13] = [
         (1000, &["HINCRBY counters hits 1"]),
         (1, &["SADD queues default", &format!("LPUSH jobs {}", many(&job, 1000))]),
@@ -199,6 +213,7 @@ fn ordinary_transactions_on_large_keys_need_no_dry_run() {
         (1000, &["XADD events MAXLEN ~ 12000 * field value", "PUBLISH news message"]),
         (1000, &["SETBIT bloom 99999999 1", "PFADD visitors someone"]),
     ];
+
     for (repetitions, lines) in transactions {
         let commands = Vec::from_iter(lines.iter().map(|line| call(line)));
         let commands = Vec::from_iter((0..repetitions).flat_map(|_| commands.clone()));
@@ -210,6 +225,7 @@ fn ordinary_transactions_on_large_keys_need_no_dry_run() {
             forecast.on_proposed(node.fsm.applied() + pending);
         }
     }
+
     let drain = vec![call("LRANGE queue 0 -1"), Command::Delete(key("queue"))];
     assert!(cost_of(&mut Forecast::default(), &node, drain).may_exceed_limit);
     let read = call(&format!("XREADGROUP GROUP g {job} COUNT 1 STREAMS events >"));
@@ -231,6 +247,7 @@ fn the_sizes_of_strings_are_followed_by_key() {
             value: "x".into(),
         },
     ];
+
     for (number, kind) in kinds.into_iter().enumerate() {
         let cost = cost_of(&mut Forecast::default(), &node, (0..1000).map(kind).collect());
         assert!(!cost.may_exceed_limit, "kind {number}");

@@ -13,7 +13,8 @@ fn append(name: &str, value: &str) -> Command {
 }
 
 fn set_range(name: &str, offset: usize, value: &str) -> Command {
-    let (key, value) = (key(name), value.to_owned().into());
+    let key = key(name);
+    let value = value.to_owned().into();
     Command::SetRange { key, offset: offset as u32, value }
 }
 
@@ -47,7 +48,8 @@ pub fn get_with_expiry(node: &Node, key: &Key) -> Option<(Bytes, u64, Ttl)> {
 
 /// Runs a command, and checks that it changes no key.
 pub fn run_without_effect(node: &mut Node, command: Command) -> Answer {
-    let (before, context) = (node.fsm.store.totals(), format!("{command:?}"));
+    let before = node.fsm.store.totals();
+    let context = format!("{command:?}");
     let at_ms = node.fsm.log_time_ms();
     let answer = node.run(at_ms, command);
     assert_eq!(node.fsm.store.totals(), before, "{context}");
@@ -83,10 +85,12 @@ fn a_small_edit_of_a_large_string_takes_little_work_from_format_4_on() {
         let mut expected = "a".repeat(1_000_000);
         node.run(1, set("k", &expected, Expiry::AtMs(50)));
         node.run(1, append("k", "b"));
+
         for edit in [append("k", "c"), set_range("k", 1023, "de"), set_range("k", 1_000_004, "f")] {
             assert!(matches!(node.run(1, edit), Answer::Integer(1_000_002..=1_000_005)));
             assert_eq!(node.fsm.last_work_bytes() < 10_000, is_cheap, "{format}");
         }
+
         expected.replace_range(1023..1025, "de");
         expected.push_str("bc\0\0f");
         let stored = get_with_expiry(&node, &key("k")).unwrap();
@@ -105,6 +109,7 @@ fn a_peek_has_a_part_and_the_length_of_a_whole_string_and_of_one_in_chunks() {
         Answer::Nested(Some(answers)) => <[Answer; 2]>::try_from(answers).unwrap(),
         answer => panic!("{answer:?}"),
     };
+
     for (name, index) in [("whole", 2), ("chunks", 3)] {
         let version = node.fsm.version_at(index);
         for (from, to, part) in [(1, 0, ""), (1022, 1025, "2345"), (-2, 99_999, "89")] {
@@ -172,6 +177,7 @@ fn values_have_a_maximum_length() {
         run_without_effect(&mut node, set_range("b", u32::MAX as usize, "1")),
         failed(Failure::TooLong)
     );
+
     let length = Answer::Integer(GROWN_VALUE_BYTES as i64);
     assert_eq!(node.run(1, append("a", "1")), length);
     assert_eq!(run_without_effect(&mut node, append("a", "1")), failed(Failure::TooLong));
@@ -297,6 +303,7 @@ fn an_absent_key_can_not_be_renamed_or_copied() {
                     run_without_effect(&mut node, command(&key("absent"), &key(to), replace));
                 assert_eq!(answer, failed(Failure::NoSuchKey));
             }
+
             let (name, mut node) = with_expiring_key(1);
             node.tick(50);
             let answer =
@@ -309,7 +316,9 @@ fn an_absent_key_can_not_be_renamed_or_copied() {
 /// Does the same as [`run_without_effect`], but doesn't remove expired keys first, as an entry
 /// would.
 fn run_directly_without_effect(node: &mut Node, command: Command) -> Answer {
-    let (before, now_ms, index) = (node.fsm.store.totals(), node.fsm.log_time_ms, node.fsm.applied);
+    let before = node.fsm.store.totals();
+    let now_ms = node.fsm.log_time_ms;
+    let index = node.fsm.applied;
     let answer = one(Execution::new(&mut node.fsm.store, now_ms, 0, index)
         .run(&Batch::of(command))
         .unwrap());
@@ -327,7 +336,9 @@ fn an_expired_key_can_be_replaced() {
         let answer = node.run(50, command(&key("a"), &key(&name), false));
         assert_eq!(answer, Answer::Integer(1));
         assert_eq!(get_with_expiry(&node, &key(&name)), Some(("1".into(), index, Ttl::Never)));
-        (0..4).for_each(|_| node.tick(60));
+        for _ in 0..4 {
+            node.tick(60);
+        }
         assert!(node.value(&name).is_some());
         copy(&mut node.fsm);
     }
@@ -342,7 +353,10 @@ fn undoing_a_change_restores_the_totals() {
     let numbers =
         |node: &Node| (node.fsm.keys(), node.fsm.memory_bytes(), node.fsm.next_deadline_ms());
     let before = numbers(&node);
-    let (a, b, c) = (key("a"), key("b"), in_db(7, "a longer name"));
+
+    let a = key("a");
+    let b = key("b");
+    let c = in_db(7, "a longer name");
     let rounds: Vec<Vec<Command>> = vec![
         vec![append("a", &"x".repeat(5000)), set("a", "12", Expiry::Keep)],
         vec![set_range("a", 3000, "x"), set("a", "12", Expiry::Keep)],
@@ -368,6 +382,7 @@ fn undoing_a_change_restores_the_totals() {
             vec![append("c", "1"), rename(&key("c"), &c, true), Command::Delete(c.clone())],
         )],
     ];
+
     for round in rounds {
         let context = format!("{round:?}");
         for command in round {
@@ -393,10 +408,12 @@ fn edits_do_not_change_a_snapshot_that_was_begun() {
     for i in 0..50 {
         node.run(1, set(&format!("{i}"), "1", Expiry::AtMs(1000)));
     }
+
     let hash = node.fsm.state_hash(1);
     let head = node.fsm.begin_snapshot();
     for i in 0..50 {
-        let (name, other) = (format!("{i}"), key(&format!("{}", (i * 7 + 1) % 60)));
+        let name = format!("{i}");
+        let other = key(&format!("{}", (i * 7 + 1) % 60));
         let only = Only::IfLater;
         node.run(1, append(&name, "2"));
         node.run(1, add(&name, "0.5"));
@@ -404,6 +421,7 @@ fn edits_do_not_change_a_snapshot_that_was_begun() {
         node.run(1, copy_to(&key(&name), &other, true));
         node.run(1, rename(&other, &key(&name), true));
     }
+
     let pieces = rest_of_snapshot(&mut node.fsm, 10);
     let restored = restore(&head, pieces, Limits::default()).unwrap();
     assert_eq!((restored.state_hash(1), restored.keys()), (hash, 50));
@@ -450,6 +468,7 @@ fn a_repeated_edit_gets_the_same_reply() {
         .zip(&commands)
         .map(|(at, command)| node.retry(1, session, at, command.clone()))
         .collect();
+
     node.run(1, Command::Clear { db: None });
     for (sequence, (command, reply)) in (1..).zip(commands.into_iter().zip(&replies)) {
         assert_eq!(node.retry(1, session, sequence, command), *reply);

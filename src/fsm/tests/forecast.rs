@@ -45,18 +45,25 @@ pub fn large_command(rng: &mut SmallRng) -> Option<Command> {
 
 /// The memory of each key that the commands use.
 fn sizes(fsm: &Fsm) -> Vec<u64> {
-    templates::keys().map(|name| fsm.find(&key(&name)).map_or(0, |it| it.memory_bytes())).collect()
+    templates::keys()
+        .map(|name| fsm.find(&key(&name)).map_or(0, |item| item.memory_bytes()))
+        .collect()
 }
 
 #[test]
 fn no_write_adds_more_than_its_bound_whatever_is_pending() {
-    for seed in 0..std::env::var("SEEDS").map_or(8, |it| it.parse().unwrap()) {
-        let (rng, mut plain, mut leader) = (&mut SmallRng::seed_from_u64(seed), node(), node().fsm);
-        let (mut forecast, mut log) = (Forecast::default(), Vec::<Proposal>::new());
+    for seed in 0..std::env::var("SEEDS").map_or(8, |count| count.parse().unwrap()) {
+        let rng = &mut SmallRng::seed_from_u64(seed);
+        let mut plain = node();
+        let mut leader = node().fsm;
+        let mut forecast = Forecast::default();
+        let mut log = Vec::<Proposal>::new();
+
         for stamp_ms in 1_700_000_000_000..1_700_000_001_000 {
             while leader.applied() < plain.fsm.applied() && rng.random_bool(0.55) {
                 apply_some(&mut leader, &log, rng);
             }
+
             let count = rng.random_range(1..3);
             let generate =
                 |_| if rng.random_bool(0.5) { large_command(rng) } else { any_command(rng) };
@@ -66,13 +73,16 @@ fn no_write_adds_more_than_its_bound_whatever_is_pending() {
             if rng.random_bool(0.1) {
                 continue;
             }
+
             let moves = batch.commands.iter().any(|command| match command {
                 Command::Call(call) => call.definition().uses_reserve,
                 _ => matches!(command, Command::Rename { .. }),
             });
-            let (before, total_before) = (sizes(&plain.fsm), plain.fsm.memory_bytes());
+            let before = sizes(&plain.fsm);
+            let total_before = plain.fsm.memory_bytes();
             let action = Action::Run { batch, session: None };
             plain.apply(stamp_ms, action.clone());
+
             // What one key loses must not hide what another gains, unless it has moved there.
             let gains = sizes(&plain.fsm).into_iter().zip(before);
             let gained: u64 = gains.map(|(after, before)| after.saturating_sub(before)).sum();
@@ -80,6 +90,7 @@ fn no_write_adds_more_than_its_bound_whatever_is_pending() {
                 if moves { plain.fsm.memory_bytes().saturating_sub(total_before) } else { gained };
             let text: String = format!("{action:?}").replace("xx", "").chars().take(2000).collect();
             assert!(added <= cost.growth.max_bytes, "seed {seed}: {added} > {cost:?} for {text}");
+
             log.push(Proposal { stamp_ms, action });
             forecast.on_proposed(plain.fsm.applied());
         }
@@ -94,7 +105,9 @@ fn cost_of(node: &Node, commands: Vec<Command>, measuring: Measuring) -> Cost {
 fn the_bound_of_a_delivery_covers_a_stream_of_tiny_entries() {
     let mut node = node();
     node.run(1, call("XGROUP CREATE s g 0 MKSTREAM"));
-    (1..3000).for_each(|id| _ = node.run(1, call(&format!("XADD s {id} f v"))));
+    for id in 1..3000 {
+        node.run(1, call(&format!("XADD s {id} f v")));
+    }
     for read in ["COUNT 1000 STREAMS s >", "STREAMS s >", "STREAMS s 0"] {
         let command = call(&format!("XREADGROUP GROUP g c {read}"));
         let cost = cost_of(&node, vec![command.clone()], Measuring::NEVER);
@@ -108,7 +121,8 @@ fn the_bound_of_a_delivery_covers_a_stream_of_tiny_entries() {
 #[test]
 fn a_transaction_may_use_the_reserve_only_if_each_command_that_adds_may() {
     let cost = |lines: &[&str]| {
-        let cost = cost_of(&node(), lines.iter().map(|it| call(it)).collect(), Measuring::NEVER);
+        let cost =
+            cost_of(&node(), lines.iter().map(|line| call(line)).collect(), Measuring::NEVER);
         (cost.reserve, cost.basis)
     };
     assert_eq!(cost(&["LMOVE a b LEFT LEFT", "LREM b 0 x"]), (Reserve::Whole, Basis::Args));
@@ -134,7 +148,8 @@ fn the_bounds_of_a_pipeline_on_one_key_do_not_grow() {
     let mut node = node();
     node.run(1, call("XGROUP CREATE s g 0 MKSTREAM"));
     for line in ["PFADD h x", "SETBIT b 100000 1", "XREADGROUP GROUP g c STREAMS s >"] {
-        let (mut forecast, batch) = (Forecast::default(), Batch::of(call(line)));
+        let mut forecast = Forecast::default();
+        let batch = Batch::of(call(line));
         for index in 10..110 {
             let cost = forecast.cost(&node.fsm, &batch, Measuring::NEVER);
             assert!(cost.growth.max_bytes < 500_000, "{line}: {cost:?}");
@@ -147,7 +162,8 @@ fn the_bounds_of_a_pipeline_on_one_key_do_not_grow() {
 fn small_results_of_a_large_source_stay_short_in_a_pipeline() {
     let mut node = node();
     node.run(1, call(&format!("ZADD z {}", many("# member#", 20_000))));
-    let (mut forecast, batch) = (Forecast::default(), Batch::of(call("ZRANGESTORE top z 0 9")));
+    let mut forecast = Forecast::default();
+    let batch = Batch::of(call("ZRANGESTORE top z 0 9"));
     // The first one comes when the turn has no rows left for measuring.
     forecast.cost(&node.fsm, &batch, Measuring::NEVER);
     for index in 10..110 {
@@ -160,7 +176,9 @@ fn small_results_of_a_large_source_stay_short_in_a_pipeline() {
 #[test]
 fn clearing_a_small_database_counts_the_work_on_its_keys() {
     let mut node = node();
-    (0..1000).for_each(|number| _ = node.run(1, Command::set(key(&format!("k{number}")), "v")));
+    for number in 0..1000 {
+        node.run(1, Command::set(key(&format!("k{number}")), "v"));
+    }
     let work = |node: &_, db| cost_of(node, vec![Command::Clear { db }], Measuring::NEVER);
     assert!(work(&node, Some(1)).work_bytes < 1000);
     let estimated_bytes = work(&node, None).work_bytes;

@@ -21,7 +21,9 @@ fn format_and_secret_are_in_the_state_hash_and_in_snapshots() {
         for i in 0..200 {
             node.run(1, set(&format!("{{tag}}{i}"), "value", Expiry::AfterMs(5)));
         }
-        let (head, mut pieces) = (node.fsm.begin_snapshot(), Vec::new());
+
+        let head = node.fsm.begin_snapshot();
+        let mut pieces = Vec::new();
         while let SnapshotProgress::Piece(piece) = node.fsm.next_snapshot_piece(50) {
             let mut bytes = Vec::new();
             piece.encode(&mut bytes);
@@ -30,6 +32,7 @@ fn format_and_secret_are_in_the_state_hash_and_in_snapshots() {
         let mut restored =
             Node { fsm: restore(&head, pieces, Limits::default()).unwrap(), log: Vec::new() };
         assert_eq!(restored.fsm.format(), format);
+
         // The secret decides which of the expired keys are removed first.
         node.tick(10);
         restored.tick(10);
@@ -61,6 +64,7 @@ fn kept_replies(format: Format, sizes: &[usize]) -> Vec<usize> {
         node.retry(1, session, sequence, Command::Get(key("k")));
         assert!(node.fsm.sessions_bytes() <= SessionLimits::FORMAT.replies_bytes);
     }
+
     let mut is_kept = |sequence| {
         matches!(node.retry(1, session, sequence, Command::Get(key("k"))), Reply::Answers(_))
     };
@@ -88,7 +92,9 @@ fn memory_settings_are_in_the_state_hash_and_in_snapshots() {
     let flags = MemoryValues { bytes: Some(7), eviction: NoEviction };
     let first = MemorySettings { values: flags, flags, machine_bytes: 9 };
     let with_policy = MemoryValues { eviction: AllKeysLru, ..flags };
-    let (mut hashes, mut is_used) = (vec![fsm.contents_hash()], false);
+    let mut hashes = vec![fsm.contents_hash()];
+    let mut is_used = false;
+
     for (action, bytes, eviction) in [
         (Action::UpdateMemory(first), 7, NoEviction),
         (Action::SetWallOffset(5), 7, NoEviction),
@@ -121,16 +127,19 @@ fn options_of_format_4_fail_as_they_did_in_the_entries_before_the_upgrade() {
         ("ZUNIONSTORE y 1 z AGGREGATE COUNT", syntax),
         ("ZINTER 1 z AGGREGATE COUNT", syntax),
     ];
+
     let mut node = node_of(Format::V3, Some(1));
     for line in ["XADD s 1 a b", "XGROUP CREATE s g 0", "SETBIT k 1 1", "ZADD z 5 a"] {
         node.run(1, call(line));
     }
+
     let before = node.fsm.store.totals();
     for (line, error) in calls {
         assert_eq!(shown(node.run(1, call(line))), error, "{line}");
         assert_eq!(node.fsm.store.totals(), before, "{line}");
     }
     assert_eq!(shown(node.run(1, call("XREAD CLAIM 0 STREAMS s 0"))), syntax);
+
     node.fsm.apply_format(node.fsm.applied() + 1, Format::V4, None);
     for (line, _) in calls {
         assert!(!shown(node.run(1, call(line))).starts_with("ERR"), "{line}");

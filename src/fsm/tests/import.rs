@@ -39,16 +39,22 @@ fn followed_keys_and_fields_outlive_their_expiry_times_until_the_end() {
     node.run(NOW, set("renewed", "v", Expiry::AfterMs(10)));
     node.run(NOW, set("own", "v", Expiry::AfterMs(1000)));
     node.run(NOW, call("HSETEX h PX 10 FIELDS 3 a 1 b 2 c 3"));
+
     node.fsm = copy(&mut node.fsm);
     node.tick(NOW + 100);
     assert!(node.fsm.next_deadline_ms() > Some(NOW + 100), "no tick is due");
     assert_eq!(node.ask(NOW + 100, Command::Count { db: 0 }), Answer::Integer(4));
+
     node.run(NOW + 100, expire("renewed", Expiry::AtMs(NOW + 5000)));
     node.run(NOW + 100, call("HPERSIST h FIELDS 1 a"));
     node.run(NOW + 100, call("HGETDEL h FIELDS 1 b"));
     assert_eq!(node.ask(0, call("HLEN h")), Answer::Value(Value::Integer(2)));
+
     node.run(NOW + 200, step("follow 1", ""));
-    assert_eq!(["late", "renewed", "own"].map(|it| node.value(it).is_some()), [false, true, true]);
+    assert_eq!(
+        ["late", "renewed", "own"].map(|name| node.value(name).is_some()),
+        [false, true, true]
+    );
     assert_eq!(node.ask(0, call("HLEN h")), Answer::Value(Value::Integer(1)));
     assert_eq!(node.ask(0, Command::Ttl(key("own"))), Answer::Ttl(Ttl::Ms(800)));
 }

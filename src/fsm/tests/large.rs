@@ -22,26 +22,32 @@ fn node_of_format_2() -> Node {
 
 #[test]
 fn a_command_on_many_keys_does_what_the_single_commands_do() {
-    let (mut packed, mut single) = (node_of_format_2().fsm, node_of_format_2().fsm);
-    let (mut rng, mut pauses) = (SmallRng::seed_from_u64(1), 0);
+    let mut packed = node_of_format_2().fsm;
+    let mut single = node_of_format_2().fsm;
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut pauses = 0;
     for round in 0..400 {
         let verb = [Verb::Set, Verb::Get, Verb::Delete, Verb::Exists][round % 4];
         let arg = |_| "k".repeat(rng.random_range(0..40));
         let args: Vec<_> = (0..2 * (round % 23)).map(arg).collect();
         let commands = match verb {
-            Verb::Set => args.chunks(2).map(|it| set(&it[0], &it[1], Expiry::Never)).collect(),
-            Verb::Get => args.iter().map(|it| Command::Get(key(it))).collect(),
-            Verb::Exists => args.iter().map(|it| Command::Exists(key(it))).collect(),
-            Verb::Delete => args.iter().map(|it| Command::Delete(key(it))).collect(),
+            Verb::Set => {
+                args.chunks(2).map(|pair| set(&pair[0], &pair[1], Expiry::Never)).collect()
+            }
+            Verb::Get => args.iter().map(|name| Command::Get(key(name))).collect(),
+            Verb::Exists => args.iter().map(|name| Command::Exists(key(name))).collect(),
+            Verb::Delete => args.iter().map(|name| Command::Delete(key(name))).collect(),
         };
+
         let reply = single.apply(single.applied() + 1, &proposal(Batch::all(commands)));
         let Reply::Answers(answers) = reply else { panic!("{reply:?}") };
-        let found = answers.iter().filter(|it| **it == Answer::Integer(1)).count();
+        let found = answers.iter().filter(|answer| **answer == Answer::Integer(1)).count();
         let expected = match verb {
             Verb::Set => Answer::Done,
             Verb::Get => Answer::Nested(Some(answers)),
             Verb::Exists | Verb::Delete => Answer::Integer(found as i64),
         };
+
         let entry = proposal(Batch::of(Command::Many(many(verb, &args)))).encode();
         let entry = Proposal::decode(entry).unwrap();
         let (reply, count) = apply_in_parts(&mut packed, &entry, rng.random_range(0..3000));
@@ -57,6 +63,7 @@ fn a_command_on_many_keys_is_limited_and_not_nested() {
     let of = |verb, args: &[String]| Command::Many(many(verb, args));
     let million = vec![String::new(); 1_000_001];
     assert_eq!(check(vec![of(Verb::Delete, &million[1..])]), Ok(()));
+
     let text = |length: usize| "x".repeat(length);
     for (command, what) in [
         (of(Verb::Delete, &million), "1000001 keys"),
@@ -66,10 +73,12 @@ fn a_command_on_many_keys_is_limited_and_not_nested() {
     ] {
         assert!(check(vec![command]).unwrap_err().contains(what), "{what}");
     }
+
     let halves = [&million[..500_000], &million[500_000..]].map(|half| of(Verb::Delete, half));
     assert!(check(halves.into()).unwrap_err().contains("1000001 keys"));
     let reads = vec![of(Verb::Get, &million[..100_001]), increment("a", 1)];
     assert!(check(reads).unwrap_err().contains("100001 values to read"));
+
     let nested = vec![Command::When { tests: Vec::new(), then: vec![of(Verb::Get, &[])] }];
     assert!(check(nested.clone()).unwrap_err().contains("condition"));
     assert!(Proposal::decode(proposal(Batch::all(nested)).encode()).is_err());
@@ -77,14 +86,16 @@ fn a_command_on_many_keys_is_limited_and_not_nested() {
 
 #[test]
 fn lists_in_a_transaction_do_what_they_do_one_after_the_other() {
-    let (mut together, mut apart) = (node_of_format_2().fsm, node_of_format_2().fsm);
+    let mut together = node_of_format_2().fsm;
+    let mut apart = node_of_format_2().fsm;
     let mut rng = SmallRng::seed_from_u64(2);
     // Versions differ between one entry and several.
     let without_versions = |answers: &[Answer]| {
         let text = format!("{answers:?}");
-        let parts = text.split("version: ").map(|it| it.trim_start_matches(char::is_numeric));
+        let parts = text.split("version: ").map(|part| part.trim_start_matches(char::is_numeric));
         parts.collect::<String>()
     };
+
     for round in 0..200 {
         let mut command = |_| {
             let args: Vec<_> = (0..8).map(|_| rng.random_range(0..12).to_string()).collect();
@@ -94,8 +105,10 @@ fn lists_in_a_transaction_do_what_they_do_one_after_the_other() {
             }
         };
         let commands: Vec<_> = (0..5).map(&mut command).collect();
-        let alone =
-            |it: &Command| one(apart.apply(apart.applied() + 1, &proposal(Batch::of(it.clone()))));
+
+        let alone = |command: &Command| {
+            one(apart.apply(apart.applied() + 1, &proposal(Batch::of(command.clone()))))
+        };
         let expected: Vec<_> = commands.iter().map(alone).collect();
         let entry = Proposal::decode(proposal(Batch::all(commands)).encode()).unwrap();
         let (reply, _) = apply_in_parts(&mut together, &entry, rng.random_range(0..3000));
@@ -107,25 +120,30 @@ fn lists_in_a_transaction_do_what_they_do_one_after_the_other() {
 /// The values that the batch takes out would be lost with its reply.
 #[test]
 fn a_batch_whose_reply_is_too_large_changes_nothing() {
-    let (mut node, value) = (node_of_format_2(), "v".repeat(10 << 20));
+    let mut node = node_of_format_2();
+    let value = "v".repeat(10 << 20);
     node.run(1, set("large", &value, Expiry::Never));
     let mut run = |first: Vec<Command>, name: &str, reads: usize| {
         let reads = vec![Command::Get(key(name)); reads];
         let commands = [vec![increment("runs", 1)], first, reads].concat();
         node.apply(1, Action::Run { batch: Batch::all(commands), session: None })
     };
+
     assert!(matches!(run(Vec::new(), "large", 12), Reply::Answers(_)));
     let refusal = Reply::too_large_to_answer(128 << 20);
     assert!(run(Vec::new(), "large", 13) == refusal);
+
     let copy = Command::Copy { from: key("large"), to: key("new"), replace: true };
     assert!(run(vec![copy], "new", 13) == refusal);
     let write = Command::Many(many(Verb::Set, &["new".to_owned(), value.clone()]));
     assert!(run(vec![write], "new", 13) == refusal);
     let write = Command::Many(many(Verb::Set, &["other".to_owned(), value.clone()]));
     assert!(matches!(run(vec![write], "new", 13), Reply::Answers(_)));
+
     // The answers for these keys are summed up, so they don't make the reply too large.
     let count = Command::Many(many(Verb::Exists, &vec![String::new(); 300_000]));
     assert!(matches!(run(vec![count], "large", 12), Reply::Answers(_)));
+
     let reads = Command::Many(many(Verb::Get, &vec!["large".to_owned(); 13]));
     assert!(run(vec![reads.clone()], "large", 0) == refusal);
     assert!(node.apply(1, Action::Run { batch: Batch::of(reads), session: None }) == refusal);
@@ -149,13 +167,15 @@ fn a_scan_counts_the_same_whatever_it_finds() {
 fn answers_are_never_larger_than_was_foreseen() {
     let sizes: Vec<usize> = (0..1 << 22).collect();
     for seed in 0..20 {
-        let (mut generator, mut fsm) = (Generator::new(seed), Fsm::new(Limits::default()));
+        let mut generator = Generator::new(seed);
+        let mut fsm = Fsm::new(Limits::default());
         for index in 1..=1000 {
             let proposal = generator.proposal();
             let Action::Run { batch, session: None } = &proposal.action else {
                 fsm.apply(index, &proposal);
                 continue;
             };
+
             let view = View::new(&fsm.store, fsm.log_time_ms, 0);
             let foreseen = sizes.partition_point(|&size| !answers_fit(batch, &view, size));
             let mut steps = batch.commands.iter().flat_map(Command::steps);
@@ -173,12 +193,13 @@ fn a_difference_with_many_small_sets_takes_about_the_work_of_one_with_a_single_s
         let answer = calls::shown(node.run(1, calls::call(line)));
         (answer, node.fsm.last_work_bytes())
     };
-    let numbers = |count| (0..count).map(|it: u32| format!(" {it}")).collect::<String>();
+    let numbers = |count| (0..count).map(|number: u32| format!(" {number}")).collect::<String>();
     run(&format!("SADD all{}", numbers(2000)));
     run(&format!("SADD one{}", numbers(100)));
     for number in 0..100 {
         run(&format!("SADD {number} {number}"));
     }
+
     let (expected, usual_bytes) = run("SDIFFSTORE rest all one");
     let (count, bytes) = run(&format!("SDIFFSTORE rest all{}", numbers(100)));
     assert_eq!(count, expected);

@@ -15,6 +15,7 @@ fn deleting_everything_frees_all_memory() {
         node.run(1, expire(&format!("{i}"), Expiry::AfterMs(i)));
     }
     assert!(node.fsm.memory_bytes() > 1000 * (72 + 5));
+
     for i in 0..500 {
         node.run(1, Command::Delete(key(&format!("{i}"))));
     }
@@ -22,6 +23,7 @@ fn deleting_everything_frees_all_memory() {
         node.tick(2000);
     }
     assert_eq!((node.fsm.memory_bytes(), node.fsm.sessions()), (0, 0));
+
     let mut empty = Node::new();
     empty.tick(2000);
     assert_eq!(
@@ -42,6 +44,7 @@ fn only_writes_that_need_memory_are_refused() {
     assert!(!node.fsm.fits(growth, u64::MAX, 77));
     node.apply(1, write);
     assert_eq!(node.fsm.memory_bytes(), 77, "the estimate was exact");
+
     let fits =
         |action: &Action, limit: u64| node.fsm.fits(node.fsm.growth(action).likely_bytes, 0, limit);
     assert!(!fits(&run(increment("b", 1)), 77));
@@ -134,12 +137,15 @@ fn a_batch_may_hash_a_limited_number_of_bytes() {
         assert!(!may_exceed_limit(&node, &batch(60)));
         assert!(may_exceed_limit(&node, &batch(70)));
     }
+
     let small = set_if("b", "v", Expiry::Never, condition.clone());
     let many = Batch::all(vec![small; 5000]);
     assert!(!may_exceed_limit(&node, &many), "small values count as small");
+
     let test = Test { key: key("a"), condition: condition.clone() };
     let reads = Command::When { tests: vec![test], then: vec![Command::Get(key("a"))] };
     assert!(node.fsm.check(&Batch::of(reads)).is_err(), "reads may not hash values");
+
     let grow = Command::Append { key: key("a"), value: vec![b'v'; 15 << 20].into() };
     node.run(1, grow);
     assert!(matches!(node.run(1, set("a")), Answer::Stored { .. }));
@@ -160,6 +166,7 @@ fn the_answers_of_an_entry_have_a_maximum_size() {
         let batch = Batch::all(commands);
         node.apply(1, Action::Run { batch, session: None })
     };
+
     assert!(matches!(run(pairs(63)), Reply::Answers(answers) if answers.len() == 126));
     let chain = vec![Command::Chain { tests: vec![], then: pairs(70) }];
     let nested = |command| match command {
@@ -170,6 +177,7 @@ fn the_answers_of_an_entry_have_a_maximum_size() {
         let reply = run(commands);
         assert!(matches!(reply, Reply::Error(ErrorKind::Unknown, _)), "the commands were executed");
     }
+
     let left = node.ask(1, Command::Ttl(key("a")));
     assert_eq!(left, Answer::Ttl(Ttl::Ms(1069)), "the last command was executed");
     assert!(node.fsm.last_work_bytes() > 64 << 20, "copying counts as work");
@@ -206,6 +214,7 @@ fn the_estimate_covers_copies_of_copies() {
     let action = Action::Run { batch: batch(20), session: None };
     assert!(node.fsm.growth(&action).max_bytes > 20 << 20);
     assert!(!may_exceed_limit(&node, &batch(20)) && may_exceed_limit(&node, &batch(70)));
+
     let rename = Command::Rename { from: key("0"), to: key("a"), replace: true };
     let append = || Command::Append { key: key("a"), value: "w".into() };
     let commands: Vec<_> = std::iter::once(rename).chain((0..70).map(|_| append())).collect();
@@ -226,6 +235,7 @@ fn an_entry_may_do_a_limited_amount_of_work() {
     let failed = answers.iter().position(|a| *a == Answer::Failed(Failure::TooMuch)).unwrap();
     assert!((60..64).contains(&failed), "{failed}");
     assert_eq!(node.value("a").map(|value| value.len()), Some((1 << 20) + failed));
+
     node.run(1, append());
     assert_eq!(
         node.value("a").map(|value| value.len()),
@@ -242,6 +252,7 @@ fn all_scans_of_a_batch_have_a_common_limit() {
     let counting = |count, pattern| Command::Scan { db: 0, cursor: 0, count, pattern };
     let scan = |pattern: Option<Bytes>| counting(6000, pattern);
     let check = |commands| node.fsm.check(&Batch::all(commands));
+
     for few in [1, 6000] {
         assert_eq!(check(vec![counting(few, None); 16]), Ok(()));
         assert!(check(vec![counting(few, None); 17]).is_err());
@@ -266,6 +277,7 @@ fn names_count_towards_the_size_of_answers() {
         panic!("the answer should have names")
     };
     assert!((10..=100).contains(&names.len()), "{}", names.len());
+
     let commands = [vec![scan; 150], vec![set("b", "1", Expiry::Never)]].concat();
     let batch = Batch::all(commands);
     let reply = node.apply(1, Action::Run { batch, session: None });
@@ -282,6 +294,7 @@ fn clearing_a_small_database_leaves_nothing_to_free() {
     let commands = (0..1000).flat_map(|_| pair()).collect();
     node.apply(1, Action::Run { batch: Batch::all(commands), session: None });
     assert_eq!((node.fsm.keys(), node.fsm.reclaim(1)), (0, false));
+
     // Several databases with a few hundred keys leave nothing to free either.
     let few = |_| {
         let sets = (0..300).map(|i| set(&format!("{i}"), "1", Expiry::Never));

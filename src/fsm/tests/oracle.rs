@@ -39,6 +39,7 @@ impl Oracle {
         self.now = self.now.max(proposal.stamp_ms);
         let now = self.now;
         self.items.retain(|_, item| item.expiry_ms.is_none_or(|expiry_ms| expiry_ms > now));
+
         match &proposal.action {
             Action::Tick => Reply::Done,
             Action::Secure { .. } => unreachable!("the oracle has no users"),
@@ -64,10 +65,11 @@ impl Oracle {
         if let Some(reply) = replies.get(&stamp.sequence) {
             return reply.clone();
         }
+
         let reply = self.run(batch);
-        let session = self.sessions.get_mut(&stamp.session).unwrap();
-        session.0 = session.0.max(stamp.sequence);
-        session.1.insert(stamp.sequence, reply.clone());
+        let (highest, replies) = self.sessions.get_mut(&stamp.session).unwrap();
+        *highest = stamp.sequence.max(*highest);
+        replies.insert(stamp.sequence, reply.clone());
         reply
     }
 
@@ -200,7 +202,8 @@ impl Oracle {
                     return Answer::Nested(None);
                 }
                 let ends = matches!(command, Command::Chain { .. });
-                let (mut answers, mut has_failed) = (Vec::new(), false);
+                let mut answers = Vec::new();
+                let mut has_failed = false;
                 for command in then {
                     if !(ends && has_failed) {
                         let answer = self.command(command);
@@ -262,7 +265,8 @@ impl Oracle {
         if matches!(expiry, Expiry::Never | Expiry::LaterMs(_)) && item.expiry_ms.is_none() {
             return 0;
         }
-        (item.expiry_ms, item.version) = (expiry_ms, self.index);
+        item.expiry_ms = expiry_ms;
+        item.version = self.index;
         self.drop_if_past(key);
         1
     }
@@ -307,7 +311,8 @@ impl Oracle {
         let Some(sum) = sum.filter(|sum| sum.abs() <= MAX_NUMBER) else {
             return Answer::Failed(Failure::NotAFloat);
         };
-        let (value, version) = (format_fractions(sum).into_bytes(), self.index);
+        let value = format_fractions(sum).into_bytes();
+        let version = self.index;
         let answer = Item { value: value.clone().into(), version };
         self.items.insert(path(key), Stored { value, version, ..old });
         Answer::Item(Some(answer))
@@ -317,7 +322,8 @@ impl Oracle {
         let Some(item) = self.items.get(&path(key)) else { return false };
         // A key without an expiry time counts as one that expires later than any other.
         let moment = |expiry_ms: Option<u64>| expiry_ms.map_or(u128::MAX, u128::from);
-        let (old, new) = (moment(item.expiry_ms), moment(new));
+        let old = moment(item.expiry_ms);
+        let new = moment(new);
         match only {
             Only::IfNone => item.expiry_ms.is_none(),
             Only::IfAny => item.expiry_ms.is_some(),
@@ -369,6 +375,7 @@ fn parse_fractions(text: &[u8]) -> Option<i128> {
     if exponent.abs() > 10_000 {
         return None;
     }
+
     // With enough zeros on both sides, the point can be moved to any position that matters.
     let digits = format!("{}{digits}{}", "0".repeat(100), "0".repeat(100));
     let point = 100 + whole.len() as i64 + exponent + 17;
@@ -380,6 +387,7 @@ fn parse_fractions(text: &[u8]) -> Option<i128> {
     let (kept, tail) = digits.split_at(point);
     let kept = kept.trim_start_matches('0');
     let number = if kept.is_empty() { 0 } else { kept.parse::<i128>().ok()? };
+
     let half = format!("5{}", "0".repeat(tail.len() - 1));
     let up = match tail.cmp(&half) {
         std::cmp::Ordering::Less => 0,

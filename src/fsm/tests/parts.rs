@@ -34,7 +34,8 @@ pub fn proposal(batch: Batch) -> Proposal {
 fn pauses_change_neither_replies_nor_the_state() {
     for seed in 0..40 {
         let mut generator = Generator::new(seed);
-        let (mut whole, mut paused) = (Fsm::new(small_window()), Fsm::new(small_window()));
+        let mut whole = Fsm::new(small_window());
+        let mut paused = Fsm::new(small_window());
         let mut all_pauses = 0;
         for index in 1..=1000 {
             let proposal = generator.proposal();
@@ -82,11 +83,15 @@ fn clearing_pauses_between_keys_and_a_snapshot_goes_on_meanwhile() {
     for (db, n) in (0..DATABASES).flat_map(|db| (0..500).map(move |n| (db, n))) {
         node.run(1, Command::Increment { key: Key { db, name: format!("{n}").into() }, by: 1 });
     }
-    let (fsm, clear) = (&mut node.fsm, proposal(Batch::of(Command::Clear { db: None })));
-    let (before, head) = (summary(fsm), fsm.begin_snapshot());
+
+    let fsm = &mut node.fsm;
+    let clear = proposal(Batch::of(Command::Clear { db: None }));
+    let before = summary(fsm);
+    let head = fsm.begin_snapshot();
     assert_eq!(fsm.apply_part(before[0] + 1, &clear, 32 << 10), None);
     let restored = restore(&head, rest_of_snapshot(fsm, 7), Limits::default()).unwrap();
     assert_eq!(summary(&restored), before);
+
     let (reply, pauses) = apply_in_parts(fsm, &clear, 32 << 10);
     assert_eq!((one(reply), fsm.keys()), (Answer::Done, 0));
     assert!((60..100).contains(&pauses), "{pauses} pauses");
@@ -94,12 +99,15 @@ fn clearing_pauses_between_keys_and_a_snapshot_goes_on_meanwhile() {
 
 #[test]
 fn the_compaction_that_deletes_cause_counts_as_work() {
-    let (mut fsm, value) = (Fsm::new(Limits::default()), "v".repeat(1000));
+    let mut fsm = Fsm::new(Limits::default());
+    let value = "v".repeat(1000);
     let names = || (0..20_000).map(|n| n.to_string());
     let sets = names().map(|name| set(&name, &value, Expiry::Never));
     fsm.apply(1, &proposal(Batch::all(sets.collect())));
+
     let deletes = names().step_by(2).map(|name| Command::Delete(key(&name)));
-    let (deletes, mut moved) = (proposal(Batch::all(deletes.collect())), 0);
+    let deletes = proposal(Batch::all(deletes.collect()));
+    let mut moved = 0;
     while fsm.apply_part(2, &deletes, 100 * execute::COMMAND_COST_BYTES).is_none() {
         let before = std::mem::replace(&mut moved, fsm.store.moved_items(0));
         assert!(moved - before < 150, "{} items were moved in one part", moved - before);
@@ -111,7 +119,10 @@ fn the_compaction_that_deletes_cause_counts_as_work() {
 fn a_long_deletion_moves_no_item_and_compaction_catches_up_in_few_turns() {
     let mut node = Node::new();
     let names = Vec::from_iter((0..20_000).map(|number| number.to_string()));
-    names.iter().for_each(|name| _ = node.run(1, set(name, "value", Expiry::Never)));
+    for name in &names {
+        node.run(1, set(name, "value", Expiry::Never));
+    }
+
     let doomed = names.iter().filter(|name| !name.ends_with('0')).map(String::as_bytes);
     let deletion = Command::Many(Many::new(Verb::Delete, 0, doomed).unwrap());
     apply_in_parts(&mut node.fsm, &proposal(Batch::of(deletion)), 100_000);

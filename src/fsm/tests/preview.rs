@@ -34,13 +34,18 @@ fn visible(command: &Command, answer: Answer) -> Answer {
 #[test]
 fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_applied() {
     let mut ahead = 0;
-    for seed in 0..std::env::var("SEEDS").map_or(12, |it| it.parse().unwrap()) {
-        let (rng, mut plain, mut leader) = (&mut SmallRng::seed_from_u64(seed), node(), node().fsm);
-        let (mut preview, mut log) = (Preview::default(), Vec::<Proposal>::new());
+    for seed in 0..std::env::var("SEEDS").map_or(12, |count| count.parse().unwrap()) {
+        let rng = &mut SmallRng::seed_from_u64(seed);
+        let mut plain = node();
+        let mut leader = node().fsm;
+        let mut preview = Preview::default();
+        let mut log = Vec::<Proposal>::new();
+
         for stamp_ms in 1_700_000_000_000..1_700_000_000_600 {
             while leader.applied() < plain.fsm.applied() && rng.random_bool(0.4) {
                 apply_some(&mut leader, &log, rng);
             }
+
             let generate = |_| match rng.random_range(0..100) {
                 0 => Some(Command::Count { db: 0 }),
                 1 => Some(Command::Scan {
@@ -58,6 +63,7 @@ fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_appli
                 log.push(Proposal { stamp_ms, action });
                 continue;
             }
+
             preview.release(&leader);
             let mut budget_bytes = rng.random_range(0..200_000);
             for proposal in &log[preview.seen() as usize - 1..] {
@@ -67,6 +73,7 @@ fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_appli
                 apply_some(&mut leader, &log, rng);
                 preview.release(&leader);
             }
+
             let run = |command: &Command| loop {
                 let batch = Batch::of(command.clone());
                 match preview.run(&leader, &batch, rng.random_range(1..5000)) {
@@ -84,10 +91,13 @@ fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_appli
                 preview.end(None, false);
                 continue;
             }
+
             ahead += usize::from(leader.applied() < plain.fsm.applied());
             let Reply::Answers(answers) = plain.apply(stamp_ms, action) else { panic!() };
-            let answers = commands.iter().zip(answers).map(|(command, it)| visible(command, it));
+            let answers =
+                commands.iter().zip(answers).map(|(command, answer)| visible(command, answer));
             assert_eq!(speculated, Vec::from_iter(answers), "seed {seed}: {commands:?}");
+
             let batch = Batch::all(preview.changes.take_commands());
             log.push(Proposal {
                 stamp_ms,
@@ -95,6 +105,7 @@ fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_appli
             });
             preview.end(Some(plain.fsm.applied()), true);
         }
+
         while leader.applied() < plain.fsm.applied() {
             apply_some(&mut leader, &log, rng);
         }

@@ -108,8 +108,8 @@ impl Generator {
         match self.rng.random_range(0..4) {
             0 => Bytes::from_static(odd[self.rng.random_range(0..odd.len())].as_bytes()),
             _ => {
-                let (whole, places) =
-                    (self.rng.random_range(-9i64..10), self.rng.random_range(0..100));
+                let whole = self.rng.random_range(-9i64..10);
+                let places = self.rng.random_range(0..100);
                 format!("{whole}.{places}").into()
             }
         }
@@ -195,11 +195,15 @@ impl Generator {
                 Command::SetRange { key: self.key(), offset, value: self.part() }
             }
             92..96 => {
-                let (from, to, replace) = (self.key(), self.key(), self.rng.random());
+                let from = self.key();
+                let to = self.key();
+                let replace = self.rng.random();
                 Command::Rename { from, to, replace }
             }
             96..99 => {
-                let (from, to, replace) = (self.key(), self.key(), self.rng.random());
+                let from = self.key();
+                let to = self.key();
+                let replace = self.rng.random();
                 Command::Copy { from, to, replace }
             }
             _ if self.rng.random_bool(0.7) => {
@@ -224,7 +228,8 @@ fn depends_on_time(command: &Command) -> bool {
 /// Scans a database with random counts, and returns all names in the order in which they were
 /// found.
 fn scan_all(fsm: &Fsm, rng: &mut SmallRng, db: u8, at: u64, pattern: Option<&str>) -> Vec<Bytes> {
-    let (mut cursor, mut met) = (0, Vec::new());
+    let mut cursor = 0;
+    let mut met = Vec::new();
     loop {
         let count = rng.random_range(0..30);
         let pattern = pattern.map(|pattern| pattern.to_owned().into());
@@ -264,6 +269,7 @@ fn every_reply_equals_that_of_the_oracle() {
             let proposal = generator.proposal();
             let proposal = Proposal::decode(proposal.encode()).unwrap();
             assert_same(&fsm.apply(index, &proposal), &oracle.apply(&proposal), &context);
+
             let batch = Batch::of(generator.read());
             let at = generator.now + generator.rng.random_range(0..30);
             assert_eq!(fsm.query(&batch, at), oracle.query(&batch, at), "{context}");
@@ -275,6 +281,7 @@ fn every_reply_equals_that_of_the_oracle() {
                 );
             }
         }
+
         let at = generator.now + generator.rng.random_range(0..30);
         for db in 0..4 {
             let mut expected = oracle.names(db, at);
@@ -286,6 +293,7 @@ fn every_reply_equals_that_of_the_oracle() {
             met.sort();
             assert_eq!(met, expected, "seed {seed} database {db}");
         }
+
         let copy = copy(&mut fsm);
         assert_eq!(copy.memory_bytes(), fsm.memory_bytes(), "seed {seed}");
     }
@@ -298,7 +306,8 @@ fn snapshots_and_freeing_memory_do_not_change_the_state() {
     for seed in 0..40 {
         let mut generator = Generator::new(seed);
         let limits = small_window();
-        let (mut plain, mut busy) = (Fsm::new(limits.clone()), Fsm::new(limits));
+        let mut plain = Fsm::new(limits.clone());
+        let mut busy = Fsm::new(limits);
         for index in 1..=1000 {
             let proposal = generator.proposal();
             match generator.rng.random_range(0..20) {
@@ -308,6 +317,7 @@ fn snapshots_and_freeing_memory_do_not_change_the_state() {
                 10 => drop(busy.reclaim(generator.rng.random_range(0..50))),
                 _ => {}
             }
+
             let context = format!("seed {seed} index {index}");
             assert_eq!(plain.apply(index, &proposal), busy.apply(index, &proposal), "{context}");
             assert_eq!(plain.state_hash(1), busy.state_hash(1), "{context}");

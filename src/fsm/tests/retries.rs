@@ -66,6 +66,7 @@ fn a_write_below_the_window_is_not_executed() {
         is_outcome_unknown(&node.retry(1, session, 0, increment("n", 1))),
         "sequence numbers begin at 1"
     );
+
     node.retry(1, session, 1, increment("n", 1));
     node.retry(1, session, 100, increment("n", 1));
     assert!(
@@ -82,6 +83,7 @@ fn a_write_below_the_window_is_not_executed() {
         "the number is in the window"
     );
     assert_eq!(count(&node), 3);
+
     node.retry(1, session, u64::MAX, increment("n", 1));
     assert!(is_outcome_unknown(&node.retry(1, session, 98, increment("n", 1))));
     assert_eq!(count(&node), 4);
@@ -91,11 +93,13 @@ fn a_write_below_the_window_is_not_executed() {
 fn writes_of_unknown_and_expired_sessions_are_refused() {
     let mut node = Node::with(sessions(SessionLimits { idle_ms: 100, ..SessionLimits::FORMAT }));
     assert!(is_session_expired(&node.retry(1, 77, 1, increment("n", 1))));
-    let (used, idle) = (node.open(1), node.open(1));
+    let used = node.open(1);
+    let idle = node.open(1);
     node.retry(60, used, 1, increment("n", 1));
     node.retry(100, idle, 1, increment("n", 1));
     node.retry(159, used, 1, increment("n", 1));
     assert_eq!(node.fsm.sessions(), 2, "a retry counts as a use");
+
     node.tick(200);
     assert_eq!(node.fsm.sessions(), 1);
     assert!(is_session_expired(&node.retry(201, idle, 2, increment("n", 1))));
@@ -115,7 +119,8 @@ fn an_expired_session_is_refused_before_it_is_removed() {
 #[test]
 fn the_session_that_is_idle_longest_is_removed_first() {
     let mut node = Node::with(sessions(SessionLimits { count: 2, ..SessionLimits::FORMAT }));
-    let (first, second) = (node.open(1), node.open(1));
+    let first = node.open(1);
+    let second = node.open(1);
     node.retry(1, first, 1, increment("n", 1));
     let third = node.open(1);
     assert_eq!(node.fsm.sessions(), 2);
@@ -175,6 +180,7 @@ fn a_retry_is_recognized_after_restoring_a_snapshot() {
     let first = node.retry(1, session, 2, increment("n", 1));
     let head = node.fsm.begin_snapshot();
     node.retry(1, session, 3, increment("n", 1));
+
     let pieces = rest_of_snapshot(&mut node.fsm, 10);
     let fsm = restore(&head, pieces, Limits::default()).unwrap();
     let mut restored = Node { fsm, log: Vec::new() };

@@ -23,7 +23,8 @@ fn scan(fsm: &Fsm, cursor: u64, count: u32, pattern: Option<&str>) -> (u64, Vec<
 /// Scans the database with steps of `count` and returns all names. `meanwhile` runs between the
 /// steps.
 fn walk(node: &mut Node, count: u32, mut meanwhile: impl FnMut(&mut Node)) -> Vec<Bytes> {
-    let (mut cursor, mut met) = (0, Vec::new());
+    let mut cursor = 0;
+    let mut met = Vec::new();
     loop {
         let (next, names) = scan(&node.fsm, cursor, count, None);
         met.extend(names);
@@ -58,7 +59,10 @@ fn a_key_that_stays_is_returned_once() {
     for (seed, count) in [1, 2, 3, 7, 10, 30, 64, 65, 100, 333, 1000].into_iter().enumerate() {
         let mut rng = SmallRng::seed_from_u64(seed as u64);
         let mut node = Node::new();
-        (0..ALL).for_each(|number| put(&mut node, number));
+        for number in 0..ALL {
+            put(&mut node, number);
+        }
+
         let mut there = ALL;
         // With a large count there are only a few steps, so each of them makes more changes.
         let most = (500 + 20 * count as usize).min(ALL - STAY);
@@ -80,8 +84,11 @@ fn a_key_that_stays_is_returned_once() {
                 }
             }
         });
+
         let mut times = BTreeMap::new();
-        met.iter().for_each(|name| *times.entry(name.clone()).or_insert(0) += 1);
+        for name in &met {
+            *times.entry(name.clone()).or_insert(0) += 1;
+        }
         let twice: Vec<_> = times.iter().filter(|(_, times)| **times > 1).collect();
         // A key that is deleted and written again has the same position, so it must not be returned
         // twice either.
@@ -101,15 +108,23 @@ fn a_scan_continues_after_the_number_of_leaves_changed() {
     let (stay, others) = names.split_at(LEAF_KEYS / 4);
     let set = |node: &mut Node, name: &String| drop(node.run(1, set(name, "v", Expiry::Never)));
     let fill = |node: &mut Node, leaves: usize| {
-        others.iter().for_each(|name| drop(node.run(1, Command::Delete(key(name)))));
-        others[..leaves * LEAF_KEYS - stay.len()].iter().for_each(|name| set(node, name));
+        for name in others {
+            node.run(1, Command::Delete(key(name)));
+        }
+        for name in &others[..leaves * LEAF_KEYS - stay.len()] {
+            set(node, name);
+        }
     };
+
     for (before, after) in [(1, 20), (20, 1), (3, 4), (4, 3), (5, 16), (16, 5), (7, 13), (13, 7)] {
         for steps in 1..=before {
             let context = format!("{before} leaves, {after} after {steps} steps");
             let mut node = Node::new();
-            stay.iter().for_each(|name| set(&mut node, name));
+            for name in stay {
+                set(&mut node, name);
+            }
             fill(&mut node, before);
+
             let mut step = 0;
             let met = walk(&mut node, 1, |node| {
                 step += 1;
@@ -117,6 +132,7 @@ fn a_scan_continues_after_the_number_of_leaves_changed() {
                     fill(node, after);
                 }
             });
+
             assert!(step >= steps.min(before - 1), "{context}: {step}");
             let distinct: BTreeSet<_> = met.iter().collect();
             assert_eq!(distinct.len(), met.len(), "{context}");
@@ -129,7 +145,10 @@ fn a_scan_continues_after_the_number_of_leaves_changed() {
 #[test]
 fn every_cursor_is_valid() {
     let mut node = Node::new();
-    (0..3000).for_each(|number| put(&mut node, number));
+    for number in 0..3000 {
+        put(&mut node, number);
+    }
+
     let mut rng = SmallRng::seed_from_u64(1);
     let slot = slot_of(b"t") as u64;
     let ends = [0, 1, u64::MAX, u64::MAX >> 32, (SLOTS as u64) << 32, ((SLOTS as u64) << 32) - 1];
@@ -137,6 +156,7 @@ fn every_cursor_is_valid() {
     let within = (0..2000).map(|_| slot << 32 | u64::from(rng.random::<u32>()));
     let mut cursors: Vec<u64> = near.chain(within).collect();
     cursors.extend((0..2000).map(|_| rng.random::<u64>() >> rng.random_range(0..64)));
+
     for cursor in cursors {
         for count in [0, 1, 100, u32::MAX] {
             let (next, _) = scan(&node.fsm, cursor, count, None);
@@ -149,7 +169,9 @@ fn every_cursor_is_valid() {
 #[test]
 fn a_step_returns_about_as_many_keys_as_requested() {
     let mut node = Node::new();
-    (0..6000).for_each(|number| put(&mut node, number));
+    for number in 0..6000 {
+        put(&mut node, number);
+    }
     for count in [0, 1, 10, 500] {
         let mut cursor = 0;
         loop {
@@ -170,7 +192,9 @@ fn a_step_returns_about_as_many_keys_as_requested() {
 #[test]
 fn a_step_returns_a_limited_number_of_keys() {
     let mut node = Node::new();
-    (0..2 * SCANNED_KEYS as usize).for_each(|number| put(&mut node, number));
+    for number in 0..2 * SCANNED_KEYS as usize {
+        put(&mut node, number);
+    }
     let (cursor, names) = scan(&node.fsm, 0, u32::MAX, None);
     assert!(cursor > 0);
     let bound = SCANNED_KEYS as usize..SCANNED_KEYS as usize + 4 * LEAF_KEYS;
@@ -188,6 +212,7 @@ fn only_names_that_match_the_pattern_are_returned() {
         1,
         Command::Copy { from: key("a1"), to: Key { db: 1, name: "a9".into() }, replace: false },
     );
+
     let names = |pattern| {
         let mut names = scan(&node.fsm, 0, 1000, pattern).1;
         names.sort();
@@ -213,7 +238,9 @@ fn empty_slots_and_leaves_are_skipped() {
         if clears {
             node.run(1, Command::Clear { db: Some(0) });
         } else {
-            (0..200).for_each(|i| drop(node.run(1, Command::Delete(key(&format!("{i}"))))));
+            for i in 0..200 {
+                node.run(1, Command::Delete(key(&format!("{i}"))));
+            }
         }
         node.run(1, set("x", "v", Expiry::Never));
         let found = node.ask(1, Command::Scan { db: 0, cursor: 0, count: 1, pattern: None });

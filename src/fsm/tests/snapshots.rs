@@ -26,6 +26,7 @@ fn a_snapshot_during_writes_has_the_state_at_its_beginning() {
             oracle.apply(&proposal);
             node.apply(proposal.stamp_ms, proposal.action);
         }
+
         let hash = node.fsm.state_hash(5);
         let head = node.fsm.begin_snapshot();
         let mut pieces = Vec::new();
@@ -38,6 +39,7 @@ fn a_snapshot_during_writes_has_the_state_at_its_beginning() {
                 node.apply(proposal.stamp_ms, proposal.action);
             }
         }
+
         let mut restored = restore(&head, pieces, small_window())
             .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert_eq!(restored.state_hash(5), hash, "seed {seed}");
@@ -47,6 +49,7 @@ fn a_snapshot_during_writes_has_the_state_at_its_beginning() {
                 assert_eq!(restored.query(&batch, 0), oracle.query(&batch, 0), "seed {seed}");
             }
         }
+
         for index in restored.applied() + 1..=node.fsm.applied() {
             let proposal = &node.log[index as usize - 1];
             assert_same(
@@ -66,11 +69,13 @@ fn a_single_slot_is_split_into_pieces() {
     for i in 0..5000 {
         node.run(1, set(&format!("{{tag}}{i}"), "old", Expiry::Never));
     }
+
     let head = node.fsm.begin_snapshot();
     let SnapshotProgress::Piece(first) = node.fsm.next_snapshot_piece(1024) else {
         panic!("there should be a piece")
     };
     assert!((1024..1024 + 4 * LEAF_KEYS).contains(&first.keys()), "{}", first.keys());
+
     // Write new keys, and keys that the snapshot has visited or not. This splits leaves, and the
     // deletes after it merge them.
     for i in 0..10_000 {
@@ -79,6 +84,7 @@ fn a_single_slot_is_split_into_pieces() {
     for i in 0..9_900 {
         node.run(1, Command::Delete(key(&format!("{{tag}}{i}"))));
     }
+
     let mut bytes = Vec::new();
     first.encode(&mut bytes);
     let mut pieces = vec![bytes.into()];
@@ -102,6 +108,7 @@ fn merging_leaves_during_a_snapshot_loses_no_keys() {
         for i in 0..before {
             node.run(1, Command::Delete(key(&name(i))));
         }
+
         let head = node.fsm.begin_snapshot();
         for i in before..300.min(before + 4) {
             node.run(1, Command::Delete(key(&name(i))));
@@ -118,11 +125,13 @@ fn a_snapshot_includes_a_database_that_is_cleared_later() {
     for i in 0..1000 {
         node.run(1, set(&format!("{i}"), "old", Expiry::Never));
     }
+
     let head = node.fsm.begin_snapshot();
     node.run(1, set("1", "new", Expiry::Never));
     node.run(1, Command::Clear { db: None });
     node.run(1, set("2", "new", Expiry::Never));
     assert!(retained_bytes(&node.fsm) >= 1000 * (72 + 3));
+
     let pieces = rest_of_snapshot(&mut node.fsm, 10);
     assert_eq!(retained_bytes(&node.fsm), 0);
     let restored = restore(&head, pieces, Limits::default()).unwrap();
@@ -212,6 +221,7 @@ fn the_encoding_of_a_piece_does_not_change() {
         &[3, 0, 0, 0, b'k', b'e', b'y', 1, 0, 0, 0, b'v'],
     ];
     assert_eq!(pieces, [expected.concat()]);
+
     let mut bytes = Vec::new();
     head.encode(&mut bytes);
     assert_eq!(bytes.len(), 1 + 3 * 8 + 16 * 3 * 8 + 4, "the head has no sessions");

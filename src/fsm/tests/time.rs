@@ -46,6 +46,7 @@ fn expired_keys_are_absent_before_they_are_removed() {
     for i in 0..200 {
         assert_eq!(node.value(&format!("{i}")), None);
     }
+
     assert_eq!(node.fsm.next_deadline_ms(), Some(50), "some expired keys are left");
     node.tick(50);
     node.tick(50);
@@ -85,6 +86,7 @@ fn no_command_brings_an_expired_key_back() {
             ),
         ]
     };
+
     for i in 0..writes("").len() {
         let (name, mut node) = with_an_expired_key();
         // Run the command without removing expired keys first, as an entry would.
@@ -105,6 +107,7 @@ fn a_write_to_an_expired_key_makes_a_new_key() {
             (increment(name, 1), "1"),
         ]
     };
+
     for i in 0..writes("").len() {
         let (name, mut node) = with_an_expired_key();
         let (command, expected) = writes(&name).into_iter().nth(i).unwrap();
@@ -162,6 +165,7 @@ fn an_expiry_time_can_be_moved() {
         Answer::Stored { version: version + 3 }
     );
     assert_eq!((node.value("a"), ttl(&node, "a", 0)), (Some("2".into()), Ttl::Ms(140)));
+
     for beyond in [i64::MAX, i64::MAX - 259] {
         assert_eq!(node.run(120, later("a", beyond)), Answer::Failed(Failure::InvalidExpiry));
     }
@@ -201,6 +205,7 @@ fn expiry_times_that_are_too_large_fail() {
         assert_eq!(node.run(100, expire("absent", expiry)), refused);
     }
     assert_eq!(node.value("a"), Some("1".into()));
+
     for expiry in [Expiry::AfterMs(MAX_TIME_MS - 100), Expiry::AtMs(MAX_TIME_MS)] {
         node.run(100, set("a", "2", expiry));
         assert_eq!(ttl(&node, "a", 0), Ttl::Ms(MAX_TIME_MS - 100));
@@ -244,9 +249,11 @@ fn a_read_has_to_wait_for_an_expiry_time_after_log_time() {
     assert!(waits(&node, Command::Exists(key("a")), 200));
     assert!(waits(&node, Command::Ttl(key("a")), 200));
     assert!(!waits(&node, Command::Get(key("b")), 200));
+
     assert!(!waits(&node, Command::Count { db: 0 }, 149));
     assert!(waits(&node, Command::Count { db: 0 }, 150));
     assert!(!waits(&node, Command::Count { db: 1 }, 150));
+
     let when = |command| Command::When { tests: Vec::new(), then: vec![command] };
     let scan = || Command::Scan { db: 0, cursor: 0, count: 1, pattern: None };
     for command in [scan(), when(scan()), when(Command::Count { db: 0 })] {
@@ -255,9 +262,11 @@ fn a_read_has_to_wait_for_an_expiry_time_after_log_time() {
     }
     assert!(waits(&node, Command::Deadline(key("a")), 150));
     assert!(waits(&node, when(Command::Get(key("a"))), 150));
+
     let guard = crate::request::Guard { key: key("a"), version: 1 };
     let guarded = Batch { guards: vec![guard], commands: Vec::new() };
     assert!(node.fsm.has_deadline_by(&guarded, 150));
+
     node.tick(150);
     assert!(!waits(&node, Command::Get(key("a")), 200), "log time has reached the expiry time");
     assert!(!waits(&node, Command::Count { db: 0 }, 200));

@@ -14,7 +14,8 @@ fn check(node: &mut Node, stamp_ms: u64, batch: Batch) -> bool {
         node.tick(stamp_ms);
     }
     let known = node.fsm.reply_without_effect(&batch, stamp_ms, &mut { usize::MAX });
-    let (before, context) = (node.fsm.store.totals(), format!("{batch:?}"));
+    let before = node.fsm.store.totals();
+    let context = format!("{batch:?}");
     let reply = node.apply(stamp_ms, Action::Run { batch, session: None });
     let Some(known) = known else { return false };
     assert_eq!((known, before), (reply, node.fsm.store.totals()), "{context}");
@@ -23,7 +24,9 @@ fn check(node: &mut Node, stamp_ms: u64, batch: Batch) -> bool {
 
 #[test]
 fn random_calls_without_effect_get_the_reply_of_their_entry() {
-    let (rng, mut node, mut known) = (&mut SmallRng::seed_from_u64(1), node(), 0);
+    let rng = &mut SmallRng::seed_from_u64(1);
+    let mut node = node();
+    let mut known = 0;
     for stamp_ms in 1_700_000_000_000..1_700_000_010_000 {
         let Some(command) = any_command(rng).filter(Command::is_write) else { continue };
         known += usize::from(check(&mut node, stamp_ms, Batch::of(command)));
@@ -33,7 +36,9 @@ fn random_calls_without_effect_get_the_reply_of_their_entry() {
 
 #[test]
 fn so_do_random_writes_of_strings() {
-    let (mut generator, mut node, mut known) = (Generator::new(1), node(), 0);
+    let mut generator = Generator::new(1);
+    let mut node = node();
+    let mut known = 0;
     for _ in 0..5000 {
         let Proposal { stamp_ms, action: Action::Run { batch, .. } } = generator.proposal() else {
             continue;
