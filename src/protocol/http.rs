@@ -172,29 +172,42 @@ impl HttpCodec {
     ) -> Result<Option<PartialRequest>, Response> {
         skip_empty_lines(input);
         let Some(end) = end_of_head(input, &mut self.scanned_bytes)? else { return Ok(None) };
-        Head::parse(&input[..end], |head| {
-            if let Some(why) = &self.certificate_refusal
-                && !self.settings.is_open_probe(&head)
-            {
-                return Err(Response::error(403, why));
-            }
+        Head::parse(&input[..end], |head| self.accept_head(&head, end, node))
+    }
 
-            let host = head.host()?;
-            if self.is_loopback {
-                self.settings.check_host(&head, host)?;
+    /// Checks the client's access, and finds the route. Returns `None` while the credentials are
+    /// checked. An error ends the connection.
+    fn accept_head(
+        &mut self,
+        head: &Head,
+        head_bytes: usize,
+        node: &mut dyn NodeContext,
+    ) -> Result<Option<PartialRequest>, Response> {
+        if let Some(why) = &self.certificate_refusal
+            && !self.settings.is_open_probe(head)
+        {
+            return Err(Response::error(403, why));
+        }
+
+        let host = head.host()?;
+        if self.is_loopback {
+            self.settings.check_host(head, host)?;
+        }
+
+        self.is_public = self.settings.is_public(head);
+        let login = if self.is_public { Poll::Ready(Ok(())) } else { access::log_in(head, node) };
+        let Poll::Ready(login) = login else { return Ok(None) };
+
+        // A failed login takes the place of the route, so that the connection can continue.
+        let route = match login {
+            Ok(()) => Route::find(head, &self.limits),
+            Err(why) => {
+                let error = why.kind().with_word(&why.to_string());
+                node.count_command("", CommandEvent::Rejected(error.as_bytes()));
+                Err(access::refusal(head, why.kind(), &why.to_string()))
             }
-            self.is_public = self.settings.is_public(&head);
-            let route = match (!self.is_public).then(|| access::log_in(&head, node)) {
-                Some(Poll::Pending) => return Ok(None),
-                Some(Poll::Ready(Err(why))) => {
-                    let error = why.kind().with_word(&why.to_string());
-                    node.count_command("", CommandEvent::Rejected(error.as_bytes()));
-                    Err(access::refusal(&head, why.kind(), &why.to_string()))
-                }
-                _ => Route::find(&head, &self.limits),
-            };
-            PartialRequest::new(&head, end, route, &self.limits).map(Some)
-        })
+        };
+        PartialRequest::new(head, head_bytes, route, &self.limits).map(Some)
     }
 
     fn finish(
@@ -224,12 +237,15 @@ impl HttpCodec {
         options: ResponseOptions,
         node: &mut dyn NodeContext,
     ) -> Option<Decoded> {
+        // The options stay here for the next attempt, if the authorisation is pending.
         self.held = Some(options);
         let decoded = self.caller.plan(node, |reply, node| {
             let response = ReplyFormat::Call.response(reply, &self.limits, node);
             response.to_bytes(options, node.wall_time_s())
         })?;
-        (self.held, self.is_closing) = (None, options.connection == ConnectionHeader::Close);
+        self.held = None;
+
+        self.is_closing = options.connection == ConnectionHeader::Close;
         if let Decoded::Request(_) = decoded {
             self.reply_formats.push_back((ReplyFormat::Call, options));
         }
@@ -256,6 +272,7 @@ impl Codec for HttpCodec {
         if let Some(options) = self.held {
             return Ok(self.plan_call(options, node));
         }
+
         let mut partial = match self.partial.take() {
             Some(partial) => partial,
             None => match self.decode_head(input, node) {
@@ -266,10 +283,13 @@ impl Codec for HttpCodec {
                 }
             },
         };
-        if std::mem::take(&mut partial.awaits_continue) {
+
+        if partial.awaits_continue {
+            partial.awaits_continue = false;
             self.partial = Some(partial);
             return Ok(Some(Decoded::EncodedReply(Bytes::from_static(CONTINUE))));
         }
+
         match partial.body.take(input) {
             Ok(Some(body)) => Ok(self.finish(partial, body, node)),
             Ok(None) => {
@@ -295,15 +315,21 @@ impl Codec for HttpCodec {
             self.reply_formats.push_front((format, options));
             return Some(write);
         }
-        let reply = match (format == ReplyFormat::Call).then(|| self.caller.finish(reply, node)) {
-            None => Cow::Borrowed(reply),
-            Some(Ok(reply)) => reply,
-            Some(Err(next)) => {
-                self.reply_formats.push_front((format, options));
-                return Some(next);
+
+        let reply = if format == ReplyFormat::Call {
+            match self.caller.finish(reply, node) {
+                Ok(reply) => reply,
+                Err(next) => {
+                    self.reply_formats.push_front((format, options));
+                    return Some(next);
+                }
             }
+        } else {
+            Cow::Borrowed(reply)
         };
-        format.response(&reply, &self.limits, node).encode(options, node.wall_time_s(), output);
+
+        let response = format.response(&reply, &self.limits, node);
+        response.encode(options, node.wall_time_s(), output);
         None
     }
 
@@ -337,32 +363,34 @@ impl Codec for HttpCodec {
 }
 
 impl PartialRequest {
-    /// Creates a request from its head, which takes `bytes` of the input.
+    /// Creates a request from its head, which takes `head_bytes` of the input.
     fn new(
         head: &Head,
-        bytes: usize,
+        head_bytes: usize,
         route: Result<Route, Response>,
         limits: &Limits,
     ) -> Result<Self, Response> {
         head.check_origin()?;
         let framing = head.framing()?;
-        let expects = head.expects_continue()?;
+        let expects_continue = head.expects_continue()?;
+
         let limit = route.as_ref().map_or(MAX_SMALL_BODY_BYTES, |route| route.body_limit(limits));
         let (length, body) = match framing {
-            Framing::Chunked => (0, Body::chunked(bytes, limit)),
+            Framing::Chunked => (0, Body::chunked(head_bytes, limit)),
             Framing::Length(length) => {
                 let length = usize::try_from(length).unwrap_or(usize::MAX);
-                (length, Body::with_length(bytes, length))
+                (length, Body::with_length(head_bytes, length))
             }
         };
-        let awaits_continue = expects && framing != Framing::Length(0);
+        let awaits_continue = expects_continue && framing != Framing::Length(0);
         let partial = Self { route, options: head.response_options(), body, awaits_continue };
+
         // A client that waits for `100 Continue` and gets an error can send the body or not. The
         // codec can't tell whether the next bytes are that body or a request, so it closes the
         // connection.
         if length > limit || (awaits_continue && partial.route.is_err()) {
             let (response, options) = partial.into_closing_response(Response::too_large(limit));
-            let body = Body::with_length(bytes, 0);
+            let body = Body::with_length(head_bytes, 0);
             return Ok(Self { route: Err(response), options, body, awaits_continue: false });
         }
         Ok(partial)
@@ -377,11 +405,11 @@ impl PartialRequest {
 
 /// Skips empty lines, which some clients send between requests.
 fn skip_empty_lines(input: &mut BytesMut) {
-    while let Some(length) = match &input[..] {
-        [b'\n', ..] => Some(1),
-        [b'\r', b'\n', ..] => Some(2),
-        _ => None,
-    } {
-        input.advance(length);
+    loop {
+        match &input[..] {
+            [b'\n', ..] => input.advance(1),
+            [b'\r', b'\n', ..] => input.advance(2),
+            _ => return,
+        }
     }
 }

@@ -25,12 +25,13 @@ pub struct HttpSettings {
 impl HttpSettings {
     /// Whether a request needs no login.
     pub(super) fn is_public(&self, head: &Head) -> bool {
-        self.is_open_probe(head) || matches!(head.path_and_query().0, "/ui" | "/ui/")
+        self.is_open_probe(head) || matches!(head.path_and_query(), ("/ui" | "/ui/", _))
     }
 
     /// Whether a request needs neither a login nor a client certificate.
     pub(super) fn is_open_probe(&self, head: &Head) -> bool {
-        match head.path_and_query().0 {
+        let (path, _) = head.path_and_query();
+        match path {
             "/health" => true,
             "/metrics" | "/ready" => self.is_monitoring_open,
             _ => false,
@@ -43,10 +44,12 @@ impl HttpSettings {
         if !is_from_browser(head) {
             return Ok(());
         }
+
         let mut names = self.hosts.iter().filter_map(|name| host_of(name)).chain(["localhost"]);
         if host.parse::<IpAddr>().is_ok() || names.any(|name| name.eq_ignore_ascii_case(host)) {
             return Ok(());
         }
+
         let why = format!("a browser may use the name {host:?} only if --http-host lists it");
         Err(Response::error(403, &why))
     }
@@ -69,6 +72,7 @@ pub(super) fn log_in(head: &Head, node: &mut dyn NodeContext) -> Verdict {
     let header = head.value("Authorization").ok().flatten().unwrap_or_default();
     let (scheme, token) = header.split_once(' ').unwrap_or_default();
     let token = token.trim_ascii().as_bytes();
+
     let decoded;
     let credentials = if scheme.eq_ignore_ascii_case("Basic") {
         decoded = STANDARD.decode(token).unwrap_or_default();
@@ -76,6 +80,7 @@ pub(super) fn log_in(head: &Head, node: &mut dyn NodeContext) -> Verdict {
     } else if scheme.eq_ignore_ascii_case("Bearer") {
         // The password of `default` may contain a colon too.
         let named = split_at_colon(token).filter(|(user, _)| node.users().find(user).is_some());
+        // The token may also name a user whose creation this node hasn't applied yet.
         if named.is_none() && token.contains(&b':') {
             ready!(node.catch_up());
         }
@@ -83,6 +88,7 @@ pub(super) fn log_in(head: &Head, node: &mut dyn NodeContext) -> Verdict {
     } else {
         None
     };
+
     match credentials {
         Some((b"", password)) => {
             node.log_in(DEFAULT_USER.as_bytes(), password, LoginScope::Request)

@@ -35,7 +35,7 @@ impl Body {
 
     /// A body in chunks, which hold up to `limit` bytes of data.
     pub fn chunked(start: usize, limit: usize) -> Self {
-        let chunked = Chunked { data: 0, limit, trailer_bytes: 0, next: Next::Size };
+        let chunked = Chunked { data_bytes: 0, limit, trailer_bytes: 0, next: Next::Size };
         Self { start, form: Form::Chunked(chunked) }
     }
 
@@ -56,7 +56,7 @@ impl Body {
 #[derive(Debug)]
 struct Chunked {
     /// Number of data bytes received. They directly follow the head.
-    data: usize,
+    data_bytes: usize,
     limit: usize,
     trailer_bytes: usize,
     /// The part of the body that comes next in the input.
@@ -84,53 +84,65 @@ enum Step {
 
 impl Chunked {
     fn take(&mut self, start: usize, input: &mut BytesMut) -> Result<Option<Bytes>, Response> {
-        let mut from = start + self.data;
+        let mut read_at = start + self.data_bytes;
         let is_done = loop {
-            match self.step(start, input, &mut from)? {
+            match self.step(start, input, &mut read_at)? {
                 Step::Continue => {}
                 Step::NeedMore => break false,
                 Step::Done => break true,
             }
         };
-        let end = start + self.data;
+
+        let end = start + self.data_bytes;
         if is_done {
             let mut whole = input.split_to(end);
-            input.advance(from - end);
+            input.advance(read_at - end);
             whole.advance(start);
             return Ok(Some(whole.freeze()));
         }
+
         // The rest is shorter than a line, so moving it is cheap.
-        let rest = input.len() - from;
-        input.copy_within(from.., end);
+        let rest = input.len() - read_at;
+        input.copy_within(read_at.., end);
         input.truncate(end + rest);
         Ok(None)
     }
 
-    fn step(&mut self, start: usize, input: &mut [u8], from: &mut usize) -> Result<Step, Response> {
-        let rest = &input[*from..];
+    /// Reads the part of the body at the offset `read_at`, and advances that offset. The data of a
+    /// chunk is moved to the end of the earlier data, which begins at `start`.
+    fn step(
+        &mut self,
+        start: usize,
+        input: &mut [u8],
+        read_at: &mut usize,
+    ) -> Result<Step, Response> {
+        let rest = &input[*read_at..];
         match self.next {
             Next::Size => {
                 let Some(line) = line(rest)? else { return Ok(Step::NeedMore) };
                 let size = chunk_size(line).ok_or_else(invalid_chunks)?;
-                let room = self.limit - self.data;
+                let room = self.limit - self.data_bytes;
                 let size = usize::try_from(size).ok().filter(|&size| size <= room);
                 let size = size.ok_or_else(|| Response::too_large(self.limit))?;
+
                 self.next = if size == 0 { Next::Trailer } else { Next::Data(size) };
-                *from += line.len() + 2;
+                *read_at += line.len() + 2;
             }
             Next::Data(left) => {
-                let here = left.min(rest.len());
-                input.copy_within(*from..*from + here, start + self.data);
-                self.data += here;
-                *from += here;
-                self.next = if here == left { Next::DataEnd } else { Next::Data(left - here) };
-                if here < left {
+                let arrived = left.min(rest.len());
+                input.copy_within(*read_at..*read_at + arrived, start + self.data_bytes);
+                self.data_bytes += arrived;
+                *read_at += arrived;
+
+                if arrived < left {
+                    self.next = Next::Data(left - arrived);
                     return Ok(Step::NeedMore);
                 }
+                self.next = Next::DataEnd;
             }
             Next::DataEnd => match rest {
                 [b'\r', b'\n', ..] => {
-                    *from += 2;
+                    *read_at += 2;
                     self.next = Next::Size;
                 }
                 [] | [_] => return Ok(Step::NeedMore),
@@ -138,8 +150,9 @@ impl Chunked {
             },
             Next::Trailer => {
                 let Some(line) = line(rest)? else { return Ok(Step::NeedMore) };
-                *from += line.len() + 2;
+                *read_at += line.len() + 2;
                 self.trailer_bytes += line.len() + 2;
+
                 if self.trailer_bytes > MAX_HEAD_BYTES {
                     return Err(Response::error(431, "the trailer is too large"));
                 }
@@ -169,11 +182,14 @@ fn line(rest: &[u8]) -> Result<Option<&[u8]>, Response> {
 /// The size of a chunk: hexadecimal digits. Spaces and tabs after them are ignored, and so is an
 /// extension after `;`.
 fn chunk_size(line: &[u8]) -> Option<u64> {
-    let digits = line.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
-    let (digits, rest) = line.split_at(digits);
-    let is_over = rest.iter().find(|byte| !b" \t".contains(byte)).is_none_or(|&byte| byte == b';');
-    let digits = std::str::from_utf8(digits).ok().filter(|_| is_over)?;
-    u64::from_str_radix(digits, 16).ok()
+    let digit_count = line.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
+    let (digits, rest) = line.split_at(digit_count);
+
+    let after_spaces = rest.iter().find(|byte| !b" \t".contains(byte));
+    if after_spaces.is_some_and(|&byte| byte != b';') {
+        return None;
+    }
+    u64::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }
 
 fn invalid_chunks() -> Response {

@@ -31,7 +31,7 @@ impl Versions {
     fn contain(&self, version: Option<u64>) -> bool {
         match self {
             Self::All => version != Some(0),
-            Self::Listed(versions) => version.is_some_and(|it| versions.contains(&it)),
+            Self::Listed(versions) => version.is_some_and(|version| versions.contains(&version)),
         }
     }
 }
@@ -60,24 +60,34 @@ impl Conditions {
 
     /// Turns the response to a read into 412 or 304 if a condition fails. An error stays as it is.
     pub fn apply(&self, response: Response) -> Response {
-        let version = response.etag().and_then(version_of);
-        match (&self.required, &self.excluded) {
-            _ if !response.is_ok() => response,
-            (Some(required), _) if !required.contain(version) => Response::condition_failed(),
-            (_, Some(excluded)) if excluded.contain(version) => response.not_modified(),
-            _ => response,
+        if !response.is_ok() {
+            return response;
         }
+
+        let version = response.etag().and_then(version_of);
+        if self.required.as_ref().is_some_and(|required| !required.contain(version)) {
+            return Response::condition_failed();
+        }
+        if self.excluded.as_ref().is_some_and(|excluded| excluded.contain(version)) {
+            return response.not_modified();
+        }
+        response
     }
 
     /// Returns the condition under which a key that was read with this version is written, or
     /// `None` if it isn't. `If-None-Match` needs none, because ETags name past versions, and a key
     /// never gets one back.
     pub fn after_read(&self, version: u64) -> Option<Condition> {
-        match (&self.required, &self.excluded) {
-            (_, Some(excluded)) if version != 0 && excluded.contain(Some(version)) => None,
-            (Some(it), _) => it.contain(Some(version)).then_some(Condition::IfVersion(version)),
-            (None, _) => Some(Condition::Always),
+        let key_exists = version != 0;
+        if key_exists
+            && let Some(excluded) = &self.excluded
+            && excluded.contain(Some(version))
+        {
+            return None;
         }
+
+        let Some(required) = &self.required else { return Some(Condition::Always) };
+        required.contain(Some(version)).then_some(Condition::IfVersion(version))
     }
 }
 
@@ -94,8 +104,24 @@ pub enum Precondition {
 pub fn of_write(head: &Head) -> Result<Option<Precondition>, Response> {
     let Some(conditions) = Conditions::of(head) else { return Ok(None) };
     let name = if conditions.required.is_some() { "If-Match" } else { "If-None-Match" };
+    check_etags(head, name)?;
+
+    let condition = match (&conditions.required, &conditions.excluded) {
+        (Some(_), Some(_)) => return Err(bad_request(ONLY_ONE)),
+        (Some(Versions::All), _) => Condition::IfPresent,
+        (Some(Versions::Listed(versions)), _) if versions.len() == 1 => {
+            Condition::IfVersion(versions[0])
+        }
+        (_, Some(Versions::All)) if head.method == "PUT" => Condition::IfAbsent,
+        _ => return Ok(Some(Precondition::NeedsRead(conditions))),
+    };
+    Ok(Some(Precondition::Holds(condition)))
+}
+
+/// Returns an error unless this header has `*` or ETags. An ETag without its quotes would never
+/// match, and the mistake would go unnoticed.
+fn check_etags(head: &Head, name: &str) -> Result<(), Response> {
     let tags: Vec<_> = head.list_elements(name).filter(|tag| !tag.is_empty()).collect();
-    // An ETag without its quotes would never match, and the mistake would go unnoticed.
     let is_valid = |tag: &&[u8]| match tag.strip_prefix(b"W/").unwrap_or(tag) {
         [b'"', inner @ .., b'"'] => !inner.contains(&b'"'),
         _ => *tag == b"*",
@@ -103,14 +129,7 @@ pub fn of_write(head: &Head) -> Result<Option<Precondition>, Response> {
     if tags.is_empty() || !tags.iter().all(is_valid) {
         return Err(bad_request(&format!("{name} must be * or a list of ETags, in their quotes")));
     }
-    let condition = match (&conditions.required, &conditions.excluded) {
-        (Some(_), Some(_)) => return Err(bad_request(ONLY_ONE)),
-        (Some(Versions::All), _) => Condition::IfPresent,
-        (Some(Versions::Listed(it)), _) if it.len() == 1 => Condition::IfVersion(it[0]),
-        (_, Some(Versions::All)) if head.method == "PUT" => Condition::IfAbsent,
-        _ => return Ok(Some(Precondition::NeedsRead(conditions))),
-    };
-    Ok(Some(Precondition::Holds(condition)))
+    Ok(())
 }
 
 /// Returns the only condition, or [`Condition::Always`] if there is none.

@@ -18,6 +18,7 @@ pub fn end_of_head(input: &[u8], scanned_bytes: &mut usize) -> Result<Option<usi
     if line.len() == MAX_REQUEST_LINE_BYTES && !line.contains(&b'\n') {
         return Err(Response::line_too_long());
     }
+
     let is_end = |&at: &usize| {
         window[at] == b'\n' && matches!(&window[at + 1..], [b'\n', ..] | [b'\r', b'\n', ..])
     };
@@ -27,6 +28,7 @@ pub fn end_of_head(input: &[u8], scanned_bytes: &mut usize) -> Result<Option<usi
         let is_full = window.len() == MAX_HEAD_BYTES;
         return if is_full { Err(too_large()) } else { Ok(None) };
     };
+
     *scanned_bytes = 0;
     Ok(Some(if window[at + 1] == b'\n' { at + 2 } else { at + 3 }))
 }
@@ -47,12 +49,16 @@ fn split_unquoted(text: &[u8], separator: u8) -> impl Iterator<Item = &[u8]> {
 
 /// Returns the host of `HOST` or `HOST:PORT`, without brackets or a final dot, if the text is valid.
 pub fn host_of(text: &str) -> Option<&str> {
-    let with_port = text.rsplit_once(':').filter(|it| it.1.bytes().all(|it| it.is_ascii_digit()));
-    let host = with_port.map_or(text, |(host, _)| host);
+    let host = match text.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => text,
+    };
+
     if let Some(inner) = host.strip_prefix('[') {
         let without_zone = inner.strip_suffix(']')?.split('%').next();
         return without_zone.filter(|address| address.parse::<Ipv6Addr>().is_ok());
     }
+
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=".contains(&byte);
     host.bytes().all(is_valid).then(|| host.trim_end_matches('.'))
 }
@@ -92,6 +98,7 @@ impl Head<'_> {
             Err(httparse::Error::Version) => return Err(Response::unknown_version()),
             Err(error) => return Err(bad_request(&error.to_string())),
         }
+
         let (Some(method), Some(target), Some(minor)) =
             (request.method, request.path, request.version)
         else {
@@ -115,8 +122,11 @@ impl Head<'_> {
     pub fn weight(&self, media_type: &str) -> Option<f32> {
         let weight = |element| {
             let mut parts = split_unquoted(element, b';');
-            parts.next().filter(|it| it.eq_ignore_ascii_case(media_type.as_bytes()))?;
-            let number = parts.find_map(|it| it.strip_prefix(b"q=").or(it.strip_prefix(b"Q=")));
+            if !parts.next()?.eq_ignore_ascii_case(media_type.as_bytes()) {
+                return None;
+            }
+            let number =
+                parts.find_map(|part| part.strip_prefix(b"q=").or(part.strip_prefix(b"Q=")));
             str::from_utf8(number.unwrap_or(b"1")).ok()?.parse().ok()
         };
         self.list_elements("Accept").filter_map(weight).reduce(f32::max)
@@ -125,13 +135,14 @@ impl Head<'_> {
     /// The value of the only header with this name. Several are an error.
     pub fn value(&self, name: &str) -> Result<Option<&str>, Response> {
         let mut values = self.values(name);
-        match (values.next(), values.next()) {
-            (None, _) => Ok(None),
-            (Some(value), None) => match std::str::from_utf8(value) {
-                Ok(value) => Ok(Some(value)),
-                Err(_) => Err(bad_request(&format!("{name} is not UTF-8"))),
-            },
-            _ => Err(bad_request(&format!("several {name} headers"))),
+        let Some(value) = values.next() else { return Ok(None) };
+        if values.next().is_some() {
+            return Err(bad_request(&format!("several {name} headers")));
+        }
+
+        match std::str::from_utf8(value) {
+            Ok(value) => Ok(Some(value)),
+            Err(_) => Err(bad_request(&format!("{name} is not UTF-8"))),
         }
     }
 
@@ -154,14 +165,16 @@ impl Head<'_> {
 
     /// The host that the request is for. HTTP/1.1 requires a valid `Host`, but a URL overrides it.
     pub fn host(&self) -> Result<&str, Response> {
-        let header = self.value("Host")?.or((self.minor == 0).then_some(""));
-        let mut host = host_of(header.ok_or_else(|| bad_request("Host is missing"))?);
-        if let Some((authority, _)) = self.url() {
-            host = host.and(host_of(authority)).filter(|host| !host.is_empty());
-        }
-        host.ok_or_else(|| {
-            bad_request("the host must be a name or an address, and may have a port")
-        })
+        let header = match self.value("Host")? {
+            Some(header) => header,
+            None if self.minor == 0 => "",
+            None => return Err(bad_request("Host is missing")),
+        };
+
+        let invalid = || bad_request("the host must be a name or an address, and may have a port");
+        let header_host = host_of(header).ok_or_else(invalid)?;
+        let Some((authority, _)) = self.url() else { return Ok(header_host) };
+        host_of(authority).filter(|host| !host.is_empty()).ok_or_else(invalid)
     }
 
     /// Refuses a request by which a web page would change something. A browser sends such a request
@@ -193,10 +206,11 @@ impl Head<'_> {
     }
 
     fn transfer_encoding(&self) -> Result<Framing, Response> {
-        let mut codings = self.list_elements("Transfer-Encoding").map(<[u8]>::to_ascii_lowercase);
         if self.minor == 0 {
             return Err(bad_request("HTTP/1.0 has no Transfer-Encoding"));
         }
+
+        let mut codings = self.list_elements("Transfer-Encoding").map(<[u8]>::to_ascii_lowercase);
         match (codings.next().as_deref(), codings.next()) {
             (Some(b"chunked"), None) => Ok(Framing::Chunked),
             (Some(b"" | b"chunked"), _) => Err(bad_request("invalid Transfer-Encoding")),
@@ -212,6 +226,7 @@ impl Head<'_> {
         if !is_number || lengths.any(|length| length != first) {
             return Err(bad_request("invalid Content-Length"));
         }
+
         let digits = std::str::from_utf8(first).unwrap_or_default();
         // A number that doesn't fit is above every limit.
         Ok(Framing::Length(digits.parse().unwrap_or(u64::MAX)))
@@ -229,12 +244,12 @@ impl Head<'_> {
 
     /// What the response has to take into account.
     pub fn response_options(&self) -> ResponseOptions {
-        let says = |word: &[u8]| {
-            self.list_elements("Connection").any(|said| said.eq_ignore_ascii_case(word))
+        let has_option = |word: &[u8]| {
+            self.list_elements("Connection").any(|option| option.eq_ignore_ascii_case(word))
         };
         let connection = match self.minor {
-            _ if says(b"close") => ConnectionHeader::Close,
-            0 if says(b"keep-alive") => ConnectionHeader::KeepAlive,
+            _ if has_option(b"close") => ConnectionHeader::Close,
+            0 if has_option(b"keep-alive") => ConnectionHeader::KeepAlive,
             0 => ConnectionHeader::Close,
             _ => ConnectionHeader::Absent,
         };

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::commands::table;
 use crate::format::{Format, VERSION};
 use crate::request::directory::Directory;
-use crate::request::shards::{Overview, Stage};
+use crate::request::shards::{Move, Overview, Shard, Stage};
 use crate::request::value::Token;
 use crate::request::{self, Declaration, Health, MemberInfo, Security, Status, operation};
 use crate::types::Flags;
@@ -66,7 +66,8 @@ pub fn pair(key: &str, value: &str) -> Value {
 /// The document of `/v1/commands`.
 pub fn commands() -> Value {
     let describe = |command: &Declaration| {
-        let usage = operation::find(command.name.as_bytes()).map_or("", |it| it.usage);
+        let usage =
+            operation::find(command.name.as_bytes()).map_or("", |definition| definition.usage);
         json!({ "name": command.name, "usage": usage, "summary": command.summary })
     };
     let offered = table::ALL.iter().filter(|spec| !spec.has(Flags::NEEDS_RESP));
@@ -76,33 +77,39 @@ pub fn commands() -> Value {
 /// The document of `/shards`.
 pub fn shards(overview: &Overview) -> Value {
     let map = &overview.map;
-    let shards = Value::from_iter(map.shards.iter().map(|it| {
-        let survey = overview.health_of(it.id).and_then(|health| health.survey.as_ref());
-        let health = match survey {
-            _ if overview.is_down(it.id) => "down",
-            Some(survey) if survey.is_in_doubt => "in doubt",
-            None if it.id != overview.own => "unknown",
-            _ => "serving",
-        };
-        json!({
-            "name": it.name,
-            "own": it.id == overview.own,
-            "leaving": it.stage != Stage::Active,
-            "slots": it.slots.count(),
-            "leader": it.nodes.first().map(|node| &node.client_address),
-            "health": health,
-            "keys": survey.map(|survey| survey.keys),
-            "memory_bytes": survey.map(|survey| survey.memory_bytes),
-            "memory_limit_bytes": survey.map(|survey| survey.limit_bytes),
-        })
-    }));
-    let name = |id| map.get(id).map(|it| &it.name);
-    let moving = map.moving.as_ref();
+    let shards = Value::from_iter(map.shards.iter().map(|shard| describe_shard(shard, overview)));
+    let name = |id| map.get(id).map(|shard| &shard.name);
+    let describe_move =
+        |moving: &Move| json!({ "from": name(moving.source), "to": name(moving.target) });
+
     json!({
         "shards": shards,
         "slots_to_move": map.excesses().map(|(_, excess)| excess.max(0)).sum::<isize>(),
-        "move": moving.map(|it| json!({ "from": name(it.source), "to": name(it.target) })),
+        "move": map.moving.as_ref().map(describe_move),
         "problem": map.problem,
+    })
+}
+
+/// The entry of one shard in that document.
+fn describe_shard(shard: &Shard, overview: &Overview) -> Value {
+    let survey = overview.health_of(shard.id).and_then(|health| health.survey.as_ref());
+    let health = match survey {
+        _ if overview.is_down(shard.id) => "down",
+        Some(survey) if survey.is_in_doubt => "in doubt",
+        None if shard.id != overview.own => "unknown",
+        _ => "serving",
+    };
+
+    json!({
+        "name": shard.name,
+        "own": shard.id == overview.own,
+        "leaving": shard.stage != Stage::Active,
+        "slots": shard.slots.count(),
+        "leader": shard.nodes.first().map(|node| &node.client_address),
+        "health": health,
+        "keys": survey.map(|survey| survey.keys),
+        "memory_bytes": survey.map(|survey| survey.memory_bytes),
+        "memory_limit_bytes": survey.map(|survey| survey.limit_bytes),
     })
 }
 
@@ -115,31 +122,49 @@ pub fn result(value: &request::Value) -> Value {
 /// because its names needn't be text.
 pub fn result_text(value: &request::Value, limit_bytes: usize) -> Option<Vec<u8>> {
     let mut out = br#"{"result":"#.to_vec();
-    // Each open array has the number of its missing elements, and whether they are pairs.
-    let mut open: Vec<(usize, bool)> = Vec::new();
+    let mut open = Vec::new();
     value.each_token(&mut |token| {
-        if out.len() > limit_bytes {
-            return;
-        } else if let Some((_, true)) = open.last() {
-            out.push(b'[');
-            open.push((2, false));
-        }
-        if let Token::List(count @ 1..) | Token::Set(count @ 1..) | Token::Map(count @ 1..) = token
-        {
-            out.push(b'[');
-            return open.push((count, matches!(token, Token::Map(_))));
-        }
-        write_element(token, &mut out).expect("a vector takes all bytes");
-        while open.pop_if(|(missing, _)| *missing == 1).is_some() {
-            out.push(b']');
-        }
-        if let Some((missing, _)) = open.last_mut() {
-            *missing -= 1;
-            out.push(b',');
+        if out.len() <= limit_bytes {
+            write_token(token, &mut open, &mut out);
         }
     });
     out.push(b'}');
     (out.len() <= limit_bytes).then_some(out)
+}
+
+/// A JSON array whose closing bracket isn't written yet.
+struct OpenArray {
+    /// The number of its elements that aren't complete.
+    missing: usize,
+    /// Whether its elements are the pairs of a map.
+    has_pairs: bool,
+}
+
+/// Writes a token with its brackets and its comma. The innermost array is last in `open`.
+fn write_token(token: Token, open: &mut Vec<OpenArray>, out: &mut Vec<u8>) {
+    // A pair has no token of its own, so its name opens it.
+    if open.last().is_some_and(|array| array.has_pairs) {
+        out.push(b'[');
+        open.push(OpenArray { missing: 2, has_pairs: false });
+    }
+
+    if let Token::List(count @ 1..) | Token::Set(count @ 1..) | Token::Map(count @ 1..) = token {
+        out.push(b'[');
+        open.push(OpenArray { missing: count, has_pairs: matches!(token, Token::Map(_)) });
+        return;
+    }
+    write_element(token, out).expect("a vector takes all bytes");
+
+    // The element may complete its array, which may in turn complete the outer one.
+    while let Some(array) = open.last_mut() {
+        array.missing -= 1;
+        if array.missing > 0 {
+            out.push(b',');
+            break;
+        }
+        out.push(b']');
+        open.pop();
+    }
 }
 
 /// Writes a value without elements. A double becomes a string, because it can have more digits than
@@ -176,6 +201,7 @@ pub fn status(
     let leader = status.members.iter().find(|member| member.leader);
     let followers = status.members.iter().filter(|member| !member.leader);
     let me = status.members.iter().find(|member| member.node == status.node);
+
     let member = |member: &MemberInfo| {
         json!({
             "id": member.name,
@@ -188,6 +214,7 @@ pub fn status(
         })
     };
     let unknown = || json!({ "id": status.name, "address": "", "client_address": "" });
+
     json!({
         "me": me.map_or_else(unknown, member),
         "leader": leader.map(member),
@@ -224,9 +251,18 @@ pub fn status(
 /// The last entry on the disk of a member. A follower knows it from the leader's reports, by the
 /// member's client address. So it doesn't know it for members that share an address.
 fn durable_index(member: &MemberInfo, status: &Status, health: &Health) -> Option<u64> {
+    if member.node == status.node {
+        return Some(status.durable);
+    }
+    if member.durable.is_some() {
+        return member.durable;
+    }
+
     let address = &member.client_address;
-    let is_unique = status.members.iter().filter(|it| it.client_address == *address).count() == 1;
-    let reported = health.replicas.iter().find(|it| is_unique && it.client_address == *address);
-    let own = (member.node == status.node).then_some(status.durable);
-    own.or(member.durable).or(reported.map(|it| it.durable).filter(|&index| index > 0))
+    let at_address = status.members.iter().filter(|other| other.client_address == *address);
+    if at_address.count() != 1 {
+        return None;
+    }
+    let reported = health.replicas.iter().find(|replica| replica.client_address == *address)?;
+    (reported.durable > 0).then_some(reported.durable)
 }

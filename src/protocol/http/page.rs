@@ -18,8 +18,10 @@ pub static PAGE: LazyLock<Response> = LazyLock::new(|| {
     let document = include_str!("../../ui/page.html")
         .replace("</style>", &format!("{STYLE}</style>"))
         .replace("</script>", &format!("{SCRIPT}</script>"));
-    let [style, script] =
-        [STYLE, SCRIPT].map(|text| STANDARD.encode(digest(&SHA256, text.as_bytes())));
+
+    let hash = |text: &str| STANDARD.encode(digest(&SHA256, text.as_bytes()));
+    let style = hash(STYLE);
+    let script = hash(SCRIPT);
     let policy = format!(
         "default-src 'none'; script-src 'sha256-{script}'; style-src 'sha256-{style}'; \
          connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; \

@@ -46,7 +46,8 @@ impl Parameters {
     /// Takes the value of a parameter. It is empty if the parameter has none.
     pub fn take(&mut self, name: &str) -> Option<String> {
         let place = self.0.iter().position(|(known, _)| known == name)?;
-        Some(self.0.remove(place).1)
+        let (_, value) = self.0.remove(place);
+        Some(value)
     }
 
     /// Takes a parameter without a value. Returns whether it was there.

@@ -11,7 +11,7 @@ use crate::request::shards::result_of;
 use crate::request::warnings::{self, Warning};
 use crate::request::{
     Answer, Availability, Batch, Command, Condition, Consistency, ErrorKind, Failure, Guard, Item,
-    Reply, Request, TOO_LARGE_TO_SEND, Value,
+    Reply, Request, Status, TOO_LARGE_TO_SEND, Value,
 };
 
 /// What has to be encoded in a segment of a path.
@@ -72,7 +72,9 @@ impl ReplyFormat {
             ([Answer::Item(None)], Command::Set { .. }) => 0,
             _ => return None,
         };
-        Some(Self::write((**write).clone(), conditions.after_read(version)?))
+
+        let condition = conditions.after_read(version)?;
+        Some(Self::write((**write).clone(), condition))
     }
 
     /// The request that sets or deletes a key under a condition, and the format of its reply.
@@ -90,6 +92,7 @@ impl ReplyFormat {
             }
             _ => (Vec::new(), Self::Deleted),
         };
+
         let batch = Batch { guards, commands: vec![write] };
         (Request::Run { batch, consistency: Consistency::Linearizable, session: None }, format)
     }
@@ -123,17 +126,7 @@ impl ReplyFormat {
                 Response::unavailable(error.unwrap_or("this node waits for a leader"))
             }
             (_, Reply::GuardFailed) => Response::error(409, "the key has another version"),
-            (Self::Status, Reply::Status(status)) => {
-                let (node, security) = (node_context.node_info(), node_context.security());
-                let (health, directory) = (node_context.health(), node_context.directory());
-                let mut body = json::status(status, node.format, &security, &health, &directory);
-                let warnings = warnings::of_node(status, node.has_ignored_save);
-                body["warning_details"] = warnings.iter().map(Warning::to_json).collect();
-                if node.history_since_ms > 0 {
-                    body["history_since_ms"] = node.history_since_ms.into();
-                }
-                Response::json(200, &body)
-            }
+            (Self::Status, Reply::Status(status)) => status_response(status, node_context),
             (Self::Metrics { is_open_metrics }, Reply::Status(status)) => {
                 Response::metrics(node_context.metrics(status, *is_open_metrics), *is_open_metrics)
             }
@@ -222,6 +215,22 @@ impl Response {
     fn unavailable(why: &str) -> Self {
         Self::error(503, why).with_header("Retry-After", "1")
     }
+}
+
+/// The response to `/status`.
+fn status_response(status: &Status, node_context: &mut dyn NodeContext) -> Response {
+    let node = node_context.node_info();
+    let security = node_context.security();
+    let health = node_context.health();
+    let directory = node_context.directory();
+    let mut body = json::status(status, node.format, &security, &health, &directory);
+
+    let warnings = warnings::of_node(status, node.has_ignored_save);
+    body["warning_details"] = warnings.iter().map(Warning::to_json).collect();
+    if node.history_since_ms > 0 {
+        body["history_since_ms"] = node.history_since_ms.into();
+    }
+    Response::json(200, &body)
 }
 
 fn is_stored(answer: &Answer) -> bool {

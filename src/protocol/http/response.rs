@@ -166,6 +166,7 @@ impl Response {
             ConnectionHeader::KeepAlive => "Connection: keep-alive\r\n\r\n",
             ConnectionHeader::Close => "Connection: close\r\n\r\n",
         };
+
         output.put_slice(head.as_bytes());
         if !options.head_only {
             output.put_slice(&self.body);
@@ -187,7 +188,8 @@ pub fn bad_request(why: &str) -> Response {
 
 /// A time in the form of HTTP, such as `Sun, 06 Nov 1994 08:49:37 GMT`.
 fn date(seconds: u64) -> Option<String> {
-    let (time, mut text) = (Timestamp::from_second(seconds.try_into().ok()?).ok()?, String::new());
+    let time = Timestamp::from_second(seconds.try_into().ok()?).ok()?;
+    let mut text = String::new();
     DateTimePrinter::new().print_timestamp_rfc9110(&time, StdFmtWrite(&mut text)).ok()?;
     Some(text)
 }

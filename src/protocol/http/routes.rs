@@ -60,23 +60,30 @@ impl Route {
     /// Finds the route of a request, or its response if the head alone decides it.
     pub fn find(head: &Head, limits: &Limits) -> Result<Self, Response> {
         let route = Self::of_path(head, limits);
-        let is_read = matches!(head.method, "GET" | "HEAD");
-        match (route, is_read.then(|| Conditions::of(head)).flatten()) {
-            (Ok(Self::Request(request, format)), Some(conditions)) => {
+        if !matches!(head.method, "GET" | "HEAD") {
+            return route;
+        }
+
+        let Some(conditions) = Conditions::of(head) else { return route };
+        match route {
+            Ok(Self::Request(request, format)) => {
                 Ok(Self::Request(request, ReplyFormat::ReadIf(conditions, Box::new(format))))
             }
-            (Err(response), Some(conditions)) => Err(conditions.apply(response)),
-            (route, _) => route,
+            Ok(route) => Ok(route),
+            Err(response) => Err(conditions.apply(response)),
         }
     }
 
+    /// Finds the route by method and path. A response that needs no node is an `Err`, even if its
+    /// status is 200.
     fn of_path(head: &Head, limits: &Limits) -> Result<Self, Response> {
         let (path, query) = head.path_and_query();
         check_method_and_body(head)?;
+
         let allow = |methods| allow(head, methods);
         let read = |request, format| allow("GET, HEAD").map(|()| Self::Request(request, format));
         // HAProxy checks with OPTIONS by default, and has to learn what a GET would tell.
-        let check = |request, format| match head.method {
+        let probe = |request, format| match head.method {
             "OPTIONS" => Ok(Self::Request(request, format)),
             _ => read(request, format),
         };
@@ -85,26 +92,20 @@ impl Route {
             allow(methods)?;
             route_of_key(head, query, style, self::key(key, limits)?)
         };
+
         let segments = path.strip_prefix('/').into_iter().flat_map(|path| path.split('/'));
         let segments: Vec<_> = segments.map(normalised).collect();
         let segments: Vec<&str> = segments.iter().map(Cow::as_ref).collect();
+
         match segments[..] {
             [] if (head.method, path) == ("OPTIONS", "*") => {
                 Err(options("GET, HEAD, POST, PUT, DELETE"))
             }
             [""] => allow("GET, HEAD").and(Err(Response::text(INDEX))),
-            ["health"] => check(Request::Ping, ReplyFormat::Health),
+            ["health"] => probe(Request::Ping, ReplyFormat::Health),
             ["ready"] => {
-                // The read only checks the client's permissions, and waits for no leader. The
-                // node's availability decides the status.
-                let (batch, consistency) =
-                    (Batch::of(Command::Count { db: 0 }), Consistency::Stale);
-                // Balancers add parameters of their own, so unknown ones are no error here.
-                let format = match query.split('&').any(|name| name == "reached") {
-                    true => ReplyFormat::Reached,
-                    false => ReplyFormat::Ready,
-                };
-                check(Request::Run { batch, consistency, session: None }, format)
+                let (request, format) = readiness_probe(query);
+                probe(request, format)
             }
             ["status"] => read(Request::Status, ReplyFormat::Status),
             ["shards"] => read(Order::Overview.into(), ReplyFormat::Shards),
@@ -115,9 +116,7 @@ impl Route {
                 call(&["slowlog", "get", "128"], Parameters::parse("")?)
             }
             ["metrics"] => {
-                let text = ["text/plain", "text/*", "*/*"].iter().find_map(|it| head.weight(it));
-                let open = head.weight("application/openmetrics-text");
-                let is_open_metrics = open > Some(0.0) && open >= text;
+                let is_open_metrics = prefers_open_metrics(head);
                 read(Request::Status, ReplyFormat::Metrics { is_open_metrics })
             }
             ["key"] => write("POST").map(|()| Self::SetAll),
@@ -133,11 +132,7 @@ impl Route {
                 allow("GET, HEAD").and(Err(Response::json(200, &json::commands())))
             }
             ["v1", "commands", name, ..] => {
-                if find_declaration(name.as_bytes()).is_none() {
-                    let advice = crate::commands::advice_for_command(name.as_bytes());
-                    let advice = advice.unwrap_or("see GET /v1/commands");
-                    return Err(Response::error(404, &format!("no such command; {advice}")));
-                }
+                check_command_exists(name)?;
                 allow("POST")?;
                 reject_options(head, "")?;
                 call(&segments[2..], Parameters::parse(query)?)
@@ -168,49 +163,86 @@ impl Route {
     /// Combines the route with its body, or returns the response if that is invalid.
     pub fn action(self, body: Bytes, limits: &Limits) -> Result<Action, Response> {
         let (request, format) = match self {
-            Self::Request(request, format) => Ok((request, format)),
-            Self::SetAll => set_all(&body, limits),
+            Self::Request(request, format) => (request, format),
+            Self::SetAll => set_all(&body, limits)?,
             Self::Put { key, expiry, condition: required } => {
-                let (value, condition) = (body, Condition::Always);
-                Ok(write_if(required, key.clone(), Command::Set { key, value, expiry, condition }))
+                let condition = Condition::Always;
+                let set = Command::Set { key: key.clone(), value: body, expiry, condition };
+                write_if(required, key, set)
             }
             Self::Join { id, is_id_required } => {
                 let node = NodeFields { fields: pairs(&body, limits)?, limits };
                 let peer_address = node.required("addr")?;
                 // If the name is empty, the node at the address is asked for it.
                 let name = if is_id_required { node.required(id)? } else { node.get(id)? };
-                Ok((Request::Join { name, peer_address }, ReplyFormat::Done))
+                (Request::Join { name, peer_address }, ReplyFormat::Done)
             }
             Self::Call(mut call) => {
-                call.args.extend(Some(body).filter(|body| !body.is_empty()));
+                if !body.is_empty() {
+                    call.args.push(body);
+                }
                 return Ok(Action::Call(call));
             }
             Self::Leave => {
                 let node = NodeFields { fields: pairs(&body, limits)?, limits };
                 let id = node.get("id")?;
                 let name = if id.is_empty() { node.required("addr")? } else { id };
-                Ok((Request::Leave { name }, ReplyFormat::Done))
+                (Request::Leave { name }, ReplyFormat::Done)
             }
-        }?;
+        };
         Ok(Action::Request(request, format))
     }
+}
+
+/// The request for `/ready`, and the format of its reply.
+fn readiness_probe(query: &str) -> (Request, ReplyFormat) {
+    // The read only checks the client's permissions, and waits for no leader. The node's
+    // availability decides the status.
+    let batch = Batch::of(Command::Count { db: 0 });
+    let request = Request::Run { batch, consistency: Consistency::Stale, session: None };
+
+    // Balancers add parameters of their own, so unknown ones are no error here.
+    let asks_reached = query.split('&').any(|parameter| parameter == "reached");
+    let format = if asks_reached { ReplyFormat::Reached } else { ReplyFormat::Ready };
+    (request, format)
+}
+
+/// Whether `Accept` names OpenMetrics, with at least the weight of plain text.
+fn prefers_open_metrics(head: &Head) -> bool {
+    let text_types = ["text/plain", "text/*", "*/*"];
+    let text_weight = text_types.iter().find_map(|media_type| head.weight(media_type));
+    let weight = head.weight("application/openmetrics-text");
+    weight > Some(0.0) && weight >= text_weight
+}
+
+fn check_command_exists(name: &str) -> Result<(), Response> {
+    if find_declaration(name.as_bytes()).is_some() {
+        return Ok(());
+    }
+
+    let advice = crate::commands::advice_for_command(name.as_bytes());
+    let advice = advice.unwrap_or("see GET /v1/commands");
+    Err(Response::error(404, &format!("no such command; {advice}")))
 }
 
 /// Returns an error for an unknown method, and for a body that isn't the whole, plain value. Storing
 /// a part or a compressed form as it is would replace the value with something that it never was.
 fn check_method_and_body(head: &Head) -> Result<(), Response> {
-    let has_body = matches!(head.method, "PUT" | "POST");
-    let is_coded = |coding: &[u8]| !coding.is_empty() && !coding.eq_ignore_ascii_case(b"identity");
     if !HTTP_METHODS.contains(&head.method) {
-        Err(Response::error(501, "unknown method; GET / lists the routes"))
-    } else if has_body && head.list_elements("Content-Range").next().is_some() {
-        Err(bad_request("Content-Range is not supported: send the whole value"))
-    } else if has_body && head.list_elements("Content-Encoding").any(is_coded) {
-        let why = "Content-Encoding is not supported: without it, the bytes are stored as they are";
-        Err(Response::error(415, why).with_header("Accept-Encoding", "identity"))
-    } else {
-        Ok(())
+        return Err(Response::error(501, "unknown method; GET / lists the routes"));
     }
+
+    let has_body = matches!(head.method, "PUT" | "POST");
+    if has_body && head.list_elements("Content-Range").next().is_some() {
+        return Err(bad_request("Content-Range is not supported: send the whole value"));
+    }
+
+    let is_coded = |coding: &[u8]| !coding.is_empty() && !coding.eq_ignore_ascii_case(b"identity");
+    if has_body && head.list_elements("Content-Encoding").any(is_coded) {
+        let why = "Content-Encoding is not supported: without it, the bytes are stored as they are";
+        return Err(Response::error(415, why).with_header("Accept-Encoding", "identity"));
+    }
+    Ok(())
 }
 
 /// Returns the response to a request whose method isn't among those of its path.
@@ -230,9 +262,13 @@ fn options(methods: &str) -> Response {
 
 /// Decodes a segment that consists of letters and digits, so that `%6Beys` finds the route `keys`.
 fn normalised(segment: &str) -> Cow<'_, str> {
-    let decoded = segment.contains('%').then(|| percent_decoded_text(segment).ok()).flatten();
-    let is_word = |text: &String| text.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    decoded.filter(is_word).map_or(Cow::Borrowed(segment), Cow::Owned)
+    if segment.contains('%')
+        && let Ok(decoded) = percent_decoded_text(segment)
+        && decoded.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    {
+        return Cow::Owned(decoded);
+    }
+    Cow::Borrowed(segment)
 }
 
 /// Returns an error if a request has parameters or conditions. Writes outside of `/v1/keys` support
@@ -279,6 +315,7 @@ fn call(segments: &[&str], mut parameters: Parameters) -> Result<Route, Response
 fn get(style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
     let consistency = take_consistency(&mut parameters)?;
     parameters.check_all_used()?;
+
     let format = match style {
         Style::Json => match std::str::from_utf8(&key.name) {
             Ok(key) => ReplyFormat::Json(key.to_owned()),
@@ -287,6 +324,7 @@ fn get(style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Resp
         Style::Line => ReplyFormat::Line,
         Style::Raw => ReplyFormat::Raw,
     };
+
     let batch = Batch::of(Command::Get(key));
     Ok(Route::Request(Request::Run { batch, consistency, session: None }, format))
 }
@@ -294,22 +332,29 @@ fn get(style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Resp
 fn put(head: &Head, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
     let ttl_ms = parameters.take_ttl_ms()?;
     let expiry = ttl_ms.map_or(Expiry::Never, Expiry::AfterMs);
+
     let mut conditions = Vec::from_iter(conditions::of_write(head)?);
-    let asked = [
-        parameters.take_flag("nx")?.then_some(Condition::IfAbsent),
-        parameters.take_flag("xx")?.then_some(Condition::IfPresent),
-        parameters.take_version()?.map(Condition::IfVersion),
-    ];
-    conditions.extend(asked.into_iter().flatten().map(Precondition::Holds));
+    if parameters.take_flag("nx")? {
+        conditions.push(Precondition::Holds(Condition::IfAbsent));
+    }
+    if parameters.take_flag("xx")? {
+        conditions.push(Precondition::Holds(Condition::IfPresent));
+    }
+    if let Some(version) = parameters.take_version()? {
+        conditions.push(Precondition::Holds(Condition::IfVersion(version)));
+    }
+
     parameters.check_all_used()?;
     Ok(Route::Put { key, expiry, condition: at_most_one(conditions)? })
 }
 
 fn delete_if(head: &Head, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
     let mut conditions = Vec::from_iter(conditions::of_write(head)?);
-    let version = parameters.take_version()?.map(Condition::IfVersion);
-    conditions.extend(version.map(Precondition::Holds));
+    if let Some(version) = parameters.take_version()? {
+        conditions.push(Precondition::Holds(Condition::IfVersion(version)));
+    }
     parameters.check_all_used()?;
+
     let (request, format) = write_if(at_most_one(conditions)?, key.clone(), Command::Delete(key));
     Ok(Route::Request(request, format))
 }
@@ -355,6 +400,7 @@ fn set_all(body: &[u8], limits: &Limits) -> Result<(Request, ReplyFormat), Respo
     if commands.is_empty() {
         return Err(Response::text("OK"));
     }
+
     let batch = Batch::all(commands);
     let consistency = Consistency::Linearizable;
     Ok((Request::Run { batch, consistency, session: None }, ReplyFormat::AllStored))

@@ -97,13 +97,15 @@ fn chunked(line: &str, body: &str) -> Vec<u8> {
 /// A response from its parts.
 fn response(status: &str, headers: &[&str], body: &str) -> String {
     let mut text = format!("HTTP/1.1 {status}\r\nCache-Control: no-cache\r\n");
-    headers.iter().for_each(|header| text += &format!("{header}\r\n"));
+    for header in headers {
+        text += &format!("{header}\r\n");
+    }
     text + "\r\n" + body
 }
 
 fn of_type(status: &str, content_type: &str, extra: &[&str], body: &str) -> String {
-    let (content_type, length) =
-        (format!("Content-Type: {content_type}"), format!("Content-Length: {}", body.len()));
+    let content_type = format!("Content-Type: {content_type}");
+    let length = format!("Content-Length: {}", body.len());
     response(status, &[&[&content_type[..], &length], extra].concat(), body)
 }
 
@@ -142,6 +144,7 @@ fn raw_exchanges() -> Vec<Exchange> {
     let conflict = |why: &str| {
         json("409 Conflict", &[], &format!(r#"{{"message":"the key has {why}","status":409}}"#))
     };
+
     vec![
         (put("", ""), set("k", "v"), stored(), done()),
         (plain("PUT /v1/keys/k"), set("k", ""), stored(), done()),
@@ -208,6 +211,7 @@ fn compatible_exchanges() -> Vec<Exchange> {
     let both = Reply::Answers(vec![Answer::Stored { version: 9 }; 2]);
     let form = "Content-Type: application/x-www-form-urlencoded\r\n";
     let line = |body| of_type("200 OK", LINE, &[ETAG_7], body);
+
     vec![
         (with("POST /key", form, br#"{"k":"v"}"#), set("k", "v"), stored(), text("OK")),
         (post("/key", r#" {"a":"1", "b":"\u00e4\n"} "#), set_two, both, text("OK")),
@@ -259,8 +263,8 @@ fn compatible_exchanges() -> Vec<Exchange> {
 }
 
 fn count() -> Request {
-    let (batch, consistency) = (Batch::of(Command::Count { db: 0 }), Consistency::Stale);
-    Request::Run { batch, consistency, session: None }
+    let batch = Batch::of(Command::Count { db: 0 });
+    Request::Run { batch, consistency: Consistency::Stale, session: None }
 }
 
 fn node_exchanges() -> Vec<Exchange> {
@@ -347,6 +351,7 @@ fn a_web_page_can_change_nothing() {
         let (response, ends) = local_response(leave(header).as_bytes());
         assert!(response.starts_with("HTTP/1.1 403 ") && ends, "{header}: {response}");
     }
+
     let mut codec = new_codec();
     let own = leave("Sec-Fetch-Site: none").replace("13", "14");
     assert!(matches!(decode_one(&mut codec, own.as_bytes()), Decoded::Request(_)));
@@ -384,6 +389,7 @@ fn status_is_a_json_document() {
         members: vec![member("n1", 1, true), member("n2", 2, false)],
         warnings: Vec::new(),
     };
+
     let ask = |status: &Status| {
         let mut codec = new_codec();
         assert_eq!(
@@ -395,8 +401,10 @@ fn status_is_a_json_document() {
         let body = response.split_once("\r\n\r\n").unwrap().1;
         serde_json::from_str::<serde_json::Value>(body).unwrap()
     };
+
     let shown = |name: &str, durable: Option<u64>| {
-        let (address, client) = (format!("{name}:4001"), format!("{name}:3001"));
+        let address = format!("{name}:4001");
+        let client = format!("{name}:3001");
         serde_json::json!({
             "id": name, "address": address, "client_address": client, "voter": true,
             "read_replica": false, "state": "loading", "durable_index": durable,
@@ -433,6 +441,7 @@ fn status_is_a_json_document() {
         "nodes_require_tls": false, "certificate_days_left": null,
     });
     assert_eq!(ask(&status), expected);
+
     status.members.clear();
     status.role = RoleName::Joining;
     status.warnings.push("look".to_owned());
@@ -469,12 +478,14 @@ fn the_host_must_be_valid_and_known_to_a_browser() {
         let Ok(Some(Decoded::EncodedReply(bytes))) = codec.decode(&mut input) else { panic!() };
         bytes.slice(9..12)
     };
+
     for host in ["", ":1", "a_b.example.:", "[::1]", "[fe80::1%25eth0]:1"] {
         assert_eq!(status("/", host), "200", "{host}");
     }
     for host in ["a b", "a/b", "u@a", "a:b", "a:1:2", "[::1", "[::1]x", "[a]", "ä"] {
         assert_eq!([status("/", host), status("http://a/", host)], ["400"; 2], "{host}");
     }
+
     for (target, host, expected) in [
         ("http://u@a/", "a", "400"),
         ("http:///", "a", "400"),
@@ -506,6 +517,7 @@ fn errors_have_status_codes() {
         (ErrorKind::Invalid, "400 Bad Request", false),
         (ErrorKind::Refused, "409 Conflict", false),
     ];
+
     for (bytes, request, ..) in
         exchanges().into_iter().filter(|(.., request, _, _)| *request != count())
     {
@@ -522,6 +534,7 @@ fn errors_have_status_codes() {
             assert_eq!(encoded(&mut codec, &reply), expected, "{request:?}");
         }
     }
+
     let mut codec = new_codec();
     decode_one(&mut codec, &plain("PUT /v1/keys/k?ttl=1000000000h"));
     let failed = encoded(&mut codec, &one(Answer::Failed(Failure::InvalidExpiry)));
@@ -542,6 +555,7 @@ fn an_unexpected_reply_is_an_unknown_outcome() {
             assert!(found.starts_with("HTTP/1.1 504 ") || is_all, "{request:?}: {found}");
         }
     }
+
     let mut codec = new_codec();
     decode_one(&mut codec, &with("POST /key", "", br#"{"a":"1","b":"2"}"#));
     let half = vec![Answer::Stored { version: 1 }, Answer::NotStored { version: 1 }];
@@ -599,6 +613,7 @@ fn unknown_methods_are_405_with_allow() {
         ("/api/v1/node/n", "DELETE"),
         ("/v1/keys/k", "GET, HEAD, PUT, DELETE"),
     ];
+
     for (path, allowed) in table {
         for method in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "TRACE"] {
             let bytes = with(&format!("{method} {path}"), "", b"{}");
@@ -654,6 +669,7 @@ fn if_none_match_compares_the_version() {
             false => of_type("200 OK", RAW, &[ETAG_7], "v"),
         };
         assert_eq!(encoded(&mut codec, &item(b"v")), expected, "{tags}");
+
         for (method, write, done) in
             [("PUT", set("k", ""), stored()), ("DELETE", delete("k"), removed(1))]
         {
@@ -690,6 +706,7 @@ fn conditions_count_with_every_method() {
         decode_one(&mut codec, &with(line, &format!("{header}\r\n"), b""));
         assert_eq!(&encoded(&mut codec, &reply)[9..12], status, "{line} {header}");
     }
+
     assert_error(&with("GET /", "If-Match: \"7\"\r\n", b""), 412, false);
 }
 
@@ -722,9 +739,11 @@ fn a_key_is_one_percent_encoded_segment() {
         let found = decode_one(&mut new_codec(), &plain(&format!("DELETE /key/{path}")));
         assert_eq!(found, Decoded::Request(Request::run(Command::Delete(key))), "{path}");
     }
+
     assert_error(&plain("GET /v1/keys/%zz"), 400, false);
     assert_error(&plain("GET /v1/keys/%a"), 400, false);
     assert_error(&plain("GET /v1/keys/a%"), 400, false);
+
     // A proxy is sent whole URLs.
     for origin in ["http://node:3001", "HTTPS://node"] {
         let found = decode_one(&mut new_codec(), &plain(&format!("GET {origin}/v1/keys/k")));
@@ -784,6 +803,7 @@ fn invalid_parameters_and_conditions_are_400() {
     ] {
         assert_error(&with(&format!("PUT /v1/keys/k?{query}"), "", b"v"), 400, false);
     }
+
     for query in
         ["consistency", "consistency=x", "consistency=stale&consistency=stale", "nx", "x=1"]
     {
@@ -791,6 +811,7 @@ fn invalid_parameters_and_conditions_are_400() {
             assert_error(&plain(&format!("GET {path}?{query}")), 400, false);
         }
     }
+
     for headers in [
         "If-Match: 7\r\n",
         "If-Match:\r\n",
@@ -802,6 +823,7 @@ fn invalid_parameters_and_conditions_are_400() {
         assert_error(&with("PUT /v1/keys/k", headers, b"v"), 400, false);
     }
     assert_error(&with("PUT /v1/keys/k?nx", "If-Match: \"7\"\r\n", b"v"), 400, false);
+
     for (line, body) in [
         ("POST /key", &b"{\"a\":\"1\"}"[..]),
         ("DELETE /key/k", b""),
@@ -841,6 +863,7 @@ fn invalid_bodies_are_400() {
         }
     }
     assert_error(&with("POST /key", "", &b"[".repeat(100_000)), 400, false);
+
     for body in ["{}", r#"{"addr":""}"#, r#"{"id":""}"#] {
         assert_error(&with("POST /join", "", body.as_bytes()), 400, false);
         assert_error(&with("POST /leave", "", body.as_bytes()), 400, false);
@@ -882,6 +905,7 @@ fn an_invalid_head_ends_the_connection() {
     for head in heads {
         assert_error(head, 400, true);
     }
+
     assert_error(b"GET / HTTP/1.2\r\nHost: n\r\n\r\n", 505, true);
     assert_error(b"GET / HTTP/2.0\r\nHost: n\r\n\r\n", 505, true);
     for coding in ["gzip", "gzip, chunked", "identity", "xchunked", "chunked;a=b"] {
@@ -892,11 +916,13 @@ fn an_invalid_head_ends_the_connection() {
         );
     }
     assert_error(&with("POST /key", "Expect: a-miracle\r\n", b"{}"), 417, true);
+
     // A repeated length is one length.
     for lengths in ["Content-Length: 2\r\nContent-Length: 2\r\n", "Content-Length: 2, 2\r\n"] {
         let bytes = format!("POST /key HTTP/1.1\r\nHost: n\r\n{lengths}\r\n{{}}");
         assert_eq!(local_response(bytes.as_bytes()).0, text("OK"));
     }
+
     // Lines can end without CR, because this is not ambiguous here.
     let bare = b"PUT /v1/keys/k HTTP/1.1\nHost: n\nContent-Length: 1\n\nv";
     assert_eq!(decode_one(&mut new_codec(), bare), Decoded::Request(set("k", "v")));
@@ -921,6 +947,7 @@ fn a_body_can_have_chunks() {
             assert!(input.is_empty());
         }
     }
+
     for body in [
         "x\r\n",
         "\r\n",
@@ -947,12 +974,16 @@ fn chunks_are_moved_together_in_place() {
     let mut codec = new_codec();
     let mut input = BytesMut::with_capacity(1 << 20);
     input.put_slice(&chunked("PUT /v1/keys/k", ""));
-    let (head, range) = (input.len(), input.as_ptr() as usize..input.as_ptr() as usize + (1 << 20));
+    let head = input.len();
+    let start = input.as_ptr() as usize;
+    let range = start..start + (1 << 20);
+
     for data in 0..10_000 {
         assert_eq!(codec.decode(&mut input), Ok(None));
         assert!(input.len() <= head + data + 10, "{} for {data}", input.len());
         input.put_slice(b"1;extension\r\nx\r\n");
     }
+
     input.put_slice(b"0\r\n\r\n");
     let Some(Decoded::Request(Request::Run { batch, .. })) = codec.decode(&mut input).unwrap()
     else {
@@ -984,14 +1015,17 @@ fn a_client_can_wait_for_100_continue() {
     assert_eq!(codec.decode(&mut input), Ok(Some(go_on.clone())));
     assert_eq!(codec.decode(&mut input), Ok(None));
     assert!(!codec.ends_connection());
+
     input.put_slice(body);
     assert_eq!(codec.decode(&mut input), Ok(Some(Decoded::Request(set("k", "value")))));
+
     // A client without a body doesn't wait, and HTTP/1.0 has no `100 Continue`.
     let found = decode_one(&mut new_codec(), &expect("GET /v1/keys/k", b""));
     assert_eq!(found, Decoded::Request(get("k")));
     let old = String::from_utf8(whole.clone()).unwrap().replace("HTTP/1.1", "HTTP/1.0");
     let found = decode_one(&mut new_codec(), old.as_bytes());
     assert_eq!(found, Decoded::Request(set("k", "value")));
+
     // A refused request gets its error instead of `100 Continue`.
     assert_error(&expect("PUT /v1/keys/k?ttl=x", b"value"), 400, true);
     assert_error(&expect("PUT /nowhere", b"value"), 404, true);
@@ -1000,6 +1034,7 @@ fn a_client_can_wait_for_100_continue() {
         413,
         true,
     );
+
     let mut chunks = expect("PUT /v1/keys/k", b"");
     let at = chunks.len() - 2;
     chunks.splice(at..at, *b"Transfer-Encoding: chunked\r\n");
@@ -1018,6 +1053,7 @@ fn the_client_decides_whether_the_connection_stays_open() {
         ("1.0", "Connection: Keep-Alive\r\n", false, "Connection: keep-alive\r\n"),
         ("1.0", "Connection: keep-alive, close\r\n", true, "Connection: close\r\n"),
     ];
+
     for (version, headers, ends, said) in cases {
         for (path, reply) in [("/v1/keys/k", Some(item(b"v"))), ("/", None), ("/x", None)] {
             let request = format!("GET {path} HTTP/{version}\r\nHost: n\r\n{headers}\r\n");
@@ -1029,12 +1065,14 @@ fn the_client_decides_whether_the_connection_stays_open() {
                 }
                 (other, _) => panic!("{other:?}"),
             };
+
             assert_eq!(codec.ends_connection(), ends, "{request}");
             let head = response.split_once("\r\n\r\n").unwrap().0.to_owned() + "\r\n";
             assert_eq!(head.contains("onnection:"), !said.is_empty(), "{request}{head}");
             assert!(head.ends_with(said), "{request}{head}");
         }
     }
+
     // HTTP/1.0 needs no `Host`.
     let old = b"GET /v1/keys/k HTTP/1.0\r\n\r\n";
     assert_eq!(decode_one(&mut new_codec(), old), Decoded::Request(get("k")));
@@ -1053,6 +1091,7 @@ fn replies_match_their_requests_in_a_pipeline() {
         plain("GET /key/d"),
         with("GET /health", "Connection: close\r\n", b""),
     ];
+
     let mut codec = new_codec();
     let mut input = BytesMut::from(&stream.concat()[..]);
     let mut asked = Vec::new();
@@ -1062,6 +1101,7 @@ fn replies_match_their_requests_in_a_pipeline() {
     }
     assert!(input.is_empty());
     assert_eq!(asked, [true, false, true, false, true, true, true]);
+
     let replies = [item(b"1"), item(b"2"), stored(), absent(), Reply::Pong];
     let starts: Vec<_> = replies.iter().map(|reply| encoded(&mut codec, reply)).collect();
     assert!(starts[0].ends_with("\r\n\r\n1"));
@@ -1084,9 +1124,11 @@ fn heads_are_limited() {
     assert!(matches!(longest[..], [Decoded::Request(_)]) && !error);
     assert_error(&of(MAX_REQUEST_LINE_BYTES + 1), 414, true);
     assert_error(&line(MAX_REQUEST_LINE_BYTES), 414, true);
+
     let with_headers = |count: usize| with("GET /", &"X: y\r\n".repeat(count - 1), b"");
     assert!(!local_response(&with_headers(MAX_HEADERS)).1);
     assert_error(&with_headers(MAX_HEADERS + 1), 431, true);
+
     let of_bytes = |bytes: usize| {
         let rest = plain("GET /").len() + 5;
         with("GET /", &format!("X: {}\r\n", "y".repeat(bytes - rest)), b"")
@@ -1124,6 +1166,7 @@ fn bodies_and_names_are_limited() {
         let found = status_within(small(), &bytes);
         assert_eq!(found, status, "{}", String::from_utf8_lossy(&bytes));
     };
+
     check(put(b"12345678"), None);
     check(put(b"123456789"), Some(413));
     check(chunked("PUT /v1/keys/k", "4\r\n1234\r\n4\r\n5678\r\n0\r\n\r\n"), None);
@@ -1133,6 +1176,7 @@ fn bodies_and_names_are_limited() {
     for length in ["9", "99999999999999999999999999"] {
         check(with("PUT /v1/keys/k", &format!("Content-Length: {length}\r\n"), b""), Some(413));
     }
+
     check(with("POST /key", "", format!("{{\"k\":\"v\"}}{}", " ".repeat(55)).as_bytes()), None);
     check(
         with("POST /key", "", format!("{{\"k\":\"v\"}}{}", " ".repeat(56)).as_bytes()),
@@ -1142,17 +1186,20 @@ fn bodies_and_names_are_limited() {
     check(with("POST /key", "", br#"{"k":"123456789"}"#), Some(413));
     check(with("POST /key", "", br#"{"a":"1","b":"2"}"#), None);
     check(with("POST /key", "", br#"{"a":"1","b":"2","c":"3"}"#), Some(400));
+
     check(plain("GET /key/1234"), None);
     check(plain("GET /key/12345"), Some(400));
     check(with("POST /join", "", br#"{"addr":"1234"}"#), None);
     check(with("POST /join", "", br#"{"addr":"12345"}"#), Some(400));
     check(plain("DELETE /api/v1/node/12345"), Some(400));
+
     // A body that isn't needed is skipped if it is small.
     let skipped = |bytes: usize| with("PUT /nowhere", "", &vec![b'x'; bytes]);
     assert_error(&skipped(MAX_SMALL_BODY_BYTES), 404, false);
     assert_error(&skipped(MAX_SMALL_BODY_BYTES + 1), 404, true);
     assert_error(&chunked("PUT /nowhere", "4001\r\n"), 404, true);
     assert_error(&chunked("PUT /nowhere", "1\r\nx\r\n0\r\n\r\n"), 404, false);
+
     let trailer = format!("0\r\n{}", "A: b\r\n".repeat(MAX_HEAD_BYTES / 6 + 1));
     assert_error(&chunked("PUT /v1/keys/k", &trailer), 431, true);
     assert_error(&chunked("PUT /v1/keys/k", &format!("1;{}", "x".repeat(4096))), 400, true);
@@ -1172,7 +1219,9 @@ fn json_responses_are_limited() {
 /// Decodes bytes that arrive in pieces of these sizes, in turn. Returns the requests, and whether
 /// the last one ends the connection.
 fn deliver(bytes: &[u8], sizes: &[usize]) -> (Vec<Decoded>, bool) {
-    let (mut codec, mut input, mut decoded) = (new_codec(), BytesMut::new(), Vec::new());
+    let mut codec = new_codec();
+    let mut input = BytesMut::new();
+    let mut decoded = Vec::new();
     for piece in pieces(bytes, sizes) {
         input.put_slice(piece);
         while let Some(next) = codec.decode(&mut input).expect("an error is a response") {
@@ -1200,6 +1249,7 @@ proptest! {
             bytes.extend([&chunk[..], b"\r\n"].concat());
         }
         bytes.extend(format!("0\r\n{trailer}\r\n").into_bytes());
+
         let body: Vec<u8> = chunks.into_iter().flat_map(|(chunk, _)| chunk).collect();
         let whole = deliver(&with("PUT /v1/keys/k", "", &body), &[usize::MAX]);
         prop_assert_eq!(deliver(&bytes, &sizes), whole);
