@@ -184,7 +184,8 @@ impl Binding {
 
     /// Whether that side has proved any key of a ring.
     pub fn verify(&self, side: Side, ring: &KeyRing, proofs: &[Proof]) -> bool {
-        let is_given = |expected: &Proof| proofs.iter().take(2).any(|it| it.ct_eq(expected).into());
+        let is_given =
+            |expected: &Proof| proofs.iter().take(2).any(|proof| proof.ct_eq(expected).into());
         self.prove(side, ring).iter().any(is_given)
     }
 
@@ -217,6 +218,7 @@ impl Channel {
     fn next_cipher(&mut self, sender: usize) -> (aead::LessSafeKey, aead::Nonce) {
         let key = mac(&self.binding.0, &[b"cipher", &[sender as u8]]);
         let key = aead::UnboundKey::new(&aead::CHACHA20_POLY1305, &key).expect("it has 32 bytes");
+
         let mut nonce = [0; aead::NONCE_LEN];
         nonce[..8].copy_from_slice(&self.counts[sender].to_le_bytes());
         self.counts[sender] += 1;
@@ -225,27 +227,32 @@ impl Channel {
 
     /// Returns the message for an encoded step.
     pub fn seal(&mut self, mut step: Vec<u8>) -> Vec<u8> {
-        let ((key, nonce), mut message) = (self.next_cipher(self.side as usize), Vec::new());
+        let (key, nonce) = self.next_cipher(self.side as usize);
         key.seal_in_place_append_tag(nonce, aead::Aad::empty(), &mut step).expect("it is small");
+
+        let mut message = Vec::new();
         put_bytes(&mut message, &step);
         message
     }
 
     /// Takes a message off the front of `input`, or returns `None` while it is incomplete.
     pub fn open(&mut self, input: &mut BytesMut) -> Result<Option<Step>, PeerError> {
-        let Some(size) = input.get(..4).map(|mut head| head.get_u32_le() as usize) else {
-            return Ok(None);
-        };
+        let Some(mut head) = input.get(..4) else { return Ok(None) };
+        let size = head.get_u32_le() as usize;
         if size > LIMIT_BYTES {
             return Err(PeerError::OverLimit { size, limit: LIMIT_BYTES });
         }
         if input.len() < 4 + size {
             return Ok(None);
         }
+
         let mut body = input.split_to(4 + size).split_off(4);
-        let (key, nonce) = self.next_cipher(1 - self.side as usize);
-        let plain = key.open_in_place(nonce, aead::Aad::empty(), &mut body);
-        let mut reader = Reader::new(plain.map_err(|_| PeerError::Checksum)?.to_vec().into());
+        let other_side = 1 - self.side as usize;
+        let (key, nonce) = self.next_cipher(other_side);
+        let decrypted = key.open_in_place(nonce, aead::Aad::empty(), &mut body);
+        let plain = decrypted.map_err(|_| PeerError::Checksum)?;
+
+        let mut reader = Reader::new(plain.to_vec().into());
         let step = Step::decode(&mut reader)?;
         reader.finish()?;
         Ok(Some(step))
@@ -259,14 +266,20 @@ pub fn trusts_unproved(
     has_joined: bool,
     has_password: bool,
 ) -> bool {
-    match hello.to {
-        _ if has_joined => !ring.is_demanded,
-        // The leader has to find a waiting node that an administrator adds.
-        None => true,
-        // With a password, a joining node accepts only the cluster that it has found by `--join`.
-        Some(_) => {
-            let is_expected = hello.sender.cluster.is_some_and(|it| it.0 == ring.cluster);
-            !ring.is_demanded && (!has_password || (is_expected && ring.cluster != 0))
-        }
+    // The leader has to find a waiting node that an administrator adds.
+    let is_probe = hello.to.is_none();
+    if is_probe && !has_joined {
+        return true;
     }
+
+    if ring.is_demanded {
+        return false;
+    }
+    if has_joined || !has_password {
+        return true;
+    }
+
+    // With a password, a joining node accepts only the cluster that it has found by `--join`.
+    let is_expected = hello.sender.cluster.is_some_and(|cluster| cluster.0 == ring.cluster);
+    is_expected && ring.cluster != 0
 }

@@ -39,8 +39,8 @@ const RELAY_QUESTION: u8 = 38;
 const RELAY_OFFER: u8 = 39;
 const WALL_CLOCK: u8 = 40;
 const REPORT: u8 = 41;
-const RUN_QUESTION: u8 = 42;
-const RUN_ANSWER: u8 = 43;
+const INSTANCE_QUESTION: u8 = 42;
+const INSTANCE_ANSWER: u8 = 43;
 const READ_KEYS: u8 = 44;
 const MEMORY: u8 = 45;
 const PASS_ON: u8 = 46;
@@ -93,6 +93,7 @@ pub fn encode_frame(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut V
     let start = buffer.len();
     buffer.put_bytes(0, FRAME_HEAD_BYTES);
     encode_message(endpoints, message, buffer);
+
     let body = start + FRAME_HEAD_BYTES;
     let length = u32::try_from(buffer.len() - body).expect("every limit is far below 4 GiB");
     let crc = endpoints.checksum(&buffer[body..]);
@@ -116,36 +117,44 @@ pub fn decode_frame(
 pub struct FrameDecoder {
     endpoints: Endpoints,
     limit_bytes: usize,
-    /// The number of bytes of the incomplete frame's body that have arrived, and their checksum.
-    arrived: (usize, u32),
+    /// The number of bytes of the incomplete frame's body that have arrived.
+    hashed_bytes: usize,
+    /// The checksum of those bytes.
+    partial_crc: u32,
 }
 
 impl FrameDecoder {
     /// Creates a decoder for frames of up to `limit_bytes`.
     pub fn new(endpoints: Endpoints, limit_bytes: usize) -> Self {
-        Self { endpoints, limit_bytes, arrived: (0, endpoints.seed) }
+        Self { endpoints, limit_bytes, hashed_bytes: 0, partial_crc: endpoints.seed }
     }
 
     /// Like [`decode_frame`]. Between two calls, bytes may only be added to the end of `input`.
     pub fn decode(&mut self, input: &mut BytesMut) -> Result<Option<PeerMessage>, PeerError> {
         let Some(mut head) = input.get(..FRAME_HEAD_BYTES) else { return Ok(None) };
-        let (length, crc) = (head.get_u32_le() as usize, head.get_u32_le());
+        let length = head.get_u32_le() as usize;
+        let crc = head.get_u32_le();
         if length > self.limit_bytes.saturating_sub(FRAME_HEAD_BYTES) {
             return Err(PeerError::OverLimit { size: length, limit: self.limit_bytes });
         }
+
         let body = &input[FRAME_HEAD_BYTES..input.len().min(FRAME_HEAD_BYTES + length)];
-        let mut hasher = crc32fast::Hasher::new_with_initial(self.arrived.1);
-        hasher.update(&body[self.arrived.0..]);
+        let mut hasher = crc32fast::Hasher::new_with_initial(self.partial_crc);
+        hasher.update(&body[self.hashed_bytes..]);
         if body.len() < length {
-            self.arrived = (body.len(), hasher.finalize());
+            self.hashed_bytes = body.len();
+            self.partial_crc = hasher.finalize();
             return Ok(None);
         }
-        self.arrived = (0, self.endpoints.seed);
+
+        self.hashed_bytes = 0;
+        self.partial_crc = self.endpoints.seed;
         input.advance(FRAME_HEAD_BYTES);
         let mut reader = Reader::new(input.split_to(length).freeze());
         if hasher.finalize() != crc {
             return Err(PeerError::Checksum);
         }
+
         let message = decode_message(&self.endpoints, &mut reader)?;
         reader.finish()?;
         Ok(Some(message))
@@ -165,18 +174,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
                 clock.encode(buffer);
             });
         }
-        PeerMessage::Forward(forward) => {
-            buffer.put_u8(if forward.author.is_some() { FORWARD_WITH_AUTHOR } else { FORWARD });
-            forward.id.encode(buffer);
-            forward.term.encode(buffer);
-            forward.timeout.encode(buffer);
-            forward.connection.encode(buffer);
-            encode_request(buffer, &forward.request);
-            if let Some(Author { claim, run, ended_id }) = &forward.author {
-                encode_claim(claim, buffer);
-                (*run, *ended_id).encode(buffer);
-            }
-        }
+        PeerMessage::Forward(forward) => encode_forward(forward, buffer),
         PeerMessage::ForwardReply { id, answer } => {
             buffer.put_u8(FORWARDED);
             id.encode(buffer);
@@ -202,8 +200,8 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             buffer.put_u8(REPORT);
             report.encode(buffer);
         }
-        PeerMessage::RunQuestion(number) => (RUN_QUESTION, *number).encode(buffer),
-        PeerMessage::RunAnswer(number) => (RUN_ANSWER, *number).encode(buffer),
+        PeerMessage::RunQuestion(number) => (INSTANCE_QUESTION, *number).encode(buffer),
+        PeerMessage::RunAnswer(number) => (INSTANCE_ANSWER, *number).encode(buffer),
         PeerMessage::ReadKeys(hashes) => (READ_KEYS, hashes.clone()).encode(buffer),
         PeerMessage::Memory(report) => (MEMORY, *report).encode(buffer),
         PeerMessage::Problems(problems) => (PROBLEMS, problems.clone()).encode(buffer),
@@ -216,20 +214,38 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             (SENTINEL, u32::from(*port), *choice).encode(buffer);
         }
         PeerMessage::Snapshot(message) => message.encode(buffer),
-        PeerMessage::WallClock(it) => (WALL_CLOCK, it.offset_ms, it.is_doubted).encode(buffer),
-        PeerMessage::State(said) => encode_state(*said, buffer),
+        PeerMessage::WallClock(reading) => {
+            (WALL_CLOCK, reading.offset_ms, reading.is_doubted).encode(buffer)
+        }
+        PeerMessage::State(message) => encode_state(*message, buffer),
+    }
+}
+
+fn encode_forward(forward: &Forward, buffer: &mut Vec<u8>) {
+    buffer.put_u8(if forward.author.is_some() { FORWARD_WITH_AUTHOR } else { FORWARD });
+    forward.id.encode(buffer);
+    forward.term.encode(buffer);
+    forward.timeout.encode(buffer);
+    forward.connection.encode(buffer);
+    encode_request(buffer, &forward.request);
+
+    if let Some(Author { claim, run, ended_id }) = &forward.author {
+        encode_claim(claim, buffer);
+        (*run, *ended_id).encode(buffer);
     }
 }
 
 pub(super) fn encode_claim(claim: &Claim, buffer: &mut Vec<u8>) {
     let Claim { login, calls, dedup_table, no_touch, .. } = claim;
     (login.user, login.password.map_or(0, u64::from)).encode(buffer);
+
     if let Some(table) = dedup_table {
         (WITH_DEDUP_TABLE, table.get()).encode(buffer);
     }
     if *no_touch {
         buffer.put_u8(WITH_NO_TOUCH);
     }
+
     match calls {
         Calls::Implied => buffer.put_u8(0),
         Calls::One(command) => {
@@ -250,6 +266,7 @@ pub(super) fn encode_claim(claim: &Claim, buffer: &mut Vec<u8>) {
 /// If only the sender's version knows a command, the request is authorised by its effects.
 pub(super) fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
     let login = Login { user: reader.u64()?, password: reader.u64()?.try_into().ok() };
+
     let mut kind = reader.u8()?;
     let mut dedup_table = None;
     if kind == WITH_DEDUP_TABLE {
@@ -275,12 +292,13 @@ pub(super) fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
     Ok(Claim { dedup_table, no_touch, ..Claim::new(login, calls.unwrap_or(Calls::Implied)) })
 }
 
-fn encode_state(said: StateMessage, buffer: &mut Vec<u8>) {
-    let (kind, index, hash) = match said {
+fn encode_state(message: StateMessage, buffer: &mut Vec<u8>) {
+    let (kind, index, hash) = match message {
         StateMessage::Ask { index } => (STATE_ASK, index, None),
         StateMessage::Answer { index, hash } => (STATE_ANSWER, index, hash),
         StateMessage::Verdict { index, hash } => (STATE_VERDICT, index, hash),
     };
+
     buffer.put_u8(kind);
     buffer.put_u64_le(index.0);
     buffer.put_u8(u8::from(hash.is_some()));
@@ -305,7 +323,8 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
     Ok(match kind {
         // The numbers of all variants of `Message`.
         1..=13 => {
-            let (term, clock) = (Wire::decode(reader)?, Wire::decode(reader)?);
+            let term = Wire::decode(reader)?;
+            let clock = Wire::decode(reader)?;
             let message = Message::decode_fields(kind, reader)?;
             let envelope = Envelope { from: endpoints.from, to: endpoints.to, term, message };
             PeerMessage::Raft { envelope, clock }
@@ -324,8 +343,8 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         KEY_PROOFS => PeerMessage::KeyProofs(Wire::decode(reader)?),
         REMOVED => PeerMessage::Removed,
         REPORT => PeerMessage::Report(Box::new(Wire::decode(reader)?)),
-        RUN_QUESTION => PeerMessage::RunQuestion(reader.u64()?),
-        RUN_ANSWER => PeerMessage::RunAnswer(reader.u64()?),
+        INSTANCE_QUESTION => PeerMessage::RunQuestion(reader.u64()?),
+        INSTANCE_ANSWER => PeerMessage::RunAnswer(reader.u64()?),
         READ_KEYS => PeerMessage::ReadKeys(decode_list(reader, MAX_READ_KEYS)?),
         MEMORY => PeerMessage::Memory(Wire::decode(reader)?),
         PROBLEMS => PeerMessage::Problems(decode_list(reader, 2 * Evidence::LIMIT)?),
@@ -448,8 +467,11 @@ fn decode_list<T: Wire>(reader: &mut Reader, limit: usize) -> Result<Vec<T>, Mal
 
 /// Reads the ids of an inquiry. Each repetition of an id would make the leader copy a reply.
 fn decode_ascending(reader: &mut Reader) -> Result<Vec<u64>, Malformed> {
-    let ids = Vec::decode(reader)?;
-    ids.is_sorted_by(|a, b| a < b).then_some(ids).ok_or(Malformed("the ids do not ascend"))
+    let ids = Vec::<u64>::decode(reader)?;
+    if !ids.is_sorted_by(|earlier, later| earlier < later) {
+        return Err(Malformed("the ids do not ascend"));
+    }
+    Ok(ids)
 }
 
 impl Wire for NodeId {
@@ -477,13 +499,17 @@ impl Wire for Append {
         buffer.reserve(64 + self.entries.iter().map(Entry::size).sum::<usize>());
         self.prev.encode(buffer);
         self.commit.encode(buffer);
+
         let count = u32::try_from(self.entries.len()).expect("an append is limited in bytes");
         count.encode(buffer);
-        self.entries.iter().for_each(|entry| entry.encode(buffer));
+        for entry in &self.entries {
+            entry.encode(buffer);
+        }
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let (prev, commit) = (Wire::decode(reader)?, Wire::decode(reader)?);
+        let prev = EntryId::decode(reader)?;
+        let commit = Index::decode(reader)?;
         let count = reader.count(Entry::OVERHEAD)?;
         let entries = (0..count).map(|_| decode_entry(reader)).collect::<Result<_, _>>()?;
         Ok(Self { prev, entries, commit })

@@ -60,8 +60,10 @@ mod tests {
         let welcomes = [Welcome::Accepted(hello.sender.clone()), Welcome::Challenge(rng.random())];
         for good in welcomes.iter().map(Welcome::encode).chain([hello.encode()]) {
             let body = damaged(rng, &good[16..]);
-            let (length, crc) = (body.len() as u16, crc32fast::hash(&body));
+            let length = body.len() as u16;
+            let crc = crc32fast::hash(&body);
             let fixed = [&good[..10], &length.to_le_bytes(), &crc.to_le_bytes(), &body].concat();
+
             for bytes in [fixed, damaged(rng, &good)] {
                 let _ = Welcome::decode(&mut bytes[..].into());
                 if let Ok(Some(hello)) = Hello::decode(&mut bytes[..].into()) {
@@ -75,17 +77,21 @@ mod tests {
     }
 
     fn proofs_and_steps(rng: &mut SmallRng) {
-        let (first, ring, [a, b, c]) = (hello(rng), ring(rng), rng.random::<[[u8; 32]; 3]>());
+        let first = hello(rng);
+        let ring = ring(rng);
+        let [a, b, c] = rng.random::<[[u8; 32]; 3]>();
         let binding = Binding::new(&a, &first, &b, &c);
         let proofs = binding.prove(Side::Dialer, &ring);
         assert!(binding.verify(Side::Dialer, &ring, &proofs));
         assert!(!binding.verify(Side::Acceptor, &ring, &proofs), "a reflected proof");
+
         for other in [KeyRing { cluster: 8, ..ring.clone() }, self::ring(rng), KeyRing::default()] {
             assert!(!binding.verify(Side::Dialer, &other, &proofs));
         }
         for (hello, b, c) in [(&hello(rng), b, c), (&first, c, c), (&first, b, b)] {
             assert!(!Binding::new(&a, hello, &b, &c).verify(Side::Dialer, &ring, &proofs));
         }
+
         let standing = |stage| {
             let [name, client_address, peer_address, list] =
                 ["a", "a:1", "a:2", "a:1,b:1"].map(str::to_owned);
@@ -112,18 +118,22 @@ mod tests {
         ] {
             let ends = || [Side::Dialer, Side::Acceptor].map(|side| Channel::new(binding, side));
             let [mut sender, mut receiver] = ends();
-            let (sealed, mut input) = (sender.seal(step.encoded()), BytesMut::new());
+            let sealed = sender.seal(step.encoded());
             assert!(!sealed.windows(32).any(|bytes| bytes == ring.keys[0].0));
+
+            let mut input = BytesMut::new();
             for piece in sealed.chunks(rng.random_range(1..50)) {
                 assert!(receiver.open(&mut input) == Ok(None));
                 input.extend_from_slice(piece);
             }
             assert!(receiver.open(&mut input) == Ok(Some(step.clone())));
+
             // An attacker can encrypt whatever it likes.
             let hostile = sender.seal(damaged(rng, &step.encoded()));
             assert!(receiver.open(&mut hostile[..].into()) != Err(PeerError::Checksum));
             assert!(receiver.open(&mut sealed[..].into()).is_err(), "a repeated step");
             assert!(sender.open(&mut sealed[..].into()).is_err(), "a reflected step");
+
             let changed = damaged(rng, &sealed);
             let is_taken = matches!(ends()[1].open(&mut changed[..].into()), Ok(Some(_)));
             assert_eq!(is_taken, changed.starts_with(&sealed));
@@ -135,28 +145,37 @@ mod tests {
         let mut rings = vec![ring(rng); 3];
         // Each node has the term in which it last led, its epoch, and the confirmed stamps.
         let mut leaders = [(0, 0, [None; 3]); 3];
-        let (mut term, mut epoch, mut sent) = (0, 0, Vec::new());
+        let mut term = 0;
+        let mut epoch: u64 = 0;
+        let mut sent = Vec::new();
+
         for round in 0..420 {
             let is_calm = round >= 400;
             let node = if is_calm { 0 } else { rng.random_range(0..3) };
             if round == 400 || (!is_calm && rng.random_bool(0.05)) {
-                (term, epoch) = (term + 1, epoch + rng.random_range(0..2));
+                term += 1;
+                epoch += rng.random_range(0..2);
                 leaders[node] = (term, epoch, [None; 3]);
             }
+
             let (own_term, own_epoch, mut stamps) = leaders[node];
             stamps[node] = Some(rings[node].stamp);
             if let Some(change) = rings[node].next_change(own_term, own_epoch, &stamps) {
                 rings[node].change(change, own_term, rng.random());
             }
+
             sent.push((node, rings[node].clone()));
             let delay = if is_calm { 0 } else { rng.random_range(0..sent.len().min(20)) };
             let (from, ring) = sent[sent.len() - 1 - delay].clone();
             let to = if is_calm { round % 3 } else { rng.random_range(0..3) };
             rings[to].adopt(ring);
-            leaders[from].2[to] = Some(rings[to].stamp);
+            let (_, _, confirmed_stamps) = &mut leaders[from];
+            confirmed_stamps[to] = Some(rings[to].stamp);
+
             let is_shared = |key| rings.iter().all(|ring| ring.keys.contains(key));
             assert!(rings[0].keys.iter().any(is_shared), "a member is locked out");
         }
+
         assert!(rings.iter().all(|ring| ring.keys.len() == 1 && ring.epoch == epoch), "{rings:?}");
     }
 
@@ -169,29 +188,38 @@ mod tests {
         let map = Map { shards: vec![shard], moving: Some(Default::default()), ..Map::default() };
         let ticket = Ticket { connection: rng.random(), number: rng.random() };
         let request = Tunnel::Request(ticket, Change::Map(1, map).into(), Default::default());
+
         for event in
             [request, Tunnel::Push(SharedPush { to: [1, 2].into(), ..SharedPush::default() })]
         {
-            let (mut good, decode) = (Vec::new(), |it: &[u8]| decode_tunnel(&mut it.into(), 1000));
+            let decode = |bytes: &[u8]| decode_tunnel(&mut bytes.into(), 1000);
+            let mut good = Vec::new();
             encode_tunnel(&event, 1000, &mut good);
             assert_eq!(decode(&good[..rng.random_range(0..good.len())]), Ok(None));
-            assert!(decode(&damaged(rng, &good)).ok().flatten().is_none_or(|it| it == event));
+            assert!(
+                decode(&damaged(rng, &good)).ok().flatten().is_none_or(|decoded| decoded == event)
+            );
             assert_eq!(decode(&good), Ok(Some(event)));
+
             let body = damaged(rng, &good[FRAME_HEAD_BYTES..]);
             if let Ok(Tunnel::Request(_, Request::Shards(order), _)) =
                 Tunnel::decode_all(body.into())
                 && let Order::Change(Change::Map(_, map)) = *order
             {
-                assert!(!map.is_valid() || map.excesses().map(|it| it.1).sum::<isize>() == 0);
+                assert!(
+                    !map.is_valid() || map.excesses().map(|(_, excess)| excess).sum::<isize>() == 0
+                );
             }
         }
     }
 
     #[test]
     fn fuzz_the_handshake_and_key_changes() {
-        let number = |name| std::env::var(name).map_or(0, |it| it.parse::<u64>().unwrap());
-        let (first, seconds) = (number("FUZZ_SEED"), number("FUZZ_SECONDS"));
+        let number = |name| std::env::var(name).map_or(0, |text| text.parse::<u64>().unwrap());
+        let first = number("FUZZ_SEED");
+        let seconds = number("FUZZ_SECONDS");
         let until = Instant::now() + Duration::from_secs(seconds);
+
         for seed in (first..).take_while(|seed| seed - first < 1000 || Instant::now() < until) {
             let parts = [plain_messages, proofs_and_steps, key_changes, tunnel_frames];
             let run = || parts.map(|part| part(&mut SmallRng::seed_from_u64(seed)));

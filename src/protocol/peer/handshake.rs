@@ -52,6 +52,7 @@ impl Hello {
             LinkClass::Snapshot => 2,
         };
         let addressee = if self.to.is_some() { HAS_ADDRESSEE } else { 0 };
+
         let mut body = vec![class, options(&self.sender) | addressee];
         body.put_u128_le(self.sender.cluster.map_or(0, |cluster| cluster.0));
         body.put_u128_le(self.sender.node.0);
@@ -59,6 +60,7 @@ impl Hello {
         put_bytes(&mut body, self.sender.name.as_bytes());
         put_bytes(&mut body, self.sender.client_address.as_bytes());
         put_bytes(&mut body, self.peer_address.as_bytes());
+
         let version = put_process(&mut body, &self.sender);
         with_header(HELLO, version, &body)
     }
@@ -73,22 +75,24 @@ impl Hello {
             2 => LinkClass::Snapshot,
             _ => return Err(Malformed("unknown purpose of a connection").into()),
         };
+
         let options = Options::decode(&mut reader, PEER_OPTIONS | HAS_ADDRESSEE)?;
         let cluster = options.if_set(HAS_CLUSTER, ClusterId(reader.u128()?));
         let node = NodeId(reader.u128()?);
         let to = options.if_set(HAS_ADDRESSEE, NodeId(reader.u128()?));
-        let (name, client_address) = (text(&mut reader)?, text(&mut reader)?);
+        let name = text(&mut reader)?;
+        let client_address = text(&mut reader)?;
         let peer_address = text(&mut reader)?;
         let (program, run, machine_limit_bytes) = decode_process(version, &mut reader)?;
         reader.finish()?;
-        let (rebuild, member) = (options.has(REBUILDS), options.has(MEMBER));
+
         let sender = Peer {
             node,
             cluster,
             name,
             client_address,
-            rebuild,
-            member,
+            rebuild: options.has(REBUILDS),
+            member: options.has(MEMBER),
             read_replica: false,
             program,
             run,
@@ -149,7 +153,8 @@ impl fmt::Display for Refusal {
 impl Welcome {
     /// Encodes the answer in the layout that the [module](super) shows.
     pub fn encode(&self) -> Vec<u8> {
-        let (mut body, mut version) = (Vec::new(), 1);
+        let mut body = Vec::new();
+        let mut version = 1;
         match self {
             Self::Accepted(peer) => {
                 let read_replica = if peer.read_replica { READ_REPLICA } else { 0 };
@@ -182,6 +187,7 @@ impl Welcome {
     pub fn decode(input: &mut BytesMut) -> Result<Option<Self>, PeerError> {
         let Some((version, body)) = take_body(WELCOME, input)? else { return Ok(None) };
         let mut reader = Reader::new(body);
+
         let welcome = match reader.u8()? {
             0 => Self::Accepted(decode_peer(version, &mut reader)?),
             1 => Self::Refused(Refusal::ForeignCluster(ClusterId(reader.u128()?))),
@@ -225,16 +231,17 @@ fn decode_peer(version: u16, reader: &mut Reader) -> Result<Peer, Malformed> {
     let options = Options::decode(reader, PEER_OPTIONS | READ_REPLICA)?;
     let cluster = options.if_set(HAS_CLUSTER, ClusterId(reader.u128()?));
     let node = NodeId(reader.u128()?);
-    let (name, client_address) = (text(reader)?, text(reader)?);
-    let (rebuild, member) = (options.has(REBUILDS), options.has(MEMBER));
+    let name = text(reader)?;
+    let client_address = text(reader)?;
     let (program, run, machine_limit_bytes) = decode_process(version, reader)?;
+
     Ok(Peer {
         node,
         cluster,
         name,
         client_address,
-        rebuild,
-        member,
+        rebuild: options.has(REBUILDS),
+        member: options.has(MEMBER),
         read_replica: options.has(READ_REPLICA),
         program,
         run,
@@ -284,6 +291,7 @@ fn with_header(magic: &[u8; 8], version: u16, body: &[u8]) -> Vec<u8> {
         body.len() <= BODY_LIMIT_BYTES,
         "names and addresses are limited when a node reads them"
     );
+
     let mut bytes = Vec::with_capacity(HEAD_BYTES + body.len());
     bytes.put_slice(magic);
     bytes.put_u16_le(version);
@@ -303,8 +311,11 @@ fn take_body(magic: &[u8; 8], input: &mut BytesMut) -> Result<Option<(u16, Bytes
     if input.len() < HEAD_BYTES {
         return Ok(None);
     }
+
     let mut head = &input[magic.len()..HEAD_BYTES];
-    let (version, length, crc) = (head.get_u16_le(), head.get_u16_le() as usize, head.get_u32_le());
+    let version = head.get_u16_le();
+    let length = head.get_u16_le() as usize;
+    let crc = head.get_u32_le();
     if !(1..=VERSION).contains(&version) {
         return Err(PeerError::OtherVersion(version));
     }
@@ -314,6 +325,10 @@ fn take_body(magic: &[u8; 8], input: &mut BytesMut) -> Result<Option<(u16, Bytes
     if input.len() < HEAD_BYTES + length {
         return Ok(None);
     }
+
     let body = input.split_to(HEAD_BYTES + length).freeze().split_off(HEAD_BYTES);
-    if crc32fast::hash(&body) != crc { Err(PeerError::Checksum) } else { Ok(Some((version, body))) }
+    if crc32fast::hash(&body) != crc {
+        return Err(PeerError::Checksum);
+    }
+    Ok(Some((version, body)))
 }

@@ -29,14 +29,18 @@ impl LargeFrame {
     /// Begins the frame of an append that ends with a large entry, or of a forwarded command on
     /// many keys. Returns `None` for all other messages.
     pub fn of(endpoints: &Endpoints, message: &PeerMessage) -> Option<Self> {
-        let large = large_part(message).filter(|it| it.len() >= LARGE_FRAME_BYTES)?.clone();
+        let large = large_part(message)?;
+        if large.len() < LARGE_FRAME_BYTES {
+            return None;
+        }
+
         let (before, after) = encode_around(large.len(), |stand_in| {
             let mut frame = Vec::new();
             encode_frame(endpoints, &with_stand_in(message.clone(), stand_in), &mut frame);
             frame.split_off(FRAME_HEAD_BYTES)
         });
         let hasher = crc32fast::Hasher::new_with_initial(endpoints.checksum(&before));
-        Some(Self { before, large, after, hasher, hashed_bytes: 0 })
+        Some(Self { before, large: large.clone(), after, hasher, hashed_bytes: 0 })
     }
 
     /// The size of the whole frame.
@@ -53,8 +57,11 @@ impl LargeFrame {
         if end < self.large.len() {
             return None;
         }
-        let (mut hasher, mut head) = (self.hasher.clone(), Vec::new());
+
+        let mut hasher = self.hasher.clone();
         hasher.update(&self.after);
+
+        let mut head = Vec::new();
         head.put_u32_le((self.size_bytes() - FRAME_HEAD_BYTES) as u32);
         head.put_u32_le(hasher.finalize());
         head.put_slice(&self.before);

@@ -90,6 +90,7 @@ fn every_message() -> Vec<(&'static str, PeerMessage)> {
         has_room: false,
         is_serving: true,
     };
+
     let request = Request::Run {
         batch: Batch::of(Command::Get(Key::new("k"))),
         consistency: Consistency::Linearizable,
@@ -99,6 +100,7 @@ fn every_message() -> Vec<(&'static str, PeerMessage)> {
     let forward = Forward { id: 1, term: Term(3), timeout, connection: 8, request, author: None };
     let item = Item { value: "v".into(), version: 5 };
     let reply = Reply::Answers(vec![Answer::Item(Some(item))]);
+
     vec![
         ("pre-vote", raft(Message::PreVote(PreVote { next_term: Term(4), last }), None)),
         (
@@ -202,6 +204,7 @@ fn the_bytes_of_handshakes_and_frames_do_not_change() {
     lines.extend(refusals.map(|refusal| {
         format!("refused, {refusal:?}: {}", hex(&Welcome::Refused(refusal).encode()))
     }));
+
     let frames = every_message();
     lines.extend(frames.iter().map(|(name, frame)| format!("{name}: {}", hex(&encoded(frame)))));
     assert_eq!(lines.join("\n"), include_str!("../peer_golden.txt").trim_end());
@@ -257,29 +260,32 @@ fn no_touch_travels_with_a_claim() {
 fn the_bytes_of_format_2_do_not_change() {
     let claim =
         Claim { login: Login { user: 5, password: NonZeroU64::new(6) }, ..Claim::default() };
-    let (term, timeout, request) = (Term(3), Duration::from_secs(3), Request::OpenSession);
+    let term = Term(3);
+    let timeout = Duration::from_secs(3);
+    let request = Request::OpenSession;
     let author = Some(Author { claim, run: Run(9), ended_id: 10 });
     let forward = Forward { id: 1, term, timeout, connection: 8, request, author };
     let passed = || Box::new(PeerMessage::Forward(forward.clone()));
+
     let keys = vec![NodeKey([7; 32])];
     let ring = KeyRing { cluster: 9, stamp: (3, 4), keys, epoch: 5, ..KeyRing::default() };
     let binding = Binding::new(&[1; 32], &hello(Some(TO)), &[2; 32], &[3; 32]);
+
     let acknowledged = [(TO, Acknowledged { entry: EntryId::new(2, 3), run: Run(4) })].into();
-    let (evidence, runs) = (Evidence { acknowledged, is_lost: true }, vec![(TO, Run(5))]);
-    let (witnesses, last, voters) = (vec![NodeId(6)], EntryId::new(2, 7), vec![TO]);
     let report = Report {
         term,
         leads: false,
         wants_reply: true,
-        evidence,
-        witnesses,
-        last,
-        voters,
-        runs,
+        evidence: Evidence { acknowledged, is_lost: true },
+        witnesses: vec![NodeId(6)],
+        last: EntryId::new(2, 7),
+        voters: vec![TO],
+        runs: vec![(TO, Run(5))],
         silent: vec![NodeId(3)],
     };
     let inquiry = Inquiry { term, run: Run(9), was_cut_off: true, ids: vec![11, 12] };
     let flags = MemoryValues { bytes: Some(7), eviction: EvictionPolicy::AllKeysLfu };
+
     let mut lines = Vec::new();
     for (name, frame) in [
         ("report", PeerMessage::Report(Box::new(report))),
@@ -301,6 +307,7 @@ fn the_bytes_of_format_2_do_not_change() {
         lines.push(format!("{name}: {}", hex(&encoded(&frame))));
         assert_eq!(decoded(&encoded(&frame)), Ok(Some(frame)));
     }
+
     for (name, answer) in [
         ("challenge", Welcome::Challenge([2; 32])),
         ("another run", Welcome::Refused(Refusal::OtherRun)),
@@ -309,6 +316,7 @@ fn the_bytes_of_format_2_do_not_change() {
         lines.push(format!("{name}: {}", hex(&answer.encode())));
         assert_eq!(Welcome::decode(&mut BytesMut::from(&answer.encode()[..])), Ok(Some(answer)));
     }
+
     let sealed = Channel::new(binding, Side::Dialer).seal(Step::Ring(ring).encoded());
     lines.push(format!("ring: {}", hex(&sealed)));
     assert_eq!(lines.join("\n"), include_str!("../peer_golden_2.txt").trim_end());
@@ -336,7 +344,9 @@ fn the_second_version_of_the_handshake_ends_with_the_version_the_instance_and_th
         hello
     };
     let decode = |hello: &Hello| Hello::decode(&mut BytesMut::from(&hello.encode()[..]));
-    let (old, new) = (hello(Some(TO)), with_version("1.5"));
+
+    let old = hello(Some(TO));
+    let new = with_version("1.5");
     assert_eq!(new.encode()[8..10], [2, 0]);
     assert_eq!(
         new.encode()[16..],
@@ -344,8 +354,10 @@ fn the_second_version_of_the_handshake_ends_with_the_version_the_instance_and_th
             .concat()
     );
     assert_eq!(decode(&new), Ok(Some(new.clone())), "a later format uses the same handshake");
+
     let welcome = Welcome::Accepted(new.sender);
     assert_eq!(Welcome::decode(&mut BytesMut::from(&welcome.encode()[..])), Ok(Some(welcome)));
+
     for invalid in ["1\nforged line", &"1".repeat(65)] {
         assert!(decode(&with_version(invalid)).is_err(), "{invalid}");
     }
@@ -366,6 +378,7 @@ fn a_handshake_arrives_byte_by_byte() {
         assert_eq!(Hello::decode(&mut input), Ok(Some(sent)));
         assert_eq!(&input[..], b"x", "the bytes behind the hello stay in the input");
     }
+
     let sent = Welcome::Refused(Refusal::ForeignCluster(ClusterId(9)));
     let mut input = BytesMut::new();
     for byte in sent.encode() {
@@ -380,6 +393,7 @@ fn other_protocols_and_versions_are_recognised() {
     let decode = |bytes: &[u8]| Hello::decode(&mut BytesMut::from(bytes));
     assert_eq!(decode(b"G"), Err(PeerError::NotAPeer), "at its first byte");
     assert_eq!(decode(b"RAFTHERE"), Err(PeerError::NotAPeer));
+
     let good = hello(Some(TO)).encode();
     let with = |at: usize, byte: u8| {
         let mut bytes = good.clone();
@@ -439,6 +453,7 @@ fn a_length_over_the_limit_is_refused_at_once() {
     let mut input = BytesMut::from(&[0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0][..]);
     let error = decode_frame(&endpoints(), LIMIT, &mut input).unwrap_err();
     assert!(matches!(error, PeerError::OverLimit { .. }), "{error}");
+
     let frame = encoded(&raft(append(), None));
     let at = |limit| decode_frame(&endpoints(), limit, &mut BytesMut::from(&frame[..]));
     assert!(at(frame.len()).is_ok());
@@ -452,11 +467,13 @@ fn numbers_that_could_overflow_are_refused() {
         let error = decoded(&encoded(&message)).unwrap_err();
         assert!(matches!(error, PeerError::Malformed(_)), "{error}");
     };
+
     let entry = Entry { id: EntryId::new(3, HUGE), payload: Payload::Noop };
     let append = |prev, entries, commit| Message::Append(Append { prev, entries, commit });
     refused(raft(append(EntryId::new(HUGE, 1), vec![], Index(0)), None));
     refused(raft(append(EntryId::ZERO, vec![entry], Index(0)), None));
     refused(raft(append(EntryId::ZERO, vec![], Index(u64::MAX)), None));
+
     let reading = ClockReading { estimate_ms: Some(HUGE), wall_ms: 0 };
     refused(raft(Message::Outdated, Some(reading)));
     refused(forwarded(0, Reply::Done, EntryId::new(1, HUGE)));
@@ -532,6 +549,7 @@ fn a_message() -> impl Strategy<Value = PeerMessage> {
         (index(), an_id())
             .prop_map(|(at, hint)| Message::AppendResponse(AppendResponse::Rejected { at, hint })),
     ];
+
     let raft = (message, clock, 0..1_u64 << 62).prop_map(|(message, clock, term)| {
         let envelope = Envelope { from: FROM, to: TO, term: Term(term), message };
         PeerMessage::Raft { envelope, clock }
@@ -581,11 +599,14 @@ fn a_large_forward_is_not_copied_and_is_checksummed_in_pieces_at_both_ends() {
     use crate::request::{Many, Verb};
     let names: Vec<_> = (0..=255).map(|byte| [byte; LARGE_FRAME_BYTES / 256]).collect();
     let many = Many::new(Verb::Delete, 1, names.iter().map(|name| &name[..])).unwrap();
-    let (list, request) = (many.list().clone(), Request::run(Command::Many(many)));
-    let (term, timeout) = (Term(2), Duration::from_secs(3));
+    let list = many.list().clone();
+    let request = Request::run(Command::Many(many));
+    let term = Term(2);
+    let timeout = Duration::from_secs(3);
     let author = Some(Author { claim: Claim::OF_NODE, run: Run(5), ended_id: 0 });
     let message =
         PeerMessage::Forward(Forward { id: 1, term, timeout, connection: 4, request, author });
+
     let mut frame = LargeFrame::of(&endpoints(), &message).unwrap();
     assert!(frame.advance(LARGE_FRAME_BYTES).is_none());
     let parts = frame.advance(LARGE_FRAME_BYTES).unwrap();
@@ -593,7 +614,8 @@ fn a_large_forward_is_not_copied_and_is_checksummed_in_pieces_at_both_ends() {
     let mut bytes = parts.concat();
     assert_eq!(bytes.len(), frame.size_bytes());
 
-    let (mut decoder, mut input) = (FrameDecoder::new(endpoints(), 4 * LIMIT), BytesMut::new());
+    let mut decoder = FrameDecoder::new(endpoints(), 4 * LIMIT);
+    let mut input = BytesMut::new();
     let mut receive = |bytes: &[u8]| {
         bytes.chunks(99_991).find_map(|piece| {
             input.extend_from_slice(piece);

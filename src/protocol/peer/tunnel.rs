@@ -22,8 +22,8 @@ wire_enum! { Tunnel, "unknown event of a tunnel";
     2 (Tunnel::Alive);
     3 (Tunnel::Leaving);
     4 (Tunnel::Request(ticket, request, claim)) ticket, request, claim;
-    5 (Tunnel::Unblock(stream, how)) stream, how;
-    6 (Tunnel::End(stream)) stream;
+    5 (Tunnel::Unblock(connection, how)) connection, how;
+    6 (Tunnel::End(connection)) connection;
     7 (Tunnel::Reply(ticket, reply)) ticket, reply;
     8 (Tunnel::Push(push)) push;
     9 (Tunnel::Paused(ticket)) ticket;
@@ -85,29 +85,36 @@ pub fn encode_tunnel(event: &Tunnel, limit: usize, buffer: &mut Vec<u8>) {
         let error = Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned());
         return encode_tunnel(&Tunnel::Reply(*ticket, error), usize::MAX, buffer);
     }
+
     let start = buffer.len();
     buffer.extend([0; FRAME_HEAD_BYTES]);
     event.encode(buffer);
+
     let (head, body) = buffer[start..].split_at_mut(FRAME_HEAD_BYTES);
-    head.copy_from_slice(
-        [body.len() as u32, crc32fast::hash(body)].map(u32::to_le_bytes).as_flattened(),
-    );
+    let size = body.len() as u32;
+    let checksum = crc32fast::hash(body);
+    head[..4].copy_from_slice(&size.to_le_bytes());
+    head[4..].copy_from_slice(&checksum.to_le_bytes());
 }
 
 /// Takes a frame off the input, if it is complete.
 pub fn decode_tunnel(input: &mut BytesMut, limit: usize) -> Result<Option<Tunnel>, PeerError> {
     let Some(mut head) = input.get(..FRAME_HEAD_BYTES) else { return Ok(None) };
-    let (size, checksum) = (head.get_u32_le() as usize, head.get_u32_le());
+    let size = head.get_u32_le() as usize;
+    let checksum = head.get_u32_le();
     if size > limit {
         return Err(PeerError::OverLimit { size, limit });
     }
+
     let Some(body) = input.get(FRAME_HEAD_BYTES..FRAME_HEAD_BYTES + size) else { return Ok(None) };
     if crc32fast::hash(body) != checksum {
         return Err(PeerError::Checksum);
     }
+
     // A blocked request would otherwise keep the whole buffer in memory.
     let event = Tunnel::decode_all(body.to_vec().into())?;
     input.advance(FRAME_HEAD_BYTES + size);
+
     match event {
         Tunnel::Open(..) | Tunnel::Closed | Tunnel::Connected { .. } | Tunnel::Dismissed(_) => {
             Err(Malformed("this event is never sent").into())
