@@ -183,15 +183,18 @@ impl BinaryCodec {
             if call.exceeds_effect() {
                 let why = "the command has a greater effect than the request allows";
                 return Ok(Some(reply::refusal(status::GREATER_EFFECT, why)));
-            } else if let Err(why) = self.caller.begin(&call) {
+            }
+            if let Err(why) = self.caller.begin(&call) {
                 return Ok(Some(reply::refusal(status::ERROR, &why)));
             }
         }
+
         let decoded = self.caller.plan(node, |reply, _| {
             let mut output = BytesMut::new();
             reply::encode_one(reply, &self.limits, &mut output);
             output.freeze()
         });
+
         self.holds_call = decoded.is_none();
         if let Some(Decoded::Request(_)) = decoded {
             self.reply_formats.push_back(ReplyFormat::Call);
@@ -209,6 +212,7 @@ impl Codec for BinaryCodec {
         if self.holds_call || decode::is_call(input) {
             return self.decode_call(input, node);
         }
+
         let Some(&opcode) = input.first() else { return Ok(None) };
         let request = match opcode {
             op::CLASSIC_SET => classic_set(input, &self.limits),
@@ -217,6 +221,7 @@ impl Codec for BinaryCodec {
             op::EXTENDED => decode::decode_extended(input, &self.limits),
             _ => decode::decode(opcode, input, &self.limits),
         };
+
         // The frame was intact, so the connection can continue after an operation is refused.
         if let Err(ProtocolError::Malformed(why @ (operation::UNKNOWN | operation::INVALID))) =
             request
@@ -224,10 +229,10 @@ impl Codec for BinaryCodec {
             self.reply_formats.push_back(ReplyFormat::One);
             return Ok(Some(Decoded::Reply(Reply::Error(ErrorKind::Invalid, why.0.to_owned()))));
         }
-        Ok(request?.map(|(request, format)| {
-            self.reply_formats.push_back(format);
-            decode::check_databases(request)
-        }))
+
+        let Some((request, format)) = request? else { return Ok(None) };
+        self.reply_formats.push_back(format);
+        Ok(Some(decode::check_databases(request)))
     }
 
     fn peek_keys<'a>(&self, input: &'a [u8]) -> Expected<'a> {
@@ -242,10 +247,14 @@ impl Codec for BinaryCodec {
     ) -> Option<Request> {
         let format =
             self.reply_formats.pop_front().expect("each reply belongs to a decoded request");
-        match (format == ReplyFormat::Call).then(|| self.caller.finish(reply, node)) {
-            None => format.write(reply, &self.limits, output),
-            Some(Ok(reply)) => format.write(&reply, &self.limits, output),
-            Some(Err(next)) => {
+        if format != ReplyFormat::Call {
+            format.write(reply, &self.limits, output);
+            return None;
+        }
+
+        match self.caller.finish(reply, node) {
+            Ok(reply) => format.write(&reply, &self.limits, output),
+            Err(next) => {
                 self.reply_formats.push_front(format);
                 return Some(next);
             }
@@ -319,40 +328,41 @@ fn take_field(input: &mut BytesMut, length: usize) -> Bytes {
 
 fn classic_set(input: &mut BytesMut, limits: &Limits) -> FrameResult {
     let mut scan = FieldScanner::new(input);
-    let Some(key) = scan.field("key", limits.key_bytes)? else { return Ok(None) };
-    let Some(value) = scan.field("value", limits.value_bytes)? else { return Ok(None) };
+    let Some(key_length) = scan.field("key", limits.key_bytes)? else { return Ok(None) };
+    let Some(value_length) = scan.field("value", limits.value_bytes)? else { return Ok(None) };
     let Some(ttl_s) = scan.int() else { return Ok(None) };
+
     input.advance(1);
-    let command = Command::Set {
-        key: Key::new(take_field(input, key)),
-        value: take_field(input, value),
-        // Without a TTL, the key has no expiry time, even if it had one before.
-        expiry: match u64::try_from(ttl_s) {
-            Ok(ttl_s @ 1..) => Expiry::AfterMs(ttl_s * 1000),
-            _ => Expiry::Never,
-        },
-        condition: Condition::Always,
+    let key = Key::new(take_field(input, key_length));
+    let value = take_field(input, value_length);
+    input.advance(size_of_val(&ttl_s));
+
+    // Without a TTL, the key has no expiry time, even if it had one before.
+    let expiry = match u64::try_from(ttl_s) {
+        Ok(ttl_s @ 1..) => Expiry::AfterMs(ttl_s * 1000),
+        _ => Expiry::Never,
     };
-    input.advance(4);
+    let command = Command::Set { key, value, expiry, condition: Condition::Always };
     Ok(Some((Request::run(command), ReplyFormat::ClassicStatus)))
 }
 
 fn classic_get(input: &mut BytesMut, limits: &Limits) -> FrameResult {
-    let Some(key) = FieldScanner::new(input).field("key", limits.key_bytes)? else {
-        return Ok(None);
-    };
+    let mut scan = FieldScanner::new(input);
+    let Some(key_length) = scan.field("key", limits.key_bytes)? else { return Ok(None) };
+
     input.advance(1);
-    let key = Key::new(take_field(input, key));
+    let key = Key::new(take_field(input, key_length));
     Ok(Some((Request::run(Command::Get(key)), ReplyFormat::ClassicValue)))
 }
 
 fn classic_join(input: &mut BytesMut, limits: &Limits) -> FrameResult {
     let mut scan = FieldScanner::new(input);
-    let Some(name) = scan.field("name", limits.name_bytes)? else { return Ok(None) };
-    let Some(address) = scan.field("address", limits.name_bytes)? else { return Ok(None) };
+    let Some(name_length) = scan.field("name", limits.name_bytes)? else { return Ok(None) };
+    let Some(address_length) = scan.field("address", limits.name_bytes)? else { return Ok(None) };
+
     input.advance(1);
-    let name = text(take_field(input, name))?;
-    let peer_address = text(take_field(input, address))?;
+    let name = text(take_field(input, name_length))?;
+    let peer_address = text(take_field(input, address_length))?;
     Ok(Some((Request::Join { name, peer_address }, ReplyFormat::ClassicStatus)))
 }
 

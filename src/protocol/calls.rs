@@ -55,7 +55,8 @@ impl Standalone {
     /// never sent again, so it may be a script or a blocking pop.
     pub fn exceeds_effect(&self) -> bool {
         let is_sent_once = self.allowed == Effect::Write && self.session.is_none();
-        let is_on_keys = |it: &Declaration| is_scripting(it) || it.is_in(Category::Blocking);
+        let is_on_keys =
+            |command: &Declaration| is_scripting(command) || command.is_in(Category::Blocking);
         Effect::of(&self.args) > Some(self.allowed)
             && !(is_sent_once && declaration_of(&self.args).is_some_and(is_on_keys))
     }
@@ -97,16 +98,25 @@ impl Caller {
     /// Accepts a command for [`Self::plan`], or returns the reason why it is invalid.
     pub fn begin(&mut self, call: &Standalone) -> Result<(), String> {
         let command = facts_of_args(&call.args);
-        if let Some(command) = command.filter(|it| it.has(Flags::NEEDS_RESP)) {
+        if let Some(command) = command
+            && command.has(Flags::NEEDS_RESP)
+        {
             let name = command.name;
             return Err(format!("'{name}' changes its connection: use a Redis client for it"));
-        } else if call.args.is_empty() {
+        }
+        if call.args.is_empty() {
             return Err("the command has no name".to_owned());
-        } else if call.db >= DATABASES {
+        }
+        if call.db >= DATABASES {
             return Err("no such database".to_owned());
         }
         check_limits(&call.args, &self.limits).map_err(|error| error.to_string())?;
-        self.stamp = call.session.filter(|_| !command.is_some_and(|it| is_scripting(it)));
+
+        self.stamp = call.session;
+        if self.stamp.is_some() && command.is_some_and(|command| is_scripting(command)) {
+            self.stamp = None;
+        }
+
         let session = self.session();
         session.state.settings.db = call.db;
         session.state.settings.consistency = call.consistency;
@@ -123,6 +133,7 @@ impl Caller {
     ) -> Option<Decoded> {
         let input = self.session().take_held()?;
         let mut action = self.session().begin(input, node)?;
+
         match &mut action {
             Action::Request(Request::Run { batch, session, .. }) if batch.is_write() => {
                 *session = self.stamp;
@@ -145,10 +156,12 @@ impl Caller {
         if self.session().skip_value(reply, node) {
             return Ok(Cow::Borrowed(reply));
         }
+
         let mut tokens = BytesMut::new();
         if let Some(next) = self.session().finish(reply, &mut tokens, node) {
             return Err(next);
         }
+
         match (value_of(tokens.freeze()), reply) {
             // The request's own error has a kind, which its text would lose.
             (Value::Error(_), Reply::Error(..)) => Ok(Cow::Borrowed(reply)),
@@ -158,24 +171,24 @@ impl Caller {
 
     /// The last command.
     pub fn calls(&self) -> Calls {
-        self.session.as_deref().map_or(Calls::Implied, |it| it.lock().calls())
+        self.session.as_deref().map_or(Calls::Implied, |session| session.lock().calls())
     }
 
     /// The oldest command without a reply, encoded for the slow log.
     pub fn oldest_command(&self) -> Box<[u8]> {
-        self.session.as_deref().map(|it| it.lock().oldest_command()).unwrap_or_default()
+        self.session.as_deref().map(|session| session.lock().oldest_command()).unwrap_or_default()
     }
 
     pub fn awaits_reply(&self) -> bool {
-        self.session.as_deref().is_some_and(|it| it.lock().awaits_reply())
+        self.session.as_deref().is_some_and(|session| session.lock().awaits_reply())
     }
 
     pub fn buffered_bytes(&self) -> usize {
-        self.session.as_deref().map_or(0, |it| it.lock().buffered_bytes())
+        self.session.as_deref().map_or(0, |session| session.lock().buffered_bytes())
     }
 
     pub fn ends_connection(&self) -> bool {
-        self.session.as_deref().is_some_and(|it| it.lock().state.is_closing)
+        self.session.as_deref().is_some_and(|session| session.lock().state.is_closing)
     }
 }
 

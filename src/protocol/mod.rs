@@ -320,12 +320,14 @@ fn recognise_line(bytes: &[u8]) -> Recognition {
     if bytes.starts_with(HTTP2_PREFACE) {
         return Recognition::Close(CloseReason::Http2);
     }
+
     // Request lines up to the first bytes of their targets.
     let targets = |method| ["/", "*", "http"].map(|target| format!("{method} {target}"));
     let openings = || HTTP_METHODS.into_iter().flat_map(targets);
     if openings().any(|opening| bytes.starts_with(opening.as_bytes())) {
         return recognise_request_line(bytes);
     }
+
     let may_be_http = openings().any(|opening| opening.as_bytes().starts_with(bytes));
     if may_be_http || HTTP2_PREFACE.starts_with(bytes) {
         return Recognition::NeedMore;
@@ -364,14 +366,16 @@ fn prefix_ignoring_case(a: &[u8], b: &[u8]) -> bool {
 fn recognise_request_line(bytes: &[u8]) -> Recognition {
     let window = &bytes[..bytes.len().min(MAX_REQUEST_LINE_BYTES)];
     let Some(end) = window.iter().position(|&byte| byte == b'\n') else {
-        let is_full = window.len() == MAX_REQUEST_LINE_BYTES;
-        let close = Recognition::Close(CloseReason::LineTooLong);
-        return if is_full { close } else { Recognition::NeedMore };
+        if window.len() == MAX_REQUEST_LINE_BYTES {
+            return Recognition::Close(CloseReason::LineTooLong);
+        }
+        return Recognition::NeedMore;
     };
-    match is_request_line(&window[..end]) {
-        true => Recognition::Protocol(Protocol::Http),
-        false => recognise_text(bytes),
+
+    if is_request_line(&window[..end]) {
+        return Recognition::Protocol(Protocol::Http);
     }
+    recognise_text(bytes)
 }
 
 /// Whether a line, without its line feed, has a method, a target and a version of HTTP/1.

@@ -61,8 +61,10 @@ impl LineScanner {
             PlainLines::Text | PlainLines::ChosenText => Protocol::Text,
             PlainLines::Redis => Protocol::Resp,
         });
+
         loop {
-            let (rest, is_first) = (&input[self.scanned_bytes..], self.scanned_bytes == 0);
+            let rest = &input[self.scanned_bytes..];
+            let is_first = self.scanned_bytes == 0;
             if rest.starts_with(b"*") {
                 return Finding::Protocol(Protocol::Resp);
             }
@@ -74,22 +76,36 @@ impl LineScanner {
                     _ => by_default,
                 };
             };
-            let (line, word) = (&rest[..end], first_word(&rest[..end]));
+
+            let line = &rest[..end];
+            let word = first_word(line);
             if is_among(word, &TEXT_WORDS) {
                 return Finding::Protocol(Protocol::Text);
-            } else if is_among(word, &["QUIT"]) {
+            }
+            // The lines after QUIT are never executed, so they must not decide.
+            if is_among(word, &["QUIT"]) {
                 return by_default;
-            } else if !is_among(word, &SHARED_WRITES) && !is_among(word, &OTHER_SHARED_WORDS) {
-                return match is_first && is_request_line(line) {
-                    true => Finding::Protocol(Protocol::Http),
-                    false if crate::commands::is_command(word) => Finding::Protocol(Protocol::Resp),
-                    false => by_default,
-                };
-            } else if setting == PlainLines::Redis {
+            }
+
+            let is_shared = is_among(word, &SHARED_WRITES) || is_among(word, &OTHER_SHARED_WORDS);
+            if !is_shared {
+                if is_first && is_request_line(line) {
+                    return Finding::Protocol(Protocol::Http);
+                }
+                if crate::commands::is_command(word) {
+                    return Finding::Protocol(Protocol::Resp);
+                }
                 return by_default;
-            } else if is_first && is_among(line.trim_ascii(), &["PING"]) {
+            }
+
+            // Both protocols know this line.
+            if setting == PlainLines::Redis {
+                return by_default;
+            }
+            if is_first && is_among(line.trim_ascii(), &["PING"]) {
                 return Finding::Ping;
             }
+
             self.scanned_bytes += end + 1;
         }
     }
@@ -103,6 +119,7 @@ pub(crate) fn is_word_with_options(value: &[u8]) -> bool {
     if words.len() < 2 || (words.len() == 2 && words.is(1, "GET")) {
         return false;
     }
+
     let mut rest = words.from(1);
     while let Some(word) = rest.next() {
         let is_option = if is_among(word, &TIME_OPTIONS) {
@@ -122,7 +139,9 @@ pub(crate) fn is_word_with_options(value: &[u8]) -> bool {
 /// Whether Redis would take the end of this value of a text SET for an option.
 pub(crate) fn ends_in_option(value: &[u8]) -> bool {
     let mut words = value.rsplit(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-    let (Some(last), Some(before)) = (words.next(), words.next()) else { return false };
+    let Some(last) = words.next() else { return false };
+    let Some(before) = words.next() else { return false };
+
     let is_expiry = is_among(before, &TIME_OPTIONS) && last.iter().all(u8::is_ascii_digit);
     let has_argument = is_expiry || is_among(before, &COMPARISONS);
     is_among(last, &SINGLE_OPTIONS) || (has_argument && words.next().is_some())
@@ -205,7 +224,8 @@ mod tests {
 
     #[test]
     fn the_search_continues_where_the_input_ended() {
-        let (lines, mut scanner) = (b"SET a 1\r\nSET b 2\r\nSELECT 1\r\n", LineScanner::default());
+        let lines = b"SET a 1\r\nSET b 2\r\nSELECT 1\r\n";
+        let mut scanner = LineScanner::default();
         for length in 0..=lines.len() {
             let expected = match length {
                 ..9 => Finding::Incomplete,

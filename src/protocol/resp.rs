@@ -68,6 +68,7 @@ impl Codec for RespCodec {
             }
             return Ok(None);
         };
+
         // An empty line and `*0` have no arguments.
         if command.args.len() == 0 {
             return Ok(Some(Decoded::NoReply));

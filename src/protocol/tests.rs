@@ -118,9 +118,11 @@ fn a_request_line_ends_within_8_kib() {
     assert_eq!(recognise(&line), NeedMore);
     line.push(b'a');
     assert_eq!(recognise(&line), Close(LineTooLong));
+
     let farewell = String::from_utf8(LineTooLong.farewell(&NoNode::default()).into()).unwrap();
     assert!(farewell.starts_with("HTTP/1.1 414 URI Too Long\r\n"), "{farewell}");
     assert!(farewell.ends_with("by another protocol\",\"status\":414}"), "{farewell}");
+
     // A line that can't be HTTP can be as long as the text protocol allows.
     line[4] = b'a';
     assert_eq!(recognise(&line), Is(Text));

@@ -76,13 +76,15 @@ impl TextCodec {
     /// Takes a line off the front of `input`, and returns it without its end.
     fn take_line(&mut self, input: &mut BytesMut) -> Result<Option<Bytes>, ProtocolError> {
         let window = &input[..input.len().min(MAX_LINE_BYTES + 1)];
-        let end = window[self.scanned_bytes..].iter().position(|&byte| byte == b'\n');
-        let Some(end) = end.map(|end| self.scanned_bytes + end) else {
+        let found = window[self.scanned_bytes..].iter().position(|&byte| byte == b'\n');
+        let Some(offset) = found else {
             Limits::check("line", window.len(), MAX_LINE_BYTES)?;
             self.scanned_bytes = window.len();
             return Ok(None);
         };
+        let end = self.scanned_bytes + offset;
         self.scanned_bytes = 0;
+
         let mut line = input.split_to(end).freeze();
         input.advance(1);
         if line.ends_with(b"\r") {
@@ -102,8 +104,10 @@ impl Codec for TextCodec {
         if is_cross_protocol(&line) {
             return Err(Malformed("a browser sent this line").into());
         }
+
         // `Words::request` replies to the same lines with `Success`.
         self.has_quit = line.trim_ascii().eq_ignore_ascii_case(b"QUIT");
+
         let parsed = Words { line: &line, rest: &line, limits: &self.limits }.request();
         Ok(Some(match parsed {
             Ok((request, format)) => {
@@ -122,10 +126,14 @@ impl Codec for TextCodec {
     ) -> Option<Request> {
         let format =
             self.reply_formats.pop_front().expect("each reply belongs to a decoded request");
+
         // The client may be one of Redis, so this error has the form of RESP, as `+PONG` has.
-        match matches!(reply, Reply::Pong).then(|| node.availability().error()).flatten() {
-            Some(error) => put_line(output, format!("-{error}\r")),
-            None => format.write(reply, output),
+        if matches!(reply, Reply::Pong)
+            && let Some(error) = node.availability().error()
+        {
+            put_line(output, format!("-{error}\r"));
+        } else {
+            format.write(reply, output);
         }
         None
     }
@@ -174,6 +182,7 @@ impl<'a> Words<'a> {
                 _ => Err(TOO_FEW_WORDS.into()),
             };
         }
+
         let (request, format) = match &name[..] {
             b"SET" => (self.set()?, ReplyFormat::Success),
             b"GET" => (Request::run(Command::Get(self.key()?)), ReplyFormat::Value),
@@ -186,8 +195,12 @@ impl<'a> Words<'a> {
             b"PING" | b"HELP" | b"QUIT" => return Err(error("too many words")),
             _ => return Err(UNKNOWN_COMMAND.into()),
         };
+
         // Ignored words could be an option that the user relies on.
-        if !self.next().is_empty() { Err(error("too many words")) } else { Ok((request, format)) }
+        if !self.next().is_empty() {
+            return Err(error("too many words"));
+        }
+        Ok((request, format))
     }
 
     fn key(&mut self) -> Result<Key, String> {
@@ -219,6 +232,7 @@ impl<'a> Words<'a> {
         if word.is_empty() {
             return Err(error("EXPIRE message must have key and seconds"));
         }
+
         let seconds: i64 = word.parse().map_err(|_| error("seconds must be an integer"))?;
         let ms = u64::try_from(seconds.max(0)).unwrap_or(0).checked_mul(1000);
         let expiry = Expiry::AfterMs(ms.ok_or_else(|| error("invalid expire time"))?);
@@ -233,7 +247,8 @@ impl<'a> Words<'a> {
     }
 
     fn join(&mut self) -> Result<Request, String> {
-        let (name, peer_address) = (self.name("name")?, self.name("address")?);
+        let name = self.name("name")?;
+        let peer_address = self.name("address")?;
         if peer_address.is_empty() {
             return Err(INCOMPLETE_JOIN.into());
         }
@@ -248,6 +263,7 @@ impl ReplyFormat {
             Reply::Answers(answers) => &answers[..],
             _ => &[],
         };
+
         match (self, reply, answers) {
             (Self::Pong, Reply::Pong, _) => output.put_slice(b"+PONG\r\n"),
             (_, _, [Answer::Failed(failure)]) => put_line(output, format!("ERR {failure}")),
@@ -296,6 +312,7 @@ fn put_error(output: &mut BytesMut, kind: ErrorKind, why: &str) {
             &kind.with_word(why)
         }
     };
+
     // The reason can quote input, but the reply has to be one line.
     put_line(output, format!("ERR {}", why.replace(['\r', '\n'], " ")));
 }

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{FieldScanner, ReplyFormat, classic_get, classic_set, op, status, take_field, text};
 use crate::protocol::node_context::NodeContext;
@@ -30,31 +30,49 @@ impl CasheCodec {
     }
 
     fn request(&self, opcode: u8, input: &mut BytesMut) -> Result<Option<Request>, ProtocolError> {
-        let (what, limit, count) = match opcode {
-            op::CLASSIC_SET => return Ok(classic_set(input, &self.limits)?.map(|it| it.0)),
-            op::CLASSIC_GET => return Ok(classic_get(input, &self.limits)?.map(|it| it.0)),
-            DEL | HAS => ("key", self.limits.key_bytes, 1),
-            JOIN => ("name", self.limits.name_bytes, 2),
-            LEAVE => ("name", self.limits.name_bytes, 1),
-            _ => return Err(ProtocolError::UnknownOpcode(opcode)),
-        };
-        let (mut scan, mut lengths) = (FieldScanner::new(input), [0; 2]);
-        for length in &mut lengths[..count] {
-            let Some(found) = scan.field(what, limit)? else { return Ok(None) };
-            *length = found;
-        }
-        input.advance(1);
-        let first = take_field(input, lengths[0]);
-        Ok(Some(match opcode {
-            DEL => Request::run(Command::Delete(Key::new(first))),
-            HAS => Request::run(Command::Exists(Key::new(first))),
-            JOIN => {
-                let name = text(take_field(input, lengths[1]))?;
-                Request::Join { name, peer_address: text(first)? }
+        let limits = &self.limits;
+        match opcode {
+            op::CLASSIC_SET => Ok(classic_set(input, limits)?.map(|(request, _)| request)),
+            op::CLASSIC_GET => Ok(classic_get(input, limits)?.map(|(request, _)| request)),
+            DEL => {
+                let name = take_only_field(input, "key", limits.key_bytes)?;
+                Ok(name.map(|name| Request::run(Command::Delete(Key::new(name)))))
             }
-            _ => Request::Leave { name: text(first)? },
-        }))
+            HAS => {
+                let name = take_only_field(input, "key", limits.key_bytes)?;
+                Ok(name.map(|name| Request::run(Command::Exists(Key::new(name)))))
+            }
+            JOIN => take_join(input, limits),
+            LEAVE => match take_only_field(input, "name", limits.name_bytes)? {
+                Some(name) => Ok(Some(Request::Leave { name: text(name)? })),
+                None => Ok(None),
+            },
+            _ => Err(ProtocolError::UnknownOpcode(opcode)),
+        }
     }
+}
+
+/// Takes a request with one field off the front of `input`, and returns that field.
+fn take_only_field(
+    input: &mut BytesMut,
+    what: &'static str,
+    limit: usize,
+) -> Result<Option<Bytes>, ProtocolError> {
+    let Some(length) = FieldScanner::new(input).field(what, limit)? else { return Ok(None) };
+    input.advance(1);
+    Ok(Some(take_field(input, length)))
+}
+
+/// Takes a JOIN off the front of `input`. Unlike the classic JOIN, it has the address first.
+fn take_join(input: &mut BytesMut, limits: &Limits) -> Result<Option<Request>, ProtocolError> {
+    let mut scan = FieldScanner::new(input);
+    let Some(address_length) = scan.field("name", limits.name_bytes)? else { return Ok(None) };
+    let Some(name_length) = scan.field("name", limits.name_bytes)? else { return Ok(None) };
+
+    input.advance(1);
+    let address = take_field(input, address_length);
+    let name = take_field(input, name_length);
+    Ok(Some(Request::Join { name: text(name)?, peer_address: text(address)? }))
 }
 
 impl Codec for CasheCodec {
@@ -64,9 +82,9 @@ impl Codec for CasheCodec {
         _: &mut dyn NodeContext,
     ) -> Result<Option<Decoded>, ProtocolError> {
         let Some(&opcode) = input.first() else { return Ok(None) };
-        let request = self.request(opcode, input)?;
-        self.opcodes.extend(request.is_some().then_some(opcode));
-        Ok(request.map(Decoded::Request))
+        let Some(request) = self.request(opcode, input)? else { return Ok(None) };
+        self.opcodes.push_back(opcode);
+        Ok(Some(Decoded::Request(request)))
     }
 
     fn encode_with(
@@ -77,6 +95,7 @@ impl Codec for CasheCodec {
     ) -> Option<Request> {
         let opcode = self.opcodes.pop_front().expect("each reply belongs to a decoded request");
         let answers = if let Reply::Answers(answers) = reply { &answers[..] } else { &[] };
+
         match (opcode, answers) {
             (op::CLASSIC_SET, _) => ReplyFormat::ClassicStatus.write(reply, &self.limits, output),
             (op::CLASSIC_GET, _) => ReplyFormat::ClassicValue.write(reply, &self.limits, output),
@@ -118,17 +137,21 @@ mod tests {
             (b"\x05\x02\0\0\0:2\x01\0\0\0b", join, Reply::Done, &[]),
             (b"\x06\x01\0\0\0b", Request::Leave { name: "b".to_owned() }, busy(), &[]),
         ];
+
         let mut codec = CasheCodec::new(Limits::default());
         for (bytes, request, reply, expected) in table {
-            let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
+            let mut input = BytesMut::new();
             for &byte in bytes {
                 assert_eq!(codec.decode(&mut input), Ok(None));
                 input.put_u8(byte);
             }
             assert_eq!(codec.decode(&mut input), Ok(Some(Decoded::Request(request))));
+
+            let mut output = BytesMut::new();
             codec.encode(&reply, &mut output);
             assert_eq!((&input[..], &output[..]), (&[][..], expected));
         }
+
         for invalid in [&b"\x10"[..], b"\x03\xff\xff\xff\xff", b"\x06\x01\0\0\0\xff"] {
             assert!(codec.decode(&mut invalid.into()).is_err());
         }

@@ -32,6 +32,7 @@ pub(super) fn decode(opcode: u8, input: &mut BytesMut, limits: &Limits) -> Frame
         return Err(ProtocolError::UnknownOpcode(opcode));
     }
     let Some(body) = take_frame(input, 1, limits)? else { return Ok(None) };
+
     let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0 };
     let decoded = match opcode {
         op::PING => (Request::Ping, ReplyFormat::One),
@@ -49,8 +50,9 @@ pub(super) fn keys_of_gets(input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
         let (&[op::GET, _, _, _, _, _, db, a, b, c, d], behind) = rest.split_first_chunk()? else {
             return None;
         };
-        let name;
-        (name, rest) = behind.split_at_checked(u32::from_le_bytes([a, b, c, d]) as usize)?;
+        let name_length = u32::from_le_bytes([a, b, c, d]) as usize;
+        let (name, next_request) = behind.split_at_checked(name_length)?;
+        rest = next_request;
         Some((db, name))
     })
 }
@@ -62,6 +64,7 @@ pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameRes
         return Err(ProtocolError::UnknownOpcode(opcode));
     }
     let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
+
     let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0 };
     let one = |request| (request, ReplyFormat::One);
     let decoded = match opcode {
@@ -97,6 +100,7 @@ pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameRes
         op::BACKUP => one(Request::Backup(Wire::decode(&mut fields.reader)?)),
         _ => one(Request::Status),
     };
+
     fields.reader.finish()?;
     Ok(Some(decoded))
 }
@@ -116,11 +120,13 @@ pub(super) fn decode_call(
     let is_stamped = input[1] == op::STAMPED;
     let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
     let mut fields = Fields { reader: Reader::new(body), limits, arg_count: 0 };
+
     let mut session = None;
     if is_stamped {
         session = Some(fields.stamp()?);
         let _opcode = fields.reader.take(2)?;
     }
+
     let consistency = fields.consistency()?;
     let allowed = match (fields.reader.u8()?, is_stamped) {
         (0, false) => Effect::Read,
@@ -128,7 +134,8 @@ pub(super) fn decode_call(
         (2, false) => Effect::Other,
         _ => return Err(Malformed("invalid effect").into()),
     };
-    let (db, args) = (fields.reader.u8()?, fields.args()?);
+    let db = fields.reader.u8()?;
+    let args = fields.args()?;
     fields.reader.finish()?;
     Ok(Some(Standalone { db, consistency, allowed, session, args }))
 }
@@ -146,6 +153,7 @@ fn take_frame(
     if input.len() - head - 4 < length {
         return Ok(None);
     }
+
     input.advance(head + 4);
     Ok(Some(input.split_to(length).freeze()))
 }
@@ -161,6 +169,7 @@ pub(super) fn check_databases(request: Request) -> Decoded {
             command.each_key(&mut |key| all_exist &= exists(key.db));
         }
     }
+
     if all_exist {
         return Decoded::Request(request);
     }
@@ -271,7 +280,11 @@ impl Fields<'_> {
                 let keys = self.list(MIN_KEY_BYTES, Self::key)?;
                 Command::Operation(Operation::from_parts(id, keys, self.value()?)?)
             }
-            op::EXTENDED if self.reader.u8() == Ok(op::CALL) => {
+            op::EXTENDED => {
+                let second_byte = self.reader.u8();
+                if second_byte != Ok(op::CALL) {
+                    return Err(ProtocolError::UnknownOpcode(opcode));
+                }
                 let call = Call::parse(self.reader.u8()?, &self.args()?);
                 Command::Call(call.map_err(|_| operation::INVALID)?)
             }
@@ -288,6 +301,20 @@ impl Fields<'_> {
         Ok(Command::set(self.key()?, self.value()?))
     }
 
+    /// Reads the commands of a BATCH, each with its opcode.
+    fn batch_commands(&mut self) -> Result<Vec<Command>, ProtocolError> {
+        let mut parts = 0;
+        self.list(MIN_COMMAND_BYTES, |fields| {
+            let opcode = fields.reader.u8()?;
+            let command = fields.command(opcode)?;
+
+            // Each operation has a list of keys, and the limit is on all of them together.
+            parts += command.parts();
+            Limits::check("count", parts, fields.limits.batch_commands)?;
+            Ok(command)
+        })
+    }
+
     /// Reads the fields of a request that runs commands.
     fn run(
         &mut self,
@@ -296,29 +323,24 @@ impl Fields<'_> {
     ) -> Result<(Request, ReplyFormat), ProtocolError> {
         let consistency =
             if has_consistency(opcode) { self.consistency()? } else { Consistency::Linearizable };
+
         let mut guards = Vec::new();
         let commands = match opcode {
             op::MGET => self.list(MIN_KEY_BYTES, |fields| Ok(Command::Get(fields.key()?)))?,
             op::MSET => self.list(MIN_PAIR_BYTES, Self::pair)?,
             op::BATCH => {
                 guards = self.list(MIN_GUARD_BYTES, Self::guard)?;
-                let mut parts = 0;
-                self.list(MIN_COMMAND_BYTES, |fields| {
-                    let opcode = fields.reader.u8()?;
-                    let command = fields.command(opcode)?;
-                    // Each operation has a list of keys, and the limit is on all of them together.
-                    parts += command.parts();
-                    Limits::check("count", parts, fields.limits.batch_commands).map(|()| command)
-                })?
+                self.batch_commands()?
             }
             _ => vec![self.command(opcode)?],
         };
-        let is_list = matches!(opcode, op::MGET | op::MSET | op::BATCH);
-        let format = if is_list { ReplyFormat::List } else { ReplyFormat::One };
         let batch = Batch { guards, commands };
         if session.is_some() && !batch.is_write() {
             return Err(Malformed("only a write can be stamped").into());
         }
+
+        let is_list = matches!(opcode, op::MGET | op::MSET | op::BATCH);
+        let format = if is_list { ReplyFormat::List } else { ReplyFormat::One };
         Ok((Request::Run { batch, consistency, session }, format))
     }
 

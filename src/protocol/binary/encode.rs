@@ -37,18 +37,11 @@ pub(crate) fn encode_call(
     output: &mut BytesMut,
 ) -> Result<Awaited, ProtocolError> {
     let start = output.len();
-    let opcode = [op::EXTENDED, if call.session.is_some() { op::STAMPED } else { op::CALL }];
-    let encoded = Writer { output, limits, arg_count: 0 }.frame(&opcode, |frame| {
-        if let Some(stamp) = call.session {
-            frame.output.put_u64_le(stamp.session);
-            frame.output.put_u64_le(stamp.sequence);
-            frame.output.put_slice(&[op::EXTENDED, op::CALL]);
-        }
-        let is_stale = call.consistency == Consistency::Stale;
-        frame.output.put_slice(&[is_stale.into(), call.allowed as u8, call.db]);
-        frame.args(call.args.iter().map(|arg| &arg[..]))
-    });
-    encoded.inspect_err(|_| output.truncate(start)).map(|()| Awaited::One(Form::Value))
+    let encoded = Writer { output, limits, arg_count: 0 }.call(call);
+    if encoded.is_err() {
+        output.truncate(start);
+    }
+    encoded.map(|()| Awaited::One(Form::Value))
 }
 
 /// The shortest opcode that can express a batch.
@@ -154,7 +147,10 @@ impl Writer<'_> {
             Request::Found { without } => self.frame(&[op::EXTENDED, op::FOUND], |frame| {
                 Limits::check("list of addresses", without.len(), MAX_LEFT_OUT)?;
                 frame.output.put_u32_le(without.len() as u32);
-                without.iter().try_for_each(|address| frame.name(address))
+                for address in without {
+                    frame.name(address)?;
+                }
+                Ok(())
             }),
             Request::Backup(step) => self.frame(&[op::EXTENDED, op::BACKUP], |frame| {
                 frame.output.put_slice(&step.encoded());
@@ -168,6 +164,21 @@ impl Writer<'_> {
         }
     }
 
+    fn call(&mut self, call: &Standalone) -> Result<(), ProtocolError> {
+        let opcode = if call.session.is_some() { op::STAMPED } else { op::CALL };
+        self.frame(&[op::EXTENDED, opcode], |frame| {
+            if let Some(stamp) = call.session {
+                frame.output.put_u64_le(stamp.session);
+                frame.output.put_u64_le(stamp.sequence);
+                frame.output.put_slice(&[op::EXTENDED, op::CALL]);
+            }
+
+            let is_stale = call.consistency == Consistency::Stale;
+            frame.output.put_slice(&[is_stale.into(), call.allowed as u8, call.db]);
+            frame.args(call.args.iter().map(|arg| &arg[..]))
+        })
+    }
+
     /// Writes an opcode, the length of the fields, and the fields.
     fn frame(
         &mut self,
@@ -175,12 +186,13 @@ impl Writer<'_> {
         fields: impl FnOnce(&mut Self) -> Result<(), ProtocolError>,
     ) -> Result<(), ProtocolError> {
         self.output.put_slice(opcode);
-        let at = self.output.len();
+        let length_at = self.output.len();
         self.output.put_u32_le(0);
         fields(self)?;
-        let length = self.output.len() - at - 4;
+
+        let length = self.output.len() - length_at - 4;
         Limits::check("request", length, self.limits.request_bytes.min(i32::MAX as usize))?;
-        self.output[at..at + 4].copy_from_slice(&(length as u32).to_le_bytes());
+        self.output[length_at..length_at + 4].copy_from_slice(&(length as u32).to_le_bytes());
         Ok(())
     }
 
@@ -193,6 +205,7 @@ impl Writer<'_> {
         if has_consistency(opcode) {
             self.output.put_u8(u8::from(consistency == Consistency::Stale));
         }
+
         if opcode == op::BATCH {
             self.count(batch.guards.len())?;
             for guard in &batch.guards {
@@ -200,6 +213,7 @@ impl Writer<'_> {
                 self.output.put_u64_le(guard.version);
             }
         }
+
         if matches!(opcode, op::MGET | op::MSET | op::BATCH) {
             self.count(batch.commands.len())?;
         }
@@ -252,7 +266,9 @@ impl Writer<'_> {
                 let (value_type, number) = operation.definition().encoded_id();
                 self.output.put_slice(&[value_type, number]);
                 self.count(operation.keys().len())?;
-                operation.keys().iter().try_for_each(|key| self.key(key))?;
+                for key in operation.keys() {
+                    self.key(key)?;
+                }
                 self.value(operation.arguments())?;
             }
             _ => return Err(ProtocolError::Unspoken),
@@ -292,12 +308,16 @@ impl Writer<'_> {
 
     fn args<'a>(
         &mut self,
-        mut args: impl ExactSizeIterator<Item = &'a [u8]>,
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
     ) -> Result<(), ProtocolError> {
         self.arg_count += args.len();
         Limits::check("count", self.arg_count, MAX_ARGS)?;
+
         self.output.put_u32_le(args.len() as u32);
-        args.try_for_each(|arg| self.value(arg))
+        for arg in args {
+            self.value(arg)?;
+        }
+        Ok(())
     }
 
     fn expiry(&mut self, expiry: Expiry) -> Result<(), ProtocolError> {
@@ -348,12 +368,16 @@ pub fn encode_classic(request: &Request, output: &mut BytesMut) -> Option<Awaite
         put_bytes(output, peer_address.as_bytes());
         return Some(Awaited::ClassicJoin);
     }
+
     let Request::Run { batch, consistency: Consistency::Linearizable, session: None } = request
     else {
         return None;
     };
+    if !batch.guards.is_empty() {
+        return None;
+    }
+
     match &batch.commands[..] {
-        _ if !batch.guards.is_empty() => None,
         [Command::Get(Key { db: 0, name })] => {
             output.put_u8(op::CLASSIC_GET);
             put_bytes(output, name);

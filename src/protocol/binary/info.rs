@@ -41,6 +41,7 @@ fn put_member(output: &mut BytesMut, member: &MemberInfo) {
     output.put_u128_le(member.node);
     put_bytes(output, member.peer_address.as_bytes());
     put_bytes(output, member.client_address.as_bytes());
+
     let voter = if member.voter { VOTER } else { 0 };
     let leader = if member.leader { LEADER } else { 0 };
     let known = if member.durable.is_some() { WITH_DURABLE } else { 0 };
@@ -61,8 +62,10 @@ fn member(mut record: Reader) -> Result<MemberInfo, Malformed> {
     let node = record.u128()?;
     let peer_address = record.string()?;
     let client_address = record.string()?;
+
     let flags = record.u8()?;
-    let (voter, leader) = (flags & VOTER != 0, flags & LEADER != 0);
+    let voter = flags & VOTER != 0;
+    let leader = flags & LEADER != 0;
     let durable = if flags & WITH_DURABLE != 0 { Some(record.u64()?) } else { None };
     Ok(MemberInfo { name, node, peer_address, client_address, voter, leader, durable })
 }
@@ -83,6 +86,7 @@ pub(super) fn put_status(output: &mut BytesMut, status: &Status) {
     let role = ROLES.iter().position(|role| *role == status.role);
     output.put_u8(role.expect("every role has a byte") as u8);
     put_bytes(output, status.leader.as_deref().unwrap_or_default().as_bytes());
+
     let numbers = [
         status.term,
         status.last,
@@ -96,13 +100,19 @@ pub(super) fn put_status(output: &mut BytesMut, status: &Status) {
         status.state_hash,
         status.log_time_ms,
     ];
-    numbers.into_iter().for_each(|number| output.put_u64_le(number));
+    for number in numbers {
+        output.put_u64_le(number);
+    }
     output.put_i64_le(status.clock_offset_ms);
+
     let mut members = BytesMut::new();
     put_members(&mut members, &status.members);
     put_bytes(output, &members);
+
     output.put_u32_le(status.warnings.len() as u32);
-    status.warnings.iter().for_each(|warning| put_bytes(output, warning.as_bytes()));
+    for warning in &status.warnings {
+        put_bytes(output, warning.as_bytes());
+    }
 }
 
 pub(super) fn status(payload: Bytes) -> Result<Status, Malformed> {

@@ -70,14 +70,18 @@ pub(super) fn encode_one(reply: &Reply, limits: &Limits, output: &mut BytesMut) 
         Reply::Members(members) => {
             put_reply(output, status::OK, |output| info::put_members(output, members));
         }
-        Reply::Status(of) => put_reply(output, status::OK, |output| info::put_status(output, of)),
-        Reply::Version(of) => put_reply(output, status::OK, |output| info::put_version(output, of)),
+        Reply::Status(state) => {
+            put_reply(output, status::OK, |output| info::put_status(output, state))
+        }
+        Reply::Version(version) => {
+            put_reply(output, status::OK, |output| info::put_version(output, version))
+        }
         Reply::Upgrade(Upgrade { from, to }) => {
             put_reply(output, status::OK, |output| output.put_slice(&[from.0, to.0]));
         }
-        Reply::Security(of) => put_reply(output, status::OK, |it| it.put_slice(&of.encoded())),
-        Reply::Problems(of) => put_reply(output, status::OK, |it| it.put_slice(&of.encoded())),
-        Reply::Backup(of) => put_reply(output, status::OK, |it| it.put_slice(&of.encoded())),
+        Reply::Security(security) => put_encoded(output, &security.encoded()),
+        Reply::Problems(problems) => put_encoded(output, &problems.encoded()),
+        Reply::Backup(chunk) => put_encoded(output, &chunk.encoded()),
         Reply::Error(kind, message) => put_error(output, *kind, message),
     }
 }
@@ -85,17 +89,20 @@ pub(super) fn encode_one(reply: &Reply, limits: &Limits, output: &mut BytesMut) 
 /// Encodes the reply to MGET, MSET or BATCH.
 pub(super) fn encode_list(reply: &Reply, limits: &Limits, output: &mut BytesMut) {
     let Reply::Answers(answers) = reply else { return encode_one(reply, limits, output) };
+
     // Some clients would show an error inside the reply to MGET as a missing key.
-    if answers.iter().any(|it| matches!(it, Answer::Collection(_)))
-        && answers.iter().all(|it| matches!(it, Answer::Collection(_) | Answer::Item(_)))
+    if answers.iter().any(|answer| matches!(answer, Answer::Collection(_)))
+        && answers.iter().all(|answer| matches!(answer, Answer::Collection(_) | Answer::Item(_)))
     {
         return put_message(output, status::ERROR, WRONG_TYPE);
     }
+
     let size: usize = answers.iter().map(answer_bytes).sum();
     if size + HEAD_BYTES + 4 > limits.reply_bytes {
         // The outcome is called unknown, because a batch that writes has been applied.
         return put_error(output, ErrorKind::Unknown, TOO_LARGE_TO_SEND);
     }
+
     put_reply(output, status::OK, |output| {
         output.put_u32_le(answers.len() as u32);
         for answer in answers {
@@ -152,11 +159,17 @@ fn put_answer(output: &mut BytesMut, answer: &Answer, wrong_type_status: u8) {
 /// Appends a status, the length of the payload, and the payload.
 fn put_reply(output: &mut BytesMut, status: u8, payload: impl FnOnce(&mut BytesMut)) {
     output.put_u8(status);
-    let at = output.len();
+    let length_at = output.len();
     output.put_u32_le(0);
     payload(output);
-    let length = (output.len() - at - 4) as u32;
-    output[at..at + 4].copy_from_slice(&length.to_le_bytes());
+
+    let length = (output.len() - length_at - 4) as u32;
+    output[length_at..length_at + 4].copy_from_slice(&length.to_le_bytes());
+}
+
+/// Appends a successful reply whose payload is encoded already.
+fn put_encoded(output: &mut BytesMut, payload: &[u8]) {
+    put_reply(output, status::OK, |output| output.put_slice(payload));
 }
 
 fn put_number(output: &mut BytesMut, status: u8, number: u64) {
@@ -188,12 +201,12 @@ const ERRORS: [(ErrorKind, u8); 12] = [
 ];
 
 fn status_of_error(kind: ErrorKind) -> u8 {
-    ERRORS.iter().find(|error| error.0 == kind).map_or(status::UNKNOWN, |error| error.1)
+    ERRORS.iter().find(|(known, _)| *known == kind).map_or(status::UNKNOWN, |&(_, code)| code)
 }
 
 /// The error that a status means. A status of a later version says nothing about the outcome.
 fn error_of_status(status: u8) -> ErrorKind {
-    ERRORS.iter().find(|error| error.1 == status).map_or(ErrorKind::Unknown, |error| error.0)
+    ERRORS.iter().find(|(_, code)| *code == status).map_or(ErrorKind::Unknown, |&(kind, _)| kind)
 }
 
 /// The status codes of failures of single commands. The others belong to commands that this
@@ -205,11 +218,11 @@ const FAILURES: [(Failure, u8); 3] = [
 ];
 
 fn status_of_failure(failure: Failure) -> u8 {
-    FAILURES.iter().find(|known| known.0 == failure).map_or(status::ERROR, |known| known.1)
+    FAILURES.iter().find(|(known, _)| *known == failure).map_or(status::ERROR, |&(_, code)| code)
 }
 
 fn failure_of_status(status: u8) -> Option<Failure> {
-    FAILURES.iter().find(|known| known.1 == status).map(|known| known.0)
+    FAILURES.iter().find(|(_, code)| *code == status).map(|&(failure, _)| failure)
 }
 
 /// What a client needs to know about a request to decode its reply.
@@ -321,12 +334,14 @@ pub fn decode_reply(
         input.advance(1);
         return Ok(Some(classic_reply(awaited, status, Bytes::new())?));
     }
+
     let Some(length) = input[1..].first_chunk() else { return Ok(None) };
     let length = u32::from_le_bytes(*length) as usize;
     Limits::check("reply", length, limits.reply_bytes)?;
     if input.len() - HEAD_BYTES < length {
         return Ok(None);
     }
+
     input.advance(HEAD_BYTES);
     let payload = input.split_to(length).freeze();
     Ok(Some(match awaited {
@@ -356,6 +371,8 @@ fn reply(awaited: &Awaited, status: u8, payload: Bytes) -> Result<Reply, Malform
     {
         return Ok(Reply::Answers(vec![answer]));
     }
+
+    // The arms that return early accept further bytes, such as the fields of a later version.
     let mut reader = Reader::new(payload.clone());
     let reply = match (status, awaited) {
         (0, _) => return Err(Malformed("status 0")),
@@ -385,6 +402,7 @@ fn reply(awaited: &Awaited, status: u8, payload: Bytes) -> Result<Reply, Malform
             return Ok(Reply::Error(error_of_status(status), message));
         }
     };
+
     reader.finish()?;
     Ok(reply)
 }
@@ -393,6 +411,7 @@ fn list(forms: &[Form], reader: &mut Reader) -> Result<Vec<Answer>, Malformed> {
     if reader.count(HEAD_BYTES)? != forms.len() {
         return Err(Malformed("another number of replies than commands"));
     }
+
     let next = |form: &Form| {
         let status = reader.u8()?;
         answer(*form, status, reader.bytes()?)?.ok_or(Malformed("unknown status in a list"))
@@ -405,9 +424,11 @@ fn answer(form: Form, status: u8, payload: Bytes) -> Result<Option<Answer>, Malf
     if matches!(status, status::ERROR | status::NOT_AN_INTEGER) && payload.starts_with(b"WRONGTYPE")
     {
         return Ok(Some(Answer::Failed(Failure::WrongType)));
-    } else if let Some(failure) = failure_of_status(status) {
+    }
+    if let Some(failure) = failure_of_status(status) {
         return Ok(Some(Answer::Failed(failure)));
     }
+
     let mut reader = Reader::new(payload);
     let answer = match (status, form) {
         (status::OK, Form::Nothing) => Answer::Done,
@@ -430,6 +451,7 @@ fn answer(form: Form, status: u8, payload: Bytes) -> Result<Option<Answer>, Malf
         (status::CONDITION_FAILED, Form::Version) => Answer::NotStored { version: reader.u64()? },
         _ => return Ok(None),
     };
+
     reader.finish()?;
     Ok(Some(answer))
 }

@@ -88,6 +88,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         Guard { key: key("a"), version: 9 },
         Guard { key: Key { db: 1, name: bytes("b") }, version: 0 },
     ];
+
     vec![
         ("classic-set", one(set("K_0", "V_0"))),
         ("classic-set", one(set_with("Foo", "Bar", Expiry::AfterMs(2000), Condition::Always))),
@@ -298,6 +299,7 @@ fn golden_requests_are_encoded_and_decoded() {
     for (line, (name, request)) in lines.iter().zip(requests()) {
         let (encoded, _) = encode(name, &request);
         assert_eq!(hex(&encoded), hex(&line.bytes), "{name} {request:?}");
+
         let mut input = BytesMut::from(&line.bytes[..]);
         let decoded = BinaryCodec::default().decode(&mut input).unwrap().unwrap();
         assert_eq!(decoded, Decoded::Request(request));
@@ -315,6 +317,7 @@ fn golden_replies_are_encoded_and_decoded() {
         let mut output = BytesMut::new();
         format.write(&reply, &Limits::default(), &mut output);
         assert_eq!(hex(&output), hex(&line.bytes), "{name} {reply:?}");
+
         let limits = Limits::default();
         for length in 0..output.len() {
             let mut part = BytesMut::from(&output[..length]);
@@ -335,14 +338,17 @@ fn an_operation_is_sent_alone_in_a_batch_and_stamped() {
     let args = ["INCREX", "k", "LBOUND", "0", "UBOUND", "9"].map(Bytes::from);
     let increx = Command::Operation(operation::Operation::parse(0, &args).unwrap());
     assert_eq!(hex(&encode("operation", &Request::run(increx.clone())).0), hex(&unhex(INCREX)));
+
     let stamp = Some(SessionStamp { session: 1, sequence: 2 });
     for (count, session) in [(1, None), (2, None), (1, stamp), (2, stamp)] {
         let batch = Batch::all(vec![increx.clone(); count]);
         let request = Request::Run { batch, consistency: Consistency::Linearizable, session };
-        let (mut codec, mut bytes, limits) =
-            (BinaryCodec::default(), BytesMut::new(), Limits::default());
+        let mut codec = BinaryCodec::default();
+        let mut bytes = BytesMut::new();
+        let limits = Limits::default();
         let awaited = encode_request(&request, &limits, &mut bytes).unwrap();
         assert_eq!(codec.decode(&mut bytes), Ok(Some(Decoded::Request(request))));
+
         let reply = Reply::Answers(vec![Answer::Value(Value::Integer(1)); count]);
         codec.encode(&reply, &mut bytes);
         assert_eq!(decode_reply(&awaited, &limits, &mut bytes), Ok(Some(reply)));
@@ -353,8 +359,8 @@ fn an_operation_is_sent_alone_in_a_batch_and_stamped() {
 fn an_invalid_operation_is_refused_and_the_connection_goes_on() {
     // The offsets are those of the type, the number, the database, the kind and the lower bound.
     for at in [6, 7, 12, 22, 39] {
-        let (mut codec, mut input) =
-            (BinaryCodec::default(), BytesMut::from(&unhex(INCREX).repeat(2)[..]));
+        let mut codec = BinaryCodec::default();
+        let mut input = BytesMut::from(&unhex(INCREX).repeat(2)[..]);
         input[at] = 0xff;
         let refused = codec.decode(&mut input).unwrap().unwrap();
         assert!(matches!(refused, Decoded::Reply(Reply::Error(ErrorKind::Invalid, _))), "{at}");
@@ -413,6 +419,7 @@ fn impossible_lengths_end_the_connection() {
     over("10 ffffffff");
     over("12 01000002");
     over("1f06 ffffffff");
+
     // Lengths and counts inside a frame: a key, a value, keys, guards, commands, a name.
     over("13 05000000 00 ffffffff");
     over("12 0b000000 00 01000000 61 01000001 00");
@@ -434,6 +441,7 @@ fn fields_must_fill_their_frame_exactly() {
     malformed("15 06000000 00 00000000 04");
     malformed("12 0b000000 00 00000000 00000000 00 05");
     malformed("1f01 01000000 00");
+
     // A name that is not UTF-8.
     malformed("1f04 05000000 01000000 ff");
     malformed("03 01000000 ff 00000000");
@@ -449,6 +457,7 @@ fn unknown_opcodes_end_the_connection() {
     }
     assert_eq!(decode_error("1f00"), ProtocolError::UnknownOpcode(0));
     assert_eq!(decode_error("1f21"), ProtocolError::UnknownOpcode(0x21));
+
     // A batch can't contain an MGET, and a stamped request can't contain another.
     assert_eq!(
         decode_error("1e 0b000000 00 00000000 01000000 1a 00"),
@@ -499,6 +508,7 @@ fn requests_over_a_limit_are_not_sent() {
         assert!(encode_request(&request, &limits, &mut output).is_err());
         assert_eq!(output, &b"before"[..]);
     }
+
     let tight = Limits { request_bytes: 7, ..limits };
     assert!(encode_request(&gets(&["a"]), &tight, &mut output).is_ok());
     assert!(encode_request(&gets(&["ab"]), &tight, &mut output).is_err());
@@ -529,6 +539,7 @@ fn a_reply_over_the_limit_becomes_an_error() {
     let mut output = BytesMut::new();
     ReplyFormat::List.write(&answers(3), &limits, &mut output);
     assert_eq!(decode_reply(&awaited, &limits, &mut output), Ok(Some(answers(3))));
+
     ReplyFormat::List.write(&answers(4), &limits, &mut output);
     let reply = decode_reply(&awaited, &limits, &mut output).unwrap();
     assert!(matches!(reply, Some(Reply::Error(ErrorKind::Unknown, _))));
@@ -763,12 +774,14 @@ fn peek_keys_finds_the_keys_of_gets() {
     for command in gets.map(in_db).into_iter().chain([set("b", "c"), in_db(gets[0])]) {
         input.unsplit(encode("", &batch(vec![command])).0);
     }
+
     let keys = |input| decode::keys_of_gets(input).collect::<Vec<_>>();
     let expected = gets.map(|(db, name)| (db, name.as_bytes()));
     assert_eq!(keys(&input), expected, "the list ends at another command");
     for end in 0..input.len() {
         assert!(expected.starts_with(&keys(&input[..end])), "{end}");
     }
+
     let names = BinaryCodec::default().peek_keys(&input).names;
     assert_eq!(names[..], [b"a"], "the list ends at another database");
 }
@@ -789,7 +802,9 @@ proptest! {
         let (mut input, awaited) = encode("", &request);
         let mut codec = BinaryCodec::default();
         codec.decode(&mut input).unwrap();
-        let (mut output, limits) = (BytesMut::new(), Limits::default());
+
+        let mut output = BytesMut::new();
+        let limits = Limits::default();
         codec.encode(&reply, &mut output);
         for length in 0..output.len() {
             let mut part = BytesMut::from(&output[..length]);
@@ -814,10 +829,11 @@ proptest! {
         byte in prop_oneof![0..10u8, any::<u8>()],
     ) {
         use crate::encoding::{Reader, Wire};
-        let (mut damaged, mut again) = (Vec::new(), Vec::new());
+        let mut damaged = Vec::new();
         value.encode(&mut damaged);
         *at.get_mut(&mut damaged) = byte;
         if let Ok(other) = Value::decode(&mut Reader::new(damaged.clone().into())) {
+            let mut again = Vec::new();
             other.encode(&mut again);
             prop_assert!(damaged.starts_with(&again));
         }
@@ -870,12 +886,15 @@ fn version_and_upgrade_have_the_bytes_of_the_reference() {
             b"\x01\x02\0\0\0\x01\x02",
         ),
     ];
+
     for (request, request_bytes, reply, reply_bytes) in table {
-        let (mut codec, limits, mut bytes) =
-            (BinaryCodec::default(), Limits::default(), BytesMut::new());
+        let mut codec = BinaryCodec::default();
+        let limits = Limits::default();
+        let mut bytes = BytesMut::new();
         let awaited = encode_request(&request, &limits, &mut bytes).unwrap();
         assert_eq!(bytes, request_bytes);
         assert_eq!(codec.decode(&mut bytes), Ok(Some(Decoded::Request(request))));
+
         codec.encode(&reply, &mut bytes);
         assert_eq!(bytes, reply_bytes);
         assert_eq!(decode_reply(&awaited, &limits, &mut bytes), Ok(Some(reply)));
@@ -889,14 +908,15 @@ fn the_frames_for_operators_have_the_documented_bytes() {
     let check = |request: Request, sent: &str, reply: Reply, received: &str| {
         let (mut input, awaited) = encode("", &request);
         assert_eq!(hex(&input), hex(&unhex(sent)));
-        let (mut codec, mut output) = (BinaryCodec::default(), BytesMut::new());
-        assert!(
-            matches!(codec.decode(&mut input), Ok(Some(Decoded::Request(it))) if it == request)
-        );
+        let mut codec = BinaryCodec::default();
+        assert_eq!(codec.decode(&mut input), Ok(Some(Decoded::Request(request))));
+
+        let mut output = BytesMut::new();
         codec.encode(&reply, &mut output);
         assert_eq!(hex(&output), hex(&unhex(received)));
         assert_eq!(decode_reply(&awaited, &Limits::default(), &mut output).unwrap(), Some(reply));
     };
+
     let security = Security {
         login: LoginMode::Optional,
         anonymous_clients: 2,
@@ -908,12 +928,15 @@ fn the_frames_for_operators_have_the_documented_bytes() {
     let reply = "01 23000000 01 0200000000000000 0300000000000000 0400000000000000 \
                  01 01 ffffffffffffffff";
     check(Request::Security, "1f0b 00000000", Reply::Security(security.into()), reply);
+
     let problem = crate::request::Problem::new([1, 2], crate::request::Severity::Warning, "a\n");
     let reply = format!("01 2a000000 01000000 02 01{0} 02{0} 01000000 61", "00".repeat(15));
     check(Request::Problems, "1f10 00000000", Reply::Problems(vec![problem]), &reply);
-    let (done, old, peer_address) = ("01 00000000", "b".to_owned(), ":4".to_owned());
+
+    let done = "01 00000000";
+    let replace = Request::Replace { old: "b".to_owned(), peer_address: ":4".to_owned() };
     let sent = "1f0d 0b000000 01000000 62 02000000 3a34";
-    check(Request::Replace { old, peer_address }, sent, Reply::Done, done);
+    check(replace, sent, Reply::Done, done);
     check(
         Request::Promote { name: "d".to_owned() },
         "1f11 05000000 01000000 64",
@@ -924,6 +947,7 @@ fn the_frames_for_operators_have_the_documented_bytes() {
     check(Request::ReadReplicas, "1f12 00000000", Reply::Members(Vec::new()), no_members);
     let sent = "1f0e 0b000000 01000000 03000000 633a31";
     check(Request::Found { without: vec!["c:1".to_owned()] }, sent, Reply::Done, done);
+
     check(Request::Backup(BackupStep::Begin), "1f0f 01000000 00", Reply::Done, done);
     check(Request::Backup(BackupStep::Finish), "1f0f 01000000 02", Reply::Done, done);
     check(
@@ -932,7 +956,8 @@ fn the_frames_for_operators_have_the_documented_bytes() {
         Reply::Backup(BackupChunk { size_bytes: 2, bytes: "hi".into() }.into()),
         "01 0e000000 0200000000000000 02000000 6869",
     );
-    let rules = ["on", "%R~k", "+@read"].map(|it| Rule::parse(it.as_bytes()).unwrap().unwrap());
+
+    let rules = ["on", "%R~k", "+@read"].map(|rule| Rule::parse(rule.as_bytes()).unwrap().unwrap());
     for (change, fields) in [
         (
             SecurityChange::SetUser { name: "a".into(), rules: rules.into() },
@@ -947,7 +972,8 @@ fn the_frames_for_operators_have_the_documented_bytes() {
         (SecurityChange::NewNodeKey, "01000000 04"),
         (SecurityChange::RequireTls(true), "02000000 05 01"),
     ] {
-        let (sent, received) = (format!("1f0c {fields}"), "01 08000000 0000000000000000");
+        let sent = format!("1f0c {fields}");
+        let received = "01 08000000 0000000000000000";
         check(Request::Secure(change), &sent, one(Answer::Integer(0)), received);
     }
 }

@@ -33,6 +33,7 @@ pub fn check_limits(args: &[Bytes], limits: &Limits) -> Result<(), ProtocolError
     if args.len() > MAX_ARGUMENTS {
         return Err(BAD_COUNT);
     }
+
     let mut end = 0;
     for arg in args {
         end += size_of::<u32>() + arg.len();
@@ -103,13 +104,17 @@ impl Parser {
             self.position = after;
             self.missing = usize::try_from(count).unwrap_or(0);
         }
-        while self.missing > 0 && self.bulk(input, limits)? {}
-        if self.missing > 0 {
-            return Ok(None);
+
+        while self.missing > 0 {
+            let is_complete = self.bulk(input, limits)?;
+            if !is_complete {
+                return Ok(None);
+            }
         }
         if self.has_long_list() {
             self.pack(input, limits);
         }
+
         let bytes = input.split_to(self.position).freeze();
         let Self { spans, packer, .. } = std::mem::take(self);
         let packed = packer.and_then(|packer| packer.finish().ok().map(Box::new));
@@ -121,10 +126,13 @@ impl Parser {
     #[cold]
     pub(super) fn pack(&mut self, input: &mut BytesMut, limits: &Limits) {
         let is_due = self.missing == 0 || self.position >= PACK_FROM_BYTES;
-        let name = self.spans.first().filter(|_| is_due);
-        let Some(verb) = name.and_then(|name| table::find(&input[name.range()])?.verb) else {
+        if !is_due {
             return;
-        };
+        }
+        let Some(name) = self.spans.first() else { return };
+        let Some(spec) = table::find(&input[name.range()]) else { return };
+        let Some(verb) = spec.verb else { return };
+
         let packer = self.packer.get_or_insert_with(|| {
             // A buffer that grows may be copied. So the input, the spans and the list get room for
             // missing arguments of twice the size so far, within the limits. This only takes
@@ -135,6 +143,8 @@ impl Parser {
             self.spans.reserve_exact(self.missing);
             Box::new(Packer::new(verb, self.position + room))
         });
+
+        // The first span is the name of the command.
         for span in &self.spans[1 + packer.words()..] {
             packer.push(&input[span.range()]);
         }
@@ -146,10 +156,12 @@ impl Parser {
         let length = usize::try_from(length).map_err(|_| BAD_LENGTH)?;
         let end = start.saturating_add(length);
         check_arg(length, end, limits)?;
+
         if input.len() < end + 2 {
             self.announced_bytes = end + 2;
             return Ok(false);
         }
+
         self.spans.push(Span::new(start, end));
         self.position = end + 2;
         self.missing -= 1;
@@ -170,15 +182,19 @@ impl Parser {
         input: &[u8],
         kind: u8,
     ) -> Result<Option<(i64, usize)>, ProtocolError> {
-        let (too_long, malformed) =
-            if kind == b'*' { (TOO_LONG_COUNT, BAD_COUNT) } else { (TOO_LONG_LENGTH, BAD_LENGTH) };
-        let end = self.find_line_end(input, b'\r', too_long)?;
-        let Some(end) = end.filter(|end| end + 2 <= input.len()) else { return Ok(None) };
+        let too_long = if kind == b'*' { TOO_LONG_COUNT } else { TOO_LONG_LENGTH };
+        let Some(end) = self.find_line_end(input, b'\r', too_long)? else { return Ok(None) };
+        let next_line = end + 2;
+        if next_line > input.len() {
+            return Ok(None);
+        }
+
         if input[self.position] != kind {
             return Err(ProtocolError::NoBulk(input[self.position]));
         }
+        let malformed = if kind == b'*' { BAD_COUNT } else { BAD_LENGTH };
         let number = parse_i64(&input[self.position + 1..end]).ok_or(malformed)?;
-        Ok(Some((number, end + 2)))
+        Ok(Some((number, next_line)))
     }
 
     /// Returns the offset of the byte that ends the current line, or `None` if it hasn't arrived.
@@ -202,6 +218,7 @@ impl Parser {
         let Some(end) = found else { return Ok(None) };
         let line = input.split_to(end + 1);
         *self = Self::default();
+
         let line = line[..end].strip_suffix(b"\r").unwrap_or(&line[..end]);
         if is_cross_protocol(line) {
             return Err(ProtocolError::Resp("a browser sent this line"));
@@ -217,6 +234,7 @@ pub(super) fn second_args(input: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (count, start) = short_number(rest, 0).filter(|_| rest.starts_with(b"*"))?;
         rest = &rest[start..];
+
         let mut second = None;
         for position in 0..count {
             let (length, start) = short_number(rest, 0)?;
@@ -259,13 +277,16 @@ const UNBALANCED: ProtocolError = ProtocolError::Resp("unbalanced quotes in requ
 
 /// Splits a line into arguments like a shell. Between double quotes, the escapes of C are allowed.
 pub(crate) fn split_args(line: &[u8]) -> Result<Args, ProtocolError> {
-    let (mut bytes, mut spans, mut at) = (Vec::with_capacity(line.len()), Spans::new(), 0);
+    let mut bytes = Vec::with_capacity(line.len());
+    let mut spans = Spans::new();
+    let mut at = 0;
     loop {
         at += line[at..].iter().take_while(|byte| is_space(**byte)).count();
         if at == line.len() {
             // The boxed slice gives back the memory that was reserved for white space.
             return Ok(Args::within(bytes.into_boxed_slice().into(), spans));
         }
+
         let start = bytes.len();
         at += take_arg(&line[at..], &mut bytes)?;
         spans.push(Span::new(start, bytes.len()));
@@ -285,6 +306,7 @@ fn take_arg(line: &[u8], arg: &mut Vec<u8>) -> Result<usize, ProtocolError> {
     if let Some(&quote @ (b'"' | b'\'')) = line.get(at) {
         at += 1 + take_quoted(quote, &line[at + 1..], arg)?;
     }
+
     // A closing quote has to end the argument.
     if line.get(at).is_none_or(|&byte| is_space(byte)) { Ok(at) } else { Err(UNBALANCED) }
 }

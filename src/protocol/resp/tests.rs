@@ -88,10 +88,12 @@ type Exchange = (&'static [&'static str], Vec<Command>, Vec<Answer>, &'static st
 
 fn exchanges() -> Vec<Exchange> {
     use Answer::{Done, Integer, Nested, NotStored, Stored};
-    let (always, never) = (Condition::Always, Expiry::Never);
+    let always = Condition::Always;
+    let never = Expiry::Never;
     let get = |name| Command::Get(key(name));
     let stored = || Stored { version: 3 };
     let refused = || NotStored { version: 2 };
+
     vec![
         (&["GET", "k"], vec![get("k")], vec![item("v", 1)], "$1\r\nv\r\n"),
         (&["get", "k"], vec![get("k")], vec![Answer::Item(None)], "$-1\r\n"),
@@ -322,9 +324,11 @@ fn a_reply_in_tokens_is_the_value_of_the_reply_in_resp3() {
     ];
     let local = local.iter().map(|&args| (args, vec![Answer::Done]));
     let exchanged = exchanges().into_iter().map(|(args, _, given, ..)| (args, given));
+
     for (args, given) in exchanged.chain(local) {
         let [resp3, tokens] = [Dialect::Resp3, Dialect::Tokens].map(|dialect| {
-            let (mut codec, mut output) = (codec(), BytesMut::new());
+            let mut codec = codec();
+            let mut output = BytesMut::new();
             codec.session.state.dialect = dialect;
             match decode_all(&mut codec, &command_bytes(args)).remove(0) {
                 Decoded::EncodedReply(bytes) | Decoded::DelayedReply(_, bytes) => return bytes,
@@ -332,6 +336,7 @@ fn a_reply_in_tokens_is_the_value_of_the_reply_in_resp3() {
             }
             output.freeze()
         });
+
         let value = value_of(tokens).unpacked().unwrap();
         assert_eq!(Dialect::Resp3.encode(|out| out.value(&value)), resp3, "{args:?}");
     }
@@ -341,7 +346,10 @@ fn a_reply_in_tokens_is_the_value_of_the_reply_in_resp3() {
 fn a_transaction_is_a_single_batch() {
     let mut codec = codec();
     assert_eq!(reply_of(&mut codec, &["MULTI"]), "+OK\r\n");
-    let (mut all, mut all_answers, mut replies) = (Vec::new(), Vec::new(), String::new());
+
+    let mut all = Vec::new();
+    let mut all_answers = Vec::new();
+    let mut replies = String::new();
     for (args, commands, answers, reply) in exchanges() {
         assert_eq!(reply_of(&mut codec, args), "+QUEUED\r\n", "{args:?}");
         all.extend(commands);
@@ -349,6 +357,7 @@ fn a_transaction_is_a_single_batch() {
         replies += reply;
     }
     assert_eq!(reply_of(&mut codec, &["ECHO", "hi"]), "+QUEUED\r\n");
+
     let Request::Run { batch, .. } = request_of(&mut codec, &["EXEC"]) else {
         panic!("not a batch")
     };
@@ -365,6 +374,7 @@ fn a_watched_key_guards_the_transaction() {
     for args in [&["GET", "x"][..], &["WATCH", "a", "b"], &["MULTI"], &["GET", "a"], &["EXEC"]] {
         input.extend_from_slice(&command_bytes(args));
     }
+
     assert!(matches!(codec.decode(&mut input), Ok(Some(Decoded::Request(_)))), "GET");
     assert!(!codec.awaits_reply());
     assert!(matches!(codec.decode(&mut input), Ok(Some(Decoded::Request(_)))), "WATCH");
@@ -381,6 +391,7 @@ fn a_watched_key_guards_the_transaction() {
     let guard = |name, version| Guard { key: key(name), version };
     assert_eq!(batch.guards, [guard("a", 5), guard("b", 0)]);
     assert_eq!(encode(&mut codec, &Reply::GuardFailed), "*-1\r\n");
+
     // EXEC ends the watch even if it fails.
     decode_all(&mut codec, &command_bytes(&["MULTI"]));
     let Request::Run { batch, .. } = request_of(&mut codec, &["EXEC"]) else {
@@ -415,6 +426,7 @@ fn a_failed_watch_makes_the_next_exec_fail_unless_the_watches_end_first() {
         |codec| reply_of(codec, &["WATCH"]),
         |codec| reply_of(codec, &vec!["WATCH"; MAX_PARTS + 2]),
     ];
+
     for fail in failures {
         for ending in [&["UNWATCH"][..], &["MULTI", "DISCARD"], &["RESET"], &["MULTI", "EXEC"]] {
             let mut codec = codec();
@@ -438,11 +450,13 @@ fn watched_keys_are_limited_and_counted() {
     }
     assert_eq!(codec.session.state.watched.len(), 1);
     assert!(codec.buffered_bytes() > 0);
+
     let names: Vec<String> = (0..MAX_PARTS).map(|i| format!("k{i}")).collect();
     let args: Vec<&str> = std::iter::once("WATCH").chain(names.iter().map(|n| &n[..])).collect();
     assert!(
         reply_of(&mut codec, &args).starts_with("-ERR the watched keys exceed the limit of 100000")
     );
+
     assert_eq!(reply_of(&mut codec, &["UNWATCH"]), "+OK\r\n");
     assert_eq!(codec.buffered_bytes(), 0);
 }
@@ -456,6 +470,7 @@ fn settings_of_a_transaction_remain_only_if_it_succeeds() {
         request_of(&mut codec, &["EXEC"]);
         assert!(codec.awaits_reply());
         encode(&mut codec, &reply);
+
         let db = if reply == Reply::GuardFailed { 0 } else { 3 };
         let Request::Run { batch, .. } = request_of(&mut codec, &["GET", "k"]) else {
             panic!("not a batch")
@@ -469,6 +484,7 @@ fn keys_scans_the_database_in_steps() {
     let mut codec = codec();
     request_of(&mut codec, &["KEYS", "*"]);
     assert!(codec.awaits_reply());
+
     let names = |cursor, name: &'static str| {
         answers(vec![Answer::Names { cursor, names: vec![name.into()] }])
     };
@@ -480,6 +496,7 @@ fn keys_scans_the_database_in_steps() {
     assert!(matches!(batch.commands[..], [Command::Scan { cursor: 9, .. }]));
     assert_eq!(consistency, Consistency::Linearizable, "the next step may go to another shard");
     assert!(output.is_empty() && codec.awaits_reply());
+
     assert_eq!(encode(&mut codec, &names(0, "b")), "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
     assert!(!codec.awaits_reply());
 }
@@ -503,11 +520,13 @@ fn hello_switches_the_version_for_later_commands() {
     let hello = reply_of(&mut codec, &["HELLO", "3", "AUTH", "default", "x", "SETNAME", "me"]);
     assert!(hello.starts_with("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0"));
     assert!(hello.contains("$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:7\r\n"), "{hello}");
+
     request_of(&mut codec, &["GET", "k"]);
     let nothing = answers(vec![Answer::Item(None)]);
     assert_eq!(encode(&mut codec, &nothing), "$-1\r\n");
     assert_eq!(encode(&mut codec, &nothing), "_\r\n");
     assert_eq!(reply_of(&mut codec, &["CLIENT", "GETNAME"]), "$2\r\nme\r\n");
+
     assert_eq!(reply_of(&mut codec, &["HELLO", "4"]), "-NOPROTO unsupported protocol version\r\n");
     assert_eq!(reply_of(&mut codec, &["RESET"]), "+RESET\r\n");
     assert_eq!(reply_of(&mut codec, &["CLIENT", "GETNAME"]), "$-1\r\n");
@@ -522,6 +541,7 @@ fn replies_can_be_switched_off() {
     all.extend(command_bytes(&["CLIENT", "REPLY", "OFF"]));
     all.extend(command_bytes(&["PING"]));
     all.extend(command_bytes(&["CLIENT", "REPLY", "ON"]));
+
     let decoded: Vec<_> = decode_all(&mut codec, &all)
         .into_iter()
         .filter(|decoded| *decoded != Decoded::NoReply)
@@ -566,6 +586,7 @@ fn a_reply_that_is_too_large_becomes_an_error() {
     let long = item(&"x".repeat(60), 1);
     let reply = encode(&mut codec, &answers(vec![long.clone(), long]));
     assert!(reply.starts_with("-ERR the reply would exceed the limit of 100 bytes"), "{reply}");
+
     request_of(&mut codec, &["GETDEL", "a"]);
     let reply = encode(&mut codec, &answers(vec![item(&"x".repeat(99), 1), Answer::Integer(1)]));
     assert_eq!(reply, "-UNKNOWN done, but the reply is too large to send\r\n");
@@ -580,6 +601,7 @@ fn large_values_can_be_watched() {
     let long = || answers(vec![item(&"x".repeat(200), 7)]);
     request_of(&mut codec, &["WATCH", "a"]);
     assert_eq!(encode(&mut codec, &long()), "+OK\r\n");
+
     decode_all(&mut codec, &command_bytes(&["MULTI"]));
     decode_all(&mut codec, &command_bytes(&["GET", "a"]));
     decode_all(&mut codec, &command_bytes(&["SELECT", "3"]));
@@ -600,6 +622,7 @@ fn commands_with_much_work_per_argument_accept_few_arguments() {
         assert_eq!(reply_of(&mut codec, &args), "-ERR syntax error\r\n");
     }
     assert_eq!(reply_of(&mut codec, &["CONFIG", "GET", &"[".repeat(300)]), "-ERR syntax error\r\n");
+
     let again = [&["WATCH"][..], &vec!["a"; MAX_PARTS + 1]].concat();
     assert!(
         reply_of(&mut codec, &again)
@@ -640,7 +663,9 @@ fn a_limit_that_is_met_while_queueing_cancels_the_transaction() {
         assert_eq!(reply_of(&mut codec, &["DEL", "source"]), "+QUEUED\r\n");
         assert!(reply_of(&mut codec, &["EXEC"]).starts_with("-EXECABORT"), "{}", args[0]);
     }
-    let (mut subscriber, channels) = (codec(), [&["SUBSCRIBE"][..], &["news"; 20_000]].concat());
+
+    let mut subscriber = codec();
+    let channels = [&["SUBSCRIBE"][..], &["news"; 20_000]].concat();
     reply_of(&mut subscriber, &["MULTI"]);
     let refused = (0..6).find(|_| reply_of(&mut subscriber, &channels) != "+QUEUED\r\n");
     assert_eq!(refused, Some(5), "the queued subscriptions count too");
@@ -750,7 +775,9 @@ fn a_queued_or_blocked_command_does_not_keep_its_input_buffer() {
     for commands in [transaction, &[&["BLPOP", "jobs", "0"]]] {
         let mut codec = codec();
         let mut input = BytesMut::with_capacity(1 << 20);
-        commands.iter().for_each(|args| input.extend_from_slice(&command_bytes(args)));
+        for args in commands {
+            input.extend_from_slice(&command_bytes(args));
+        }
         let kept = Vec::from_iter(std::iter::from_fn(|| codec.decode(&mut input).unwrap()));
         assert_eq!(kept.len(), commands.len());
         assert!(input.try_reclaim(1 << 20), "{commands:?} share the buffer");
@@ -767,6 +794,7 @@ fn the_keys_of_pending_reads_are_found() {
     let hget = "*3\r\n$4\r\nHGET\r\n$1\r\nb\r\n$1\r\nf\r\n";
     let all = get("a") + hget + &get("") + "*1\r\n$4\r\nPING\r\n" + &get("c");
     assert_eq!(keys(&all), ["a", "b", ""], "the list ends at a command without a key");
+
     let whole = get("a") + &get("longer");
     for end in 0..whole.len() {
         let found = keys(&whole[..end]);
@@ -787,11 +815,14 @@ fn the_memory_of_queued_commands_is_counted() {
 #[test]
 fn an_idle_connection_releases_the_memory_of_its_pipeline() {
     let mut codec = codec();
-    (0..1000).for_each(|_| {
-        assert!(matches!(request_of(&mut codec, &["SET", "k", "v"]), Request::Run { .. }))
-    });
+    for _ in 0..1000 {
+        assert!(matches!(request_of(&mut codec, &["SET", "k", "v"]), Request::Run { .. }));
+    }
+
     let stored = answers(vec![Answer::Stored { version: 1 }]);
-    (0..1000).for_each(|_| assert_eq!(encode(&mut codec, &stored), "+OK\r\n"));
+    for _ in 0..1000 {
+        assert_eq!(encode(&mut codec, &stored), "+OK\r\n");
+    }
     assert!(codec.session.has_idle_capacity());
 }
 
@@ -808,17 +839,21 @@ fn many_keys_are_packed_as_they_arrive() {
     let verbs = [Delete, Delete, Exists, Exists, Get, Set];
     for (name, verb) in ["DEL", "unlink", "EXISTS", "Touch", "MGET", "MSET"].into_iter().zip(verbs)
     {
-        let (mut codec, mut input) = (codec(), BytesMut::new());
+        let mut codec = codec();
+        let mut input = BytesMut::new();
         reply_of(&mut codec, &["SELECT", "3"]);
+
         let args: Vec<_> = [name].into_iter().chain(names.iter().map(String::as_str)).collect();
         let bytes = command_bytes(&args);
         for piece in bytes[..bytes.len() - 1].chunks(9973) {
             input.extend_from_slice(piece);
             assert!(codec.decode(&mut input).unwrap().is_none());
         }
+
         let many = Many::new(verb, 3, names.iter().map(String::as_bytes)).unwrap();
         assert_eq!(codec.buffered_bytes(), many.list().len() - 4 - "key:29999".len());
         assert!(codec.has_long_list());
+
         input.extend_from_slice(b"\n");
         let Some(Decoded::Request(request)) = codec.decode(&mut input).unwrap() else { panic!() };
         assert!(!codec.has_long_list());
@@ -828,7 +863,8 @@ fn many_keys_are_packed_as_they_arrive() {
 
 #[test]
 fn room_for_many_keys_is_reserved_once_and_only_after_many_have_arrived() {
-    let (mut codec, key) = (codec(), b"$20\r\nkey:0000000000000000\r\n");
+    let mut codec = codec();
+    let key = b"$20\r\nkey:0000000000000000\r\n";
     let mut input = BytesMut::from(&b"*2000000\r\n$3\r\nDEL\r\n"[..]);
     let capacities = [4800, 200, 100_000].map(|count| {
         input.extend_from_slice(&key.repeat(count));
@@ -850,7 +886,9 @@ fn a_client_without_a_login_gets_no_room_for_many_keys() {
             false
         }
     }
-    let (mut codec, key) = (codec(), b"$20\r\nkey:0000000000000000\r\n");
+
+    let mut codec = codec();
+    let key = b"$20\r\nkey:0000000000000000\r\n";
     let mut input = BytesMut::from(&b"*2000000\r\n$3\r\nDEL\r\n"[..]);
     input.extend_from_slice(&key.repeat(10_000));
     let capacity = input.capacity();

@@ -123,6 +123,7 @@ fn invalid_lines_and_help_are_answered_without_the_node() {
         let decoded = decode_one(&mut TextCodec::default(), line);
         assert_eq!(decoded, Decoded::EncodedReply(Bytes::from(*expected)), "{line:?}");
     }
+
     let Decoded::EncodedReply(why) = decode_one(&mut TextCodec::default(), b"LEAVE \xff\n") else {
         panic!("a request")
     };
@@ -159,6 +160,7 @@ fn an_error_is_one_line() {
         (ErrorKind::Invalid, "ERR the   reason\n"),
         (ErrorKind::NotServing, "ERR the   reason\n"),
     ];
+
     for line in ["SET k v\n", "GET k\n", "TTL k\n", "EXPIRE k 1\n", "LEAVE a\n", "PING\n"] {
         for (kind, expected) in lines {
             let mut codec = TextCodec::default();
@@ -180,6 +182,7 @@ fn an_unexpected_reply_is_an_unknown_outcome() {
             assert_eq!(encoded(&mut codec, &reply), expected, "{line:?}: {reply:?}");
         }
     }
+
     let mut codec = TextCodec::default();
     decode_one(&mut codec, "SET k v\n");
     assert!(encoded(&mut codec, &one(Answer::NotStored { version: 1 })).starts_with("ERR "));
@@ -202,6 +205,7 @@ fn replies_match_their_requests_in_a_pipeline() {
     for line in ["PING\n", "GET a\n", "\n", "SET a b\n", "NONSENSE a\n", "TTL a\n"] {
         decode_one(&mut codec, line);
     }
+
     let replies =
         [Reply::Pong, item(b"1"), one(Answer::Stored { version: 1 }), one(Answer::Ttl(Ttl::Never))];
     let written: Vec<_> = replies.iter().map(|reply| encoded(&mut codec, reply)).collect();
@@ -210,7 +214,8 @@ fn replies_match_their_requests_in_a_pipeline() {
 
 /// Decodes everything. Returns the requests, and the error after them.
 fn decode_all(bytes: &[u8]) -> (Vec<Decoded>, Option<ProtocolError>) {
-    let (mut codec, mut input) = (TextCodec::default(), BytesMut::from(bytes));
+    let mut codec = TextCodec::default();
+    let mut input = BytesMut::from(bytes);
     let mut decoded = Vec::new();
     loop {
         match codec.decode(&mut input) {
@@ -230,6 +235,7 @@ fn a_line_can_have_64_kib() {
     };
     let (decoded, error) = decode_all(&[&line(MAX_LINE_BYTES)[..], b"\nPING\n"].concat());
     assert_eq!((decoded.len(), error), (2, None));
+
     for rest in [&b"\n"[..], b"\r\n", b"vvv"] {
         let too_long = [b"GET a\n", &line(MAX_LINE_BYTES + 1)[..], rest].concat();
         let (decoded, error) = decode_all(&too_long);
@@ -252,6 +258,7 @@ fn values_over_a_limit_get_an_error() {
         let decoded = decode_one(&mut TextCodec::new(limits), line);
         assert_eq!(decoded, Decoded::EncodedReply(Bytes::from(expected)));
     }
+
     let decoded = decode_one(&mut TextCodec::new(limits), "SET ab abc\n");
     assert_eq!(decoded, Decoded::Request(set("ab", "abc")));
 }

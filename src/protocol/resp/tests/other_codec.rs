@@ -41,11 +41,15 @@ impl AnyReply {
             Self::NullArray => out.null_array(),
             Self::Array(replies) => {
                 out.array(replies.len());
-                replies.iter().for_each(|reply| reply.write(out));
+                for reply in replies {
+                    reply.write(out);
+                }
             }
             Self::Set(args) => {
                 out.set(args.len());
-                args.iter().for_each(|arg| out.bulk(arg));
+                for arg in args {
+                    out.bulk(arg);
+                }
             }
             Self::Map(pairs) => {
                 out.map(pairs.len());
@@ -153,6 +157,7 @@ fn commands(args: &[Vec<u8>]) -> [Vec<u8>; 2] {
     let frame2 = Frame2::Array(args.iter().cloned().map(Frame2::BulkString).collect());
     let mut bytes2 = vec![0; frame2.encode_len(false)];
     resp2::encode::encode(&mut bytes2, &frame2, false).unwrap();
+
     let data = args.iter().map(|arg| blob(arg)).collect();
     let frame3 = Frame3::Array { data, attributes: None };
     let mut bytes3 = vec![0; frame3.encode_len(false)];
@@ -161,9 +166,11 @@ fn commands(args: &[Vec<u8>]) -> [Vec<u8>; 2] {
 }
 
 fn assert_parsed(bytes: &[u8], args: &[Vec<u8>], cut: usize) {
-    let (mut parser, limits) = (Parser::default(), Limits::default());
+    let mut parser = Parser::default();
+    let limits = Limits::default();
     let mut input = BytesMut::from(&bytes[..cut]);
     assert_eq!(parser.next(&mut input, &limits), Ok(None), "the command is incomplete");
+
     input.extend_from_slice(&bytes[cut..]);
     input.extend_from_slice(b"*1");
     let parsed = parser.next(&mut input, &limits).unwrap().expect("the command is complete");
@@ -185,7 +192,8 @@ proptest! {
     #[test]
     fn replies_are_decoded_by_the_library(reply in any_reply(), cut in any::<prop::sample::Index>()) {
         let bytes = |dialect: Dialect| dialect.encode(|out| reply.write(out));
-        let (bytes2, bytes3) = (bytes(Dialect::Resp2), bytes(Dialect::Resp3));
+        let bytes2 = bytes(Dialect::Resp2);
+        let bytes3 = bytes(Dialect::Resp3);
         prop_assert_eq!(decoded2(&bytes2), Some((reply.frame2(), bytes2.len())));
         prop_assert_eq!(decoded3(&bytes3), Some((reply.frame3(), bytes3.len())));
         prop_assert_eq!(decoded2(&bytes2[..cut.index(bytes2.len())]), None);
@@ -208,6 +216,7 @@ fn every_reply_is_a_single_frame() {
         &["ECHO", "\r\n"],
         &["NONSENSE", "\r\n"],
     ];
+
     for version in ["2", "3"] {
         let is_one = |bytes: &[u8], args: &[&str]| {
             let length = match version {
@@ -216,11 +225,13 @@ fn every_reply_is_a_single_frame() {
             };
             assert_eq!(length, Some(bytes.len()), "{args:?}: {}", bytes.escape_ascii());
         };
+
         let mut codec = codec();
         is_one(reply_of(&mut codec, &["HELLO", version]).as_bytes(), &["HELLO"]);
         for args in local {
             is_one(reply_of(&mut codec, args).as_bytes(), args);
         }
+
         for (args, _, reply, _) in exchanges() {
             request_of(&mut codec, args);
             is_one(encode(&mut codec, &answers(reply)).as_bytes(), args);
