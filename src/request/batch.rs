@@ -89,7 +89,9 @@ impl Batch {
 
     /// Whether a command needs Lua.
     pub(crate) fn has_script(&self) -> bool {
-        self.commands.iter().any(|it| matches!(it, Command::Call(call) if call.is_script()))
+        self.commands
+            .iter()
+            .any(|command| matches!(command, Command::Call(call) if call.is_script()))
     }
 
     /// Whether the batch certainly changes no key. A read-only script may go through the log all the

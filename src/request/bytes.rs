@@ -76,7 +76,9 @@ impl<T: Wire> Wire for Vec<T> {
     fn encode(&self, buffer: &mut Vec<u8>) {
         assert!(self.len() <= LIST_LIMIT, "the limits on batches are lower");
         buffer.put_u32_le(self.len() as u32);
-        self.iter().for_each(|item| item.encode(buffer));
+        for item in self {
+            item.encode(buffer);
+        }
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
@@ -226,6 +228,7 @@ fn decode_run(reader: &mut Reader) -> Result<Request, Malformed> {
     if options & !(STALE | WITH_SESSION) != 0 {
         return Err(Malformed("unknown option of a request"));
     }
+
     let consistency =
         if options & STALE != 0 { Consistency::Stale } else { Consistency::Linearizable };
     let session = if options & WITH_SESSION != 0 { Some(decode_stamp(reader)?) } else { None };
@@ -256,16 +259,17 @@ pub fn decode_batch(reader: &mut Reader) -> Result<Batch, Malformed> {
         check_length(command.parts())?;
         return check_nesting(Batch::of(command));
     }
+
     let guards = Wire::decode(reader)?;
     check_nesting(Batch { guards, commands: decode_nested_lists(reader, Command::parts)? })
 }
 
 #[inline]
 fn check_nesting(batch: Batch) -> Result<Batch, Malformed> {
-    match batch.commands.iter().any(Command::nests_many) {
-        true => Err(Malformed("a condition contains a list of keys")),
-        false => Ok(batch),
+    if batch.commands.iter().any(Command::nests_many) {
+        return Err(Malformed("a condition contains a list of keys"));
     }
+    Ok(batch)
 }
 
 wire_structs! {
@@ -321,7 +325,9 @@ impl Wire for Operation {
     fn encode(&self, buffer: &mut Vec<u8>) {
         self.definition().encoded_id().encode(buffer);
         buffer.put_u32_le(self.keys().len() as u32);
-        self.keys().iter().for_each(|key| key.encode(buffer));
+        for key in self.keys() {
+            key.encode(buffer);
+        }
         self.arguments().encode(buffer);
     }
 

@@ -198,14 +198,16 @@ pub enum Command {
 /// The offsets of the bytes from one position to another in a string of this length, as GETRANGE
 /// takes them.
 pub(crate) fn offsets_between(from: i64, to: i64, length: usize) -> Range<usize> {
-    let length = length as i64;
-    let at = |position: i64| if position < 0 { position.saturating_add(length) } else { position };
     if from < 0 && to < 0 && from > to {
         return 0..0;
     }
+
+    let length = length as i64;
+    let at = |position: i64| if position < 0 { position.saturating_add(length) } else { position };
+    let first = at(from).max(0);
     // In Redis, an end before the first byte means the first byte.
-    let (from, to) = (at(from).max(0), at(to).max(0).min(length - 1));
-    if from > to { 0..0 } else { from as usize..to as usize + 1 }
+    let last = at(to).max(0).min(length - 1);
+    if first > last { 0..0 } else { first as usize..last as usize + 1 }
 }
 
 /// Roughly the memory that a command, a test or a guard takes besides its names and values.
@@ -214,8 +216,7 @@ pub(super) const FIXED_BYTES: usize = 96;
 impl Command {
     /// A `Set` without an expiry or a condition.
     pub fn set(key: Key, value: impl Into<Bytes>) -> Self {
-        let (expiry, condition) = (Expiry::Never, Condition::Always);
-        Self::Set { key, value: value.into(), expiry, condition }
+        Self::Set { key, value: value.into(), expiry: Expiry::Never, condition: Condition::Always }
     }
 
     /// Reads a key and then writes it, as GETDEL does, unless it holds a collection.
@@ -381,15 +382,27 @@ impl Command {
             | Self::Append { key, .. }
             | Self::Peek { key, .. }
             | Self::SetRange { key, .. } => see(key),
-            Self::Operation(operation) => operation.keys().iter().for_each(see),
-            Self::Call(call) => call.keys().iter().for_each(|(key, _)| see(key)),
+            Self::Operation(operation) => {
+                for key in operation.keys() {
+                    see(key);
+                }
+            }
+            Self::Call(call) => {
+                for (key, _) in call.keys() {
+                    see(key);
+                }
+            }
             Self::Rename { from, to, .. } | Self::Copy { from, to, .. } => {
                 see(from);
                 see(to);
             }
             Self::When { tests, then } | Self::Chain { tests, then } => {
-                tests.iter().for_each(|test| see(&test.key));
-                then.iter().for_each(|command| command.each_key(see));
+                for test in tests {
+                    see(&test.key);
+                }
+                for command in then {
+                    command.each_key(see);
+                }
             }
             Self::Count { .. }
             | Self::CountExpiring { .. }
@@ -411,11 +424,18 @@ impl Command {
             | Self::Peek { key, .. }
             | Self::Copy { from: key, .. } => see(key),
             Self::Set { key, condition, .. } if condition.reads_value() => see(key),
-            Self::Call(call) => call.read_keys().for_each(see),
+            Self::Call(call) => {
+                for key in call.read_keys() {
+                    see(key);
+                }
+            }
             Self::When { tests, then } | Self::Chain { tests, then } => {
-                let comparisons = tests.iter().filter(|test| test.condition.reads_value());
-                comparisons.for_each(|test| see(&test.key));
-                then.iter().for_each(|command| command.each_read_key(see));
+                for test in tests.iter().filter(|test| test.condition.reads_value()) {
+                    see(&test.key);
+                }
+                for command in then {
+                    command.each_read_key(see);
+                }
             }
             _ => {}
         }
@@ -437,7 +457,10 @@ impl Command {
             | Self::Set { key, .. }
             | Self::Expire { key, .. }
             | Self::Increment { key, .. } => key,
-            Self::Call(call) => &call.named_keys().first()?.0,
+            Self::Call(call) => {
+                let (key, _) = call.named_keys().first()?;
+                key
+            }
             _ => return None,
         };
         Some((key.db, &key.name))
@@ -461,7 +484,9 @@ impl Command {
         match self {
             Self::Set { value, condition, .. } => {
                 see(value);
-                condition.value().into_iter().for_each(see);
+                if let Some(compared) = condition.value() {
+                    see(compared);
+                }
             }
             Self::Append { value, .. } | Self::SetRange { value, .. } => see(value),
             Self::IncrementFloat { by, .. } => see(by),
@@ -469,8 +494,12 @@ impl Command {
             Self::Scan { pattern: Some(pattern), .. }
             | Self::ScanKind { pattern: Some(pattern), .. } => see(pattern),
             Self::When { tests, then } | Self::Chain { tests, then } => {
-                tests.iter().filter_map(|test| test.condition.value()).for_each(&mut *see);
-                then.iter().for_each(|command| command.each_value(see));
+                for compared in tests.iter().filter_map(|test| test.condition.value()) {
+                    see(compared);
+                }
+                for command in then {
+                    command.each_value(see);
+                }
             }
             _ => {}
         }
@@ -489,8 +518,12 @@ impl Command {
         match self {
             Self::Set { key, condition, .. } => see(key, condition),
             Self::When { tests, then } | Self::Chain { tests, then } => {
-                tests.iter().for_each(|test| see(&test.key, &test.condition));
-                then.iter().for_each(|command| command.each_condition(see));
+                for test in tests {
+                    see(&test.key, &test.condition);
+                }
+                for command in then {
+                    command.each_condition(see);
+                }
             }
             _ => {}
         }

@@ -60,7 +60,7 @@ impl Directory {
         // As in CLUSTER NODES, it is the leader, or else the first voter that has such a port.
         let with_port = self.voters().filter(|voter| is_cluster_port && voter.cluster_port > 0);
         if let Some(master) = with_port.min_by_key(|voter| !voter.is_leader) {
-            let host = host_and_port(&master.address).0;
+            let (host, _) = host_and_port(&master.address);
             return (!master.is_own).then_some((host, master.cluster_port));
         }
         if !self.is_of_read_replica {

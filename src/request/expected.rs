@@ -32,8 +32,8 @@ impl<'a> Expected<'a> {
     pub fn new(keys: impl Iterator<Item = (u8, &'a [u8])>) -> Self {
         let mut keys = keys.peekable();
         let db = keys.peek().map_or(0, |&(db, _)| db);
-        let is_one = |&(of, name): &(u8, &[u8])| of == db && name.len() <= LONGEST_NAME_BYTES;
-        Self { db, names: keys.take_while(is_one).take(MOST).map(|(_, name)| name).collect() }
+        let fits = |&(key_db, name): &(u8, &[u8])| key_db == db && name.len() <= LONGEST_NAME_BYTES;
+        Self { db, names: keys.take_while(fits).take(MOST).map(|(_, name)| name).collect() }
     }
 
     /// The number of keys.

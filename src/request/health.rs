@@ -109,7 +109,7 @@ impl Problem {
 
 fn printable(text: &str) -> String {
     const MAX_CHARS: usize = 500;
-    text.chars().filter(|it| !it.is_control()).take(MAX_CHARS).collect()
+    text.chars().filter(|character| !character.is_control()).take(MAX_CHARS).collect()
 }
 
 fn decode_text(reader: &mut Reader) -> Result<String, Malformed> {
@@ -129,28 +129,42 @@ wire_structs! { Problem { severity, node, peer, text = decode_text } }
 pub fn spare_voters(voters: &[u128], problems: &[Problem]) -> Option<usize> {
     // A cluster has at most 31 members, so a set of voters fits into the bits of a number.
     let known = &voters[..voters.len().min(31)];
-    let (mut working, mut cut_off) = ((1 << known.len()) - 1, vec![0; known.len()]);
-    for problem in problems.iter().filter(|it| it.severity != Severity::Warning) {
-        match [problem.node, problem.peer].map(|node| known.iter().position(|&it| it == node)) {
-            [Some(node), Some(peer)] if node == peer => working &= !(1 << node),
-            [Some(node), Some(peer)] => {
-                cut_off[node] |= 1 << peer;
-                cut_off[peer] |= 1 << node;
-            }
-            _ => {}
+    let bit_of = |node: u128| known.iter().position(|&voter| voter == node);
+    let mut working: u32 = (1 << known.len()) - 1;
+    // For each voter, this has the set of those to which it can't connect.
+    let mut cut_off = vec![0_u32; known.len()];
+
+    for problem in problems.iter().filter(|problem| problem.severity != Severity::Warning) {
+        let Some(node) = bit_of(problem.node) else { continue };
+        let Some(peer) = bit_of(problem.peer) else { continue };
+        if node == peer {
+            working &= !(1 << node);
+        } else {
+            cut_off[node] |= 1 << peer;
+            cut_off[peer] |= 1 << node;
         }
     }
-    largest_connected(working, &cut_off).checked_sub(voters.len() / 2 + 1)
+
+    let majority = voters.len() / 2 + 1;
+    largest_connected(working, &cut_off).checked_sub(majority)
 }
 
 /// The size of the largest part of `set` in which no voter is cut off from another.
 fn largest_connected(set: u32, cut_off: &[u32]) -> usize {
+    // The search branches on the voter with the most broken links.
     let voters = (0..cut_off.len()).filter(|voter| set & (1 << voter) != 0);
     let worst = voters.map(|voter| ((cut_off[voter] & set).count_ones(), voter)).max();
     let Some((cuts @ 1.., voter)) = worst else { return set.count_ones() as usize };
+
     let others = set & !(1 << voter);
-    let with_it = 1 + largest_connected(others & !cut_off[voter], cut_off);
-    if cuts == 1 { with_it } else { with_it.max(largest_connected(others, cut_off)) }
+    let with_voter = 1 + largest_connected(others & !cut_off[voter], cut_off);
+    // If no voter has two broken links, it doesn't matter which end of a link is left out.
+    if cuts == 1 {
+        return with_voter;
+    }
+
+    let without_voter = largest_connected(others, cut_off);
+    with_voter.max(without_voter)
 }
 
 #[cfg(test)]
@@ -163,10 +177,14 @@ mod tests {
         for chosen in 0..1_u32 << pairs.len() {
             let broken = (0..pairs.len()).filter(|at| chosen & (1 << at) != 0).map(|at| pairs[at]);
             let mut problems: Vec<_> =
-                broken.map(|it| Problem::new(it, Severity::Broken, "")).collect();
-            let works =
-                |set: &u32| problems.iter().all(|it| (set >> it.node) & (set >> it.peer) & 1 == 0);
+                broken.map(|pair| Problem::new(pair, Severity::Broken, "")).collect();
+            let works = |set: &u32| {
+                problems
+                    .iter()
+                    .all(|problem| (set >> problem.node) & (set >> problem.peer) & 1 == 0)
+            };
             let largest = (0..32).filter(works).map(u32::count_ones).max().unwrap() as usize;
+
             problems.push(Problem::new([0, 0], Severity::Warning, "is harmless"));
             problems.push(Problem::new([0, 9], Severity::Broken, "concerns a learner"));
             assert_eq!(spare_voters(&[0, 1, 2, 3, 4], &problems), largest.checked_sub(3));

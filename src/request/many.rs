@@ -92,10 +92,14 @@ impl Packer {
     /// Appends a name or, after a name of a `Set`, its value.
     pub fn push(&mut self, arg: &[u8]) {
         put_bytes(&mut self.list, arg);
-        let (summary, length) = (&mut self.summary, arg.len() as u32);
-        if self.verb == Verb::Set && self.args % 2 == 1 {
+
+        let summary = &mut self.summary;
+        let length = arg.len() as u32;
+        let is_value = self.verb == Verb::Set && self.args % 2 == 1;
+        if is_value {
             summary.longest_value = summary.longest_value.max(length);
         } else {
+            // The common prefix is a part of the first name, and each further name may shorten it.
             let known = if self.args == 0 { length } else { summary.prefix_bytes };
             let prefix = &self.list[LENGTH_BYTES..][..known as usize];
             summary.prefix_bytes =
@@ -133,7 +137,9 @@ impl Many {
         args: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Self, Malformed> {
         let mut packer = Packer::new(verb, 0);
-        args.for_each(|arg| packer.push(arg));
+        for arg in args {
+            packer.push(arg);
+        }
         Ok(packer.finish()?.in_db(db))
     }
 
@@ -175,8 +181,8 @@ impl Many {
 
     /// The longest prefix that all names have in common.
     pub fn common_prefix(&self) -> &[u8] {
-        let first = self.next_key(&mut 0);
-        first.and_then(|(name, _)| name.get(..self.summary.prefix_bytes as usize)).unwrap_or(&[])
+        let Some((first_name, _)) = self.next_key(&mut 0) else { return &[] };
+        first_name.get(..self.summary.prefix_bytes as usize).unwrap_or(&[])
     }
 
     /// The length of all names and values together.
@@ -190,12 +196,16 @@ impl Many {
     pub fn next_key(&self, at: &mut usize) -> Option<(&[u8], &[u8])> {
         let mut rest = self.list.get(*at..)?;
         let mut next_arg = |longest: u32| {
-            let (length, after) = rest.split_first_chunk()?;
-            let length = Some(u32::from_le_bytes(*length)).filter(|&it| it <= longest)?;
-            let arg;
-            (arg, rest) = after.split_at_checked(length as usize)?;
+            let (length, after_length) = rest.split_first_chunk()?;
+            let length = u32::from_le_bytes(*length);
+            if length > longest {
+                return None;
+            }
+            let (arg, after_arg) = after_length.split_at_checked(length as usize)?;
+            rest = after_arg;
             Some(arg)
         };
+
         let name = next_arg(self.summary.longest_name)?;
         let value =
             if self.verb == Verb::Set { next_arg(self.summary.longest_value)? } else { &[] };
@@ -213,9 +223,11 @@ impl Wire for Many {
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
         let (verb, db, summary) = Wire::decode(reader)?;
         let many = Self { verb, db, summary, list: reader.bytes()? };
+
         if db >= super::DATABASES {
             return Err(Malformed("there is no such database"));
-        } else if many.count() > many.list.len() / LENGTH_BYTES / verb.words_per_key() {
+        }
+        if many.count() > many.list.len() / LENGTH_BYTES / verb.words_per_key() {
             return Err(Malformed("a count exceeds its input"));
         }
         Ok(many)
@@ -270,6 +282,7 @@ mod tests {
         assert_eq!(with(Summary { prefix_bytes: 9, ..many.summary }).unwrap().common_prefix(), b"");
         assert!(with(Summary { keys: 5, ..many.summary }).is_err());
         assert!(decode(&many.in_db(16)).is_err());
+
         let cut = many.with_stand_in(many.list().slice(..many.list().len() - 1));
         assert_eq!(names(&decode(&cut).unwrap()), [b"a", b"b"]);
     }

@@ -392,7 +392,9 @@ impl Reply {
             Self::Pong | Self::Done | Self::GuardFailed | Self::SessionOpened { .. } => 0,
             Self::Error(_, reason) => reason.len(),
             Self::Backup(chunk) => chunk.bytes.len(),
-            Self::Problems(all) => all.iter().map(|it| size_of::<Problem>() + it.text.len()).sum(),
+            Self::Problems(problems) => {
+                problems.iter().map(|problem| size_of::<Problem>() + problem.text.len()).sum()
+            }
             Self::Members(_)
             | Self::Status(_)
             | Self::Version(_)

@@ -58,6 +58,7 @@ impl Operation {
         if !declaration.fits(args.len()) {
             return Err(wrong_arity(declaration.name));
         }
+
         let arguments = definition.code.parse(args)?;
         let keys = declaration.keys_of(args.len(), |i| &args[i]);
         let keys = keys.map(|(i, _)| Key { db, name: args[i].clone() }).collect();
@@ -81,6 +82,7 @@ impl Operation {
         if keys.len() < least || (keys.len() > least && !takes_more) {
             return Err(INVALID);
         }
+
         let growth_bytes = definition.code.check(&arguments).map_err(|_| INVALID)?;
         Ok(Self { definition, keys, arguments, growth_bytes })
     }
@@ -98,7 +100,10 @@ impl Operation {
     /// The keys, each with the most that the operation does to it.
     pub fn accesses(&self) -> impl Iterator<Item = (&Key, Access)> {
         let specs = self.definition.declaration.keys.iter();
-        let rest = self.keys.len() - specs.clone().filter_map(|spec| spec.count()).sum::<usize>();
+        let fixed_keys: usize = specs.clone().filter_map(|spec| spec.count()).sum();
+
+        // At most one spec has no fixed count, and it takes all other keys.
+        let rest = self.keys.len() - fixed_keys;
         let accesses =
             specs.flat_map(move |spec| repeat_n(spec.access, spec.count().unwrap_or(rest)));
         self.keys.iter().zip(accesses)

@@ -143,6 +143,7 @@ impl Rule {
         if arg.len() > 1 + MAX_PASSWORD_BYTES {
             return Err(TOO_LONG);
         }
+
         let rest = arg.get(1..).unwrap_or_default();
         let hash = || PasswordHash::from_hex(rest).ok_or("A hash needs 64 lowercase hex digits");
         let rule = match &arg.to_ascii_lowercase()[..] {
@@ -172,7 +173,10 @@ impl Rule {
             [b'&', ..] => Self::Channels(Bytes::copy_from_slice(rest)),
             [b'%', lower @ ..] => {
                 let end = lower.iter().take_while(|letter| b"rw".contains(letter)).count();
-                let [read, write] = [b'r', b'w'].map(|letter| lower[..end].contains(&letter));
+                let read = lower[..end].contains(&b'r');
+                let write = lower[..end].contains(&b'w');
+
+                // The pattern comes from `rest`, because it keeps its case.
                 let pattern = rest[end..].strip_prefix(b"~").ok_or(SYNTAX)?;
                 Self::Keys(KeyAccess { read, write }, Bytes::copy_from_slice(pattern))
             }
@@ -181,18 +185,22 @@ impl Rule {
                     Some(name) => Category::find(name).map(Target::Category),
                     None => String::from_utf8(name.to_vec()).ok().map(Target::Command),
                 };
-                Self::Commands(*sign == b'+', target.ok_or(Self::UNKNOWN_NAME)?)
+                let permits = *sign == b'+';
+                Self::Commands(permits, target.ok_or(Self::UNKNOWN_NAME)?)
             }
             [b'(', ..] => return Err("Selectors are not supported: create a second user"),
             _ => return Err(SYNTAX),
         };
-        rule.check().map(|()| Some(rule))
+
+        rule.check()?;
+        Ok(Some(rule))
     }
 
     /// Checks that the rule can be written as one argument that means the same.
     pub fn check(&self) -> Result<(), &'static str> {
         let is_in_name = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'|' | b'-' | b'_');
         let is_blank = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0b);
+
         match self {
             Self::Keys(KeyAccess::INSPECT, _) => Err(SYNTAX),
             Self::Keys(_, pattern) | Self::Channels(pattern) if pattern.iter().any(is_blank) => {

@@ -57,9 +57,15 @@ impl PasswordHash {
 
     /// Parses 64 hexadecimal digits in lower case.
     pub fn from_hex(text: &[u8]) -> Option<Self> {
-        let digit = |byte| b"0123456789abcdef".iter().position(|&it| it == byte);
-        let byte = |pair: &[u8]| Some((digit(pair[0])? << 4 | digit(*pair.get(1)?)?) as u8);
-        text.chunks(2).map(byte).collect::<Option<Vec<_>>>()?.try_into().ok().map(Self)
+        let value_of = |digit: u8| b"0123456789abcdef".iter().position(|&known| known == digit);
+        let byte_of = |pair: &[u8]| {
+            let high = value_of(pair[0])?;
+            let low = value_of(*pair.get(1)?)?;
+            Some((high << 4 | low) as u8)
+        };
+
+        let bytes = text.chunks(2).map(byte_of).collect::<Option<Vec<_>>>()?;
+        bytes.try_into().ok().map(Self)
     }
 
     /// Returns 64 hexadecimal digits.
@@ -146,7 +152,10 @@ impl fmt::Display for SecurityChange {
         match self {
             Self::SetUser { name, rules } => {
                 write!(f, "set the user {name:?}:")?;
-                rules.iter().try_for_each(|rule| write!(f, " {rule}"))
+                for rule in rules {
+                    write!(f, " {rule}")?;
+                }
+                Ok(())
             }
             Self::DeleteUsers(names) => write!(f, "deleted the users {names:?}"),
             Self::OfferPassword(_) => f.write_str("gave the cluster an optional password"),

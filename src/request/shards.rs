@@ -157,7 +157,9 @@ impl Order {
     /// The size of its large parts.
     pub fn size_bytes(&self) -> usize {
         match self {
-            Self::Change(Change::Common(.., it) | Change::Piece { records: it, .. }) => it.len(),
+            Self::Change(Change::Common(.., bytes) | Change::Piece { records: bytes, .. }) => {
+                bytes.len()
+            }
             _ => 0,
         }
     }

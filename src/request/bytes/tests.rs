@@ -55,6 +55,7 @@ fn every_request() -> Vec<Request> {
             then: vec![Command::Get(key()), expire_only(Only::IfAny)],
         },
     ];
+
     let guards = vec![Guard { key: key(), version: 4 }];
     let run = |consistency, session| Request::Run {
         batch: Batch { guards: guards.clone(), commands: commands.clone() },
@@ -165,6 +166,7 @@ fn the_encoding_does_not_change() {
         &[0, 0, 0, 0, 1, 0, 0, 0, 9],                      // no guards; clear all
     ];
     assert_eq!(request(&run), expected.concat());
+
     let join = Request::Join { name: "b".into(), peer_address: "p".into() };
     assert_eq!(request(&join), [4, 1, 0, 0, 0, b'b', 1, 0, 0, 0, b'p']);
 
@@ -176,6 +178,7 @@ fn the_encoding_does_not_change() {
     let error = Reply::Error(ErrorKind::Refused, "no".into());
     assert_eq!(reply(&error), [7, 7, 2, 0, 0, 0, b'n', b'o']);
     assert_eq!(reply(&Reply::SessionOpened { session: 258 }), [4, 2, 1, 0, 0, 0, 0, 0, 0]);
+
     let members = reply(&Reply::Members(Vec::new()));
     let refused = Reply::Error(ErrorKind::Invalid, "every node answers that itself".into());
     assert_eq!(members, reply(&refused), "members are never sent");
@@ -191,6 +194,7 @@ fn unknown_numbers_are_errors() {
         let bytes = Bytes::copy_from_slice(bytes);
         assert!(decode_all(bytes, decode_reply).is_err());
     }
+
     // Protocols write a TTL as a signed number, so it must fit into one.
     let ttl = |highest| Bytes::from([&[1, 1, 0, 0, 0, 8][..], &[0xff; 7], &[highest]].concat());
     assert!(decode_all(ttl(0x7f), decode_reply).is_ok());
@@ -234,6 +238,7 @@ fn the_encoding_of_commands_and_answers_does_not_change() {
             },
         ],
     };
+
     encode_batch(&mut buffer, &batch);
     let expected = [
         &[0, 0, 0, 0, 12, 0, 0, 0][..],

@@ -57,6 +57,6 @@ pub(crate) fn may_get_notifications((kind, name): &Topic) -> bool {
 }
 
 /// The request that removes all subscriptions of a node's process instance.
-pub(crate) fn request_to_end(run: u64) -> Request {
-    Request::run(Command::Call(subscriptions::call_to_end(run)))
+pub(crate) fn request_to_end(instance: u64) -> Request {
+    Request::run(Command::Call(subscriptions::call_to_end(instance)))
 }

@@ -48,7 +48,8 @@ pub struct Definition {
 impl Definition {
     /// The two bytes that name the operation in the log and in the binary protocol.
     pub fn encoded_id(&self) -> (u8, u8) {
-        (self.id.0 as u8, self.id.1)
+        let (value_type, number) = self.id;
+        (value_type as u8, number)
     }
 }
 
@@ -157,6 +158,7 @@ impl<'a> Scope<'a> {
             Expiry::AtMs(ms) => Some(ms),
             Expiry::LaterMs(ms) => self.deadline_ms(key).map(|old| old.saturating_add_signed(ms)),
         };
+
         let is_valid = deadline_ms.is_none_or(|ms| i64::try_from(ms).is_ok());
         if is_valid { Ok(deadline_ms) } else { Err(Failure::InvalidExpiry) }
     }
@@ -164,7 +166,8 @@ impl<'a> Scope<'a> {
     /// Stores a value. An expiry time that is not in the future deletes the key instead.
     pub fn set(&mut self, key: usize, value: impl Into<Bytes>, deadline_ms: Option<u64>) {
         let is_live = deadline_ms.is_none_or(|ms| ms > self.now_ms);
-        self.writes.push((key, is_live.then(|| Stored { value: value.into(), deadline_ms })));
+        let content = is_live.then(|| Stored { value: value.into(), deadline_ms });
+        self.writes.push((key, content));
     }
 
     /// Deletes a key.

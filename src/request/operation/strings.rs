@@ -38,8 +38,11 @@ pub(super) static DEFINITIONS: &[Definition] = &[
 
 /// The expiry among the arguments of a call of INCREX; `None` for all other operations.
 pub(super) fn expiry(definition: &Definition, arguments: &Bytes) -> Option<Expiry> {
-    let arguments = (definition.declaration.name == "increx").then(|| arguments.clone())?;
-    Some(Increx::decode(&mut Reader::new(arguments)).ok()?.expiry)
+    if definition.declaration.name != "increx" {
+        return None;
+    }
+    let increx = Increx::decode(&mut Reader::new(arguments.clone())).ok()?;
+    Some(increx.expiry)
 }
 
 /// The maximum length of a number that INCREX stores, with its sign and point.
@@ -61,8 +64,14 @@ struct Increx {
 impl Increx {
     /// Checks the options in the same order as Redis, so that the same error comes first.
     fn parse(args: &[Bytes]) -> Result<Self, CommandError> {
-        let (mut by, mut lower, mut upper, mut time) = (None, None, None, None);
-        let (mut saturates, mut persists, mut keeps_expiry) = (false, false, false);
+        let mut by = None;
+        let mut lower = None;
+        let mut upper = None;
+        let mut time = None;
+        let mut saturates = false;
+        let mut persists = false;
+        let mut keeps_expiry = false;
+
         let mut args = args[2..].iter();
         while let Some(option) = args.next() {
             let mut next = || args.next().ok_or(SYNTAX);
@@ -78,6 +87,8 @@ impl Increx {
                 unit => time = Some((TimeUnit::of(unit).ok_or(SYNTAX)?, next()?)),
             }
         }
+
+        // The bounds are parsed only now, because BYFLOAT may come after them.
         let (kind, by) = by.unwrap_or((NumberKind::Integer, 1));
         let (least, most) = kind.range().into_inner();
         let lower = lower.map_or(Ok(least), |arg| kind.bound("LBOUND", arg))?.max(least);
@@ -85,6 +96,7 @@ impl Increx {
         if lower > upper {
             return Err("ERR LBOUND can't be greater than UBOUND".into());
         }
+
         let expiry = match time {
             Some((unit, number)) => unit.positive(number, "increx")?,
             None if keeps_expiry => return Err("ERR ENX flag requires an expiration".into()),
@@ -100,6 +112,7 @@ impl Increx {
         let reply = |new, added| Ok(Value::List(vec![kind.value(new), kind.value(added)]));
         let deadline_ms = scope.new_deadline_ms(0, expiry).map_err(|why| failed("increx", why))?;
         let old = scope.value(0).map_or(Ok(0), |text| kind.stored(text))?;
+
         // Both numbers are within the range of their kind, so the sum fits into an i128.
         let new = (old + by).clamp(lower, upper);
         if new != old + by && !saturates {
@@ -108,6 +121,7 @@ impl Increx {
         if !kind.range().contains(&(new - old)) {
             return Err("ERR applied increment would overflow".into());
         }
+
         let kept_ms = scope.deadline_ms(0).filter(|_| keeps_expiry);
         scope.set(0, kind.text(new), kept_ms.or(deadline_ms));
         reply(new, new - old)
@@ -125,6 +139,7 @@ impl Wire for Increx {
         let kind = NumberKind::decode(reader)?;
         let (by, lower, upper) = Wire::decode(reader)?;
         let (saturates, expiry, keeps_expiry) = Wire::decode(reader)?;
+
         let are_in_range = [by, lower, upper].iter().all(|number| kind.range().contains(number));
         if !are_in_range || lower > upper || matches!(expiry, Expiry::LaterMs(_)) {
             return Err(Malformed("an argument of INCREX is out of range"));
@@ -186,14 +201,17 @@ impl NumberKind {
 
     /// Parses a bound. A decimal one may be beyond the range, as `inf` and `1e300` are.
     fn bound(self, option: &str, arg: &[u8]) -> Result<i128, CommandError> {
-        self.parse(option, arg).or_else(|error| {
-            let may_be_float = self == Self::Decimal && arg.len() <= decimal::TEXT_BYTES;
-            match may_be_float.then(|| String::from_utf8_lossy(arg).parse::<f64>()) {
-                Some(Ok(1e20..)) => Ok(i128::MAX),
-                Some(Ok(..=-1e20)) => Ok(i128::MIN),
-                _ => Err(error),
-            }
-        })
+        let parsed = self.parse(option, arg);
+        let may_be_float = self == Self::Decimal && arg.len() <= decimal::TEXT_BYTES;
+        if parsed.is_ok() || !may_be_float {
+            return parsed;
+        }
+
+        match String::from_utf8_lossy(arg).parse::<f64>() {
+            Ok(1e20..) => Ok(i128::MAX),
+            Ok(..=-1e20) => Ok(i128::MIN),
+            _ => parsed,
+        }
     }
 
     fn text(self, number: i128) -> String {

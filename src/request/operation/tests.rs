@@ -39,6 +39,7 @@ fn definitions_are_consistent() {
         assert!((Format::V2..=Format::NEWEST).contains(format), "{definition:?}");
         let is_lower_case = !declaration.name.contains(char::is_uppercase);
         assert!(is_lower_case, "RESP finds {definition:?} only if it is declared in lower case");
+
         let args = 1..declaration.arity.unsigned_abs() as usize;
         let has_keys = declaration.keys.iter().all(|spec| args.contains(&spec.first));
         assert!(has_keys, "a key of {definition:?} is outside its arity; the name is argument 0");
@@ -54,6 +55,7 @@ fn the_encoding_of_an_operation_does_not_change() {
     let operation = parse("INCREX k BYFLOAT 3e-17 LBOUND -1e-17 UBOUND 1 PX 5 ENX");
     let (_, access) = operation.accesses().next().unwrap();
     assert!(access.reads() && access.writes());
+
     let parts: [&[u8]; _] = [
         &[21, 0, 0, 1, 0, 0, 0, 2, 1, 0, 0, 0, b'k'], // operation, type, number, one key
         &[60, 0, 0, 0, 1],                            // length of the arguments, decimal
@@ -126,7 +128,10 @@ proptest! {
     ) {
         let Operation { keys, arguments, .. } = parse(line);
         let mut arguments = arguments.to_vec();
-        changes.into_iter().for_each(|(at, byte)| arguments[at] = byte);
+        for (at, byte) in changes {
+            arguments[at] = byte;
+        }
+
         if let Ok(operation) = Operation::from_parts((0, 0), keys, arguments.into()) {
             let keys = vec![Some(Stored { value: value.as_bytes(), deadline_ms: None })];
             let mut scope = Scope { now_ms: 1, keys, writes: Vec::new() };

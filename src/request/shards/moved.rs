@@ -28,7 +28,8 @@ impl<'a> Moved<'a> {
 
 /// The address of a node's cluster port. As in Redis, an IPv6 address has no brackets.
 pub fn cluster_address(client_address: &str, cluster_port: u32) -> String {
-    format!("{}:{cluster_port}", host_and_port(client_address).0)
+    let (host, _) = host_and_port(client_address);
+    format!("{host}:{cluster_port}")
 }
 
 /// The slot by which a cluster client routes a batch; `None` if the batch names no key.

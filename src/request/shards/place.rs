@@ -46,14 +46,20 @@ impl Place {
 
     /// Calls `see` for everything that a batch needs.
     pub fn each(batch: &Batch, see: &mut impl FnMut(Self)) {
-        batch.guards.iter().for_each(|it| see(Self::of_key(it.key.db, &it.key.name)));
-        batch.commands.iter().for_each(|command| Self::each_of(command, see));
+        for guard in &batch.guards {
+            see(Self::of_key(guard.key.db, &guard.key.name));
+        }
+        for command in &batch.commands {
+            Self::each_of(command, see);
+        }
     }
 
     /// Calls `see` for everything that a command needs.
     pub fn each_of(command: &Command, see: &mut impl FnMut(Self)) {
         command.each_key(&mut |key| see(Self::of_key(key.db, &key.name)));
-        let whole = |db| if db == 0 { Self::Several } else { Self::First };
+
+        // Only database 0 is divided among the shards.
+        let of_database = |db| if db == 0 { Self::Several } else { Self::First };
         for step in command.steps() {
             match step {
                 Command::Many(many) => {
@@ -63,7 +69,7 @@ impl Place {
                     }
                 }
                 Command::Call(call) if call.reads_other_keys() || call.lists_keys() => {
-                    see(whole(call.db()));
+                    see(of_database(call.db()));
                 }
                 Command::Call(call) => {
                     if matches!(call.definition().route, Route::First | Route::EveryShard) {
@@ -71,7 +77,11 @@ impl Place {
                     }
                 }
                 Command::Clear { db: None } => see(Self::Several),
-                _ => step.database().into_iter().for_each(|db| see(whole(db))),
+                _ => {
+                    if let Some(db) = step.database() {
+                        see(of_database(db));
+                    }
+                }
             }
         }
     }

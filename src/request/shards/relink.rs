@@ -89,10 +89,12 @@ impl Candidate {
             // This is a backup from before there were shards, or an empty cluster.
             return if self.report.keys > 0 { Slots::all() } else { Slots::default() };
         }
+
         // The pieces in a backup may be those of a move that was aborted later.
         if own.id != self.id() {
             return own.slots;
         }
+
         if let Some(details) = &self.details {
             return details.received.clone();
         }
@@ -122,6 +124,7 @@ impl Candidate {
         if !self.known_ids().is_disjoint(&other.known_ids()) {
             return Kinship::Related;
         }
+
         let lineage = |candidate: &Self| candidate.details.as_ref().map(|details| details.lineage);
         match (lineage(self), lineage(other)) {
             (None, _) | (_, None) | (Some(0), Some(0)) => Kinship::Unknown,
@@ -134,14 +137,17 @@ impl Candidate {
 /// Returns two candidates whose common origin isn't certain, and what is known about it. Foreign
 /// ones come first. `None` means that all have one origin, except for the blank ones.
 pub fn find_strangers(all: &[Candidate]) -> Option<(&Candidate, &Candidate, Kinship)> {
-    let mut rest: Vec<&Candidate> = all.iter().filter(|it| !it.is_blank()).collect();
+    let mut rest: Vec<&Candidate> = all.iter().filter(|candidate| !candidate.is_blank()).collect();
     let mut family = vec![rest.pop()?];
     let mut weakest = None;
+
     // Each round takes the candidate that is closest to the family so far.
     while !rest.is_empty() {
-        let pairs = (0..rest.len()).flat_map(|place| family.iter().map(move |it| (place, *it)));
+        let pairs =
+            (0..rest.len()).flat_map(|place| family.iter().map(move |member| (place, *member)));
         let (place, member) = pairs.max_by_key(|&(place, member)| member.kinship(rest[place]))?;
         let next = rest.remove(place);
+
         let kinship = member.kinship(next);
         if kinship < weakest.map_or(Kinship::Related, |(_, _, kinship)| kinship) {
             weakest = Some((next, member, kinship));
@@ -154,13 +160,7 @@ pub fn find_strangers(all: &[Candidate]) -> Option<(&Candidate, &Candidate, Kins
 /// Returns the newest of the known maps, with the present ids, addresses and keys, and without a
 /// move. `current` is the first shard's map. The caller still has to raise the revision by one.
 pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map, String> {
-    let maps: Vec<Map> = all.iter().map(Candidate::map).chain([current.clone()]).collect();
-    // A first shard that was rolled back may have made further revisions, without knowing of moves.
-    let newest = maps.iter().max_by_key(|map| (map.moved_at, map.revision));
-    let mut map = newest.cloned().unwrap_or_default();
-    map.moving = None;
-    map.revision = maps.iter().map(|map| map.revision).max().unwrap_or(0);
-    map.moved_at = map.revision + 1;
+    let mut map = newest_map(current, all);
 
     let find = |name: &str| all.iter().find(|candidate| candidate.name() == name);
     map.shards.retain(|shard| {
@@ -174,6 +174,7 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
             return Err(format!("the newest map has no shard {}", candidate.name()));
         }
     }
+
     for shard in &mut map.shards {
         let name = &shard.name;
         let candidate = find(name).ok_or_else(|| format!("name a node of shard {name} too"))?;
@@ -183,6 +184,7 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
                 "shard {name} lacks {lacking} of its slots: with --force, they begin empty"
             ));
         }
+
         // A slot may return to a source that never learned which versions its lost target has
         // assigned.
         let version = candidate.report.index + candidate.standing().version_offset;
@@ -190,6 +192,19 @@ pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map,
         *shard = Shard { slots: shard.slots.clone(), stage: shard.stage, ..candidate.shard() };
     }
     Ok(map)
+}
+
+/// Returns the newest of the known maps, without its move, and with the highest of their revisions.
+fn newest_map(current: &Map, all: &[Candidate]) -> Map {
+    let maps: Vec<Map> = all.iter().map(Candidate::map).chain([current.clone()]).collect();
+    // A first shard that was rolled back may have made further revisions, without knowing of moves.
+    let newest = maps.iter().max_by_key(|map| (map.moved_at, map.revision));
+
+    let mut map = newest.cloned().unwrap_or_default();
+    map.moving = None;
+    map.revision = maps.iter().map(|map| map.revision).max().unwrap_or(0);
+    map.moved_at = map.revision + 1;
+    map
 }
 
 #[cfg(test)]
@@ -223,6 +238,7 @@ mod tests {
             assert_eq!(verdict(&[first.clone(), other.clone()]), expected, "{other:?}");
             assert_eq!(verdict(&[other, first.clone()]), expected);
         }
+
         let without_secret = [candidate(1, &[2, 1], Some(0)), candidate(9, &[], Some(0))];
         assert_eq!(verdict(&without_secret), Kinship::Unknown);
     }
