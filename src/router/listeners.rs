@@ -39,6 +39,7 @@ impl Router {
             writers: tracks,
             entries: watches || !subscribers.starts.is_empty(),
         });
+
         group.serve(now, turn, &mut WhileApplying { forwarding, clients });
         self.pass_on_events(now.time);
     }
@@ -47,15 +48,23 @@ impl Router {
         let Self { group, clients, forwarding, subscribers, sentinel, monitor, .. } = self;
         let mut events = group.take_events();
         subscribers.find_gaps(group, now, &mut events);
+
         clients.waiters.on_events(&events);
         clients.watches.on_events(&events, group.applied().index);
+
         let Clients { trackers, outbox: Outbox { pushes, closed, .. }, .. } = clients;
         trackers.on_events(&events, closed);
         trackers.send(|connection| subscribers.is_subscriber(connection), pushes, closed);
+
+        // These replies have waited for the invalidations that were just made.
         forwarding.delayed.release(clients, now, group.applied());
-        if sentinel.advance(group, monitor, &subscribers.audiences, clients, now) {
+
+        let has_new_directory =
+            sentinel.advance(group, monitor, &subscribers.audiences, clients, now);
+        if has_new_directory {
             self.shards.set_directory(&sentinel.directory);
         }
+
         subscribers.take_events(events);
     }
 }

@@ -46,7 +46,8 @@ impl Router {
     /// Creates the router for a group.
     pub fn new(group: Group) -> Self {
         let seed = group.raft().seed();
-        let (waiters, waiter_order) = (Waiters::new(seed), WaiterOrder::new(seed));
+        let waiters = Waiters::new(seed);
+        let waiter_order = WaiterOrder::new(seed);
         Self {
             forwarding: Forwarding::new(seed),
             clients: Clients { waiters, waiter_order, ..Clients::default() },
@@ -85,8 +86,10 @@ impl Router {
         if shards::awaits_relink(&self.group) {
             counts.slots_unavailable = SLOTS as u64;
         }
+
         let (waiters, blocking_keys) = self.clients.waiters.counts();
-        let (subscribers, tracked) = (self.subscribers.counts(), self.clients.trackers.counts());
+        let subscribers = self.subscribers.counts();
+        let tracked = self.clients.trackers.counts();
         Counts { waiters, blocking_keys, subscribers, tracked, ..counts }
     }
 
@@ -97,11 +100,11 @@ impl Router {
 
     /// Whether clients should use this node.
     pub fn availability(&self, now: Time) -> Availability {
-        let own = || {
-            let usual = self.monitor.availability(&self.group, now);
-            self.hold.map_or(usual, |hold| hold.availability(usual))
-        };
-        shards::unlisted(&self.group).map_or_else(own, |_| Availability::Unlisted)
+        if shards::unlisted(&self.group).is_some() {
+            return Availability::Unlisted;
+        }
+        let usual = self.monitor.availability(&self.group, now);
+        self.hold.map_or(usual, |hold| hold.availability(usual))
     }
 
     /// What this node knows about the other members.
@@ -140,11 +143,8 @@ impl Router {
         let warning = readiness::warning(self.group.raft(), self.path(), &self.health(now.time));
         status.add_warnings(warning);
         status.add_warnings(self.shards.warnings(&self.group));
-        status.add_warnings(self.monitor.warnings(
-            &self.group,
-            &self.clients.remote.peers,
-            now.time,
-        ));
+        let peers = &self.clients.remote.peers;
+        status.add_warnings(self.monitor.warnings(&self.group, peers, now.time));
         status
     }
 
@@ -178,11 +178,16 @@ impl Router {
         claim: &Claim,
         read_clock: impl FnOnce() -> Now,
     ) -> Option<Reply> {
-        let batch = reads_of(request).filter(|_| claim.blocking_call(request).is_none())?;
+        let batch = reads_of(request)?;
+        if claim.blocking_call(request).is_some() {
+            return None;
+        }
+
         if matches!(permit, ReadPermit::NotChecked) {
             *permit = self.group.read_permit(read_clock());
         }
         let ReadPermit::Granted(view) = *permit else { return None };
+
         let Clients { connections, unsettled, .. } = &mut self.clients;
         // In each of these cases, a turn would make the read wait or would have to note it.
         let needs_turn = connections.has_queued(connection)
@@ -194,6 +199,7 @@ impl Router {
         if needs_turn {
             return None;
         }
+
         self.group.try_serve_read(view, connection, batch, claim)
     }
 

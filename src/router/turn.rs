@@ -66,11 +66,13 @@ impl Router {
         self.clients.waiters.now = now.time;
         self.clients.connections.now = now.time;
         self.clients.waiter_order.wake_at = None;
+
         // A write that had no effect, and waits to be sent to the next leader, may still take
         // effect. So it stays unsettled during that wait; see `requests/unsettled.rs`.
         if self.clients.connections.loads.waiting.resends > 0 {
             self.clients.unsettled.note_resend(now.time);
         }
+
         let commit = self.group.raft().commit().max(self.forwarding.highest_applied);
         self.subscribers.starts.begin_turn(self.monitor.recent_commit(commit), now.wall_ms);
 
@@ -78,11 +80,14 @@ impl Router {
         if news.has_more_notifiers {
             self.subscribers.disconnect_notified(&mut self.clients);
         }
+
         // From now on a key may be in another shard, and only the sharding layer can send requests
         // there. So that layer takes over the blocked clients.
         if news.begins_routing {
             let Clients { waiters, trackers, outbox, connections, .. } = &mut self.clients;
-            waiters.requests().for_each(|pending| self.shards.adopt(pending));
+            for pending in waiters.requests() {
+                self.shards.adopt(pending);
+            }
             trackers.on_events(&[Event::Gap], &mut outbox.closed);
             self.shards.await_unrouted(connections.busy());
         }
@@ -152,6 +157,7 @@ impl Router {
             }
             _ => self.group.step(now, input),
         }
+
         // If the group has handed a request back unexecuted, that request has to be in its
         // connection's queue again before a later one arrives.
         self.clients.take_outputs(&mut self.group);
@@ -200,6 +206,7 @@ impl Router {
         self.follow_leader(now);
         self.remove_subscriptions(now);
         let mut turn = self.group.decide(now);
+
         // A timer may have ended this node's leadership, or a single voter has elected itself.
         turn.has_more_work |= self.follow_leader(now);
         if turn.restores_snapshot() {
@@ -223,6 +230,7 @@ impl Router {
         let Self { group, clients, forwarding, timeouts, .. } = self;
         // If this node lags, the error of a request that times out names that as the cause.
         clients.remote.peers.is_lagging = group.is_lagging_follower(now);
+
         // The oldest requests are checked first, because their failure also ends the later requests
         // of their connection.
         group.expire(now);
@@ -236,13 +244,16 @@ impl Router {
     fn retry(&mut self, now: Now) -> bool {
         let Clients { waiters, outbox, unsettled, .. } = &mut self.clients;
         unsettled.note_applied(self.group.applied());
+
         let attempts = waiters.advance(&self.group, now, &mut outbox.replies);
         let mut has_moved = !attempts.is_empty();
         for (ticket, attempt, claim) in attempts {
             self.accept_new(now, ticket, attempt, claim);
         }
+
         self.relay_reads(now.time);
         has_moved |= self.dispatch_waiting(now);
+
         // An empty write is sent only if a request waits for a write whose outcome is unknown. That
         // is found out while the queues are tried, so this step comes last.
         has_moved |= self.send_empty_writes(now);
@@ -252,7 +263,9 @@ impl Router {
     /// Does the work that isn't part of any request: reports on health, and delivers pub/sub
     /// messages.
     fn report_and_deliver(&mut self, now: Now, effects: &mut Effects) {
-        if self.monitor.end_turn(&self.group, now.time, self.path().is_some()) {
+        let has_just_caught_up =
+            self.monitor.end_turn(&self.group, now.time, self.path().is_some());
+        if has_just_caught_up {
             self.group.fix_memory_limit();
             self.group.check_role();
         }
@@ -287,9 +300,9 @@ impl Router {
         // The sharding layer sits between the clients and the router. So it comes last, and removes
         // the replies to its own requests from the effects.
         if self.shards.is_active() {
-            let (group, connections) = (&self.group, &self.clients.connections);
-            self.shards.follow_unrouted(|connection| connections.is_busy(connection));
-            self.shards.end_turn(group, self.monitor.availability(group, now.time), effects);
+            self.shards.follow_unrouted(|connection| self.clients.connections.is_busy(connection));
+            let availability = self.monitor.availability(&self.group, now.time);
+            self.shards.end_turn(&self.group, availability, effects);
         }
     }
 

@@ -112,10 +112,12 @@ impl WaiterOrder {
         let Some((call, timeout)) = pending.claim.blocking_call(&pending.request) else {
             return false;
         };
-        call.is_write() && {
-            self.note_attempt(group, now, pending.ticket, call, timeout, node());
-            self.holds_attempt(group, now, pending.ticket)
+        if !call.is_write() {
+            return false;
         }
+
+        self.note_attempt(group, now, pending.ticket, call, timeout, node());
+        self.holds_attempt(group, now, pending.ticket)
     }
 
     /// Finds or adds the waiter of an attempt.
@@ -133,8 +135,12 @@ impl WaiterOrder {
         {
             self.remove(connection);
         }
+
+        // A waiter that repeats its call keeps its place.
         let Ticket { connection, number } = ticket;
-        if let Some(waiter) = self.waiters.get_mut(&connection).filter(|it| it.call == *call) {
+        if let Some(waiter) = self.waiters.get_mut(&connection)
+            && waiter.call == *call
+        {
             self.idle.remove(&(waiter.ends_at, connection));
             if !waiter.attempt.has_number(number) {
                 waiter.attempt = Attempt::Held(number);
@@ -142,6 +148,7 @@ impl WaiterOrder {
             }
             return;
         }
+
         self.remove(connection);
         self.arrivals += 1;
         let members = group.raft().membership();
@@ -169,11 +176,14 @@ impl WaiterOrder {
         if attempt == Attempt::Submitted(number) {
             return false;
         }
+
+        // Only the client's own node sees whether it has hung up, so a forwarded attempt goes back.
         let fresh_until = if node.is_some() { attempted_at + FRESH_FOR } else { Time::MAX };
         if now >= fresh_until {
             self.outdated.push(ticket);
             return true;
         }
+
         let mut missing = self.missing_before(group, connection);
         // A node wakes its own waiters in order. So if it sends a younger one, the older is gone.
         let is_skipped = |other: &Waiter| other.node == node && other.attempt == Attempt::None;
@@ -181,12 +191,15 @@ impl WaiterOrder {
             self.swap_places(connection, skipped);
             missing.clear();
         }
+
         let waiter = self.waiters.get_mut(&connection).expect("the attempt was noted");
         let until = *waiter.held_until.get_or_insert(now + GRACE);
         if !missing.is_empty() && now < until {
-            self.wake_at = Some(until.min(fresh_until).min(self.wake_at.unwrap_or(Time::MAX)));
+            let due_at = until.min(fresh_until);
+            self.wake_at = Some(self.wake_at.map_or(due_at, |other| other.min(due_at)));
             return true;
         }
+
         waiter.attempt = Attempt::Submitted(number);
         waiter.held_until = None;
         if !missing.is_empty() {
@@ -198,18 +211,27 @@ impl WaiterOrder {
     /// Returns the older waiters to which the elements for this one are due, and whose attempts
     /// aren't submitted. As for the command itself, the first key with elements counts.
     fn missing_before(&self, group: &Group, connection: u64) -> Vec<u64> {
+        // A query must not see an entry that is applied in part.
+        if group.fsm().is_applying() {
+            return Vec::new();
+        }
+
         let waiter = &self.waiters[&connection];
         let queues = waiter.queries.iter().filter_map(|query| self.queues.of_query(query));
-        for queue in queues.take_while(|_| !group.fsm().is_applying()) {
+        for queue in queues {
             let servable = queue.servable(group);
             if servable == 0 {
                 continue;
             }
+
+            // With fewer older waiters than the key can serve, an element is left for this one.
             let older = queue.places.range(..waiter.place).take(servable);
             if servable > MAX_SERVABLE || older.clone().count() < servable {
                 break;
             }
-            let is_missing = |it: &u64| !matches!(self.waiters[it].attempt, Attempt::Submitted(_));
+
+            let is_missing =
+                |other: &u64| !matches!(self.waiters[other].attempt, Attempt::Submitted(_));
             return older.map(|place| place.connection).filter(is_missing).collect();
         }
         Vec::new()
@@ -222,15 +244,20 @@ impl WaiterOrder {
         let waiter = &self.waiters[&connection];
         let queues = waiter.queries.iter().filter_map(|query| self.queues.of_query(query));
         let older = queues.flat_map(|queue| queue.places.range(..waiter.place));
+
         let is_gone =
             |other: &Waiter| other.attempt == Attempt::None && nodes.contains(&other.node);
-        let gone = older.map(|place| place.connection).filter(|it| is_gone(&self.waiters[it]));
-        Vec::from_iter(gone).into_iter().for_each(|other| self.remove(other));
+        let gone =
+            older.map(|place| place.connection).filter(|other| is_gone(&self.waiters[other]));
+        for other in Vec::from_iter(gone) {
+            self.remove(other);
+        }
     }
 
     fn swap_places(&mut self, one: u64, other: u64) {
-        let arrivals = [one, other].map(|connection| self.waiters[&connection].place.arrival);
-        for (connection, arrival) in [(one, arrivals[1]), (other, arrivals[0])] {
+        let arrival_of_one = self.waiters[&one].place.arrival;
+        let arrival_of_other = self.waiters[&other].place.arrival;
+        for (connection, arrival) in [(one, arrival_of_other), (other, arrival_of_one)] {
             let waiter = self.waiters.get_mut(&connection).expect("both waiters are known");
             let old = std::mem::replace(&mut waiter.place, Place { arrival, connection });
             for query in &waiter.queries {
@@ -243,13 +270,17 @@ impl WaiterOrder {
     /// Puts a waiter into its queues, unless it is there.
     fn join(&mut self, connection: u64) {
         let waiter = self.waiters.get_mut(&connection).expect("the waiter is known");
-        if waiter.queries.is_empty() {
-            waiter.queries = waiter.call.queries();
-            if waiter.is_awaited {
-                waiter.queries.iter().for_each(|query| self.queues.join(query, waiter.place));
-            }
-            self.bytes += waiter.queued_bytes();
+        if !waiter.queries.is_empty() {
+            return;
         }
+
+        waiter.queries = waiter.call.queries();
+        if waiter.is_awaited {
+            for query in &waiter.queries {
+                self.queues.join(query, waiter.place);
+            }
+        }
+        self.bytes += waiter.queued_bytes();
     }
 
     /// Takes the reply to a request. A waiter stays if its node will make another attempt.
@@ -260,8 +291,9 @@ impl WaiterOrder {
         if !waiter.attempt.has_number(number) {
             return;
         }
-        if is_nil(reply) || matches!(reply, Reply::Error(ErrorKind::Busy | ErrorKind::NoLeader, _))
-        {
+
+        let is_refused = matches!(reply, Reply::Error(ErrorKind::Busy | ErrorKind::NoLeader, _));
+        if is_refused || is_nil(reply) {
             waiter.attempt = Attempt::None;
             self.idle.insert((waiter.ends_at, connection));
             self.join(connection);
@@ -275,13 +307,16 @@ impl WaiterOrder {
         let Some(waiter) = self.waiters.remove(&connection) else { return };
         self.idle.remove(&(waiter.ends_at, connection));
         self.bytes -= waiter.queued_bytes();
-        waiter.queries.iter().for_each(|query| _ = self.queues.leave(query, waiter.place));
+        for query in &waiter.queries {
+            self.queues.leave(query, waiter.place);
+        }
     }
 
     /// Forgets all waiters, because this node no longer leads.
     pub fn clear(&mut self) {
-        let all = Vec::from_iter(self.waiters.keys().copied());
-        all.into_iter().for_each(|connection| self.remove(connection));
+        for connection in Vec::from_iter(self.waiters.keys().copied()) {
+            self.remove(connection);
+        }
     }
 }
 

@@ -28,11 +28,12 @@ pub enum Look {
 /// Looks at the entries that a blocked call could claim, as of the log time `at_ms`.
 pub fn look(group: &Group, call: &Call, at_ms: u64, last_attempt_ago: Duration) -> Look {
     let batch = Batch::all(call.due_queries().into_iter().map(Command::Call).collect());
-    let Ok(Reply::Answers(answers)) =
-        group.fsm().try_query(&batch, at_ms, 0, &mut { ROWS_PER_LOOK })
+    let mut rows_left = ROWS_PER_LOOK;
+    let Ok(Reply::Answers(answers)) = group.fsm().try_query(&batch, at_ms, 0, &mut rows_left)
     else {
         return if last_attempt_ago >= LOOK_AFTER { Look::Due } else { Look::Later(LOOK_AFTER) };
     };
+
     let waits = answers.iter().filter_map(|answer| match answer {
         Answer::Value(Value::Integer(ms)) => Some(Duration::from_millis(ms.unsigned_abs())),
         _ => None,

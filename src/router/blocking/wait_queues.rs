@@ -56,7 +56,8 @@ pub fn count_in(reply: &Reply) -> usize {
 pub struct WaitQueues(HashMap<Key, BTreeMap<Vec<Bytes>, Queue>, FixedState>);
 
 pub fn key_of(query: &Call) -> &Key {
-    &query.keys()[0].0
+    let (key, _) = &query.keys()[0];
+    key
 }
 
 fn name_of(query: &Call) -> Vec<Bytes> {
@@ -104,13 +105,15 @@ impl WaitQueues {
 
     /// Removes a waiter from a queue. Returns whether others remain in it.
     pub fn leave(&mut self, query: &Call, place: Place) -> bool {
-        let (key, name) = (key_of(query), name_of(query));
+        let key = key_of(query);
+        let name = name_of(query);
         let Some(queues) = self.0.get_mut(key) else { return false };
         let Some(queue) = queues.get_mut(&name) else { return false };
         queue.places.remove(&place);
         if !queue.places.is_empty() {
             return true;
         }
+
         queues.remove(&name);
         if queues.is_empty() {
             self.0.remove(key);

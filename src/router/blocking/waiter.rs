@@ -43,10 +43,13 @@ fn reschedule(
     own: &mut Option<Time>,
     at: Option<Time>,
 ) {
-    if let Some(old) = std::mem::replace(own, at) {
+    if let Some(old) = *own {
         schedule.remove(&(old, place));
     }
-    schedule.extend(at.map(|at| (at, place)));
+    if let Some(at) = at {
+        schedule.insert((at, place));
+    }
+    *own = at;
 }
 
 impl Waiter {
@@ -65,15 +68,31 @@ impl Waiter {
         }
     }
 
+    /// Returns its next request: an empty read while its start is delayed, and then the command.
     pub fn attempt(&mut self) -> Request {
         self.starts_in = self.starts_in.saturating_sub(1);
         if self.starts_in > 0 {
-            let (batch, consistency) = (Batch::default(), Consistency::Stale);
-            return Request::Run { batch, consistency, session: None };
+            let batch = Batch::default();
+            return Request::Run { batch, consistency: Consistency::Stale, session: None };
         }
+
         let calls = [self.call.clone()].into_iter().chain(self.call.last_ids(Pinned::AfterNil));
         let batch = Batch::all(calls.map(Command::Call).collect());
         Request::Run { batch, consistency: self.consistency, session: None }
+    }
+
+    /// Removes the stream ids for which [`Self::attempt`] has also asked from the reply, and puts
+    /// them into the call.
+    pub fn take_last_ids(&mut self, reply: &mut Reply) {
+        let Reply::Answers(answers) = reply else { return };
+        if answers.len() != 2 {
+            return;
+        }
+
+        let Some(Answer::Value(ids)) = answers.pop() else { return };
+        if let Some(call) = self.call.with_last_ids(ids, Pinned::AfterNil) {
+            self.call = call;
+        }
     }
 
     /// Whether it continues beyond its deadline, because a busy leader has refused all its

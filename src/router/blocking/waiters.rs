@@ -34,7 +34,7 @@ use crate::raft::{EntryId, Time};
 use crate::request::event::Event;
 use crate::request::released::Reason;
 use crate::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Request, Value};
-use crate::types::{Pinned, Unblock};
+use crate::types::Unblock;
 
 /// The memory that all queued waiters may take.
 const MAX_BYTES: usize = 256 << 20;
@@ -86,6 +86,11 @@ pub fn is_nil(reply: &Reply) -> bool {
     matches!(reply, Reply::Answers(answers) if answers.iter().all(is_nil))
 }
 
+fn too_many_waiters() -> Reply {
+    let limit = format!("blocked clients exceed the limit of {MAX_BYTES} bytes");
+    Reply::Error(ErrorKind::Refused, format!("{limit}: block on fewer keys"))
+}
+
 /// Whether queries may read the node's state now.
 fn is_whole(group: &Group) -> bool {
     !group.fsm().is_applying() && !group.raft().is_loading()
@@ -132,6 +137,7 @@ impl Waiters {
         let (call, timeout) = claim.blocking_call(request)?;
         let &Request::Run { consistency, .. } = request else { return None };
         let is_delayed = call.is_write() && (self.queues.has_any_of(call) || is_behind());
+
         self.arrivals += 1;
         let waiter = Waiter {
             ticket,
@@ -149,7 +155,9 @@ impl Waiters {
             starts_in: if is_delayed { DELAYED_START } else { 1 },
             was_busy: false,
         };
-        let attempt = self.by_connection.try_insert(ticket.connection, waiter).ok()?.attempt();
+
+        let waiter = self.by_connection.try_insert(ticket.connection, waiter).ok()?;
+        let attempt = waiter.attempt();
         if self.ending.contains(&ticket.connection) {
             self.unblock(ticket.connection, Unblock::Close);
         }
@@ -158,16 +166,16 @@ impl Waiters {
 
     /// Returns the request of each waiter, with the time at which it ends.
     pub fn requests(&self) -> impl Iterator<Item = PendingRequest> {
-        self.by_connection.values().map(|it| {
-            let request = Request::run(Command::Call(it.call.clone()));
-            PendingRequest::new(it.ticket, request, it.claim.clone(), it.deadline)
+        self.by_connection.values().map(|waiter| {
+            let request = Request::run(Command::Call(waiter.call.clone()));
+            PendingRequest::new(waiter.ticket, request, waiter.claim.clone(), waiter.deadline)
         })
     }
 
     /// Whether this is the ticket of a waiter.
     #[inline]
     pub fn has(&self, ticket: Ticket) -> bool {
-        self.by_connection.get(&ticket.connection).is_some_and(|it| it.ticket == ticket)
+        self.by_connection.get(&ticket.connection).is_some_and(|waiter| waiter.ticket == ticket)
     }
 
     /// Whether this is the ticket of a waiter that has found nothing, and has a place in the queues.
@@ -191,23 +199,22 @@ impl Waiters {
     /// client if the command ends.
     pub fn on_reply(&mut self, connection: u64, mut reply: Reply, seen: EntryId) -> Option<Reply> {
         let waiter = self.by_connection.get_mut(&connection)?;
+        // An empty read of a delayed start has ended, so the next request is due.
         if waiter.starts_in > 0 && matches!(reply, Reply::Answers(_)) {
             waiter.set_timer(&mut self.timers, Some(self.now));
             return None;
         }
+
         waiter.was_busy = matches!(reply, Reply::Error(ErrorKind::Busy, _));
         let ends_at = if waiter.outwaits_leader() { Time::MAX } else { waiter.deadline };
         // If an empty read has timed out, the earlier requests may still be in flight.
         let starts_again = waiter.starts_in > 0 && self.now < ends_at;
         waiter.starts_in = if starts_again { DELAYED_START } else { 0 };
+
+        waiter.take_last_ids(&mut reply);
+
+        // A refused attempt is repeated, a nil waits for a change, and any other reply is final.
         let is_queued = !waiter.queries.is_empty();
-        if let Reply::Answers(answers) = &mut reply
-            && answers.len() == 2
-            && let Some(Answer::Value(ids)) = answers.pop()
-            && let Some(call) = waiter.call.with_last_ids(ids, Pinned::AfterNil)
-        {
-            waiter.call = call;
-        }
         let is_nil = is_nil(&reply);
         let retry_at = match reply {
             Reply::Error(ErrorKind::NoLeader, _) => self.now + RETRY_AFTER,
@@ -216,20 +223,28 @@ impl Waiters {
             }
             Reply::Error(ErrorKind::DiskFull, _) if is_queued => self.now + RETRY_AFTER,
             _ if is_nil => Time::MAX,
-            _ => return self.remove(connection, seen).and(Some(reply)),
+            _ => {
+                self.remove(connection, seen);
+                return Some(reply);
+            }
         };
+
+        // The first nil puts the waiter into the queues of its keys.
         if is_nil && !is_queued {
             let queries = waiter.call.queries();
             let bytes = self.bytes + size_bytes(&waiter.call, &queries);
             if bytes > MAX_BYTES {
-                let limit = format!("blocked clients exceed the limit of {MAX_BYTES} bytes");
-                let error =
-                    Reply::Error(ErrorKind::Refused, format!("{limit}: block on fewer keys"));
-                return self.remove(connection, seen).and(Some(error));
+                self.remove(connection, seen);
+                return Some(too_many_waiters());
             }
-            queries.iter().for_each(|query| self.queues.join(query, waiter.place));
-            (waiter.queries, self.bytes, self.queued) = (queries, bytes, self.queued + 1);
+            for query in &queries {
+                self.queues.join(query, waiter.place);
+            }
+            waiter.queries = queries;
+            self.bytes = bytes;
+            self.queued += 1;
         }
+
         waiter.set_timer(&mut self.timers, Some(retry_at.min(ends_at)));
         if is_nil {
             waiter.seen = seen;
@@ -238,37 +253,39 @@ impl Waiters {
                 waiter.set_look(&mut self.looks, Some(self.now + FIRST_LOOK_AFTER));
             }
             // This node may have applied a later push already, or may not have the last pop yet.
-            self.to_check.extend(waiter.queries.iter().map(|it| (seen, key_of(it).clone())));
+            self.to_check.extend(waiter.queries.iter().map(|query| (seen, key_of(query).clone())));
         }
         None
     }
 
-    /// Removes the waiter of a connection, and returns its ticket. The waiters behind it get their
-    /// chance once `seen` is applied.
-    pub fn remove(&mut self, connection: u64, seen: EntryId) -> Option<Ticket> {
-        let mut waiter = self.by_connection.remove(&connection)?;
+    /// Removes the waiter of a connection. The waiters behind it get their chance once `seen` is
+    /// applied.
+    pub fn remove(&mut self, connection: u64, seen: EntryId) {
+        let Some(mut waiter) = self.by_connection.remove(&connection) else { return };
         waiter.set_timer(&mut self.timers, None);
         waiter.set_look(&mut self.looks, None);
         if !waiter.queries.is_empty() {
             self.queued -= 1;
             self.bytes -= size_bytes(&waiter.call, &waiter.queries);
         }
+
         for query in &waiter.queries {
-            if self.queues.leave(query, waiter.place) {
+            let has_others = self.queues.leave(query, waiter.place);
+            if has_others {
                 self.to_check.insert((seen, key_of(query).clone()));
             }
         }
-        Some(waiter.ticket)
     }
 
     /// Ends the command of a connection as soon as it has no attempt in flight.
     pub fn unblock(&mut self, connection: u64, how: Unblock) {
-        if let Some(waiter) = self.by_connection.get_mut(&connection) {
-            waiter.deadline = Time::ZERO;
-            if waiter.ending != Unblock::Close {
-                waiter.ending = how;
-            }
-            waiter.set_timer(&mut self.timers, waiter.timer.and(Some(Time::ZERO)));
+        let Some(waiter) = self.by_connection.get_mut(&connection) else { return };
+        waiter.deadline = Time::ZERO;
+        if waiter.ending != Unblock::Close {
+            waiter.ending = how;
+        }
+        if waiter.timer.is_some() {
+            waiter.set_timer(&mut self.timers, Some(Time::ZERO));
         }
     }
 
@@ -281,6 +298,7 @@ impl Waiters {
         if self.queued == 0 {
             return;
         }
+
         for event in state.events() {
             let Event::Changed(key) = event else { continue };
             for connection in self.ready_readers(key, state) {
@@ -290,6 +308,7 @@ impl Waiters {
                 if !is_idle || waiter.seen > state.entry() {
                     continue;
                 }
+
                 let batch = Batch::of(Command::Call(waiter.call.clone()));
                 if let Some(reply @ Reply::Answers(_)) = state.read(&batch, &waiter.claim)
                     && !is_nil(&reply)
@@ -305,14 +324,17 @@ impl Waiters {
     fn ready_readers(&mut self, key: &Key, state: &mut BetweenEntries) -> Vec<u64> {
         let mut readers = Vec::new();
         for queue in self.queues.of_key(key) {
-            let is_reader = |place: &Place| !self.by_connection[&place.connection].call.is_write();
             if self.reads >= READS_PER_TURN {
                 break;
             }
             self.reads += 1;
-            if queue.places.first().is_some_and(is_reader)
-                && state.read(&queue.query, &Claim::OF_NODE).is_some_and(|it| count_in(&it) > 0)
-            {
+
+            let is_reader = |place: &Place| !self.by_connection[&place.connection].call.is_write();
+            if !queue.places.first().is_some_and(is_reader) {
+                continue;
+            }
+            let reply = state.read(&queue.query, &Claim::OF_NODE);
+            if reply.is_some_and(|reply| count_in(&reply) > 0) {
                 let places = queue.places.iter().take(READS_PER_TURN - self.reads);
                 self.reads += places.len();
                 readers.extend(places.map(|place| place.connection));
@@ -325,9 +347,11 @@ impl Waiters {
     pub fn on_events(&mut self, events: &[Event]) {
         if events.contains(&Event::Stalled) {
             self.to_check.clear();
-            let all: Vec<u64> = self.by_connection.keys().copied().collect();
-            all.into_iter().for_each(|connection| self.unblock(connection, Unblock::Close));
+            for connection in Vec::from_iter(self.by_connection.keys().copied()) {
+                self.unblock(connection, Unblock::Close);
+            }
         }
+
         for event in events {
             if let Event::Changed(key) | Event::Removed(key) = event
                 && self.queues.has(key)
@@ -335,6 +359,7 @@ impl Waiters {
                 self.to_check.insert((EntryId::ZERO, key.clone()));
             }
         }
+
         if events.iter().any(|event| matches!(event, Event::Flushed(_) | Event::Gap)) {
             self.to_check.extend(self.queues.keys().map(|key| (EntryId::ZERO, key.clone())));
         }
@@ -347,16 +372,17 @@ impl Waiters {
         now: Now,
         replies: &mut Vec<(Ticket, Reply)>,
     ) -> Vec<(Ticket, Request, Claim)> {
-        let mut attempts = Vec::new();
         self.reads = 0;
-        (0..STEPS_PER_TURN).try_for_each(|_| self.check_next_key(group));
-        (0..LOOKS_PER_TURN).try_for_each(|_| self.take_next_look(group, now));
+        self.check_keys(group);
+        self.take_looks(group, now);
+
+        let mut attempts = Vec::new();
         for _ in 0..STEPS_PER_TURN {
-            let Some(&(_, Place { connection, .. })) =
-                self.timers.first().filter(|(at, _)| *at <= self.now)
-            else {
+            let Some(&(at, Place { connection, .. })) = self.timers.first() else { break };
+            if at > self.now {
                 break;
-            };
+            }
+
             let waiter = self.by_connection.get_mut(&connection).expect("a timer has a waiter");
             // Even the shortest timeout leaves time for one attempt, unless the client is gone.
             let needs_attempt = waiter.starts_in > 0 && waiter.ending != Unblock::Close;
@@ -375,32 +401,43 @@ impl Waiters {
         self.to_check.first().is_some_and(|(seen, _)| *seen <= group.applied()) && is_whole(group)
     }
 
-    /// Wakes as many waiters as a key can serve, counting those that have an attempt in flight.
-    fn check_next_key(&mut self, group: &Group) -> Option<()> {
-        let (_, key) = self.can_check(group).then(|| self.to_check.pop_first())??;
-        for queue in self.queues.of_key(&key) {
-            for Place { connection, .. } in queue.places.iter().take(queue.servable(group)) {
-                let waiter = self.by_connection.get_mut(connection).expect("a place has a waiter");
-                waiter.wake(&mut self.timers);
+    /// Wakes as many waiters as each changed key can serve, counting those with an attempt in flight.
+    fn check_keys(&mut self, group: &Group) {
+        for _ in 0..STEPS_PER_TURN {
+            if !self.can_check(group) {
+                return;
+            }
+
+            let Some((_, key)) = self.to_check.pop_first() else { return };
+            for queue in self.queues.of_key(&key) {
+                for Place { connection, .. } in queue.places.iter().take(queue.servable(group)) {
+                    let waiter =
+                        self.by_connection.get_mut(connection).expect("a place has a waiter");
+                    waiter.wake(&mut self.timers);
+                }
             }
         }
-        Some(())
     }
 
-    /// Wakes the next waiter whose look is due, if it could claim an entry.
-    fn take_next_look(&mut self, group: &Group, now: Now) -> Option<()> {
-        let &(_, place) =
-            self.looks.first().filter(|(at, _)| *at <= now.time && is_whole(group))?;
-        let waiter = self.by_connection.get_mut(&place.connection).expect("a look has a waiter");
-        let since_nil = now.time.since(waiter.nil_at);
-        match idle_entries::look(group, &waiter.call, group.log_time_ms(now), since_nil) {
-            Look::Due => {
-                waiter.set_look(&mut self.looks, None);
-                waiter.wake(&mut self.timers);
+    /// Wakes the waiters whose look is due, if they could claim an entry.
+    fn take_looks(&mut self, group: &Group, now: Now) {
+        for _ in 0..LOOKS_PER_TURN {
+            let Some(&(at, place)) = self.looks.first() else { return };
+            if at > now.time || !is_whole(group) {
+                return;
             }
-            Look::Later(wait) => waiter.set_look(&mut self.looks, Some(now.time + wait)),
+
+            let waiter =
+                self.by_connection.get_mut(&place.connection).expect("a look has a waiter");
+            let since_nil = now.time.since(waiter.nil_at);
+            match idle_entries::look(group, &waiter.call, group.log_time_ms(now), since_nil) {
+                Look::Due => {
+                    waiter.set_look(&mut self.looks, None);
+                    waiter.wake(&mut self.timers);
+                }
+                Look::Later(wait) => waiter.set_look(&mut self.looks, Some(now.time + wait)),
+            }
         }
-        Some(())
     }
 
     /// The time at which [`Self::advance`] has more to do.

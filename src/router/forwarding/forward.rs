@@ -75,8 +75,10 @@ pub struct Forwarding {
     last_id_in_format_1: u64,
     /// The path at the last call of [`Self::inquire`].
     last_path: Option<Path>,
-    /// When the next inquiry is due, and the highest id that it may name.
-    next_inquiry: (Time, u64),
+    /// When the next inquiry is due.
+    next_inquiry_at: Time,
+    /// The highest id that the next inquiry may name, if the path stays the same.
+    overdue_id: u64,
     /// Number of requests since the start.
     pub total: u64,
 }
@@ -108,8 +110,10 @@ impl Forwarding {
     ) {
         let request = pending.request.clone();
         let connection = clients.unsettled.connection_for(pending.ticket);
-        let (timeout, bytes) = (pending.deadline.since(now), request.size_bytes());
+        let timeout = pending.deadline.since(now);
+        let bytes = request.size_bytes();
         let id = self.sent.next_id();
+
         let first_waiting = self.sent.iter().next().map_or(id, |sent| sent.id);
         let has_author = group.fsm().format().has(Feature::ForwardedLogins);
         let no_touch =
@@ -122,10 +126,12 @@ impl Forwarding {
         if !has_author {
             self.last_id_in_format_1 = id;
         }
+
         let is_traced = has_author && is_one_entry(&request);
         if is_traced {
             clients.trackers.note_forward(id, pending.ticket);
         }
+
         self.total += 1;
         let forwarded = clients.connections.forwarded_mut(pending.ticket.connection);
         forwarded.count += 1;
@@ -135,6 +141,7 @@ impl Forwarding {
             forwarded.forbid_retries_before(&pending);
         }
         self.sent.insert(SentForward { id, pending, path, bytes, is_traced, is_committed: false });
+
         let forward = Forward { id, term: path.term, timeout, connection, request, author };
         let message = relay::address(path.leader, path.relay, PeerMessage::Forward(forward));
         clients.outbox.messages.push(message);
@@ -155,7 +162,7 @@ impl Forwarding {
     #[inline]
     pub fn inquire(&mut self, group: &Group, clients: &mut Clients, now: Time, path: Option<Path>) {
         let has_changed = self.last_path != path;
-        if has_changed || now >= self.next_inquiry.0 {
+        if has_changed || now >= self.next_inquiry_at {
             self.last_path = path;
             self.send_inquiry(group, clients, now, has_changed);
         }
@@ -163,33 +170,36 @@ impl Forwarding {
 
     fn send_inquiry(&mut self, group: &Group, clients: &mut Clients, now: Time, has_changed: bool) {
         let Some(path @ Path { leader, term, relay }) = self.last_path else { return };
-        let (_, overdue_id) = self.next_inquiry;
-        self.next_inquiry = (now + INQUIRY_INTERVAL, self.sent.last_id());
+        let overdue_id = self.overdue_id;
+        self.next_inquiry_at = now + INQUIRY_INTERVAL;
+        self.overdue_id = self.sent.last_id();
+
         let asked = self.sent.iter().take_while(|sent| has_changed || sent.id <= overdue_id);
         let asked =
             asked.filter(|sent| sent.path.term == term && sent.id > self.last_id_in_format_1);
+
         let mut ids = Vec::new();
-        let mut ended = BTreeSet::new();
+        let mut closed_connections = BTreeSet::new();
         for sent in asked.take(LIST_LIMIT) {
             ids.push(sent.id);
             if let Some(forwarded) = forwarded_of(&mut clients.connections, sent) {
                 forwarded.last_inquired = forwarded.last_inquired.max(sent.pending.ticket.number);
-                forwarded.path.take_if(|_| has_changed);
+                if has_changed {
+                    forwarded.path = None;
+                }
             } else {
-                ended.insert(sent.pending.ticket.connection);
+                closed_connections.insert(sent.pending.ticket.connection);
             }
         }
+
         if !ids.is_empty() {
             let inquiry = Inquiry { term, run: group.config().run, was_cut_off: has_changed, ids };
-            clients.outbox.messages.push(relay::address(
-                leader,
-                relay,
-                PeerMessage::Inquiry(inquiry),
-            ));
+            let message = relay::address(leader, relay, PeerMessage::Inquiry(inquiry));
+            clients.outbox.messages.push(message);
         }
 
         // The link may have lost their withdrawals too.
-        for connection in ended {
+        for connection in closed_connections {
             send_withdrawal(group, clients, path, connection);
         }
     }
@@ -212,27 +222,33 @@ impl Forwarding {
             }
             return;
         }
+
         self.highest_applied = self.highest_applied.max(applied.index);
         let ends = |sent: &SentForward| sent.path.leader == from && !may_learn_more(sent, &reply);
         let Some(sent) = self.sent.take_if(id, ends) else { return };
         if !has_all_answers(&sent.pending.request, &reply) {
             reply = Reply::Error(ErrorKind::Unknown, OUTCOME_UNKNOWN.to_owned());
         }
+
         // Other connections have to follow the write even if its own has closed.
         if matches!(reply, Reply::Error(ErrorKind::Unknown, _)) {
             note_unknown(clients, &sent);
         } else if applied > group.applied() && is_one_entry(&sent.pending.request) {
             clients.unsettled.note_answered(id, applied);
         }
+
         let Some(forwarded) = note_ended(&mut clients.connections, &sent) else { return };
         let pending = sent.pending;
         group.note_seen(pending.ticket, applied);
-        if !matches!(reply, Reply::Error(ErrorKind::NoLeader, _)) {
+        let is_refused = matches!(reply, Reply::Error(ErrorKind::NoLeader, _));
+        if !is_refused {
             forwarded.forbid_retries_before(&pending);
         } else if !group.refuses_writes() {
             let not_before = now + RETRY_AFTER;
             return clients.requeue(group, PendingRequest { not_before, ..pending });
         }
+
+        // A tracking client would read the old value from its cache after this reply.
         let precedes_invalidation = clients.trackers.has(pending.ticket.connection)
             && applied > group.applied()
             && matches!(reply, Reply::Answers(_))
@@ -248,6 +264,7 @@ impl Forwarding {
         let write = self.sent.take_if(id, |_| true)?;
         let connection = write.pending.ticket.connection;
         let forwarded = *note_ended(connections, &write)?;
+
         let is_earlier_read = |SentForward { pending, .. }: &SentForward| {
             pending.ticket.connection == connection
                 && reads_of(&pending.request).is_some()
@@ -255,7 +272,10 @@ impl Forwarding {
         };
         let has_reads = forwarded.count > forwarded.traced;
         let reads = if has_reads { self.sent.take_before(id, is_earlier_read) } else { Vec::new() };
-        reads.iter().for_each(|read| _ = note_ended(connections, read));
+        for read in &reads {
+            note_ended(connections, read);
+        }
+
         forwarded_of(connections, &write)?.forbid_retries_before(&write.pending);
         let reads = reads.into_iter().map(|read| read.pending).collect();
         Some(Reclaimed { write: write.pending, reads })
@@ -265,9 +285,8 @@ impl Forwarding {
     pub fn stop_tracing(&mut self, connections: &mut Connections) {
         self.sent.restore_deadlines();
         for sent in self.sent.iter_mut() {
-            if std::mem::take(&mut sent.is_traced)
-                && let Some(forwarded) = forwarded_of(connections, sent)
-            {
+            let was_traced = std::mem::take(&mut sent.is_traced);
+            if was_traced && let Some(forwarded) = forwarded_of(connections, sent) {
                 forwarded.traced = forwarded.traced.saturating_sub(1);
                 if !is_retryable(&sent.pending.request) {
                     forwarded.forbid_retries_before(&sent.pending);
@@ -282,14 +301,18 @@ impl Forwarding {
         if self.sent.len() == 0 {
             return;
         }
+
+        // A traced write may still be committed, until this node applies an entry of a later term.
         let applied_term = group.applied().term;
         let has_no_traced = |connection| {
-            clients.connections.get(connection).is_none_or(|it| it.forwarded.traced == 0)
+            let connection = clients.connections.get(connection);
+            connection.is_none_or(|connection| connection.forwarded.traced == 0)
         };
         let term = led_term.map_or(applied_term, |term| term.max(applied_term));
         let outdated = self.sent.take_outdated(term, |sent| {
             sent.path.term < applied_term || has_no_traced(sent.pending.ticket.connection)
         });
+
         for sent in outdated {
             if !sent.is_traced {
                 note_unknown(clients, &sent);
@@ -297,6 +320,7 @@ impl Forwarding {
             let Some(&mut forwarded) = note_ended(&mut clients.connections, &sent) else {
                 continue;
             };
+
             let pending = sent.pending;
             match &pending.request {
                 // A transfer is done when the right node leads.
@@ -324,6 +348,7 @@ impl Forwarding {
         if !group.serves() {
             self.sent.restore_deadlines();
         }
+
         let committed = group.committed_forwards().take_while(|_| group.serves());
         // One by one, because the failure of a request ends the wait of those behind it.
         for id in self.sent.find_late(now, committed) {
@@ -333,12 +358,14 @@ impl Forwarding {
                 self.sent.postpone(id, deadline);
                 continue;
             }
+
             let sent = self.sent.take_if(id, |_| true).expect("it has just been found");
             let has_no_effect = is_retryable(&sent.pending.request);
             if !has_no_effect {
                 self.expired_id = self.expired_id.max(id);
                 note_unknown(clients, &sent);
             }
+
             let Some(forwarded) = note_ended(&mut clients.connections, &sent) else { continue };
             let outcome = if has_no_effect {
                 Outcome::Overtaken

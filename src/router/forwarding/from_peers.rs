@@ -15,6 +15,7 @@ impl Router {
         let Self { group, clients, pathfinder, monitor, shards, .. } = self;
         clients.remote.peers.set_reachable(group.raft(), from, true);
         monitor.on_message(group.raft(), now.time, from, &message);
+
         match message {
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
@@ -36,8 +37,9 @@ impl Router {
             }
             PeerMessage::Sentinel(report) => self.sentinel.on_report(group.raft(), from, report),
             PeerMessage::RelayQuestion => {
-                let offer = pathfinder.offer(group, now.time, from);
-                clients.outbox.messages.extend(offer.map(|offer| (from, offer)));
+                if let Some(offer) = pathfinder.offer(group, now.time, from) {
+                    clients.outbox.messages.push((from, offer));
+                }
             }
             PeerMessage::RelayOffer { leader, term } => {
                 pathfinder.on_offer(group, from, leader, term);
@@ -48,8 +50,10 @@ impl Router {
                 {
                     pathfinder.note_link_failure(group, from);
                 }
+
                 let old_leader = (group.raft().term(), group.raft().leader());
                 group.step(now, Input::Peer { from, message });
+
                 // The other inputs of this turn depend on the role: a new leader must set its log
                 // time before it proposes, and requests that the last leader left unanswered have
                 // to be queued before new ones.
@@ -95,32 +99,42 @@ impl Router {
     /// Handles a request that another node has forwarded: executes it or refuses it.
     fn on_forward(&mut self, now: Now, from: NodeId, relay: Option<NodeId>, forward: Forward) {
         use Request::{Members, Ping, Status, Usage, Version};
-        let is_stranger = relay.is_some() && !self.group.raft().membership().contains(from);
-        if is_stranger || !self.clients.remote.received.note_if_new(from, relay, &forward) {
+
+        let remote = &mut self.clients.remote;
+        // A relay may pass on only the requests of members.
+        if relay.is_some() && !self.group.raft().membership().contains(from) {
             return;
         }
+        let is_new = remote.received.note_if_new(from, relay, &forward);
+        if !is_new {
+            return;
+        }
+
         let leads = self.group.serves_as_leader(forward.term);
-        if leads && !self.clients.remote.stored_replies.admit(from, &forward) {
-            return;
+        if leads {
+            // An inquiry may have overtaken the request, which has then been refused already.
+            let is_admitted = remote.stored_replies.admit(from, &forward);
+            if !is_admitted {
+                return;
+            }
         }
+
         let Forward { id, timeout, connection, request, author, .. } = forward;
         let (claim, run) = author.map(|author| (author.claim, author.run)).unzip();
-        let ticket =
-            self.clients.remote.received.insert(Sender { node: from, run, id, relay }, connection);
-        let error = match request {
-            _ if !leads => no_leader(),
-            Ping | Status | Members | Version | Usage(_) => {
-                let reason = "this request can't be forwarded: every node answers it itself";
-                Reply::Error(ErrorKind::Invalid, reason.to_owned())
-            }
-            _ => {
-                // The sender says how long it still waits.
-                let timeout = timeout.min(self.group.config().request_timeout);
-                let claim = claim.unwrap_or_default();
-                let pending = PendingRequest::arriving(ticket, request, claim, now.time, timeout);
-                return self.accept(now, pending);
-            }
-        };
-        self.clients.reply(&self.group, ticket, error);
+        let ticket = remote.received.insert(Sender { node: from, run, id, relay }, connection);
+        if !leads {
+            return self.clients.reply(&self.group, ticket, no_leader());
+        }
+        if matches!(request, Ping | Status | Members | Version | Usage(_)) {
+            let reason = "this request can't be forwarded: every node answers it itself";
+            let error = Reply::Error(ErrorKind::Invalid, reason.to_owned());
+            return self.clients.reply(&self.group, ticket, error);
+        }
+
+        // The sender says how long it still waits.
+        let timeout = timeout.min(self.group.config().request_timeout);
+        let claim = claim.unwrap_or_default();
+        let pending = PendingRequest::arriving(ticket, request, claim, now.time, timeout);
+        self.accept(now, pending);
     }
 }

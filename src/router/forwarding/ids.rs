@@ -132,6 +132,7 @@ impl SentForwards {
         if !self.due.is_reached(now) {
             return Vec::new();
         }
+
         let is_late = |sent: &SentForward| sent.pending.deadline <= now && !sent.is_committed;
         let reads_log = self.iter().any(|sent| sent.is_traced && is_late(sent));
         if reads_log {
@@ -141,6 +142,7 @@ impl SentForwards {
                 }
             }
         }
+
         let in_time = self.iter().filter(|sent| !sent.is_committed && !is_late(sent));
         self.due = in_time.map(|sent| sent.pending.deadline).collect();
         self.iter().filter(|sent| is_late(sent)).map(|sent| sent.id).collect()
@@ -239,15 +241,22 @@ impl ReceivedForwards {
     /// A restart of this node forgets the ids, but it also closes all links, so no frame reaches
     /// two processes.
     pub fn note_if_new(&mut self, from: NodeId, relay: Option<NodeId>, forward: &Forward) -> bool {
-        let (id, process) = (forward.id, forward.id >> COUNT_BITS);
+        let id = forward.id;
+        let process = id >> COUNT_BITS;
         let latest = self.seen.entry(from).or_default();
-        let place = latest.iter().position(|seen| seen.process == process).unwrap_or_else(|| {
-            latest[1] = std::mem::replace(&mut latest[0], Seen { process, ..Seen::default() });
-            0
-        });
-        let seen = &mut latest[place];
+        let seen = match latest.iter().position(|seen| seen.process == process) {
+            Some(place) => &mut latest[place],
+            None => {
+                // A new process displaces the older of the two.
+                latest.swap(0, 1);
+                latest[0] = Seen { process, ..Seen::default() };
+                &mut latest[0]
+            }
+        };
+
         let ended_id = forward.author.as_ref().map_or(0, |author| author.ended_id);
         seen.ended_id = seen.ended_id.max(ended_id);
+
         let highest = seen.highest.entry(relay).or_default();
         let is_new = id > seen.ended_id.max(*highest);
         *highest = id.max(*highest);
@@ -308,7 +317,8 @@ mod tests {
     use crate::request::Request;
 
     fn add(sent_forwards: &mut SentForwards, term: u64, deadline: u64) -> u64 {
-        let (ticket, deadline) = (Ticket { connection: 1, number: 1 }, Time::from_millis(deadline));
+        let ticket = Ticket { connection: 1, number: 1 };
+        let deadline = Time::from_millis(deadline);
         let pending =
             PendingRequest::new(ticket, Request::OpenSession, Default::default(), deadline);
         let path = Path { leader: NodeId(1), term: Term(term), relay: None };
@@ -356,16 +366,26 @@ mod tests {
         let mut received_forwards = ReceivedForwards::default();
         let mut is_new = |node, relay, id, ended_id| {
             let author = Some(Author { claim: Default::default(), run: Run(1), ended_id });
-            let (term, timeout, request) = (Term(1), Duration::ZERO, Request::OpenSession);
-            let forward = Forward { id, term, timeout, connection: 1, request, author };
+            let forward = Forward {
+                id,
+                term: Term(1),
+                timeout: Duration::ZERO,
+                connection: 1,
+                request: Request::OpenSession,
+                author,
+            };
             received_forwards.note_if_new(NodeId(node), relay, &forward)
         };
-        let (relay, of_next_process) = (Some(NodeId(3)), SentForwards::starting_at(3).next_id());
+        let relay = Some(NodeId(3));
+        let of_next_process = SentForwards::starting_at(3).next_id();
+
         assert!(is_new(1, None, 1, 0) && is_new(1, None, 3, 0));
         assert!(!is_new(1, None, 3, 0) && !is_new(1, None, 2, 0));
         assert!(is_new(2, None, 1, 0), "an id of another node");
+
         assert!(is_new(1, relay, 5, 0) && is_new(1, None, 4, 0), "each path has its own order");
         assert!(is_new(1, relay, 8, 6) && !is_new(1, None, 6, 0) && is_new(1, None, 7, 0));
+
         assert!(is_new(1, None, of_next_process, 0));
         assert!(is_new(1, relay, 9, 0), "a relay passes on a request of the earlier process");
         assert!(!is_new(1, None, of_next_process, 0));
@@ -378,6 +398,7 @@ mod tests {
         let first = received_forwards.insert(sender(1, 100), 7);
         let second = received_forwards.insert(sender(1, 101), 7);
         let other = received_forwards.insert(sender(2, 100), 7);
+
         assert!(first.connection == second.connection && first.number < second.number);
         assert_ne!(first.connection, other.connection);
         assert_eq!(first.source(), Source::Peer);

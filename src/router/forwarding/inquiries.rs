@@ -68,10 +68,13 @@ struct InstanceReplies {
 
 impl InstanceReplies {
     /// Drops the records up to this id, and more if there are too many.
-    fn drop_through(&mut self, id: u64) {
-        let is_full = self.stored_replies.len() > MAX_STORED_REPLIES;
-        let id =
-            self.stored_replies.first_id().filter(|_| is_full).map_or(id, |first| id.max(first));
+    fn drop_through(&mut self, mut id: u64) {
+        if self.stored_replies.len() > MAX_STORED_REPLIES
+            && let Some(first) = self.stored_replies.first_id()
+        {
+            id = id.max(first);
+        }
+
         while let Some(first) = self.stored_replies.first_id().filter(|&first| first <= id) {
             let kept = self.stored_replies.take_if(first, |_| true).flatten();
             self.dropped_id = self.dropped_id.max(first);
@@ -81,7 +84,11 @@ impl InstanceReplies {
 
     /// Keeps the reply to a request that has a record, and drops older ones to make room.
     fn keep(&mut self, id: u64, answer: &LeaderReply) {
-        let bytes @ ..=MAX_REPLY_BYTES = answer.reply.size_bytes() else { return };
+        let bytes = answer.reply.size_bytes();
+        if bytes > MAX_REPLY_BYTES {
+            return;
+        }
+
         while self.reply_bytes + bytes > MAX_REPLY_BYTES {
             let mut later = self.stored_replies.iter_mut_from(self.first_kept_id);
             let oldest = later.find_map(|(id, kept)| Some((id, kept.take()?)));
@@ -89,6 +96,7 @@ impl InstanceReplies {
             self.reply_bytes -= oldest.reply.size_bytes();
             self.first_kept_id = oldest_id;
         }
+
         if let Some(kept @ None) = self.stored_replies.get_mut(id) {
             *kept = Some(answer.clone());
             self.reply_bytes += bytes;
@@ -109,7 +117,9 @@ impl StoredReplies {
     fn of_instance(&mut self, node: NodeId, run: Run) -> Option<&mut InstanceReplies> {
         if !self.instances.contains_key(&(node, run)) && self.instances.len() < MAX_INSTANCES {
             let others = self.instances.range_mut((node, Run(0))..=(node, Run(u64::MAX)));
-            others.for_each(|(_, other)| other.drop_through(u64::MAX));
+            for (_, other) in others {
+                other.drop_through(u64::MAX);
+            }
             self.instances.insert((node, run), InstanceReplies::default());
         }
         self.instances.get_mut(&(node, run))
@@ -124,6 +134,7 @@ impl StoredReplies {
         if is_closed {
             return false;
         }
+
         instance.stored_replies.add(forward.id, None);
         instance.drop_through(author.ended_id);
         true
@@ -131,8 +142,8 @@ impl StoredReplies {
 
     /// Keeps the reply to a request.
     pub fn note_reply(&mut self, sender: Sender, answer: &LeaderReply) {
-        if let Some(instance) =
-            sender.run.and_then(|run| self.instances.get_mut(&(sender.node, run)))
+        if let Some(run) = sender.run
+            && let Some(instance) = self.instances.get_mut(&(sender.node, run))
         {
             instance.keep(sender.id, answer);
         }
@@ -148,15 +159,26 @@ impl StoredReplies {
     ) -> Vec<(u64, LeaderReply)> {
         let Some(instance) = self.of_instance(from, inquiry.run) else { return Vec::new() };
         instance.closed_id = inquiry.ids.iter().copied().fold(instance.closed_id, u64::max);
+
         let mut room = if inquiry.was_cut_off { usize::MAX } else { MAX_REPEATED_BYTES };
-        let mut answer = |id| {
-            let Some(kept) = instance.stored_replies.get(id) else {
-                return (id > instance.dropped_id).then(|| refusal.clone());
+        let mut answers = Vec::new();
+        for &id in &inquiry.ids {
+            let Some(record) = instance.stored_replies.get(id) else {
+                // Up to `dropped_id`, a request without a record may have been executed.
+                if id > instance.dropped_id {
+                    answers.push((id, refusal.clone()));
+                }
+                continue;
             };
-            room = room.checked_sub(size_of_val(kept) + kept.as_ref()?.reply.size_bytes())?;
-            kept.clone()
-        };
-        inquiry.ids.iter().filter_map(|&id| Some((id, answer(id)?))).collect()
+
+            let Some(answer) = record else { continue };
+            let bytes = size_of_val(record) + answer.reply.size_bytes();
+            if bytes <= room {
+                room -= bytes;
+                answers.push((id, answer.clone()));
+            }
+        }
+        answers
     }
 }
 
@@ -172,8 +194,15 @@ mod tests {
 
     fn admit(stored_replies: &mut StoredReplies, run: u64, id: u64, ended_id: u64) -> bool {
         let author = Some(Author { claim: Default::default(), run: Run(run), ended_id });
-        let (term, timeout, request) = (Term(1), Duration::ZERO, Request::OpenSession);
-        stored_replies.admit(NODE, &Forward { id, term, timeout, connection: 1, request, author })
+        let forward = Forward {
+            id,
+            term: Term(1),
+            timeout: Duration::ZERO,
+            connection: 1,
+            request: Request::OpenSession,
+            author,
+        };
+        stored_replies.admit(NODE, &forward)
     }
 
     fn reply(stored_replies: &mut StoredReplies, id: u64, reply: Reply) {
@@ -218,7 +247,9 @@ mod tests {
             let mut stored_replies = StoredReplies::default();
             admit(&mut stored_replies, 1, 1, 0);
             reply(&mut stored_replies, 1, Reply::Done);
-            ids.for_each(|id| assert!(admit(&mut stored_replies, run, id, ended_id)));
+            for id in ids {
+                assert!(admit(&mut stored_replies, run, id, ended_id));
+            }
             assert_eq!(inquire(&mut stored_replies, 1, &[1, last + 1]), [(last + 1, no_leader())]);
         }
     }
@@ -226,7 +257,10 @@ mod tests {
     #[test]
     fn the_oldest_replies_make_room_but_their_requests_are_not_refused() {
         let mut stored_replies = StoredReplies::default();
-        (1..=5).for_each(|id| assert!(admit(&mut stored_replies, 1, id, 0)));
+        for id in 1..=5 {
+            assert!(admit(&mut stored_replies, 1, id, 0));
+        }
+
         for (id, fifths, kept) in
             [(2, 2, &[2][..]), (3, 2, &[2, 3]), (1, 2, &[1, 3]), (4, 6, &[1, 3]), (5, 4, &[5])]
         {
@@ -243,6 +277,7 @@ mod tests {
             admit(&mut stored_replies, 1, id, 0);
             reply(&mut stored_replies, id, reply_of(bytes));
         }
+
         let inquiry =
             Inquiry { term: Term(1), run: Run(1), was_cut_off: false, ids: vec![1, 2, 3] };
         let answers = stored_replies.answer(NODE, &inquiry, &refusal());
@@ -251,7 +286,8 @@ mod tests {
 
     #[test]
     fn an_instance_beyond_the_limit_is_served_without_records() {
-        let (mut stored_replies, limit) = (StoredReplies::default(), MAX_INSTANCES as u64);
+        let mut stored_replies = StoredReplies::default();
+        let limit = MAX_INSTANCES as u64;
         assert!((0..=limit).all(|run| admit(&mut stored_replies, run, 1, 0)));
         assert_eq!(inquire(&mut stored_replies, limit, &[1]), []);
         assert_eq!(stored_replies.instances.len(), MAX_INSTANCES);

@@ -58,15 +58,17 @@ impl Peers {
         let voters = raft.membership().voters();
         let missing: Vec<NodeId> = voters.filter(|node| self.unreachable.contains(node)).collect();
         self.no_majority.clear();
-        if !missing.is_empty() && 2 * missing.len() >= raft.membership().voters().count() {
-            let named = missing.iter().take(MAX_NAMES_IN_ERROR);
-            let mut names: Vec<String> = named.map(|&node| raft.name_of(node)).collect();
-            if missing.len() > names.len() {
-                names.push(format!("{} more", missing.len() - names.len()));
-            }
-            let names = names.join(" and ");
-            self.no_majority = format!(" (there is no majority, because {names} can't be reached)");
+        if missing.is_empty() || 2 * missing.len() < raft.membership().voters().count() {
+            return;
         }
+
+        let named = missing.iter().take(MAX_NAMES_IN_ERROR);
+        let mut names: Vec<String> = named.map(|&node| raft.name_of(node)).collect();
+        if missing.len() > names.len() {
+            names.push(format!("{} more", missing.len() - names.len()));
+        }
+        let names = names.join(" and ");
+        self.no_majority = format!(" (there is no majority, because {names} can't be reached)");
     }
 
     /// Notes the address of a removed node, so that it can be told of its removal.
@@ -81,6 +83,7 @@ impl Peers {
         if self.addresses_of.as_ref() == Some(raft.membership()) {
             return None;
         }
+
         let membership = raft.membership().clone();
         if self.addresses.len() > MAX_PEER_ADDRESSES {
             self.addresses.retain(|node, _| membership.contains(*node));
@@ -88,8 +91,10 @@ impl Peers {
         for (node, member) in membership.iter().filter(|&(node, _)| node != raft.id()) {
             self.addresses.insert(node, member.peer_address.clone());
         }
+
         self.unreachable.retain(|&node| membership.contains(node));
         self.explain_unreachable(raft);
+
         self.addresses_of = Some(membership);
         Some(self.addresses.iter().map(|(&node, address)| (node, address.clone())).collect())
     }

@@ -42,14 +42,21 @@ pub fn address(to: NodeId, relay: Option<NodeId>, message: PeerMessage) -> (Node
     }
 }
 
+/// A path that a follower has offered.
+#[derive(Debug, Clone, Copy)]
+struct Offer {
+    path: Path,
+    /// The number of questions when it arrived.
+    questions: u32,
+}
+
 /// The state of a node that asks the members for a path.
 #[derive(Debug, Default)]
 struct Search {
     /// Number of times that it has asked.
     questions: u32,
     ask_at: Time,
-    /// The path that a follower has offered, and the number of questions at that time.
-    offer: Option<(Path, u32)>,
+    offer: Option<Offer>,
 }
 
 /// Finds the path to the leader.
@@ -65,7 +72,8 @@ impl Pathfinder {
     pub fn path(&self, raft: &Raft) -> Option<Path> {
         match &self.search {
             // The leader has until the second question to answer for itself.
-            Some(search) => search.offer.filter(|_| search.questions > 1).map(|(path, _)| path),
+            Some(search) if search.questions <= 1 => None,
+            Some(search) => search.offer.map(|offer| offer.path),
             None => direct_path(raft).filter(|_| !raft.is_in_failover()),
         }
     }
@@ -80,7 +88,7 @@ impl Pathfinder {
         if group.raft().leader() == Some(node) {
             self.begin_search(group);
         } else if let Some(search) = &mut self.search {
-            search.offer.take_if(|(path, _)| path.relay == Some(node));
+            search.offer.take_if(|offer| offer.path.relay == Some(node));
         }
     }
 
@@ -94,25 +102,29 @@ impl Pathfinder {
     pub fn advance(&mut self, group: &Group, now: Time, out: &mut Vec<(NodeId, PeerMessage)>) {
         let raft = group.raft();
         let direct = direct_path(raft);
-        let has_changed = std::mem::replace(&mut self.direct, direct) != direct;
+        let has_changed = self.direct != direct;
+        self.direct = direct;
         if !group.serves() || (has_changed && direct.is_some()) {
             self.search = None;
         } else if direct.is_none() {
             self.begin_search(group);
         }
+
         let Some(search) = &mut self.search else { return };
         // A write for a term that is over would be sent again at once, without end.
-        search.offer.take_if(|(path, _)| path.term < group.applied().term);
+        search.offer.take_if(|offer| offer.path.term < group.applied().term);
         if now < search.ask_at {
             return;
         }
+
         search.questions = search.questions.saturating_add(1);
         search.ask_at = now + QUESTION_INTERVAL;
-        search.offer.take_if(|(_, at)| search.questions - *at > OFFER_LIFETIME);
+        search.offer.take_if(|offer| search.questions - offer.questions > OFFER_LIFETIME);
+
         let others = raft.membership().iter().filter(|&(node, _)| node != raft.id());
         // This node's configuration may be so old that it lacks the leader.
-        let stranger = raft.leader().filter(|&leader| !raft.membership().contains(leader));
-        let asked = others.map(|(node, _)| node).chain(stranger);
+        let unlisted_leader = raft.leader().filter(|&leader| !raft.membership().contains(leader));
+        let asked = others.map(|(node, _)| node).chain(unlisted_leader);
         out.extend(asked.map(|node| (node, PeerMessage::RelayQuestion)));
     }
 
@@ -132,9 +144,11 @@ impl Pathfinder {
             self.search = None;
             return;
         }
-        let is_better = search.offer.is_none_or(|(known, _)| known == path || known.term < term);
+
+        let is_better =
+            search.offer.is_none_or(|known| known.path == path || known.path.term < term);
         if path.relay.is_some() && is_better && leader != group.raft().id() {
-            search.offer = Some((path, search.questions));
+            search.offer = Some(Offer { path, questions: search.questions });
         }
     }
 

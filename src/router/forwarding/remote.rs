@@ -41,12 +41,14 @@ impl Remote {
         if !group.serves_as_leader(inquiry.term) || !group.raft().membership().contains(from) {
             return;
         }
+
         self.received.redirect(from, relay, inquiry);
         let refusal = LeaderReply { reply: no_leader(), applied: group.applied() };
         for (id, answer) in self.stored_replies.answer(from, inquiry, &refusal) {
             let reply = PeerMessage::ForwardReply { id, answer };
             outbox.messages.push(relay::address(from, relay, reply));
         }
+
         if !group.fsm().format().has(Feature::CommitNotices) {
             return;
         }
@@ -72,6 +74,7 @@ impl Remote {
         if to == raft.id() || !(raft.membership().contains(to) || raft.leader() == Some(to)) {
             return;
         }
+
         // A second copy could reach a later process of the leader. That one would refuse it, and so
         // claim that it had no effect.
         let is_new = match &*inner {

@@ -73,6 +73,7 @@ impl MemberStates {
         let raft = group.raft();
         let has_reports = group.fsm().format().has(Feature::AppliedReports);
         self.0.retain(|&node, _| raft.membership().contains(node));
+
         for (node, _) in raft.membership().iter() {
             let member = self.0.entry(node).or_default();
             let mut is_silent = objections.silent.as_ref().map(|silent| silent.contains(&node));
@@ -84,7 +85,7 @@ impl MemberStates {
             let is_assumed = !has_reports && is_silent != Some(true);
             member.state = match needs_no_report || is_assumed {
                 true => MemberState::Serving,
-                false => member.judge(now, is_silent, raft.last().index),
+                false => member.state_by_reports(now, is_silent, raft.last().index),
             };
             if member.state == MemberState::Serving && objections.unfit.contains(&node) {
                 member.state = MemberState::Loading;
@@ -132,7 +133,7 @@ pub fn durable_index(group: &Group, node: NodeId) -> Index {
 
 impl Watched {
     /// Returns the state that follows from the reports. `last` is the end of this node's log.
-    fn judge(&mut self, now: Time, is_silent: Option<bool>, last: Index) -> MemberState {
+    fn state_by_reports(&mut self, now: Time, is_silent: Option<bool>, last: Index) -> MemberState {
         let has_stopped = self.report.is_some_and(|report| now >= report.at + OUT_OF_TOUCH_AFTER);
         if has_stopped || is_silent == Some(true) {
             self.report = None;

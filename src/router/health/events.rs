@@ -115,6 +115,7 @@ fn endpoint(member: &Listed) -> String {
 /// Makes the pushes of a message for the present subscribers.
 fn encode(audiences: &Audiences, channel: &str, text: &str) -> impl Iterator<Item = SharedPush> {
     let mut delivery = audiences.begin_delivery();
-    delivery.add(channel.as_bytes(), text.as_bytes(), false);
+    let is_shard = false;
+    delivery.add(channel.as_bytes(), text.as_bytes(), is_shard);
     delivery.into_pushes().map(|(_, push)| push)
 }

@@ -50,6 +50,20 @@ fn absent(raft: &Raft, node: NodeId, text: &str) -> Problem {
     Problem::new([node.0; 2], Severity::Absent, &format!("{} {text}", raft.name_of(node)))
 }
 
+/// An entry that a member has to store.
+#[derive(Debug, Clone, Copy)]
+struct Awaited {
+    index: Index,
+    since: Time,
+}
+
+/// The problems that a node has reported at one time.
+#[derive(Debug, Default)]
+struct Report {
+    problems: Vec<Problem>,
+    at: Time,
+}
+
 /// The problems that this node sees, and those that it was told.
 #[derive(Debug, Default)]
 pub struct Problems {
@@ -57,11 +71,12 @@ pub struct Problems {
     pub checked: Vec<Problem>,
     /// The followers of this node whose links are broken, and that have stopped answering.
     pub gone: Vec<NodeId>,
-    /// For each member that this node watches: an entry that it has to store, and since when.
-    awaited: BTreeMap<NodeId, (Index, Time)>,
-    /// The last report of each member, and its time.
-    reports: BTreeMap<NodeId, (Vec<Problem>, Time)>,
-    sent: (Vec<Problem>, Time),
+    /// The awaited entry of each member that this node watches.
+    awaited: BTreeMap<NodeId, Awaited>,
+    /// The last report of each member.
+    reports: BTreeMap<NodeId, Report>,
+    /// The last report of this node.
+    sent: Report,
     look_at: Time,
     is_ready: bool,
 }
@@ -69,7 +84,7 @@ pub struct Problems {
 impl Problems {
     pub fn on_report(&mut self, raft: &Raft, now: Time, from: NodeId, problems: &[Problem]) {
         if raft.membership().contains(from) {
-            self.reports.insert(from, (problems.to_vec(), now));
+            self.reports.insert(from, Report { problems: problems.to_vec(), at: now });
         }
     }
 
@@ -78,72 +93,107 @@ impl Problems {
         if now < self.look_at && is_ready == self.is_ready {
             return None;
         }
-        (self.look_at, self.is_ready) = (now + LOOK_INTERVAL, is_ready);
-        self.reports.retain(|_, (_, at)| now < *at + REPORT_LIFETIME);
-        let (raft, last) = (group.raft(), group.raft().last().index);
-        let next = |(node, _)| {
-            let durable = match node == raft.id() {
-                true => raft.durable_index(),
-                false if raft.heard_lately(node, now) => raft.durable_at(node).unwrap_or(Index(0)),
-                false => return None,
-            };
-            let lacking = self.awaited.get(&node).filter(|it| durable < it.0.min(last));
-            Some((node, lacking.copied().unwrap_or((last, now))))
-        };
+        self.look_at = now + LOOK_INTERVAL;
+        self.is_ready = is_ready;
+        self.reports.retain(|_, report| now < report.at + REPORT_LIFETIME);
+
+        let raft = group.raft();
+        let next = |(node, _)| Some((node, self.next_awaited(raft, now, node)?));
         self.awaited = raft.membership().iter().filter_map(next).collect();
+
         let seen = self.seen(group, now);
-        let is_repeated = !seen.is_empty() && now >= self.sent.1 + REPEAT_INTERVAL;
-        ((is_repeated || seen != self.sent.0) && group.fsm().format().has(Feature::ProblemReports))
-            .then(|| {
-                self.sent = (seen.clone(), now);
-                PeerMessage::Problems(seen)
-            })
+        let is_repeated = !seen.is_empty() && now >= self.sent.at + REPEAT_INTERVAL;
+        let is_due = is_repeated || seen != self.sent.problems;
+        if !is_due || !group.fsm().format().has(Feature::ProblemReports) {
+            return None;
+        }
+        self.sent = Report { problems: seen.clone(), at: now };
+        Some(PeerMessage::Problems(seen))
     }
 
-    fn seen(&self, group: &Group, now: Time) -> Vec<Problem> {
-        let raft = group.raft();
-        let problem_of = |(&node, &(awaited, since)): (&NodeId, &(Index, Time))| {
-            let is_own_fault = node == raft.id() && !group.serves();
-            Some(if is_own_fault && raft.membership().is_read_replica(node) {
-                // It may only be too small for the data.
-                broken(node, &warnings::read_replica_not_serving(raft.name_of(node)))
-            } else if raft.has_rolled_back(node) || is_own_fault {
-                broken(node, &warnings::member_not_serving(raft.name_of(node)))
-            } else if raft.is_full(node) {
-                broken(node, &warnings::member_disk_full(raft.name_of(node)))
-            } else if now >= since + STALLED_AFTER && raft.membership().is_voter(node) {
-                if raft.awaits_delivery(node, awaited) {
-                    not_receiving(raft, node)
-                } else {
-                    stalled(raft, node)
-                }
-            } else if node == raft.id() && group.is_behind_leader() {
-                let has_work = group.has_backlog(now) || now >= since + SLOW_SYNC;
-                let suspect = if has_work { "CPU and disk" } else { "network" };
-                broken(node, &warnings::member_lagging(raft.name_of(node), suspect))
-            } else if node == raft.id() && !self.is_ready {
-                absent(raft, node, "hasn't caught up yet")
-            } else if node == raft.id() && group.awaited_password().is_some() {
-                broken(node, &warnings::keys_withheld(raft.name_of(node)))
-            } else {
-                return None;
-            })
+    /// The entry that a member still lacks, or else the last of the log. `None` if this node doesn't
+    /// watch the member.
+    fn next_awaited(&self, raft: &Raft, now: Time, node: NodeId) -> Option<Awaited> {
+        let durable = if node == raft.id() {
+            raft.durable_index()
+        } else if raft.heard_lately(node, now) {
+            raft.durable_at(node).unwrap_or(Index(0))
+        } else {
+            return None;
         };
-        let gone = self.gone.iter().map(|&node| unresponsive(raft, node));
-        self.awaited
-            .iter()
-            .filter_map(problem_of)
-            .chain(gone)
-            .chain(self.checked.iter().cloned())
-            .collect()
+
+        let last = raft.last().index;
+        match self.awaited.get(&node) {
+            Some(&awaited) if durable < awaited.index.min(last) => Some(awaited),
+            _ => Some(Awaited { index: last, since: now }),
+        }
+    }
+
+    /// The problems that this node sees itself.
+    fn seen(&self, group: &Group, now: Time) -> Vec<Problem> {
+        let watched = self.awaited.iter();
+        let found =
+            watched.filter_map(|(&node, &awaited)| self.problem_of(group, now, node, awaited));
+        let gone = self.gone.iter().map(|&node| unresponsive(group.raft(), node));
+        found.chain(gone).chain(self.checked.iter().cloned()).collect()
+    }
+
+    /// The first problem that applies to a watched member.
+    fn problem_of(
+        &self,
+        group: &Group,
+        now: Time,
+        node: NodeId,
+        awaited: Awaited,
+    ) -> Option<Problem> {
+        let raft = group.raft();
+        let name = || raft.name_of(node);
+        let Awaited { index, since } = awaited;
+
+        let is_own_fault = node == raft.id() && !group.serves();
+        if is_own_fault && raft.membership().is_read_replica(node) {
+            // It may only be too small for the data.
+            return Some(broken(node, &warnings::read_replica_not_serving(name())));
+        }
+        if raft.has_rolled_back(node) || is_own_fault {
+            return Some(broken(node, &warnings::member_not_serving(name())));
+        }
+
+        if raft.is_full(node) {
+            return Some(broken(node, &warnings::member_disk_full(name())));
+        }
+        if now >= since + STALLED_AFTER && raft.membership().is_voter(node) {
+            // The disk isn't at fault for an entry that hasn't reached the member.
+            if raft.awaits_delivery(node, index) {
+                return Some(not_receiving(raft, node));
+            }
+            return Some(stalled(raft, node));
+        }
+
+        // Each member reports the remaining problems only about itself.
+        if node != raft.id() {
+            return None;
+        }
+        if group.is_behind_leader() {
+            let has_work = group.has_backlog(now) || now >= since + SLOW_SYNC;
+            let suspect = if has_work { "CPU and disk" } else { "network" };
+            return Some(broken(node, &warnings::member_lagging(name(), suspect)));
+        }
+        if !self.is_ready {
+            return Some(absent(raft, node, "hasn't caught up yet"));
+        }
+        if group.awaited_password().is_some() {
+            return Some(broken(node, &warnings::keys_withheld(name())));
+        }
+        None
     }
 
     /// All known problems of the present members. Several nodes may have reported the same one.
     pub fn all(&self, group: &Group, now: Time) -> Vec<Problem> {
         let mut all = self.seen(group, now);
-        all.extend(self.reports.values().flat_map(|(problems, _)| problems).cloned());
+        all.extend(self.reports.values().flat_map(|report| &report.problems).cloned());
         let is_member = |node| group.raft().membership().contains(NodeId(node));
-        all.retain(|it| is_member(it.node) && is_member(it.peer));
+        all.retain(|problem| is_member(problem.node) && is_member(problem.peer));
         all
     }
 }

@@ -43,7 +43,8 @@ pub struct Monitor {
     pub was_reached: bool,
     commits: Option<Commits>,
     /// The latest term whose leader has named its silent members, and those members.
-    reported: (Term, Vec<NodeId>),
+    reported_term: Term,
+    reported_silent: Vec<NodeId>,
     pub problems: Problems,
     pub(super) members: MemberStates,
 }
@@ -54,8 +55,9 @@ impl Monitor {
         self.members.on_message(raft, now, from, message);
         match message {
             PeerMessage::Problems(problems) => self.problems.on_report(raft, now, from, problems),
-            PeerMessage::Report(report) if report.leads && report.term >= self.reported.0 => {
-                self.reported = (report.term, report.silent.clone());
+            PeerMessage::Report(report) if report.leads && report.term >= self.reported_term => {
+                self.reported_term = report.term;
+                self.reported_silent = report.silent.clone();
             }
             PeerMessage::Raft { envelope, .. }
                 if !self.has_caught_up && envelope.term >= raft.term() =>
@@ -92,6 +94,7 @@ impl Monitor {
         let raft = group.raft();
         let since = self.leaderless_since.unwrap_or(now);
         self.leaderless_since = (!has_path).then_some(since);
+
         if raft.is_loading() {
             self.has_caught_up = false;
             return false;
@@ -99,6 +102,7 @@ impl Monitor {
         if self.has_caught_up || !group.is_current() {
             return false;
         }
+
         let held = raft.applied().index.min(raft.durable_index());
         self.has_caught_up = raft.leader() == Some(raft.id())
             || self.commits.is_some_and(|commits| held >= commits.earlier);
@@ -114,7 +118,8 @@ impl Monitor {
 
     /// Tells the other members about the problems that this node sees, if that is due.
     pub fn report(&mut self, group: &Group, now: Time, out: &mut Vec<(NodeId, PeerMessage)>) {
-        let (raft, is_ready) = (group.raft(), self.is_ready(group.raft()));
+        let raft = group.raft();
+        let is_ready = self.is_ready(raft);
         if let Some(report) = self.problems.advance(group, now, is_ready) {
             let others = raft.membership().iter().filter(|&(node, _)| node != raft.id());
             out.extend(others.map(|(node, _)| (node, report.clone())));
@@ -129,16 +134,28 @@ impl Monitor {
     /// Whether clients should use this node.
     pub fn availability(&self, group: &Group, now: Time) -> Availability {
         let raft = group.raft();
-        match self.leaderless_since {
-            _ if !group.serves() => Availability::NotServing,
-            _ if !self.is_ready(raft) => Availability::Loading,
-            _ if group.awaited_password().is_some() => Availability::KeysWithheld,
-            _ if self.has_given_up(now) => Availability::NoLeader,
-            _ if group.is_behind_leader() => Availability::Lagging,
-            Some(since) if now.since(since) >= raft.election_timeout() => Availability::Interrupted,
-            _ if raft.leads_without_majority(now) => Availability::Interrupted,
-            _ => Availability::Serving,
+        if !group.serves() {
+            return Availability::NotServing;
         }
+        if !self.is_ready(raft) {
+            return Availability::Loading;
+        }
+        if group.awaited_password().is_some() {
+            return Availability::KeysWithheld;
+        }
+        if self.has_given_up(now) {
+            return Availability::NoLeader;
+        }
+        if group.is_behind_leader() {
+            return Availability::Lagging;
+        }
+
+        let is_leader_overdue =
+            self.leaderless_since.is_some_and(|since| now.since(since) >= raft.election_timeout());
+        if is_leader_overdue || raft.leads_without_majority(now) {
+            return Availability::Interrupted;
+        }
+        Availability::Serving
     }
 
     /// The members that don't respond; `None` if the leader hasn't named them.
@@ -146,7 +163,10 @@ impl Monitor {
         match group.raft().leader() {
             None => Some(peers.unreachable().collect()),
             Some(leader) if leader == group.raft().id() => Some(group.silent_members(now)),
-            Some(_) => (self.reported.0 == group.raft().term()).then(|| self.reported.1.clone()),
+            Some(_) if self.reported_term == group.raft().term() => {
+                Some(self.reported_silent.clone())
+            }
+            Some(_) => None,
         }
     }
 
@@ -155,7 +175,9 @@ impl Monitor {
         if self.was_reached || self.availability(group, now) != Availability::Serving {
             return;
         }
-        let (raft, silent) = (group.raft(), self.silent(group, peers, now).unwrap_or_default());
+
+        let raft = group.raft();
+        let silent = self.silent(group, peers, now).unwrap_or_default();
         let is_settled =
             |voter| voter == raft.id() || linked.contains(&voter) || silent.contains(&voter);
         self.was_reached = raft.leader().is_some() && raft.membership().voters().all(is_settled);
@@ -165,8 +187,12 @@ impl Monitor {
     pub fn all_problems(&self, group: &Group, peers: &Peers, now: Time) -> Vec<Problem> {
         let mut all = self.problems.all(group, now);
         // What a node without a leader can't reach may work for all others.
-        let silent = group.raft().leader().and_then(|_| self.silent(group, peers, now));
-        all.extend(silent.into_iter().flatten().map(|node| unresponsive(group.raft(), node)));
+        if group.raft().leader().is_some()
+            && let Some(silent) = self.silent(group, peers, now)
+        {
+            all.extend(silent.into_iter().map(|node| unresponsive(group.raft(), node)));
+        }
+
         all.sort();
         all.dedup();
         all
@@ -177,21 +203,29 @@ impl Monitor {
     pub fn warnings(&self, group: &Group, peers: &Peers, now: Time) -> Vec<Warning> {
         let all = self.all_problems(group, peers, now);
         let is_out = |node| {
-            all.iter().any(|it| [it.node, it.peer] == [node; 2] && it.severity != Severity::Warning)
+            all.iter().any(|problem| {
+                problem.node == node
+                    && problem.peer == node
+                    && problem.severity != Severity::Warning
+            })
         };
-        let is_shown = |it: &&Problem| {
-            let is_of_others = ![it.peer, group.raft().id().0].contains(&it.node);
-            it.severity != Severity::Absent && !(is_of_others && is_out(it.peer))
+        let is_shown = |problem: &&Problem| {
+            let is_link_of_others =
+                problem.node != problem.peer && problem.node != group.raft().id().0;
+            problem.severity != Severity::Absent && !(is_link_of_others && is_out(problem.peer))
         };
+
         let shown = all.iter().filter(is_shown).take(MAX_WARNINGS);
         shown.map(|problem| Warning::read(&problem.text)).collect()
     }
 
     /// What this node knows about the other members.
     pub fn health(&self, group: &Group, peers: &Peers, now: Time) -> Health {
-        let (raft, members) = (group.raft(), group.raft().membership());
+        let raft = group.raft();
+        let members = raft.membership();
         let known_silent = self.silent(group, peers, now);
         let silent: &[NodeId] = known_silent.as_deref().unwrap_or_default();
+
         let mut health = Health::default();
         for (node, member) in members.iter() {
             if silent.contains(&node) {
@@ -204,6 +238,7 @@ impl Monitor {
         }
         health.silent_members.sort();
         health.replicas.sort_by(|a, b| a.client_address.cmp(&b.client_address));
+
         let voters: Vec<_> = members.voters().map(|node| node.0).collect();
         let spare = spare_voters(&voters, &self.all_problems(group, peers, now));
         let spare = raft.leader().and(spare).unwrap_or(0);
@@ -215,28 +250,36 @@ impl Monitor {
 /// The warning for a node without a leader, with a relay, or with members that don't respond.
 pub fn warning(raft: &Raft, path: Option<Path>, health: &Health) -> Option<Warning> {
     if let Some(Path { leader, relay: Some(relay), .. }) = path {
-        let (leader, relay) = (raft.name_of(leader), raft.name_of(relay));
-        return Some(warnings::leader_link_lost(leader, relay));
+        return Some(warnings::leader_link_lost(raft.name_of(leader), raft.name_of(relay)));
     }
+
     let members = raft.membership();
     let is_read_replica =
         |name: &&str| members.by_name(name).is_some_and(|(node, _)| members.is_read_replica(node));
     let silent = health.silent_members.iter().map(String::as_str);
     let (replicas, others): (Vec<_>, Vec<_>) = silent.partition(is_read_replica);
     let names = others.join(" and ");
-    Some(match (raft.leader(), names.is_empty()) {
-        (Some(_), true) if replicas.is_empty() => return None,
-        (Some(_), true) => warnings::read_replica_silent(replicas.join(" and ")),
-        (Some(_), false) => {
-            let voters = match health.tolerated_failures.unwrap_or(0) {
-                0 => "no further voter".to_owned(),
-                1 => "1 more voter".to_owned(),
-                count => format!("{count} more voters"),
-            };
-            warnings::member_silent(names, voters)
+
+    if raft.leader().is_none() {
+        if members.is_empty() {
+            return Some(warnings::not_joined());
         }
-        (None, _) if raft.membership().is_empty() => warnings::not_joined(),
-        (None, true) => warnings::no_leader(""),
-        (None, false) => warnings::no_leader(format!(", but this node can't reach {names}")),
-    })
+        if names.is_empty() {
+            return Some(warnings::no_leader(""));
+        }
+        return Some(warnings::no_leader(format!(", but this node can't reach {names}")));
+    }
+
+    if !names.is_empty() {
+        let voters = match health.tolerated_failures.unwrap_or(0) {
+            0 => "no further voter".to_owned(),
+            1 => "1 more voter".to_owned(),
+            count => format!("{count} more voters"),
+        };
+        return Some(warnings::member_silent(names, voters));
+    }
+    if !replicas.is_empty() {
+        return Some(warnings::read_replica_silent(replicas.join(" and ")));
+    }
+    None
 }

@@ -31,7 +31,6 @@ use crate::raft::{NodeId, Raft, Time};
 use crate::request::directory::{Directory, Listed};
 use crate::request::{Availability, MemberInfo, Severity};
 use crate::router::forwarding::peers::Peers;
-use crate::router::forwarding::remote::Remote;
 use crate::router::outbox::Outbox;
 use crate::router::pubsub::delivery::Audiences;
 use crate::router::requests::replies::Clients;
@@ -84,7 +83,9 @@ impl Sentinel {
         if !raft.membership().contains(from) {
             return;
         }
-        let is_new = self.ports.insert(from, report.port) != Some(report.port);
+
+        let old_port = self.ports.insert(from, report.port);
+        let is_new = old_port != Some(report.port);
         // One of the two nodes lacks something, and a client may be waiting for it.
         if is_new || report.choice != self.choice {
             self.choice = self.choice.max(report.choice);
@@ -107,13 +108,15 @@ impl Sentinel {
         group: &Group,
         monitor: &mut Monitor,
         audiences: &Audiences,
-        Clients { remote: Remote { peers, .. }, outbox: Outbox { pushes, messages, .. }, .. }: &mut Clients,
+        clients: &mut Clients,
         now: Time,
     ) -> bool {
         let leader = group.raft().leader();
         if now < self.look_at && leader.is_none_or(|node| Some(node) == self.last_leader) {
             return false;
         }
+        let peers = &clients.remote.peers;
+        let Outbox { pushes, messages, .. } = &mut clients.outbox;
 
         // The choice of a starting node may be outdated, and no client has been told it.
         let availability = monitor.availability(group, now);
@@ -121,6 +124,7 @@ impl Sentinel {
             self.forget_named();
             self.has_answered = availability != Availability::Loading;
         }
+
         let unfit = self.find_unfit(group, monitor, peers, now);
         let master = self.choose(group, availability, &unfit, now);
         self.named = master.filter(|&node| group.raft().membership().contains(node)).or(self.named);
@@ -161,6 +165,7 @@ impl Sentinel {
             let is_fit = !unfit.contains(node) && raft.membership().is_voter(*node);
             is_fit || Some(*node) == raft.leader()
         };
+
         if !group.fsm().format().has(Feature::SentinelReports) {
             // The clients of a node that was away have moved already, so it follows them silently.
             let was_away = now > self.look_at + PAUSE || availability.error().is_some();
@@ -177,8 +182,9 @@ impl Sentinel {
 
         self.failover.take_if(|failover| failover.until <= now);
         if let Some(leader) = raft.leader()
-            && self.failover.take_if(|failover| failover.old_master != leader).is_some()
+            && self.failover.is_some_and(|failover| failover.old_master != leader)
         {
+            self.failover = None;
             // The leader's first choice in its term has the number 0, and may still be in flight.
             let choice = MasterChoice { term: raft.term(), number: 1, master: leader };
             self.choice = self.choice.max(Some(choice));
@@ -207,7 +213,9 @@ impl Sentinel {
         monitor.problems.gone = peers.unreachable().filter(is_gone).collect();
 
         let mut problems = monitor.all_problems(group, peers, now);
-        problems.retain(|it| it.node == it.peer && it.severity != Severity::Warning);
+        problems.retain(|problem| {
+            problem.node == problem.peer && problem.severity != Severity::Warning
+        });
         let unfit = problems.iter().map(|problem| NodeId(problem.node)).chain(deposed);
         unfit.filter(|&node| Some(node) != raft.leader()).collect()
     }
@@ -229,10 +237,12 @@ impl Sentinel {
 
     /// Tells the other members the latest choice and this node's sentinel port.
     fn report(&mut self, group: &Group, messages: &mut Vec<(NodeId, PeerMessage)>, now: Time) {
-        let (own, members) = (group.raft().id(), group.raft().membership());
+        let own = group.raft().id();
+        let members = group.raft().membership();
         let report = SentinelReport { choice: self.choice, port: group.config().sentinel_port };
         let others = members.iter().filter(|&(node, _)| node != own);
         messages.extend(others.map(|(node, _)| (node, PeerMessage::Sentinel(report))));
+
         self.ports.retain(|&node, _| members.contains(node));
         self.report_at = now + REPORT_INTERVAL;
     }

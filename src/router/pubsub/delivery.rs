@@ -50,7 +50,9 @@ impl Audiences {
 
     pub fn remove(&mut self, (kind, name): &Topic, connection: u64) {
         let all = &mut self.0[*kind as usize];
-        if all.get_mut(name).is_some_and(|it| it.remove(&connection) && it.is_empty()) {
+        let Some(audience) = all.get_mut(name) else { return };
+        audience.remove(&connection);
+        if audience.is_empty() {
             all.remove(name);
         }
     }
@@ -72,9 +74,16 @@ impl<'a> Delivery<'a> {
         let (kind, title) =
             if is_shard { (TopicKind::Shard, "smessage") } else { (TopicKind::Channel, "message") };
         let mut body = Body { channel, payload, copied_bytes: 0, shared: None };
-        let audience = all[kind as usize].get_key_value(channel);
-        let mut steps = audience.map_or(1, |it| self.put(kind, it, &[title.as_bytes()], &mut body));
-        for (pattern, to) in all[TopicKind::Pattern as usize].iter().take_while(|_| !is_shard) {
+        let mut steps = match all[kind as usize].get_key_value(channel) {
+            Some(audience) => self.put(kind, audience, &[title.as_bytes()], &mut body),
+            None => 1,
+        };
+
+        // Patterns don't apply to shard channels.
+        if is_shard {
+            return steps;
+        }
+        for (pattern, to) in &all[TopicKind::Pattern as usize] {
             steps += 1 + pattern.len() * channel.len() / BYTES_PER_STEP;
             if Pattern::new(pattern).matches(channel) {
                 steps +=
@@ -92,18 +101,26 @@ impl<'a> Delivery<'a> {
         head: &[&[u8]],
         body: &mut Body,
     ) -> usize {
+        // The message joins the last push if that is for the same topic, and can still grow.
         let last = self.frames.pop_if(|last| {
             std::ptr::eq(last.to, to) && last.tail.is_empty() && last.resp2.len() < PUSH_BYTES
         });
         let steps = if last.is_some() { 1 } else { to.len() };
         let (mut resp2, mut resp3) = last.map(|last| (last.resp2, last.resp3)).unwrap_or_default();
+
+        // The frame is an array of the head's parts, the channel and the payload.
         let start = resp2.len();
         resp2.reserve(head.iter().map(|part| part.len() + 16).sum::<usize>() + body.copy_bytes());
         resp2.extend([b'*', b'2' + head.len() as u8, b'\r', b'\n']);
-        head.iter().for_each(|part| put_bulk(&mut resp2, part));
+        for part in head {
+            put_bulk(&mut resp2, part);
+        }
         let tail = body.copy_or_share(&mut resp2);
+
+        // RESP3 differs only in the first byte, which makes the array a push.
         resp3.extend_from_slice(&resp2[start..]);
         resp3[start] = b'>';
+
         let bytes = resp2.len() - start + tail.len();
         self.frames.push(Frames { kind, name, to, resp2, resp3, tail });
         self.count += to.len() as u64;
@@ -113,8 +130,14 @@ impl<'a> Delivery<'a> {
     /// Returns the pushes, each with the topic by which its receivers get it.
     pub fn into_pushes(self) -> impl Iterator<Item = (Topic, SharedPush)> {
         self.frames.into_iter().map(|Frames { kind, name, to, resp2, resp3, tail }| {
-            let (to, resp2, resp3) = (to.iter().copied().collect(), resp2.into(), resp3.into());
-            ((kind, name.clone()), SharedPush { to, resp2, resp3, tail, ..SharedPush::default() })
+            let push = SharedPush {
+                to: to.iter().copied().collect(),
+                resp2: resp2.into(),
+                resp3: resp3.into(),
+                tail,
+                ..SharedPush::default()
+            };
+            ((kind, name.clone()), push)
         })
     }
 }
@@ -147,6 +170,7 @@ impl Body<'_> {
             self.encode(frame);
             return Bytes::new();
         }
+
         if self.shared.is_none() {
             let mut tail = Vec::with_capacity(self.size_bytes());
             self.encode(&mut tail);
@@ -172,8 +196,10 @@ mod tests {
         for stars in 1..=100 {
             audiences.add(&(TopicKind::Pattern, "*".repeat(stars).into()), stars as u64);
         }
+
         for length in [0, 5000, 1 << 20] {
-            let (mut delivery, payload) = (audiences.begin_delivery(), "x".repeat(length));
+            let mut delivery = audiences.begin_delivery();
+            let payload = "x".repeat(length);
             delivery.add(b"news", payload.as_bytes(), false);
             let pushes = Vec::from_iter(delivery.into_pushes().map(|(_, push)| push));
             let parts = pushes.iter().flat_map(|push| [&push.resp2, &push.resp3, &push.tail]);

@@ -79,10 +79,12 @@ impl HeldMessages {
         if self.queues.is_empty() || !push.to.iter().any(waits) {
             return Some(push);
         }
+
         let (waiting, others): (Vec<u64>, Vec<u64>) = push.to.iter().copied().partition(waits);
         push.to = others.into();
         let message = Rc::new(Message { topic, push: push.clone() });
         self.bytes += message.size_bytes() + waiting.len() * PLACE_BYTES;
+
         for connection in waiting {
             let queue = self.queues.get_mut(&connection).expect("a waiting receiver has a queue");
             queue.messages.push_back(Rc::clone(&message));
@@ -104,7 +106,8 @@ impl HeldMessages {
     ) {
         let Some(queue) = self.queues.get_mut(&connection) else { return };
         let is_last = queue.requests == 0;
-        let is_decided = |it: &mut Rc<Message>| is_last || standing(&it.topic) != Standing::Awaited;
+        let is_decided =
+            |message: &mut Rc<Message>| is_last || standing(&message.topic) != Standing::Awaited;
         while let Some(message) = queue.messages.pop_front_if(is_decided) {
             if standing(&message.topic) == Standing::Live {
                 pushes.push(message.push_to(connection));
@@ -112,6 +115,7 @@ impl HeldMessages {
             queue.bytes -= message.size_bytes();
             self.bytes -= freed_bytes(message);
         }
+
         if is_last {
             self.queues.remove(&connection);
         }
@@ -138,8 +142,10 @@ impl HeldMessages {
 
     /// Drops the messages of a connection that has ended.
     pub fn close(&mut self, connection: u64) {
-        let messages = self.queues.remove(&connection).into_iter().flat_map(|it| it.messages);
-        self.bytes -= messages.map(freed_bytes).sum::<usize>();
+        let Some(queue) = self.queues.remove(&connection) else { return };
+        for message in queue.messages {
+            self.bytes -= freed_bytes(message);
+        }
     }
 }
 
@@ -156,7 +162,10 @@ mod tests {
     #[test]
     fn a_shared_message_counts_once_and_each_connection_has_a_limit() {
         let mut held = HeldMessages::default();
-        (1..=100).for_each(|connection| held.begin(connection));
+        for connection in 1..=100 {
+            held.begin(connection);
+        }
+
         let tail = bytes::Bytes::from(vec![0; 10 << 20]);
         for expected in [0, 0, 0, 100] {
             let push =
@@ -165,7 +174,10 @@ mod tests {
             let rest = held.filter(topic, push, |_, _| Standing::Awaited).unwrap();
             assert_eq!((&rest.to[..], held.overflowed.len()), (&[0][..], expected));
         }
-        (1..=100).for_each(|connection| held.close(connection));
+
+        for connection in 1..=100 {
+            held.close(connection);
+        }
         assert_eq!(held.bytes, 0);
     }
 }

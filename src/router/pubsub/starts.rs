@@ -40,7 +40,9 @@ impl Starts {
     /// its start.
     pub fn begin_turn(&mut self, known_commit: Option<Index>, wall_ms: u64) {
         if self.known_commit.is_none() {
-            self.waiting.iter_mut().for_each(|start| start.after = start.after.or(known_commit));
+            for start in &mut self.waiting {
+                start.after = start.after.or(known_commit);
+            }
         }
         self.known_commit = known_commit;
         self.wall_ms = wall_ms;

@@ -128,7 +128,8 @@ impl Subscribers {
 
     pub fn counts(&self) -> SubscriberCounts {
         let [channels, patterns, shard_channels] = self.audiences.counts();
-        let (clients, deliveries) = (self.topics.len() as u64, self.deliveries);
+        let clients = self.topics.len() as u64;
+        let deliveries = self.deliveries;
         SubscriberCounts { clients, channels, patterns, shard_channels, deliveries }
     }
 
@@ -140,14 +141,16 @@ impl Subscribers {
         ticket: Ticket,
         changes: Changes,
     ) -> Option<(Ticket, Request)> {
-        let (connection, mut replicated) = (ticket.connection, changes.clone());
-        replicated.retain(|topic, _| is_replicated(topic));
+        let connection = ticket.connection;
         let topics = self.topics.entry(connection).or_default();
         for topic in added(&changes) {
             let asked = topics.entry(topic.clone()).or_default();
             asked.number = ticket.number;
             asked.stage = Stage::Sent;
         }
+
+        let mut replicated = changes.clone();
+        replicated.retain(|topic, _| is_replicated(topic));
         let timeout =
             if adds(&changes) { group.config().request_timeout } else { UNSUBSCRIBE_TIMEOUT };
         let pending = Pending { ticket, changes, deadline: now + timeout, is_collecting: false };
@@ -155,6 +158,7 @@ impl Subscribers {
             self.finish(pending, Reply::Done);
             return None;
         }
+
         let sequence = self.sequence + 1;
         self.pending.insert(sequence, pending);
         if adds(&replicated) {
@@ -170,10 +174,14 @@ impl Subscribers {
         sequence: u64,
         changes: Changes,
     ) -> (Ticket, Request) {
-        let (node, run) = (group.raft().id().0, group.config().run.0);
+        let node = group.raft().id().0;
+        let run = group.config().run.0;
         let request = Owner { node, run, connection, sequence }.request(&changes);
-        let topics = changes.into_iter().filter(|it| !it.1).map(|it| it.0).collect();
-        (self.next_ticket(Removal { connection, sequence, topics }), request)
+
+        let removed = changes.into_iter().filter(|(_, is_on)| !is_on);
+        let topics = removed.map(|(topic, _)| topic).collect();
+        let ticket = self.next_ticket(Removal { connection, sequence, topics });
+        (ticket, request)
     }
 
     fn next_ticket(&mut self, repeated: Removal) -> Ticket {
@@ -189,6 +197,7 @@ impl Subscribers {
         let Some(topics) = self.topics.get_mut(&connection) else { return };
         pending.is_collecting = true;
         self.held.begin(connection);
+
         for topic in added(&pending.changes).filter(|topic| is_replicated(topic)) {
             let Some(asked) = topics.get_mut(topic) else { continue };
             if asked.number == number {
@@ -228,6 +237,7 @@ impl Subscribers {
                 }
             }
         }
+
         if is_collecting {
             self.held.end(connection);
         }
@@ -256,15 +266,19 @@ impl Subscribers {
     fn confirm(&mut self, pending: Pending) {
         self.release_leaving(&pending);
         let Ticket { connection, number } = pending.ticket;
-        let (to, confirms) = ([connection].into(), Some(number));
-        self.pushes.push(SharedPush { to, confirms, ..SharedPush::default() });
+        let mark =
+            SharedPush { to: [connection].into(), confirms: Some(number), ..SharedPush::default() };
+        self.pushes.push(mark);
         self.apply(pending, Reply::Done);
     }
 
     /// Ends a request whose event will not come, or whose outcome is unknown if there is no error.
     fn give_up(&mut self, clients: &mut Clients, pending: Pending, error: Option<Reply>) {
+        // A removal never fails.
+        if !adds(&pending.changes) {
+            return self.finish(pending, Reply::Done);
+        }
         match error {
-            _ if !adds(&pending.changes) => self.finish(pending, Reply::Done),
             Some(error) => self.finish(pending, error),
             None => self.disconnect(clients, pending.ticket.connection),
         }
@@ -279,7 +293,10 @@ impl Subscribers {
     pub fn close(&mut self, connection: u64) {
         self.held.close(connection);
         let Some(topics) = self.topics.remove(&connection) else { return };
-        topics.keys().for_each(|topic| self.audiences.remove(topic, connection));
+        for topic in topics.keys() {
+            self.audiences.remove(topic, connection);
+        }
+
         let topics = topics.into_keys().filter(is_replicated).collect();
         self.queue(Removal { connection, sequence: u64::MAX, topics });
     }
@@ -294,10 +311,14 @@ impl Subscribers {
     pub fn next_removal(&mut self, group: &Group, now: Time) -> Option<(Ticket, Request)> {
         if now < self.retry_at || !group.is_current() || self.sent.len() >= AT_ONCE {
             return None;
-        } else if let Some(Removal { connection, sequence, topics }) = self.removals.pop() {
+        }
+
+        if let Some(Removal { connection, sequence, topics }) = self.removals.pop() {
             let changes = topics.into_iter().map(|topic| (topic, false)).collect();
             return Some(self.send_changes(group, connection, sequence, changes));
-        } else if now < self.instances_due_at || self.sent.contains_key(&self.instance_removal) {
+        }
+
+        if now < self.instances_due_at || self.sent.contains_key(&self.instance_removal) {
             return None;
         }
         self.instances_due_at = now + INTERVAL;
@@ -309,13 +330,20 @@ impl Subscribers {
     /// Adds the events that only the router can notice: the leader has removed the subscriptions of
     /// this process instance, or the node can't follow the log.
     pub fn find_gaps(&mut self, group: &Group, now: Time, events: &mut Vec<Event>) {
-        let own = Event::RunEnded(group.config().run.0);
-        events.iter_mut().filter(|event| **event == own).for_each(|event| *event = Event::Gap);
+        let own_end = Event::RunEnded(group.config().run.0);
+        for event in events.iter_mut() {
+            if *event == own_end {
+                *event = Event::Gap;
+            }
+        }
+
         if group.follows_log() {
             self.stuck = None;
             return;
         }
-        self.stuck.take_if(|it| it.0 != group.applied());
+
+        // The time counts only while the node applies no entry.
+        self.stuck.take_if(|(applied, _)| *applied != group.applied());
         let (_, since) = self.stuck.get_or_insert((group.applied(), now));
         if now.since(*since) >= group.config().request_timeout {
             *since = now;
@@ -329,10 +357,13 @@ impl Subscribers {
         events.retain(|event| {
             matches!(event, Entry { .. } | Message { .. } | Subscriptions { .. } | Gap | Stalled)
         });
+
         if self.backlog_bytes > MAX_BACKLOG_BYTES {
             log::warn!("messages arrive faster than this node can deliver them");
-            (self.backlog, self.backlog_bytes) = ([Step::Event(Gap)].into(), 0);
+            self.backlog = [Step::Event(Gap)].into();
+            self.backlog_bytes = 0;
         }
+
         self.backlog_bytes += events.iter().map(size_bytes).sum::<usize>();
         for event in events {
             let Entry { index, wall_ms } = event else {
@@ -354,23 +385,28 @@ impl Subscribers {
         wake_at: &mut Option<Time>,
     ) {
         self.deliver(group, clients);
+
+        // The replies on the internal connection must not leave the router.
         if !self.sent.is_empty() {
-            let own = clients
-                .outbox
-                .replies
-                .extract_if(.., |(ticket, _)| ticket.connection == CONNECTION);
+            let replies = &mut clients.outbox.replies;
+            let own = replies.extract_if(.., |(ticket, _)| ticket.connection == CONNECTION);
             for (ticket, reply) in Vec::from_iter(own) {
                 self.on_reply(clients, now, ticket.number, reply);
             }
         }
+
         if now >= self.deadlines_due_at {
             self.deadlines_due_at = now + INTERVAL;
-            let late = Vec::from_iter(self.pending.extract_if(.., |_, it| it.deadline <= now));
-            late.into_iter().for_each(|(_, pending)| self.give_up(clients, pending, None));
+            let late = self.pending.extract_if(.., |_, pending| pending.deadline <= now);
+            for (_, pending) in Vec::from_iter(late) {
+                self.give_up(clients, pending, None);
+            }
         }
         self.starts.drop_ended(|sequence| !self.pending.contains_key(&sequence));
+
         clients.outbox.pushes.append(&mut self.pushes);
         clients.outbox.replies.append(&mut self.replies);
+
         if self.backlog.len() + self.pending.len() + self.removals.len() > 0 {
             let at = if self.backlog.is_empty() { self.deadlines_due_at } else { now };
             *wake_at = Some(wake_at.map_or(at, |other| other.min(at)));
@@ -380,27 +416,12 @@ impl Subscribers {
     fn deliver(&mut self, group: &Group, clients: &mut Clients) {
         let mut steps = 0;
         while steps < STEPS_PER_TURN && !self.backlog.is_empty() {
-            let mut delivery = self.audiences.begin_delivery();
-            while let Some(Step::Event(event @ Event::Message { channel, payload, is_shard })) =
-                self.backlog.front().filter(|_| steps < STEPS_PER_TURN)
-            {
-                steps += delivery.add(channel, payload, *is_shard);
-                self.backlog_bytes -= size_bytes(event);
-                self.backlog.pop_front();
-            }
-            self.deliveries += delivery.count;
-            let standing = |id, topic: &Topic| standing_in(self.topics.get(&id), topic);
-            for (topic, push) in delivery.into_pushes() {
-                self.pushes.extend(self.held.filter(topic, push, standing));
-            }
-            for connection in std::mem::take(&mut self.held.overflowed) {
-                if self.is_subscriber(connection) {
-                    log::warn!("closing connection {connection}: too many messages wait for it");
-                    self.disconnect(clients, connection);
-                }
-            }
-            match self.backlog.pop_front_if(|it| !matches!(it, Step::Event(Event::Message { .. })))
-            {
+            self.deliver_messages(&mut steps);
+            self.disconnect_overflowed(clients);
+
+            // Any other step may change who gets the messages behind it.
+            let is_other = |step: &mut Step| !matches!(step, Step::Event(Event::Message { .. }));
+            match self.backlog.pop_front_if(is_other) {
                 Some(Step::Collect(sequence)) => self.collect(sequence),
                 Some(Step::Event(Event::Subscriptions { run, sequence })) => {
                     if run == group.config().run.0
@@ -417,38 +438,79 @@ impl Subscribers {
         }
     }
 
+    /// Delivers the messages at the front of the backlog, and adds the work to the turn's `steps`.
+    fn deliver_messages(&mut self, steps: &mut usize) {
+        let mut delivery = self.audiences.begin_delivery();
+        while *steps < STEPS_PER_TURN
+            && let Some(Step::Event(event)) = self.backlog.front()
+            && let Event::Message { channel, payload, is_shard } = event
+        {
+            *steps += delivery.add(channel, payload, *is_shard);
+            self.backlog_bytes -= size_bytes(event);
+            self.backlog.pop_front();
+        }
+        self.deliveries += delivery.count;
+
+        let standing = |id, topic: &Topic| standing_in(self.topics.get(&id), topic);
+        for (topic, push) in delivery.into_pushes() {
+            if let Some(push) = self.held.filter(topic, push, standing) {
+                self.pushes.push(push);
+            }
+        }
+    }
+
+    fn disconnect_overflowed(&mut self, clients: &mut Clients) {
+        for connection in std::mem::take(&mut self.held.overflowed) {
+            if self.is_subscriber(connection) {
+                log::warn!("closing connection {connection}: too many messages wait for it");
+                self.disconnect(clients, connection);
+            }
+        }
+    }
+
+    /// The connections that have a matching topic.
+    fn connections_with(&self, matches: fn(&Topic) -> bool) -> Vec<u64> {
+        let matching = self.topics.iter().filter(|(_, topics)| topics.keys().any(matches));
+        matching.map(|(&connection, _)| connection).collect()
+    }
+
     /// Closes the subscribers to keyspace notifications, which would miss those of a further shard.
     pub fn disconnect_notified(&mut self, clients: &mut Clients) {
-        let all = self.topics.iter().filter(|(_, topics)| topics.keys().any(may_get_notifications));
-        let all: Vec<u64> = all.map(|(&connection, _)| connection).collect();
-        all.into_iter().for_each(|connection| self.disconnect(clients, connection));
+        for connection in self.connections_with(may_get_notifications) {
+            self.disconnect(clients, connection);
+        }
     }
 
     fn disconnect_all(&mut self, group: &Group, clients: &mut Clients) {
-        let all = self.topics.iter().filter(|(_, topics)| topics.keys().any(is_replicated));
-        let all: Vec<u64> = all.map(|(&connection, _)| connection).collect();
-        if let (name, count @ 1..) = (&group.config().name, all.len()) {
+        let connections = self.connections_with(is_replicated);
+        let count = connections.len();
+        if count > 0 {
+            let name = &group.config().name;
             log::warn!("{name} may miss messages, so it closes {count} connections of subscribers");
         }
-        all.into_iter().for_each(|connection| self.disconnect(clients, connection));
+        for connection in connections {
+            self.disconnect(clients, connection);
+        }
     }
 
     fn on_reply(&mut self, clients: &mut Clients, now: Time, number: u64, reply: Reply) {
         let removal = self.sent.remove(&number).unwrap_or_default();
         let kind = match &reply {
             Reply::Error(kind, _) => *kind,
-            Reply::Answers(it) if matches!(it[..], [Answer::Value(Value::Error(_))]) => {
+            Reply::Answers(answers) if matches!(answers[..], [Answer::Value(Value::Error(_))]) => {
                 ErrorKind::Invalid
             }
             _ => return,
         };
+
         self.retry_at = now + INTERVAL;
         // A cluster whose format refuses the request has no subscriptions.
         if kind != ErrorKind::Refused {
             self.queue(removal);
         }
         if let Some(pending) = self.pending.remove(&number) {
-            self.give_up(clients, pending, (kind != ErrorKind::Unknown).then_some(reply));
+            let error = if kind == ErrorKind::Unknown { None } else { Some(reply) };
+            self.give_up(clients, pending, error);
         }
     }
 }

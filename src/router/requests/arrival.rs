@@ -27,7 +27,9 @@ impl Router {
         // A blocking command becomes a waiter, and only its attempts proceed as requests.
         let is_behind = || connections.is_busy(ticket.connection);
         let attempt = waiters.add(ticket, &request, &claim, is_behind);
-        let (request, timeout) = (attempt.unwrap_or(request), self.group.config().request_timeout);
+        let request = attempt.unwrap_or(request);
+
+        let timeout = self.group.config().request_timeout;
         let pending = PendingRequest::arriving(ticket, request, claim, now.time, timeout);
         if connections.admit(&mut self.group, &pending) {
             self.begin(now, pending);
@@ -52,12 +54,8 @@ impl Router {
             && changes_of(&pending.request).is_none()
             && !waiters.has(pending.ticket)
         {
-            let reason = TOO_MANY_PENDING.to_owned();
-            return self.clients.reply(
-                &self.group,
-                pending.ticket,
-                Reply::Error(ErrorKind::Busy, reason),
-            );
+            let busy = Reply::Error(ErrorKind::Busy, TOO_MANY_PENDING.to_owned());
+            return self.clients.reply(&self.group, pending.ticket, busy);
         }
         connections.pause(pending);
     }
@@ -68,6 +66,7 @@ impl Router {
             let connection = self.clients.connections.get(pending.ticket.connection);
             let connection = connection.expect("it has just had this request");
             Start::of(&self.group, connection, &pending).apply(&self.group, now.time, &mut pending);
+
             self.begin(now, pending);
             // The next request has to find those that this one has caused to be returned.
             self.clients.take_outputs(&mut self.group);
@@ -78,7 +77,9 @@ impl Router {
     pub(in crate::router) fn unblock(&mut self, connection: u64, how: Unblock) {
         let Clients { waiters, connections, .. } = &mut self.clients;
         waiters.unblock(connection, how);
-        for attempt in connections.take_of(connection, |it| waiters.is_abandoned(it.ticket)) {
+        let abandoned =
+            connections.take_of(connection, |pending| waiters.is_abandoned(pending.ticket));
+        for attempt in abandoned {
             self.clients.reply(&self.group, attempt.ticket, no_leader());
         }
     }
@@ -105,17 +106,20 @@ impl Router {
         if let Some(error) = self.refusal_behind_failure(&pending) {
             return self.clients.reply(&self.group, ticket, error);
         }
+
         // A change of subscriptions travels on a connection of the node's own. It must not overtake
         // the client's earlier requests there.
         if let Some(changes) = changes_of(request) {
             self.flush_waiting_writes(now, ticket.connection);
-            let own = self.subscribers.change(&self.group, now.time, ticket, changes);
-            let Some((ticket, request)) = own else { return };
+            let replacement = self.subscribers.change(&self.group, now.time, ticket, changes);
+            let Some((ticket, request)) = replacement else { return };
             return self.accept_new(now, ticket, request, Claim::OF_NODE);
         }
+
         if !self.clients.watches.admit(ticket, request, claim) {
             return self.clients.reply(&self.group, ticket, Reply::GuardFailed);
         }
+
         // Every node answers these itself, even without a leader. During a long entry, `Usage`
         // waits in the queue, which moves only while a leader is known.
         let reply = match request {
@@ -123,11 +127,10 @@ impl Router {
             Request::Status => Reply::Status(Box::new(self.status(now))),
             Request::Members => Reply::Members(self.group.members()),
             Request::ReadReplicas => Reply::Members(self.group.read_replicas()),
-            Request::Problems => Reply::Problems(self.monitor.all_problems(
-                &self.group,
-                &self.clients.remote.peers,
-                now.time,
-            )),
+            Request::Problems => {
+                let peers = &self.clients.remote.peers;
+                Reply::Problems(self.monitor.all_problems(&self.group, peers, now.time))
+            }
             Request::Version => Reply::Version(Box::new(self.group.version())),
             Request::Usage(key) if !self.group.fsm().is_applying() => self.group.usage(now, key),
             Request::Login { .. } | Request::Security => unreachable!("the front end answers it"),

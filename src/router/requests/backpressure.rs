@@ -162,16 +162,18 @@ impl Window {
         group: &mut Group,
         pending: &PendingRequest,
     ) -> bool {
+        let all_requests_bytes = group.config().max_pending_bytes / ALL_REQUESTS_DIVISOR;
         let is_scarce = totals.charged.reply_bytes >= ALL_REPLIES_BYTES
-            || totals.charged.request_bytes
-                >= group.config().max_pending_bytes / ALL_REQUESTS_DIVISOR;
-        if !self.charged.are_below(if is_scarce { NARROW_WINDOW_BYTES } else { WINDOW_BYTES }) {
+            || totals.charged.request_bytes >= all_requests_bytes;
+        let window_bytes = if is_scarce { NARROW_WINDOW_BYTES } else { WINDOW_BYTES };
+        if !self.charged.are_below(window_bytes) {
             return false;
         }
         // Tiny writes reach the limit on pending requests long before that on their bytes.
         if self.charged.requests >= NARROW_WINDOW_REQUESTS && totals.has_share_in_flight(group) {
             return false;
         }
+
         let sizes = Sizes {
             requests: count_requests(group, pending),
             request_bytes: pending.request.size_bytes(),
@@ -216,14 +218,16 @@ impl Window {
             }
         }
         let Request::Run { batch, .. } = request else { return 0 };
+
         // Trying a read doubles its work, which a client without a pipeline shouldn't pay.
-        let tries = !is_first || self.announced.is_some();
-        let granted =
+        let tries_reads = !is_first || self.announced.is_some();
+        let granted_rows =
             group.config().short_rows().saturating_sub(totals.tried_rows / ESTIMATE_CALLS_PER_TURN);
-        let mut left = granted;
-        let bytes =
-            group.forecast_reply(batch, &mut self.written_bytes, tries.then_some(&mut left));
-        totals.tried_rows += granted - left;
+        let mut rows_left = granted_rows;
+        let budget = tries_reads.then_some(&mut rows_left);
+        let bytes = group.forecast_reply(batch, &mut self.written_bytes, budget);
+        totals.tried_rows += granted_rows - rows_left;
+
         // Nothing follows a blocking command, and it would narrow the other windows while it waits.
         if bytes > 0 && claim.blocking_call(request).is_some() {
             return 0;
@@ -241,15 +245,21 @@ impl Window {
         is_paused: bool,
     ) -> bool {
         let charges = &mut self.charges;
-        let charge = charges.pop_front_if(|first| first.number == number).or_else(|| {
-            charges.remove(charges.binary_search_by_key(&number, |charge| charge.number).ok()?)
-        });
+        let charge = match charges.front() {
+            Some(oldest) if oldest.number == number => charges.pop_front(),
+            _ => match charges.binary_search_by_key(&number, |charge| charge.number) {
+                Ok(place) => charges.remove(place),
+                Err(_) => None,
+            },
+        };
         let Some(Charge { sizes, .. }) = charge else { return false };
         if charges.is_empty() && charges.capacity() > KEPT_REQUESTS {
             charges.shrink_to(KEPT_REQUESTS);
         }
+
         self.charged.remove(sizes);
         totals.charged.remove(sizes);
+
         // Nothing depends on the size of the last reply of a pipeline.
         if is_paused || !self.charges.is_empty() {
             let reply_bytes = reply.size_bytes();
@@ -281,6 +291,7 @@ impl Window {
             self.charged.remove(sizes);
             totals.charged.remove(sizes);
         }
+
         if !reads.is_empty() {
             self.untaken_bytes += excess_bytes;
             self.is_resumed = false;
@@ -309,7 +320,8 @@ impl Window {
 
     /// Notes that the first paused request begins.
     pub fn note_release(&mut self) {
-        if std::mem::take(&mut self.is_resumed) {
+        if self.is_resumed {
+            self.is_resumed = false;
             self.untaken_bytes = 0;
         }
     }

@@ -70,6 +70,7 @@ impl Bundles {
         if count < 2 {
             return;
         }
+
         let mut called = Vec::new();
         note_call(&mut called, claim);
         batch.commands.reserve_exact(count - 1);
@@ -83,6 +84,7 @@ impl Bundles {
         }
         // By this list, the leader tells two DELs from one DEL of two keys.
         claim.calls = Calls::Many(called.into());
+
         let mut slots = Vec::new();
         if clients.cluster_clients.has(ticket.connection) {
             slots.extend(batch.commands.iter().map(slot_of_write));
@@ -127,20 +129,24 @@ impl Bundles {
         if self.0.is_empty() {
             return;
         }
+
         for (first, reply) in std::mem::take(replies) {
             let Some(Bundle { count, slots }) = self.0.remove(&first) else {
                 replies.push((first, reply));
                 continue;
             };
-            let tickets = (0..count).map(|at| Ticket { number: first.number + at, ..first });
+
+            let tickets =
+                (0..count).map(|offset| Ticket { number: first.number + offset, ..first });
             if let Some(moved) = Moved::of(&reply) {
                 let errors = slots.into_iter().map(|slot| Moved { slot, ..moved }.reply());
                 replies.extend(tickets.zip(errors));
                 continue;
             }
             match reply {
-                Reply::Answers(all) => {
-                    replies.extend(tickets.zip(all.into_iter().map(|it| Reply::Answers(vec![it]))));
+                Reply::Answers(answers) => {
+                    let singles = answers.into_iter().map(|answer| Reply::Answers(vec![answer]));
+                    replies.extend(tickets.zip(singles));
                 }
                 error => replies.extend(tickets.map(|ticket| (ticket, error.clone()))),
             }
@@ -180,15 +186,22 @@ fn count_sharing(group: &Group, clients: &Clients, first: &Input, rest: &[Input]
     }
 
     let mut streams = WrittenStreams::default();
-    let inputs =
-        std::iter::once(first).chain(rest).take(max_commands(group, clients, *first_ticket));
-    let sharing = inputs.zip(first_ticket.number..).take_while(|&(input, number)| {
-        let Input::Request { ticket, request, claim } = input else { return false };
-        *ticket == Ticket { number, ..*first_ticket }
-            && claim.login == first_claim.login
-            && small_write_in(group, request, claim).is_some_and(|it| streams.admit(it))
-    });
-    sharing.count()
+    let limit = max_commands(group, clients, *first_ticket);
+    let mut count = 0;
+    for input in std::iter::once(first).chain(rest).take(limit) {
+        let Input::Request { ticket, request, claim } = input else { break };
+        let next_ticket = Ticket { number: first_ticket.number + count as u64, ..*first_ticket };
+        if *ticket != next_ticket || claim.login != first_claim.login {
+            break;
+        }
+
+        let Some(command) = small_write_in(group, request, claim) else { break };
+        if !streams.admit(command) {
+            break;
+        }
+        count += 1;
+    }
+    count
 }
 
 /// The largest number of commands in a bundle that begins with this request, or 0 if none may.
@@ -214,6 +227,7 @@ fn max_commands(group: &Group, clients: &Clients, first: Ticket) -> usize {
 fn small_write_in<'a>(group: &Group, request: &'a Request, claim: &Claim) -> Option<&'a Command> {
     let Request::Run { batch, session: None, .. } = request else { return None };
     let ([command], Calls::One(_)) = (&batch.commands[..], &claim.calls) else { return None };
+
     let is_small = batch.guards.is_empty()
         && is_quick_write(command)
         && command.size_bytes() <= MAX_COMMAND_BYTES

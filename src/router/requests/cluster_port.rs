@@ -90,11 +90,13 @@ pub fn address_of(group: &Group, node: NodeId) -> Option<String> {
 pub fn slot_to_redirect(pending: &PendingRequest) -> Option<usize> {
     let PendingRequest { request, claim, .. } = pending;
     let Request::Run { batch, .. } = request else { return None };
+
     // This node has served the WATCH. A client that repeated only the transaction at another node
     // would lose that protection.
     if !batch.guards.is_empty() {
         return None;
     }
+
     // rueidis fills its cache with transactions that only read, and doesn't follow a MOVED in reply
     // to EXEC.
     let serves_reads = claim.follows_readonly || matches!(claim.calls, Calls::Many(_));

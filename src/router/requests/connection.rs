@@ -230,17 +230,20 @@ impl Connection {
         loads: &mut Loads,
         matches: impl Fn(&PendingRequest, bool) -> bool,
     ) -> Vec<PendingRequest> {
-        let (mut taken, mark) = (Vec::new(), self.mark);
+        let mark = self.mark;
         let mut places = self.queue.iter().enumerate();
         if !places.any(|(place, queued)| matches(&queued.pending, place >= mark)) {
-            return taken;
+            return Vec::new();
         }
+
+        let mut taken = Vec::new();
         for (place, queued) in std::mem::take(&mut self.queue).into_iter().enumerate() {
             let is_paused = place >= mark;
             if !matches(&queued.pending, is_paused) {
                 self.queue.push_back(queued);
                 continue;
             }
+
             if is_paused {
                 loads.paused.remove(&queued);
             } else {

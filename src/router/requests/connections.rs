@@ -94,6 +94,7 @@ impl Connections {
         if !pending.ticket.source().is_own_client() {
             return true;
         }
+
         let connection = self.table.entry(connection).or_default();
         connection.last_number = number;
         // Unlike a timeout, a MOVED may be decided before the turn has taken all of its requests.
@@ -102,6 +103,7 @@ impl Connections {
         {
             cutoff.extend_to(number);
         }
+
         !connection.is_paused() && connection.window.charge(&mut self.totals, group, pending)
     }
 
@@ -120,7 +122,9 @@ impl Connections {
         connection.last_number = connection.last_number.max(number);
         connection.waits_for = reason.unwrap_or(connection.waits_for);
         connection.add_waiting(&mut self.loads, pending);
-        if !std::mem::replace(&mut connection.is_listed, true) {
+
+        if !connection.is_listed {
+            connection.is_listed = true;
             self.waiting.push(id);
         }
     }
@@ -154,13 +158,18 @@ impl Connections {
 
     /// Removes the matching begun requests of all connections.
     pub fn take(&mut self, matches: impl Fn(&PendingRequest) -> bool) -> Vec<PendingRequest> {
-        self.waiting.clone().into_iter().flat_map(|id| self.take_of(id, &matches)).collect()
+        let mut taken = Vec::new();
+        for id in self.waiting.clone() {
+            taken.extend(self.take_of(id, &matches));
+        }
+        taken
     }
 
     /// Notes that a request has failed, and removes the writes that must not follow it. Returns them
     /// with their errors.
     pub fn cut_off(&mut self, ticket: Ticket, reply: &Reply) -> Vec<(Ticket, Reply)> {
         let Some(connection) = self.table.get_mut(&ticket.connection) else { return Vec::new() };
+
         // Another node would repeat a write after any error but BUSY, perhaps behind a later one that
         // is already on its way here.
         let reply = match (ticket.source(), reply) {
@@ -171,15 +180,20 @@ impl Connections {
         let Some(cutoff) = Cutoff::after(reply, ticket.number, connection.last_number) else {
             return Vec::new();
         };
+
         // Only the first MOVED counts. Otherwise a client that keeps sending could be redirected for
         // ever, even after this node has become the leader.
         if !connection.is_cut_off(ticket.number) {
             connection.redirected_at = cutoff.is_redirection().then_some(self.now);
         }
+
         let cutoff = cutoff.joined(connection.cutoff.take());
-        let refused = connection.take(&mut self.loads, |it, _| cutoff.refusal_of(it).is_some());
-        let error_of = |it: &PendingRequest| Some((it.ticket, cutoff.refusal_of(it)?));
+        let refused =
+            connection.take(&mut self.loads, |pending, _| cutoff.refusal_of(pending).is_some());
+        let error_of =
+            |pending: &PendingRequest| Some((pending.ticket, cutoff.refusal_of(pending)?));
         let refused = refused.iter().filter_map(error_of).collect();
+
         connection.cutoff = Some(cutoff);
         self.changed.insert(ticket.connection);
         refused
@@ -187,7 +201,9 @@ impl Connections {
 
     /// Notes that the front end held this request when an earlier one failed.
     pub fn note_held(&mut self, ticket: Ticket, failed: u64) {
-        if let Some(cutoff) = self.get_mut(ticket.connection).and_then(|it| it.cutoff.as_mut()) {
+        if let Some(connection) = self.get_mut(ticket.connection)
+            && let Some(cutoff) = &mut connection.cutoff
+        {
             cutoff.extend(failed, ticket.number);
         }
     }
@@ -210,6 +226,7 @@ impl Connections {
         if connection.first_paused().is_none_or(|(first, _)| first.ticket != ticket) {
             return;
         }
+
         // The time that the client has taken doesn't count. But taking errors restarts no timeout,
         // or each window of a pipeline would wait a whole one for a leader.
         if connection.window.awaits_client() {
@@ -249,10 +266,12 @@ impl Connections {
         for (ticket, reply) in replies {
             self.discharge(*ticket, reply);
         }
+
         let mut pauses = Vec::new();
         while let Some(id) = self.changed.pop_first() {
             pauses.extend(self.update_pause(group, id));
         }
+
         self.unlist_idle();
         pauses
     }
@@ -265,10 +284,12 @@ impl Connections {
         if !connection.window.discharge(&mut self.totals, number, reply, is_paused) {
             return;
         }
+
         // A later request that is answered at once, such as INFO, must not prolong an earlier one's wait.
         if is_oldest && !Cutoff::is_caused_by(reply) {
             connection.progress_at = self.now;
         }
+
         if is_paused || connection.window.is_overrun() {
             self.changed.insert(id);
         }
@@ -285,12 +306,14 @@ impl Connections {
                 connection.add_paused(&mut self.loads, read);
             }
         }
+
         let Some((first, window)) = connection.first_paused() else {
             connection.window.end_pause();
             connection.shrink();
             self.due.remove(&id);
             return None;
         };
+
         // A later reply of this turn may have filled the client's buffer. And if nothing is in
         // flight, no reply will come that could make the connection due.
         if !window.can_go_on() {
@@ -298,8 +321,10 @@ impl Connections {
         } else if window.oldest().is_none() {
             self.due.insert(id);
         }
-        let known = window.announced.replace(first.ticket.number);
-        (known != window.announced).then_some(first.ticket)
+
+        let is_announced = window.announced == Some(first.ticket.number);
+        window.announced = Some(first.ticket.number);
+        if is_announced { None } else { Some(first.ticket) }
     }
 
     /// Takes the connections without begun requests out of the list.
@@ -309,6 +334,7 @@ impl Connections {
             if connection.has_waiting() {
                 return true;
             }
+
             connection.is_listed = false;
             connection.shrink();
             if Source::of(*id) == Source::Peer {

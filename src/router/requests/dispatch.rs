@@ -44,6 +44,7 @@ impl Router {
             }
             Some(Hold::Refuse) => return clients.reply(group, ticket, hold::refusal()),
         }
+
         let waiting = clients.connections.loads.waiting;
         let count = waiting.count + forwarding.sent.len();
         let bytes = waiting.bytes + forwarding.sent.bytes() + clients.unsettled.bytes();
@@ -52,10 +53,12 @@ impl Router {
         if let Err((kind, reason)) = group.admit(&pending.request, load) {
             return clients.reply(group, ticket, Reply::Error(kind, reason));
         }
+
         // The shortcut notes which writes were ahead of the request, so it is made on arrival.
         if ticket.source() != Source::Peer && !clients.waiters.has(ticket) {
             pending.shortcut = group.shortcut_for(now.time, &pending, forwarding.sent.last_id());
         }
+
         if clients.connections.has_waiting(ticket.connection) {
             return clients.connections.queue(pending, None);
         }
@@ -75,6 +78,7 @@ impl Router {
             Some(_) => connections.loads.writes.before_new(&pending.request),
             None => Older::None,
         };
+
         match try_request(group, now, &mut pending, older, view) {
             Ok(()) => {}
             Err(NotTaken::Wait(reason)) => {
@@ -100,6 +104,7 @@ impl Router {
         let Some(first) = connection.first() else { return false };
         let start = Start::of(&self.group, connection, first);
         let older = connection.older_than_first(&self.clients.connections.loads);
+
         // The request may have been lost on its way, while a later one has taken effect.
         let is_overtaken = first.ticket.number <= connection.forwarded.last_inquired
             && connection.forwarded.is_overtaken(first);
@@ -114,6 +119,7 @@ impl Router {
             true => Err(NotTaken::Answered(no_leader())),
             false => try_request(group, now, first, older, view),
         };
+
         if let Err(NotTaken::Wait(_) | NotTaken::Split) = result {
             // The new timeout is only for a request that proceeds. One that stays has to fail at
             // once if an earlier one does.
@@ -141,6 +147,7 @@ impl Router {
             }
             Ok(()) | Err(NotTaken::Wait(_) | NotTaken::Split) => {}
         }
+
         // A failure of this request has to refuse the next one before that is tried.
         self.clients.take_outputs(&mut self.group);
         true
@@ -199,6 +206,7 @@ impl Router {
         if !is_any_waiting || path.is_none() || is_stopped {
             return false;
         }
+
         let mut served = BTreeSet::new();
         for place in 0..self.clients.connections.waiting().len() {
             let id = self.clients.connections.waiting()[place];
@@ -211,8 +219,8 @@ impl Router {
         // These attempts have kept their places during the pass, so that no younger one got ahead.
         let outdated = std::mem::take(&mut self.clients.waiter_order.outdated);
         for &ticket in &outdated {
-            let taken =
-                self.clients.connections.take_of(ticket.connection, |it| it.ticket == ticket);
+            let is_attempt = |pending: &PendingRequest| pending.ticket == ticket;
+            let taken = self.clients.connections.take_of(ticket.connection, is_attempt);
             if !taken.is_empty() {
                 self.clients.reply(&self.group, ticket, no_leader());
             }
@@ -243,6 +251,7 @@ impl Router {
         {
             return false;
         }
+
         let mut has_moved = false;
         while self.dispatch_first(now, id, path) {
             has_moved = true;
@@ -261,6 +270,7 @@ impl Router {
             // The attempt of a waiter could pop an element for a client that has hung up.
             has_write |= is_one_entry(&pending.request) && !waiters.has(pending.ticket);
         }
+
         let path = self.path();
         if has_write && path.is_some() && !self.are_queues_stopped() {
             self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);

@@ -92,10 +92,12 @@ impl Clients {
         if connection.is_none() && ticket.source().is_own_client() {
             return;
         }
+
         let cutoff = connection.and_then(|connection| connection.cutoff.as_ref());
         if let Some(error) = cutoff.and_then(|cutoff| cutoff.refusal_of(&pending)) {
             return self.reply(group, ticket, error);
         }
+
         if is_one_entry(&pending.request) {
             pending.has_come_back = true;
             self.unsettled.note_resend(self.connections.now);
@@ -119,6 +121,7 @@ impl Clients {
             }
             Outcome::Overtaken => error(ErrorKind::NoLeader, NO_LEADER),
         };
+
         // A failed attempt of a waiter is repeated, so it isn't the failure of a request.
         let is_repeated = || self.waiters.has(ticket) && Moved::of(&reply).is_none();
         if Cutoff::is_caused_by(&reply) && !is_repeated() {

@@ -13,7 +13,7 @@ use crate::group::requests::pending::{PendingRequest, Stage, Wait, batch_of, rea
 use crate::group::{Group, Now, Origin, Source, Ticket};
 use crate::raft::Time;
 use crate::request::shards::moved::Moved;
-use crate::request::{Consistency, Reply, Request};
+use crate::request::{Batch, Consistency, Reply, Request};
 use crate::router::blocking::fairness::WaiterOrder;
 use crate::router::blocking::waiters::Waiters;
 use crate::router::forwarding::forward::Forwarding;
@@ -70,18 +70,19 @@ fn redirect(group: &Group, now: Time, pending: &mut PendingRequest, view: &mut V
     if leader.is_none() && recent.is_none() {
         return Ok(());
     }
+
     // A blocked client keeps its place among the waiters.
     if view.waiters.is_queued(ticket) {
         return Ok(());
     }
     // A transaction after WATCH isn't redirected, and must not overtake a request that was.
-    if recent.is_some() && batch_of(&pending.request).is_some_and(|batch| !batch.guards.is_empty())
-    {
+    let has_guards = |batch: &Batch| !batch.guards.is_empty();
+    if recent.is_some() && batch_of(&pending.request).is_some_and(has_guards) {
         return Err(Reply::GuardFailed.into());
     }
     let Some(slot) = cluster_port::slot_to_redirect(pending) else { return Ok(()) };
 
-    let of_leader = leader.and_then(|leader| cluster_port::address_of(group, leader));
+    let leader_address = leader.and_then(|leader| cluster_port::address_of(group, leader));
     let address = match recent {
         // The former leader would send the client back here. So it repeats the request at this node,
         // once the requests that were on their way have arrived.
@@ -90,7 +91,7 @@ fn redirect(group: &Group, now: Time, pending: &mut PendingRequest, view: &mut V
             return Err(Wait::Redirection.into());
         }
         Some(_) if leads => cluster_port::address_of(group, group.raft().id()),
-        _ => of_leader.clone().or(recent.map(|last| last.address.clone())),
+        _ => leader_address.clone().or(recent.map(|last| last.address.clone())),
     };
     let Some(address) = &address else { return Ok(()) };
 
@@ -107,7 +108,7 @@ fn redirect(group: &Group, now: Time, pending: &mut PendingRequest, view: &mut V
         return Err(Wait::UnknownWrite.into());
     }
 
-    if let Some(address) = of_leader {
+    if let Some(address) = leader_address {
         view.cluster_clients.note_redirection(now, ticket.connection, address);
     }
     Err(Moved { slot, address }.reply().into())

@@ -52,7 +52,9 @@ pub enum Start {
 impl Start {
     /// The beginning for a request of this connection.
     pub fn of(group: &Group, connection: &Connection, pending: &PendingRequest) -> Self {
-        let (ticket, is_of_peer) = (pending.ticket, pending.ticket.source() == Source::Peer);
+        let ticket = pending.ticket;
+        let is_of_peer = ticket.source() == Source::Peer;
+
         // The requests that a node makes itself share a connection, but not a purpose. And a follower
         // of an older version wouldn't wait as long as its leader.
         let has_fixed_deadline = pending.claim.calls == Calls::Exempt
@@ -60,12 +62,12 @@ impl Start {
         if has_fixed_deadline {
             return Self::Fixed;
         }
+
         // The connection of another node has no window here, but the group knows its last write.
-        let is_behind_own = match is_of_peer {
-            true => {
-                group.has_pending_write(ticket.connection) && !connection.is_cut_off(ticket.number)
-            }
-            false => connection.is_behind_own(ticket.number),
+        let is_behind_own = if is_of_peer {
+            group.has_pending_write(ticket.connection) && !connection.is_cut_off(ticket.number)
+        } else {
+            connection.is_behind_own(ticket.number)
         };
         if is_behind_own { Self::BehindOwn } else { Self::At(connection.progress_at) }
     }
@@ -105,6 +107,7 @@ impl Timeouts {
         if clients.connections.waiting().is_empty() {
             return;
         }
+
         let serves_since = self.serves_since(group, now);
         // A reply adds no connection to the list, so its positions stay valid.
         for place in 0..clients.connections.waiting().len() {
@@ -125,6 +128,7 @@ impl Timeouts {
         if connections.waiting().is_empty() {
             return None;
         }
+
         let serves_since = self.serves_since(group, now);
         let waiting = connections.waiting().iter().filter_map(|&id| connections.get(id));
         let times = waiting.flat_map(|connection| {
@@ -155,6 +159,8 @@ fn end_of_first(
         Start::At(start) => (start, first.deadline.max(start + timeout_of(group, first))),
         Start::BehindOwn => return None,
     };
+
+    // Only a leader that serves gives up before the deadline.
     let Some(serves_since) = serves_since else { return Some(deadline) };
     let since = first.arrived_at.max(start).max(serves_since);
     let end = gives_up_at(since, deadline).min(deadline);
@@ -163,13 +169,13 @@ fn end_of_first(
 
 /// The outcome of a request that has waited too long for this reason.
 fn outcome_of_late(group: &Group, now: Time, reason: Wait) -> Outcome {
-    match reason {
-        _ if !group.leads_with_majority(now) => Outcome::Overtaken,
-        Wait::UnknownWrite => {
-            Outcome::Reply(Reply::Error(ErrorKind::Busy, UNKNOWN_WRITE.to_owned()))
-        }
-        _ => Outcome::Reply(leader_busy()),
+    if !group.leads_with_majority(now) {
+        return Outcome::Overtaken;
     }
+    Outcome::Reply(match reason {
+        Wait::UnknownWrite => Reply::Error(ErrorKind::Busy, UNKNOWN_WRITE.to_owned()),
+        _ => leader_busy(),
+    })
 }
 
 /// Whether a request is a forwarded attempt that hasn't begun, and that its node repeats after a

@@ -102,12 +102,12 @@ impl Unsettled {
     /// Notes that the leader has answered a write when it had applied an entry that this node hasn't.
     pub fn note_answered(&mut self, id: u64, entry: EntryId) {
         let is_full = self.answered.len() >= MAX_ANSWERED;
-        match self.answered.back_mut().filter(|_| is_full) {
-            Some(last) => {
+        match self.answered.back_mut() {
+            Some(last) if is_full => {
                 last.lowest_id = last.lowest_id.min(id);
                 last.entry = last.entry.max(entry);
             }
-            None => self.answered.push_back(Answered { lowest_id: id, entry }),
+            _ => self.answered.push_back(Answered { lowest_id: id, entry }),
         }
     }
 
@@ -116,18 +116,21 @@ impl Unsettled {
         if !ticket.source().is_own_client() {
             return;
         }
+
         let unknown = self.unknown.entry(ticket.connection).or_default();
         let settled_by = match whereabouts {
             Whereabouts::Appended(entry) => entry,
             Whereabouts::Forwarded { id, term } => {
                 let (first, last) = unknown.forwards.unwrap_or((id, id));
                 unknown.forwards = Some((first.min(id), last.max(id)));
+                // Any entry of a later term settles it.
                 EntryId { term: Term(term.0 + 1), index: Index(0) }
             }
         };
         unknown.settled_by = unknown.settled_by.max(settled_by);
         // An empty write that is in flight may be ahead of this one.
         unknown.empty_write = None;
+
         for key in key_hashes(batch) {
             if self.keys.insert((key, ticket.connection)) {
                 unknown.keys.push(key);
@@ -185,6 +188,7 @@ impl Unsettled {
         if self.unknown.is_empty() {
             return;
         }
+
         let settled = self.unknown.iter().filter(|(_, unknown)| unknown.settled_by <= applied);
         for connection in Vec::from_iter(settled.map(|(&connection, _)| connection)) {
             self.remove(connection);
@@ -207,11 +211,13 @@ impl Unsettled {
         term: Term,
         format: Format,
     ) -> Vec<(Ticket, Request)> {
-        let is_needed = std::mem::take(&mut self.is_awaited) || self.bytes() > IDLE_BYTES;
+        let is_needed = self.is_awaited || self.bytes() > IDLE_BYTES;
+        self.is_awaited = false;
         let mut writes = Vec::new();
         if !is_needed || now < self.retry_at {
             return writes;
         }
+
         for (&connection, unknown) in &mut self.unknown {
             // A former leader that needs a relay gets no entry that would settle its own writes.
             let needs_one = unknown.forwards.is_some() || unknown.settled_by.term < term;
@@ -239,16 +245,20 @@ impl Unsettled {
     pub fn on_reply(&mut self, now: Time, number: u64, reply: &Reply, seen: EntryId) {
         let Some(connection) = self.empty_writes.remove(&number) else { return };
         let Some(unknown) = self.unknown.get_mut(&connection) else { return };
-        if unknown.empty_write.take_if(|awaited| *awaited == number).is_none() {
+        if unknown.empty_write != Some(number) {
             return;
         }
+        unknown.empty_write = None;
+
         if !matches!(reply, Reply::Answers(_) | Reply::GuardFailed) {
             self.retry_at = now + RETRY_AFTER;
             return;
         }
+
         // A read gets its read index only from now on. A write that changes nothing may have an
         // older one.
-        if let Some((first, _)) = self.remove(connection).and_then(|unknown| unknown.forwards) {
+        let settled = self.remove(connection);
+        if let Some((first, _)) = settled.and_then(|unknown| unknown.forwards) {
             self.note_answered(first, seen);
         }
     }

@@ -67,7 +67,9 @@ type KeyList = Option<Bytes>;
 
 fn encode_keys(keys: &[&Bytes]) -> Bytes {
     let mut list = format!("*{}\r\n", keys.len()).into_bytes();
-    keys.iter().for_each(|key| put_bulk(&mut list, key));
+    for key in keys {
+        put_bulk(&mut list, key);
+    }
     list.into()
 }
 
@@ -86,6 +88,32 @@ fn push_of(to: u64, keys: KeyList) -> SharedPush {
 fn push_before(ticket: Ticket, keys: KeyList) -> SharedPush {
     let precedes = Some(ticket.number);
     SharedPush { resp2: Bytes::new(), precedes, ..push_of(ticket.connection, keys) }
+}
+
+/// Makes the push which tells a connection that the target of its REDIRECT has closed.
+fn broken_redirect(connection: u64, target: u64) -> SharedPush {
+    let resp3 = format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{target}\r\n").into();
+    SharedPush { to: [connection].into(), resp3, ..SharedPush::default() }
+}
+
+/// A change of a key. Changes sort by their keys.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Change<'a> {
+    key: &'a Bytes,
+    /// The connection that has made it, if that wants no invalidation for its own writes.
+    skipped: Option<u64>,
+}
+
+/// Encodes the keys with a prefix among sorted changes, without the changes that `reader` skips.
+/// Returns `None` if no key is left.
+fn encode_matches(changes: &[Change], prefix: &Bytes, reader: Option<u64>) -> Option<Bytes> {
+    let start = changes.partition_point(|change| change.key < prefix);
+    let matches = changes[start..].iter().take_while(|change| change.key.starts_with(prefix));
+    let wanted = matches.filter(|change| reader.is_none() || change.skipped != reader);
+
+    let mut keys: Vec<_> = wanted.map(|change| change.key).collect();
+    keys.dedup();
+    (!keys.is_empty()).then(|| encode_keys(&keys))
 }
 
 /// The write of a tracking connection, and the keys that it has changed. `None` stands for all keys.
@@ -163,54 +191,68 @@ impl Trackers {
     }
 
     pub fn counts(&self) -> Tracked {
-        let counts = [self.all.len(), self.keys.len(), self.items, self.prefixes.len()];
-        let [clients, keys, items, prefixes] = counts.map(|count| count as u64);
-        Tracked { clients, keys, items, prefixes }
+        Tracked {
+            clients: self.all.len() as u64,
+            keys: self.keys.len() as u64,
+            items: self.items as u64,
+            prefixes: self.prefixes.len() as u64,
+        }
     }
 
     pub fn on_note(&mut self, connection: u64, note: Note) {
-        match (note, self.all.get_mut(&connection)) {
-            (Note::Limit(keys), _) => {
-                self.max_keys = Some(if keys == 0 { usize::MAX } else { keys })
-            }
-            (Note::Mode(Some(mode)), _) => {
-                self.targets.extend(mode.redirect);
-                for prefix in &mode.prefixes {
-                    self.prefixes.entry(prefix.clone()).or_default().insert(connection);
-                }
-                self.all.entry(connection).or_default().mode = mode;
-            }
-            (Note::Ended, _) => self.close(connection),
-            (_, None) => {}
-            (Note::Mode(None), Some(tracker)) => {
-                for prefix in mem::take(&mut tracker.mode.prefixes) {
-                    let others = self.prefixes.get_mut(&prefix);
-                    if others.is_some_and(|it| it.remove(&connection) && it.is_empty()) {
-                        self.prefixes.remove(&prefix);
-                    }
-                }
-                self.held_bytes -= tracker.held_bytes;
-                self.all.remove(&connection);
-                if self.all.is_empty() {
-                    self.invalidate_all();
-                }
-            }
-            (Note::Read(number, keys), Some(tracker)) => {
+        match note {
+            Note::Limit(0) => self.max_keys = Some(usize::MAX),
+            Note::Limit(keys) => self.max_keys = Some(keys),
+            Note::Mode(Some(mode)) => self.turn_on(connection, mode),
+            Note::Mode(None) => self.turn_off(connection),
+            Note::Ended => self.close(connection),
+            Note::Read(number, keys) => {
+                let Some(tracker) = self.all.get_mut(&connection) else { return };
                 tracker.announced = number;
                 let Some(keys) = keys else { return self.hold(connection, None) };
-                keys.into_iter().for_each(|key| self.insert(key, connection));
+                for key in keys {
+                    self.insert(key, connection);
+                }
             }
-            (Note::Replied(number), Some(tracker)) => {
+            Note::Replied(number) => {
+                let Some(tracker) = self.all.get_mut(&connection) else { return };
                 tracker.replied = number;
-                self.touched.extend(tracker.held.front().map(|_| connection));
+                if !tracker.held.is_empty() {
+                    self.touched.insert(connection);
+                }
             }
+        }
+    }
+
+    fn turn_on(&mut self, connection: u64, mode: Mode) {
+        self.targets.extend(mode.redirect);
+        for prefix in &mode.prefixes {
+            self.prefixes.entry(prefix.clone()).or_default().insert(connection);
+        }
+        self.all.entry(connection).or_default().mode = mode;
+    }
+
+    fn turn_off(&mut self, connection: u64) {
+        let Some(tracker) = self.all.remove(&connection) else { return };
+        self.held_bytes -= tracker.held_bytes;
+        for prefix in &tracker.mode.prefixes {
+            let Some(connections) = self.prefixes.get_mut(prefix) else { continue };
+            connections.remove(&connection);
+            if connections.is_empty() {
+                self.prefixes.remove(prefix);
+            }
+        }
+
+        // Without a connection to tell, this only drops the table.
+        if self.all.is_empty() {
+            self.invalidate_all();
         }
     }
 
     /// Forgets a closed connection.
     pub fn close(&mut self, connection: u64) {
         self.targets.remove(&connection);
-        self.on_note(connection, Note::Mode(None));
+        self.turn_off(connection);
     }
 
     /// Notes the ticket of a forwarded write, whose reply may arrive before its entry.
@@ -231,14 +273,19 @@ impl Trackers {
 
     /// Makes the invalidations for the events of a turn, or closes all connections after a gap.
     pub fn on_events(&mut self, events: &[Event], closed: &mut Vec<u64>) {
-        // Each change has its connection, if that wants no invalidation for it.
-        let (mut changes, mut skipped, mut is_flushed) = (Vec::new(), None, false);
-        let (mut own_writes, mut is_own) = (Vec::<OwnWrite>::new(), false);
-        for event in if self.listens() { events } else { &[] } {
+        let events = if self.listens() { events } else { &[] };
+        let mut changes = Vec::new();
+        let mut own_writes = Vec::<OwnWrite>::new();
+        let mut is_flushed = false;
+
+        // These two describe the last `Event::Writer`, which has caused the events after it.
+        let mut skipped = None;
+        let mut is_own = false;
+        for event in events {
             let own_keys = own_writes.last_mut().filter(|_| is_own).map(|write| &mut write.keys);
             match event {
                 Event::Changed(key) | Event::Removed(key) if key.db != HIDDEN => {
-                    changes.push((&key.name, skipped));
+                    changes.push(Change { key: &key.name, skipped });
                     if let Some(Some(keys)) = own_keys {
                         keys.push(&key.name);
                     }
@@ -252,7 +299,8 @@ impl Trackers {
                 Event::Writer(writer) => {
                     skipped = None;
                     is_own = false;
-                    let Some(ticket) = writer.and_then(|it| self.ticket_of(it)) else { continue };
+                    let Some(writer) = *writer else { continue };
+                    let Some(ticket) = self.ticket_of(writer) else { continue };
                     let Some(tracker) = self.all.get(&ticket.connection) else { continue };
                     if tracker.mode.skips_own {
                         skipped = Some(ticket.connection);
@@ -268,12 +316,20 @@ impl Trackers {
                 _ => {}
             }
         }
-        if is_flushed || changes.len() > MAX_CHANGES || !self.invalidate_changed(changes) {
+
+        if is_flushed || changes.len() > MAX_CHANGES {
             self.invalidate_all();
+        } else {
+            self.invalidate_changed(changes);
         }
+
+        // Freeing a large table at once would hold up the turn. `nth` drops the keys that it skips.
         self.evict(KEYS_PER_TURN);
         self.garbage.retain_mut(|keys| keys.nth(KEYS_PER_TURN).is_some());
-        own_writes.into_iter().for_each(|write| self.invalidate_early(write));
+
+        for write in own_writes {
+            self.invalidate_early(write);
+        }
     }
 
     fn ticket_of(&mut self, writer: Writer) -> Option<Ticket> {
@@ -290,6 +346,7 @@ impl Trackers {
         if tracker.held.back().is_none_or(|(read, _)| *read <= tracker.replied) {
             return;
         }
+
         let mut keys = keys.filter(|keys| keys.len() <= KEYS_PER_TURN);
         if let Some(keys) = &mut keys {
             keys.retain(|key| tracker.may_hold(key));
@@ -308,6 +365,7 @@ impl Trackers {
         closed: &mut Vec<u64>,
     ) {
         pushes.append(&mut self.early);
+
         let mut holders = Vec::new();
         while let Some(connection) = self.touched.pop_first() {
             let Some(tracker) = self.all.get_mut(&connection) else { continue };
@@ -317,12 +375,7 @@ impl Trackers {
                 self.held_bytes -= held_size(&keys);
                 pushes.push(match mode.redirect {
                     Some(target) if !self.targets.contains(&target) => {
-                        let broken = format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{target}\r\n");
-                        SharedPush {
-                            to: [connection].into(),
-                            resp3: broken.into(),
-                            ..SharedPush::default()
-                        }
+                        broken_redirect(connection, target)
                     }
                     Some(target) if is_subscriber(target) => push_of(target, keys),
                     Some(target) => SharedPush { resp2: Bytes::new(), ..push_of(target, keys) },
@@ -333,6 +386,7 @@ impl Trackers {
                 holders.push((*held_bytes, connection));
             }
         }
+
         let is_scarce = self.held_bytes > MAX_ALL_HELD_BYTES;
         for (bytes, connection) in holders {
             if is_scarce || bytes > MAX_HELD_BYTES {
@@ -341,18 +395,21 @@ impl Trackers {
         }
     }
 
-    /// Makes the invalidations for changed keys. Returns false if it has stopped, because they take
-    /// too much memory.
-    fn invalidate_changed(&mut self, changes: Vec<(&Bytes, Option<u64>)>) -> bool {
+    /// Makes the invalidations for changed keys. Once they take too much memory, it stops and
+    /// invalidates all keys.
+    fn invalidate_changed(&mut self, changes: Vec<Change>) {
         self.turn_bytes = 0;
-        for &(key, skipped) in &changes {
+        for &Change { key, skipped } in &changes {
             self.invalidate(key, skipped);
             if self.turn_bytes > MAX_TURN_BYTES {
-                return false;
+                return self.invalidate_all();
             }
         }
+
         self.broadcast(changes);
-        self.turn_bytes <= MAX_TURN_BYTES
+        if self.turn_bytes > MAX_TURN_BYTES {
+            self.invalidate_all();
+        }
     }
 
     fn hold(&mut self, connection: u64, keys: KeyList) {
@@ -366,8 +423,11 @@ impl Trackers {
     }
 
     fn insert(&mut self, key: Bytes, connection: u64) {
-        let (length, readers) = (key.len(), self.keys.entry(key).or_default());
-        self.name_bytes += if readers.is_empty() { length } else { 0 };
+        let length = key.len();
+        let readers = self.keys.entry(key).or_default();
+        if readers.is_empty() {
+            self.name_bytes += length;
+        }
         if let Err(at) = readers.binary_search(&connection) {
             readers.insert(at, connection);
             self.items += 1;
@@ -375,13 +435,16 @@ impl Trackers {
         self.evict(1);
     }
 
+    fn table_bytes(&self) -> usize {
+        self.name_bytes + self.keys.len() * KEY_BYTES + self.items * ITEM_BYTES
+    }
+
     /// Invalidates keys while the table is too large, and up to `most` while it has too many.
     fn evict(&mut self, most: usize) {
         let kept = self.max_keys.unwrap_or(MAX_KEYS).max(self.keys.len().saturating_sub(most));
-        let bytes = |it: &Self| it.name_bytes + it.keys.len() * KEY_BYTES + it.items * ITEM_BYTES;
-        while (self.keys.len() > kept || bytes(self) > MAX_TABLE_BYTES)
-            && let Some((key, _)) = self.keys.range(self.evicted.clone()..).chain(&self.keys).next()
-        {
+        while self.keys.len() > kept || self.table_bytes() > MAX_TABLE_BYTES {
+            let next = self.keys.range(self.evicted.clone()..).next();
+            let Some((key, _)) = next.or_else(|| self.keys.first_key_value()) else { break };
             self.evicted = key.clone();
             self.invalidate(&self.evicted.clone(), None);
         }
@@ -393,12 +456,14 @@ impl Trackers {
         let Some((key, readers)) = self.keys.remove_entry(key) else { return };
         self.items -= readers.len();
         self.name_bytes -= key.len();
+
         let list = encode_keys(&[&key]);
         self.turn_bytes += list.len();
         for reader in readers {
             if skipped == Some(reader) {
                 self.insert(key.clone(), reader);
-            } else if self.all.get(&reader).is_some_and(|it| it.mode.prefixes.is_empty()) {
+            } else if self.all.get(&reader).is_some_and(|tracker| tracker.mode.prefixes.is_empty())
+            {
                 self.hold(reader, Some(list.clone()));
             }
         }
@@ -406,37 +471,34 @@ impl Trackers {
 
     fn invalidate_all(&mut self) {
         self.garbage.push(mem::take(&mut self.keys).into_iter());
-        (self.items, self.name_bytes) = (0, 0);
+        self.items = 0;
+        self.name_bytes = 0;
         for connection in self.all.keys().copied().collect::<Vec<_>>() {
             self.hold(connection, None);
         }
     }
 
     /// Makes one invalidation for each prefix with changes, until the turn has made too many.
-    fn broadcast(&mut self, mut changes: Vec<(&Bytes, Option<u64>)>) {
+    fn broadcast(&mut self, mut changes: Vec<Change>) {
         if self.prefixes.is_empty() || changes.is_empty() {
             return;
         }
+
         changes.sort_unstable();
-        let skipped: BTreeSet<_> = changes.iter().filter_map(|it| it.1).collect();
+        let skipped: BTreeSet<_> = changes.iter().filter_map(|change| change.skipped).collect();
         let prefixes = mem::take(&mut self.prefixes);
         'prefixes: for (prefix, connections) in &prefixes {
-            let rest = &changes[changes.partition_point(|it| it.0 < prefix)..];
-            let without = |own: Option<u64>| {
-                let matches = rest.iter().take_while(|it| it.0.starts_with(prefix));
-                let others = matches.filter(|it| own.is_none() || it.1 != own);
-                let mut keys: Vec<_> = others.map(|it| it.0).collect();
-                keys.dedup();
-                (!keys.is_empty()).then(|| encode_keys(&keys))
-            };
-            let Some(shared) = without(None) else { continue };
+            let Some(shared) = encode_matches(&changes, prefix, None) else { continue };
             self.turn_bytes += shared.len();
+
             for &connection in connections {
                 if self.turn_bytes > MAX_TURN_BYTES {
                     break 'prefixes;
-                } else if !skipped.contains(&connection) {
+                }
+                // A connection that skips its own writes needs a list of its own.
+                if !skipped.contains(&connection) {
                     self.hold(connection, Some(shared.clone()));
-                } else if let Some(own) = without(Some(connection)) {
+                } else if let Some(own) = encode_matches(&changes, prefix, Some(connection)) {
                     self.turn_bytes += own.len();
                     self.hold(connection, Some(own));
                 }
@@ -461,7 +523,8 @@ mod tests {
 
     /// Returns the connections that get a message, and those that are closed.
     fn turn(trackers: &mut Trackers, events: &[Event]) -> (Vec<u64>, Vec<u64>) {
-        let (mut pushes, mut closed) = Default::default();
+        let mut pushes = Vec::new();
+        let mut closed = Vec::new();
         trackers.on_events(events, &mut closed);
         trackers.send(|_| true, &mut pushes, &mut closed);
         (pushes.iter().map(|push| push.to[0]).collect(), closed)
@@ -486,15 +549,19 @@ mod tests {
     /// Each connection has a prefix of its own, and all prefixes match.
     #[test]
     fn a_turn_invalidates_all_keys_instead_of_making_too_many_lists() {
-        let (mut trackers, name) = (Trackers::default(), "k".repeat(1 << 20));
+        let mut trackers = Trackers::default();
+        let name = "k".repeat(1 << 20);
         for connection in 1..=200 {
             let prefixes = [name[..connection].to_owned().into()].into();
             let mode = Mode { prefixes, ..Mode::default() };
             trackers.on_note(connection as u64, Note::Mode(Some(mode)));
         }
-        let (mut pushes, mut closed) = Default::default();
+
+        let mut pushes = Vec::new();
+        let mut closed = Vec::new();
         trackers.on_events(&[Event::Changed(Key::new(name))], &mut closed);
         trackers.send(|_| true, &mut pushes, &mut closed);
+
         assert!(pushes.iter().map(|push| push.tail.len()).sum::<usize>() <= MAX_TURN_BYTES);
         let of_all_keys = pushes.iter().filter(|push| push.resp3.ends_with(b"_\r\n"));
         assert_eq!((of_all_keys.count(), closed.len()), (200, 0));
@@ -502,7 +569,8 @@ mod tests {
 
     #[test]
     fn the_waiting_invalidations_of_all_connections_are_limited_together() {
-        let (mut trackers, name) = (Trackers::default(), Bytes::from(vec![0; 8 << 20]));
+        let mut trackers = Trackers::default();
+        let name = Bytes::from(vec![0; 8 << 20]);
         for (connections, expected) in [(1..=30, 0), (31..=40, 10)] {
             for connection in connections {
                 trackers.on_note(connection, Note::Mode(Some(Mode::default())));
@@ -511,16 +579,21 @@ mod tests {
             let (_, closed) = turn(&mut trackers, &[Event::Changed(Key::new(name.clone()))]);
             assert_eq!(closed.len(), expected);
         }
-        (1..=40).for_each(|connection| trackers.close(connection));
+
+        for connection in 1..=40 {
+            trackers.close(connection);
+        }
         assert_eq!(trackers.held_bytes, 0);
     }
 
     #[test]
     fn the_table_and_the_waiting_invalidations_are_limited() {
-        let (trackers, name) = (&mut reading(), Bytes::from(vec![0; 8 << 20]));
+        let trackers = &mut reading();
+        let name = Bytes::from(vec![0; 8 << 20]);
         trackers.on_note(1, Note::Read(2, Some((0..35).map(|cut| name.slice(cut..)).collect())));
         assert!(trackers.name_bytes <= MAX_TABLE_BYTES);
         assert_eq!(turn(trackers, &[]), (vec![], vec![1]));
+
         trackers.close(1);
         assert_eq!(trackers.counts(), Tracked::default());
     }

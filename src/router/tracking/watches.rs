@@ -120,10 +120,9 @@ impl Watches {
     #[inline]
     pub fn on_reply(&mut self, ticket: Ticket, reply: &Reply, applied: Index) {
         let Some(watcher) = self.watchers.get_mut(&ticket.connection) else { return };
-        let Some((_, keys)) = watcher.reading.take_if(|(number, _)| *number == ticket.number)
-        else {
-            return;
-        };
+        let reading = watcher.reading.take_if(|(number, _)| *number == ticket.number);
+        let Some((_, keys)) = reading else { return };
+
         let answers = if let Reply::Answers(answers) = reply { &answers[..] } else { &[] };
         for (place, key) in keys.into_iter().enumerate() {
             let id = (key, ticket.connection);
@@ -141,6 +140,7 @@ impl Watches {
         if !self.listens() {
             return;
         }
+
         // An entry has no mark if it began before any key was watched. WATCH sees all of that one.
         let mut entry = Index(0);
         for event in events {
@@ -152,7 +152,11 @@ impl Watches {
                         watch.stored_at = watch.stored_at.max(entry);
                     }
                 }
-                Event::Gap => self.by_key.values_mut().for_each(|watch| watch.stored_at = applied),
+                Event::Gap => {
+                    for watch in self.by_key.values_mut() {
+                        watch.stored_at = applied;
+                    }
+                }
                 _ => {}
             }
         }
@@ -166,6 +170,7 @@ impl Watches {
         };
         let mut absent = exec.guards.iter().filter(|guard| guard.version == 0);
         let holds = absent.all(|guard| has_stayed_absent(&guard.key));
+
         self.close(connection);
         holds
     }
@@ -213,6 +218,7 @@ mod tests {
         }
         assert_eq!(watches.by_key.len(), USUAL_WATCHED_KEYS);
         assert_eq!(watches.watchers[&TICKET.connection].keys.len(), USUAL_WATCHED_KEYS);
+
         watches.close(TICKET.connection);
         assert!(!watches.listens() && watches.watchers.is_empty());
     }
