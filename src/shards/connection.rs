@@ -155,6 +155,7 @@ impl Connection {
         self.client.has_ids = false;
         self.is_routed = true;
         self.last_number = pending.ticket.number;
+
         if self.is_idle() {
             self.window_bytes = 0;
         }
@@ -163,6 +164,7 @@ impl Connection {
             self.window_bytes = 0;
             ledger.paused.push(pending.ticket);
         }
+
         self.window_bytes += ledger.add(net, &pending);
         self.waiting.push_back(pending);
     }
@@ -204,6 +206,7 @@ impl Connection {
                 ledger.remove(net, &pending);
             }
         }
+
         self.in_flight = 0;
         self.block = None;
         self.is_closed = true;
@@ -226,15 +229,19 @@ impl Connection {
     pub fn on_paused(&mut self, ledger: &mut Ledger, number: u64) -> bool {
         let Some(place) = self.place_of(number) else { return false };
         self.sent[place].is_paused = true;
-        ledger.paused.extend(self.sent[place].ticket());
+        if let Some(ticket) = self.sent[place].ticket() {
+            ledger.paused.push(ticket);
+        }
         true
     }
 
     /// Notes that the client has taken the replies before this request.
     pub fn resume(&mut self, net: &mut Net, ticket: Ticket) {
-        if self.paused.take_if(|paused| *paused == ticket).is_some() {
+        if self.paused == Some(ticket) {
+            self.paused = None;
             self.untaken_bytes = 0;
         }
+
         // The time that the client has taken doesn't count.
         let deadline = net.now + net.timeout;
         for sent in &mut self.sent {
@@ -246,6 +253,7 @@ impl Connection {
         for pending in &mut self.waiting {
             pending.deadline = deadline;
         }
+
         self.resume_shards(net, |paused| paused == ticket);
     }
 
@@ -275,7 +283,9 @@ impl Connection {
         if self.untaken_bytes < UNTAKEN_BYTES {
             return false;
         }
-        if self.paused.replace(next) != Some(next) {
+
+        if self.paused != Some(next) {
+            self.paused = Some(next);
             ledger.paused.push(next);
         }
         true
@@ -292,21 +302,21 @@ impl Connection {
         if self.queue.is_none() {
             self.resume_shards(&mut shared.borrow_mut(), |_| true);
         }
+
         loop {
             if let Some((_, task)) = &mut self.task {
                 let Poll::Ready(result) = poll(task) else { return };
-                self.finish_task(
-                    ledger,
-                    &mut shared.borrow_mut(),
-                    result.unwrap_or_else(Finish::Reply),
-                );
+                let finish = result.unwrap_or_else(Finish::Reply);
+                self.finish_task(ledger, &mut shared.borrow_mut(), finish);
             }
+
             if self.pauses(ledger) {
                 return;
             }
             let Some(mut pending) = self.waiting.pop_front() else { break };
             // The time behind the connection's own requests doesn't count.
             pending.deadline = pending.deadline.max(self.progress_at + shared.borrow().timeout);
+
             let step = self.start(ledger, shared, pending, unlisted);
             let net = &mut shared.borrow_mut();
             match step {
@@ -323,6 +333,8 @@ impl Connection {
                 Step::Fails(pending, error) => self.answer(ledger, net, &pending, error),
             }
         }
+
+        // No request waits here any more, so a blocking command is the last one that was sent.
         if let Some(Block { ticket, ending: Some(how), .. }) = self.block
             && let Some(sent) = self.sent.back()
         {
@@ -359,6 +371,7 @@ impl Connection {
                 self.client.has_ids = true;
             }
         }
+
         self.waiting.push_front(pending);
     }
 
@@ -380,6 +393,7 @@ impl Connection {
         if self.block_of(pending.ticket).is_some_and(|block| block.ending == Some(Unblock::Close)) {
             return Step::Fails(pending, unreachable());
         }
+
         let follows_unrouted = net.unrouted.contains(&connection_id);
         match self.client.way(net, &pending) {
             // The router keeps the order of those that stay here.
@@ -391,6 +405,7 @@ impl Connection {
                 if let Some(error) = self.refusal_of(&pending, None, net.own.has_path) {
                     return Step::Fails(pending, error);
                 }
+
                 let task = begin(TaskContext {
                     shared: Rc::clone(shared),
                     connection_id,
@@ -452,6 +467,7 @@ impl Connection {
         if !self.sent.is_empty() && (self.queue != Some(queue) || block.is_some()) {
             return Step::Waits(pending);
         }
+
         let shortened = block.and_then(|block| block.with_time_left(&pending, net.now));
         let request = shortened.unwrap_or_else(|| pending.request.clone());
         let ticket = net.send(pending.ticket.connection, shard, request, pending.claim.clone());

@@ -64,6 +64,7 @@ impl DedupTables {
         if write_id.number - oldest >= WINDOW {
             return None;
         }
+
         table.last_number = write_id.number;
         self.awaited.insert(write_id);
         Some((write_id, write_id.stamp(oldest)))
@@ -143,12 +144,17 @@ impl DedupTables {
         self.refusal = None;
         self.is_renewal_announced = false;
         self.unsettled.on_sealed(asked);
+
         self.end_lost(|write| {
             let WriteId { table, number } = write.write_id;
-            let contents = sealed.iter().find(|contents| contents.table == table);
-            // A table that has expired has forgotten its writes.
-            let reply = || contents.map_or_else(unknown, |contents| reply_in(contents, number));
-            asked.contains(&table).then(reply)
+            if !asked.contains(&table) {
+                return None;
+            }
+            Some(match sealed.iter().find(|contents| contents.table == table) {
+                Some(contents) => reply_in(contents, number),
+                // A table that has expired has forgotten its writes.
+                None => unknown(),
+            })
         })
     }
 
@@ -208,11 +214,13 @@ mod tests {
         }
         tables.unsettled.on_tunnel_closed();
         assert_eq!(tables.due_renewal(Time::ZERO), Some(vec![FIRST_DEDUP_TABLE]));
+
         let stored = Reply::Answers(vec![Answer::Integer(7)]);
         let executed = vec![(1, reply::encode(&stored)), (3, None)];
         let sealed = SealedTable { table: FIRST_DEDUP_TABLE, floor: 0, executed };
         let replies =
             tables.renew(Time::ZERO, FIRST_DEDUP_TABLE + 1, &[FIRST_DEDUP_TABLE], &[sealed]);
+
         let replies = Vec::from_iter(replies.into_iter().map(|(_, reply)| reply));
         assert_eq!(replies, [stored, interrupted(), unknown()]);
         assert!(tables.awaited.is_empty() && tables.due_renewal(Time::ZERO).is_none());

@@ -60,16 +60,19 @@ mod tests {
 
     #[test]
     fn a_shard_is_down_after_failures_for_a_whole_timeout_and_until_one_answer() {
-        let (at, timeout) = (Time::from_millis, Duration::from_secs(3));
+        let at = Time::from_millis;
+        let timeout = Duration::from_secs(3);
         let mut probes = Probes::default();
         probes.on_failure(at(0), at(60_000), timeout);
         assert!(!probes.is_down(), "this node may have been paused");
+
         probes.on_answer(Survey::default(), Members::default());
         for (begun_ms, ended_ms, is_down) in [(0, 10, false), (20, 2999, false), (2999, 3000, true)]
         {
             probes.on_failure(at(begun_ms), at(ended_ms), timeout);
             assert_eq!(probes.is_down(), is_down);
         }
+
         probes.on_answer(Survey::default(), Members::default());
         assert!(!probes.is_down());
     }

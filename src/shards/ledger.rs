@@ -21,16 +21,15 @@ impl Ledger {
     pub fn add(&mut self, net: &mut Net, pending: &PendingRequest) -> usize {
         let bytes = pending.request.size_bytes();
         self.bytes += bytes;
+
         // The router collects messages from this turn on, so no read has to wait.
         if net.standing().is_first() && net.own.is_ready {
             return bytes;
         }
         for ((kind, channel), is_on) in changes_of(&pending.request).unwrap_or_default() {
             if is_on && kind == TopicKind::Channel {
-                net.subscribing
-                    .entry(channel)
-                    .or_default()
-                    .insert(pending.ticket, pending.arrived_at);
+                let tickets = net.subscribing.entry(channel).or_default();
+                tickets.insert(pending.ticket, pending.arrived_at);
             }
         }
         bytes
@@ -42,6 +41,7 @@ impl Ledger {
         if net.subscribing.is_empty() {
             return;
         }
+
         let Some(changes) = changes_of(&pending.request) else { return };
         for (_, channel) in changes.keys() {
             let Some(tickets) = net.subscribing.get_mut(channel) else { continue };

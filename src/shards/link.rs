@@ -149,6 +149,7 @@ impl Link {
         if place + 1 == shard.nodes.len() {
             self.dial_at = Some(pulse.heard_at + pause);
         }
+
         self.tunnel = TunnelEnd::Guest.number(serial);
         self.phase = Phase::Dialling;
         self.pulse = pulse;
@@ -192,7 +193,8 @@ impl Link {
         }
 
         claim.no_touch &= self.receiver_reads.has(Feature::ForwardedNoTouch);
-        *self.connections.entry(ticket.connection).or_default() |= changes_of(&request).is_some();
+        let has_subscribed = self.connections.entry(ticket.connection).or_default();
+        *has_subscribed |= changes_of(&request).is_some();
         self.requests.insert(ticket, loss);
         self.emit(Tunnel::Request(ticket, request, claim), out);
     }
@@ -236,6 +238,7 @@ impl Link {
         if self.connections.remove(&connection_id).is_none() {
             return;
         }
+
         let ticket = |number| Ticket { connection: connection_id, number };
         for (_, loss) in self.requests.extract_if(ticket(0)..=ticket(u64::MAX), |_, _| true) {
             if let Some(write_id) = loss.write_id() {
@@ -292,6 +295,7 @@ impl Link {
                 self.dedup_tables.unsettled.add_table(write_id.table);
             }
         }
+
         // A node of version 0.5 takes a read-only script for a write.
         if loss == Loss::Harmless && is_undecided(&reply) {
             reply = interrupted();
@@ -303,6 +307,7 @@ impl Link {
     pub fn on_closed(&mut self, deadline: Time, out: &mut Traffic) {
         self.phase = Phase::Closed;
         self.has_tls = false;
+
         for (ticket, loss) in std::mem::take(&mut self.requests) {
             match loss {
                 Loss::Harmless => out.replies.push((ticket, interrupted())),
@@ -327,7 +332,8 @@ impl Link {
     /// Does what is due. Returns whether a connection that waits for this link may be able to
     /// proceed.
     pub fn advance(&mut self, now: Time, timeout: Duration, out: &mut Traffic) -> bool {
-        let mut has_changed = self.dial_at.take_if(|at| *at <= now).is_some();
+        let ended_pause = self.dial_at.take_if(|at| *at <= now);
+        let mut has_changed = ended_pause.is_some();
         has_changed |= self.dedup_tables.announce_renewal(now);
         if self.dedup_tables.has_lost_writes() {
             out.replies.extend(self.dedup_tables.expire(now));
@@ -336,6 +342,7 @@ impl Link {
         if self.phase == Phase::Closed {
             return has_changed;
         }
+
         let has_left = self.phase == Phase::Leaving && self.requests.is_empty();
         let beat = self.pulse.beat(now, timeout);
         if has_left || beat == Some(Beat::Silence) {

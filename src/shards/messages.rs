@@ -41,6 +41,7 @@ pub fn awaits_subscription(net: &Net, pending: &PendingRequest, batch: &Batch) -
     if net.subscribing.is_empty() || batch.is_write() {
         return false;
     }
+
     let is_awaited = |name: &[u8]| {
         let mut subscriptions = net.subscribing.get(name).into_iter().flatten();
         // The client's own requests keep their order anyway.
@@ -48,6 +49,7 @@ pub fn awaits_subscription(net: &Net, pending: &PendingRequest, batch: &Batch) -
             ticket.connection != pending.ticket.connection && arrived_at <= pending.arrived_at
         })
     };
+
     let mut awaits = false;
     for command in &batch.commands {
         command.each_key(&mut |key| awaits |= is_awaited(&key.name));

@@ -166,6 +166,7 @@ impl Net {
         if self.standing().marks.doubt.as_ref().is_some_and(|doubt| doubt.is_dismissed) {
             return vec![Health { shard: self.own.id, is_down: true, ..Health::default() }];
         }
+
         let health = |(&shard, probes): (&ShardId, &Probes)| Health {
             shard,
             is_down: probes.is_down(),
@@ -205,7 +206,8 @@ impl Net {
         self.reported_format(shard).unwrap_or(Feature::Shards.first_format())
     }
 
-    fn reported_format(&self, shard: ShardId) -> Option<Format> {
+    /// The format in a shard's last answer to a probe.
+    pub fn reported_format(&self, shard: ShardId) -> Option<Format> {
         Some(self.probes.get(&shard)?.survey.as_ref()?.format)
     }
 
@@ -232,6 +234,7 @@ impl Net {
         if shard == self.own.id {
             return true;
         }
+
         let Some(listed) = self.own.standing.map.get(shard) else { return false };
         let link = self.links.entry(shard).or_default();
         if link.may_dial() {
@@ -274,6 +277,7 @@ impl Net {
         {
             self.published.insert(connection_id, to);
         }
+
         let format = self.format_of(to);
         match self.links.get_mut(&to) {
             Some(link) => link.send(ticket, request, claim, format, &mut self.traffic),
@@ -305,6 +309,7 @@ impl Net {
         for link in self.links.values_mut() {
             link.end(connection_id, &mut self.traffic);
         }
+
         let ticket = |number| Ticket { connection: connection_id, number };
         self.mail.extract_if(ticket(0)..=ticket(u64::MAX), |_, _| true).for_each(drop);
         self.watchers.remove(&connection_id);
@@ -326,6 +331,7 @@ impl Net {
         let mut links = self.links.iter_mut();
         let Some((&shard, link)) = links.find(|(_, link)| link.has_tunnel(tunnel)) else { return };
         link.note_life(self.now, &event);
+
         match event {
             Tunnel::Connected { has_tls } => link.on_connected(has_tls),
             Tunnel::Reads(format) => link.receiver_reads = format,
@@ -360,10 +366,12 @@ impl Net {
         if has_changed {
             self.notify();
         }
+
         let map = &self.own.standing.map;
         self.links.retain(|&shard, link| {
             link.is_open() || link.dedup_tables.has_lost_writes() || map.get(shard).is_some()
         });
+
         let due = self.timers.extract_if(..=(self.now, u64::MAX), |_| true);
         self.woken.extend(due.map(|(_, connection_id)| connection_id));
     }

@@ -60,15 +60,18 @@ impl ReceivingNode {
             }
             self.senders.insert(tunnel, SendingNode::default());
         }
+
         let Some(sender) = self.senders.get_mut(&tunnel) else { return };
         sender.pulse.heard_at = net.now;
+
         match event {
             Tunnel::Reads(format) if format.min(self.reads).has(Feature::TunnelControl) => {
                 sender.is_current = true;
                 net.traffic.events.push((tunnel, Tunnel::Reads(self.reads)));
             }
             Tunnel::Request(Ticket { connection: remote_id, number }, request, claim) => {
-                let connection = *sender.connections.entry(remote_id).or_insert(net.next_number());
+                let new_id = net.next_number();
+                let connection = *sender.connections.entry(remote_id).or_insert(new_id);
                 self.origins.insert(connection, Origin { tunnel, remote_id });
                 let ticket = Ticket { connection, number };
                 net.local.push(Input::Request { ticket, request, claim });
@@ -101,15 +104,19 @@ impl ReceivingNode {
 
     /// Asks a sending node to leave, and lets none of its requests wait any longer.
     fn send_away(&mut self, net: &mut Net, tunnel: u64) {
-        let Some(sender) = self.senders.get_mut(&tunnel).filter(|sender| !sender.is_leaving) else {
+        let Some(sender) = self.senders.get_mut(&tunnel) else { return };
+        if sender.is_leaving {
             return;
-        };
+        }
         sender.is_leaving = true;
         net.traffic.events.push((tunnel, Tunnel::Leaving));
+
         for &connection in sender.connections.values() {
             net.local.push(Input::Unblock(connection, Unblock::Close));
         }
-        net.local.extend(std::mem::take(&mut sender.pauses).into_values().map(Input::Resume));
+        for ticket in std::mem::take(&mut sender.pauses).into_values() {
+            net.local.push(Input::Resume(ticket));
+        }
     }
 
     fn remove(&mut self, net: &mut Net, tunnel: u64) {
@@ -142,6 +149,7 @@ impl ReceivingNode {
             };
             net.traffic.events.push((tunnel, event));
         }
+
         for tunnel in silent {
             self.remove(net, tunnel);
         }
@@ -196,6 +204,7 @@ impl ReceivingNode {
             let Some(&Origin { tunnel, remote_id }) = self.origins.get(connection) else {
                 continue;
             };
+
             let bytes = self.pushed_bytes.entry(*connection).or_default();
             let was_open = *bytes <= MAX_PUSHED_BYTES;
             *bytes += push.resp3.len() + push.tail.len();
@@ -205,6 +214,7 @@ impl ReceivingNode {
                 net.traffic.events.push((tunnel, Tunnel::End(remote_id)));
             }
         }
+
         for (tunnel, remote_ids) in receivers {
             let push = SharedPush { to: remote_ids.into(), ..push.clone() };
             net.traffic.events.push((tunnel, Tunnel::Push(push)));
@@ -270,7 +280,9 @@ mod tests {
         let (mut receiver, mut net, ticket) = with_sender(Format::V3);
         let to = [ticket.connection].into();
         let push = SharedPush { to, tail: vec![0; 10 << 20].into(), ..SharedPush::default() };
-        (0..100).for_each(|_| receiver.push(&mut net, &push));
+        for _ in 0..100 {
+            receiver.push(&mut net, &push);
+        }
         assert_eq!(net.traffic.events.len(), 4);
         assert!(net.traffic.events[3] == (1, Tunnel::End(7)));
     }
@@ -279,7 +291,8 @@ mod tests {
     /// Returns whether the sending node still waits after three timeouts.
     fn still_waits(command: Command, has_leader: bool) -> bool {
         const SHARD: u128 = 1;
-        let [mut sender, mut of_receiver] = [Net::default(), Net::default()];
+        let mut sender = Net::default();
+        let mut of_receiver = Net::default();
         let mut standing = Standing::default();
         standing.map.shards.push(Shard {
             id: SHARD,
@@ -287,11 +300,13 @@ mod tests {
             ..Shard::default()
         });
         sender.own.standing = standing.into();
+
         sender.timeout = Duration::from_secs(3);
         of_receiver.timeout = sender.timeout;
         of_receiver.own.has_leader = has_leader;
         let mut receiver = ReceivingNode { serves: true, ..ReceivingNode::default() };
         let request = Request::run(command);
+
         for millis in (0..9000).step_by(100) {
             sender.now = Time::from_millis(millis);
             of_receiver.now = sender.now;
@@ -299,6 +314,7 @@ mod tests {
                 sender.send(1, SHARD, request.clone(), Claim::default());
                 receiver.serves = false;
             }
+
             for (tunnel, event) in std::mem::take(&mut sender.traffic.events) {
                 receiver.on_tunnel(&mut of_receiver, tunnel, event);
             }
@@ -308,6 +324,7 @@ mod tests {
             }
             sender.advance();
         }
+
         assert!(!receiver.serves, "the request was never sent");
         sender.traffic.replies.is_empty()
     }

@@ -96,6 +96,7 @@ impl Client {
         if !net.is_listed() {
             return self.way_while_unlisted(net, request);
         }
+
         match request {
             Request::Run { batch, .. } => self.way_of_batch(net, pending, batch),
             Request::OpenSession => Way::to_shard(net.standing().first),
@@ -106,7 +107,8 @@ impl Client {
             }
             Request::Secure(_) => {
                 let request = request.clone();
-                Way::reply_by(async |cx| common::change(cx, request, false).await)
+                let allows_reload = false;
+                Way::reply_by(async move |cx| common::change(cx, request, allows_reload).await)
             }
             Request::Usage(key) => self.way_to(net, Place::of_key(key.db, &key.name)),
             Request::AwaitDurable { .. } => match net.written.get(&ticket.connection) {
@@ -128,6 +130,7 @@ impl Client {
         if self.knows_slots || batch.commands.is_empty() {
             return true;
         }
+
         match claim.calls {
             Calls::One(_) => route_of(claim) != Route::Count,
             Calls::Many(_) => false,
@@ -156,10 +159,12 @@ impl Client {
             Place::Anywhere | Place::First => return Way::to_shard(net.standing().first),
             Place::Several => return Way::Refused(refused(CROSSSLOT)),
         };
+
         let Some(owner) = net.owner(slot) else { return Way::Held };
         if net.is_withheld(owner, slot) {
             return Way::Refused(withheld());
         }
+
         if self.knows_slots
             && owner != net.own.id
             && let Some(moved) = redirection(net, owner, slot)
@@ -172,12 +177,14 @@ impl Client {
     fn way_of_batch(&self, net: &Net, pending: &PendingRequest, batch: &Batch) -> Way {
         let PendingRequest { ticket, request, claim, .. } = pending;
         if let Some([old, _]) = batch.commands.first().and_then(step_of) {
-            let (batch, old) = (batch.clone(), old.to_vec().into());
+            let batch = batch.clone();
+            let old = old.to_vec().into();
             return Way::reply_by(async |cx| import::step(cx, batch, old).await);
         }
         if let Some(changes) = changes_of(request) {
             return self.way_of_subscriptions(net, ticket.connection, changes);
         }
+
         let route = route_of(claim);
         if route == Route::ImportState {
             return Way::reply_by(import::state);
@@ -186,11 +193,13 @@ impl Client {
             let request = request.clone();
             return Way::reply_by(async |cx| common::configure_notifications(cx, request).await);
         }
+
         // By then, the subscription has either reached the first shard, or has failed.
-        let patience_ends = pending.arrived_at + net.timeout;
-        if net.now < patience_ends && awaits_subscription(net, pending, batch) {
-            return Way::After(patience_ends);
+        let waits_until = pending.arrived_at + net.timeout;
+        if net.now < waits_until && awaits_subscription(net, pending, batch) {
+            return Way::After(waits_until);
         }
+
         let place = Place::of(batch);
         if place == Place::Several {
             return self.way_of_several(net, request, batch, claim);
@@ -200,9 +209,12 @@ impl Client {
         } else {
             self.way_to(net, place)
         };
+
         let Way::To(shard, target) = way else { return way };
-        let detour = self.preparation(net, pending, batch, shard, target);
-        detour.or_else(|| self.way_of_common(net, request, batch, target)).unwrap_or(way)
+        if let Some(preparation) = self.preparation(net, pending, batch, shard, target) {
+            return preparation;
+        }
+        self.way_of_common(net, request, batch, target).unwrap_or(way)
     }
 
     fn way_of_subscriptions(&self, net: &Net, connection_id: u64, changes: Changes) -> Way {
@@ -213,6 +225,7 @@ impl Client {
         if adds && parts.keys().any(|&shard| net.is_down(shard)) {
             return Way::Refused(unreachable());
         }
+
         let catches_up = adds && net.own.has_users && !parts.contains_key(&net.own.id);
         if parts.len() > 1 || catches_up {
             return Way::reply_by(async move |cx| {
@@ -234,6 +247,7 @@ impl Client {
         if let Some(introduction) = self.introduction(net, request, shard) {
             return Some(introduction);
         }
+
         if let Some(earlier) = shard_to_await(net, ticket.connection, batch, shard) {
             return Some(Way::task(async move |cx| {
                 // The request itself hasn't been sent, whatever became of this one.
@@ -241,6 +255,7 @@ impl Client {
                 Ok(Finish::Again)
             }));
         }
+
         if self.has_ids {
             return None;
         }
@@ -260,6 +275,7 @@ impl Client {
         if is_known || shard == net.standing().first {
             return None;
         }
+
         Some(Way::task(async move |cx| {
             // The write itself hasn't been sent, whatever became of these requests.
             preparations::introduce(cx, session, shard).await.or(Err(unreachable()))?;
@@ -276,11 +292,14 @@ impl Client {
         target: Target,
     ) -> Option<Way> {
         if calls_of(batch).any(Call::changes_functions) {
-            let (request, knows_slots) = (request.clone(), self.knows_slots);
+            let request = request.clone();
+            // A cluster client loads a library on every master, so the same source may come again.
+            let allows_reload = self.knows_slots;
             return Some(Way::reply_by(async move |cx| {
-                common::change(cx, request, knows_slots).await
+                common::change(cx, request, allows_reload).await
             }));
         }
+
         let calls =
             Vec::from_iter(calls_of(batch).filter(|call| changes_scripts(net, call)).cloned());
         if calls.is_empty() {
@@ -298,32 +317,20 @@ impl Client {
         if !batch.guards.is_empty() {
             return cross_slot;
         }
+
         let is_transaction = matches!(claim.calls, Calls::Many(_));
         match batch.commands[..] {
             [Command::Scan { cursor, .. } | Command::ScanKind { cursor, .. }]
                 if !is_transaction =>
             {
-                let request = request.clone();
-                if self.knows_slots || slot_at(cursor) >= SLOTS {
-                    return Way::reply_by(async |cx| whole::scan_own(cx, request).await);
-                }
-                return Way::reply_by(async move |cx| whole::scan(cx, request, cursor).await);
+                return self.way_of_scan(request.clone(), cursor);
             }
             [Command::Count { .. } | Command::CountExpiring { .. } | Command::Clear { .. }] => {
-                let mut owners =
-                    net.standing().map.shards.iter().filter(|shard| !shard.slots.is_empty());
-                if let Some(way) =
-                    owners.find_map(|shard| self.introduction(net, request, shard.id))
-                {
-                    return way;
-                }
-                let (request, is_flush) = (request.clone(), batch.is_write());
-                return Way::reply_by(async move |cx| {
-                    whole::count_or_flush(cx, request, is_flush).await
-                });
+                return self.way_of_count_or_flush(net, request, batch);
             }
             _ => {}
         }
+
         // One stamp can't cover several parts.
         let is_stamped =
             matches!(request, Request::Run { session: Some(_), .. }) && batch.is_write();
@@ -332,6 +339,26 @@ impl Client {
         }
         let batch = batch.clone();
         Way::reply_by(async |cx| split::run(cx, batch).await)
+    }
+
+    fn way_of_scan(&self, request: Request, cursor: u64) -> Way {
+        if self.knows_slots || slot_at(cursor) >= SLOTS {
+            return Way::reply_by(async |cx| whole::scan_own(cx, request).await);
+        }
+        Way::reply_by(async move |cx| whole::scan(cx, request, cursor).await)
+    }
+
+    fn way_of_count_or_flush(&self, net: &Net, request: &Request, batch: &Batch) -> Way {
+        // Every shard with slots gets the request, so each has to know its session first.
+        for shard in net.standing().map.shards.iter().filter(|shard| !shard.slots.is_empty()) {
+            if let Some(introduction) = self.introduction(net, request, shard.id) {
+                return introduction;
+            }
+        }
+
+        let request = request.clone();
+        let is_flush = batch.is_write();
+        Way::reply_by(async move |cx| whole::count_or_flush(cx, request, is_flush).await)
     }
 }
 
@@ -352,7 +379,7 @@ fn calls_of(batch: &Batch) -> impl Iterator<Item = &Call> {
 /// Whether the other shards have to repeat what a call does to the stored scripts.
 fn changes_scripts(net: &Net, call: &Call) -> bool {
     match NewSource::of(call) {
-        Some(text) => text.is_loaded || !net.scripts.contains(&text.digest()),
+        Some(source) => source.is_loaded || !net.scripts.contains(&source.digest()),
         None => call.definition().route == Route::FlushScripts,
     }
 }

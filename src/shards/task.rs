@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::errors::{Outcome, is_elsewhere, is_interrupted, is_unserved, unknown, unreachable};
-use super::net::{Net, RETRY_AFTER};
+use super::net::{Look, Net, RETRY_AFTER};
 use crate::acl::Claim;
 use crate::encoding::Wire;
 use crate::group::Group;
@@ -28,6 +28,7 @@ pub fn poll<T>(task: &mut Task<T>) -> Poll<T> {
 pub async fn side_by_side<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
     let mut futures: Vec<Pin<Box<F>>> = futures.into_iter().map(Box::pin).collect();
     let mut results: Vec<Option<F::Output>> = futures.iter().map(|_| None).collect();
+
     let step = |context: &mut Context| {
         for (future, result) in futures.iter_mut().zip(&mut results) {
             if result.is_none()
@@ -38,6 +39,7 @@ pub async fn side_by_side<F: Future>(futures: impl IntoIterator<Item = F>) -> Ve
         }
         if results.iter().all(Option::is_some) { Poll::Ready(()) } else { Poll::Pending }
     };
+
     poll_fn(step).await;
     results.into_iter().flatten().collect()
 }
@@ -168,16 +170,17 @@ impl TaskContext {
     pub async fn look<T: 'static>(&self, see: impl FnOnce(&Group) -> T + 'static) -> T {
         let result = Rc::new(Cell::new(None));
         let shared = Rc::clone(&result);
-        self.net()
-            .looks
-            .push((self.connection_id, Box::new(move |group| shared.set(Some(see(group))))));
+        let look: Look = Box::new(move |group| shared.set(Some(see(group))));
+        self.net().looks.push((self.connection_id, look));
         poll_fn(|_| result.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
     /// Waits until this node has applied everything that its shard has committed so far.
     pub async fn catch_up(&self) -> Outcome<()> {
-        let (connection_id, end) = (self.connection_id, self.deadline());
+        let connection_id = self.connection_id;
+        let end = self.deadline();
         self.as_node().send(self.own(), run_all(Vec::new())).await?;
+
         // A follower that lags or is cut off has let its leader serve that read.
         while !self.look(move |group| group.has_applied_all_of(connection_id)).await {
             self.retry(end, unreachable()).await?;
@@ -218,6 +221,7 @@ impl TaskContext {
             self.reach(to, &request, end).await?;
             let reply = self.send_once(to, request.clone()).await;
             self.net().note_reply(to, &request, &reply);
+
             // Noticing a dead node can take most of the timeout, so a client's request gets one more.
             if self.principal == Principal::Client && is_interrupted(&reply) {
                 end = first_end + self.timeout();
@@ -233,6 +237,7 @@ impl TaskContext {
     async fn send_once(&self, to: ShardId, request: Request) -> Reply {
         let ticket = self.net().send(self.connection_id, to, request, self.claim.clone());
         self.net().mail.insert(ticket, None);
+
         let take = || self.net().mail.get_mut(&ticket).and_then(Option::take);
         let reply = poll_fn(|_| take().map_or(Poll::Pending, Poll::Ready)).await;
         self.net().mail.remove(&ticket);

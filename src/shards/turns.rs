@@ -82,12 +82,16 @@ impl Shards {
     pub fn count(&self, counts: &mut Counts) {
         let net = self.net.borrow();
         for (&shard, probes) in &net.probes {
-            let slots = net.standing().map.get(shard).map_or(0, |listed| listed.slots.count());
-            let withheld = probes.survey.as_ref().map_or(0, |survey| survey.withheld.count());
             let backup_ms = probes.survey.as_ref().map_or(0, |survey| survey.last_backup_ms);
             counts.noted_backup_ms = counts.noted_backup_ms.max(backup_ms);
-            counts.shards_down += u64::from(probes.is_down());
-            counts.slots_unavailable += if probes.is_down() { slots } else { withheld } as u64;
+
+            if probes.is_down() {
+                let slots = net.standing().map.get(shard).map_or(0, |listed| listed.slots.count());
+                counts.shards_down += 1;
+                counts.slots_unavailable += slots as u64;
+            } else if let Some(survey) = &probes.survey {
+                counts.slots_unavailable += survey.withheld.count() as u64;
+            }
         }
     }
 
@@ -115,6 +119,7 @@ impl Shards {
         if !self.routes {
             return true;
         }
+
         let net = self.net.borrow();
         // In another shard, a read may have to wait for a SUBSCRIBE that no turn has taken yet.
         let knows_slots = connection.is_some_and(|connection| connection.client.knows_slots);
@@ -125,7 +130,8 @@ impl Shards {
 
     /// Begins a turn. `has_path` says whether the router has a path to the leader.
     pub fn begin_turn(&mut self, group: &Group, now: Now, has_path: bool) -> News {
-        let was_routing = std::mem::replace(&mut self.routes, needs_routes(group));
+        let was_routing = self.routes;
+        self.routes = needs_routes(group);
         self.has_routed |= self.routes;
         self.is_active = self.has_routed
             || group.fsm().standing().is_some()
@@ -136,13 +142,12 @@ impl Shards {
         if !self.is_active {
             return News::default();
         }
+
         self.net.borrow_mut().own.log_time_ms = group.log_time_ms(now);
         self.net.borrow_mut().own.has_path = has_path;
         self.observe(group);
-        News {
-            begins_routing: self.routes && !was_routing,
-            has_more_notifiers: self.follow_notifiers(),
-        }
+        let has_more_notifiers = self.follow_notifiers();
+        News { begins_routing: self.routes && !was_routing, has_more_notifiers }
     }
 
     /// Copies what tasks and routes need to know about the group.
@@ -160,6 +165,7 @@ impl Shards {
         net.own.has_leader = group.raft().leader().is_some() && group.serves();
         net.keeps_dedup_tables = group.config().program.reads.has(Feature::TunnelRetries);
         self.receiver.reads = group.config().program.reads;
+
         let Some(new) = fsm.standing().filter(|new| !Arc::ptr_eq(new, &net.own.standing)) else {
             return;
         };
@@ -167,9 +173,11 @@ impl Shards {
         net.notify();
 
         // Clients of Redis Cluster have to subscribe to a shard channel where its slot is.
-        let had = if old.map.shards.is_empty() { Slots::all() } else { old.map.slots_of(old.id) };
-        let lost_slots = had.without(&new.map.slots_of(new.id));
-        let cluster_clients = self.connections.iter().filter(|(_, it)| it.client.knows_slots);
+        let old_slots =
+            if old.map.shards.is_empty() { Slots::all() } else { old.map.slots_of(old.id) };
+        let lost_slots = old_slots.without(&new.map.slots_of(new.id));
+        let cluster_clients =
+            self.connections.iter().filter(|(_, connection)| connection.client.knows_slots);
         if !lost_slots.is_empty() && cluster_clients.clone().next().is_some() {
             let to = cluster_clients.map(|(&connection, _)| connection).collect();
             self.pushes.push(SharedPush { to, lost_slots, ..SharedPush::default() });
@@ -183,11 +191,12 @@ impl Shards {
             self.notifiers.clear();
             return false;
         }
+
         let map = &net.standing().map;
         self.notifiers.retain(|&shard| map.get(shard).is_some());
         let count_before = self.notifiers.len();
-        self.notifiers
-            .extend(map.shards.iter().map(|shard| shard.id).filter(|&id| id != net.own.id));
+        let others = map.shards.iter().map(|shard| shard.id).filter(|&id| id != net.own.id);
+        self.notifiers.extend(others);
         self.notifiers.len() > count_before
     }
 
@@ -222,10 +231,11 @@ impl Shards {
 
     /// Whether the requests of a connection pass this layer.
     #[inline]
-    fn is_routed(&self, connection: u64) -> bool {
-        self.has_routed
-            && Source::of(connection) == Source::Client
-            && (self.routes || self.connections.get(&connection).is_some_and(|it| it.is_routed))
+    fn is_routed(&self, id: u64) -> bool {
+        if !self.has_routed || Source::of(id) != Source::Client {
+            return false;
+        }
+        self.routes || self.connections.get(&id).is_some_and(|connection| connection.is_routed)
     }
 
     /// Whether an input is for [`Self::take`], and not for the router.
@@ -249,12 +259,15 @@ impl Shards {
     pub fn take(&mut self, group: &Group, input: Input) {
         self.is_active = true;
         self.ledger.limit_bytes = group.config().max_pending_bytes;
+
         match input {
             Input::Request { ticket, request, claim } if self.is_routed(ticket.connection) => {
                 self.take_request(ticket, request, claim);
             }
             Input::Unblock(id, how) => {
-                self.connections.entry(id).and_modify(|connection| connection.unblock(how));
+                if let Some(connection) = self.connections.get_mut(&id) {
+                    connection.unblock(how);
+                }
                 self.net.borrow_mut().woken.insert(id);
             }
             Input::Resume(ticket) => {
@@ -325,6 +338,7 @@ impl Shards {
         self.observe(group);
         self.net.borrow_mut().advance();
         self.receiver.advance(&mut self.net.borrow_mut());
+
         loop {
             let local = std::mem::take(&mut self.net.borrow_mut().local);
             for input in local {
@@ -334,6 +348,7 @@ impl Shards {
             self.deliver_pauses();
             self.deliver_replies();
             self.take_looks(group);
+
             let woken = std::mem::take(&mut self.net.borrow_mut().woken);
             if woken.is_empty() {
                 return;
@@ -365,6 +380,7 @@ impl Shards {
         if group.fsm().is_applying() || group.raft().is_loading() {
             return;
         }
+
         let net = &mut self.net.borrow_mut();
         for (connection_id, look) in std::mem::take(&mut net.looks) {
             look(group);
@@ -378,13 +394,10 @@ impl Shards {
         for mut push in std::mem::take(&mut net.pushes) {
             if push.to.iter().any(|&connection| Source::of(connection) == Source::Shard) {
                 self.receiver.push(net, &push);
-                push.to = push
-                    .to
-                    .iter()
-                    .copied()
-                    .filter(|&to| Source::of(to) == Source::Client)
-                    .collect();
+                let is_own = |&connection: &u64| Source::of(connection) == Source::Client;
+                push.to = push.to.iter().copied().filter(is_own).collect();
             }
+
             let Some(receiver) = push.to.first() else { continue };
             // The front end knows a request only by its client's number.
             let own_number = |number: u64| match number {
@@ -400,11 +413,16 @@ impl Shards {
     fn deliver_pauses(&mut self) {
         let net = &mut *self.net.borrow_mut();
         for paused @ Paused { ticket, .. } in std::mem::take(&mut net.paused) {
-            if self.receiver.pause(net, ticket) {
+            let is_from_tunnel = self.receiver.pause(net, ticket);
+            if is_from_tunnel {
                 continue;
             }
-            let connection = self.connections.get_mut(&ticket.connection);
-            if connection.is_some_and(|it| it.on_paused(&mut self.ledger, ticket.number)) {
+
+            let is_in_flight = match self.connections.get_mut(&ticket.connection) {
+                Some(connection) => connection.on_paused(&mut self.ledger, ticket.number),
+                None => false,
+            };
+            if is_in_flight {
                 net.woken.insert(ticket.connection);
             } else if !ticket.is_numbered_by_shards() {
                 // This request hasn't passed this layer.
@@ -420,15 +438,23 @@ impl Shards {
         let net = &mut *self.net.borrow_mut();
         for (ticket, reply) in std::mem::take(&mut net.traffic.replies) {
             let Some(reply) = self.receiver.reply(net, ticket, reply) else { continue };
+
             if let Some(connection) = self.connections.get_mut(&ticket.connection)
                 && connection.number_of(ticket.number).is_some()
             {
                 connection.on_reply(&mut self.ledger, net, ticket.number, reply);
                 net.woken.insert(ticket.connection);
-            } else if let Some(mail) = net.mail.get_mut(&ticket) {
+                continue;
+            }
+
+            // A task waits for this reply.
+            if let Some(mail) = net.mail.get_mut(&ticket) {
                 *mail = Some(reply);
                 net.woken.insert(ticket.connection);
-            } else if !ticket.is_numbered_by_shards() || !ticket.source().is_own_client() {
+                continue;
+            }
+
+            if !ticket.is_numbered_by_shards() || !ticket.source().is_own_client() {
                 // This request hasn't passed this layer. Any other reply is for a connection that
                 // has ended.
                 self.ledger.replies.push((ticket, reply));
@@ -440,9 +466,11 @@ impl Shards {
         let Some(connection) = self.connections.get_mut(&connection_id) else {
             return self.duties.wake(&self.net, connection_id);
         };
+
         let unlisted = warnings::unlisted(group).filter(|_| self.net.borrow().own.is_ready);
         let refusal = unlisted.map(warnings::Unlisted::refusal);
         connection.advance(&mut self.ledger, &self.net, refusal.as_deref());
+
         if connection.is_closed && connection.is_idle() {
             self.connections.remove(&connection_id);
             self.net.borrow_mut().end(connection_id);
@@ -459,6 +487,7 @@ impl Shards {
         let is_ready = availability.error().is_none() && !group.raft().is_loading();
         self.net.borrow_mut().own.is_ready = is_ready;
         self.receiver.serves = is_ready && !self.is_stopping;
+
         self.take_effects(effects);
         self.run(group);
         self.duties.assign(&self.net, group, is_ready);
@@ -470,6 +499,7 @@ impl Shards {
         effects.closed.append(&mut net.traffic.closed);
         effects.client_lists.append(&mut net.client_lists.fetched);
         effects.tunnels = std::mem::take(&mut net.traffic.events);
+
         effects.drained &= self.receiver.is_empty() && self.ledger.bytes == 0;
         let has_work = !self.inputs.is_empty() || !net.woken.is_empty() || !net.local.is_empty();
         let times =
@@ -483,6 +513,7 @@ impl Shards {
         net.pushes.append(&mut effects.pushes);
         net.paused.extend(effects.paused.drain(..).map(|ticket| Paused { shard, ticket }));
         net.traffic.replies.append(&mut effects.replies);
+
         for connection in effects.closed.drain(..) {
             if Source::of(connection) == Source::Shard {
                 self.receiver.close(net, connection);

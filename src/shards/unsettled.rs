@@ -84,7 +84,9 @@ mod tests {
         unsettled.on_tunnel_closed();
         assert!(unsettled.holds_back(&get(1)) && !unsettled.holds_back(&get(0)));
 
-        (1..3 * MAX_KEYS).for_each(|number| unsettled.add_keys(&get(number)));
+        for number in 1..3 * MAX_KEYS {
+            unsettled.add_keys(&get(number));
+        }
         assert!(unsettled.keys.len() <= MAX_KEYS && unsettled.holds_back(&get(0)));
         unsettled.on_sealed(&[7]);
         assert!(unsettled.keys.is_empty() && !unsettled.holds_back(&get(1)));

@@ -40,17 +40,19 @@ pub fn unlisted(group: &Group) -> Option<Unlisted> {
         if group.awaits_link() {
             return Some(Unlisted::Called);
         }
-        return group.config().shard.as_ref().and(Some(Unlisted::NotAdded));
+        return group.config().shard.is_some().then_some(Unlisted::NotAdded);
     };
     if !group.fsm().is_sharded() {
         return None;
     }
+
     let has_new_id = own.id != facts::id_of(group);
     // `relink` has stored the new id, but its map hasn't come.
     let lacks_map = own.map.revision > 0 && own.map.get(own.id).is_none();
     if has_new_id || lacks_map {
         return Some(Unlisted::Restored);
     }
+
     if own.marks.doubt.as_ref().is_some_and(|doubt| doubt.is_dismissed) {
         return Some(Unlisted::Dismissed);
     }
@@ -68,20 +70,24 @@ pub fn all(group: &Group, net: &Net) -> Vec<Warning> {
     if group.awaits_link() {
         return Vec::new();
     }
-    if let Some(reason) = unlisted(group).filter(|_| group.is_current()) {
+    if let Some(reason) = unlisted(group)
+        && group.is_current()
+    {
         return Vec::from_iter(reason.warning());
     }
+
     let Some(own) = group.fsm().standing() else { return Vec::new() };
     let mut warnings = Vec::new();
     if let Some(doubt) = &own.marks.doubt {
-        let (witness, effect) = (&doubt.witness, effect_of_fencing(&own.withheld()));
-        warnings.push(warnings::shard_rolled_back(witness, effect));
+        let effect = effect_of_fencing(&own.withheld());
+        warnings.push(warnings::shard_rolled_back(&doubt.witness, effect));
     } else if net.outdated_revision == Some(own.map.revision) {
         warnings.push(warnings::shard_outdated());
     }
     if !own.map.problem.is_empty() {
         warnings.push(Warning::read(&own.map.problem));
     }
+
     let settings = facts::settings(group);
     for shard in own.map.shards.iter().filter(|shard| shard.id != own.id) {
         warnings.extend(of_other(net, shard, &settings));
@@ -106,11 +112,13 @@ fn of_other(net: &Net, shard: &Shard, own: &Settings) -> Option<Warning> {
         let count = shard.slots.count();
         return Some(warnings::other_shard_down(name, count));
     }
+
     let survey = probes.survey.as_ref()?;
     if survey.is_in_doubt {
         let effect = effect_of_fencing(&survey.withheld);
         return Some(warnings::other_shard_rolled_back(name, effect));
     }
+
     let theirs = survey.settings.as_ref()?;
     let differences = [
         ("maxmemory-policy", theirs.policy != own.policy),

@@ -16,14 +16,15 @@ fn has_succeeded(reply: &Reply) -> bool {
     !matches!(answers[..], [Answer::Value(Value::Error(_))])
 }
 
-/// Changes users or functions in the first shard, and copies them to all others.
-pub async fn change(cx: &TaskContext, request: Request, is_cluster_client: bool) -> Outcome {
+/// Changes users or functions in the first shard, and copies them to all others. With
+/// `allows_reload`, a FUNCTION LOAD succeeds even if its exact source is loaded already.
+pub async fn change(cx: &TaskContext, request: Request, allows_reload: bool) -> Outcome {
     let first = cx.first();
     let fetch = async || cx.order::<Change>(first, Order::Common).await.or(Err(unknown()));
     let mut reply = cx.send(first, request.clone()).await?;
     let mut common = fetch().await?;
-    // A cluster client loads a library on every master, so the same source may come again.
-    if is_cluster_client
+
+    if allows_reload
         && !has_succeeded(&reply)
         && let Some(again) = reload_of(&request, &common)
     {
@@ -33,6 +34,7 @@ pub async fn change(cx: &TaskContext, request: Request, is_cluster_client: bool)
     if !has_succeeded(&reply) {
         return Ok(reply);
     }
+
     let copy_to = |shard| cx.order::<()>(shard, common.clone());
     let copies = side_by_side(cx.shards().into_iter().skip(1).map(copy_to)).await;
     if copies.iter().all(Result::is_ok) { Ok(reply) } else { Err(unknown()) }
@@ -46,6 +48,7 @@ fn reload_of(request: &Request, common: &Change) -> Option<Call> {
     if call.definition().script() != Some(Script::LoadLibrary) || call.args().len() != 3 {
         return None;
     }
+
     let script = &call.args()[2];
     memchr::memmem::find(loaded, script)?;
     Some(Call::internal([&b"function"[..], b"load", b"replace", script]))
@@ -54,11 +57,12 @@ fn reload_of(request: &Request, common: &Change) -> Option<Call> {
 /// Stops requiring TLS. That very requirement may be what keeps this shard from reaching the first,
 /// so it begins here. If the first shard still requires TLS later, it will say so again.
 pub async fn allow_plain(cx: &TaskContext, request: Request) -> Outcome {
+    let allows_reload = false;
     if cx.own() == cx.first() {
-        return change(cx, request, false).await;
+        return change(cx, request, allows_reload).await;
     }
     cx.send(cx.own(), request.clone()).await?;
-    change(&cx.without_deadline(), request, false).await.or(Err(unknown()))
+    change(&cx.without_deadline(), request, allows_reload).await.or(Err(unknown()))
 }
 
 /// Runs a batch with script sources or with SCRIPT FLUSH, which are its `calls`. Then it does the
@@ -75,6 +79,7 @@ pub async fn spread_scripts(
     if reply == Reply::GuardFailed {
         return Ok(reply);
     }
+
     let cx = cx.as_node().within(cx.timeout() / 5);
     for call in calls {
         match NewSource::of(&call) {
@@ -93,9 +98,11 @@ async fn spread_script(cx: &TaskContext, source: ShardId, script: NewSource<'_>)
     // A source that doesn't compile isn't stored.
     let query = Call::internal([b"_hasscript", digest.as_bytes()]);
     let is_stored = Reply::Answers(vec![Answer::Value(Value::Integer(1))]);
-    if cx.send(source, run_call(query)).await != Ok(is_stored) {
+    let reply = cx.send(source, run_call(query)).await;
+    if reply != Ok(is_stored) {
         return;
     }
+
     send_to_others(cx, source, &script.copy(digest.as_bytes())).await;
     let scripts = &mut cx.net().scripts;
     if scripts.len() >= MAX_SCRIPTS {
@@ -113,15 +120,17 @@ async fn send_to_others(cx: &TaskContext, source: ShardId, call: &Call) {
 /// expects the same events from all shards, so the others get both settings too.
 pub async fn configure_notifications(cx: &TaskContext, request: Request) -> Outcome {
     let concerns_all =
-        |command: &Command| matches!(command, Command::Call(it) if sets_all_shards(it));
+        |command: &Command| matches!(command, Command::Call(call) if sets_all_shards(call));
     let names_all =
         matches!(&request, Request::Run { batch, .. } if batch.commands.iter().any(concerns_all));
     let reply = cx.send(cx.own(), request).await?;
+
     let cx = cx.without_deadline();
     cx.catch_up().await.or(Err(unknown()))?;
     if !names_all && !cx.look(|group| group.fsm().notifies_all_shards()).await {
         return Ok(reply);
     }
+
     let others = cx.shards().into_iter().filter(|&shard| shard != cx.own());
     let copies = side_by_side(others.map(|shard| copy_notifications(&cx, shard))).await;
     if copies.iter().all(Result::is_ok) { Ok(reply) } else { Err(unknown()) }
@@ -132,6 +141,7 @@ pub async fn copy_notifications(cx: &TaskContext, to: ShardId) -> Outcome<()> {
     let cx = cx.as_node();
     let classes = cx.look(|group| group.fsm().notified_classes()).await;
     cx.send(to, run_call(set_classes(classes))).await?;
+
     let is_on = cx.look(|group| group.fsm().notifies_all_shards()).await;
     match cx.send(to, run_call(set_all_shards(is_on))).await {
         // A shard in format 3 lacks this setting.

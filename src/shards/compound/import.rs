@@ -37,7 +37,8 @@ async fn newest_map(cx: &TaskContext) -> Outcome<Map> {
 
 async fn state_of(cx: &TaskContext, shard: ShardId) -> Outcome<State> {
     let request = run_call(Call::internal([&b"import"[..], b"state"]));
-    if let Some(Answer::Value(value)) = answers_of(cx.send(shard, request).await?)?.pop()
+    let mut answers = answers_of(cx.send(shard, request).await?)?;
+    if let Some(Answer::Value(value)) = answers.pop()
         && let Ok(Value::List(list)) = value.unpacked()
         && let [Value::Bytes(position), Value::Integer(failures)] = &list[..]
     {
@@ -51,6 +52,7 @@ pub async fn state(cx: &TaskContext) -> Outcome {
     let map = newest_map(cx).await?;
     let states = side_by_side(map.shards.iter().map(|shard| state_of(cx, shard.id))).await;
     let states = states.into_iter().collect::<Outcome<Vec<State>>>()?;
+
     let position = match &states[..] {
         [first, rest @ ..] if rest.iter().all(|state| state.position == first.position) => {
             first.position.clone()
@@ -60,6 +62,7 @@ pub async fn state(cx: &TaskContext) -> Outcome {
         }
         _ => format!("copy {MIXED}").into(),
     };
+
     let failures = Value::Integer(states.iter().map(|state| state.failures).sum());
     Ok(Reply::Answers(vec![Answer::Value(Value::List(vec![Value::Bytes(position), failures]))]))
 }
@@ -71,6 +74,7 @@ pub async fn step(cx: &TaskContext, batch: Batch, old: Bytes) -> Outcome {
     if old.is_empty() && !cx.standing().map.is_balanced() {
         return Err(refused("slots are moving: wait until `cachecli shards` shows them balanced"));
     }
+
     let parts = divide(&batch, &map)?;
     let cx = &cx.as_node();
     let run = async |(&shard, part): (&ShardId, &Part)| {

@@ -30,9 +30,8 @@ pub async fn pin_ids(
     query: Request,
 ) -> Outcome<Call> {
     let ask = async |shard| cx.send(shard, query.clone()).await;
-    let Some(Answer::Value(ids)) = answers_of(cx.at(target, ask).await?)?.pop() else {
-        return Ok(call);
-    };
+    let mut answers = answers_of(cx.at(target, ask).await?)?;
+    let Some(Answer::Value(ids)) = answers.pop() else { return Ok(call) };
     Ok(call.with_last_ids(ids, Pinned::BeforeAttempt).unwrap_or(call))
 }
 

@@ -32,6 +32,7 @@ impl Scatter {
         let mut values = Vec::new();
         let mut value_bytes = 0;
         let mut count = 0;
+
         for _ in 0..many.count().div_ceil(FORMAT_1_PARTS) {
             let piece = commands.by_ref().take(FORMAT_1_PARTS).collect();
             for answer in self.run(cx, piece).await? {
@@ -48,11 +49,13 @@ impl Scatter {
                 return Err(Reply::too_large_to_answer(limit_bytes));
             }
         }
-        Ok(Reply::Answers(vec![match many.verb() {
+
+        let answer = match many.verb() {
             Verb::Get => Answer::Nested(Some(values)),
             Verb::Set => Answer::Done,
             Verb::Exists | Verb::Delete => Answer::Integer(count),
-        }]))
+        };
+        Ok(Reply::Answers(vec![answer]))
     }
 
     /// Sends each shard its commands, in rounds: a refused part is split again.
@@ -60,14 +63,16 @@ impl Scatter {
         let mut answers = vec![None; commands.len()];
         let end = cx.deadline();
         loop {
-            let mut result = self.run_round(cx, &commands, &mut answers).await;
-            if result.is_ok() {
-                if answers.iter().all(Option::is_some) {
-                    return Ok(answers.into_iter().flatten().collect());
-                }
-                result = cx.retry(end, elsewhere()).await;
+            let round = self.run_round(cx, &commands, &mut answers).await;
+            round.map_err(|error| failure_of(error, self.has_written))?;
+            if answers.iter().all(Option::is_some) {
+                return Ok(answers.into_iter().flatten().collect());
             }
-            result.map_err(|error| failure_of(error, self.has_written))?;
+
+            // The slots of the remaining commands are moving, or have moved.
+            cx.retry(end, elsewhere())
+                .await
+                .map_err(|error| failure_of(error, self.has_written))?;
         }
     }
 
@@ -87,6 +92,7 @@ impl Scatter {
                 parts.entry(owner).or_default().push(place);
             }
         }
+
         let send = |(&shard, part): (&ShardId, &Vec<usize>)| {
             cx.send(shard, run_all(part.iter().map(|&place| commands[place].clone()).collect()))
         };

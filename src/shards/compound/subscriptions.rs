@@ -10,7 +10,6 @@ use crate::request::call::pubsub::{
 };
 use crate::request::shards::{ShardId, Stage};
 use crate::shards::errors::{Outcome, may_have_run, unknown};
-use crate::shards::link::Link;
 use crate::shards::net::Net;
 use crate::shards::task::{TaskContext, side_by_side};
 
@@ -26,10 +25,11 @@ pub fn divide(net: &Net, connection_id: u64, changes: Changes, receives_from_all
         if !may_get_notifications(&topic) {
             continue;
         }
+
         for shard in &net.standing().map.shards {
             // The setting may have changed since the client subscribed.
             let may_have_it = shard.id == net.own.id
-                || net.link(shard.id).is_some_and(|link| Link::has_subscriber(link, connection_id));
+                || net.link(shard.id).is_some_and(|link| link.has_subscriber(connection_id));
             let is_affected =
                 if is_on { receives_from_all && shard.stage != Stage::Gone } else { may_have_it };
             if is_affected {
@@ -57,12 +57,14 @@ pub async fn change(cx: &TaskContext, parts: Parts, catches_up: bool) -> Outcome
     if catches_up {
         cx.catch_up().await?;
     }
+
     let cx = &cx.without_deadline();
     let send = |(&shard, changes): (&ShardId, &Changes)| cx.send(shard, request_for(changes));
     let mut replies = side_by_side(parts.iter().map(send)).await;
     if replies.iter().all(|reply| *reply == Ok(Reply::Done)) {
         return Ok(Reply::Done);
     }
+
     // A shard that has a limit replies with the text of an error, and has changed nothing.
     let has_changed =
         |reply: &Outcome| may_have_run(reply) && !matches!(reply, Ok(Reply::Answers(_)));

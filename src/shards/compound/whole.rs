@@ -41,6 +41,7 @@ pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) 
         if cx.net().is_any_fenced() {
             return Err(failure_of(withheld(), has_written));
         }
+
         let standing = cx.standing();
         let owners = standing.map.shards.iter().filter(|shard| !shard.slots.is_empty());
         let parts = side_by_side(owners.map(|shard| ask(cx, shard.id, &request))).await;
@@ -61,6 +62,7 @@ pub async fn count_or_flush(cx: &TaskContext, request: Request, is_flush: bool) 
             let answer = if is_flush { Answer::Done } else { Answer::Integer(sum) };
             return Ok(Reply::Answers(vec![answer]));
         }
+
         // The shards would only repeat their replies to the flush of a session.
         if is_flush && matches!(request, Request::Run { session: Some(_), .. }) {
             return Err(unknown());
@@ -78,6 +80,7 @@ pub async fn scan(cx: &TaskContext, request: Request, cursor: u64) -> Outcome {
             return Err(unknown());
         };
         names.retain(|name| slot_of(name) < end_slot);
+
         // The next step goes to the owner of the following slot. After the last slot, the scan
         // ends.
         if next == 0 || next >= cursor_at(end_slot) {

@@ -23,11 +23,12 @@ impl Connection {
         let Some(place) = self.place_of(number) else { return };
         let sent = &mut self.sent[place];
         let shard = sent.shard;
-        let Progress::InFlight(pending) = std::mem::replace(&mut sent.progress, Progress::Ended)
-        else {
+        let progress = std::mem::replace(&mut sent.progress, Progress::Ended);
+        let Progress::InFlight(pending) = progress else {
             unreachable!("the caller has checked that the request is in flight")
         };
         self.in_flight -= 1;
+
         // This node's own router has already waited for a leader.
         if is_elsewhere(&reply) || (is_unserved(&reply) && shard != net.own.id) {
             sent.progress = Progress::Refused(pending, reply);
@@ -35,6 +36,7 @@ impl Connection {
         } else {
             self.end(ledger, net, shard, &pending, reply);
         }
+
         while self.sent.pop_front_if(|sent| matches!(sent.progress, Progress::Ended)).is_some() {}
         if self.in_flight == 0 {
             self.repeat_refused(ledger, net);
@@ -61,9 +63,12 @@ impl Connection {
         {
             net.traffic.closed.push(connection_id);
         }
+
+        // The shard may have missed a script, so the next call with its source spreads it again.
         if matches!(&reply, Reply::Answers(answers) if answers.iter().any(lacks_script)) {
             net.scripts.clear();
         }
+
         if Cutoff::is_caused_by(&reply) {
             // A PUBLISH goes to the first shard, and may announce the write that was redirected.
             let scope = if Moved::of(&reply).is_some() { Scope::All } else { Scope::Shard(shard) };
@@ -108,6 +113,7 @@ impl Connection {
                 overtaken.insert(target);
                 continue;
             };
+
             pending.deadline = pending.deadline.max(self.progress_at + net.timeout);
             if let Some(block) = self.block_of(pending.ticket) {
                 pending.deadline = block.ends_at.min(net.now) + net.timeout;
@@ -116,6 +122,7 @@ impl Connection {
                 // further one, because the request itself may be what breaks the tunnels.
                 pending.deadline = pending.deadline.max(pending.arrived_at + 2 * net.timeout);
             }
+
             if overtaken.contains(&target) || pending.deadline <= net.now {
                 // The later ones are in the queue again by now. They must not leave a hole.
                 self.cut_off(Scope::Shard(shard), &pending, &refusal);
@@ -129,7 +136,9 @@ impl Connection {
 
     /// Notes that the front end held this request when an earlier one failed.
     pub fn note_held(&mut self, ticket: Ticket, failed: u64) {
-        self.cutoffs.values_mut().for_each(|cutoff| cutoff.extend(failed, ticket.number));
+        for cutoff in self.cutoffs.values_mut() {
+            cutoff.extend(failed, ticket.number);
+        }
     }
 
     /// Notes that a request ends with this reply. If that is a failure, the later writes in this scope

@@ -16,9 +16,13 @@ fn request(number: u64) -> PendingRequest {
 
 /// Returns a connection of a node that is in no shard yet, with this many requests in flight.
 fn with_requests(count: u64) -> (Connection, Ledger, Rc<RefCell<Net>>) {
-    let (mut connection, mut ledger, mut net) = <(Connection, Ledger, Net)>::default();
+    let mut connection = Connection::default();
+    let mut ledger = Ledger::default();
+    let mut net = Net::default();
     net.own.is_sharded = true;
-    (0..count).for_each(|number| connection.adopt(&mut ledger, &mut net, request(number)));
+    for number in 0..count {
+        connection.adopt(&mut ledger, &mut net, request(number));
+    }
     connection.block = None;
     (connection, ledger, Rc::new(RefCell::new(net)))
 }
@@ -29,8 +33,11 @@ fn waiting_requests_go_on_only_when_the_client_has_taken_a_large_reply() {
     connection.add(&mut ledger, &mut net.borrow_mut(), request(1));
     let large = Reply::Error(ErrorKind::Invalid, "x".repeat(UNTAKEN_BYTES));
     connection.on_reply(&mut ledger, &mut net.borrow_mut(), 0, large);
-    (0..2).for_each(|_| connection.advance(&mut ledger, &net, Some("no shard")));
+    for _ in 0..2 {
+        connection.advance(&mut ledger, &net, Some("no shard"));
+    }
     assert_eq!((&ledger.paused[..], connection.waiting.len()), (&[ticket(1)][..], 1));
+
     connection.resume(&mut net.borrow_mut(), ticket(1));
     connection.advance(&mut ledger, &net, Some("no shard"));
     assert!(connection.waiting.is_empty());
@@ -45,6 +52,7 @@ fn a_paused_shard_is_resumed_by_the_client_or_by_a_refusal_before_it() {
         assert!(connection.on_paused(&mut ledger, 1));
         connection.advance(&mut ledger, &net, None);
         assert!(ledger.paused == [ticket(1)] && net.borrow().local.is_empty());
+
         if is_refused {
             connection.on_reply(&mut ledger, &mut net.borrow_mut(), 0, elsewhere());
         } else {
@@ -58,8 +66,12 @@ fn a_paused_shard_is_resumed_by_the_client_or_by_a_refusal_before_it() {
 #[test]
 fn the_writes_behind_a_failed_task_are_refused_for_every_shard() {
     let (mut connection, mut ledger, net) = with_requests(0);
-    (0..2).for_each(|number| connection.add(&mut ledger, &mut net.borrow_mut(), write(number)));
-    let [first, second] = [(); 2].map(|()| connection.waiting.pop_front().unwrap());
+    for number in 0..2 {
+        connection.add(&mut ledger, &mut net.borrow_mut(), write(number));
+    }
+    let first = connection.waiting.pop_front().unwrap();
+    let second = connection.waiting.pop_front().unwrap();
+
     let busy = Reply::Error(ErrorKind::Busy, "busy".to_owned());
     connection.task = Some((first, Box::pin(std::future::ready(Err(busy)))));
     connection.advance(&mut ledger, &net, None);
@@ -73,9 +85,7 @@ fn the_writes_behind_a_failed_task_are_refused_for_every_shard() {
 fn the_writes_behind_one_that_has_timed_out_in_a_moving_slot_are_refused() {
     let (mut connection, mut ledger, net) = with_requests(1);
     let net = &mut net.borrow_mut();
-    let write = Request::run(Command::set(Key::new("k"), "v"));
-    let write = PendingRequest::new(ticket(1), write, Claim::default(), Time::MAX);
-    connection.add(&mut ledger, net, write);
+    connection.add(&mut ledger, net, write(1));
     net.now = Time::MAX;
     connection.on_reply(&mut ledger, net, 0, elsewhere());
     assert_eq!(ledger.replies, [(ticket(0), elsewhere())]);

@@ -76,11 +76,13 @@ impl Coordinator<'_> {
         let end = if self.move_at > cx.now() { self.move_at } else { cx.now() + INTERVAL };
         let Some(map) = cx.until(end, |net| self.due_map(net)).await else { return };
         if map != cx.standing().map {
-            if commit(cx, map).await.is_err() {
+            let result = commit(cx, map).await;
+            if result.is_err() {
                 cx.sleep(INTERVAL).await;
             }
             return;
         }
+
         // After a failure, other shards get their turn.
         let candidates = candidates(&map, self.reports);
         let candidate = candidates[self.failures as usize % candidates.len()];
@@ -102,9 +104,11 @@ impl Coordinator<'_> {
     fn due_map(&mut self, net: &Net) -> Option<Map> {
         let present = &net.standing().map;
         // All nodes have to route by a map with the new shard before any slot moves to it.
-        if present.shards.len() > std::mem::replace(&mut self.shard_count, present.shards.len()) {
+        if present.shards.len() > self.shard_count {
             self.move_at = self.move_at.max(net.now + SHORTEST_PAUSE);
         }
+        self.shard_count = present.shards.len();
+
         let problem = if net.standing().marks.is_paused {
             warnings::moves_paused().into()
         } else {
@@ -120,6 +124,7 @@ impl Coordinator<'_> {
         let reason = if let Reply::Error(_, reason) = error { reason } else { "no reply" };
         self.problem = warnings::move_failed(&source.name, &target.name, reason).into();
         log::warn!("{}", self.problem);
+
         let pause = SHORTEST_PAUSE.saturating_mul(2_u32.saturating_pow(self.failures));
         self.move_at = self.cx.now() + pause.min(LONGEST_PAUSE);
         self.failures = self.failures.saturating_add(1);
@@ -128,7 +133,9 @@ impl Coordinator<'_> {
     /// Opens a move, and decides it for the target. After an error, [`updated`] aborts it.
     async fn move_slots(&self, candidate: Candidate<'_>) -> Outcome<()> {
         let cx = self.cx;
-        let (source, target) = (candidate.source.id, candidate.target.id);
+        let source = candidate.source.id;
+        let target = candidate.target.id;
+
         let mut map = cx.standing().map.clone();
         self.await_revision([source, target], map.revision).await?;
         let count = candidate.count.min(self.slots_per_move) as u32;
@@ -137,15 +144,18 @@ impl Coordinator<'_> {
             return Err(map_has_changed());
         }
 
+        // The copy waits until the source has the open move, and so refuses the slots.
         let id = map.revision + 1;
         map.moving = Some(Move { id, source, target, slots: slots.clone(), decided_at: 0 });
         commit(cx, map).await?;
         self.await_revision([source, target], id).await?;
         cx.order::<()>(source, Order::Copy(id, bytes)).await?;
 
+        // The target has acknowledged the whole copy, so it can own the slots.
         let mut map = cx.standing().map.clone();
         let open = map.moving.as_mut().filter(|open| open.id == id && open.decided_at == 0);
-        open.ok_or_else(map_has_changed)?.decided_at = map.revision + 1;
+        let open = open.ok_or_else(map_has_changed)?;
+        open.decided_at = map.revision + 1;
         map.moved_at = map.revision + 1;
         for shard in &mut map.shards {
             let is_target = shard.id == target;
@@ -188,6 +198,7 @@ fn updated(old: &Map, reports: &Reports, problem: &str) -> Map {
     for shard in &mut map.shards {
         reports.read(shard.id, |report| update_shard(shard, report, old, is_spread));
     }
+
     if let Some(moving) = &mut map.moving {
         let owner = moving.slots.iter().next().and_then(|slot| old.owner(slot));
         if moving.decided_at == 0 {
@@ -197,6 +208,7 @@ fn updated(old: &Map, reports: &Reports, problem: &str) -> Map {
             map.moving = None;
         }
     }
+
     map.problem = if map.is_balanced() { String::new() } else { problem.to_owned() };
     map
 }
@@ -211,6 +223,7 @@ fn update_shard(shard: &mut Shard, report: &Report, old: &Map, is_spread: bool) 
         shard.keys.clone_from(&report.shard.keys);
         shard.keys_are_spread = false;
     }
+
     if shard.stage == Stage::Active || !shard.slots.is_empty() || old.moving.is_some() {
         return;
     }
@@ -226,6 +239,7 @@ fn candidates<'a>(map: &'a Map, reports: &Reports) -> Vec<Candidate<'a>> {
     if map.moving.is_some() {
         return Vec::new();
     }
+
     let answering = map.excesses().filter(|(shard, _)| reports.answers(shard.id));
     let mut candidates = Vec::new();
     for (source, excess) in answering.clone().filter(|&(_, excess)| excess > 0) {

@@ -78,6 +78,7 @@ impl Duties {
         if self.connection_ids.contains_key(&duty) {
             return;
         }
+
         let connection_id = net.borrow_mut().next_number();
         let cx = TaskContext {
             shared: Rc::clone(net),
@@ -100,9 +101,8 @@ impl Duties {
 
     /// Ends the tasks of the duties that `is_over` accepts.
     fn end_all(&mut self, net: &Rc<RefCell<Net>>, is_over: impl Fn(Duty) -> bool) {
-        for duty in
-            Vec::from_iter(self.connection_ids.keys().copied().filter(|&duty| is_over(duty)))
-        {
+        let over = self.connection_ids.keys().copied().filter(|&duty| is_over(duty));
+        for duty in Vec::from_iter(over) {
             self.end(net, duty);
         }
     }
@@ -121,12 +121,14 @@ impl Duties {
         if group.fsm().is_applying() {
             return;
         }
+
         if is_ready && !self.has_named_port {
             self.name_port(net, group);
         }
         self.assign_probes(net, group);
         self.examine_shard_views(net, group);
         self.fetch_clients(net);
+
         let leads = group.raft().leader() == Some(group.raft().id());
         let leads_shard = leads && group.is_current() && group.serves() && net.borrow().is_listed();
         self.assign_coordinator(net, group, leads_shard);
@@ -136,7 +138,8 @@ impl Duties {
     }
 
     fn name_port(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
-        let (node, port) = (group.raft().id().0, group.config().cluster_port);
+        let node = group.raft().id().0;
+        let port = group.config().cluster_port;
         self.has_named_port = group.fsm().cluster_port(node) == u32::from(port);
         if !self.has_named_port && group.fsm().format().has(Feature::Shards) {
             self.start(net, Duty::NamePort, async move |cx| {
@@ -152,8 +155,9 @@ impl Duties {
             return;
         }
         self.probed_by = Some(Arc::clone(&standing));
-        let is_current = group.config().program.reads.has(Feature::ShardProbes);
-        let may_probe = is_current && net.borrow().is_listed() && standing.map.shards.len() > 1;
+
+        let knows_probes = group.config().program.reads.has(Feature::ShardProbes);
+        let may_probe = knows_probes && net.borrow().is_listed() && standing.map.shards.len() > 1;
         let is_probed = |shard| {
             may_probe && standing.map.get(shard).is_some_and(|listed| listed.stage != Stage::Gone)
         };
@@ -162,10 +166,11 @@ impl Duties {
             _ => false,
         });
         net.borrow_mut().probes.retain(|&shard, _| is_probed(shard));
+
         // No two processes may choose the same ids for their deduplication tables.
         let seed = group.raft().seed() ^ group.config().run.0;
-        for shard in standing.map.shards.iter().map(|listed| listed.id).filter(|&id| is_probed(id))
-        {
+        let shards = standing.map.shards.iter().map(|listed| listed.id);
+        for shard in shards.filter(|&shard| is_probed(shard)) {
             self.start(net, Duty::Probe(shard), async move |cx| probes::probe(cx, shard).await);
             if shard != standing.id {
                 let keep =
@@ -177,11 +182,11 @@ impl Duties {
 
     fn examine_shard_views(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
         let shard_views = std::mem::take(&mut net.borrow_mut().shard_views);
-        for (witness, testimony) in shard_views {
+        for (witness, view) in shard_views {
             // A restored copy has the standing of its original, and other shards may report
             // anything about that original.
-            if net.borrow().is_listed() && probes::is_proof(group, &testimony) {
-                let examine = async |cx: &TaskContext| probes::examine(cx, testimony).await;
+            if net.borrow().is_listed() && probes::is_proof(group, &view) {
+                let examine = async |cx: &TaskContext| probes::examine(cx, view).await;
                 self.start(net, Duty::Examine(witness), examine);
             }
         }
@@ -208,7 +213,9 @@ impl Duties {
             }
             return;
         };
-        let (reports, slots_per_move) = (self.reports.clone(), group.config().slots_per_move);
+
+        let reports = self.reports.clone();
+        let slots_per_move = group.config().slots_per_move;
         self.start(net, Duty::Coordinate, async move |cx| {
             coordinator::coordinate(cx, &reports, slots_per_move).await;
         });

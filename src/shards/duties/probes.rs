@@ -22,6 +22,7 @@ pub async fn probe(cx: &TaskContext, shard: ShardId) {
         let begun_at = cx.now();
         let timeout = cx.timeout();
         let result = ask(&cx.within(timeout / 4), shard).await;
+
         let interval = INTERVAL.min(timeout / 6);
         let pause = if result.is_ok() { interval } else { interval / 10 };
         note(&mut cx.net(), shard, begun_at, result);
@@ -34,6 +35,7 @@ fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, 
     let probes = net.probes.entry(shard).or_default();
     let was_down = probes.is_down();
     let is_first = probes.survey.is_none();
+
     match result {
         Ok((survey, members)) => {
             net.shard_views.insert(shard, survey.testimony.clone());
@@ -44,6 +46,7 @@ fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, 
         }
         Err(_) => probes.on_failure(begun_at, net.now, net.timeout),
     }
+
     if is_first || probes.is_down() != was_down || net.due_renewal(shard).is_some() {
         net.notify();
     }
@@ -53,7 +56,8 @@ fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<(Survey, 
 async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Members)> {
     let order = Order::Survey(cx.own());
     cx.reach(shard, &order.clone().into(), cx.deadline()).await?;
-    let known = cx.net().probes.get(&shard).and_then(|it| Some(it.survey.as_ref()?.format));
+
+    let known = cx.net().reported_format(shard);
     let receiver_reads = cx.net().link(shard).map(|link| link.receiver_reads);
     // A shard that was restored from an old backup may have an older format than at its last answer.
     let has = |feature| known.min(receiver_reads).is_some_and(|format| format.has(feature));
@@ -67,6 +71,7 @@ async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Members)> {
     if receiver_reads.is_none_or(|format| format.has(Feature::ShardProbes)) {
         return Ok((cx.order(shard, order).await?, Members::default()));
     }
+
     // A node of version 0.3 has only the report, which is larger and needs a read index.
     let report: Report = cx.order(shard, Order::Report).await?;
     let testimony = report.standing.map(|theirs| theirs.testimony_on(cx.own()));
@@ -83,28 +88,32 @@ async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<(Survey, Members)> {
 
 /// Whether another shard's view of this one means that slots have to be fenced, according to the
 /// entries that this node has applied.
-pub fn is_proof(group: &Group, testimony: &Testimony) -> bool {
+pub fn is_proof(group: &Group, view: &Testimony) -> bool {
     let own = group.fsm().standing();
-    own.is_some_and(|own| own.doubt_after(testimony).is_some())
+    own.is_some_and(|own| own.doubt_after(view).is_some())
 }
 
 /// Fences this shard: it stops serving the slots that might no longer be its own, according to
 /// another shard's view of it. If that fails, the next probe brings that view again.
-pub async fn examine(cx: &TaskContext, testimony: Testimony) {
+pub async fn examine(cx: &TaskContext, view: Testimony) {
     // Most often this node merely lags behind its own shard.
     if cx.catch_up().await.is_err() {
         return;
     }
-    let copy = testimony.clone();
+    let copy = view.clone();
     if !cx.look(move |group| is_proof(group, &copy)).await {
         return;
     }
-    if !cx.look(|group| group.fsm().format()).await.has(Feature::ShardFencing) {
+
+    let format = cx.look(|group| group.fsm().format()).await;
+    if !format.has(Feature::ShardFencing) {
         let revision = cx.standing().map.revision;
         cx.net().outdated_revision = Some(revision);
         return;
     }
-    if cx.order::<()>(cx.own(), Change::Doubt(testimony)).await.is_ok() {
+
+    let result = cx.order::<()>(cx.own(), Change::Doubt(view)).await;
+    if result.is_ok() {
         log::error!(
             "another shard has proved that this one was replaced or rolled back: see its status"
         );

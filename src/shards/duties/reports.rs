@@ -50,7 +50,8 @@ impl Reports {
     /// Follows a shard for as long as it is in the map.
     pub async fn watch(&self, cx: &TaskContext, shard: ShardId) {
         while cx.standing().map.get(shard).is_some() {
-            if self.follow(cx, shard).await.is_err() {
+            let result = self.follow(cx, shard).await;
+            if result.is_err() {
                 self.0.borrow_mut().remove(&shard);
                 cx.sleep(INTERVAL / 5).await;
             }
@@ -62,26 +63,32 @@ impl Reports {
     async fn follow(&self, cx: &TaskContext, shard: ShardId) -> Outcome<()> {
         let report: Report = cx.order(shard, Order::Report).await?;
         let mut revision = report.standing.as_ref().map_or(0, |own| own.map.revision);
+
         let is_first = shard == cx.first();
         if !is_first && report.common_hash != cx.look(|group| group.fsm().common_hash()).await {
-            cx.order::<()>(shard, cx.look(facts::common).await).await?;
+            let common = cx.look(facts::common).await;
+            cx.order::<()>(shard, common).await?;
         }
         // A new shard inherits these settings before its first map, and so before its first key.
         if !is_first && revision == 0 {
             copy_notifications(cx, shard).await?;
         }
+
         let end = cx.now() + INTERVAL;
         loop {
             self.0.borrow_mut().insert(shard, Known { report: report.clone(), revision });
             cx.net().notify();
+
             let newer = |net: &mut Net| {
                 let map = &net.standing().map;
                 (map.revision > revision).then(|| map.clone())
             };
+            let Some(map) = cx.until(end, newer).await else { return Ok(()) };
             // Otherwise a steady stream of maps would keep the next report away.
-            let Some(map) = cx.until(end, newer).await.filter(|_| cx.now() < end) else {
+            if cx.now() >= end {
                 return Ok(());
-            };
+            }
+
             revision = map.revision;
             if !is_first {
                 cx.order::<()>(shard, Change::Map(0, map)).await?;

@@ -24,11 +24,14 @@ pub async fn keep_dedup_tables(cx: &TaskContext, shard: ShardId, seed: u64) {
     loop {
         let end = cx.now() + cx.timeout();
         let Some(asked) = cx.until(end, |net| net.due_renewal(shard)).await else { continue };
+
         // Each attempt has a new id. A late one could otherwise reopen a table that has ended.
-        let opened = FIRST_DEDUP_TABLE | digest(&(seed, cx.net().next_number()).encoded());
+        let attempt = cx.net().next_number();
+        let opened = FIRST_DEDUP_TABLE | digest(&(seed, attempt).encoded());
         let renewal = Change::Receipts(opened, asked.clone());
         let result = cx.order(shard, renewal).await;
         note_renewal(&mut cx.net(), shard, opened, &asked, &result);
+
         if result.is_err() {
             // Lost writes have little time.
             cx.sleep(if asked.is_empty() { PAUSE } else { PAUSE / 10 }).await;
@@ -51,7 +54,8 @@ fn note_renewal(
             let replies = link.dedup_tables.renew(now, opened, asked, sealed);
             net.traffic.replies.extend(replies);
         }
-        Err(error) => link.dedup_tables.refusal = (!asks_for_retry(error)).then(|| error.clone()),
+        Err(error) if asks_for_retry(error) => link.dedup_tables.refusal = None,
+        Err(error) => link.dedup_tables.refusal = Some(error.clone()),
     }
     net.notify();
 }
@@ -70,12 +74,16 @@ async fn try_to_relay(cx: &TaskContext) -> Outcome<()> {
         return Ok(());
     };
     let end_number = first_number + messages.len() as u64;
-    let (shard, start) = (cx.own().encoded(), first_number.encoded());
+
+    let shard = cx.own().encoded();
+    let start = first_number.encoded();
     let head = [&b"_relay"[..], &shard, &start];
     let publish = Call::internal(head.into_iter().chain(messages.map(|row| row.value)));
     answers_of(cx.send(cx.first(), run_call(publish)).await?)?;
+
     let remove = Call::internal([b"_relayed", &end_number.encoded()[..]]);
-    answers_of(cx.send(cx.own(), run_call(remove)).await?).map(drop)
+    answers_of(cx.send(cx.own(), run_call(remove)).await?)?;
+    Ok(())
 }
 
 /// Stores this node's port for clients of Redis Cluster in its shard.

@@ -46,8 +46,11 @@ pub fn overview(group: &Group) -> Overview {
             Map { shards: vec![only], ..Map::default() }
         }
     };
+
     // Such a cluster has no other shard that would have to learn its id after a restore.
-    if let ([only], false) = (&mut map.shards[..], group.fsm().is_sharded()) {
+    if !group.fsm().is_sharded()
+        && let [only] = &mut map.shards[..]
+    {
         only.id = own;
     }
     if let Some(listed) = map.shards.iter_mut().find(|shard| shard.id == own) {
@@ -57,7 +60,10 @@ pub fn overview(group: &Group) -> Overview {
 }
 
 pub fn report(group: &Group) -> Report {
-    let (fsm, users, memory) = (group.fsm(), group.users(), group.memory_limit());
+    let fsm = group.fsm();
+    let users = group.users();
+    let memory = group.memory_limit();
+
     let shard = Shard {
         id: id_of(group),
         name: group.config().shard.clone().unwrap_or_default(),
@@ -71,6 +77,7 @@ pub fn report(group: &Group) -> Report {
         has_password: !users.admits_any_node(),
         requires_tls: users.requires_tls,
     };
+
     Report {
         shard,
         standing: fsm.standing().map(|own| Standing::clone(own)),
@@ -126,7 +133,8 @@ pub fn survey(group: &Group, asker: ShardId, listing_nodes: Vec<u128>) -> Survey
 
 /// The change that gives another shard the users and functions of this one.
 pub fn common(group: &Group) -> Change {
-    Change::Common(id_of(group), group.fsm().applied(), group.fsm().common(true).into())
+    let with_functions = true;
+    Change::Common(id_of(group), group.fsm().applied(), group.fsm().common(with_functions).into())
 }
 
 /// Whether the outbox has messages that the first shard has yet to publish.

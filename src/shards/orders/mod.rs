@@ -37,6 +37,7 @@ pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
     if !is_survey && !is_overview && !matches!(order, Order::Clients(_)) {
         cx.catch_up().await?;
     }
+
     Ok(match order {
         Order::Change(_) => unreachable!("a change goes to the log"),
         Order::Layout => {
@@ -109,6 +110,7 @@ async fn serving_replicas(cx: &TaskContext) -> Vec<Node> {
 async fn overview_with_replicas(cx: &TaskContext) -> (Overview, Vec<Vitals>) {
     let mut overview = cx.look(facts::overview).await;
     let own_members = members(cx).await;
+
     let net = cx.net();
     let mut all_vitals = Vec::new();
     for shard in &mut overview.map.shards {
@@ -150,11 +152,13 @@ async fn hold(cx: &TaskContext, holder: u64, is_on: bool) -> Outcome<()> {
     if !cx.net().own.is_sharded || !cx.net().is_listed() {
         return Ok(());
     }
+
     let cx = &cx.within(cx.timeout());
     cx.order::<()>(cx.first(), Change::Hold(holder, is_on)).await?;
     if !is_on {
         return Ok(());
     }
+
     let map = await_map(cx, cx.first(), |map| map.open_move().is_none()).await?;
     for shard in map.shards.iter().filter(|shard| !shard.slots.is_empty()) {
         await_map(cx, shard.id, |own| own.moved_at >= map.moved_at).await?;

@@ -35,6 +35,7 @@ pub fn pick(group: &Group, count: u32) -> Outcome<(Slots, u64)> {
     if own.marks.doubt.is_some() {
         return Err(refused(FENCED));
     }
+
     let is_forced = own.map.get(own.id).is_some_and(|listed| listed.stage == Stage::Forced);
     let mut chosen = Slots::default();
     let mut chosen_bytes = 0;
@@ -50,6 +51,7 @@ pub fn pick(group: &Group, count: u32) -> Outcome<(Slots, u64)> {
             chosen_bytes += bytes;
         }
     }
+
     if chosen.is_empty() {
         return Err(refused(
             "each of its slots has more than 64 MiB: `shards remove --force` moves those too",
@@ -77,6 +79,7 @@ fn open_move(group: &Group, id: u64) -> Outcome<Move> {
 /// move permanently.
 pub async fn copy(cx: &TaskContext, id: u64, bytes: u64) -> Outcome<()> {
     let target = cx.look(move |group| open_move(group, id)).await?.target;
+
     // A shard gets the stored scripts with its first slots. Later ones reach all shards as they arrive.
     if cx.standing().map.slots_of(target).is_empty() {
         let stored = cx.look(|group| group.fsm().hidden_rows(scripts::HIDDEN[0])).await;
@@ -84,6 +87,7 @@ pub async fn copy(cx: &TaskContext, id: u64, bytes: u64) -> Outcome<()> {
             cx.send(target, run_call(call)).await?;
         }
     }
+
     let mut departure = Departure::default();
     for number in 0.. {
         let encode_next = move |group: &Group| {
@@ -91,8 +95,10 @@ pub async fn copy(cx: &TaskContext, id: u64, bytes: u64) -> Outcome<()> {
             let piece = departure.next_piece(group.fsm(), &open.slots);
             Outcome::Ok((piece, departure))
         };
-        let (Some(records), rest) = cx.look(encode_next).await? else { break };
-        departure = rest;
+        let (piece, advanced) = cx.look(encode_next).await?;
+        let Some(records) = piece else { break };
+        departure = advanced;
+
         // The target makes room for the whole move before it takes the first piece.
         let growth_bytes = if number == 0 { bytes } else { 0 };
         cx.order::<()>(target, Change::Piece { id, number, growth_bytes, records }).await?;
@@ -111,7 +117,9 @@ pub async fn list_keys(cx: &TaskContext, slot: usize, count: u64) -> Outcome<Vec
     let mut names = Vec::new();
     let mut name_bytes = 0;
     let mut cursor = Some(0);
-    while let Some(start) = cursor.filter(|_| names.len() < count) {
+    while names.len() < count
+        && let Some(start) = cursor
+    {
         let (found, next) = cx.look(move |group| scan_slot(group, slot, start)).await;
         for name in found.into_iter().take(count - names.len()) {
             name_bytes += size_of::<Value>() + name.len();
@@ -120,6 +128,7 @@ pub async fn list_keys(cx: &TaskContext, slot: usize, count: u64) -> Outcome<Vec
         if name_bytes > MAX_LISTED_BYTES {
             return Err(refused("the names exceed 16 MiB: ask for fewer, or use SCAN"));
         }
+
         cursor = next;
         cx.sleep(Duration::ZERO).await;
     }
@@ -131,7 +140,9 @@ fn scan_slot(group: &Group, slot: usize, mut cursor: u64) -> (Vec<Bytes>, Option
     let slots = Slots::of(slot..slot + 1);
     let mut names = Vec::new();
     for _ in 0..STEPS_PER_TURN {
-        if !group.fsm().visit(&slots, &mut cursor, |item| names.push(item.name().to_vec().into())) {
+        let has_more =
+            group.fsm().visit(&slots, &mut cursor, |item| names.push(item.name().to_vec().into()));
+        if !has_more {
             return (names, None);
         }
     }
