@@ -107,7 +107,7 @@ impl Map {
 
     /// The move whose data is being copied.
     pub fn open_move(&self) -> Option<&Move> {
-        self.moving.as_ref().filter(|it| it.decided_at == 0)
+        self.moving.as_ref().filter(|moving| moving.decided_at == 0)
     }
 
     /// The slots of a shard. One that isn't in the map has none.
@@ -121,6 +121,7 @@ impl Map {
         self.shards.iter().scan(0, move |rank, shard| {
             let mut share = 0;
             if shard.stage == Stage::Active {
+                // The first active shards each get one slot of the remainder.
                 share = SLOTS / active + usize::from(*rank < SLOTS % active);
                 *rank += 1;
             }
@@ -137,14 +138,25 @@ impl Map {
 
     /// Whether each slot has one owner, and each shard an id and a name of its own.
     pub fn is_valid(&self) -> bool {
-        let all = || self.shards.iter();
-        let is_unique = |a: &Shard| all().filter(|b| a.id == b.id || a.name == b.name).count() == 1;
-        (1..=MAX_SHARDS).contains(&self.shards.len())
-            && self.shards[0].stage == Stage::Active
-            && self.revision.max(self.least_version) < 1 << 62
-            && all().all(is_unique)
-            && all().map(|it| it.slots.count()).sum::<usize>() == SLOTS
-            && all().fold(Slots::default(), |sum, it| sum.with(&it.slots)).count() == SLOTS
+        if !(1..=MAX_SHARDS).contains(&self.shards.len()) || self.shards[0].stage != Stage::Active {
+            return false;
+        }
+        if self.revision.max(self.least_version) >= 1 << 62 {
+            return false;
+        }
+
+        let is_unique = |shard: &Shard| {
+            let is_same = |other: &&Shard| other.id == shard.id || other.name == shard.name;
+            self.shards.iter().filter(is_same).count() == 1
+        };
+        if !self.shards.iter().all(is_unique) {
+            return false;
+        }
+
+        // If the sizes add up to all slots, and the union has them all, no slot has two owners.
+        let sets = || self.shards.iter().map(|shard| &shard.slots);
+        sets().map(Slots::count).sum::<usize>() == SLOTS
+            && sets().fold(Slots::default(), |all, slots| all.with(slots)).count() == SLOTS
     }
 }
 

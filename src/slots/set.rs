@@ -32,7 +32,7 @@ pub struct Slots(Vec<Range<usize>>);
 impl Slots {
     /// The slots of a range.
     pub fn of(range: Range<usize>) -> Self {
-        Self(Vec::from_iter((!range.is_empty()).then_some(range)))
+        if range.is_empty() { Self::default() } else { Self(vec![range]) }
     }
 
     /// All slots.
@@ -62,7 +62,8 @@ impl Slots {
 
     /// The range that has a slot.
     pub fn range_of(&self, slot: usize) -> Option<&Range<usize>> {
-        self.0.get(self.0.partition_point(|it| it.end <= slot)).filter(|it| it.start <= slot)
+        let place = self.0.partition_point(|range| range.end <= slot);
+        self.0.get(place).filter(|range| range.start <= slot)
     }
 
     /// Whether the set has a slot.
@@ -85,18 +86,29 @@ impl Slots {
         self.combined(other, |slot| self.has(slot) && !other.has(slot))
     }
 
+    /// The slots for which `has` is true. Its result may change only at the bounds of the two sets.
     fn combined(&self, other: &Self, has: impl Fn(usize) -> bool) -> Self {
-        let bounds = self.0.iter().chain(&other.0).flat_map(|it| [it.start, it.end]);
-        let (mut bounds, mut is_inside) = (Vec::from_iter(bounds), false);
+        let ranges = self.0.iter().chain(&other.0);
+        let mut bounds = Vec::from_iter(ranges.flat_map(|range| [range.start, range.end]));
         bounds.sort_unstable();
-        bounds.retain(|&slot| std::mem::replace(&mut is_inside, has(slot)) != is_inside);
-        Self(bounds.as_chunks().0.iter().map(|&[start, end]| start..end).collect())
+
+        // The bounds at which the result does change are, by turns, a start and an end.
+        let mut is_inside = false;
+        bounds.retain(|&slot| {
+            let was_inside = is_inside;
+            is_inside = has(slot);
+            is_inside != was_inside
+        });
+
+        let (pairs, _) = bounds.as_chunks::<2>();
+        Self(pairs.iter().map(|&[start, end]| start..end).collect())
     }
 }
 
 impl Wire for Slots {
     fn encode(&self, buffer: &mut Vec<u8>) {
-        Vec::from_iter(self.0.iter().map(|it| (it.start as u32, it.end as u32))).encode(buffer);
+        let pairs = self.0.iter().map(|range| (range.start as u32, range.end as u32));
+        Vec::from_iter(pairs).encode(buffer);
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {

@@ -189,34 +189,37 @@ impl Standing {
     /// proves anything new.
     ///
     /// The standing has to be newer than the view. Otherwise it could merely lag behind.
-    pub fn doubt_after(&self, testimony: &Testimony) -> Option<Doubt> {
-        let witness = self.map.get(testimony.witness)?;
+    pub fn doubt_after(&self, view: &Testimony) -> Option<Doubt> {
+        let witness = self.map.get(view.witness)?;
         if !self.is_listed() || self.map.revision == 0 {
             return None;
         }
         // A shard that was removed may belong to another cluster by now, whose revisions mean
         // nothing here.
-        if !testimony.firsts.contains(&self.first) {
+        if !view.firsts.contains(&self.first) {
             return None;
         }
-        let knows_later_move = testimony.moved_at > self.map.moved_at;
-        let Some(confirmed) = &testimony.slots else {
+
+        let knows_later_move = view.moved_at > self.map.moved_at;
+        let Some(confirmed) = &view.slots else {
             // A witness that merely lags may not know a new shard yet, but then it doesn't know of
             // a later move or relink either.
-            let knows_later_relink = testimony.least_version > self.map.least_version;
+            let knows_later_relink = view.least_version > self.map.least_version;
             let witness = witness.name.clone();
             let dismissal = Doubt { witness, slots: self.slots.clone(), is_dismissed: true };
             return (knows_later_move || knows_later_relink).then_some(dismissal);
         };
+
         if self.is_first() {
             // The first shard makes all revisions, so no other can be ahead of it.
-            if !knows_later_move && testimony.revision <= self.map.revision {
+            if !knows_later_move && view.revision <= self.map.revision {
                 return None;
             }
             // If slots were still moving, the witness may have missed the moves that followed.
-            let kept = if testimony.is_balanced { confirmed } else { &Slots::default() };
+            let kept = if view.is_balanced { confirmed } else { &Slots::default() };
             return self.doubt_with(&witness.name, &self.slots.without(kept));
         }
+
         // Any other shard may lag. But it learns of each move that takes its slots before that move
         // is decided, and stops serving them then.
         let taken = self.served().without(confirmed);
@@ -310,6 +313,7 @@ mod tests {
         assert_eq!(doubt(&own, &standing(1, 12, &[7000, SLOTS])), None, "it gains slots");
         let witness = standing(1, 12, &[8192, SLOTS]);
         assert_eq!(doubt(&own, &witness).unwrap().slots, Slots::of(8000..8192));
+
         own.map.moving = Some(Move { slots: Slots::of(8000..8192), ..Move::default() });
         assert_eq!(doubt(&own, &witness), None, "it has only missed the decision");
     }
@@ -320,6 +324,7 @@ mod tests {
         assert_eq!(doubt(&own, &standing(2, 10, &[8192, SLOTS])), None);
         let later = standing(2, 11, &[8192, SLOTS]);
         assert_eq!(doubt(&own, &Standing { first: 9, ..later.clone() }), None);
+
         own.marks.doubt = doubt(&own, &later);
         assert!(!own.is_listed() && own.served().is_empty());
     }
@@ -331,6 +336,7 @@ mod tests {
         witness.map.shards[0].id = 9;
         witness.map.least_version = 1 << 40;
         assert_eq!(doubt(&own, &witness), None, "the witness may be of another cluster");
+
         witness.marks.former_firsts.push(1);
         assert!(doubt(&own, &witness).unwrap().is_dismissed);
     }
@@ -339,6 +345,7 @@ mod tests {
     fn marks_are_stored_behind_the_form_of_format_3_and_never_reported() {
         let plain = standing(1, 10, &[SLOTS]);
         assert_eq!(plain.stored(), plain.encoded());
+
         let mut marked = plain.clone();
         marked.marks.doubt = marked.doubt_with("b", &Slots::of(1..5));
         marked.marks.holds.push(Hold { holder: 1, until_ms: 2 });
