@@ -37,8 +37,13 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Sto
     state.dialect = Dialect::Tokens;
     let Setting { clock, unix_ms, run: (node, run_number), .. } = &run.setting;
     let shown = ShownToScript { unix_us: clock.next_us(*unix_ms), node: *node, run: *run_number };
-    let (state, has_written) = (state.into(), false.into());
-    let caller = Rc::new(Caller { run: run.clone(), state, shown, has_written });
+    let caller = Rc::new(Caller {
+        run: run.clone(),
+        state: RefCell::new(state),
+        shown,
+        has_written: Cell::new(false),
+    });
+
     if call.lists_keys() {
         let mode = Mode { resp3: false, may_write: false, oom: Oom::Refuse };
         return caller.call(Args::of([b"keys", &call.args()[1]].into_iter()), mode);
@@ -152,6 +157,7 @@ impl Caller {
             Ok(Plan::Request(step)) => Some(step),
             Ok(Plan::DelayedReply(..) | Plan::Pending) => None,
         };
+
         let mut tokens = BytesMut::new();
         let out = &mut Writer { bytes: &mut tokens, dialect: Dialect::Tokens };
         while let Some((Request::Run { batch, .. }, continuation)) = step.take() {
@@ -200,6 +206,7 @@ impl Host for Caller {
             self.run.setting.planted_panic.as_deref() != Some(&args[0]),
             "a test has planted a panic in this command"
         );
+
         if spec.has(Flags::NO_SCRIPT) {
             return error("ERR This Redis command is not allowed from script");
         }
@@ -213,11 +220,13 @@ impl Host for Caller {
         if let Err(denial) = self.check_permissions(spec, &args) {
             return Ok(denied(&denial));
         }
+
         self.has_written.update(|has_written| has_written || writes);
         if let Some(reply) = spec.in_script {
             self.run.setting.clock.was_read.set(true);
             return Ok(reply(&self.shown));
         }
+
         let Some(definition) = spec.call else {
             return self.execute(spec, self.plan(spec, spec.planner, &args));
         };
@@ -229,7 +238,8 @@ impl Host for Caller {
     }
 
     fn own(&self, args: Args) -> Result<Value, Stop> {
-        match Call::new(0, true, args) {
+        let resp3 = true;
+        match Call::new(0, resp3, args) {
             Ok(call) => self.execute_call(call),
             Err(text) => error(text),
         }

@@ -159,6 +159,7 @@ impl Interpreter {
             None => parse_digest(&call.args()[1]).map_or_else(|| refuse(NO_SCRIPT), Ok)?,
         };
         self.compile_script(&digest, source)?;
+
         if !self.keep_stored(&digest)? {
             let Some(source) = source else { return refuse(NO_SCRIPT) };
             self.own(&[b"_putscript", &digest, source, b"eval"])?;
@@ -183,9 +184,11 @@ impl Interpreter {
         if sources == Value::Null {
             return Ok(false);
         }
+
         let compiled = self.cache.get_mut(&digest[..]).expect("the script is compiled");
         compiled.found_in = version;
-        if compiled.seen_sources.replace(sources.clone()) != Some(sources) {
+        let previous = compiled.seen_sources.replace(sources.clone());
+        if previous != Some(sources) {
             self.own(&[b"_renewscript", digest])?;
         }
         Ok(true)
@@ -193,15 +196,18 @@ impl Interpreter {
 
     /// Brings a script into the cache. Without a source, it takes the stored one.
     fn compile_script(&mut self, digest: &[u8], source: Option<&[u8]>) -> Result<()> {
-        if !self.cache.contains_key(digest) {
-            let stored =
-                if source.is_none() { self.own(&[b"_getscript", digest])? } else { Value::Null };
-            let source = source.or(stored.text()).unwrap_or_default();
-            let (flags, code) = shebang::of_script(source).or_else(refuse)?;
-            let function = self.sandbox.compile(code, Source::Script)?;
-            let function = self.sandbox.state.lua.create_registry_value(function)?;
-            self.cache.insert(digest.to_vec(), Compiled::new(function, flags));
+        if self.cache.contains_key(digest) {
+            return Ok(());
         }
+
+        let stored =
+            if source.is_none() { self.own(&[b"_getscript", digest])? } else { Value::Null };
+        let source = source.or(stored.text()).unwrap_or_default();
+        let (flags, code) = shebang::of_script(source).or_else(refuse)?;
+
+        let function = self.sandbox.compile(code, Source::Script)?;
+        let function = self.sandbox.state.lua.create_registry_value(function)?;
+        self.cache.insert(digest.to_vec(), Compiled::new(function, flags));
         Ok(())
     }
 
@@ -210,9 +216,10 @@ impl Interpreter {
         let digest = self.own(&[b"_getlibrary", &name, b"digest"])?;
         let keys = count_keys(call.args(), "ERR Bad number of keys provided")?;
         let id = [digest.text().unwrap_or_default(), &name].concat();
+
         if !self.cache.contains_key(&id) {
-            let (source, mut loaded) =
-                (self.own(&[b"_getlibrary", &name, b"text"])?, Loaded::default());
+            let source = self.own(&[b"_getlibrary", &name, b"text"])?;
+            let mut loaded = Loaded::default();
             self.compile_library(source.text().unwrap_or_default(), &mut loaded)?;
             self.cache.extend(loaded.cache);
         }
@@ -223,6 +230,7 @@ impl Interpreter {
         let Some(Compiled { function, flags, .. }) = self.cache.get(id) else {
             return refuse(NOT_FOUND);
         };
+
         let has = |flag| flags.is_some_and(|flags| flags & flag != 0);
         let only_reads = call.definition().has(Flags::READ_ONLY);
         if flags.is_some() && !has(NO_WRITES | ALLOW_OOM) {
@@ -231,6 +239,7 @@ impl Interpreter {
         if flags.is_some() && !has(NO_WRITES) && only_reads {
             return refuse("ERR Can not execute a script with write flag using *_ro command.");
         }
+
         let oom = if has(ALLOW_OOM) { Oom::Allow } else { Oom::Refuse };
         let may_write = !only_reads && !has(NO_WRITES);
         self.sandbox.guard().mode.set(Mode { resp3: false, may_write, oom });
@@ -245,6 +254,7 @@ impl Interpreter {
         if registered.is_empty() {
             return refuse("ERR No functions registered");
         }
+
         let mut add = |args: [&[u8]; 4]| {
             loaded.args.extend(args.map(<[u8]>::to_vec));
             loaded.size_bytes += args.iter().map(|arg| arg.len()).sum::<usize>();
@@ -254,27 +264,38 @@ impl Interpreter {
             let fields: Table = fields?;
             let name: BString = fields.get("function_name")?;
             let description: Option<BString> = fields.get("description")?;
-            let flags = fields.get::<u8>("flags")? | description.as_ref().map_or(0, |_| DESCRIBED);
+            let mut flags: u8 = fields.get("flags")?;
+            if description.is_some() {
+                flags |= DESCRIBED;
+            }
+
             add([b"function", &name, &[flags], &description.unwrap_or_default()]);
             let compiled = Compiled::new(fields.get("callback")?, Some(flags));
             loaded.cache.insert([&digest[..], &name.to_ascii_lowercase()].concat(), compiled);
         }
-        let fits = loaded.size_bytes <= functions::MAX_BYTES;
-        if fits { Ok(library) } else { refuse(LIBRARIES_TOO_LARGE) }
+
+        if loaded.size_bytes > functions::MAX_BYTES {
+            return refuse(LIBRARIES_TOO_LARGE);
+        }
+        Ok(library)
     }
 
     fn store(&mut self, policy: &[u8], loaded: Loaded) -> Result<Value> {
         let mut args = vec![b"_putlibraries", policy];
         args.extend(loaded.args.iter().map(Vec::as_slice));
-        self.own(&args).inspect(|_| self.cache.extend(loaded.cache))
+        let reply = self.own(&args)?;
+        self.cache.extend(loaded.cache);
+        Ok(reply)
     }
 
     fn load(&mut self, args: &Args) -> Result<Value> {
         self.check_memory()?;
-        let (last, mut loaded) = (args.len() - 1, Loaded::default());
+        let last = args.len() - 1;
         if let Some(i) = (2..last).find(|&i| !args.is(i, "replace")) {
             return refuse(format!("ERR Unknown option given: {}", args.shown(i)));
         }
+
+        let mut loaded = Loaded::default();
         let name = self.compile_library(&args[last], &mut loaded)?;
         self.store(if last > 2 { b"replace" } else { b"load" }, loaded)?;
         Ok(Value::Bytes(name.into()))
@@ -285,11 +306,13 @@ impl Interpreter {
         if args.len() > 4 {
             return refuse(args.bad_options());
         }
-        if args.len() == 4 && !["flush", "append", "replace"].iter().any(|it| args.is(3, it)) {
+        let policies = ["flush", "append", "replace"];
+        if args.len() == 4 && !policies.iter().any(|policy| args.is(3, policy)) {
             return refuse(
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
             );
         }
+
         let mut loaded = Loaded::default();
         for source in functions::from_payload(&args[2]).or_else(refuse)? {
             self.compile_library(&source.or_else(refuse)?, &mut loaded)?;

@@ -54,7 +54,9 @@ pub unsafe fn push_field(state: *mut lua_State, name: &CStr, kind: c_int) -> boo
     unsafe {
         push_string(state, name.to_bytes());
         let is_found = ffi::lua_rawget(state, -2) == kind;
-        ffi::lua_pop(state, (!is_found).into());
+        if !is_found {
+            ffi::lua_pop(state, 1);
+        }
         is_found
     }
 }
@@ -89,9 +91,11 @@ pub unsafe fn to_args(state: *mut lua_State) -> Result<Args, &'static str> {
                 _ => return Err("ERR Lua redis lib command arguments must be strings or integers"),
             });
         }
+
         if args.is_empty() {
             return Err("ERR Please specify at least one argument for this redis lib call");
-        } else if args.iter().map(|arg| arg.len()).sum::<usize>() > MAX_MEMORY_BYTES {
+        }
+        if args.iter().map(|arg| arg.len()).sum::<usize>() > MAX_MEMORY_BYTES {
             Guard::of(state).halt(NO_MEMORY);
             return Err(NO_MEMORY);
         }
@@ -123,13 +127,16 @@ unsafe fn push_token(state: *mut lua_State, token: Token, rest: &mut &[u8]) {
     unsafe {
         let guard = Guard::of(state);
         let resp3 = guard.mode.get().resp3;
+        if !guard.step() {
+            unwind(state);
+        }
+
         match token {
-            _ if !guard.step() => unwind(state),
             Token::Null | Token::NullList if resp3 => ffi::lua_pushnil(state),
             Token::Null | Token::NullList => ffi::lua_pushboolean(state, 0),
             Token::Integer(number) => ffi::lua_pushnumber(state, number as f64),
             Token::Bytes(bytes) => push_string(state, bytes),
-            Token::Double(it) if resp3 => ffi::lua_pushnumber(state, it.parse().unwrap_or(0.0)),
+            Token::Double(text) if resp3 => ffi::lua_pushnumber(state, text.parse().unwrap_or(0.0)),
             Token::Double(text) | Token::Status(text) | Token::Error(text) => {
                 push_string(state, text.as_bytes());
             }
@@ -153,6 +160,8 @@ unsafe fn push_token(state: *mut lua_State, token: Token, rest: &mut &[u8]) {
                 }
             }
         }
+
+        // A type that Lua lacks is wrapped in a table with one field, such as `{ok = "OK"}`.
         let field = match token {
             Token::Status(_) => c"ok",
             Token::Error(_) => c"err",
@@ -171,7 +180,8 @@ unsafe fn push_token(state: *mut lua_State, token: Token, rest: &mut &[u8]) {
 pub unsafe fn pop_reply(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
     // SAFETY: The caller follows the rules of this module. A string is copied before it is popped.
     unsafe {
-        let (guard, top) = (Guard::of(state), ffi::lua_gettop(state));
+        let guard = Guard::of(state);
+        let top = ffi::lua_gettop(state);
         match ffi::lua_type(state, -1) {
             LUA_TSTRING => Token::Bytes(string_at(state, -1)).encode(out),
             LUA_TNUMBER => {
@@ -186,6 +196,7 @@ pub unsafe fn pop_reply(state: *mut lua_State, out: &mut Vec<u8>, level: usize) 
             _ => Token::Null.encode(out),
         }
         ffi::lua_settop(state, top - 1);
+
         if out.len() > Budget::ENTRY.reply_bytes {
             guard.halt("ERR the reply of the script exceeds 56 MiB, and the script had no effect");
         }
@@ -201,27 +212,42 @@ unsafe fn encode_table(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
     unsafe {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
         Guard::of(state).tick();
-        let has = |name, kind| push_field(state, name, kind);
+
+        // A table with one of these fields stands for a value without elements.
         let line = || one_line(string_at(state, -1));
-        if has(c"err", LUA_TSTRING) {
+        if push_field(state, c"err", LUA_TSTRING) {
             return Token::Error(&line()).encode(out);
-        } else if has(c"ok", LUA_TSTRING) {
+        }
+        if push_field(state, c"ok", LUA_TSTRING) {
             return Token::Status(&line()).encode(out);
-        } else if has(c"double", LUA_TNUMBER) {
+        }
+        if push_field(state, c"double", LUA_TNUMBER) {
             return Token::Double(&number_text(ffi::lua_tonumber(state, -1))).encode(out);
-        } else if has(c"big_number", LUA_TSTRING) {
+        }
+        if push_field(state, c"big_number", LUA_TSTRING) {
             return Token::Bytes(line().as_bytes()).encode(out);
-        } else if has(c"verbatim_string", LUA_TTABLE) && has(c"string", LUA_TSTRING) {
+        }
+        if push_field(state, c"verbatim_string", LUA_TTABLE)
+            && push_field(state, c"string", LUA_TSTRING)
+        {
             return Token::Bytes(string_at(state, -1)).encode(out);
-        } else if level == MAX_LEVELS {
+        }
+
+        if level == MAX_LEVELS {
             Guard::of(state).halt(TOO_DEEP);
             return Token::Null.encode(out);
         }
-        let (start, mut count, is_map) = (out.len(), 0, has(c"map", LUA_TTABLE));
+
+        // The number of elements isn't known yet, so the head is overwritten at the end.
+        let is_map = push_field(state, c"map", LUA_TTABLE);
+        let head_at = out.len();
         Token::List(0).encode(out);
-        let head = if is_map || has(c"set", LUA_TTABLE) {
+
+        let mut count = 0;
+        let head = if is_map || push_field(state, c"set", LUA_TTABLE) {
             ffi::lua_pushnil(state);
             while ffi::lua_next(state, -2) != 0 {
+                // `lua_next` needs the key again, so a copy is popped.
                 ffi::lua_pushvalue(state, -2);
                 pop_reply(state, out, level + 1);
                 if is_map {
@@ -239,6 +265,6 @@ unsafe fn encode_table(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
             }
             Token::List
         };
-        head(count as usize).encode(&mut &mut out[start..]);
+        head(count as usize).encode(&mut &mut out[head_at..]);
     }
 }

@@ -59,7 +59,8 @@ pub struct Guard {
     ticks_for_memory: Cell<bool>,
     main: *mut lua_State,
     /// The allocator of `mlua`, with its argument.
-    inner: (ffi::lua_Alloc, *mut c_void),
+    inner_allocate: ffi::lua_Alloc,
+    inner_argument: *mut c_void,
 }
 
 /// A Lua state with its guard.
@@ -72,10 +73,13 @@ impl Guarded {
     pub fn new(lua: Lua) -> Result<Self> {
         // With any limit, `mlua` expects that allocations fail.
         lua.set_memory_limit(usize::MAX)?;
-        let (mut main, mut argument) = (null_mut(), null_mut());
+
+        let mut main = null_mut();
+        let mut inner_argument = null_mut();
         // SAFETY: `drop` restores the allocator before the guard is freed.
         unsafe {
             lua.exec_raw::<()>((), |state| main = state)?;
+            let inner_allocate = ffi::lua_getallocf(main, &mut inner_argument);
             let guard = Rc::new(Guard {
                 host: None.into(),
                 stop: OnceCell::new(),
@@ -90,7 +94,8 @@ impl Guarded {
                 steps: 0.into(),
                 ticks_for_memory: true.into(),
                 main,
-                inner: (ffi::lua_getallocf(main, &mut argument), argument),
+                inner_allocate,
+                inner_argument,
             });
             ffi::lua_setallocf(main, allocate, Rc::as_ptr(&guard).cast_mut().cast());
             Ok(Self { lua, guard })
@@ -113,6 +118,7 @@ impl Guarded {
         if text.starts_with(b"\x1b") {
             return self.lua.create_string("bytecode is not allowed").map(Either::Right);
         }
+
         // SAFETY: The collector is stopped, or it could free the name (CVE-2025-49844).
         unsafe {
             self.lua.exec_raw((), |state| {
@@ -130,8 +136,10 @@ impl Drop for Guarded {
         // Also, Lua must not be closed in the middle of a collection (CVE-2024-46981).
         self.lua.expire_registry_values();
         let _ = self.lua.gc_collect();
+
+        let guard = &self.guard;
         // SAFETY: All blocks have come from this allocator.
-        unsafe { ffi::lua_setallocf(self.guard.main, self.guard.inner.0, self.guard.inner.1) }
+        unsafe { ffi::lua_setallocf(guard.main, guard.inner_allocate, guard.inner_argument) }
     }
 }
 
@@ -165,7 +173,9 @@ impl Guard {
 
     /// Lets the node take a turn if one is due. Returns whether the script may continue.
     pub fn tick(&self) -> bool {
-        if let Some(Err(stop)) = self.host.borrow().as_ref().map(|host| host.tick()) {
+        if let Some(host) = self.host.borrow().as_ref()
+            && let Err(stop) = host.tick()
+        {
             self.halt(&stop.0);
         }
         self.stop.get().is_none()
@@ -203,7 +213,9 @@ unsafe extern "C-unwind" fn hook(state: *mut lua_State, _: *mut ffi::lua_Debug) 
         let guard = Guard::of(state);
         if !guard.tick() {
             unwind(state);
-        } else if guard.used_bytes.get() > guard.collect_at_bytes.get() {
+        }
+
+        if guard.used_bytes.get() > guard.collect_at_bytes.get() {
             ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0);
             let used = guard.used_bytes.get();
             guard.collect_at_bytes.set(used.midpoint(MAX_MEMORY_BYTES).max(used + used / 4));
@@ -223,6 +235,7 @@ unsafe extern "C" fn allocate(
     if guard.ticks_for_memory.get() {
         guard.step();
     }
+
     let used = (guard.used_bytes.get() - old).saturating_add(new);
     if new > old && used > MAX_MEMORY_BYTES {
         guard.halt(NO_MEMORY);
@@ -234,6 +247,7 @@ unsafe extern "C" fn allocate(
         return null_mut();
     }
     guard.used_bytes.set(used);
+
     // SAFETY: A hook may be set at any time. The inner allocator gets its own argument, and the
     // block and the sizes from Lua.
     unsafe {
@@ -241,6 +255,8 @@ unsafe extern "C" fn allocate(
             let large = |bytes| if bytes >= LARGE_BYTES { bytes } else { 0 };
             guard.large_bytes.update(|bytes| bytes + large(new) - large(old));
             guard.largest_bytes.update(|bytes| bytes.max(new).min(guard.large_bytes.get()));
+
+            // Instructions can be slow on a large block, so the hook has to run more often.
             if guard.interval() < ffi::lua_gethookcount(guard.main) {
                 set_interval(guard.main, guard.interval());
             }
@@ -248,7 +264,7 @@ unsafe extern "C" fn allocate(
                 guard.tick();
             }
         }
-        guard.inner.0(guard.inner.1, block, old, new)
+        (guard.inner_allocate)(guard.inner_argument, block, old, new)
     }
 }
 

@@ -30,11 +30,13 @@ pub(super) fn install(
 ) -> mlua::Result<()> {
     let context = call::Context::new(lua, tick.clone(), halt)?;
     let tick = lua.create_function(move |_, ()| tick())?;
+
     stack::install(lua, &tick)?;
     strings::install(lua, &context)?;
     if wide_integers::ARE_NEEDED {
         wide_integers::install(lua, &context)?;
     }
+
     let settings = Rc::new(Cell::new(json::DEFAULTS));
     let globals = lua.globals();
     globals.raw_set("cjson", json::library(lua, &context, &settings)?)?;

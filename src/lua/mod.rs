@@ -48,6 +48,7 @@ use std::rc::Rc;
 
 use commands::Interpreter;
 use convert::one_line;
+use guard::Guarded;
 pub use host::{Host, Stop};
 
 use crate::request::{Call, Value};
@@ -64,25 +65,39 @@ impl Engine {
     /// Runs a call that needs Lua. After an error reply its writes stay, after a `Stop` they don't.
     pub fn run(&mut self, call: &Call, host: &Rc<dyn Host>) -> Result<Value, Stop> {
         let failed = |error| Stop(one_line(format!("ERR Lua has failed: {error}").as_bytes()));
-        let mut interpreter =
-            self.0.take().map_or_else(|| Interpreter::new(host), Ok).map_err(failed)?;
+        let mut interpreter = match self.0.take() {
+            Some(interpreter) => interpreter,
+            None => Interpreter::new(host).map_err(failed)?,
+        };
+
         interpreter.sandbox.state.begin(host);
-        let result = interpreter.run(call);
-        let (lua, guard) =
-            (&interpreter.sandbox.state.lua, interpreter.sandbox.state.guard.clone());
-        let result = result.or_else(|error| match error {
+        let result = interpreter.run(call).or_else(|error| match error {
             mlua::Error::RuntimeError(text) => Ok(Value::Error(one_line(text.as_bytes()))),
             error => Err(failed(error)),
         });
-        let is_small = || {
-            guard.used_bytes.get() <= MAX_KEPT_BYTES * 3 / 2 || {
-                lua.expire_registry_values();
-                lua.gc_collect().is_ok() && guard.used_bytes.get() <= MAX_KEPT_BYTES
-            }
-        };
-        let is_kept = result.is_ok() && is_small() && guard.stop.get().is_none();
-        self.0 = is_kept.then_some(interpreter);
+
+        // Freeing memory ticks. So it needs the host, and can still stop the script.
+        let guard = interpreter.sandbox.state.guard.clone();
+        let is_reusable = result.is_ok() && shrink_to_limit(&interpreter.sandbox.state);
+        if is_reusable && guard.stop.get().is_none() {
+            self.0 = Some(interpreter);
+        } else {
+            drop(interpreter);
+        }
         guard.host.take();
-        guard.stop.get().cloned().map_or(result, Err)
+
+        if let Some(stop) = guard.stop.get() {
+            return Err(stop.clone());
+        }
+        result
     }
+}
+
+/// Collects the garbage of a large state. Returns whether the state is small enough to be kept.
+fn shrink_to_limit(Guarded { lua, guard }: &Guarded) -> bool {
+    if guard.used_bytes.get() <= MAX_KEPT_BYTES * 3 / 2 {
+        return true;
+    }
+    lua.expire_registry_values();
+    lua.gc_collect().is_ok() && guard.used_bytes.get() <= MAX_KEPT_BYTES
 }

@@ -38,18 +38,22 @@ pub fn table(Guarded { lua, guard: shared }: &Guarded, seed: u64) -> Result<Tabl
         // SAFETY: The state is guarded. Scripts get only those that check their arguments.
         table.set(name, unsafe { lua.create_c_function(function) }?)?;
     }
+
     let guard = shared.clone();
     let set_resp3 = move |_: &_, resp3| {
         guard.mode.update(|mode| Mode { resp3, ..mode });
         Ok(())
     };
     table.set("set_resp3", lua.create_function(set_resp3)?)?;
+
     let guard = shared.clone();
     let hash = move |_: &_, text: BorrowedBytes| Ok(sha1(&guard, &text));
     table.set("sha1", lua.create_function(hash)?)?;
+
     let guard = shared.clone();
     let clock = move |_: &_, ()| guard.ask(|host| Ok(host.clock().as_secs_f64()));
     table.set("clock", lua.create_function(clock)?)?;
+
     let guard = shared.clone();
     let log = move |_: &_, (level, text): (usize, BorrowedBytes)| {
         let level = [Level::Trace, Level::Debug, Level::Info, Level::Warn][level % 4];
@@ -60,11 +64,12 @@ pub fn table(Guarded { lua, guard: shared }: &Guarded, seed: u64) -> Result<Tabl
         Ok(())
     };
     table.set("log", lua.create_function(log)?)?;
+
     // This is `lrand48`, so a seed gives the same numbers as in Redis.
-    let chance = Cell::new(digest(&seed.to_le_bytes()));
+    let generator = Cell::new(digest(&seed.to_le_bytes()));
     let random = move |_: &_, seed: Option<f64>| {
-        let next = chance.get().wrapping_mul(0x5_deec_e66d).wrapping_add(11);
-        chance.set(seed.map_or(next, |seed| (seed as i64 as u64) << 16 | 0x330e));
+        let next = generator.get().wrapping_mul(0x5_deec_e66d).wrapping_add(11);
+        generator.set(seed.map_or(next, |seed| (seed as i64 as u64) << 16 | 0x330e));
         Ok(f64::from((next << 16 >> 33) as i32 % i32::MAX) / f64::from(i32::MAX))
     };
     table.set("random", lua.create_function(random)?)?;
@@ -73,7 +78,12 @@ pub fn table(Guarded { lua, guard: shared }: &Guarded, seed: u64) -> Result<Tabl
 
 pub fn sha1(guard: &Guard, text: &[u8]) -> String {
     let mut hash = sha1_smol::Sha1::new();
-    text.chunks(4096).take_while(|_| guard.step()).for_each(|chunk| hash.update(chunk));
+    for chunk in text.chunks(4096) {
+        if !guard.step() {
+            break;
+        }
+        hash.update(chunk);
+    }
     hash.digest().to_string()
 }
 
@@ -93,6 +103,7 @@ unsafe fn command(
             Ok(args) => ask(args).map_or(Value::Null, Value::packed),
             Err(error) => Value::Error(error.to_owned()),
         });
+
         ffi::lua_settop(state, 0);
         push_reply(state, &*guard.reply.as_ptr());
         let has_failed = matches!(guard.reply.replace(Value::Null), Value::Error(_));
@@ -106,8 +117,9 @@ unsafe extern "C-unwind" fn call<const RAISES: bool>(state: *mut lua_State) -> c
 }
 
 unsafe extern "C-unwind" fn may_run(state: *mut lua_State) -> c_int {
+    let raises = true;
     // SAFETY: Lua passes a thread of a guarded state, and the closure owns nothing.
-    unsafe { command(state, true, |host, args, _| host.may_run(args)) }
+    unsafe { command(state, raises, |host, args, _| host.may_run(args)) }
 }
 
 /// Calls an upvalue with all arguments.
@@ -140,7 +152,10 @@ unsafe extern "C-unwind" fn diverted(state: *mut lua_State) -> c_int {
             let is_plain = ffi::lua_rawget(state, lua_upvalueindex(3)) == ffi::LUA_TNIL;
             ffi::lua_pop(state, 1);
             let stock = ffi::lua_tocfunction(state, lua_upvalueindex(2));
-            stock.filter(|_| is_plain).unwrap_or(forward::<4>)(state)
+            match stock {
+                Some(stock) if is_plain => stock(state),
+                _ => forward::<4>(state),
+            }
         }
     }
     // SAFETY: Only `sandbox.lua` calls this, with the four values that become the upvalues.

@@ -45,10 +45,13 @@ impl Sandbox {
     pub fn new(host: &Rc<dyn Host>) -> Result<Self> {
         let stock = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let state = Guarded::new(Lua::new_with(stock, LuaOptions::new())?)?;
-        let (lua, guard) = (&state.lua, state.guard.clone());
+        let lua = &state.lua;
+
+        let guard = state.guard.clone();
         let tick = move || if guard.tick() { Ok(()) } else { Err(Error::runtime("stopped")) };
         let guard = state.guard.clone();
         libraries::install(lua, Rc::new(tick), Box::new(move |reason| guard.halt(reason)))?;
+
         let natives = natives::table(&state, host.clock().as_nanos() as u64)?;
         natives.set("BAD_NAME", BAD_NAME)?;
         let bits = lua.create_table_from((0..FLAGS.len()).map(|bit| (FLAGS[bit], 1 << bit)))?;
@@ -87,46 +90,61 @@ impl Sandbox {
         keys: usize,
     ) -> Result<Value> {
         libraries::reset(&self.state.lua);
-        let (mut reply, mut failure) = (Vec::new(), None);
+        let mut reply = Vec::new();
+        let mut failure = None;
+
         // SAFETY: The closure runs in a protected call with an empty stack, and owns nothing.
         let run = |state| unsafe {
-            let set_globals =
-                || [c"ARGV", c"KEYS"].map(|name| ffi::lua_setfield(state, 1, name.as_ptr()));
+            let pop_into_globals = || {
+                ffi::lua_setfield(state, 1, c"ARGV".as_ptr());
+                ffi::lua_setfield(state, 1, c"KEYS".as_ptr());
+            };
+
+            // The globals get index 1 of the stack, the error handler 2, and the function 3.
             ffi::lua_rawgeti_(state, LUA_REGISTRYINDEX, self.globals.id());
             ffi::lua_pushcfunction(state, natives::note_line);
             ffi::lua_rawgeti_(state, LUA_REGISTRYINDEX, function.id());
             push_args(state, args, 3..3 + keys);
             push_args(state, args, 3 + keys..args.len());
             if source == Source::Script {
-                set_globals();
+                pop_into_globals();
             }
-            match ffi::lua_pcall(state, ffi::lua_gettop(state) - 3, 1, 2) {
+
+            let parameters = ffi::lua_gettop(state) - 3;
+            match ffi::lua_pcall(state, parameters, 1, 2) {
                 0 => pop_reply(state, &mut reply, 1),
                 _ => failure = Some(describe_error(state)),
             }
+
+            // The next call must not see these keys and arguments.
             ffi::lua_pushnil(state);
             ffi::lua_pushnil(state);
-            set_globals();
+            pop_into_globals();
             ffi::lua_settop(state, 0);
         };
         // SAFETY: The closure leaves the stack empty, and an error in it skips no destructor.
         unsafe { self.state.lua.exec_raw::<()>((), run) }?;
-        match (failure, self.guard().error_line.take(), Token::take(&mut &reply[..])) {
-            (Some(text), Some(line), _) => {
-                let (name, source) = (one_line(name), source.name().to_string_lossy());
-                Ok(Value::Error(format!("{text} script: {name}, on {source}:{line}.")))
-            }
-            (Some(text), ..) => Ok(Value::Error(text)),
-            (.., Some(Token::List(_) | Token::Set(_) | Token::Map(_))) => {
-                Ok(Value::Packed(reply.into()))
-            }
+
+        let error_line = self.guard().error_line.take();
+        if let Some(text) = failure {
+            let Some(line) = error_line else { return Ok(Value::Error(text)) };
+            let name = one_line(name);
+            let source = source.name().to_string_lossy();
+            return Ok(Value::Error(format!("{text} script: {name}, on {source}:{line}.")));
+        }
+
+        let head = Token::take(&mut &reply[..]);
+        match head {
+            Some(Token::List(_) | Token::Set(_) | Token::Map(_)) => Ok(Value::Packed(reply.into())),
             _ => Value::Packed(reply.into()).unpacked().map_err(Error::external),
         }
     }
 }
 
 fn or_error<T>(result: Either<T, LuaString>, context: &str) -> Result<T> {
-    result.either(Ok, |it| Err(Error::runtime(format!("{context}: {}", one_line(&it.as_bytes())))))
+    result.either(Ok, |message| {
+        Err(Error::runtime(format!("{context}: {}", one_line(&message.as_bytes()))))
+    })
 }
 
 /// Makes the text for the uncaught error on top of the stack.

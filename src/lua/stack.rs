@@ -90,7 +90,8 @@ impl Slice {
     /// Returns the time since the last reading.
     pub fn read(&self) -> Duration {
         let now = self.clock.map_or(self.read_at.get() + Duration::from_micros(1), |read| read());
-        now.saturating_sub(self.read_at.replace(now))
+        let previous = self.read_at.replace(now);
+        now.saturating_sub(previous)
     }
 
     /// Charges the time since the last reading, and returns whether none is left.
@@ -155,12 +156,14 @@ impl Stack {
         let memory = DefaultStack::new(STACK_BYTES)
             .map_err(|error| Stop(format!("ERR no memory for the stack of scripts: {error}")))?;
         let slice = Rc::new(Slice { clock: interpreter.clock, ..Slice::default() });
+
         let shared = slice.clone();
         let coroutine = Coroutine::with_stack(memory, move |yielder: &Yielder<_, _>, mut next| {
             let mut engine = Engine::default();
             while let Resume::Begin(commands, setting) = next {
                 let run = Rc::new(Run { yielder: yielder.into(), slice: shared.clone(), setting });
-                next = yielder.suspend(Need::Batch(answer(&mut engine, commands, &run)));
+                let result = answer(&mut engine, commands, &run);
+                next = yielder.suspend(Need::Batch(result));
             }
         });
         Ok(Self { coroutine, slice })
@@ -199,7 +202,8 @@ pub fn too_large() -> Stop {
 }
 
 fn answer(engine: &mut Engine, commands: Vec<Command>, run: &Rc<Run>) -> Result<Vec<Answer>, Stop> {
-    let (mut answers, mut bytes) = (Vec::new(), 0);
+    let mut answers = Vec::new();
+    let mut bytes = 0;
     for (command, called) in commands.into_iter().zip(run.setting.claim.calls.of_each_command()) {
         let calls = called.map_or(Calls::Implied, Calls::One);
         let answer = match command {
@@ -211,6 +215,7 @@ fn answer(engine: &mut Engine, commands: Vec<Command>, run: &Rc<Run>) -> Result<
                 _ => return Err(too_large()),
             },
         };
+
         bytes += answer.size_bytes();
         if bytes > MAX_ENTRY_BYTES {
             return Err(too_large());

@@ -130,6 +130,7 @@ fn a_script_reaches_nothing_outside_and_changes_nothing_for_the_next() {
     for name in absent.split(' ') {
         leader.check(&format!("return {name} => ERR user_script:1: Script attempted to access …"));
     }
+
     let tables = "_G redis cjson getmetatable('') getmetatable('').__index getmetatable(_G) \
                   getmetatable(_G).__index select(2,pairs(math)) rawget(_G,'table')";
     for table in tables.split(' ') {
@@ -138,6 +139,7 @@ fn a_script_reaches_nothing_outside_and_changes_nothing_for_the_next() {
             assert!(reply.contains("modify a readonly table"), "{table}, {edit}: {reply}");
         }
     }
+
     leader.check(
         "return {next(os), next(os, 'clock') == nil, string.dump == nil} => [clock 1 1]
         return {tostring({}), tostring(type)} => [table: 0x00000001 function: 0x00000002]
@@ -184,8 +186,10 @@ fn memory_and_depth_are_limited_but_garbage_does_not_count() {
     for script in scripts.lines() {
         leader.check(&format!("local s = ('x'):rep(2^20) {script} => STOP ERR the …no effect"));
     }
+
     leader.check("local s = ('x'):rep(2^21) for i = 1, 99 do local _ = s .. i end => nil");
     leader.check("return #('x'):rep(2^24) => 16777216");
+
     let recurse = || {
         for step in ["again()", "coroutine.wrap(again)()", "string.gsub('x', '.', again)"] {
             let script = format!("local function again() {step} end again()");
@@ -216,9 +220,12 @@ fn the_stored_sources_decide_and_a_cached_one_costs_one_look_up() {
 fn the_oldest_sources_of_eval_are_evicted_and_loaded_ones_have_a_limit() {
     let mut leader = Leader::default();
     leader.check("return 0 => 0\nSCRIPT | LOAD | return 0 => …");
-    (1..=501).for_each(|i| leader.check(&format!("return {i} => {i}")));
+    for i in 1..=501 {
+        leader.check(&format!("return {i} => {i}"));
+    }
     let [a, b, c] = [0, 1, 2].map(|i| sha1_smol::Sha1::from(format!("return {i}")).digest());
     leader.check(&format!("SCRIPT | EXISTS | {a} | {b} | {c} => [1 0 1]"));
+
     let text = vec![b' '; 1 << 20];
     let put = |i: u8, command: &str| {
         let args = [&b"_putscript"[..], &[i; 40], &text, command.as_bytes()];
@@ -228,6 +235,7 @@ fn the_oldest_sources_of_eval_are_evicted_and_loaded_ones_have_a_limit() {
     assert!((30..45).all(|i| put(i, "eval")));
     let exists = leader.reply(&[&b"SCRIPT"[..], b"EXISTS", &[0; 40], &[30; 40], &[31; 40]]);
     assert_eq!(show(&exists), "[1 0 1]");
+
     leader.check(&format!("return{}1 => ERR …at most 1 MiB", " ".repeat(1 << 20)));
 }
 
@@ -263,13 +271,15 @@ fn libraries_are_stored_whole_or_not_at_all_and_survive_a_dump() {
         FCALL | up | 0 => 1
         FUNCTION | LIST | LIBRARYNAME | ?B => [[library_name ab …description d flags [no-writes]]]]]"
     ));
+
     let payload = leader.reply(&["FUNCTION", "DUMP"]).text().unwrap().to_vec();
     leader.check("FUNCTION | DELETE | ab => OK\nFCALL | echo | 0 => ERR Function not found");
     let mut restore =
-        |it: &[u8], policy| show(&leader.reply(&[b"FUNCTION", b"RESTORE" as &[_], it, policy]));
+        |dump: &[u8], policy| show(&leader.reply(&[b"FUNCTION", b"RESTORE" as &[_], dump, policy]));
     assert_eq!(restore(&payload, b"APPEND"), "ERR Library a already exists");
     assert!(restore(&payload[1..], b"FLUSH").contains("checksum"));
     assert_eq!(restore(&payload, b"REPLACE"), "OK");
+
     leader.engine = Engine::default();
     leader.check(
         "FCALL_RO | echo | 1 | k | v => [[k] [v]]

@@ -210,7 +210,8 @@ impl Call<'_> {
 
     /// Returns the number of a table's keys, and the highest if all are positive integers.
     pub fn shape(&self, table: &Table) -> Result<(i64, Option<i64>)> {
-        let (mut count, mut highest) = (0, Some(0));
+        let mut count = 0;
+        let mut highest = Some(0);
         self.each(table, |key, _| {
             count += 1;
             let index = key.as_i64().filter(|&index| index > 0);
@@ -250,7 +251,8 @@ impl Buffer<'_> {
     pub fn put_text(&mut self, value: &Value) -> Result<bool> {
         self.call.spend(VALUE_STEPS)?;
         let Some(text) = self.call.lua.coerce_string(value.clone())? else { return Ok(false) };
-        self.put(&text.as_bytes()).map(|()| true)
+        self.put(&text.as_bytes())?;
+        Ok(true)
     }
 
     pub fn finish(self) -> Result<Value> {

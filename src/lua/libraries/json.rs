@@ -70,11 +70,13 @@ pub fn library(
         };
         table.set(name, context.function(lua, body)?)?;
     }
+
     for (name, first, choices) in SETTERS {
         let all = settings.clone();
         let body = move |call: &mut Call| set(call, &all.as_array_of_cells()[first..], choices);
         table.set(name, context.function(lua, body)?)?;
     }
+
     table.set("null", Value::NULL)?;
     table.set("_NAME", "cjson")?;
     table.set("_VERSION", "2.1.0")?;
@@ -90,14 +92,15 @@ fn set(call: &Call, settings: &[Cell<i64>], choices: &[Choice]) -> Result {
     if call.arguments.len() > choices.len() {
         return bad_argument(choices.len() + 1, "found too many arguments");
     }
+
     let mut results = MultiValue::new();
     for (number, (setting, choice)) in (1..).zip(settings.iter().zip(choices)) {
-        setting.set(match (choice, call.get(number)) {
+        let value: i64 = match (choice, call.get(number)) {
             (_, Value::Nil) => setting.get(),
             (Choice::Switch(_), &Value::Boolean(flag)) => flag.into(),
             (Choice::Switch(words), _) => {
                 let word = call.string(number)?.to_string_lossy();
-                match words.iter().position(|it| *it == word) {
+                match words.iter().position(|known| *known == word) {
                     Some(index) => index as i64,
                     None => return bad_argument(number, format!("invalid option '{word}'")),
                 }
@@ -106,7 +109,9 @@ fn set(call: &Call, settings: &[Cell<i64>], choices: &[Choice]) -> Result {
                 value if (low..=high).contains(&value) => value.into(),
                 _ => return bad_argument(1, format!("expected integer between {low} and {high}")),
             },
-        });
+        };
+        setting.set(value);
+
         results.push_back(match (choice, setting.get()) {
             (Choice::Switch(_), flag @ (0 | 1)) => Value::Boolean(flag == 1),
             (Choice::Switch(words), index) => call.new_string(words[index as usize].as_bytes())?,
@@ -145,28 +150,34 @@ impl Writer<'_> {
     }
 
     fn number(&mut self, number: f64) -> Result<()> {
-        let (whole, digits) = (number as u64, self.settings[PRECISION] as u32);
-        match self.settings[ENCODE_INVALID] {
-            0 if !number.is_finite() => refuse("number", "must not be NaN or Inf"),
-            2 if !number.is_finite() => self.out.put(b"null"),
-            _ if number.is_nan() => self.out.put(b"nan"),
-            _ if (whole as f64).to_bits() == number.to_bits() && whole < 10_u64.pow(digits) => {
-                self.out.put(whole.to_string().as_bytes())
-            }
-            _ => {
-                let text = self.out.call.context.format.call((format!("%.{digits}g"), number))?;
-                self.out.put_text(&text).map(drop)
+        if !number.is_finite() {
+            // The values of the setting are "off", "on" and "null".
+            match self.settings[ENCODE_INVALID] {
+                0 => return refuse("number", "must not be NaN or Inf"),
+                2 => return self.out.put(b"null"),
+                _ if number.is_nan() => return self.out.put(b"nan"),
+                _ => {}
             }
         }
+
+        // A short integer needs no call into Lua. Comparing the bits excludes -0.
+        let whole = number as u64;
+        let digits = self.settings[PRECISION] as u32;
+        if (whole as f64).to_bits() == number.to_bits() && whole < 10_u64.pow(digits) {
+            return self.out.put(whole.to_string().as_bytes());
+        }
+
+        let text = self.out.call.context.format.call((format!("%.{digits}g"), number))?;
+        self.out.put_text(&text).map(drop)
     }
 
     fn string(&mut self, mut text: &[u8]) -> Result<()> {
         self.out.put(b"\"")?;
         while let Some(at) =
-            text.iter().position(|it| matches!(it, ..32 | b'"' | b'/' | b'\\' | 127))
+            text.iter().position(|byte| matches!(byte, ..32 | b'"' | b'/' | b'\\' | 127))
         {
             self.out.put(&text[..at])?;
-            match ESCAPED.iter().position(|&it| it == text[at]) {
+            match ESCAPED.iter().position(|&byte| byte == text[at]) {
                 Some(index) => self.out.put(&[b'\\', LETTERS[index]])?,
                 None => self.out.put(format!("\\u{:04x}", text[at]).as_bytes())?,
             }
@@ -180,12 +191,15 @@ impl Writer<'_> {
         if depth > self.settings[ENCODE_DEPTH].min(MAX_DEPTH) {
             return fail(format!("Cannot serialise, excessive nesting ({depth})"));
         }
-        if table.metatable().map_or(Ok(false), |it| it.raw_get(ARRAY_MARK))? {
+
+        if table.metatable().map_or(Ok(false), |metatable| metatable.raw_get(ARRAY_MARK))? {
             return self.array(table, table.raw_len() as i64, depth);
         }
         let (count, Some(length @ 1..)) = self.out.call.shape(table)? else {
             return self.object(table, depth);
         };
+
+        // All keys are positive integers, so this is an array unless it has too many holes.
         let ratio = self.settings[SPARSE_RATIO];
         if ratio == 0 || length <= self.settings[SPARSE_SAFE_LENGTH].max(count * ratio) {
             self.array(table, length, depth)
@@ -207,7 +221,8 @@ impl Writer<'_> {
     fn object(&mut self, table: &Table, depth: i64) -> Result<()> {
         let mut is_empty = true;
         self.out.call.each(table, |key, value| {
-            self.out.put(if std::mem::take(&mut is_empty) { b"{" } else { b"," })?;
+            self.out.put(if is_empty { b"{" } else { b"," })?;
+            is_empty = false;
             self.key(&key)?;
             self.value(&value, depth)
         })?;
@@ -233,11 +248,17 @@ fn decode(call: &Call, settings: Settings) -> Result<Value> {
     if text.len() > 2 && text[..2].contains(&0) {
         return fail("JSON parser does not support UTF-16 or UTF-32");
     }
-    let marks = settings[MARK_ARRAYS] == 1;
-    let mark = marks.then(|| call.lua.create_table_from([(ARRAY_MARK, true)])).transpose()?;
+
+    let mut mark = None;
+    if settings[MARK_ARRAYS] == 1 {
+        mark = Some(call.lua.create_table_from([(ARRAY_MARK, true)])?);
+    }
+
     let mut reader = Reader { call, settings, mark, text: &text, start: 0, at: 0 };
-    let value = reader.token().and_then(|token| reader.value(token, 0))?;
-    reader.sign(0, "the end").map(|()| value)
+    let token = reader.token()?;
+    let value = reader.value(token, 0)?;
+    reader.sign(0, "the end")?;
+    Ok(value)
 }
 
 enum Token {
@@ -272,10 +293,13 @@ impl Reader<'_> {
             let place = format!("({}) at character {}", depth + 1, self.at);
             return fail(format!("Found too many nested data structures {place}"));
         }
+
+        let is_array = close == b']';
         let table = self.call.lua.create_table()?;
-        if close == b']' && self.mark.is_some() {
+        if is_array && self.mark.is_some() {
             table.set_metatable(self.mark.clone())?;
         }
+
         for index in 1.. {
             let token = match self.token()? {
                 Token::Sign(sign) if sign == close => break,
@@ -284,7 +308,7 @@ impl Reader<'_> {
                 token => return self.unexpected(&token, expected),
             };
             let (key, token) = match token {
-                _ if close == b']' => (Value::Integer(index), token),
+                _ if is_array => (Value::Integer(index), token),
                 Token::Scalar(key @ Value::String(_)) => {
                     self.sign(b':', "colon")?;
                     (key, self.token()?)
@@ -328,6 +352,7 @@ impl Reader<'_> {
         }
         self.call.spend(VALUE_STEPS + (self.at - self.start) / 16)?;
         self.start = self.at;
+
         let rest = &self.text[self.at..];
         let (token, length) = match rest[0] {
             0 => (Token::Sign(0), 0),
@@ -350,13 +375,14 @@ impl Reader<'_> {
             let (plain, rest) = rest.split_at(memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(0));
             out.put(plain)?;
             self.at += plain.len();
+
             let (character, length) = match rest {
                 [b'"', ..] => break,
                 [b'\\', b'u', ..] => match unicode_escape(rest) {
                     Some(character) => (character, 6 * character.len_utf16()),
                     None => return Ok(Token::Invalid("invalid unicode escape code")),
                 },
-                [b'\\', letter, ..] => match LETTERS.iter().position(|it| it == letter) {
+                [b'\\', letter, ..] => match LETTERS.iter().position(|known| known == letter) {
                     Some(index) => (ESCAPED[index].into(), 2),
                     None => return Ok(Token::Invalid("invalid escape code")),
                 },
@@ -365,6 +391,7 @@ impl Reader<'_> {
             out.put(character.encode_utf8(&mut [0; 4]).as_bytes())?;
             self.at += length;
         }
+
         self.at += 1;
         out.finish().map(Token::Scalar)
     }
@@ -373,7 +400,8 @@ impl Reader<'_> {
 /// Reads the escape such as `\u00e9`, or the pair of them, with which the text begins.
 fn unicode_escape(text: &[u8]) -> Option<char> {
     let units = text.as_chunks::<6>().0.iter().map_while(|escape| {
-        let mut digits = escape.strip_prefix(b"\\u")?.iter().map(|&it| char::from(it).to_digit(16));
+        let mut digits =
+            escape.strip_prefix(b"\\u")?.iter().map(|&byte| char::from(byte).to_digit(16));
         digits.try_fold(0, |unit, digit| Some(unit * 16 + digit? as u16))
     });
     char::decode_utf16(units).next()?.ok()
@@ -382,13 +410,15 @@ fn unicode_escape(text: &[u8]) -> Option<char> {
 /// Reads a number and its length. If `lenient`, it also takes `+1`, `01`, `0x1`, `inf` and `nan`.
 fn number(text: &[u8], lenient: bool) -> (Token, usize) {
     let unsigned = text.strip_prefix(b"-").unwrap_or(text);
-    let begins = |word: &[u8]| unsigned.get(..3).is_some_and(|it| it.eq_ignore_ascii_case(word));
+    let begins =
+        |word: &[u8]| unsigned.get(..3).is_some_and(|start| start.eq_ignore_ascii_case(word));
     let is_irregular = matches!(unsigned, [b'+', ..] | [b'0', b'x' | b'X' | b'0'..=b'9', ..])
         || begins(b"inf")
         || begins(b"nan");
     if !(matches!(text[0], b'-' | b'0'..=b'9') || (is_irregular && lenient)) {
         return (Token::Invalid("invalid token"), 0);
     }
+
     assert_eq!(text.last(), Some(&0));
     let mut end = std::ptr::null_mut();
     // SAFETY: The text ends with a zero.

@@ -32,13 +32,14 @@ fn pack(call: &mut Call) -> Result {
         return fail("bad argument #0 to 'pack' (MessagePack pack needs input.)");
     }
     let mut out = call.buffer();
-    call.arguments.iter().try_for_each(|value| put_value(&mut out, value, 0))?;
+    for value in &call.arguments {
+        put_value(&mut out, value, 0)?;
+    }
     call.results(out.finish()?)
 }
 
 fn put_value(out: &mut Buffer, value: &Value, depth: usize) -> Result<()> {
-    let call = out.call;
-    call.spend(VALUE_STEPS)?;
+    out.call.spend(VALUE_STEPS)?;
     match *value {
         Value::Boolean(flag) => out.put(&[0xc2 + u8::from(flag)]),
         Value::Integer(small @ -32..128) => out.put(&[small as u8]),
@@ -61,29 +62,40 @@ fn put_value(out: &mut Buffer, value: &Value, depth: usize) -> Result<()> {
             }
             out.put(&text)
         }
-        Value::Table(ref table) if depth < MAX_PACKED_DEPTH => {
-            let (count, highest) = call.shape(table)?;
-            let is_array = highest == Some(count);
-            match count {
-                ..16 => out.put(&[count as u8 + if is_array { 0x90 } else { 0x80 }])?,
-                _ => put_integer(out, if is_array { 0xdc } else { 0xde }, 2, count)?,
-            }
-            let mut put = |value| put_value(out, &value, depth + 1);
-            if is_array {
-                (1..=count).try_for_each(|index| put(table.raw_get(index)?))
-            } else {
-                call.each(table, |key, value| put(key).and_then(|()| put(value)))
-            }
-        }
+        Value::Table(ref table) if depth < MAX_PACKED_DEPTH => put_table(out, table, depth),
         _ => out.put(&[0xc0]),
     }
+}
+
+/// Appends a table as an array if its keys are 1 to n, and otherwise as a map.
+fn put_table(out: &mut Buffer, table: &Table, depth: usize) -> Result<()> {
+    let call = out.call;
+    let (count, highest) = call.shape(table)?;
+    let is_array = highest == Some(count);
+    match count {
+        ..16 => out.put(&[count as u8 + if is_array { 0x90 } else { 0x80 }])?,
+        _ => put_integer(out, if is_array { 0xdc } else { 0xde }, 2, count)?,
+    }
+
+    let mut put = |value: Value| put_value(out, &value, depth + 1);
+    if is_array {
+        for index in 1..=count {
+            put(table.raw_get(index)?)?;
+        }
+        return Ok(());
+    }
+    call.each(table, |key, value| {
+        put(key)?;
+        put(value)
+    })
 }
 
 /// Appends the shortest form. `tag` stands for `bytes` bytes, and each next tag for twice as many.
 fn put_integer(out: &mut Buffer, mut tag: u8, mut bytes: usize, number: i64) -> Result<()> {
     let bits = if number < 0 { 65 - number.leading_ones() } else { 64 - number.leading_zeros() };
     while bytes * 8 < bits as usize {
-        (tag, bytes) = (tag + 1, bytes * 2);
+        tag += 1;
+        bytes *= 2;
     }
     out.put(&[tag])?;
     out.put(&number.to_be_bytes()[8 - bytes..])
@@ -104,12 +116,16 @@ unsafe fn unpack(state: *mut lua_State, limit: i64, offset: i64) -> c_int {
             let text = c"Start offset %f greater than input length %d.";
             return luaL_error(state, text.as_ptr(), offset as f64, data.len() as c_int);
         };
+
         let all = limit == 0 && offset == 0;
-        let (mut reader, mut count) = (Reader { state, rest, steps: 0 }, 0);
+        let mut reader = Reader { state, rest, steps: 0 };
+        let mut count = 0;
         while !reader.rest.is_empty() && (all || i64::from(count) < limit) {
             reader.push(0);
             count += 1;
         }
+
+        // The next offset goes below the values, where Lua ignores it unless it is counted.
         let read = data.len() - reader.rest.len();
         lua_pushnumber(state, if reader.rest.is_empty() { -1.0 } else { read as f64 });
         lua_insert(state, -count - 1);
@@ -132,6 +148,12 @@ unsafe extern "C-unwind" fn unpack_limit(state: *mut lua_State) -> c_int {
     unsafe {
         unpack(state, luaL_checknumber(state, 2) as i64, luaL_optnumber(state, 3, 0.0) as i64)
     }
+}
+
+#[derive(Clone, Copy)]
+enum Shape {
+    Array,
+    Map,
 }
 
 /// Pushes values straight onto the stack of a running function, by the rules of [`super::stack`].
@@ -159,7 +181,8 @@ impl<'a> Reader<'a> {
     }
 
     unsafe fn push(&mut self, depth: i64) {
-        let (state, tag) = (self.state, self.take(1)[0]);
+        let state = self.state;
+        let tag = self.take(1)[0];
         // The tag holds a number or a length, or says how many bytes do.
         let number = match tag {
             0x80..=0x9f => (tag & 15).into(),
@@ -169,6 +192,7 @@ impl<'a> Reader<'a> {
             0xdc..=0xdf => self.unsigned(2 << (tag & 1)),
             _ => (tag & 31).into(),
         };
+
         // SAFETY: The stack has room for this value, and for a tick or an error after it.
         unsafe {
             luaL_checkstack(state, 4, c"too many results".as_ptr());
@@ -177,6 +201,7 @@ impl<'a> Reader<'a> {
                 self.steps = 0;
                 tick(state);
             }
+
             let number = match tag {
                 ..=0x7f | 0xe0.. => (tag as i8).into(),
                 0xca => f32::from_bits(number as u32).into(),
@@ -193,28 +218,28 @@ impl<'a> Reader<'a> {
                     self.steps += number as usize / 32;
                     return push_string(state, self.take(number));
                 }
-                0x80..=0x8f | 0xde | 0xdf => return self.push_table(number, true, depth),
-                0x90..=0x9f | 0xdc | 0xdd => return self.push_table(number, false, depth),
+                0x80..=0x8f | 0xde | 0xdf => return self.push_table(number, Shape::Map, depth),
+                0x90..=0x9f | 0xdc | 0xdd => return self.push_table(number, Shape::Array, depth),
                 _ => self.fail(c"Bad data format in input."),
             };
             lua_pushnumber(state, number);
         }
     }
 
-    unsafe fn push_table(&mut self, count: u64, is_map: bool, depth: i64) {
+    unsafe fn push_table(&mut self, count: u64, shape: Shape, depth: i64) {
         let state = self.state;
         if depth == MAX_DEPTH {
             self.fail(c"stack overflow (too many nested tables)");
         }
+
         // SAFETY: The caller has made room for the table and a key.
         unsafe {
             // The table grows by itself, as in Redis: a capacity would change `#` of one with holes.
             lua_createtable(state, 0, 0);
             for index in 1..=count {
-                if is_map {
-                    self.push(depth + 1)
-                } else {
-                    lua_pushnumber(state, index as f64)
+                match shape {
+                    Shape::Map => self.push(depth + 1),
+                    Shape::Array => lua_pushnumber(state, index as f64),
                 }
                 self.push(depth + 1);
                 match lua_type(state, -2) {

@@ -43,7 +43,8 @@ impl<'a> Matcher<'a> {
         anchored: bool,
     ) -> Result<Option<Range<usize>>> {
         self.captures.clear();
-        for start in from..=if anchored { from } else { self.text.len() } {
+        let last_start = if anchored { from } else { self.text.len() };
+        for start in from..=last_start {
             if let Some(end) = self.walk(start, &pattern[anchored.into()..])? {
                 return Ok(Some(start..end));
             }
@@ -81,6 +82,8 @@ impl<'a> Matcher<'a> {
         loop {
             self.call.spend(1)?;
             let text = &self.text[at..];
+
+            // `length` is the number of bytes that the first item matches, if it matches.
             let (length, rest) = match pattern {
                 [] => return Ok(Some(at)),
                 [b'$'] => return Ok(text.is_empty().then_some(at)),
@@ -92,7 +95,8 @@ impl<'a> Matcher<'a> {
                 [b'%', b'f', b'[', ..] => {
                     let (set, rest) = self.split_class(&pattern[2..])?;
                     let has = |byte: Option<&u8>| contains(set, *byte.unwrap_or(&0));
-                    ((!has(self.text[..at].last()) && has(text.first())).then_some(0), rest)
+                    let is_frontier = !has(self.text[..at].last()) && has(text.first());
+                    (is_frontier.then_some(0), rest)
                 }
                 [b'%', b'f', ..] => return fail("missing '[' after '%f' in pattern"),
                 [b'%', digit @ b'0'..=b'9', rest @ ..] => {
@@ -112,13 +116,17 @@ impl<'a> Matcher<'a> {
                     (class, rest) => (self.accepts(class, at)?.then_some(1), rest),
                 },
             };
+
             let Some(length) = length else { return Ok(None) };
-            (at, pattern) = (at + length, rest);
+            at += length;
+            pattern = rest;
         }
     }
 
     fn repeat(&mut self, at: usize, class: &[u8], kind: u8, rest: &[u8]) -> Result<Option<usize>> {
         let mut next = at;
+
+        // `-` tries the shortest repetition first.
         if kind == b'-' {
             loop {
                 let end = self.descend(next, rest)?;
@@ -128,10 +136,13 @@ impl<'a> Matcher<'a> {
                 next += 1;
             }
         }
+
+        // `?`, `*` and `+` take as much as they can, and backtrack from there.
         while (kind != b'?' || next == at) && self.accepts(class, next)? {
             next += 1;
         }
-        for next in (at + usize::from(kind == b'+')..=next).rev() {
+        let shortest = at + usize::from(kind == b'+');
+        for next in (shortest..=next).rev() {
             if let Some(end) = self.descend(next, rest)? {
                 return Ok(Some(end));
             }
@@ -143,9 +154,12 @@ impl<'a> Matcher<'a> {
         if self.captures.len() == MAX_CAPTURES {
             return fail("too many captures");
         }
+
         self.captures.push(capture);
         let end = self.descend(at, rest)?;
-        self.captures.pop_if(|_| end.is_none());
+        if end.is_none() {
+            self.captures.pop();
+        }
         Ok(end)
     }
 
@@ -167,7 +181,11 @@ impl<'a> Matcher<'a> {
         let mut level = 1;
         for (index, &byte) in text.strip_prefix(&[open]).unwrap_or_default().iter().enumerate() {
             self.call.spend(1)?;
-            level += if byte == close { -1 } else { i64::from(byte == open) };
+            if byte == close {
+                level -= 1;
+            } else if byte == open {
+                level += 1;
+            }
             if level == 0 {
                 return Ok(Some(index + 2));
             }
@@ -189,6 +207,7 @@ impl<'a> Matcher<'a> {
             [b'[', ..] => 1,
             _ => return Ok(pattern.split_at(1)),
         };
+
         while let Some(&byte) = pattern.get(end) {
             self.call.spend(1)?;
             end += 1 + usize::from(byte == b'%');

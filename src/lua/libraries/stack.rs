@@ -90,12 +90,15 @@ unsafe extern "C-unwind" fn call_and_raise(state: *mut lua_State) -> c_int {
         // One argument beyond the limit is enough for the function to notice that it has too many.
         let count = lua_gettop(state).min(MAX_VALUES as c_int + 1);
         lua_settop(state, count);
+
         lua_pushvalue(state, INNER);
         lua_insert(state, 1);
         lua_call(state, count, LUA_MULTRET);
         if lua_touserdata(state, 1) != FAILED.0 {
             return lua_gettop(state);
         }
+
+        // The stack holds the three results that `FAILED` describes.
         if lua_isnil(state, 3) != 0 {
             lua_settop(state, 2);
             lua_error(state);
@@ -146,6 +149,7 @@ unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
         if lua_checkstack(state, count) == 0 {
             return luaL_error(state, c"too many results to unpack".as_ptr());
         }
+
         for offset in 0..count {
             lua_rawgeti_(state, 1, first + offset);
         }
@@ -166,6 +170,7 @@ unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
         if luaL_getmetafield_(state, 1, c"__readonly".as_ptr()) != 0 {
             return luaL_error(state, c"Attempt to modify a readonly table".as_ptr());
         }
+
         for index in (place..end).rev() {
             shift(state, index, index + 1);
         }
@@ -182,6 +187,7 @@ unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
         if !(1..=last).contains(&place) {
             return 0;
         }
+
         lua_rawgeti_(state, 1, place);
         for index in place..last {
             shift(state, index + 1, index);
@@ -224,6 +230,7 @@ unsafe extern "C-unwind" fn callback(state: *mut lua_State) -> c_int {
         if steps >= STEPS_PER_TICK {
             tick(state);
         }
+
         if compares {
             lua_pushboolean(state, lua_lessthan(state, 1, 2));
         } else {

@@ -20,9 +20,10 @@ pub fn install(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
         state.raw_push(0)?;
         call.results(raising(call.lua, &next, Some(state))?)
     })?;
+
     let string: Table = lua.globals().get("string")?;
-    string.set("find", context.function(lua, |call| search(call, true))?)?;
-    string.set("match", context.function(lua, |call| search(call, false))?)?;
+    string.set("find", context.function(lua, |call| search(call, Search::Find))?)?;
+    string.set("match", context.function(lua, |call| search(call, Search::Match))?)?;
     string.set("gmatch", &gmatch)?;
     string.set("gfind", gmatch)?;
     string.set("gsub", context.function(lua, move |call| substitute(call, &index))?)?;
@@ -34,24 +35,37 @@ fn is_true(value: &Value) -> bool {
     !matches!(value, Value::Nil | Value::Boolean(false))
 }
 
-/// Runs `string.find` if `positions` is true, and otherwise `string.match`.
-fn search(call: &Call, positions: bool) -> Result {
-    let (text, needle) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
-    let (pattern, length) = (until_zero(&needle), text.len() as i64);
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Search {
+    /// `string.find` returns the positions of the match before its captures.
+    Find,
+    /// `string.match` returns only the captures.
+    Match,
+}
+
+fn search(call: &Call, kind: Search) -> Result {
+    let text = call.string(1)?.as_bytes();
+    let needle = call.string(2)?.as_bytes();
+    let pattern = until_zero(&needle);
+    let length = text.len() as i64;
     let from = call.integer_or(3, 1)?;
     let from = (if from < 0 { from + length } else { from - 1 }).clamp(0, length) as usize;
+
     let is_special = |byte: &u8| b"^$*+?.([%-".contains(byte);
+    let is_plain =
+        kind == Search::Find && (is_true(call.get(4)) || !pattern.iter().any(is_special));
     let mut matcher = Matcher::new(call, &text);
-    let found = if positions && (is_true(call.get(4)) || !pattern.iter().any(is_special)) {
+    let found = if is_plain {
         call.spend((text.len() + needle.len()) / 32)?;
         memchr::memmem::find(&text[from..], &needle).map(|at| from + at..from + at + needle.len())
     } else {
         matcher.find(pattern, from, pattern.starts_with(b"^"))?
     };
-    match found {
-        Some(it) if positions => call.results((it.start + 1, it.end, matcher.captures(0, &it)?)),
-        Some(it) => matcher.captures(1, &it),
-        None => call.results(Value::Nil),
+
+    let Some(found) = found else { return call.results(Value::Nil) };
+    match kind {
+        Search::Find => call.results((found.start + 1, found.end, matcher.captures(0, &found)?)),
+        Search::Match => matcher.captures(1, &found),
     }
 }
 
@@ -60,8 +74,10 @@ fn next_match(call: &mut Call) -> Result {
     let Value::Table(state) = call.get(1) else { return call.expected(1, "table") };
     let text = state.raw_get::<LuaString>(1)?.as_bytes();
     let pattern = state.raw_get::<LuaString>(2)?.as_bytes();
+
+    let anchored = false;
     let mut matcher = Matcher::new(call, &text);
-    let Some(found) = matcher.find(until_zero(&pattern), state.raw_get(3)?, false)? else {
+    let Some(found) = matcher.find(until_zero(&pattern), state.raw_get(3)?, anchored)? else {
         return call.results(());
     };
     state.raw_set(3, found.end.max(found.start + 1))?;
@@ -74,19 +90,29 @@ fn substitute(call: &mut Call, index: &Function) -> Result {
     // Each argument may hold one of the limited references of `mlua` while a callback runs. So the
     // surplus arguments are dropped first.
     call.arguments.truncate(4);
-    let (text, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
-    let (pattern, anchored) = (until_zero(&pattern), pattern.starts_with(b"^"));
+    let text = call.string(1)?.as_bytes();
+    let pattern = call.string(2)?.as_bytes();
+    let anchored = pattern.starts_with(b"^");
+    let pattern = until_zero(&pattern);
     let limit = call.integer_or(4, i64::MAX)?.min(if anchored { 1 } else { i64::MAX });
     if !["string", "number", "function", "table"].contains(&type_name(call.get(3))) {
         return bad_argument(3, "string/function/table expected");
     }
-    let (mut matcher, mut out) = (Matcher::new(call, &text), call.buffer());
-    let (mut count, mut copied, mut from) = (0, 0, 0);
+
+    let mut matcher = Matcher::new(call, &text);
+    let mut out = call.buffer();
+    let mut count = 0;
+    let mut copied = 0;
+    let mut from = 0;
     while count < limit
         && let Some(found) = matcher.find(pattern, from, anchored)?
     {
         out.put(&text[copied..found.start])?;
-        (count, copied, from) = (count + 1, found.end, found.end.max(found.start + 1));
+        count += 1;
+        copied = found.end;
+        // An empty match must not be found again.
+        from = found.end.max(found.start + 1);
+
         let value = match call.get(3) {
             Value::Function(function) => call.call_back(function, matcher.captures(1, &found)?)?,
             Value::Table(table) => {
@@ -98,11 +124,13 @@ fn substitute(call: &mut Call, index: &Function) -> Result {
             }
         };
         if !is_true(&value) {
+            // The match stays, so it is copied with the text that follows it.
             copied = found.start;
         } else if !out.put_text(&value)? {
             return fail(format!("invalid replacement value (a {})", type_name(&value)));
         }
     }
+
     out.put(&text[copied..])?;
     call.results((out.finish()?, count))
 }
@@ -120,8 +148,11 @@ fn expand(
         out.put(&template[..at])?;
         match *template.get(at + 1).unwrap_or(&0) {
             b'0' => out.put(&text[found.clone()])?,
-            it @ b'1'..=b'9' => _ = out.put_text(&matcher.capture((it - b'1').into(), found)?)?,
-            it => out.put(&[it])?,
+            digit @ b'1'..=b'9' => {
+                let capture = matcher.capture((digit - b'1').into(), found)?;
+                out.put_text(&capture)?;
+            }
+            byte => out.put(&[byte])?,
         }
         template = template.get(at + 2..).unwrap_or_default();
     }
@@ -129,8 +160,11 @@ fn expand(
 }
 
 fn repeat(call: &mut Call) -> Result {
-    let (text, count) = (call.string(1)?.as_bytes(), call.number(2)? as usize);
+    let text = call.string(1)?.as_bytes();
+    let count = call.number(2)? as usize;
     let length = text.len().saturating_mul(count);
+
+    // The result grows block by block, so that the buffer can tick and check its limit.
     let block = text.repeat(count.min(1 + 4096 / text.len().max(1)));
     let mut out = call.buffer();
     while out.length() < length {
@@ -142,7 +176,9 @@ fn repeat(call: &mut Call) -> Result {
 fn concatenate(call: &mut Call) -> Result {
     let separator = if call.get(2).is_nil() { None } else { Some(call.string(2)?.as_bytes()) };
     let Value::Table(table) = call.get(1) else { return call.expected(1, "table") };
-    let (first, last) = (call.integer_or(3, 1)?, call.integer_or(4, table.raw_len() as i64)?);
+    let first = call.integer_or(3, 1)?;
+    let last = call.integer_or(4, table.raw_len() as i64)?;
+
     let mut out = call.buffer();
     for index in first..=last {
         let value = table.raw_get(index)?;

@@ -27,7 +27,9 @@ fn fields(
 ) -> Result<usize> {
     let format = call.string(1)?.as_bytes();
     let mut format = until_zero(&format);
-    let (mut big_endian, mut alignment) = (false, 1);
+    let mut big_endian = false;
+    let mut alignment = 1;
+
     while let Some(&letter) = format.split_off_first() {
         call.spend(2)?;
         let size = match letter {
@@ -51,6 +53,7 @@ fn fields(
             b'i' | b'I' => take_number(&mut format, 4)?,
             _ => return bad_argument(1, format!("invalid format option '{}'", letter as char)),
         };
+
         if letter != b'c' && size > 0 {
             if size > MAX_INTEGER_BYTES {
                 return fail(format!("integral size {size} is larger than limit of 32"));
@@ -59,16 +62,19 @@ fn fields(
             let mask = size.min(alignment) - 1;
             offset = offset.saturating_add((mask + 1 - (offset & mask)) & mask);
         }
+
         // A setting counts as padding without a length.
         let letter = if letter.is_ascii_alphabetic() { letter } else { b'x' };
-        offset = offset.saturating_add(visit(Field { letter, offset, size, big_endian })?);
+        let length = visit(Field { letter, offset, size, big_endian })?;
+        offset = offset.saturating_add(length);
     }
     Ok(offset)
 }
 
 fn take_number(format: &mut &[u8], default: usize) -> Result<usize> {
-    let digits;
-    (digits, *format) = format.split_at(format.iter().take_while(|it| it.is_ascii_digit()).count());
+    let count = format.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let (digits, rest) = format.split_at(count);
+    *format = rest;
     match String::from_utf8_lossy(digits).parse::<i32>() {
         Ok(number) => Ok(number as usize),
         Err(_) if digits.is_empty() => Ok(default),
@@ -85,11 +91,16 @@ fn size(call: &mut Call) -> Result {
 }
 
 fn pack(call: &mut Call) -> Result {
-    let (mut out, mut argument) = (call.buffer(), 1);
+    let mut out = call.buffer();
+    let mut argument = 1;
     fields(call, 0, |Field { letter, offset, size, big_endian }| {
         let mut bytes = [0; MAX_INTEGER_BYTES];
-        out.put(&bytes[..offset - out.length()])?;
-        argument += usize::from(letter != b'x');
+        let padding = offset - out.length();
+        out.put(&bytes[..padding])?;
+        if letter != b'x' {
+            argument += 1;
+        }
+
         if matches!(letter, b'c' | b's') {
             let text = call.string(argument)?;
             let text = if letter == b's' { text.as_bytes_with_nul() } else { text.as_bytes() };
@@ -99,6 +110,7 @@ fn pack(call: &mut Call) -> Result {
             };
             return out.put(text).map(|()| size);
         }
+
         let bits = match letter {
             b'x' => 0,
             b'f' => (call.number(argument)? as f32).to_bits().into(),
@@ -119,6 +131,7 @@ fn unpack(call: &mut Call) -> Result {
     let Ok(start) = usize::try_from(call.integer_or(3, 1)?.saturating_sub(1)) else {
         return bad_argument(3, "offset must be 1 or greater");
     };
+
     let mut results = MultiValue::new();
     let end = fields(call, start, |Field { letter, offset, mut size, big_endian }| {
         let too_short = || bad_argument(2, "data string too short");
@@ -129,12 +142,14 @@ fn unpack(call: &mut Call) -> Result {
                 return fail("unfinished string in data");
             }
         } else if letter == b'c' && size == 0 {
-            let Some(previous) = call.to_number(&results.pop_back().unwrap_or_default())? else {
+            let last_result = results.pop_back().unwrap_or_default();
+            let Some(previous) = call.to_number(&last_result)? else {
                 return fail("format 'c0' needs a previous size");
             };
             size = previous as i128 as usize;
         }
         let Some(bytes) = rest.get(..size) else { return too_short() };
+
         let byte = |index: usize| bytes[if big_endian { index } else { size - 1 - index }];
         let bits = || (0..size).fold(0, |bits, index| (bits << 8) | u64::from(byte(index)));
         let unused_bits = 64 - 8 * size.clamp(1, 8);
@@ -149,6 +164,7 @@ fn unpack(call: &mut Call) -> Result {
         };
         add_result(&mut results, value).map(|()| size)
     })?;
+
     results.push_back(Value::Number(end as f64 + 1.0));
     Ok(results)
 }

@@ -6,7 +6,8 @@ use super::*;
 
 /// Returns an interpreter without a hook, which stops its script after a number of ticks.
 fn interpreter(ticks: u64) -> Lua {
-    let (lua, left) = (Lua::new(), Cell::new(ticks));
+    let lua = Lua::new();
+    let left = Cell::new(ticks);
     let tick = move || {
         left.set(left.get().checked_sub(1).ok_or_else(|| Error::runtime("stopped"))?);
         Ok(())
@@ -110,6 +111,7 @@ fn limits_raise_errors_and_leave_room_on_the_stack() {
         ("return bit.bor()", "script:1: bad argument #1 to 'bor' (number expected, got no value)"),
         ("table.insert(setmetatable({}, {__readonly = true}), 1)", "readonly table"),
     ];
+
     let run = move || {
         let lua = interpreter(u64::MAX);
         for (call, expected) in cases {

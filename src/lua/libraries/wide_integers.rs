@@ -22,7 +22,8 @@ const SIGNED_END: f64 = (1_u64 << 63) as f64;
 
 pub fn install(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
     let wrap = |library: &Table, name: &str, rewrite: fn(&mut Call) -> Result| {
-        let (inner, rewrite) = (library.raw_get(name)?, context.function(lua, rewrite)?);
+        let inner = library.raw_get(name)?;
+        let rewrite = context.function(lua, rewrite)?;
         library.raw_set(name, with_rewritten_arguments(lua, &inner, &rewrite)?)
     };
     wrap(&lua.globals().raw_get("string")?, "format", format_integers)?;
@@ -64,6 +65,7 @@ impl<'a> Conversion<'a> {
             b'X' if has(b'#') && size != 0 => "0X",
             _ => "",
         };
+
         let digits = match self.letter {
             _ if size == 0 && self.precision == Some(0) => String::new(),
             b'o' => format!("{size:o}"),
@@ -80,7 +82,9 @@ impl<'a> Conversion<'a> {
         if self.letter == b'o' && has(b'#') && !digits.starts_with('0') {
             digits.insert(0, '0');
         }
-        let (text, width) = (format!("{prefix}{digits}"), self.width);
+
+        let text = format!("{prefix}{digits}");
+        let width = self.width;
         if has(b'-') { format!("{text:<width$}") } else { format!("{text:>width$}") }
     }
 }
@@ -109,7 +113,10 @@ fn to_unsigned(number: f64) -> u64 {
 fn format_integers(call: &mut Call) -> Result {
     let Value::String(format) = call.get(1).clone() else { return Ok(take_arguments(call)) };
     let format = format.as_bytes();
-    let (mut rest, mut rewritten, mut position) = (&format[..], Vec::new(), 1);
+
+    let mut rest = &format[..];
+    let mut rewritten = Vec::new();
+    let mut position = 1;
     while let Some(at) = memchr::memchr(b'%', rest) {
         let mut after = &rest[at + 1..];
         // Lua raises an error at an invalid conversion, so the text after it doesn't matter.
@@ -119,6 +126,7 @@ fn format_integers(call: &mut Call) -> Result {
         if conversion.letter != b'%' {
             position += 1;
         }
+
         if b"diouxX".contains(&conversion.letter)
             && let Some(number) = call.to_number(call.get(position))?
         {
@@ -129,6 +137,7 @@ fn format_integers(call: &mut Call) -> Result {
             rewritten.extend_from_slice(whole);
         }
     }
+
     rewritten.extend_from_slice(rest);
     call.arguments[0] = call.new_string(&rewritten)?;
     Ok(take_arguments(call))
@@ -160,6 +169,7 @@ fn parse_unsigned(text: &[u8], base: u32) -> Option<u64> {
     if digits.is_empty() || !digits.chars().all(|digit| digit.is_digit(base)) {
         return None;
     }
+
     match u64::from_str_radix(digits, base) {
         Ok(number) if text.starts_with('-') => Some(number.wrapping_neg()),
         parsed => Some(parsed.unwrap_or(u64::MAX)),
@@ -218,6 +228,7 @@ mod tests {
             numbers.extend(["-1", "2^40", "-2^53", "2^63", "2^64", "-2^70", "1/0", "0/0"]);
             texts.extend(["'-11'", "('1'):rep(15)", "('1'):rep(70)", "'-' .. ('1'):rep(70)"]);
         }
+
         let mut expressions = Vec::new();
         for flags in all_flags {
             for size in ["", "9", "25", ".0", "9.4", ".", "100", "1.100"] {
@@ -234,7 +245,9 @@ mod tests {
         let others =
             ["(tonumber())", "(string.format())", "(('%d'):format())", "(('%'):format(1))"];
         expressions.extend(others.map(str::to_owned));
-        let (ours, original) = (widened(), Lua::new());
+
+        let ours = widened();
+        let original = Lua::new();
         for expression in &expressions {
             assert_eq!(
                 evaluate(&ours, expression),
