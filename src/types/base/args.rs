@@ -68,7 +68,7 @@ impl Eq for Args {}
 impl Args {
     /// Copies arguments into a compact buffer.
     pub fn of<'a>(args: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
-        let mut buffer = Vec::with_capacity(args.clone().map(|it| LENGTH_BYTES + it.len()).sum());
+        let mut buffer = Vec::with_capacity(args.clone().map(|arg| LENGTH_BYTES + arg.len()).sum());
         let mut spans = Spans::with_capacity(args.size_hint().0);
         for arg in args {
             put_bytes(&mut buffer, arg);
@@ -159,7 +159,8 @@ impl Args {
 
     /// The error for a subcommand with unknown options or too many arguments.
     pub fn bad_options(&self) -> CommandError {
-        let (command, name) = (self.name().to_ascii_uppercase(), self.shown(1));
+        let command = self.name().to_ascii_uppercase();
+        let name = self.shown(1);
         let what = "unknown subcommand or wrong number of arguments";
         format!("ERR {what} for '{name}'. Try {command} HELP.").into()
     }
@@ -208,8 +209,10 @@ impl Args {
     /// keys, the chosen one of the `ends`, and the count.
     pub fn multi_pop<T>(&self, ends: [(&str, T); 2]) -> Outcome<(Range<usize>, T, usize)> {
         let keys = self.at_least(1, 1).ok_or("ERR numkeys should be greater than 0")?;
-        let (keys, mut wanted) = (2..keys.saturating_add(2), None);
-        let (_, end) = ends.into_iter().find(|it| self.is(keys.end, it.0)).ok_or(SYNTAX)?;
+        let keys = 2..keys.saturating_add(2);
+        let (_, end) = ends.into_iter().find(|(name, _)| self.is(keys.end, name)).ok_or(SYNTAX)?;
+
+        let mut wanted = None;
         for i in (keys.end + 1..self.len()).step_by(2) {
             if wanted.is_some() || !self.is(i, "count") || i + 1 == self.len() {
                 return Err(SYNTAX);
@@ -253,9 +256,12 @@ impl Wire for Args {
         if self.is_compact {
             return self.buffer.encode(buffer);
         }
+
         buffer.reserve(LENGTH_BYTES + self.size_bytes);
         u32::try_from(self.size_bytes).expect("a request is far below 4 GiB").encode(buffer);
-        self.spans.iter().for_each(|span| put_bytes(buffer, &self.buffer[span.range()]));
+        for span in &self.spans {
+            put_bytes(buffer, &self.buffer[span.range()]);
+        }
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {

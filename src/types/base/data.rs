@@ -149,7 +149,7 @@ pub struct Data<'a> {
     /// The log time from which TTLs count. It differs only while an import follows its source.
     pub clock_ms: u64,
     offset_ms: i64,
-    chance: Cell<u64>,
+    random_counter: Cell<u64>,
     pub budget: Budget,
     /// The work so far, in bytes.
     spent: Cell<usize>,
@@ -169,28 +169,30 @@ impl<'a> Data<'a> {
         resp3: bool,
         events: &'a mut Events,
     ) -> Self {
+        // A call that reads other keys can't move to a worker thread.
         if others.is_some() {
-            (budget.rows, budget.short_rows) = (budget.rows.min(budget.in_place_rows), usize::MAX);
+            budget.rows = budget.rows.min(budget.in_place_rows);
+            budget.short_rows = usize::MAX;
         }
-        let (chance, spent, undeclared, has_edited) = (seed.into(), 0.into(), None, false);
         let notices = classes.are_wanted(events).then(|| Notices {
             classes,
             kinds: slots.iter().map(Slot::kind).collect(),
             named: Vec::new(),
         });
+
         Self {
             notices,
             slots,
             others,
-            undeclared,
-            has_edited,
+            undeclared: None,
+            has_edited: false,
             events,
             now_ms,
             clock_ms: now_ms + grace_ms,
             offset_ms,
-            chance,
+            random_counter: Cell::new(seed),
             budget,
-            spent,
+            spent: Cell::new(0),
             resp3,
             format,
         }
@@ -202,11 +204,15 @@ impl<'a> Data<'a> {
         let rows = self.spent.get() / ROW_BYTES;
         if rows > self.budget.short_rows && !self.has_edited {
             return None;
-        } else if let Err(error) = self.check_reply(reply.size_bytes()) {
+        }
+        if let Err(error) = self.check_reply(reply.size_bytes()) {
             reply = Value::Error(error.0.into_owned());
         }
+
         budget.rows -= rows;
-        budget.in_place_rows -= if self.others.is_some() { rows } else { 0 };
+        if self.others.is_some() {
+            budget.in_place_rows -= rows;
+        }
         budget.short_rows = budget.short_rows.saturating_sub(rows);
         budget.reply_bytes = budget.reply_bytes.saturating_sub(reply.size_bytes());
         Some(reply)
@@ -234,10 +240,13 @@ impl<'a> Data<'a> {
         let spent = self.spent.get().saturating_add(bytes);
         if self.has_edited {
             return Ok(());
-        } else if spent / ROW_BYTES > self.budget.rows {
+        }
+        if spent / ROW_BYTES > self.budget.rows {
             return Err(TOO_MANY_STEPS.into());
         }
+
         self.spent.set(spent);
+        // This error only ends the function. `finish` discards it, and reports a long call.
         if spent / ROW_BYTES > self.budget.short_rows { Err("LONG".into()) } else { Ok(()) }
     }
 
@@ -249,8 +258,9 @@ impl<'a> Data<'a> {
 
     /// A random number below `bound`, which is the same on all nodes.
     pub fn random(&self, bound: usize) -> usize {
-        let random_bits =
-            digest(&self.chance.replace(self.chance.get().wrapping_add(1)).to_le_bytes());
+        let counter = self.random_counter.get();
+        self.random_counter.set(counter.wrapping_add(1));
+        let random_bits = digest(&counter.to_le_bytes());
         ((u128::from(random_bits) * bound as u128) >> 64) as usize
     }
 
@@ -277,7 +287,8 @@ impl<'a> Data<'a> {
     /// error cancels them all.
     pub fn notify(&mut self, key: &[u8], event: &'static str) {
         if self.notices.is_some()
-            && let (Some(at), Some(Notices { named, .. })) = (self.position(key), &mut self.notices)
+            && let Some(at) = self.position(key)
+            && let Some(Notices { named, .. }) = &mut self.notices
             && named.last() != Some(&(at, event))
         {
             named.push((at, event));
@@ -295,7 +306,10 @@ impl<'a> Data<'a> {
 
     /// The contents of a key that the arguments need not name; see `Definition::reads_other_keys`.
     pub fn other(&self, key: &[u8]) -> Option<Object> {
-        self.object(key).map_or_else(|_| self.others?(key), Option::<&Object>::cloned)
+        match self.object(key) {
+            Ok(object) => object.cloned(),
+            Err(_) => self.others?(key),
+        }
     }
 
     /// The rows of a key, which are empty if it is absent.
@@ -322,7 +336,8 @@ impl<'a> Data<'a> {
     pub fn edit(&mut self, key: &[u8], kind: Kind) -> &mut Rows {
         debug_assert!(self.get(key, kind).is_ok(), "the function hasn't checked the type");
         let object = self.object_mut(key);
-        object.take_if(|it| !matches!(it.content, Content::Rows(found, _) if found == kind));
+        object.take_if(|old| !matches!(old.content, Content::Rows(found, _) if found == kind));
+
         let new = || Object { content: Content::Rows(kind, Rows::default()), expiry_ms: None };
         match &mut object.get_or_insert_with(new).content {
             Content::Rows(_, rows) => rows,
@@ -333,7 +348,8 @@ impl<'a> Data<'a> {
     /// Replaces the value of a key, which keeps its expiry time.
     pub fn update(&mut self, key: &[u8], content: Content) {
         let object = self.object_mut(key);
-        *object = Some(Object { content, expiry_ms: object.take().and_then(|it| it.expiry_ms) });
+        let expiry_ms = object.take().and_then(|old| old.expiry_ms);
+        *object = Some(Object { content, expiry_ms });
     }
 
     /// Replaces a key of any type with the result of a command, without an expiry time.

@@ -35,6 +35,7 @@ impl Decimal {
         if text.len() > TEXT_BYTES {
             return None;
         }
+
         let (negative, rest) = match text {
             [b'-', rest @ ..] => (true, rest),
             [b'+', rest @ ..] => (false, rest),
@@ -45,8 +46,10 @@ impl Decimal {
             Some(end) => (&rest[..end], parse_exponent(&rest[end + 1..])?),
             None => (rest, 0),
         };
+
         let value = scale(digits, exponent)?;
-        Some(Self(if negative { -value } else { value })).filter(|it| it.0.abs() <= LIMIT)
+        let signed = if negative { -value } else { value };
+        (signed.abs() <= LIMIT).then_some(Self(signed))
     }
 
     /// Adds two numbers. Returns `None` if the sum is out of range.
@@ -58,7 +61,8 @@ impl Decimal {
 /// Writes the number without trailing zeros.
 impl std::fmt::Display for Decimal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (whole, fraction) = (self.0.abs() / ONE, self.0.abs() % ONE);
+        let whole = self.0.abs() / ONE;
+        let fraction = self.0.abs() % ONE;
         let sign = if self.0 < 0 { "-" } else { "" };
         let places = format!("{fraction:017}");
         match places.trim_end_matches('0') {
@@ -82,11 +86,13 @@ fn scale(digits: &[u8], exponent: i32) -> Option<i128> {
     if all().next().is_none() || !all().all(u8::is_ascii_digit) {
         return None;
     }
+
     // The exponent of the first digit, in these units.
     let first = i32::try_from(point).ok()? - 1 + exponent + PLACES;
     let mut value = 0i128;
     // Digits beyond the last place, which determine how the number is rounded.
-    let (mut first_dropped, mut more_dropped) = (0, false);
+    let mut first_dropped = 0;
+    let mut more_dropped = false;
     for (i, byte) in (0..).zip(all()) {
         let digit = byte - b'0';
         let place = first - i;
@@ -102,6 +108,8 @@ fn scale(digits: &[u8], exponent: i32) -> Option<i128> {
             more_dropped |= digit != 0;
         }
     }
+
+    // An exact half is rounded to the even number.
     let is_odd = value % 2 != 0;
     let rounds_up = first_dropped > 5 || (first_dropped == 5 && (more_dropped || is_odd));
     Some(value + i128::from(rounds_up))
@@ -112,7 +120,8 @@ mod tests {
     use super::*;
 
     fn sum(a: &str, b: &str) -> Option<String> {
-        let (a, b) = (Decimal::parse(a.as_bytes())?, Decimal::parse(b.as_bytes())?);
+        let a = Decimal::parse(a.as_bytes())?;
+        let b = Decimal::parse(b.as_bytes())?;
         Some(a.checked_add(b)?.to_string())
     }
 

@@ -70,6 +70,7 @@ impl Declaration {
                     (first.map_or(0..0, |first| first..first.midpoint(count)), 1)
                 }
             };
+
             let is_given = |option: &&str| {
                 let mut optional = self.arity.unsigned_abs() as usize..count;
                 optional.any(|i| arg(i).eq_ignore_ascii_case(option.as_bytes()))
@@ -105,7 +106,9 @@ fn find_options<'a>(
         loop {
             let i = positions.next().filter(|i| i + 1 < positions.end)?;
             let is = |name: &str| arg(i).eq_ignore_ascii_case(name.as_bytes());
-            positions.start += ARGUMENTS.iter().find(|it| is(it.0)).map_or(0, |it| it.1);
+            if let Some(&(_, values)) = ARGUMENTS.iter().find(|(name, _)| is(name)) {
+                positions.start += values;
+            }
             if is(option) {
                 return Some(i + 1);
             }
@@ -197,12 +200,15 @@ impl Category {
 
     /// The name, without `@`.
     pub fn name(self) -> &'static str {
-        &Self::ALL.iter().find(|it| it.0 == self).expect("every category is listed").1[1..]
+        let listed = Self::ALL.iter().find(|(category, _)| *category == self);
+        let &(_, name) = listed.expect("every category is listed");
+        &name[1..]
     }
 
     /// Finds a category by its name without `@`, ignoring case.
     pub fn find(name: &[u8]) -> Option<Self> {
-        Self::ALL.iter().find(|it| it.1.as_bytes()[1..].eq_ignore_ascii_case(name)).map(|it| it.0)
+        let is_named = |listed: &str| listed.as_bytes()[1..].eq_ignore_ascii_case(name);
+        Self::ALL.iter().find(|(_, listed)| is_named(listed)).map(|&(category, _)| category)
     }
 }
 

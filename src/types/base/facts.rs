@@ -151,14 +151,13 @@ impl Facts {
         group: &'static str,
         since: Format,
     ) -> Self {
-        let (flags, route) = (Flags::empty(), Route::ByKeys);
         Self {
             declaration,
             syntax,
             group,
-            flags,
+            flags: Flags::empty(),
             since,
-            route,
+            route: Route::ByKeys,
             shard_channels: None,
             shown_args: None,
         }

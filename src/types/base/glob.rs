@@ -58,13 +58,16 @@ struct Elements<'a> {
 
 impl<'a> Elements<'a> {
     fn of(pattern: &'a [u8]) -> Self {
-        let (mut all, mut rest) = (Vec::new(), pattern);
+        let mut all = Vec::new();
+        let mut rest = pattern;
         while !rest.is_empty() {
             if !is_star(rest) || !all.last().copied().is_some_and(is_star) {
                 all.push(rest);
             }
-            rest = &rest[match_one(rest, 0).0..];
+            let (length, _) = match_one(rest, 0);
+            rest = &rest[length..];
         }
+
         let stars = set_of(&all, is_star);
         Self { all, stars, matching: [const { None }; 256] }
     }
@@ -75,21 +78,27 @@ impl<'a> Elements<'a> {
         let mut next = vec![0; stars.len()];
         next[0] = 1;
         skip_stars(&mut next, stars);
+
         for &byte in name {
             let matching = matching[usize::from(byte)].get_or_insert_with(|| {
                 set_of(all, |element| !is_star(element) && match_one(element, byte).1)
             });
+
+            // An element that matches makes its successor possible. A star stays possible.
             let mut carry = 0;
             for ((next, matching), stars) in next.iter_mut().zip(matching).zip(&*stars) {
                 let matched = *next & *matching;
                 *next = matched << 1 | carry | (*next & stars);
                 carry = matched >> 63;
             }
+
             skip_stars(&mut next, stars);
             if next.iter().all(|&set| set == 0) {
                 return false;
             }
         }
+
+        // The name matches if the end of the pattern was reached.
         next[all.len() / 64] >> (all.len() % 64) & 1 == 1
     }
 }
@@ -118,29 +127,33 @@ fn skip_stars(next: &mut [u64], stars: &[u64]) {
 
 /// Returns `None` if it would have to read more than `steps` bytes of the pattern.
 fn match_with_backtracking(pattern: &[u8], name: &[u8], mut steps: usize) -> Option<bool> {
-    let (mut p, mut n) = (0, 0);
+    let mut pattern_at = 0;
+    let mut name_at = 0;
     // The position after the last star, and where in the name its match ends so far.
     let mut retry: Option<(usize, usize)> = None;
     loop {
-        if pattern.get(p) == Some(&b'*') {
-            p += 1;
-            retry = Some((p, n));
+        if pattern.get(pattern_at) == Some(&b'*') {
+            pattern_at += 1;
+            retry = Some((pattern_at, name_at));
             continue;
         }
-        if p == pattern.len() && n == name.len() {
+        if pattern_at == pattern.len() && name_at == name.len() {
             return Some(true);
         }
+
         let (length, matched) =
-            name.get(n).map_or((0, false), |&byte| match_one(&pattern[p..], byte));
+            name.get(name_at).map_or((0, false), |&byte| match_one(&pattern[pattern_at..], byte));
         steps = steps.checked_sub(length.max(1))?;
         match (matched, retry) {
             (true, _) => {
-                p += length;
-                n += 1;
+                pattern_at += length;
+                name_at += 1;
             }
-            (false, Some((behind, from))) if from < name.len() => {
-                retry = Some((behind, from + 1));
-                (p, n) = (behind, from + 1);
+            // The last star takes one more byte.
+            (false, Some((after_star, star_end))) if star_end < name.len() => {
+                pattern_at = after_star;
+                name_at = star_end + 1;
+                retry = Some((pattern_at, name_at));
             }
             (false, _) => return Some(false),
         }
@@ -164,7 +177,8 @@ fn match_one(pattern: &[u8], byte: u8) -> (usize, bool) {
 /// Returns the length of a set, and whether it matches the byte.
 fn match_set(set: &[u8], byte: u8) -> (usize, bool) {
     let inverted = set.first() == Some(&b'^');
-    let (mut at, mut found) = (usize::from(inverted), false);
+    let mut at = usize::from(inverted);
+    let mut found = false;
     loop {
         let (length, matched) = match &set[at..] {
             [] => return (at, found != inverted),
@@ -226,6 +240,7 @@ mod tests {
             ("[]a]", "]a]"),
             ("[a-\\]]", "]"),
         ];
+
         for (pattern, name) in matching {
             assert!(matches(pattern, name), "{pattern} {name}");
         }
@@ -246,6 +261,7 @@ mod tests {
                 let at = rng.random_range(0..pattern.len());
                 pattern[at] = *b"a?*".get(rng.random_range(0..3)).unwrap();
             }
+
             let expected = match_with_backtracking(&pattern, &name, usize::MAX).unwrap();
             let by_bitset = Elements::of(&pattern).match_with_bitset(&name);
             assert_eq!(by_bitset, expected, "{pattern:?} {name:?}");
@@ -257,7 +273,8 @@ mod tests {
     #[test]
     fn only_a_match_that_takes_many_steps_needs_the_bitset() {
         let id = "a".repeat(200);
-        let (usual, awkward) = (format!("user:{id}:*"), format!("*{id}b"));
+        let usual = format!("user:{id}:*");
+        let awkward = format!("*{id}b");
         let name = format!("user:{id}:{id}b");
         for (text, needs_bitset) in [(usual, false), (awkward, true)] {
             let mut pattern = Pattern::new(text.as_bytes());
@@ -307,9 +324,11 @@ mod tests {
             let length = rng.random_range(0..=most);
             (0..length).map(|_| from[rng.random_range(0..from.len())]).collect()
         };
+
         let mut matched = 0;
         for _ in 0..200_000 {
-            let (pattern, name) = (generate(b"ab**?[]^-\\", 8), generate(b"aab]-\\", 6));
+            let pattern = generate(b"ab**?[]^-\\", 8);
+            let name = generate(b"aab]-\\", 6);
             let expected = matches_slowly(&pattern, &name);
             assert_eq!(Pattern::new(&pattern).matches(&name), expected, "{pattern:?} {name:?}");
             assert_eq!(

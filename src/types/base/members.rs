@@ -51,12 +51,20 @@ impl<'a> Page<'a> {
             return Err("ERR invalid cursor".into());
         }
         let cursor = parse_cursor(&args[2])?;
-        let (rows, mut page) = (data.get(&args[1], kind)?, Self::default());
-        let (mut count, mut pattern, mut options) = (10, None, 3..args.len());
-        while let Some(i) = options.next().filter(|_| !rows.is_empty()) {
+        let rows = data.get(&args[1], kind)?;
+        let mut page = Self::default();
+
+        // The options aren't checked if the key is absent.
+        let mut count = 10;
+        let mut pattern = None;
+        let mut options = 3..args.len();
+        while !rows.is_empty()
+            && let Some(i) = options.next()
+        {
             match &args.keyword(i)[..] {
                 b"count" if options.next().is_some() => {
-                    count = args.integer(i + 1).and(args.at_least(i + 1, 1).ok_or(SYNTAX))?;
+                    args.integer(i + 1)?;
+                    count = args.at_least(i + 1, 1).ok_or(SYNTAX)?;
                 }
                 b"match" if options.next().is_some() => pattern = Some(&args[i + 1]),
                 b"novalues" if kind == Kind::Hash => page.omits_values = true,
@@ -68,19 +76,26 @@ impl<'a> Page<'a> {
         if pattern_bytes > MAX_PATTERN_BYTES {
             return Err(SCAN_PATTERN_TOO_LONG.into());
         }
-        let (mut pattern, len) = (pattern.map(Pattern::new), rows.section(MEMBERS).end);
+
+        let mut pattern = pattern.map(Pattern::new);
+        let len = rows.section(MEMBERS).end;
         page.is_whole = len <= SMALL + rows.due(data.now_ms).len();
         let start = if page.is_whole { 0 } else { rows.rank(Name::new(MEMBERS, cursor, &[])) };
-        let (mut seen, mut last_digest) = (0, 0);
+
+        let mut seen = 0;
+        let mut last_digest = 0;
         for row in rows.range(start..len) {
             if !is_live(row) {
                 data.spend(1)?;
                 continue;
-            } else if seen >= count && row.name.number != last_digest && !page.is_whole {
+            }
+            if seen >= count && row.name.number != last_digest && !page.is_whole {
                 page.cursor = row.name.number;
                 break;
             }
-            (seen, last_digest) = (seen + 1, row.name.number);
+
+            seen += 1;
+            last_digest = row.name.number;
             data.spend_row(row.name.bytes.len() * pattern_bytes.min(64))?;
             if pattern.as_mut().is_none_or(|pattern| pattern.matches(row.name.bytes)) {
                 page.rows.push(row);
@@ -97,8 +112,12 @@ impl<'a> Page<'a> {
 
 /// Parses a count whose sign is an option, and which can be negated.
 pub fn signed_count(args: &Args, i: usize) -> Outcome<i64> {
-    let error = || format!("ERR value is out of range, value must between -{0} and {0}", i64::MAX);
-    Ok(Some(args.integer(i)?).filter(|&count| count != i64::MIN).ok_or_else(error)?)
+    let count = args.integer(i)?;
+    if count == i64::MIN {
+        let error = format!("ERR value is out of range, value must between -{0} and {0}", i64::MAX);
+        return Err(error.into());
+    }
+    Ok(count)
 }
 
 /// The reach of a random choice. With a negative count, it may repeat a member any number of times.
@@ -109,14 +128,15 @@ pub fn reach_of_random_choice(args: &Args) -> Reach {
 /// Parses `count [option]` from argument 2 on, for HRANDFIELD and ZRANDMEMBER. Also returns whether
 /// the option is given.
 pub fn random_count(args: &Args, option: &str) -> Outcome<(i64, bool)> {
-    let (count, has_option) = (signed_count(args, 2)?, args.len() > 3);
+    let count = signed_count(args, 2)?;
+    let has_option = args.len() > 3;
     if args.len() > 4 || (has_option && !args.is(3, option)) {
-        Err(SYNTAX)
-    } else if has_option && count.abs() > i64::MAX / 2 {
-        Err("ERR value is out of range".into())
-    } else {
-        Ok((count, has_option))
+        return Err(SYNTAX);
     }
+    if has_option && count.abs() > i64::MAX / 2 {
+        return Err("ERR value is out of range".into());
+    }
+    Ok((count, has_option))
 }
 
 /// Chooses random positions below `len`. They are distinct and sorted, unless `count` is negative.
@@ -127,11 +147,13 @@ pub fn random_positions(data: &Data, len: usize, count: i64) -> Outcome<Vec<usiz
         data.spend(wanted)?;
         return Ok((0..wanted).map(|_| data.random(len)).collect());
     }
+
     data.spend(wanted.min(len))?;
     // This is Floyd's algorithm, which needs one random number for each position.
     let mut chosen = BTreeSet::new();
     for highest in len.saturating_sub(wanted)..len {
-        if !chosen.insert(data.random(highest + 1)) {
+        let is_new = chosen.insert(data.random(highest + 1));
+        if !is_new {
             chosen.insert(highest);
         }
     }

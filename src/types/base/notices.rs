@@ -23,31 +23,38 @@ fn class_of(kind: Kind) -> char {
 /// Records the notifications of a call that has succeeded.
 pub fn record(data: &mut Data, command: &Definition, keys: &[(Key, Access)]) {
     let Data { slots, events, notices: Some(notices), .. } = data else { return };
-    let (classes, named) = (notices.classes, &mut notices.named);
+    let classes = notices.classes;
+    let named = &mut notices.named;
     if named.is_empty() {
         let changed = (0..slots.len()).filter(|&at| slots[at].is_changed);
         named.extend(changed.filter_map(|at| Some((at, command.event?))));
     }
-    let targets: Vec<_> = keys.iter().filter(|it| it.1 == Access::REPLACE).collect();
-    for of_key in named.chunk_by(|a, b| a.0 == b.0) {
-        let at = of_key[0].0;
-        let (key, kinds @ [old, new]) = (&slots[at].key, [notices.kinds[at], slots[at].kind()]);
+
+    let replaced: Vec<_> = keys.iter().filter(|(_, access)| *access == Access::REPLACE).collect();
+    for of_key in named.chunk_by(|(slot, _), (next_slot, _)| slot == next_slot) {
+        let (at, first_event) = of_key[0];
+        let key = &slots[at].key;
+        let old = notices.kinds[at];
+        let new = slots[at].kind();
         let Some(kind) = new.or(old) else { continue };
+
         if old.is_none() || (new.is_some() && command.creates_anew) {
             classes.notify(events, 'n', "new", key);
         }
-        match targets.iter().any(|it| it.0 == *key) {
-            false => of_key.iter().for_each(|it| classes.notify(events, class_of(kind), it.1, key)),
-            true if new.is_none() => {}
-            true if command.creates_anew => {
-                classes.notify(events, 'g', command.name, key);
-                classes.notify_replaced(events, kinds, key);
+
+        let is_replaced = replaced.iter().any(|(target, _)| target == key);
+        if !is_replaced {
+            for &(_, event) in of_key {
+                classes.notify(events, class_of(kind), event, key);
             }
-            true => {
-                classes.notify_replaced(events, kinds, key);
-                classes.notify(events, class_of(kind), of_key[0].1, key);
-            }
+        } else if new.is_some() && command.creates_anew {
+            classes.notify(events, 'g', command.name, key);
+            classes.notify_replaced(events, [old, new], key);
+        } else if new.is_some() {
+            classes.notify_replaced(events, [old, new], key);
+            classes.notify(events, class_of(kind), first_event, key);
         }
+
         if new.is_none() {
             classes.notify(events, 'g', "del", key);
         }

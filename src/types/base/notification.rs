@@ -73,6 +73,7 @@ impl Classes {
         if !self.has(class) || key.db == HIDDEN {
             return;
         }
+
         let message = |space, subject, payload| {
             let channel = [format!("__{space}@{}__:", key.db).as_bytes(), subject].concat().into();
             Event::Message { channel, payload, is_shard: false }

@@ -53,7 +53,9 @@ struct Adjacent<A, B>((A, B));
 
 impl<A: Element, B: Element> Element for Adjacent<A, B> {
     fn put(self, buffer: &mut Vec<u8>) -> Outcome<()> {
-        self.0.0.put(buffer).and_then(|()| self.0.1.put(buffer))
+        let Self((first, second)) = self;
+        first.put(buffer)?;
+        second.put(buffer)
     }
 }
 
@@ -109,8 +111,11 @@ impl Data<'_> {
         head: fn(usize) -> Token<'static>,
         elements: impl IntoIterator<Item: Element>,
     ) -> Outcome {
-        let (mut buffer, mut count) = (Vec::with_capacity(256), 0);
+        // The number of elements isn't known yet, so the head is overwritten at the end.
+        let mut buffer = Vec::with_capacity(256);
         head(0).encode(&mut buffer);
+
+        let mut count = 0;
         for element in elements {
             let start = buffer.len();
             element.put(&mut buffer)?;
@@ -118,6 +123,7 @@ impl Data<'_> {
             self.check_reply(buffer.len())?;
             count += 1;
         }
+
         head(count).encode(&mut &mut buffer[..]);
         Ok(Value::Packed(buffer.into()))
     }

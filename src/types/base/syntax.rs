@@ -78,12 +78,11 @@ pub struct TimeUnit {
 impl TimeUnit {
     /// Returns the unit of the option EX, PX, EXAT or PXAT, and `None` for any other argument.
     pub fn of(arg: &[u8]) -> Option<Self> {
-        let unit = |unit_ms, absolute| Some(Self { unit_ms, absolute });
         match &arg.to_ascii_uppercase()[..] {
-            b"EX" => unit(1000, false),
-            b"PX" => unit(1, false),
-            b"EXAT" => unit(1000, true),
-            b"PXAT" => unit(1, true),
+            b"EX" => Some(Self { unit_ms: 1000, absolute: false }),
+            b"PX" => Some(Self { unit_ms: 1, absolute: false }),
+            b"EXAT" => Some(Self { unit_ms: 1000, absolute: true }),
+            b"PXAT" => Some(Self { unit_ms: 1, absolute: true }),
             _ => None,
         }
     }

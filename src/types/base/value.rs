@@ -92,6 +92,7 @@ impl<'a> Token<'a> {
             Self::Map(count) => (8, count, &[][..]),
             Self::NullList => return buffer.put_u8(9),
         };
+
         buffer.put_u8(kind);
         buffer.put_u32_le(length as u32);
         buffer.put_slice(text);
@@ -180,9 +181,13 @@ impl Value {
             Self::NullList => Token::NullList,
             Self::Packed(bytes) => {
                 let mut rest = &bytes[..];
-                return std::iter::from_fn(|| Token::take(&mut rest)).for_each(see);
+                while let Some(token) = Token::take(&mut rest) {
+                    see(token);
+                }
+                return;
             }
         };
+
         see(token);
         self.elements().for_each(|element| element.each_token(see));
     }
@@ -208,7 +213,8 @@ impl Value {
     /// Decodes a packed value, and returns any other as it is.
     pub fn unpacked(self) -> Result<Self, Malformed> {
         let Self::Packed(bytes) = self else { return Ok(self) };
-        let (mut parts, mut reader) = (bytes.len(), Reader::new(bytes));
+        let mut parts = bytes.len();
+        let mut reader = Reader::new(bytes);
         let value = Self::decode_at(&mut reader, 1, &mut parts)?;
         reader.finish().map(|()| value)
     }
@@ -219,6 +225,7 @@ impl Value {
             return Err(Malformed("a value has too many levels or elements"));
         }
         *parts -= 1;
+
         let kind = reader.u8()?;
         let elements = 0..if (6..=8).contains(&kind) { reader.count(1)? } else { 0 };
         let mut next = || Self::decode_at(reader, level + 1, parts);
@@ -248,6 +255,7 @@ impl Wire for Value {
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        Self::decode_at(reader, 1, &mut { MAX_PARTS })
+        let mut parts = MAX_PARTS;
+        Self::decode_at(reader, 1, &mut parts)
     }
 }

@@ -131,18 +131,22 @@ pub fn is_load(call: &Call) -> bool {
 /// Argument 1 is LOAD, APPEND, REPLACE or FLUSH. Each `LIBRARY name digest source` that follows has
 /// a `FUNCTION name flags description` for each of its functions.
 fn put(args: &Args, data: &mut Data) -> Outcome {
+    // The changes are made to a copy, so that an error leaves the stored libraries as they are.
     let mut rows =
         if args.is(1, "flush") { Rows::default() } else { data.get(KEY, Kind::Set)?.clone() };
     let starts = (2..args.len()).step_by(4);
     for i in starts.clone().filter(|&i| args.is(1, "replace") && args.is(i, "library")) {
         remove(data, &mut rows, &args[i + 1])?;
     }
+
     let mut owner = None;
     for i in starts {
-        let (name, shown) = (&args[i + 1], args.shown(i + 1));
+        let name = &args[i + 1];
+        let shown = args.shown(i + 1);
         if args.is(i, "library") {
             owner = Some((name, &args[i + 2]));
-            if !rows.put(Name::new(LIBRARIES, 0, name), &args[i + 3]) {
+            let is_new = rows.put(Name::new(LIBRARIES, 0, name), &args[i + 3]);
+            if !is_new {
                 let quote = if args.is(1, "load") { "'" } else { "" };
                 return Err(format!("ERR Library {quote}{shown}{quote} already exists").into());
             }
@@ -151,15 +155,19 @@ fn put(args: &Args, data: &mut Data) -> Outcome {
             data.spend_bytes(2 * library.len())?;
             let details = [&args[i + 2], &args[i + 3]].concat();
             rows.put(Name::new(FUNCTIONS, 0, &[library, name].join(&b' ')), &details);
+
             let lower = name.to_ascii_lowercase();
-            if !rows.put(Name::new(OWNERS, 0, &lower), &[digest, library].concat()) {
+            let is_new = rows.put(Name::new(OWNERS, 0, &lower), &[digest, library].concat());
+            if !is_new {
                 return Err(format!("ERR Function {shown} already exists").into());
             }
         }
+
         if rows.totals().memory_bytes > MAX_BYTES as u64 {
             return Err(LIBRARIES_TOO_LARGE.into());
         }
     }
+
     data.store(KEY, Kind::Set, rows);
     Ok(ok())
 }
@@ -213,11 +221,13 @@ pub fn sources_in<'a>(name: &[u8], content: &'a Content) -> Vec<&'a [u8]> {
 }
 
 fn map(fields: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
-    Value::Map(fields.into_iter().map(|(name, it)| (Value::Bytes(name.into()), it)).collect())
+    Value::Map(fields.into_iter().map(|(name, value)| (Value::Bytes(name.into()), value)).collect())
 }
 
 fn list(args: &Args, data: &Data) -> Outcome {
-    let (mut with_code, mut pattern, mut positions) = (false, None, 2..args.len());
+    let mut with_code = false;
+    let mut pattern = None;
+    let mut positions = 2..args.len();
     while let Some(i) = positions.next() {
         match &args.keyword(i)[..] {
             b"withcode" if !with_code => with_code = true,
@@ -227,8 +237,11 @@ fn list(args: &Args, data: &Data) -> Outcome {
             _ => return Err(format!("ERR Unknown argument {}", args.shown(i)).into()),
         }
     }
+
     let text = pattern.map_or_else(|| b"*".to_vec(), |i| args[i].to_ascii_lowercase());
-    let (rows, mut pattern) = (data.get(KEY, Kind::Set)?, Pattern::new(&text));
+    let mut pattern = Pattern::new(&text);
+    let rows = data.get(KEY, Kind::Set)?;
+
     let mut found = Vec::new();
     for Row { name: Name { bytes: library, .. }, value } in rows.in_section(LIBRARIES) {
         data.spend_row(library.len().saturating_mul(text.len()))?;
@@ -240,7 +253,7 @@ fn list(args: &Args, data: &Data) -> Outcome {
                 ("functions", data.list(functions)?),
                 ("library_code", data.bulk(with_code.then_some(value))?),
             ];
-            found.push(map(fields.into_iter().filter(|(_, it)| *it != Value::Null)));
+            found.push(map(fields.into_iter().filter(|(_, field)| *field != Value::Null)));
         }
     }
     data.list(found)

@@ -56,7 +56,7 @@ impl<'a> State<'a> {
     }
 
     fn of(data: &'a Data) -> Outcome<Self> {
-        Ok(match data.object(KEY.as_bytes())?.map(|it| &it.content) {
+        Ok(match data.object(KEY.as_bytes())?.map(|object| &object.content) {
             Some(Content::String(value)) => Self::decode(value),
             _ => Self::default(),
         })

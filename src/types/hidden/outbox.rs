@@ -83,7 +83,9 @@ pub(super) fn post(args: &Args, data: &mut Data, is_shard: bool) -> Option<Outco
     if rows.totals().memory_bytes as usize + args.size_bytes() > OUTBOX_BYTES {
         return Some(Err(OUTBOX_FULL.into()));
     }
-    let (rows, message) = (data.edit(OUTBOX.as_bytes(), Kind::Set), (args.bytes(1), args.bytes(2)));
+
+    let rows = data.edit(OUTBOX.as_bytes(), Kind::Set);
+    let message = (args.bytes(1), args.bytes(2));
     rows.remove(Name::new(NEXT, number, &[]));
     rows.put(Name::new(NEXT, number + 1, &[]), &[]);
     rows.put(Name::new(MESSAGES, number, &[]), &(is_shard, message).encoded());
@@ -95,22 +97,28 @@ fn decoded<T: Wire>(bytes: Bytes) -> Outcome<T> {
 }
 
 fn slots(_: &Args, data: &Data) -> Outcome {
-    let content = data.object(Standing::KEY.as_bytes())?.map(|it| &it.content);
+    let content = data.object(Standing::KEY.as_bytes())?.map(|object| &object.content);
     let Some(Content::String(bytes)) = content else { return Err(SYNTAX) };
     let standing = Standing::from_stored(bytes.clone()).or(Err(SYNTAX))?;
     Ok(Value::Bytes((standing.served(), standing.slots).encoded().into()))
 }
 
 fn relay(args: &Args, data: &mut Data) -> Outcome {
-    let (shard, first): (_, u64) = (Name::member(&args[1]), decoded(args.bytes(2))?);
+    let shard = Name::member(&args[1]);
+    let first: u64 = decoded(args.bytes(2))?;
     let stored = data.get(RELAYED.as_bytes(), Kind::Set)?.get(shard);
-    let mut last = stored.and_then(<[u8]>::first_chunk).map_or(0, |&it| u64::from_le_bytes(it));
+    let mut last =
+        stored.and_then(<[u8]>::first_chunk).map_or(0, |&bytes| u64::from_le_bytes(bytes));
+
     for (i, number) in (3..args.len()).zip(first..u64::MAX) {
-        if let (true, Ok((is_shard, channel, payload))) = (number > last, decoded(args.bytes(i))) {
+        if number > last
+            && let Ok((is_shard, channel, payload)) = decoded(args.bytes(i))
+        {
             data.emit(|| Event::Message { channel, payload, is_shard });
             last = number;
         }
     }
+
     data.edit(RELAYED.as_bytes(), Kind::Set).put(shard, &last.to_le_bytes());
     Ok(ok())
 }

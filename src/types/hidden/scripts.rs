@@ -144,7 +144,7 @@ impl<'a> NewSource<'a> {
 /// Returns the calls that store these scripts in another shard.
 pub fn copies(rows: &Rows) -> impl Iterator<Item = Call> {
     rows.in_section(SOURCES).map(|Row { name, value }| {
-        let is_evictable = rows.in_section(EVICTABLE).any(|it| it.name.bytes == name.bytes);
+        let is_evictable = rows.in_section(EVICTABLE).any(|mark| mark.name.bytes == name.bytes);
         NewSource { text: value, is_loaded: !is_evictable }.copy(name.bytes)
     })
 }
@@ -186,6 +186,7 @@ fn renew(args: &Args, data: &mut Data) -> Outcome {
     let Some(age) = newest_first.clone().position(|mark| mark.name.bytes == &args[1]) else {
         return Ok(ok());
     };
+
     let newer_bytes: u64 = newest_first.clone().take(age).map(evictable_size).sum();
     if (age >= MAX_EVICTABLE / 2 || newer_bytes >= MAX_EVICTABLE_BYTES / 2)
         && let Some(mark) = newest_first.clone().nth(age)
@@ -213,29 +214,35 @@ pub(super) fn kill(_: &Args, _: &Data) -> Outcome {
 pub(super) fn flush(args: &Args, data: &mut Data, key: &[u8], usage: &'static str) -> Outcome {
     if !matches!((args.len(), &args.keyword(2)[..]), (2, _) | (3, b"sync" | b"async")) {
         return Err(usage.into());
-    } else if data.object(key)?.is_some() {
+    }
+    if data.object(key)?.is_some() {
         *data.object_mut(key) = None;
     }
     Ok(ok())
 }
 
 fn put(args: &Args, data: &mut Data) -> Outcome {
-    let (digest, is_loaded) = (&args[1], args.is(3, "load"));
+    let digest = &args[1];
+    let is_loaded = args.is(3, "load");
     let new = Row { name: Name::new(SOURCES, 0, digest), value: &args[2] };
     let old = data.get(KEY, Kind::Set)?;
     let mut evictable = old.in_section(EVICTABLE);
     data.spend(evictable.len())?;
+
+    // A stored source changes only if SCRIPT LOAD makes an evictable one permanent.
     let mark = evictable.clone().find(|row| row.name.bytes == digest);
     if old.get(new.name).is_some() && !(is_loaded && mark.is_some()) {
         return Ok(ok());
     }
+
     let mut evictable_bytes: u64 = evictable.clone().map(evictable_size).sum();
     let mut rows = old.clone();
     rows.put(new.name, new.value);
     if is_loaded {
         if old.totals().memory_bytes + new.memory_bytes() > MAX_LOADED_BYTES + evictable_bytes {
             return Err(SCRIPTS_TOO_LARGE.into());
-        } else if let Some(mark) = mark {
+        }
+        if let Some(mark) = mark {
             rows.remove(mark.name);
         }
     } else {
@@ -243,6 +250,7 @@ fn put(args: &Args, data: &mut Data) -> Outcome {
         put_varint(&mut value, new.memory_bytes());
         rows.put(Name::new(EVICTABLE, next_serial(old), digest), &value);
         evictable_bytes += new.memory_bytes();
+
         while (evictable.len() >= MAX_EVICTABLE || evictable_bytes > MAX_EVICTABLE_BYTES)
             && let Some(oldest) = evictable.next()
         {
@@ -251,6 +259,7 @@ fn put(args: &Args, data: &mut Data) -> Outcome {
             rows.remove(Name::new(SOURCES, 0, oldest.name.bytes));
         }
     }
+
     data.store(KEY, Kind::Set, rows);
     Ok(ok())
 }

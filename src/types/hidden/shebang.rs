@@ -12,7 +12,8 @@ fn split(source: &[u8]) -> Option<(String, Vec<String>, &[u8])> {
     let (line, rest) = source.split_at(memchr::memchr(b'\n', source)?);
     let line = String::from_utf8_lossy(line).replace(['"', '\''], "");
     let mut words = line.split_ascii_whitespace().map(str::to_owned);
-    Some((words.next()?.split_off(2), words.collect(), rest))
+    let engine = words.next()?.split_off("#!".len());
+    Some((engine, words.collect(), rest))
 }
 
 /// Returns the flags of a script, if it has a shebang, and its code.
@@ -24,6 +25,7 @@ pub fn of_script(source: &[u8]) -> Result<(Option<u8>, &[u8]), String> {
     if engine != "lua" {
         return Err(format!("ERR Unexpected engine in script shebang: #!{engine}"));
     }
+
     let mut flags = 0;
     for option in options {
         let unknown = || format!("ERR Unknown lua shebang option: {option}");
@@ -41,18 +43,23 @@ pub fn of_library(source: &[u8]) -> Result<(String, &[u8]), String> {
         return Err("ERR Missing library metadata".into());
     }
     let (engine, options, code) = split(source).ok_or("ERR Invalid library metadata")?;
+
     let mut name = None;
     for mut option in options {
         if !option.to_ascii_lowercase().starts_with("name=") {
             return Err(format!("ERR Invalid metadata value given: {option}"));
-        } else if name.replace(option.split_off("name=".len())).is_some() {
+        }
+        if name.is_some() {
             return Err("ERR Invalid metadata value, name argument was given multiple times".into());
         }
+        name = Some(option.split_off("name=".len()));
     }
+
     let name = name.ok_or("ERR Library name was not given")?;
-    if name.is_empty() || !name.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_') {
+    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
         return Err(BAD_NAME.into());
-    } else if !engine.eq_ignore_ascii_case("lua") {
+    }
+    if !engine.eq_ignore_ascii_case("lua") {
         return Err(format!("ERR Engine '{engine}' not found"));
     }
     Ok((name, code))

@@ -189,11 +189,15 @@ pub fn call_to_end(run: u64) -> Call {
 /// Returns each process instance that has subscriptions, as a pair of node and instance. `find`
 /// opens a key.
 pub(crate) fn runs(find: impl FnOnce(&Key) -> Option<Object>) -> Vec<(u128, u64)> {
-    let content = find(&Key { db: HIDDEN, name: KEY.into() }).map(|it| it.content);
+    let content = find(&Key { db: HIDDEN, name: KEY.into() }).map(|object| object.content);
     let Some(Content::Rows(_, rows)) = content else { return Vec::new() };
-    let (mut runs, mut rank) = (Vec::new(), rows.section(SUBSCRIPTIONS).start);
+
+    let mut runs = Vec::new();
+    let mut rank = rows.section(SUBSCRIPTIONS).start;
     while let Some(row) = rows.at(rank) {
-        runs.extend(row.value.last_chunk().map(|&it| (u128::from_le_bytes(it), row.name.number)));
+        if let Some(&node) = row.value.last_chunk() {
+            runs.push((u128::from_le_bytes(node), row.name.number));
+        }
         rank = ranks_of(&rows, row.name.number).end.max(rank + 1);
     }
     runs
@@ -224,35 +228,46 @@ fn change(args: &Args, data: &mut Data) -> Outcome {
     let Owner { node, run, connection, sequence } =
         Owner::decode(&mut Reader::new(args.bytes(1))).map_err(|_| SYNTAX)?;
     data.spend(2 * args.len())?;
+
+    // The limits are checked first, because a call can't fail after an edit.
     let rows = data.get(KEY, Kind::Set)?;
     let mut patterns = rows.section(PATTERNS).len();
     for (kind, name, _) in topics(args).filter(|&(_, _, is_on)| is_on) {
-        patterns += usize::from(kind == TopicKind::Pattern && rows.get(kind.row(name)).is_none());
+        if kind == TopicKind::Pattern && rows.get(kind.row(name)).is_none() {
+            patterns += 1;
+        }
         if patterns > MAX_PATTERNS {
             return Err(format!("ERR a cluster has at most {MAX_PATTERNS} patterns").into());
-        } else if rows.totals().memory_bytes >= MAX_BYTES {
+        }
+        if rows.totals().memory_bytes >= MAX_BYTES {
             let limit = MAX_BYTES >> 20;
             return Err(format!("ERR the cluster's subscriptions have reached {limit} MiB").into());
         }
     }
+
     let rows = data.edit(KEY, Kind::Set);
     let value = [&sequence.to_le_bytes()[..], &node.to_le_bytes()].concat();
     for (kind, name, is_on) in topics(args) {
         let bytes = [&connection.to_le_bytes()[..], &[kind as u8], name].concat();
         let row = Name::new(SUBSCRIPTIONS, run, &bytes);
-        if is_on && rows.put(row, &value) {
-            add_subscribers(rows, kind.row(name), 1);
-        } else if !is_on && rows.get(row).is_some_and(|value| number(value) <= sequence) {
+        if is_on {
+            let is_new = rows.put(row, &value);
+            if is_new {
+                add_subscribers(rows, kind.row(name), 1);
+            }
+        } else if rows.get(row).is_some_and(|value| number(value) <= sequence) {
             rows.remove(row);
             add_subscribers(rows, kind.row(name), -1);
         }
     }
+
     data.emit(|| Event::Subscriptions { run, sequence });
     Ok(ok())
 }
 
 fn end_run(args: &Args, data: &mut Data) -> Outcome {
-    let (run, rows) = (number(&args[1]), data.get(KEY, Kind::Set)?);
+    let run = number(&args[1]);
+    let rows = data.get(KEY, Kind::Set)?;
     let ranks = ranks_of(rows, run);
     if !ranks.is_empty() {
         data.spend_all(rows)?;
@@ -276,14 +291,19 @@ fn reach_of_message(args: &Args) -> Reach {
 }
 
 fn publish(args: &Args, data: &mut Data, kind: TopicKind) -> Outcome {
-    let (channel, is_shard) = (&args[1], kind == TopicKind::Shard);
+    let channel = &args[1];
+    let is_shard = kind == TopicKind::Shard;
     kind.check(channel)?;
     // Some clients would connect, and log in, to any address in such a message.
     if channel == SWITCH_CHANNEL.as_bytes() {
         return Err(format!("ERR only nodes publish to {SWITCH_CHANNEL}").into());
-    } else if let Some(outcome) = post(args, data, is_shard) {
+    }
+
+    // Only the first shard has subscriptions. Another one keeps the message in its outbox.
+    if let Some(outcome) = post(args, data, is_shard) {
         return outcome;
     }
+
     let rows = data.get(KEY, Kind::Set)?;
     let mut receivers = subscribers(rows, kind.row(channel));
     for row in rows.range(if is_shard { 0..0 } else { rows.section(PATTERNS) }) {
@@ -292,6 +312,7 @@ fn publish(args: &Args, data: &mut Data, kind: TopicKind) -> Outcome {
             receivers = receivers.saturating_add(number(row.value) as usize);
         }
     }
+
     data.emit(|| Event::Message { channel: args.bytes(1), payload: args.bytes(2), is_shard });
     Ok(count(receivers))
 }
@@ -300,10 +321,14 @@ fn channels(args: &Args, data: &Data, kind: TopicKind) -> Outcome {
     if args.len() > 3 {
         return Err(args.bad_options());
     }
-    let (rows, text) = (data.get(KEY, Kind::Set)?, args.get(2).unwrap_or(b"*"));
+    let rows = data.get(KEY, Kind::Set)?;
+    let text = args.get(2).unwrap_or(b"*");
     TopicKind::Pattern.check(text)?;
+
     let names = rows.in_section(kind as u8).map(|row| row.name.bytes);
-    names.clone().try_for_each(|name| data.spend_row(name.len() * text.len()))?;
+    for name in names.clone() {
+        data.spend_row(name.len() * text.len())?;
+    }
     let mut pattern = Pattern::new(text);
     data.list(names.filter(|name| pattern.matches(name)))
 }
