@@ -146,24 +146,40 @@ fn has_absolute_expiry(args: &Args) -> bool {
         || (4..args.len()).any(|i| args.is(i, "absttl"))
 }
 
-fn restore(args: &Args, data: &mut Data) -> Outcome {
-    let (mut may_replace, mut is_absolute, mut idle, mut frequency) = (false, false, None, None);
+/// The options of RESTORE that have an effect. IDLETIME and FREQ are only checked.
+#[derive(Default)]
+struct RestoreOptions {
+    may_replace: bool,
+    is_absolute: bool,
+}
+
+fn parse_restore_options(args: &Args) -> Outcome<RestoreOptions> {
+    let mut options = RestoreOptions::default();
+    let mut idle = None;
+    let mut frequency = None;
     let mut positions = 4..args.len();
     while let Some(i) = positions.next() {
         match &args.keyword(i)[..] {
-            b"replace" => may_replace = true,
-            b"absttl" => is_absolute = true,
+            b"replace" => options.may_replace = true,
+            b"absttl" => options.is_absolute = true,
             _ if positions.next().is_none() => return Err(SYNTAX),
             b"idletime" if frequency.is_none() => idle = Some(args.integer(i + 1)?),
             b"freq" if idle.is_none() => frequency = Some(args.integer(i + 1)?),
             _ => return Err(SYNTAX),
         }
+
         if let Some(..0) = idle {
             return Err("ERR Invalid IDLETIME value, must be >= 0".into());
-        } else if let Some(..0 | 256..) = frequency {
+        }
+        if let Some(..0 | 256..) = frequency {
             return Err("ERR Invalid FREQ value, must be >= 0 and <= 255".into());
         }
     }
+    Ok(options)
+}
+
+fn restore(args: &Args, data: &mut Data) -> Outcome {
+    let RestoreOptions { may_replace, is_absolute } = parse_restore_options(args)?;
     let exists = data.object(&args[1])?.is_some();
     if exists && !may_replace {
         return Err("BUSYKEY Target key name already exists.".into());
@@ -174,9 +190,12 @@ fn restore(args: &Args, data: &mut Data) -> Outcome {
         ms if is_absolute => Some(data.to_log_ms(ms as u64)),
         ms => Some(data.clock_ms.saturating_add(ms as u64).min(i64::MAX as u64)),
     };
+
     check(data, &args[3])?;
     let content = build::value(data, &args[3])?;
-    let content = content.filter(|_| expiry_ms.is_none_or(|it| it > data.now_ms));
+
+    // A value that has expired already only deletes the old one.
+    let content = content.filter(|_| expiry_ms.is_none_or(|ms| ms > data.now_ms));
     if exists || content.is_some() {
         *data.object_mut(&args[1]) = content.map(|content| Object { content, expiry_ms });
     }
@@ -227,7 +246,8 @@ impl Sink for Meter<'_> {
     fn take(&mut self, part: Part) -> Outcome<()> {
         let (rows, memory_bytes) = build::cost(part);
         self.room_bytes = self.room_bytes.checked_sub(memory_bytes).ok_or(TOO_LARGE)?;
-        self.data.spend(rows).and_then(|()| self.data.spend_bytes(memory_bytes))
+        self.data.spend(rows)?;
+        self.data.spend_bytes(memory_bytes)
     }
 }
 
@@ -251,7 +271,8 @@ impl Sink for Sample {
     }
 
     fn take(&mut self, part: Part) -> Outcome<()> {
-        self.memory_bytes += build::cost(part).1;
+        let (_, memory_bytes) = build::cost(part);
+        self.memory_bytes += memory_bytes;
         Ok(())
     }
 }
@@ -269,11 +290,22 @@ fn estimate(payload: &[u8]) -> Estimate {
     let Some(mut decoder) = open(payload, Sample::default()) else { return Estimate::default() };
     let is_whole = decoder.typed_value().is_ok();
     let Sample { memory_bytes, unread_bytes, .. } = decoder.sink;
-    let rest = unread_bytes.or(is_whole.then_some(0)).and_then(|it| decoder.source.get(it..));
+
+    // Decoding ends at the limit of the sample, at the end of the value, or at an error.
+    let rest = match unread_bytes {
+        Some(unread_bytes) => decoder.source.get(unread_bytes..),
+        None if is_whole => Some(decoder.source),
+        None => None,
+    };
+    let Some(rest) = rest else { return Estimate::default() };
     let limit = memory_limit(payload);
-    let Some(rest) = rest.filter(|_| memory_bytes <= limit) else { return Estimate::default() };
+    if memory_bytes > limit {
+        return Estimate::default();
+    }
+
     // A string that wasn't read may be a packed list, unless it is the value itself.
     let is_exact = is_whole || payload.starts_with(&[code::STRING]);
-    let memory_bytes = (memory_bytes * payload.len() / (payload.len() - rest.len())).min(limit);
+    let sampled_bytes = payload.len() - rest.len();
+    let memory_bytes = (memory_bytes * payload.len() / sampled_bytes).min(limit);
     Estimate { memory_bytes, is_exact }
 }

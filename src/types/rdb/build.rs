@@ -9,13 +9,24 @@ use crate::types::{Content, hash, list, set, sorted_set};
 
 /// Returns the value in a payload, or `None` for a hash whose fields have all expired.
 pub fn value(data: &Data, payload: &[u8]) -> Outcome<Option<Content>> {
-    let (rows, kind) = (Rows::default(), Kind::Stream);
-    let builder = Builder { data, kind, rows, string: None, group: 0, consumer: 0, unowned: 0 };
+    // The parts of all other collections set their own kind.
+    let builder = Builder {
+        data,
+        kind: Kind::Stream,
+        rows: Rows::default(),
+        string: None,
+        group: 0,
+        consumer: 0,
+        unowned: 0,
+    };
     let mut decoder = open(payload, builder).ok_or(DAMAGED)?;
     decoder.typed_value()?;
+
     let Builder { kind, mut rows, string, unowned, .. } = decoder.sink;
     ensure(unowned == 0 && (string.is_some() || !rows.is_empty()))?;
-    rows.remove_range(rows.due(data.now_ms), |rows, due| _ = rows.remove(Name::member(due.bytes)));
+    rows.remove_range(rows.due(data.now_ms), |rows, due| {
+        rows.remove(Name::member(due.bytes));
+    });
     Ok(if rows.is_empty() { string.map(Content::String) } else { Some(Content::Rows(kind, rows)) })
 }
 
@@ -53,7 +64,8 @@ impl Builder<'_> {
 
     /// Gives a pending entry to the last consumer.
     fn assign(&mut self, id: Id) -> Outcome<()> {
-        let pending = Pending::find(&self.rows, self.group, id).filter(|it| it.owner == 0);
+        let pending =
+            Pending::find(&self.rows, self.group, id).filter(|pending| pending.owner == 0);
         pending.ok_or(DAMAGED)?.give(&mut self.rows, self.group, self.consumer);
         self.unowned -= 1;
         Ok(())
@@ -62,7 +74,8 @@ impl Builder<'_> {
 
 impl Sink for Builder<'_> {
     fn take(&mut self, part: Part) -> Outcome<()> {
-        let (stream, group) = (&mut self.rows, self.group);
+        let stream = &mut self.rows;
+        let group = self.group;
         match part {
             Part::String(bytes) => self.string = Some(Bytes::copy_from_slice(bytes)),
             Part::Element(element) => list::push_back(self.rows_of(Kind::List), element),

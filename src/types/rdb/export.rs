@@ -71,9 +71,15 @@ impl Writer {
             Dialect::Redis => b"REDIS0012",
             Dialect::Valkey => b"VALKEY080",
         };
-        let (context, counts) = Default::default();
-        let (only_db, db, pending) = (None, None, magic.into());
-        Self { dialect, context, only_db, db, pending, checksum: 0, counts }
+        Self {
+            dialect,
+            context: Context::default(),
+            only_db: None,
+            db: None,
+            pending: magic.into(),
+            checksum: 0,
+            counts: Counts::default(),
+        }
     }
 
     /// Leaves out the keys of all other databases, if one is given.
@@ -89,30 +95,39 @@ impl Writer {
     /// Adds a key unless it has expired. Of the hidden database, it adds only the libraries.
     pub(crate) fn add(&mut self, db: u8, name: &[u8], object: &Object) -> Result<(), TimedField> {
         let mut events = Events::default();
-        let data = &Data::new(&mut [], None, self.context, Budget::UNLIMITED, false, &mut events);
+        let resp3 = false;
+        let data = &Data::new(&mut [], None, self.context, Budget::UNLIMITED, resp3, &mut events);
+
         if db == HIDDEN {
             for source in functions::sources_in(name, &object.content) {
                 self.pending.extend(libraries::encode(data, source).expect(UNLIMITED));
                 self.counts.libraries += 1;
             }
             return Ok(());
-        } else if self.only_db.is_some_and(|only| only != db) {
+        }
+        if self.only_db.is_some_and(|only| only != db) {
             return Ok(());
-        } else if has_expired(object, data.now_ms) {
+        }
+        if has_expired(object, data.now_ms) {
             self.counts.expired += 1;
             return Ok(());
         }
+
         let value = write::value(self.dialect, data, &object.content).expect(UNLIMITED);
         if self.dialect == Dialect::Common && value[0] == code::HASH_TTL_2 {
             return Err(TimedField);
         }
-        if self.db.replace(db) != Some(db) {
+
+        if self.db != Some(db) {
+            self.db = Some(db);
             self.pending.extend([DATABASE, db]);
         }
         if let Some(expiry_ms) = object.expiry_ms {
             self.pending.push(EXPIRY_MS);
             self.pending.extend(data.to_unix_ms(expiry_ms).to_le_bytes());
         }
+
+        // In a file, the name lies between the value's type and its encoding.
         self.pending.extend(write::coded_string(data, value[0], name).expect(UNLIMITED));
         self.pending.extend(&value[1..]);
         self.counts.keys += 1;
@@ -132,7 +147,9 @@ impl Writer {
     /// Returns the last bytes of the file.
     pub fn finish(mut self) -> (Vec<u8>, Counts) {
         self.pending.push(END);
-        let bytes = [self.take(), self.checksum.to_le_bytes().into()].concat();
+        // `take` brings the checksum up to date.
+        let mut bytes = self.take();
+        bytes.extend(self.checksum.to_le_bytes());
         (bytes, Counts { bytes: self.counts.bytes + 8, ..self.counts })
     }
 }

@@ -133,6 +133,11 @@ impl Key<'_> {
         let name = self.name[..self.name.len().min(200)].escape_ascii();
         format!("key \"{name}\" of database {}: {remark}", self.db)
     }
+
+    /// The expiry time as an argument of SET or RESTORE.
+    fn expiry_arg(&self) -> Option<String> {
+        self.deadline_ms.map(|ms| ms.clamp(1, MAX_TIME_MS).to_string())
+    }
 }
 
 /// Turns a file or payloads into records.
@@ -146,12 +151,15 @@ pub struct Converter<'a> {
 }
 
 /// A source that shows each piece that is read.
-struct Tap<R, F>(R, F);
+struct Tap<R, F> {
+    source: R,
+    on_read: F,
+}
 
 impl<R: Read, F: FnMut(&io::Result<&[u8]>)> Read for Tap<R, F> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let result = self.0.read(into).map(|count| &into[..count]);
-        self.1(&result);
+        let result = self.source.read(into).map(|count| &into[..count]);
+        (self.on_read)(&result);
         result.map(<[u8]>::len)
     }
 }
@@ -164,13 +172,17 @@ struct File<R> {
 
 impl<R: Read> Read for File<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.source.read(into).inspect(|&count| self.checksum.update(&into[..count]))
+        let count = self.source.read(into)?;
+        self.checksum.update(&into[..count]);
+        Ok(count)
     }
 }
 
 /// Drops all parts, and notes whether a string was too large.
 #[derive(Default)]
-struct Skip(bool);
+struct Skip {
+    has_lost: bool,
+}
 
 impl Sink for Skip {
     fn take(&mut self, _: Part) -> Outcome<()> {
@@ -178,12 +190,12 @@ impl Sink for Skip {
     }
 
     fn lose(&mut self) -> Outcome<()> {
-        self.0 = true;
+        self.has_lost = true;
         Ok(())
     }
 
     fn has_lost(&self) -> bool {
-        self.0
+        self.has_lost
     }
 }
 
@@ -202,7 +214,9 @@ impl Sink for Measure {
             _ => None,
         };
         self.end_ms = self.end_ms.max(expiry_ms.unwrap_or(u64::MAX));
-        self.memory_bytes += build::cost(part).1;
+
+        let (_, memory_bytes) = build::cost(part);
+        self.memory_bytes += memory_bytes;
         ensure(self.memory_bytes <= WHOLE_MEMORY_BYTES)
     }
 }
@@ -210,12 +224,16 @@ impl Sink for Measure {
 impl Converter<'_> {
     /// Reads a file up to its checksum. An error has the offset that was reached.
     pub fn file(&mut self, source: impl Read) -> Result<(), String> {
-        let (mut offset, mut failure) = (0, None);
-        let source = Tap(source, |read: &io::Result<&[u8]>| match read {
+        // The decoder reports each failure of the source as damage, so the cause is noted here.
+        let mut offset = 0;
+        let mut failure = None;
+        let on_read = |read: &io::Result<&[u8]>| match read {
             Ok([]) => failure = Some("it ends early".to_owned()),
             Ok(bytes) => offset += bytes.len(),
             Err(error) => failure = Some(error.to_string()),
-        });
+        };
+        let source = Tap { source, on_read };
+
         let result = self.records(&mut File { source, checksum: CHECKSUM.digest() });
         result.map_err(|error| match failure {
             Some(failure) => format!("at byte {offset}: {failure}"),
@@ -234,21 +252,20 @@ impl Converter<'_> {
             let reason = "its payload is damaged, or of an unknown version";
             return (self.take)(Record::LostKey(key, reason));
         };
+
         let code = *source.split_off_first().ok_or(DAMAGED)?;
         self.value(key, code, &mut source, is_valkey)
     }
 
     fn records(&mut self, file: &mut File<impl Read>) -> Outcome<()> {
         let mut input = Decoder { source: file, sink: Skip::default(), is_valkey: false };
-        let header: [u8; 9] = input.array()?;
-        let after = |word| str::from_utf8(&header).ok()?.strip_prefix(word)?.parse::<u16>().ok();
-        let version = match (after("REDIS"), after("VALKEY")) {
-            (Some(version @ 1..=REDIS_8_10), _) | (_, Some(version @ VALKEY_9)) => version,
-            (None, None) => return Err("this is no RDB file".into()),
-            _ => return Err("its version is newer than those of Redis 8.10 and Valkey 9".into()),
-        };
+        let version = parse_version(input.array()?)?;
         input.is_valkey = version == VALKEY_9;
-        let (mut db, mut deadline_ms, mut has_module_data) = (0, None, false);
+
+        // Earlier records set these facts about the next key.
+        let mut db = 0;
+        let mut deadline_ms = None;
+        let mut has_module_data = false;
         loop {
             match input.array::<1>()?[0] {
                 END => break,
@@ -265,8 +282,11 @@ impl Converter<'_> {
                     (self.take)(Record::Partial(Partial::ClusterNode))?;
                 }
                 FACT => {
-                    let (name, value) = (input.string()?, input.string()?);
-                    record_of_fact(&name, &value).map_or(Ok(()), &mut self.take)?;
+                    let name = input.string()?;
+                    let value = input.string()?;
+                    if let Some(record) = record_of_fact(&name, &value) {
+                        (self.take)(record)?;
+                    }
                 }
                 LIBRARY => (self.take)(Record::Library(&input.string()?))?,
                 MODULE_DATA => {
@@ -276,10 +296,14 @@ impl Converter<'_> {
                     )))?;
                 }
                 METADATA if input.is_valkey => {
-                    input.string().and_then(|_| input.repeat(|it| skip_numbers(it, 2)))?;
+                    input.string()?;
+                    input.repeat(|input| skip_numbers(input, 2))?;
                 }
                 METADATA => {
-                    input.repeat(|it| it.array::<4>().and_then(|_| skip_module_value(it)))?;
+                    input.repeat(|input| {
+                        input.array::<4>()?;
+                        skip_module_value(input)
+                    })?;
                     has_module_data = true;
                 }
                 code if version == REDIS_8_10
@@ -289,22 +313,30 @@ impl Converter<'_> {
                 }
                 code => {
                     input.sink = Skip::default();
-                    let name = &input.string()?;
-                    let key = Key { db, name, deadline_ms: deadline_ms.take() };
+                    let mut name = input.string()?;
                     // A name that was too long to read is too long to store.
-                    let long = input.sink.0.then(|| vec![b'?'; KEY_BYTES + 1]);
-                    let key = Key { name: long.as_ref().unwrap_or(name), ..key };
-                    if std::mem::take(&mut has_module_data) && (self.selects)(&key) {
+                    if input.sink.has_lost {
+                        name = vec![b'?'; KEY_BYTES + 1];
+                    }
+                    let key = Key { db, name: &name, deadline_ms: deadline_ms.take() };
+
+                    if has_module_data && (self.selects)(&key) {
                         let what = key.describe("the data that a module keeps beside it");
                         (self.take)(Record::Lost(what))?;
                     }
+                    has_module_data = false;
                     self.value(&key, code, &mut input.source, input.is_valkey)?;
                 }
             }
         }
+
+        if version < 5 {
+            return Ok(());
+        }
         let expected = input.source.checksum.clone().finalize();
+        let stored = u64::from_le_bytes(input.array()?);
         // A Redis whose checksums are turned off writes 0.
-        if version >= 5 && ![0, expected].contains(&u64::from_le_bytes(input.array()?)) {
+        if stored != 0 && stored != expected {
             return Err("its checksum is wrong, so a byte before this one is damaged".into());
         }
         Ok(())
@@ -319,21 +351,28 @@ impl Converter<'_> {
     ) -> Outcome<()> {
         let mut input = Decoder { source, sink: Skip::default(), is_valkey };
         let is_selected = (self.selects)(key);
+
+        // A value that isn't imported is still read, to reach the next record.
         let reason = match code {
             MODULE => format!("it has the module type {}", skip_module(&mut input)?),
-            ARRAY => skip_array(&mut input).map(|()| "it is an array".to_owned())?,
+            ARRAY => {
+                skip_array(&mut input)?;
+                "it is an array".to_owned()
+            }
             _ if !is_selected => {
                 input.value(code)?;
                 return (self.take)(Record::Filtered(key));
             }
             _ if key.name.len() > KEY_BYTES => {
-                input.value(code).map(|()| "its name has more than 64 KiB".to_owned())?
+                input.value(code)?;
+                "its name has more than 64 KiB".to_owned()
             }
             _ => match self.convert(key, code, &mut input) {
                 Err(error) if error == TOO_LARGE => "a value has more than 16 MiB".to_owned(),
                 result => return result,
             },
         };
+
         (self.take)(if is_selected { Record::LostKey(key, &reason) } else { Record::Filtered(key) })
     }
 
@@ -344,51 +383,39 @@ impl Converter<'_> {
         code: u8,
         input: &mut Decoder<&mut dyn Read, Skip>,
     ) -> Outcome<()> {
-        let expiry = key.deadline_ms.map(|ms| ms.clamp(1, MAX_TIME_MS).to_string());
-        let (expiry, is_valkey) = (expiry.as_ref().map(String::as_bytes), input.is_valkey);
-        let replaces = match self.product {
-            Product::Digests(now_ms) => {
-                let sink = Digester::new(now_ms);
-                let mut input = Decoder { source: &mut input.source, sink, is_valkey };
-                input.value(code)?;
-                return (self.take)(Record::Digest(key, input.sink.finish()?));
-            }
-            product => product == Product::Replacements,
-        };
-        if code == code::STRING {
-            let value = Some(input.string()?).filter(|_| !input.sink.0).ok_or(TOO_LARGE)?;
-            let mut args: Vec<&[u8]> = vec![b"SET", key.name, &value];
-            args.extend(expiry.into_iter().flat_map(|ms| [b"PXAT", ms]));
-            if !replaces {
-                args.push(b"NX");
-            }
-            return self.whole(key, &args, 0);
+        let is_valkey = input.is_valkey;
+        if let Product::Digests(now_ms) = self.product {
+            let sink = Digester::new(now_ms);
+            let mut input = Decoder { source: &mut input.source, sink, is_valkey };
+            input.value(code)?;
+            return (self.take)(Record::Digest(key, input.sink.finish()?));
         }
+
+        if code == code::STRING {
+            let value = input.string()?;
+            if input.sink.has_lost {
+                return Err(TOO_LARGE);
+            }
+            return self.set(key, &value);
+        }
+
+        // A dry run shows whether the collection fits into one RESTORE. It keeps what it reads.
         let mut body = vec![code];
-        let source = Tap(input.source.take(WHOLE_BYTES), |read: &io::Result<&[u8]>| {
-            body.extend(*read.as_ref().unwrap_or(&&[][..]));
-        });
+        let on_read = |read: &io::Result<&[u8]>| {
+            if let Ok(bytes) = read {
+                body.extend_from_slice(bytes);
+            }
+        };
+        let source = Tap { source: input.source.take(WHOLE_BYTES), on_read };
         let mut dry_run = Decoder { source, sink: Measure::default(), is_valkey };
         let result = dry_run.value(code);
         let Measure { memory_bytes, end_ms } = dry_run.sink;
         if result.is_ok() && memory_bytes <= memory_limit(&body) {
             let payload = seal(body, if is_valkey { VALKEY_9 } else { REDIS_8_8 });
-            let mut args = vec![b"RESTORE", key.name, expiry.unwrap_or(b"0"), &payload];
-            if expiry.is_some() {
-                args.push(b"ABSTTL");
-            }
-            if replaces {
-                args.push(b"REPLACE");
-            }
-            // Old releases of Redis could save a collection without elements.
-            if memory_bytes == 0 {
-                return (self.take)(Record::Expired);
-            }
-            // A hash expires with its last field at the latest.
-            let end_ms = end_ms.min(key.deadline_ms.unwrap_or(u64::MAX));
-            let key = Key { deadline_ms: (end_ms < u64::MAX).then_some(end_ms), ..*key };
-            return self.whole(&key, &args, memory_bytes);
+            return self.restore(key, &payload, memory_bytes, end_ms);
         }
+
+        // Otherwise it is decoded again, beginning with the bytes that the dry run has kept.
         let temporary = temporary_name(key.name);
         (self.take)(Record::LargeKey(key, &temporary))?;
         let source = body[1..].chain(&mut input.source);
@@ -398,9 +425,60 @@ impl Converter<'_> {
         large.sink.finish()
     }
 
+    fn set(&mut self, key: &Key, value: &[u8]) -> Outcome<()> {
+        let expiry = key.expiry_arg();
+        let mut args: Vec<&[u8]> = vec![b"SET", key.name, value];
+        if let Some(expiry) = &expiry {
+            args.push(b"PXAT");
+            args.push(expiry.as_bytes());
+        }
+        if self.product != Product::Replacements {
+            args.push(b"NX");
+        }
+        self.whole(key, &args, 0)
+    }
+
+    /// Hands out the RESTORE for a collection whose last part expires at `end_ms`.
+    fn restore(
+        &mut self,
+        key: &Key,
+        payload: &[u8],
+        memory_bytes: usize,
+        end_ms: u64,
+    ) -> Outcome<()> {
+        // Old releases of Redis could save a collection without elements.
+        if memory_bytes == 0 {
+            return (self.take)(Record::Expired);
+        }
+
+        let expiry = key.expiry_arg();
+        let ttl = expiry.as_deref().unwrap_or("0");
+        let mut args: Vec<&[u8]> = vec![b"RESTORE", key.name, ttl.as_bytes(), payload];
+        if expiry.is_some() {
+            args.push(b"ABSTTL");
+        }
+        if self.product == Product::Replacements {
+            args.push(b"REPLACE");
+        }
+
+        // A hash expires with its last field at the latest.
+        let end_ms = end_ms.min(key.deadline_ms.unwrap_or(u64::MAX));
+        let key = Key { deadline_ms: (end_ms < u64::MAX).then_some(end_ms), ..*key };
+        self.whole(&key, &args, memory_bytes)
+    }
+
     fn whole(&mut self, key: &Key, args: &[&[u8]], memory_bytes: usize) -> Outcome<()> {
         (self.take)(Record::Key(key))?;
         (self.take)(Record::Command(args, memory_bytes))
+    }
+}
+
+fn parse_version(header: [u8; 9]) -> Outcome<u16> {
+    let after = |word| str::from_utf8(&header).ok()?.strip_prefix(word)?.parse::<u16>().ok();
+    match (after("REDIS"), after("VALKEY")) {
+        (Some(version @ 1..=REDIS_8_10), _) | (_, Some(version @ VALKEY_9)) => Ok(version),
+        (None, None) => Err("this is no RDB file".into()),
+        _ => Err("its version is newer than those of Redis 8.10 and Valkey 9".into()),
     }
 }
 
@@ -417,7 +495,10 @@ fn record_of_fact(name: &[u8], value: &[u8]) -> Option<Record<'static>> {
 }
 
 fn skip_numbers(input: &mut Decoder<impl Read, Skip>, count: u64) -> Outcome<()> {
-    (0..count).try_for_each(|_| input.number().map(drop))
+    for _ in 0..count {
+        input.number()?;
+    }
+    Ok(())
 }
 
 /// Passes over the data of a module, and returns the name of its type: nine letters of six bits.
@@ -444,11 +525,17 @@ fn skip_module_value(input: &mut Decoder<impl Read, Skip>) -> Outcome<()> {
 
 /// An array has a count and an optional cursor. Each element has an index, a tag and a value.
 fn skip_array(input: &mut Decoder<impl Read, Skip>) -> Outcome<()> {
-    let (count, cursors) = (input.number()?, input.number()?);
+    let count = input.number()?;
+    let cursors = input.number()?;
     skip_numbers(input, cursors)?;
-    (0..count).try_for_each(|_| match input.number().and_then(|_| input.number())? {
-        0 | 3 => input.string().map(drop),
-        1 | 2 => input.array::<8>().map(drop),
-        _ => Err(DAMAGED),
-    })
+
+    for _ in 0..count {
+        let _index = input.number()?;
+        match input.number()? {
+            0 | 3 => _ = input.string()?,
+            1 | 2 => _ = input.array::<8>()?,
+            _ => return Err(DAMAGED),
+        }
+    }
+    Ok(())
 }

@@ -46,11 +46,16 @@ impl<'a> Block<'a> {
             Packing::Zipmap => Some(2 * block.unsigned(1)?).filter(|&count| count < 2 * 254),
             Packing::Listpack | Packing::Ziplist => {
                 ensure(block.unsigned(4)? == bytes.len())?;
-                block.bytes(if let Packing::Ziplist = packing { 4 } else { 0 })?;
+                if let Packing::Ziplist = packing {
+                    let _tail = block.bytes(4)?;
+                }
                 Some(block.unsigned(2)?).filter(|&count| count < 0xffff)
             }
         };
-        ensure(block.rest.split_off_last() == Some(&END)).map(|()| block)
+
+        let last = block.rest.split_off_last();
+        ensure(last == Some(&END))?;
+        Ok(block)
     }
 
     /// Whether an element is left. At the end, this checks their number.
@@ -68,7 +73,9 @@ impl<'a> Block<'a> {
             Packing::Zipmap => {
                 let length = self.zip_length()?;
                 let padding = if self.taken.is_multiple_of(2) { self.unsigned(1)? } else { 0 };
-                self.bytes(length).and_then(|element| self.bytes(padding).and(Ok(element)))
+                let element = self.bytes(length)?;
+                self.bytes(padding)?;
+                Ok(element)
             }
         }
     }
@@ -89,11 +96,13 @@ impl<'a> Block<'a> {
             tag @ 0xf1..=0xf4 => self.signed([2, 3, 4, 8][tag - 0xf1]),
             _ => Err(DAMAGED),
         }?;
+
         let length = before - self.rest.len();
         // Older releases of Redis give lengths such as 16,383 a leading group of zeros.
         let padding = usize::from(self.rest.starts_with(&[0]));
         let groups = self.bytes(padding + back_length(length).len())?;
-        ensure(groups.iter().fold(0, |sum, &it| sum << 7 | usize::from(it & 0x7f)) == length)?;
+        let stored = groups.iter().fold(0, |sum, &group| sum << 7 | usize::from(group & 0x7f));
+        ensure(stored == length)?;
         Ok(element)
     }
 
@@ -102,7 +111,8 @@ impl<'a> Block<'a> {
         match self.unsigned(1)? {
             tag @ ..0x40 => self.bytes(tag),
             tag @ 0x40..0x80 => self.unsigned(1).and_then(|low| self.bytes((tag & 63) << 8 | low)),
-            0x80..0xc0 => self.unsigned(4).and_then(|it| self.bytes(it.swap_bytes() >> 32)),
+            // This length is big-endian.
+            0x80..0xc0 => self.unsigned(4).and_then(|length| self.bytes(length.swap_bytes() >> 32)),
             tag @ (0xc0 | 0xd0 | 0xe0 | 0xf0) => self.signed([2, 4, 8, 3][tag >> 4 & 3]),
             tag @ 0xf1..0xfe => Ok(text(tag as i64 - 0xf1)),
             0xfe => self.signed(1),
@@ -186,13 +196,23 @@ impl Listpack {
 pub fn decompress(mut rest: &[u8], plain_bytes: usize) -> Option<Vec<u8>> {
     let byte = |rest: &mut &[u8]| rest.split_off_first().map(|&byte| usize::from(byte));
     let mut plain = Vec::new();
-    while let Some(tag) = byte(&mut rest).filter(|_| plain.len() <= plain_bytes) {
+    while plain.len() <= plain_bytes
+        && let Some(tag) = byte(&mut rest)
+    {
         if tag < 0x20 {
             plain.extend(rest.split_off(..=tag)?);
             continue;
         }
-        let end = plain.len() + 2 + (tag >> 5) + if tag >= 0xe0 { byte(&mut rest)? } else { 0 };
-        let start = plain.len().checked_sub(((tag & 0x1f) << 8 | byte(&mut rest)?) + 1)?;
+
+        let mut length = 2 + (tag >> 5);
+        if tag >= 0xe0 {
+            length += byte(&mut rest)?;
+        }
+        let distance = ((tag & 0x1f) << 8 | byte(&mut rest)?) + 1;
+
+        // A reference may overlap the bytes that it produces, so it can take several copies.
+        let start = plain.len().checked_sub(distance)?;
+        let end = plain.len() + length;
         while plain.len() < end {
             plain.extend_from_within(start..plain.len().min(start + end - plain.len()));
         }

@@ -100,6 +100,7 @@ impl<R: Read, S: Sink> Decoder<R, S> {
         ensure(!self.is_valkey || code <= HASH_TTL_1)?;
         let has_earliest = matches!(code, HASH_TTL_2 | HASH_TTL_LISTPACK_2);
         let earliest_ms = if has_earliest { self.time()? as u64 } else { 1 };
+
         match code {
             STRING => self.element(code),
             LIST | SET | ZSET_TEXT | ZSET => self.repeat(|this| this.element(code)),
@@ -143,9 +144,13 @@ impl<R: Read, S: Sink> Decoder<R, S> {
 
     /// Redis puts an expiry time before its field, as 1 for the earliest. Valkey puts it after.
     fn field(&mut self, code: u8, earliest_ms: u64) -> Outcome<()> {
-        let later_ms = if code == HASH || self.is_valkey { 0 } else { self.number()? };
-        let (name, value) = (self.string()?, self.string()?);
-        let expiry_ms = match if code != HASH && self.is_valkey { self.time()? } else { -1 } {
+        let has_times = code != HASH;
+        let later_ms = if has_times && !self.is_valkey { self.number()? } else { 0 };
+        let name = self.string()?;
+        let value = self.string()?;
+        let valkey_ms = if has_times && self.is_valkey { self.time()? } else { -1 };
+
+        let expiry_ms = match valkey_ms {
             -1 => later_ms.checked_sub(1).map(|ms| ms.saturating_add(earliest_ms)),
             ms => Some(u64::try_from(ms).or(Err(DAMAGED))?.min(MAX_EXPIRY_MS)),
         };
@@ -160,7 +165,10 @@ impl<R: Read, S: Sink> Decoder<R, S> {
     /// Reads the bytes of a block, and has them decoded.
     fn in_block(&mut self, decode: impl FnOnce(&mut Self, &[u8]) -> Outcome<()>) -> Outcome<()> {
         let bytes = self.string_up_to(MAX_BLOCK_BYTES)?;
-        match if self.sink.has_lost() { Ok(()) } else { decode(self, &bytes) } {
+        if self.sink.has_lost() {
+            return Ok(());
+        }
+        match decode(self, &bytes) {
             Err(error) if error == TOO_LARGE => self.sink.lose(),
             result => result,
         }
@@ -168,14 +176,16 @@ impl<R: Read, S: Sink> Decoder<R, S> {
 
     fn elements(&mut self, mut block: Block, code: u8) -> Outcome<()> {
         while block.has_more()? {
-            let (first, sink) = (&block.element()?, &mut self.sink);
+            let first = &block.element()?;
+            let sink = &mut self.sink;
             match code {
                 LIST => sink.take(Part::Element(first)),
                 SET => sink.take(Part::Member(first)),
                 ZSET => sink.take(scored(first, parse_score(&block.element()?))?),
                 HASH => sink.take(field(first, &block.element()?, None)?),
                 _ => {
-                    let (value, expiry_ms) = (block.element()?, block.number()?);
+                    let value = block.element()?;
+                    let expiry_ms: u64 = block.number()?;
                     sink.take(field(first, &value, (expiry_ms > 0).then_some(expiry_ms))?)
                 }
             }?;
@@ -189,15 +199,20 @@ impl<R: Read, S: Sink> Decoder<R, S> {
             let base = Id(u128::from_be_bytes(this.string()?.try_into().or(Err(DAMAGED))?));
             this.in_block(|this, bytes| this.entries(base, bytes, &mut found))
         })?;
-        ensure(self.number()? == found.added as u64 || self.sink.has_lost())?;
+        let len = self.number()?;
+        ensure(len == found.added as u64 || self.sink.has_lost())?;
+
         let mut counters = Counters { last: self.id()?, ..found };
         if code >= STREAM_2 {
             let _first = self.id()?;
-            (counters.deleted, counters.added) = (self.id()?, self.number()? as i64);
+            counters.deleted = self.id()?;
+            counters.added = self.number()? as i64;
         }
         ensure(counters.last >= found.last && counters.added >= found.added)?;
         self.sink.take(Part::Counters(counters))?;
+
         self.repeat(|this| this.group(code))?;
+
         if code >= STREAM_4 {
             // The settings, the recent ids and the counters of idempotent producers are dropped.
             let recent_id = |this: &mut Self| this.string().and_then(|_| this.id()).map(drop);
@@ -217,55 +232,83 @@ impl<R: Read, S: Sink> Decoder<R, S> {
     /// ```
     fn entries(&mut self, base: Id, bytes: &[u8], found: &mut Counters) -> Outcome<()> {
         let block = &mut Block::open(Listpack, bytes)?;
-        let mut left: [u64; 2] = [block.number()?, block.number()?];
-        let shared = block.number().and_then(|fields| elements(block, fields, 1))?;
+        let mut live_left: u64 = block.number()?;
+        let mut deleted_left: u64 = block.number()?;
+        let shared_fields = block.number()?;
+        let shared = elements(block, shared_fields, 1)?;
         ensure(block.number() == Ok(0))?;
+
         while block.has_more()? {
             let flags: i64 = block.number()?;
             let ms = base.ms().wrapping_add_signed(block.number()?);
             let id = Id::new(ms, base.sequence().wrapping_add_signed(block.number()?));
+
             let is_same = flags & SAME_FIELDS != 0;
             let (fields, each) = if is_same { (shared.len(), 1) } else { (block.number()?, 2) };
             let own = elements(block, fields, each)?;
             ensure(block.number() == Ok(2 + each + own.len()))?;
-            let left = &mut left[usize::from(flags & DELETED != 0)];
-            *left = left.checked_sub(1).ok_or(DAMAGED)?;
-            if flags & DELETED == 0 {
-                ensure(id > found.last && fields > 0)?;
-                (found.last, found.added) = (id, found.added + 1);
-                let element =
-                    |i: usize| if is_same { &*[&shared, &own][i % 2][i / 2] } else { &*own[i] };
-                self.sink
-                    .take(Part::Entry(id, &(0..2 * fields).map(element).collect::<Vec<_>>()))?;
+
+            if flags & DELETED != 0 {
+                deleted_left = deleted_left.checked_sub(1).ok_or(DAMAGED)?;
+                continue;
             }
+            live_left = live_left.checked_sub(1).ok_or(DAMAGED)?;
+            ensure(id > found.last && fields > 0)?;
+            found.last = id;
+            found.added += 1;
+
+            // An entry with the shared fields has only its values.
+            let mut all: Vec<&[u8]> = Vec::with_capacity(2 * fields);
+            for (i, element) in own.iter().enumerate() {
+                if is_same {
+                    all.push(&shared[i]);
+                }
+                all.push(element);
+            }
+            self.sink.take(Part::Entry(id, &all))?;
         }
-        ensure(left == [0, 0])
+        ensure(live_left == 0 && deleted_left == 0)
     }
 
     fn group(&mut self, code: u8) -> Outcome<()> {
-        let (name, last) = (&self.string()?, self.id()?);
+        let name = &self.string()?;
+        let last = self.id()?;
         let read = if code >= STREAM_2 { Some(self.number()? as i64) } else { None };
         self.sink.take(Part::Group { name, last, read })?;
+
         self.repeat(|this| {
-            let (id, delivered_ms, deliveries) =
-                (this.raw_id()?, this.time()?, this.number()? as i64);
+            let id = this.raw_id()?;
+            let delivered_ms = this.time()?;
+            let deliveries = this.number()? as i64;
             this.sink.take(Part::Pending(Pending { id, owner: 0, delivered_ms, deliveries }))
         })?;
+
         self.repeat(|this| {
-            let (name, seen_ms) = (&this.string()?, this.time()?);
+            let name = &this.string()?;
+            let seen_ms = this.time()?;
             let active_ms = if code >= STREAM_3 { this.time()? } else { seen_ms };
             this.sink.take(Part::Consumer { name, seen_ms, active_ms })?;
-            this.repeat(|this| this.raw_id().and_then(|id| this.sink.take(Part::Owned(id))))
+            this.repeat(|this| {
+                let id = this.raw_id()?;
+                this.sink.take(Part::Owned(id))
+            })
         })?;
+
         if code >= STREAM_5 {
-            self.repeat(|this| this.raw_id().and_then(|id| this.sink.take(Part::Released(id))))?;
+            self.repeat(|this| {
+                let id = this.raw_id()?;
+                this.sink.take(Part::Released(id))
+            })?;
         }
         Ok(())
     }
 
     /// Reads a count, and then so many things.
     pub fn repeat(&mut self, mut read: impl FnMut(&mut Self) -> Outcome<()>) -> Outcome<()> {
-        (0..self.number()?).try_for_each(|_| read(self))
+        for _ in 0..self.number()? {
+            read(self)?;
+        }
+        Ok(())
     }
 
     pub fn string(&mut self) -> Outcome<Vec<u8>> {
@@ -281,11 +324,14 @@ impl<R: Read, S: Sink> Decoder<R, S> {
             _ => self.number_after(tag).map(|length| (length, length))?,
         };
         ensure(plain / LZF_EXPANSION <= stored)?;
+
         if stored.max(plain) > max_bytes as u64 {
             self.sink.lose()?;
             let skipped = io::copy(&mut self.source.by_ref().take(stored), &mut io::sink());
-            return ensure(skipped.is_ok_and(|it| it == stored)).map(|()| Vec::new());
+            ensure(skipped.is_ok_and(|skipped| skipped == stored))?;
+            return Ok(Vec::new());
         }
+
         self.sink.expect(stored as usize, plain as usize)?;
         let integer = match tag {
             0xc0 => i8::from_le_bytes(self.array()?).into(),

@@ -24,7 +24,11 @@ fn content(keys: &mut Keys) -> String {
     }
     let queries = "LRANGE k 0 -1,SMEMBERS k,ZRANGE k 0 -1 WITHSCORES,HGETALL k,\
                    HPEXPIRETIME k FIELDS 1 a,XRANGE k - +,XPENDING k g - + 999";
-    queries.split(',').map(|it| keys.run(it)).filter(|it| !it.starts_with("WRONGTYPE")).collect()
+    queries
+        .split(',')
+        .map(|query| keys.run(query))
+        .filter(|reply| !reply.starts_with("WRONGTYPE"))
+        .collect()
 }
 
 fn assert_round_trip(keys: &mut Keys) {
@@ -58,8 +62,8 @@ fn payload(code: u8, parts: &[&[u8]]) -> Vec<u8> {
 /// A stream with the pending entry `0-1`, and a consumer that lists these sequence numbers.
 fn stream(code: u8, owned: &[u128]) -> Vec<u8> {
     let since = |first, bytes: &'static [u8]| if code >= first { bytes } else { &[] };
-    let (id, block) =
-        (&1u128.to_be_bytes(), listpack("2 1 1 a 0  2 0 0 x 4  3 0 1 y 4  0 1 -1 1 b z 6"));
+    let id = &1u128.to_be_bytes();
+    let block = listpack("2 1 1 a 0  2 0 0 x 4  3 0 1 y 4  0 1 -1 1 b z 6");
     let entries =
         [b"\x01\x10", &id[..], &block, b"\x02\x01\0", since(STREAM_2, b"\0\x01\0\x02\x03")];
     let group =
@@ -73,8 +77,10 @@ fn stream(code: u8, owned: &[u128]) -> Vec<u8> {
 /// A payload in each encoding, with its content.
 fn samples() -> Vec<(Vec<u8>, &'static str)> {
     let ziplist = b"\x17\x17\0\0\0\x14\0\0\0\x04\0\0\x01a\x03\xc0\xfe\xff\x04\x01b\x03\xf4\xff";
-    let (pairs, triples, time) =
-        (&listpack("a -2 b 3"), &listpack("a x 9 b y 0"), &9u64.to_le_bytes());
+    let pairs = &listpack("a -2 b 3");
+    let triples = &listpack("a x 9 b y 0");
+    let time = &9u64.to_le_bytes();
+
     let mut samples = vec![
         (payload(STRING, &[b"\xc1\x00\x80"]), "-32768"),
         (payload(STRING, &[b"\xc3\x06\x0d\x01ab\xe0\x02\x01"]), "ababababababa"),
@@ -139,7 +145,11 @@ impl Chance {
             _ => letter.to_string(),
         };
         let commands: String = commands.chars().map(fill).collect();
-        commands.split(',').filter(|_| self.below(3) > 0).for_each(|line| _ = keys.run(line));
+        for line in commands.split(',') {
+            if self.below(3) > 0 {
+                keys.run(line);
+            }
+        }
     }
 }
 
@@ -175,10 +185,14 @@ fn both_forms_of_the_length_after_a_listpack_element_are_read() {
 #[test]
 fn random_values_survive_a_round_trip_and_their_memory_is_estimated() {
     for mut chance in Chance::from(setting("SEED")).take(15) {
-        let (keys, commands) = (&mut Keys::default(), WRITES[chance.seed as usize % 5]);
+        let keys = &mut Keys::default();
+        let commands = WRITES[chance.seed as usize % 5];
         keys.context.offset_ms = chance.below(3) as i64;
-        (0..=chance.below(400) >> chance.below(6)).for_each(|_| chance.write(keys, commands));
+        for _ in 0..=chance.below(400) >> chance.below(6) {
+            chance.write(keys, commands);
+        }
         assert_round_trip(keys);
+
         if let Some(Object { content: Content::Rows(_, rows), .. }) = keys.find(b"k") {
             let ratio = estimate(&dump(keys).unwrap()).memory_bytes as f64
                 / rows.totals().memory_bytes as f64;
@@ -189,11 +203,14 @@ fn random_values_survive_a_round_trip_and_their_memory_is_estimated() {
 
 #[test]
 fn fuzzed_payloads_are_refused_or_give_values_that_work() {
-    let (samples, start, seconds) = (samples(), Instant::now(), setting("FUZZ_SECONDS"));
+    let samples = samples();
+    let start = Instant::now();
+    let seconds = setting("FUZZ_SECONDS");
     let rounds = (0..).take_while(|&round| round < 5000 || start.elapsed().as_secs() < seconds);
     for (_, mut chance) in rounds.zip(Chance::from(setting("SEED"))) {
         let (body, end) = samples[chance.below(samples.len())].0.split_last_chunk::<10>().unwrap();
         let mut body = body.to_vec();
+
         for _ in 0..=chance.below(3) {
             let at = chance.below(body.len());
             let span = at..body.len().min(at + 1 + chance.below(20));
@@ -209,10 +226,13 @@ fn fuzzed_payloads_are_refused_or_give_values_that_work() {
                 _ => body[at] = chance.below(256) as u8,
             }
         }
+
         let keys = &mut Keys::default();
         if restore(keys, &seal(body, end[0].into())) == "OK" {
             assert_round_trip(keys);
-            WRITES.iter().for_each(|commands| chance.write(keys, commands));
+            for commands in WRITES {
+                chance.write(keys, commands);
+            }
             assert_round_trip(keys);
         } else {
             assert!(keys.objects.is_empty());
@@ -233,6 +253,7 @@ fn inconsistent_and_oversized_payloads_change_nothing() {
         stream(STREAM_3, &[2]),
         stream(STREAM_3, &[1, 1]),
     ];
+
     let zeros = |steps: u32| {
         let [stored, plain] = [2 + 3 * steps, 1 + 264 * steps].map(u32::to_be_bytes);
         [b"\xc3\x80", &stored[..], b"\x80", &plain, b"\0\0", &b"\xe0\xff\0".repeat(steps as usize)]
@@ -245,10 +266,15 @@ fn inconsistent_and_oversized_payloads_change_nothing() {
         payload(LIST, &[&[7], &string(&vec![0; 40_000]), &zeros(60_000).repeat(6)]),
         payload(STREAM_1, &[b"\x01\x10", &[0; 16], &repeated]),
     ];
+
     let keys = &mut Keys::default();
     keys.run("SADD k old");
-    inconsistent.iter().for_each(|payload| assert_eq!(restore(keys, payload), DAMAGED.0));
-    oversized.iter().for_each(|payload| assert_eq!(restore(keys, payload), TOO_LARGE.0));
+    for payload in &inconsistent {
+        assert_eq!(restore(keys, payload), DAMAGED.0);
+    }
+    for payload in &oversized {
+        assert_eq!(restore(keys, payload), TOO_LARGE.0);
+    }
     assert_eq!(content(keys), "[old]");
 }
 
@@ -256,9 +282,11 @@ fn inconsistent_and_oversized_payloads_change_nothing() {
 fn expiry_times_in_a_payload_are_unix_times_and_expired_fields_are_dropped() {
     let hash = payload(HASH_TTL_LISTPACK_1, &[&listpack("a x 150 b y 110")]);
     let keys = &mut Keys::default();
-    (keys.context.now_ms, keys.context.offset_ms) = (10, 100);
+    keys.context.now_ms = 10;
+    keys.context.offset_ms = 100;
     restore(keys, &hash);
     keys.check("HPTTL k FIELDS 2 a b => [40 -2]");
+
     keys.run("HSET k c z");
     keys.context.now_ms = 50;
     assert_eq!(restore(keys, &hash), "OK");

@@ -17,6 +17,7 @@ pub fn value(dialect: Dialect, data: &Data, content: &Content) -> Outcome<Vec<u8
         Content::String(bytes) => data.spend_bytes(2 * bytes.len())?,
         Content::Rows(_, rows) => data.spend_all(rows)?,
     }
+
     let mut out = Encoder { data, bytes: Vec::new() };
     match content {
         Content::String(bytes) => out.code(code::STRING).string(bytes),
@@ -30,7 +31,9 @@ pub fn value(dialect: Dialect, data: &Data, content: &Content) -> Outcome<Vec<u8
         }
         Content::Rows(Kind::SortedSet, set) => {
             out.code(code::ZSET).each(sorted_set::entries(set), |out, (member, score)| {
-                out.string(member).map(|()| out.bytes.put_f64_le(score))
+                out.string(member)?;
+                out.bytes.put_f64_le(score);
+                Ok(())
             })
         }
         Content::Rows(Kind::Hash, hash) => out.hash(hash, dialect),
@@ -56,30 +59,42 @@ impl Encoder<'_> {
         let fields = || hash::fields(hash, data.now_ms);
         let unix_ms = |log_ms| data.to_unix_ms(log_ms).min(MAX_EXPIRY_MS);
         let earliest_ms = fields().filter_map(|field| field.expiry_ms).min().map(unix_ms);
+
+        // Valkey puts the expiry time after each field, or -1.
         if earliest_ms.is_some() && dialect == Dialect::Valkey {
             self.code(code::HASH_TTL_1).number(fields().count() as u64);
             return fields().try_for_each(|field| {
-                self.string(field.name).and_then(|()| self.string(field.value))?;
+                self.string(field.name)?;
+                self.string(field.value)?;
                 self.raw(&field.expiry_ms.map_or(-1, |ms| unix_ms(ms) as i64).to_le_bytes())
             });
         }
+
+        // Redis puts it before the field, counted from 1 for the earliest, or 0.
         self.code(if earliest_ms.is_some() { code::HASH_TTL_2 } else { code::HASH });
-        earliest_ms.inspect(|&ms| self.bytes.put_u64_le(ms));
+        if let Some(earliest_ms) = earliest_ms {
+            self.bytes.put_u64_le(earliest_ms);
+        }
         self.number(fields().count() as u64);
         fields().try_for_each(|field| {
             if let Some(earliest_ms) = earliest_ms {
                 self.number(field.expiry_ms.map_or(0, |ms| unix_ms(ms) - earliest_ms + 1));
             }
-            self.string(field.name).and_then(|()| self.string(field.value))
+            self.string(field.name)?;
+            self.string(field.value)
         })
     }
 
     fn stream(&mut self, stream: &Rows) -> Outcome<()> {
         self.number(blocks(stream).count() as u64);
-        blocks(stream).try_for_each(|entries| self.block(&entries))?;
+        for entries in blocks(stream) {
+            self.block(&entries)?;
+        }
+
         let Counters { last, deleted, added, .. } = Counters::of(stream);
         self.number(Entry::all(stream).len() as u64);
         self.id(last).id(Entry::first_id(stream)).id(deleted).number(added as u64);
+
         self.each(Group::all(stream), |out, group| {
             out.string(group.name)?;
             out.id(group.last).number(group.read.unwrap_or(-1) as u64);
@@ -92,34 +107,52 @@ impl Encoder<'_> {
             out.each(group.consumers(stream), |out, consumer| {
                 out.string(consumer.name)?;
                 out.bytes.put_i64_le(consumer.seen_ms);
-                out.each(consumer.pending(stream, ..), |out, it| out.raw(&it.id.0.to_be_bytes()))
+                out.each(consumer.pending(stream, ..), |out, pending| {
+                    out.raw(&pending.id.0.to_be_bytes())
+                })
             })
         })
     }
 
     /// Writes at least one entry. The others refer to its id and, if they can, to its fields.
     fn block(&mut self, entries: &[Entry]) -> Outcome<()> {
-        let (base, shared) = (entries[0].id, entries[0].elements().step_by(2));
+        let base = entries[0].id;
+        let shared = entries[0].elements().step_by(2);
+
+        // The head counts the live entries, the deleted ones, and the shared fields.
         let mut block = Listpack::default();
-        [entries.len(), 0, shared.len()].into_iter().for_each(|count| block.number(count as i64));
-        shared.clone().for_each(|field| block.string(field));
+        block.number(entries.len() as i64);
         block.number(0);
+        block.number(shared.len() as i64);
+        for field in shared.clone() {
+            block.string(field);
+        }
+        block.number(0);
+
         for entry in entries {
             let elements = entry.reply(self.data)?.elements();
             let fields = elements.len() as i64 / 2;
             let is_same = elements.clone().step_by(2).eq(shared.clone());
+
             block.number(if is_same { SAME_FIELDS } else { 0 });
             block.number(entry.id.ms().wrapping_sub(base.ms()) as i64);
             block.number(entry.id.sequence().wrapping_sub(base.sequence()) as i64);
             if is_same {
-                elements.skip(1).step_by(2).for_each(|value| block.string(value));
+                for value in elements.skip(1).step_by(2) {
+                    block.string(value);
+                }
             } else {
                 block.number(fields);
-                elements.for_each(|element| block.string(element));
+                for element in elements {
+                    block.string(element);
+                }
             }
+            // An entry ends with the number of its elements in the block.
             block.number(if is_same { fields + 3 } else { 2 * fields + 4 });
         }
-        self.string(&base.0.to_be_bytes()).and_then(|()| self.string(&block.finish()))
+
+        self.string(&base.0.to_be_bytes())?;
+        self.string(&block.finish())
     }
 
     /// Writes a count, and then each item.
@@ -156,7 +189,9 @@ impl Encoder<'_> {
     }
 
     fn raw(&mut self, bytes: &[u8]) -> Outcome<()> {
-        self.data.check_reply(self.bytes.len() + bytes.len()).map(|()| self.bytes.extend(bytes))
+        self.data.check_reply(self.bytes.len() + bytes.len())?;
+        self.bytes.extend(bytes);
+        Ok(())
     }
 }
 
@@ -164,7 +199,8 @@ impl Encoder<'_> {
 fn blocks(stream: &Rows) -> impl Iterator<Item = Vec<Entry<'_>>> {
     let mut entries = Entry::all(stream);
     std::iter::from_fn(move || {
-        let (mut block, mut bytes) = (Vec::new(), 0);
+        let mut block = Vec::new();
+        let mut bytes = 0;
         while block.len() < BLOCK_ENTRIES
             && bytes < BLOCK_BYTES
             && let Some(entry) = entries.next()

@@ -35,9 +35,18 @@ fn digits(number: impl ToString) -> Vec<u8> {
 
 impl<'a> Parts<'a> {
     pub fn new(key: &'a [u8], take: &'a mut dyn FnMut(Record) -> Outcome<()>) -> Self {
-        let (name, args, bytes, has_lost, has_entries, group, consumer, pending) =
-            Default::default();
-        Self { key, take, name, args, bytes, has_lost, has_entries, group, consumer, pending }
+        Self {
+            key,
+            take,
+            name: "",
+            args: Vec::new(),
+            bytes: 0,
+            has_lost: false,
+            has_entries: false,
+            group: Vec::new(),
+            consumer: Vec::new(),
+            pending: BTreeMap::new(),
+        }
     }
 
     /// Ends the value, unless it has turned out too large.
@@ -62,14 +71,18 @@ impl<'a> Parts<'a> {
 
     fn flush(&mut self) -> Outcome<()> {
         let args = std::mem::take(&mut self.args);
-        let all = [self.name.as_bytes(), self.key].into_iter().chain(args.iter().map(|it| &it[..]));
+        let all =
+            [self.name.as_bytes(), self.key].into_iter().chain(args.iter().map(|arg| &arg[..]));
         self.bytes = 0;
         if args.is_empty() { Ok(()) } else { self.send(&all.collect::<Vec<_>>()) }
     }
 
     fn claim(&mut self, id: Id) -> Outcome<()> {
         let Pending { delivered_ms, deliveries, .. } = self.pending.remove(&id).ok_or(DAMAGED)?;
-        let (id, time, count) = (&text(id), &digits(delivered_ms), &digits(deliveries));
+        let id = &text(id);
+        let time = &digits(delivered_ms);
+        let count = &digits(deliveries);
+
         let claim: [&[u8]; _] = [b"XCLAIM", self.key, &self.group, &self.consumer, b"0", id];
         let options: [&[u8]; _] = [b"TIME", time, b"RETRYCOUNT", count, b"FORCE", b"JUSTID"];
         // An entry stays pending after its message is deleted.
@@ -88,9 +101,12 @@ impl Sink for Parts<'_> {
     }
 
     fn take(&mut self, part: Part) -> Outcome<()> {
+        if self.has_lost {
+            return Ok(());
+        }
+
         let key = self.key;
         match part {
-            _ if self.has_lost => Ok(()),
             Part::String(value) => self.send(&[b"SET", key, value]),
             Part::Element(element) => self.add("RPUSH", &[element]),
             Part::Member(member) => self.add("SADD", &[member]),
@@ -106,11 +122,14 @@ impl Sink for Parts<'_> {
                 self.has_entries = true;
                 self.send(&[&[b"XADD", key, &text(id)][..], elements].concat())
             }
-            Part::Counters(it) => {
+            Part::Counters(counters) => {
+                // XSETID needs an existing stream, so an empty one is created first.
                 if !self.has_entries {
                     self.send(&[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"", b""])?;
                 }
-                let (last, added, deleted) = (&text(it.last), &digits(it.added), &text(it.deleted));
+                let last = &text(counters.last);
+                let added = &digits(counters.added);
+                let deleted = &text(counters.deleted);
                 self.send(&[b"XSETID", key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])
             }
             Part::Group { name, last, read } => {
