@@ -80,7 +80,8 @@ fn length_for_fields(args: &Args) -> Outcome<usize> {
 
 /// Parses an offset that counts in units of this many bits.
 fn parse_offset(arg: &[u8], unit: usize) -> Outcome<usize> {
-    let offset = parse_i64(arg).and_then(|it| u32::try_from(it.checked_mul(unit as i64)?).ok());
+    let offset =
+        parse_i64(arg).and_then(|units| u32::try_from(units.checked_mul(unit as i64)?).ok());
     Ok(offset.ok_or("ERR bit offset is not an integer or out of range")? as usize)
 }
 
@@ -90,13 +91,16 @@ fn getbit(args: &Args, data: &Data) -> Outcome {
 }
 
 fn setbit(args: &Args, data: &mut Data) -> Outcome {
-    let (at, new) = (parse_offset(&args[2], 1)?, args.at_least(3, 0).filter(|&bit| bit <= 1));
+    let at = parse_offset(&args[2], 1)?;
+    let new = args.at_least(3, 0).filter(|&bit| bit <= 1);
     let new = new.ok_or("ERR bit is not an integer or out of range")?;
+
     let mut bits = Bits::open(data, &args[1])?;
     bits.grow(data, at / 8 + 1)?;
     let old = bits.get(at..at + 1);
     bits.flip(at..at + 1, old ^ new as u64);
-    bits.save(data, &args[1]).map(|()| count(old == 1))
+    bits.save(data, &args[1])?;
+    Ok(count(old == 1))
 }
 
 /// Parses the optional argument BYTE or BIT as a number of bits.
@@ -121,7 +125,9 @@ fn bitcount(args: &Args, data: &Data) -> Outcome {
         4 | 5 => (args.integer(2)?, args.integer(3)?),
         _ => return Err(SYNTAX),
     };
-    let (unit, bits) = (parse_unit(args, 4)?, Bits::open(data, &args[1])?);
+    let unit = parse_unit(args, 4)?;
+    let bits = Bits::open(data, &args[1])?;
+
     let range = if stop < start && start < 0 { 0..0 } else { bit_range(&bits, start, stop, unit) };
     data.spend_bytes(range.len() / 8)?;
     Ok(count(bits.pieces(range).map(|piece| piece.count_ones()).sum::<usize>()))
@@ -134,7 +140,10 @@ fn bitpos(args: &Args, data: &Data) -> Outcome {
         _ => return Err("ERR The bit argument must be 1 or 0.".into()),
     };
     let optional = |i| args.get(i).map(|_| args.integer(i)).transpose();
-    let (start, unit, stop) = (optional(3)?, parse_unit(args, 5)?, optional(4)?);
+    let start = optional(3)?;
+    let unit = parse_unit(args, 5)?;
+    let stop = optional(4)?;
+
     let bits = Bits::open(data, &args[1])?;
     let range = bit_range(&bits, start.unwrap_or(0), stop.unwrap_or(-1), unit);
     for piece in bits.pieces(range.clone()) {
@@ -143,6 +152,7 @@ fn bitpos(args: &Args, data: &Data) -> Outcome {
             return Ok(count(offset));
         }
     }
+
     let zeros_follow = data.object(&args[1])?.is_none() || (stop.is_none() && !range.is_empty());
     Ok(if zeros_follow && !bit { count(range.end) } else { Value::Integer(-1) })
 }
@@ -174,6 +184,7 @@ impl Step {
         let modulus = 1i128 << self.bits.len();
         let least = if self.is_signed { -modulus / 2 } else { 0 };
         let wrap = |number: i128| (number - least).rem_euclid(modulus) + least;
+
         let old = wrap(bits.get(self.bits.clone()).into());
         let exact = match self.action {
             Action::Get => old,
@@ -186,16 +197,22 @@ impl Step {
             Overflow::Fail if wrap(exact) != exact => return Value::Null,
             Overflow::Fail | Overflow::Wrap => wrap(exact),
         };
+
         bits.flip(self.bits.clone(), (old ^ new) as u64);
-        Value::Integer(if let Action::Set(_) = self.action { old } else { new } as i64)
+        let reply = if let Action::Set(_) = self.action { old } else { new };
+        Value::Integer(reply as i64)
     }
 }
 
 fn parse_steps(args: &Args) -> Outcome<Vec<Step>> {
     const INVALID_TYPE: &str = "ERR Invalid bitfield type. Use something like i16 u8. \
         Note that u64 is not supported but i64 is.";
-    let (mut steps, mut overflow, mut rest) = (Vec::new(), Overflow::Wrap, 2..args.len());
+
+    let mut steps = Vec::new();
+    let mut overflow = Overflow::Wrap;
+    let mut rest = 2..args.len();
     while let Some(i) = rest.next() {
+        // A bad value is reported only after the type and the offset are checked.
         let action = match &args.keyword(i)[..] {
             b"get" if rest.nth(1).is_some() => Ok(Action::Get),
             b"set" if rest.nth(2).is_some() => args.integer(i + 3).map(Action::Set),
@@ -211,6 +228,7 @@ fn parse_steps(args: &Args) -> Outcome<Vec<Step>> {
             }
             _ => return Err(SYNTAX),
         };
+
         let (sign, width) = args[i + 1].split_first().ok_or(INVALID_TYPE)?;
         let width = match (sign, parse_i64(width)) {
             (b'i', Some(width @ 1..=64)) | (b'u', Some(width @ 1..=63)) => width as usize,
@@ -220,6 +238,7 @@ fn parse_steps(args: &Args) -> Outcome<Vec<Step>> {
             [b'#', index @ ..] => parse_offset(index, width)?,
             offset => parse_offset(offset, 1)?,
         };
+
         steps.push(Step {
             action: action?,
             bits: at..at + width,
@@ -237,10 +256,12 @@ fn needed_len(steps: &[Step]) -> usize {
 }
 
 fn bitfield(args: &Args, data: &mut Data) -> Outcome {
-    let (steps, mut bits) = (parse_steps(args)?, Bits::open(data, &args[1])?);
+    let steps = parse_steps(args)?;
+    let mut bits = Bits::open(data, &args[1])?;
     bits.grow(data, needed_len(&steps))?;
     let reply = data.list(steps.iter().map(|step| step.run(&mut bits)))?;
-    bits.save(data, &args[1]).map(|()| reply)
+    bits.save(data, &args[1])?;
+    Ok(reply)
 }
 
 fn bitfield_ro(args: &Args, data: &Data) -> Outcome {

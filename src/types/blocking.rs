@@ -80,7 +80,8 @@ fn lengths(command: &[u8], keys: &[&[u8]]) -> Vec<Args> {
 fn timeout_ms(args: &Args, unix_ms: u64) -> Outcome<u64> {
     let arg = &args[timeout_at(args)];
     // Unlike a score, a timeout may be rounded to zero or to infinity.
-    let rounded = || str::from_utf8(arg).ok()?.parse().ok().filter(|it: &f64| !it.is_nan());
+    let rounded =
+        || str::from_utf8(arg).ok()?.parse().ok().filter(|seconds: &f64| !seconds.is_nan());
     let seconds = parse_score(arg).or_else(rounded);
     let seconds = seconds.ok_or("ERR timeout is not a float or out of range")?;
     check_timeout((seconds * 1000.0).ceil() as i64, unix_ms)
@@ -95,7 +96,7 @@ pub(super) fn check_timeout(ms: i64, unix_ms: u64) -> Outcome<u64> {
 fn run_plain(args: &Args, data: &mut Data, arguments: Range<usize>) -> Outcome {
     timeout_ms(args, data.unix_ms())?;
     let plain = Args::of([&args[0][1..]].into_iter().chain(arguments.map(|i| &args[i])));
-    let Some(Change(change)) = find(&plain).map(|it| it.code) else { return Err(SYNTAX) };
+    let Some(Change(change)) = find(&plain).map(|command| command.code) else { return Err(SYNTAX) };
     change(&plain, data)
 }
 
@@ -146,15 +147,17 @@ impl Call {
     /// The queries that count how many such calls each key can serve.
     pub(crate) fn queries(&self) -> Vec<Self> {
         let keys: Vec<_> = self.keys().iter().map(|(key, _)| &key.name[..]).collect();
-        let all = self.definition().blocking.map(|it| (it.queries)(self.args(), &keys));
-        all.into_iter().flatten().flat_map(|args| Self::new(self.db(), true, args)).collect()
+        let all = self.definition().blocking.map(|blocking| (blocking.queries)(self.args(), &keys));
+        all.into_iter().flatten().flat_map(|args| Self::with_resp3(self.db(), args)).collect()
     }
 
     /// The query that finds the ids for an XREAD, if the call needs any.
     pub(crate) fn last_ids(&self, pinned: Pinned) -> Option<Self> {
-        self.args().from(1).find(|arg| !self.is_write() && pinned.replaces(arg))?;
+        if self.is_write() || !self.args().from(1).any(|arg| pinned.replaces(arg)) {
+            return None;
+        }
         let keys = self.keys().iter().map(|(key, _)| &key.name[..]);
-        Self::new(self.db(), true, Args::of([&b"_xlast"[..]].into_iter().chain(keys))).ok()
+        Self::with_resp3(self.db(), Args::of([&b"_xlast"[..]].into_iter().chain(keys))).ok()
     }
 
     /// Puts the ids from the reply to [`Self::last_ids`] into the call.

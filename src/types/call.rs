@@ -40,7 +40,7 @@ struct Parts {
 impl Call {
     /// Makes a call on the keys of database `db`. Its arguments are checked when it runs.
     pub fn parse(db: u8, args: &[impl AsRef<[u8]>]) -> Result<Self, CommandError> {
-        let call = Self::new(db, true, Args::of(args.iter().map(AsRef::as_ref)))?;
+        let call = Self::with_resp3(db, Args::of(args.iter().map(AsRef::as_ref)))?;
         if call.definition().has(Flags::INTERNAL) {
             Err("ERR unknown command".into())
         } else {
@@ -50,7 +50,12 @@ impl Call {
 
     /// Makes a call that a node needs for itself.
     pub(crate) fn internal<'a>(args: impl IntoIterator<Item = &'a [u8], IntoIter: Clone>) -> Self {
-        Self::new(0, true, Args::of(args.into_iter())).expect("the command is declared")
+        Self::with_resp3(0, Args::of(args.into_iter())).expect("the command is declared")
+    }
+
+    /// Makes a call whose reply has the shape of RESP3.
+    pub(super) fn with_resp3(db: u8, args: Args) -> Result<Self, CommandError> {
+        Self::new(db, true, args)
     }
 
     /// Makes a call from these arguments.
@@ -68,9 +73,11 @@ impl Call {
         let declaration = &definition.declaration;
         if !declaration.fits(args.len()) {
             return Err(wrong_arity(declaration.name));
-        } else if db >= DATABASES {
+        }
+        if db >= DATABASES {
             return Err("ERR DB index is out of range".into());
         }
+
         let mut keys = SmallVec::new();
         let mut add_key = |(i, access)| {
             keys.push((Key { db, name: args.bytes(i) }, access));
@@ -83,6 +90,7 @@ impl Call {
         if !fits {
             return Err(TOO_MANY_KEYS.into());
         }
+
         for &name in definition.hidden {
             let reads = matches!(definition.code, Code::Query(_));
             let access = if reads { Access::READ } else { Access::MODIFY };
@@ -144,7 +152,7 @@ impl Call {
     /// The queries that tell when a blocked call is worth repeating although no key has changed.
     pub(crate) fn due_queries(&self) -> Vec<Self> {
         let queries = (self.0.definition.due_queries)(self.args());
-        queries.into_iter().flat_map(|args| Self::new(self.db(), true, args)).collect()
+        queries.into_iter().flat_map(|args| Self::with_resp3(self.db(), args)).collect()
     }
 
     /// The memory that the call takes besides the bytes of its arguments.
@@ -212,6 +220,7 @@ impl Call {
             let has_target = accesses.any(|access| access == Access::REPLACE);
             return if has_target { 0 } else { usize::MAX };
         }
+
         let is_fast = definition.is_in(Category::Fast);
         if !is_fast && !self.is_write() {
             return usize::MAX;
@@ -232,7 +241,9 @@ impl Call {
         let mut slots: Vec<Slot> = self.keys().iter().map(slot).collect();
         slots.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         slots.dedup_by(|a, b| a.key == b.key);
-        slots.iter_mut().for_each(|slot| slot.object = open(&slot.key));
+        for slot in &mut slots {
+            slot.object = open(&slot.key);
+        }
         slots
     }
 
@@ -249,12 +260,14 @@ impl Call {
         let args = self.args();
         let others = self.reads_other_keys().then_some(others);
         let mut data = Data::new(slots, others, context, *budget, self.0.resp3, events);
+
         let spent = data.spend(args.len()).and_then(|()| data.spend_bytes(args.size_bytes()));
         let result = spent.and_then(|()| match self.0.definition.code {
             Code::Query(query) => query(args, &data),
             Code::Change(change) => change(args, &mut data),
             Code::Lua(_) => Err("ERR only the leader runs scripts".into()),
         });
+
         if result.is_ok() {
             notices::record(&mut data, self.0.definition, self.keys());
         }

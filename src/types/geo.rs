@@ -47,7 +47,7 @@ commands! {
     "GEORADIUS_RO key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] \
      [WITHHASH] [COUNT count [ANY]] [ASC | DESC]"
     "georadius_ro" -6 [] [Read Geo] [READ.at(1)] =>
-        Query(|args, data| Search::parse(args, data, Form::Position, false)?.reply(data));
+        Query(|args, data| query(args, data, Form::Position));
     /// Returns or stores the members near a member.
     "GEORADIUSBYMEMBER key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
      [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]"
@@ -58,13 +58,13 @@ commands! {
     "GEORADIUSBYMEMBER_RO key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
      [COUNT count [ANY]] [ASC | DESC]"
     "georadiusbymember_ro" -5 [] [Read Geo] [READ.at(1)] =>
-        Query(|args, data| Search::parse(args, data, Form::Member, false)?.reply(data));
+        Query(|args, data| query(args, data, Form::Member));
     /// Returns the members in a circle or a box.
     "GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM \
      | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] \
      [WITHCOORD] [WITHDIST] [WITHHASH]"
     "geosearch" -7 [] [Read Geo] [READ.at(1)] =>
-        Query(|args, data| Search::parse(args, data, Form::Options, false)?.reply(data));
+        Query(|args, data| query(args, data, Form::Options));
     /// Stores the members in a circle or a box.
     "GEOSEARCHSTORE destination source <FROMMEMBER member | FROMLONLAT longitude latitude> \
      <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] \
@@ -76,8 +76,12 @@ commands! {
 fn parse_point(args: &Args, i: usize) -> Outcome<Point> {
     let degrees = parse_score(&args[i]).zip(parse_score(&args[i + 1]));
     let (longitude, latitude) = degrees.ok_or(NOT_A_FLOAT)?;
-    let invalid = || format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
-    Ok(Some(Point { longitude, latitude }).filter(|it| it.is_on_map()).ok_or_else(invalid)?)
+    let point = Point { longitude, latitude };
+    if !point.is_on_map() {
+        let error = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
+        return Err(error.into());
+    }
+    Ok(point)
 }
 
 /// Returns the meters in a unit.
@@ -130,11 +134,13 @@ fn rounded(distance: f64) -> Value {
 }
 
 fn geoadd(args: &Args, data: &mut Data) -> Outcome {
-    let (add, first) = Add::parse(args, true);
+    let is_geo = true;
+    let (add, first) = Add::parse(args, is_geo);
     let left = args.len() - first;
     if left == 0 || !left.is_multiple_of(3) || (add.only_new && add.only_existing) {
         return Err(SYNTAX);
     }
+
     let entry = |i| Ok((&args[i + 2], parse_point(args, i)?.score()));
     let entries: Outcome<Vec<_>> = (first..args.len()).step_by(3).map(entry).collect();
     add.apply(data, &args[1], &entries?)
@@ -153,12 +159,14 @@ fn geodist(args: &Args, data: &Data) -> Outcome {
 
 fn geohash(args: &Args, data: &Data) -> Outcome {
     let set = data.get(&args[1], SortedSet)?;
-    data.list(args.from(2).map(|it| Some(Value::Bytes(position(set, it)?.geohash().into()))))
+    data.list(
+        args.from(2).map(|member| Some(Value::Bytes(position(set, member)?.geohash().into()))),
+    )
 }
 
 fn geopos(args: &Args, data: &Data) -> Outcome {
     let set = data.get(&args[1], SortedSet)?;
-    data.list(args.from(2).map(|it| position(set, it).map_or(data.no_list(), coordinates)))
+    data.list(args.from(2).map(|member| position(set, member).map_or(data.no_list(), coordinates)))
 }
 
 /// What follows the key of a search.
@@ -199,6 +207,7 @@ impl<'a> Search<'a> {
         let target = (is_geosearch && may_store).then(|| &args[1]);
         let key = 1 + usize::from(target.is_some());
         let set = data.get(&args[key], SortedSet)?;
+
         let (center, area, first) = match form {
             Form::Position => (Some(parse_point(args, 2)?), Some(parse_circle(args, 4)?), 6),
             Form::Member if set.is_empty() => (None, None, 5),
@@ -206,11 +215,14 @@ impl<'a> Search<'a> {
             Form::Options => (None, None, key + 1),
         };
         let mut search = Self { source: &args[key], target, center, area, ..Self::default() };
-        let (mut from, mut by, mut options) = (None, None, first..args.len());
+
+        let mut center_option = None;
+        let mut shape_option = None;
+        let mut options = first..args.len();
         while let Some(i) = options.next() {
             let option = args.keyword(i);
             // An option for the center or the shape can be repeated, but excludes its alternative.
-            let sets = |chosen: &mut Option<_>| {
+            let choose = |chosen: &mut Option<_>| {
                 is_geosearch && *chosen.get_or_insert(option.clone()) == option
             };
             match &option[..] {
@@ -231,16 +243,16 @@ impl<'a> Search<'a> {
                     search.target = Some(&args[i + 1]);
                     search.stores_distance = args.is(i, "storedist");
                 }
-                b"frommember" if sets(&mut from) && options.next().is_some() => {
+                b"frommember" if choose(&mut center_option) && options.next().is_some() => {
                     search.center = Some(center_at(set, &args[i + 1])?);
                 }
-                b"fromlonlat" if sets(&mut from) && options.nth(1).is_some() => {
+                b"fromlonlat" if choose(&mut center_option) && options.nth(1).is_some() => {
                     search.center = Some(parse_point(args, i + 1)?);
                 }
-                b"byradius" if sets(&mut by) && options.nth(1).is_some() => {
+                b"byradius" if choose(&mut shape_option) && options.nth(1).is_some() => {
                     search.area = Some(parse_circle(args, i + 1)?);
                 }
-                b"bybox" if sets(&mut by) && options.nth(2).is_some() => {
+                b"bybox" if choose(&mut shape_option) && options.nth(2).is_some() => {
                     search.area = Some(parse_box(args, i + 1)?);
                 }
                 _ => return Err(SYNTAX),
@@ -251,20 +263,27 @@ impl<'a> Search<'a> {
 
     /// Refuses options that are missing or don't go together.
     fn checked(self, args: &Args, is_geosearch: bool) -> Outcome<Self> {
-        let needs = |it| format!("ERR exactly one of {it} can be specified for {}", args.shown(0));
         if self.target.is_some() && self.has_details() {
-            let it = if is_geosearch { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
-            Err(format!("ERR {it} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
-                .into())
-        } else if is_geosearch && self.center.is_none() {
-            Err(needs("FROMMEMBER or FROMLONLAT").into())
-        } else if is_geosearch && self.area.is_none() {
-            Err(needs("BYRADIUS and BYBOX").into())
-        } else if self.takes_any && self.limit.is_none() {
-            Err("ERR the ANY argument requires COUNT argument".into())
-        } else {
-            Ok(self)
+            let store = if is_geosearch { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
+            let error = format!(
+                "ERR {store} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+            );
+            return Err(error.into());
         }
+
+        let needs = |options| {
+            format!("ERR exactly one of {options} can be specified for {}", args.shown(0))
+        };
+        if is_geosearch && self.center.is_none() {
+            return Err(needs("FROMMEMBER or FROMLONLAT").into());
+        }
+        if is_geosearch && self.area.is_none() {
+            return Err(needs("BYRADIUS and BYBOX").into());
+        }
+        if self.takes_any && self.limit.is_none() {
+            return Err("ERR the ANY argument requires COUNT argument".into());
+        }
+        Ok(self)
     }
 
     fn has_details(&self) -> bool {
@@ -272,18 +291,25 @@ impl<'a> Search<'a> {
     }
 
     fn run<'d>(&self, data: &'d Data) -> Outcome<Vec<Found<'d>>> {
-        let (set, mut found) = (data.get(self.source, SortedSet)?, Vec::new());
+        let set = data.get(self.source, SortedSet)?;
+        let mut found = Vec::new();
         let Some((center, (shape, unit))) = self.center.zip(self.area) else { return Ok(found) };
-        let cells =
-            shape.scores(center).map(|it| rank(set, (&[], it.start))..rank(set, (&[], it.end)));
+
+        // The cells cover more than the shape, so each of their members is checked.
+        let cells = shape
+            .scores(center)
+            .map(|scores| rank(set, (&[], scores.start))..rank(set, (&[], scores.end)));
         for (member, score) in cells.flat_map(|ranks| sorted_set::slice(set, ranks)) {
             data.spend(1)?;
-            let meters = shape.locate(center, Point::from_score(score));
-            found.extend(meters.map(|meters| Found { member, score, distance: meters / unit }));
+            if let Some(meters) = shape.locate(center, Point::from_score(score)) {
+                found.push(Found { member, score, distance: meters / unit });
+            }
             if self.takes_any && self.limit == Some(found.len()) {
                 break;
             }
         }
+
+        // COUNT without ANY asks for the nearest members, so it implies ASC.
         if self.order == Some(Order::Descending) {
             found.sort_by(|a, b| b.distance.total_cmp(&a.distance));
         } else if self.order.is_some() || (self.limit.is_some() && !self.takes_any) {
@@ -296,26 +322,42 @@ impl<'a> Search<'a> {
     fn reply(&self, data: &Data) -> Outcome {
         let details = |Found { member, score, distance }| {
             let mut parts = vec![data.bulk(Some(member))?];
-            parts.extend(self.with_distance.then(|| rounded(distance)));
-            parts.extend(self.with_score.then_some(Value::Integer(score as i64)));
-            parts.extend(self.with_position.then(|| coordinates(Point::from_score(score))));
+            if self.with_distance {
+                parts.push(rounded(distance));
+            }
+            if self.with_score {
+                parts.push(Value::Integer(score as i64));
+            }
+            if self.with_position {
+                parts.push(coordinates(Point::from_score(score)));
+            }
             Ok(Value::List(parts))
         };
+
         let found = self.run(data)?.into_iter();
         if self.has_details() {
             data.list(found.map(details))
         } else {
-            data.list(found.map(|it| it.member))
+            data.list(found.map(|found| found.member))
         }
     }
 }
 
+fn query(args: &Args, data: &Data, form: Form) -> Outcome {
+    let may_store = false;
+    Search::parse(args, data, form, may_store)?.reply(data)
+}
+
 /// Runs a search, and stores the result if the call names a key for it.
 fn store(args: &Args, data: &mut Data, form: Form) -> Outcome {
-    let search = Search::parse(args, data, form, true)?;
+    let may_store = true;
+    let search = Search::parse(args, data, form, may_store)?;
     let Some(target) = search.target else { return search.reply(data) };
-    let score = |it: &Found| if search.stores_distance { it.distance } else { it.score };
-    let set = sorted_set::collect(data, search.run(data)?.iter().map(|it| (it.member, score(it))))?;
+    let score = |found: &Found| if search.stores_distance { found.distance } else { found.score };
+    let set = sorted_set::collect(
+        data,
+        search.run(data)?.iter().map(|found| (found.member, score(found))),
+    )?;
     Ok(sorted_set::store(data, target, set))
 }
 

@@ -169,11 +169,18 @@ fn hset(args: &Args, data: &mut Data) -> Outcome {
     if args.len() % 2 == 1 {
         return Err(wrong_arity(&args.name()));
     }
+
     // Dropping one old value never takes long, so the usual call saves a look-up.
     spend_values(data, &args[1], args.from(4).step_by(2))?;
-    let (now_ms, hash) = (data.now_ms, edit_to_add(data, &args[1])?);
-    let fields = args.pairs(2).map(|(name, value)| Field { name, value, expiry_ms: None });
-    Ok(count(fields.filter(|&field| put(hash, field, now_ms)).count()))
+    let now_ms = data.now_ms;
+    let hash = edit_to_add(data, &args[1])?;
+
+    let mut added = 0_usize;
+    for (name, value) in args.pairs(2) {
+        let is_new = put(hash, Field { name, value, expiry_ms: None }, now_ms);
+        added += usize::from(is_new);
+    }
+    Ok(count(added))
 }
 
 fn hsetnx(args: &Args, data: &mut Data) -> Outcome {
@@ -181,11 +188,19 @@ fn hsetnx(args: &Args, data: &mut Data) -> Outcome {
 }
 
 fn hdel(args: &Args, data: &mut Data) -> Outcome {
-    if spend_values(data, &args[1], args.from(2))? == 0 {
+    let live = spend_values(data, &args[1], args.from(2))?;
+    if live == 0 {
         return Ok(count(false));
     }
-    let (now_ms, hash) = (data.now_ms, data.edit(&args[1], Hash));
-    Ok(count(args.from(2).filter(|name| remove(hash, name, now_ms)).count()))
+
+    let now_ms = data.now_ms;
+    let hash = data.edit(&args[1], Hash);
+    let mut removed = 0_usize;
+    for name in args.from(2) {
+        let was_live = remove(hash, name, now_ms);
+        removed += usize::from(was_live);
+    }
+    Ok(count(removed))
 }
 
 fn hincrby(args: &Args, data: &mut Data) -> Outcome {
@@ -215,10 +230,14 @@ fn change_number<T: ToString>(
     data: &mut Data,
     change: impl FnOnce(&[u8]) -> Result<T, &'static str>,
 ) -> Outcome<T> {
-    let (key, name, now_ms) = (&args[1], &args[2], data.now_ms);
+    let key = &args[1];
+    let name = &args[2];
+    let now_ms = data.now_ms;
     let old = find(data.get(key, Hash)?, name, now_ms);
     let new = change(old.map_or(b"0", |old| old.value))?;
-    let (text, expiry_ms) = (new.to_string(), old.and_then(|old| old.expiry_ms));
+
+    let text = new.to_string();
+    let expiry_ms = old.and_then(|old| old.expiry_ms);
     put(edit_to_add(data, key)?, Field { name, value: text.as_bytes(), expiry_ms }, now_ms);
     Ok(new)
 }
@@ -228,6 +247,7 @@ fn hrandfield(args: &Args, data: &Data) -> Outcome {
     let (wanted, has_values) =
         if has_count { random_count(args, "withvalues")? } else { (1, false) };
     let hash = data.get(&args[1], Hash)?;
+
     // Only live fields are chosen. A hole is the number of live fields before a due one.
     let mut holes = Vec::new();
     for due in hash.range(hash.due(data.now_ms)) {
@@ -235,7 +255,10 @@ fn hrandfield(args: &Args, data: &Data) -> Outcome {
         holes.push(hash.rank(Name::member(due.name.bytes)));
     }
     holes.sort_unstable();
-    holes.iter_mut().enumerate().for_each(|(i, hole)| *hole = hole.saturating_sub(i));
+    for (due_before, hole) in holes.iter_mut().enumerate() {
+        *hole = hole.saturating_sub(due_before);
+    }
+
     let live_row = |position| hash.at(position + holes.partition_point(|&hole| hole <= position));
     let positions = random_positions(data, live_len(hash, data.now_ms), wanted)?;
     let mut chosen = positions.into_iter().filter_map(live_row).map(Field::of);
@@ -252,6 +275,7 @@ fn hscan(args: &Args, data: &Data) -> Outcome {
         page.rows.sort_by_key(|row| serial(row.value));
     }
     let pairs = page.rows.iter().map(|&row| Field::of(row).pair());
-    let found = if page.omits_values { data.list(pairs.map(|it| it.0)) } else { data.flat(pairs) };
+    let found =
+        if page.omits_values { data.list(pairs.map(|(name, _)| name)) } else { data.flat(pairs) };
     Ok(page.reply(found?))
 }

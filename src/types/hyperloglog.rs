@@ -76,6 +76,7 @@ impl<'a> Sketch<'a> {
             data.spend_bytes(joined_len(chunks))?;
         }
         let string = object.content.string().ok_or(WRONG_TYPE)?;
+
         if string.starts_with(b"HYLL\0") && string.len() == DENSE_BYTES {
             Ok(Self::Dense(match string {
                 Cow::Borrowed(string) => string[HEADER_BYTES..].into(),
@@ -93,17 +94,26 @@ impl<'a> Sketch<'a> {
     /// Raises a register to a value. Returns whether it was lower.
     fn raise(&mut self, index: u16, value: u8) -> bool {
         match self {
-            Self::Sparse(registers) => match registers.binary_search_by_key(&index, |it| it.0) {
-                Ok(at) if registers[at].1 >= value => return false,
-                Ok(at) => registers[at].1 = value,
-                Err(at) => registers.insert(at, (index, value)),
-            },
+            Self::Sparse(registers) => {
+                match registers.binary_search_by_key(&index, |&(index, _)| index) {
+                    Ok(at) => {
+                        let (_, old) = &mut registers[at];
+                        if *old >= value {
+                            return false;
+                        }
+                        *old = value;
+                    }
+                    Err(at) => registers.insert(at, (index, value)),
+                }
+            }
             Self::Dense(bytes) => {
-                let (group, at) = (usize::from(index / 4), usize::from(index % 4));
+                let group = usize::from(index / 4);
+                let at = usize::from(index % 4);
                 let mut values = unpack(bytes.as_chunks().0[group]);
-                if std::mem::replace(&mut values[at], value) >= value {
+                if values[at] >= value {
                     return false;
                 }
+                values[at] = value;
                 bytes.to_mut().as_chunks_mut().0[group] = pack(values);
             }
         }
@@ -128,7 +138,9 @@ impl<'a> Sketch<'a> {
     fn for_each_used(&self, mut visit: impl FnMut(u16, u8)) {
         match self {
             Self::Sparse(registers) => {
-                registers.iter().for_each(|&(index, value)| visit(index, value));
+                for &(index, value) in registers {
+                    visit(index, value);
+                }
             }
             Self::Dense(bytes) => {
                 let groups = (0..).step_by(4).zip(bytes.as_chunks().0);
@@ -145,7 +157,9 @@ impl<'a> Sketch<'a> {
             Self::Sparse(registers) => {
                 let mut histogram = [0; 64];
                 histogram[0] = (REGISTERS - registers.len()) as u32;
-                registers.iter().for_each(|&(_, value)| histogram[usize::from(value)] += 1);
+                for &(_, value) in registers {
+                    histogram[usize::from(value)] += 1;
+                }
                 histogram
             }
             Self::Dense(bytes) => histogram_of(bytes.as_chunks().0.iter().copied().map(unpack)),
@@ -192,8 +206,10 @@ fn merge_dense(own: &mut [u8], other: &[u8]) {
         word[..6].copy_from_slice(bytes);
         u64::from_le_bytes(word)
     };
+
     for (own, other) in own.as_chunks_mut().0.iter_mut().zip(other.as_chunks().0) {
-        let (a, b) = (load(own), load(other));
+        let a = load(own);
+        let b = load(other);
         // The high bit that is set here takes the borrow. So it survives where the five low bits of
         // `a` are at least those of `b`, and no register affects the next.
         let by_low_bits = (a | HIGH) - (b & !HIGH);
@@ -219,18 +235,22 @@ fn histogram_of(groups: impl Iterator<Item = [u8; 4]>) -> Histogram {
 
 /// Returns `None` unless the runs cover exactly all registers.
 fn decode_runs(mut runs: &[u8]) -> Option<Vec<(u16, u8)>> {
-    let (mut registers, mut next) = (Vec::new(), 0);
+    let mut registers = Vec::new();
+    let mut next = 0_u16;
     while usize::from(next) < REGISTERS {
         let head = *runs.split_off_first()?;
-        next += 1 + match head >> 6 {
+        // A run stores the number of its registers after the first.
+        let more = match head >> 6 {
             0 => u16::from(head),
             1 => u16::from_be_bytes([head & 63, *runs.split_off_first()?]),
             _ => {
-                let (value, more) = ((head >> 2 & 31) + 1, u16::from(head & 3));
+                let value = (head >> 2 & 31) + 1;
+                let more = u16::from(head & 3);
                 registers.extend((next..=next + more).map(|index| (index, value)));
                 more
             }
         };
+        next += 1 + more;
     }
     (usize::from(next) == REGISTERS && runs.is_empty()).then_some(registers)
 }
@@ -242,8 +262,12 @@ fn encode_runs(registers: &[(u16, u8)]) -> Option<Vec<u8>> {
         1..=64 => runs.push(zeros as u8 - 1),
         _ => runs.extend((0x4000 | (zeros - 1)).to_be_bytes()),
     };
-    let (mut runs, mut next) = (Vec::new(), 0);
-    for run in registers.chunk_by(|a, b| (a.0 + 1, a.1) == *b).flat_map(|run| run.chunks(4)) {
+
+    // A run holds up to four adjacent registers of the same value, which is at most 32.
+    let equal = registers.chunk_by(|&(index, value), &following| following == (index + 1, value));
+    let mut runs = Vec::new();
+    let mut next = 0;
+    for run in equal.flat_map(|run| run.chunks(4)) {
         let (index, value @ 1..=32) = run[0] else { return None };
         put_zeros(&mut runs, index - next);
         runs.push(0x80 | (value - 1) << 2 | (run.len() as u8 - 1));
@@ -260,6 +284,7 @@ fn pfadd(args: &Args, data: &mut Data) -> Outcome {
         let first_one = (hash >> INDEX_BITS | 1 << REST_BITS).trailing_zeros() + 1;
         is_changed |= sketch.raise((hash % REGISTERS as u64) as u16, first_one as u8);
     }
+
     if is_changed {
         data.spend_bytes(DENSE_BYTES)?;
         data.update(&args[1], sketch.encode());
@@ -270,7 +295,8 @@ fn pfadd(args: &Args, data: &mut Data) -> Outcome {
 /// A dense sketch with the highest registers of all keys of a call, and whether one of the keys
 /// has a dense sketch itself.
 fn union(args: &Args, data: &Data) -> Outcome<(Sketch<'static>, bool)> {
-    let (mut all, mut is_dense) = (Sketch::empty_dense(), false);
+    let mut all = Sketch::empty_dense();
+    let mut is_dense = false;
     for (position, key) in args.from(1).enumerate() {
         let sketch = Sketch::open(data, key)?;
         is_dense |= matches!(sketch, Sketch::Dense(_));
@@ -303,7 +329,9 @@ fn pfcount(args: &Args, data: &Data) -> Outcome {
         2 => Sketch::open(data, &args[1])?.histogram(),
         _ => union(args, data)?.0.histogram(),
     };
-    let (histogram, m) = (histogram.map(f64::from), REGISTERS as f64);
+
+    let histogram = histogram.map(f64::from);
+    let m = REGISTERS as f64;
     let full = m * tau(1.0 - histogram[REST_BITS + 1] / m);
     let used =
         histogram[1..=REST_BITS].iter().rfold(full, |sum, registers| (sum + registers) / 2.0);
@@ -313,18 +341,21 @@ fn pfcount(args: &Args, data: &Data) -> Outcome {
 
 /// The correction for the share `x` of empty registers: x + Σ x^(2^k) · 2^(k-1), for k from 1 on.
 fn sigma(mut x: f64) -> f64 {
-    (0..63).fold(x, |sum, k| {
+    let mut sum = x;
+    for k in 0..63 {
         x *= x;
-        sum + x * (1u64 << k) as f64
-    })
+        sum += x * (1u64 << k) as f64;
+    }
+    sum
 }
 
 /// The correction for the share `1 - x` of full registers: (1 - x - Σ (1 - x^(2^-k))² / 2^k) / 3.
 fn tau(mut x: f64) -> f64 {
-    let sum = (1..64).fold(1.0 - x, |sum, k| {
+    let mut sum = 1.0 - x;
+    for k in 1..64 {
         x = x.sqrt();
-        sum - (1.0 - x) * (1.0 - x) / (1u64 << k) as f64
-    });
+        sum -= (1.0 - x) * (1.0 - x) / (1u64 << k) as f64;
+    }
     sum / 3.0
 }
 
@@ -359,6 +390,7 @@ mod tests {
         let len = |content: Content| content.string().unwrap().len();
         assert_eq!(len(Sketch::Sparse(vec![(0, 32)]).encode()), HEADER_BYTES + 3);
         assert_eq!(len(Sketch::Sparse(vec![(0, 33)]).encode()), DENSE_BYTES);
+
         let mut keys = Keys::default();
         keys.run(&(0..5000).fold("PFADD h".to_owned(), |line, i| format!("{line} {i}")));
         assert_eq!(len(keys.find(b"h").unwrap().content), DENSE_BYTES);
@@ -373,6 +405,7 @@ mod tests {
         let used = |all: &[u8]| {
             Vec::from_iter((0..).zip(all.iter().copied()).filter(|&(_, value)| value > 0))
         };
+
         for seed in 0..12 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let density = [1.0, 0.5, 0.01][seed as usize % 3];
@@ -381,6 +414,7 @@ mod tests {
             let one: Vec<u8> = (0..REGISTERS).map(&mut register).collect();
             let other: Vec<u8> = (0..REGISTERS).map(&mut register).collect();
             let higher = Vec::from_iter(one.iter().zip(&other).map(|(&a, &b)| a.max(b)));
+
             for other in [dense(&other), Sketch::Sparse(used(&other))] {
                 let mut merged = dense(&one);
                 merged.merge(&other);

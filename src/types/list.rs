@@ -155,7 +155,9 @@ pub(super) fn push_back(list: &mut Rows, element: &[u8]) {
 fn push(args: &Args, data: &mut Data, end: End) -> Outcome {
     data.get(&args[1], List)?;
     let list = data.edit(&args[1], List);
-    args.from(2).for_each(|element| end.push(list, element));
+    for element in args.from(2) {
+        end.push(list, element);
+    }
     Ok(count(list.len()))
 }
 
@@ -174,7 +176,8 @@ fn pop(args: &Args, data: &mut Data, end: End) -> Outcome {
 /// Removes and returns an element, or nil if the key is absent.
 fn pop_one(data: &mut Data, key: &[u8], end: End) -> Outcome {
     let Some(row) = end.row(data.get(key, List)?) else { return Ok(Value::Null) };
-    let (reply, position) = (data.bulk(Some(row.value))?, position(row));
+    let reply = data.bulk(Some(row.value))?;
+    let position = position(row);
     data.edit(key, List).remove(name(position));
     data.notify(key, if end == Left { "lpop" } else { "rpop" });
     Ok(reply)
@@ -186,6 +189,7 @@ fn pop_many(data: &mut Data, key: &[u8], end: End, wanted: usize) -> Outcome<Opt
     if list.is_empty() {
         return Ok(None);
     }
+
     let reply = data.list(end.walk(list.iter()).take(wanted).map(|row| row.value))?;
     if wanted > 0 {
         end.remove(data.edit(key, List), wanted);
@@ -205,10 +209,12 @@ fn lmpop(args: &Args, data: &mut Data) -> Outcome {
 }
 
 fn lmove(args: &Args, data: &mut Data, from: End, to: End) -> Outcome {
+    // The destination's type is checked before the pop, because a call can't fail after an edit.
     if !data.get(&args[1], List)?.is_empty() {
         data.get(&args[2], List)?;
         data.notify(&args[2], if to == Left { "lpush" } else { "rpush" });
     }
+
     let reply = pop_one(data, &args[1], from)?;
     if let Value::Bytes(element) = &reply {
         to.push(data.edit(&args[2], List), element);
@@ -232,6 +238,7 @@ fn lset(args: &Args, data: &mut Data) -> Outcome {
     if list.is_empty() {
         return Err("ERR no such key".into());
     }
+
     let old = at(list, args.integer(2)?).ok_or("ERR index out of range")?;
     data.spend_bytes(old.value.len())?;
     let name = name(position(old));
@@ -240,16 +247,23 @@ fn lset(args: &Args, data: &mut Data) -> Outcome {
 }
 
 fn lrange(args: &Args, data: &Data) -> Outcome {
-    let (start, stop, list) = (args.integer(2)?, args.integer(3)?, data.get(&args[1], List)?);
+    let start = args.integer(2)?;
+    let stop = args.integer(3)?;
+    let list = data.get(&args[1], List)?;
     data.list(list.range(positions(start, stop, list.len())).map(|row| row.value))
 }
 
 fn ltrim(args: &Args, data: &mut Data) -> Outcome {
-    let (start, stop, list) = (args.integer(2)?, args.integer(3)?, data.get(&args[1], List)?);
-    let (kept, len) = (positions(start, stop, list.len()), list.len());
+    let start = args.integer(2)?;
+    let stop = args.integer(3)?;
+    let list = data.get(&args[1], List)?;
+
+    let len = list.len();
+    let kept = positions(start, stop, len);
     for removed in [0..kept.start, kept.end..len] {
         list.forward(removed).try_for_each(|row| data.spend_row(row.value.len()))?;
     }
+
     if kept.len() < len {
         let list = data.edit(&args[1], List);
         Left.remove(list, kept.start);
@@ -270,7 +284,9 @@ fn search(
 ) -> Outcome<Vec<usize>> {
     // Passing an element takes about as long as copying this many bytes.
     const VISIT_BYTES: usize = 64;
-    let (mut found, reach) = (Vec::new(), if reach == 0 { list.len() } else { reach });
+
+    let reach = if reach == 0 { list.len() } else { reach };
+    let mut found = Vec::new();
     for (index, row) in end.walk(list.iter().enumerate()).take(reach) {
         data.spend_bytes(VISIT_BYTES + row.value.len().min(element.len()))?;
         if row.value == element {
@@ -293,7 +309,11 @@ fn parse_matches(args: &Args, i: usize) -> Outcome<(End, usize)> {
 fn lpos(args: &Args, data: &Data) -> Outcome {
     const ZERO_RANK: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from \
         the second ... or use negative to start from the end of the list";
-    let (mut end, mut rank, mut wanted, mut reach) = (Left, 1, None, 0);
+
+    let mut end = Left;
+    let mut rank = 1;
+    let mut wanted = None;
+    let mut reach = 0;
     for i in (4..=args.len()).step_by(2) {
         match &args.keyword(i - 1)[..] {
             _ if i == args.len() => return Err(SYNTAX),
@@ -304,7 +324,9 @@ fn lpos(args: &Args, data: &Data) -> Outcome {
             _ => return Err(SYNTAX),
         }
     }
-    let (list, skipped) = (data.get(&args[1], List)?, rank.saturating_sub(1));
+
+    let list = data.get(&args[1], List)?;
+    let skipped = rank.saturating_sub(1);
     let limit = if wanted == Some(0) { 0 } else { skipped.saturating_add(wanted.unwrap_or(1)) };
     let found = search(data, list, &args[2], (end, reach), limit)?;
     let mut found = found.into_iter().skip(skipped).map(count);
@@ -312,11 +334,16 @@ fn lpos(args: &Args, data: &Data) -> Outcome {
 }
 
 fn lrem(args: &Args, data: &mut Data) -> Outcome {
-    let ((end, wanted), list) = (parse_matches(args, 2)?, data.get(&args[1], List)?);
+    let (end, wanted) = parse_matches(args, 2)?;
+    let list = data.get(&args[1], List)?;
     let found = search(data, list, &args[3], (end, 0), wanted)?;
+
+    // A removal changes the indexes of other elements, but not their positions.
     let found: Vec<_> =
         found.into_iter().filter_map(|index| list.at(index)).map(position).collect();
-    found.iter().for_each(|&position| _ = data.edit(&args[1], List).remove(name(position)));
+    for &position in &found {
+        data.edit(&args[1], List).remove(name(position));
+    }
     Ok(count(found.len()))
 }
 
@@ -326,11 +353,17 @@ fn linsert(args: &Args, data: &mut Data) -> Outcome {
     let Some(pivot) = search(data, list, &args[3], (Left, 0), 1)?.pop() else {
         return Ok(Value::Integer(if list.is_empty() { 0 } else { -1 }));
     };
-    let (moved, mut position, step) = find_room(list, pivot + side);
+
+    let index = pivot + side;
+    let (moved, mut position, step) = find_room(list, index);
     data.spend(moved.len())?;
-    let copy = |row: Row| data.spend_row(row.value.len()).map(|()| row.value.to_vec());
-    let mut elements = list.range(moved.clone()).map(copy).collect::<Outcome<Vec<_>>>()?;
-    elements.insert(pivot + side - moved.start, args[4].to_vec());
+    let mut elements = Vec::new();
+    for row in list.range(moved.clone()) {
+        data.spend_row(row.value.len())?;
+        elements.push(row.value.to_vec());
+    }
+    elements.insert(index - moved.start, args[4].to_vec());
+
     let list = data.edit(&args[1], List);
     list.cut(moved);
     for element in elements {
@@ -346,17 +379,21 @@ fn linsert(args: &Args, data: &mut Data) -> Outcome {
 /// The range doubles until it has room. A wider one needs larger gaps, so that even inserts at a
 /// single place move few elements on average.
 fn find_room(list: &Rows, index: usize) -> (Range<usize>, i64, i64) {
-    let (mut reach, mut least_step) = (0, 1);
+    let mut reach = 0;
+    let mut least_step = 1;
     loop {
         let moved = index.saturating_sub(reach)..list.len().min(index + reach);
-        let (gaps, after) = (moved.len() as i64 + 2, list.at(moved.end).map(position));
+        let gaps = moved.len() as i64 + 2;
+        let after = list.at(moved.end).map(position);
         let before = list.range(0..moved.start).next_back().map(position);
         let before = before.unwrap_or(after.unwrap_or(ORIGIN).wrapping_sub(gaps * STEP));
         let step = after.map_or(STEP, |after| after.wrapping_sub(before) / gaps);
         if step >= least_step {
             return (moved, before, step);
         }
-        (reach, least_step) = (2 * reach + 1, least_step + 4);
+
+        reach = 2 * reach + 1;
+        least_step += 4;
     }
 }
 
@@ -372,7 +409,9 @@ mod tests {
         for (first, pivot) in [(1, 999), (1, 600), (300, 999), (300, 700)] {
             let mut keys = Keys::default();
             keys.run(&format!("RPUSH l {} {}", numbers(0..first), numbers(pivot..1000)));
-            (first..pivot).for_each(|i| _ = keys.run(&format!("LINSERT l BEFORE {pivot} {i}")));
+            for i in first..pivot {
+                keys.run(&format!("LINSERT l BEFORE {pivot} {i}"));
+            }
             keys.check(&format!("LRANGE l 0 -1 => [{}]", numbers(0..1000)));
         }
     }
@@ -381,7 +420,9 @@ mod tests {
     fn a_queue_keeps_its_order_when_positions_become_negative() {
         let mut list = Rows::default();
         list.put(name(STEP), b"d");
-        [b"c", b"b", b"a"].into_iter().for_each(|element| Left.push(&mut list, element));
+        for element in [b"c", b"b", b"a"] {
+            Left.push(&mut list, element);
+        }
         assert!(list.iter().flat_map(|row| row.value).eq(b"abcd"));
     }
 }

@@ -59,7 +59,7 @@ pub(crate) use hash::put_shifted;
 
 /// Returns the commands that clients can call.
 pub fn definitions() -> impl Iterator<Item = &'static Definition> {
-    all().filter(|it| !it.has(Flags::INTERNAL))
+    all().filter(|command| !command.has(Flags::INTERNAL))
 }
 
 /// Returns all calls, the internal ones included.
@@ -90,8 +90,10 @@ pub fn all() -> impl Iterator<Item = &'static Definition> {
 
 /// Finds the command or the subcommand that these arguments name.
 fn find(args: &Args) -> Option<&'static Definition> {
-    static BY_NAME: LazyLock<HashMap<&[u8], &Definition, FixedState>> =
-        LazyLock::new(|| all().map(|it| (it.declaration.name.as_bytes(), it)).collect());
+    static BY_NAME: LazyLock<HashMap<&[u8], &Definition, FixedState>> = LazyLock::new(|| {
+        all().map(|command| (command.declaration.name.as_bytes(), command)).collect()
+    });
+
     let name = args.keyword(0);
     let command = BY_NAME.get(&name[..]).filter(|_| !name.contains(&b'|'));
     command.or_else(|| BY_NAME.get(&[&name[..], &args.keyword(1)].join(&b'|')[..])).copied()

@@ -115,8 +115,14 @@ fn sadd(args: &Args, data: &mut Data) -> Outcome {
     if args.from(2).all(|member| has(set, member)) {
         return Ok(count(false));
     }
+
     let set = data.edit(&args[1], Set);
-    Ok(count(args.from(2).filter(|member| insert(set, member)).count()))
+    let mut added = 0_usize;
+    for member in args.from(2) {
+        let is_new = insert(set, member);
+        added += usize::from(is_new);
+    }
+    Ok(count(added))
 }
 
 fn srem(args: &Args, data: &mut Data) -> Outcome {
@@ -124,8 +130,14 @@ fn srem(args: &Args, data: &mut Data) -> Outcome {
     if !args.from(2).any(|member| has(set, member)) {
         return Ok(count(false));
     }
+
     let set = data.edit(&args[1], Set);
-    Ok(count(args.from(2).filter(|member| set.remove(Name::member(member))).count()))
+    let mut removed = 0_usize;
+    for member in args.from(2) {
+        let was_member = set.remove(Name::member(member));
+        removed += usize::from(was_member);
+    }
+    Ok(count(removed))
 }
 
 fn smismember(args: &Args, data: &Data) -> Outcome {
@@ -134,12 +146,16 @@ fn smismember(args: &Args, data: &Data) -> Outcome {
 }
 
 fn smove(args: &Args, data: &mut Data) -> Outcome {
-    let (from, to, member) = (&args[1], &args[2], &args[3]);
+    let from = &args[1];
+    let to = &args[2];
+    let member = &args[3];
     let source = data.get(from, Set)?;
     if source.is_empty() {
         return Ok(count(false));
     }
-    let (is_member, is_new) = (has(source, member), !has(data.get(to, Set)?, member));
+
+    let is_member = has(source, member);
+    let is_new = !has(data.get(to, Set)?, member);
     if is_member && from != to {
         data.edit(from, Set).remove(Name::member(member));
         data.notify(from, "srem");
@@ -157,11 +173,15 @@ fn spop(args: &Args, data: &mut Data) -> Outcome {
         3 => args.count(2)? as i64,
         _ => return Err(SYNTAX),
     };
+
     let chosen = random_rows(data, data.get(&args[1], Set)?, wanted)?;
     let chosen: Vec<_> = chosen.map(|row| row.name.bytes).collect();
     let mut all = chosen.iter().copied();
     let reply = if args.len() == 2 { data.bulk(all.next()) } else { data.set(all) }?;
-    for member in chosen.into_iter().map(<[u8]>::to_vec).collect::<Vec<_>>() {
+
+    // The chosen members borrow from the set, so they are copied before it changes.
+    let copies: Vec<_> = chosen.into_iter().map(<[u8]>::to_vec).collect();
+    for member in copies {
         data.edit(&args[1], Set).remove(Name::member(&member));
     }
     Ok(reply)
@@ -193,7 +213,8 @@ fn sets<'a, 'k>(data: &'a Data, keys: impl Iterator<Item = &'k [u8]>) -> Outcome
 }
 
 fn combine(args: &Args, data: &Data, operator: Operator) -> Outcome {
-    data.set(members(&operator(data, sets(data, args.from(1))?)?))
+    let result = operator(data, sets(data, args.from(1))?)?;
+    data.set(members(&result))
 }
 
 fn store(args: &Args, data: &mut Data, operator: Operator) -> Outcome {
@@ -204,7 +225,10 @@ fn store(args: &Args, data: &mut Data, operator: Operator) -> Outcome {
 }
 
 fn union(data: &Data, sets: Vec<&Rows>) -> Outcome<Rows> {
-    sets.iter().try_for_each(|set| data.spend_all(set))?;
+    for set in &sets {
+        data.spend_all(set)?;
+    }
+
     let mut result = Rows::default();
     sets.into_iter().flat_map(Rows::iter).for_each(|row| _ = result.put(row.name, &[]));
     Ok(result)
@@ -212,7 +236,7 @@ fn union(data: &Data, sets: Vec<&Rows>) -> Outcome<Rows> {
 
 fn intersection(data: &Data, mut sets: Vec<&Rows>) -> Outcome<Rows> {
     sets.sort_by_key(|set| set.len());
-    select(data, &sets, true)
+    select(data, &sets, Membership::InAll)
 }
 
 /// Each member of the first set is looked up in all others. From format 4 on, the small ones among
@@ -221,17 +245,24 @@ fn difference(data: &Data, sets: Vec<&Rows>) -> Outcome<Rows> {
     let (small, large): (Vec<&Rows>, Vec<&Rows>) =
         sets[1..].iter().partition(|set| set.len() < sets[0].len() / 2);
     if small.len() < 2 || !data.format.has(Feature::UnitedDifference) {
-        return select(data, &sets, false);
+        return select(data, &sets, Membership::InNone);
     }
     let united = union(data, small)?;
-    select(data, &[&[sets[0], &united], &large[..]].concat(), false)
+    select(data, &[&[sets[0], &united], &large[..]].concat(), Membership::InNone)
+}
+
+/// The other sets in which a selected member has to be.
+#[derive(Clone, Copy, PartialEq)]
+enum Membership {
+    InAll,
+    InNone,
 }
 
 /// The members of the first set that all other sets have, or that all of them lack.
-fn select(data: &Data, sets: &[&Rows], is_shared: bool) -> Outcome<Rows> {
+fn select(data: &Data, sets: &[&Rows], wanted: Membership) -> Outcome<Rows> {
     let mut result = Rows::default();
     for Row { name, .. } in sets[0].iter() {
-        if is_selected(data, name, &sets[1..], is_shared)? {
+        if is_selected(data, name, &sets[1..], wanted)? {
             result.put(name, &[]);
         }
     }
@@ -239,7 +270,8 @@ fn select(data: &Data, sets: &[&Rows], is_shared: bool) -> Outcome<Rows> {
 }
 
 /// Whether all of the other sets have a member, or all of them lack it. Spends for the lookups.
-fn is_selected(data: &Data, member: Name, others: &[&Rows], is_shared: bool) -> Outcome<bool> {
+fn is_selected(data: &Data, member: Name, others: &[&Rows], wanted: Membership) -> Outcome<bool> {
+    let is_shared = wanted == Membership::InAll;
     let passed = others.iter().take_while(|set| set.get(member).is_some() == is_shared).count();
     (0..=passed).try_for_each(|_| data.spend_row(member.bytes.len()))?;
     Ok(passed == others.len())
@@ -250,6 +282,7 @@ fn sintercard(args: &Args, data: &Data) -> Outcome {
     if keys > args.len() - 2 {
         return Err("ERR Number of keys can't be greater than number of args".into());
     }
+
     let mut limit = 0;
     for i in (2 + keys..args.len()).step_by(2) {
         if !args.is(i, "limit") || i + 1 == args.len() {
@@ -257,11 +290,12 @@ fn sintercard(args: &Args, data: &Data) -> Outcome {
         }
         limit = args.at_least(i + 1, 0).ok_or("ERR LIMIT can't be negative")?;
     }
+
     let mut sets = sets(data, args.from(2).take(keys))?;
     sets.sort_by_key(|set| set.len());
     let mut shared = 0;
     for Row { name, .. } in sets[0].iter() {
-        if is_selected(data, name, &sets[1..], true)? {
+        if is_selected(data, name, &sets[1..], Membership::InAll)? {
             shared += 1;
             // A limit of 0, which means none, is never reached.
             if shared == limit {

@@ -30,7 +30,7 @@ commands! {
     /// Returns the elements of a list, a set or a sorted set in order.
     "SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]"
     "sort_ro" -2 [] [Read Set SortedSet List Dangerous] [READ.at(1)] =>
-        Query(|args, data| Sort::parse(args, false)?.reply(data)), reads_other_keys: reads_other_keys,
+        Query(sort_ro), reads_other_keys: reads_other_keys,
         reach: reach;
 }
 
@@ -54,7 +54,8 @@ type Text<'a> = Option<Cow<'a, [u8]>>;
 impl<'a> Pattern<'a> {
     fn parse(arg: &'a [u8]) -> Self {
         let Some(star) = memchr::memchr(b'*', arg) else { return Self::Nothing };
-        let (prefix, rest) = (&arg[..star], &arg[star + 1..]);
+        let prefix = &arg[..star];
+        let rest = &arg[star + 1..];
         let arrow = memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len());
         let suffix = &rest[..arrow.unwrap_or(rest.len())];
         Self::Key { prefix, suffix, field: arrow.map(|at| &rest[at + 2..]) }
@@ -64,14 +65,17 @@ impl<'a> Pattern<'a> {
         let Self::Key { prefix, suffix, field } = self else {
             return Ok((self == Self::Element).then_some(element.into()));
         };
+
         let key = [prefix, element, suffix].concat();
         data.spend(LOOK_UP_ROWS)?;
         data.spend_bytes(key.len() + field.map_or(0, <[u8]>::len))?;
+
         let copy = |text: &[u8]| data.spend_bytes(text.len()).map(|()| text.to_vec().into());
         match (data.other(&key).map(|object| object.content), field) {
             (Some(Content::String(text)), None) => copy(&text).map(Some),
             (Some(Content::Rows(Kind::String, chunks)), None) => {
-                data.spend_bytes(joined_len(&chunks)).map(|()| Some(joined(&chunks).into()))
+                data.spend_bytes(joined_len(&chunks))?;
+                Ok(Some(joined(&chunks).into()))
             }
             (Some(Content::Rows(Kind::Hash, rows)), Some(field)) => {
                 hash::value(&rows, field, data.now_ms).map(copy).transpose()
@@ -79,6 +83,13 @@ impl<'a> Pattern<'a> {
             _ => Ok(None),
         }
     }
+}
+
+/// Whether a command has the option STORE.
+#[derive(Clone, Copy, PartialEq)]
+enum Store {
+    Allowed,
+    Refused,
 }
 
 #[derive(Default)]
@@ -94,7 +105,7 @@ struct Sort<'a> {
 }
 
 impl<'a> Sort<'a> {
-    fn parse(args: &'a Args, may_store: bool) -> Outcome<Self> {
+    fn parse(args: &'a Args, store: Store) -> Outcome<Self> {
         let mut sort = Self { source: &args[1], limit: usize::MAX, ..Self::default() };
         let mut options = 2..args.len();
         while let Some(i) = options.next() {
@@ -103,12 +114,13 @@ impl<'a> Sort<'a> {
                 b"asc" => sort.is_descending = false,
                 b"desc" => sort.is_descending = true,
                 b"alpha" => sort.compares_texts = true,
+                // All other options have at least one argument.
                 _ if options.next().is_none() => return Err(SYNTAX),
                 b"limit" if options.next().is_some() => {
                     sort.offset = args.integer(i + 1)?.try_into().unwrap_or(0);
                     sort.limit = args.integer(i + 2)?.try_into().unwrap_or(usize::MAX);
                 }
-                b"store" if may_store => sort.target = Some(argument),
+                b"store" if store == Store::Allowed => sort.target = Some(argument),
                 b"by" if sort.by == Pattern::Nothing => {}
                 b"by" => sort.by = Pattern::parse(argument),
                 b"get" if argument == b"#" => sort.gets.push(Pattern::Element),
@@ -116,6 +128,7 @@ impl<'a> Sort<'a> {
                 _ => return Err(SYNTAX),
             }
         }
+
         if sort.gets.is_empty() {
             sort.gets.push(Pattern::Element);
         }
@@ -131,21 +144,25 @@ impl<'a> Sort<'a> {
             let ranks = order.limit(0..len, self.offset, self.limit);
             data.spend(ranks.len()).map(|()| ranks)
         };
+
         match (kind, self.by) {
             (Kind::List, Pattern::Nothing) => {
-                Ok(order.walk(rows.range(window(order, rows.len())?)).map(|it| it.value).collect())
+                let ranks = window(order, rows.len())?;
+                Ok(order.walk(rows.range(ranks)).map(|row| row.value).collect())
             }
             (Kind::SortedSet, Pattern::Nothing) => {
                 let ranks = window(order, sorted_set::entries(rows).len())?;
-                Ok(order.walk(sorted_set::slice(rows, ranks)).map(|it| it.0).collect())
+                Ok(order.walk(sorted_set::slice(rows, ranks)).map(|(member, _)| member).collect())
             }
             (Kind::Set, Pattern::Nothing) if self.target.is_none() => {
                 let ranks = window(Order::Ascending, rows.len())?;
                 data.spend(ranks.start)?;
                 Ok(set::members(rows).take(ranks.end).skip(ranks.start).collect())
             }
-            (Kind::List, _) => self.sorted(data, rows.iter().map(|it| it.value)),
-            (Kind::SortedSet, _) => self.sorted(data, sorted_set::entries(rows).map(|it| it.0)),
+            (Kind::List, _) => self.sorted(data, rows.iter().map(|row| row.value)),
+            (Kind::SortedSet, _) => {
+                self.sorted(data, sorted_set::entries(rows).map(|(member, _)| member))
+            }
             (Kind::Set, _) => self.sorted(data, set::members(rows)),
             _ => Err(WRONG_TYPE),
         }
@@ -176,7 +193,12 @@ impl<'a> Sort<'a> {
             let ordering = a.partial_cmp(b).unwrap_or(Ordering::Equal);
             if self.is_descending { ordering.reverse() } else { ordering }
         });
-        Ok(weighted.iter().skip(self.offset).take(self.limit).map(|it| it.1).collect())
+        Ok(weighted
+            .iter()
+            .skip(self.offset)
+            .take(self.limit)
+            .map(|&(_, element)| element)
+            .collect())
     }
 
     /// The text of each GET for each element.
@@ -192,33 +214,44 @@ impl<'a> Sort<'a> {
 
 fn reads_other_keys(args: &Args) -> bool {
     let is_key = |pattern: &Pattern| matches!(pattern, Pattern::Key { .. });
-    Sort::parse(args, true).is_ok_and(|sort| is_key(&sort.by) || sort.gets.iter().any(is_key))
+    Sort::parse(args, Store::Allowed)
+        .is_ok_and(|sort| is_key(&sort.by) || sort.gets.iter().any(is_key))
 }
 
 /// The size of the source bounds neither the values of other keys nor the repetitions of `GET #`.
 fn reach(args: &Args) -> Reach {
-    let has_gets = Sort::parse(args, true).is_ok_and(|sort| sort.gets != [Pattern::Element]);
+    let has_gets =
+        Sort::parse(args, Store::Allowed).is_ok_and(|sort| sort.gets != [Pattern::Element]);
     if has_gets || reads_other_keys(args) { Reach::Unbounded } else { Reach::EachRow }
 }
 
 fn most_returned(args: &Args) -> usize {
-    Sort::parse(args, true).ok().filter(|sort| sort.target.is_none()).map_or(0, |sort| sort.limit)
+    Sort::parse(args, Store::Allowed)
+        .ok()
+        .filter(|sort| sort.target.is_none())
+        .map_or(0, |sort| sort.limit)
 }
 
 /// The most that a result takes which GET has made of other things than the elements. Only the
 /// budget limits it: the texts may be as large as a reply, and each row takes 14 bytes besides.
 fn most_stored_by_get(args: &Args) -> u64 {
     let has_gets = |sort: Sort| sort.target.is_some() && sort.gets != [Pattern::Element];
-    if !Sort::parse(args, true).is_ok_and(has_gets) {
+    if !Sort::parse(args, Store::Allowed).is_ok_and(has_gets) {
         return 0;
     }
     (Budget::ENTRY.reply_bytes * 9 / 8 + Budget::ENTRY.rows * 14) as u64
 }
 
+fn sort_ro(args: &Args, data: &Data) -> Outcome {
+    Sort::parse(args, Store::Refused)?.reply(data)
+}
+
 fn sort(args: &Args, data: &mut Data) -> Outcome {
-    let sort = Sort::parse(args, true)?;
+    let sort = Sort::parse(args, Store::Allowed)?;
     let Some(target) = sort.target else { return sort.reply(data) };
-    let (mut result, mut bytes) = (Rows::default(), 0);
+
+    let mut result = Rows::default();
+    let mut bytes = 0;
     for text in sort.texts(data)? {
         let text = text?.unwrap_or_default();
         data.spend_row(text.len())?;
@@ -229,6 +262,7 @@ fn sort(args: &Args, data: &mut Data) -> Outcome {
         }
         list::push_back(&mut result, &text);
     }
+
     let reply = count(result.len());
     data.store(target, Kind::List, result);
     Ok(reply)
@@ -254,7 +288,8 @@ mod tests {
 
     #[test]
     fn too_many_look_ups_store_nothing() {
-        let (elements, gets) = (" 1".repeat(250), " GET k*".repeat(201));
+        let elements = " 1".repeat(250);
+        let gets = " GET k*".repeat(201);
         Keys::default().check(&format!(
             "RPUSH l {elements} => 250
              SORT l {gets} STORE l => ERR too many elements for one command or transaction

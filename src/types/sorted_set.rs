@@ -40,7 +40,7 @@ commands! {
     /// Adds members to a sorted set, or changes their scores.
     "ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]"
     "zadd" -4 [GROWS] [Write SortedSet Fast] [UPDATE.at(1)] =>
-        Change(|args, data| zadd(args, data, false));
+        Change(|args, data| zadd(args, data, Scores::AsOptionsSay));
     /// Counts the members of a sorted set.
     "ZCARD key"
     "zcard" 2 [] [Read SortedSet Fast] [INSPECT.at(1)] =>
@@ -62,7 +62,7 @@ commands! {
     /// Adds a number to the score of a member.
     "ZINCRBY key increment member"
     "zincrby" 4 [GROWS] [Write SortedSet Fast] [MODIFY.at(1)] =>
-        Change(|args, data| zadd(args, data, true));
+        Change(|args, data| zadd(args, data, Scores::Increments));
     /// Returns the members that all sorted sets have.
     "ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] \
      [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]"
@@ -198,7 +198,8 @@ pub(super) enum Order {
 impl Order {
     /// The part of `ranks` that has up to `limit` ranks after the first `offset`.
     pub fn limit(self, ranks: Range<usize>, offset: usize, limit: usize) -> Range<usize> {
-        let (near, far) = (offset.min(ranks.len()), offset.saturating_add(limit).min(ranks.len()));
+        let near = offset.min(ranks.len());
+        let far = offset.saturating_add(limit).min(ranks.len());
         match self {
             Ascending => ranks.start + near..ranks.start + far,
             Descending => ranks.end - far..ranks.end - near,
@@ -286,22 +287,28 @@ pub(super) fn store(data: &mut Data, key: &[u8], set: Rows) -> Value {
 
 /// Counts both rows of a member.
 fn spend_member(data: &Data, member: &[u8]) -> Outcome<()> {
-    (0..2).try_for_each(|_| data.spend_row(member.len()))
+    data.spend_row(member.len())?;
+    data.spend_row(member.len())
 }
 
 fn remove_ranks(data: &mut Data, key: &[u8], ranks: Range<usize>) -> Outcome<()> {
     let set = data.get(key, SortedSet)?;
-    slice(set, ranks.clone()).try_for_each(|(member, _)| spend_member(data, member))?;
+    for (member, _) in slice(set, ranks.clone()) {
+        spend_member(data, member)?;
+    }
     let rows = len(set) + ranks.start..len(set) + ranks.end;
     if rows.is_empty() {
         return Ok(());
     }
+
     let set = data.edit(key, SortedSet);
     if 2 * rows.len() == set.len() {
         // No member is left, so none has to be looked up.
         set.cut(0..set.len());
     } else {
-        set.remove_range(rows, |set, name| _ = set.remove(Name::member(name.bytes)));
+        set.remove_range(rows, |set, name| {
+            set.remove(Name::member(name.bytes));
+        });
     }
     Ok(())
 }
@@ -315,7 +322,11 @@ fn printed((member, score): Entry<'_>) -> (&[u8], Score) {
 }
 
 fn reply<'a>(data: &Data, entries: impl Iterator<Item = Entry<'a>>, with_scores: bool) -> Outcome {
-    if with_scores { data.pairs(entries.map(printed)) } else { data.list(entries.map(|it| it.0)) }
+    if with_scores {
+        data.pairs(entries.map(printed))
+    } else {
+        data.list(entries.map(|(member, _)| member))
+    }
 }
 
 /// The options of ZADD and GEOADD.
@@ -332,7 +343,8 @@ pub(super) struct Add {
 impl Add {
     /// Returns the options and the position of the argument after them.
     pub fn parse(args: &Args, is_geo: bool) -> (Self, usize) {
-        let (mut add, mut i) = (Self::default(), 2);
+        let mut add = Self::default();
+        let mut i = 2;
         loop {
             match &args.keyword(i)[..] {
                 b"nx" => add.only_new = true,
@@ -357,14 +369,19 @@ impl Add {
 
     /// Adds entries. An increment can fail, so it has to be the only one.
     pub fn apply(&self, data: &mut Data, key: &[u8], entries: &[Entry]) -> Outcome {
-        let (mut changes, mut new) = (0, None);
+        let mut changes = 0;
+        let mut new = None;
         for &(member, given) in entries {
             let old = score_of(data.get(key, SortedSet)?, member);
             new = self.new_score(old, given);
-            let Some(score) = new.filter(|_| new != old) else { continue };
+            let Some(score) = new else { continue };
+            if new == old {
+                continue;
+            }
             if score.is_nan() {
                 return Err("ERR resulting score is not a number (NaN)".into());
             }
+
             let is_new = replace(data.edit(key, SortedSet), member, old, score);
             changes += usize::from(is_new || self.counts_changes);
             data.notify(key, if self.increments { "zincr" } else { "zadd" });
@@ -373,19 +390,33 @@ impl Add {
     }
 }
 
-fn zadd(args: &Args, data: &mut Data, increments: bool) -> Outcome {
-    let (mut add, first) = Add::parse(args, false);
-    add.increments |= increments;
+/// What the numbers in the arguments of ZADD or ZINCRBY are.
+#[derive(Clone, Copy, PartialEq)]
+enum Scores {
+    /// They are new scores, unless the call has INCR.
+    AsOptionsSay,
+    Increments,
+}
+
+fn zadd(args: &Args, data: &mut Data, scores: Scores) -> Outcome {
+    let is_geo = false;
+    let (mut add, first) = Add::parse(args, is_geo);
+    add.increments |= scores == Scores::Increments;
+
     let left = args.len() - first;
     if left == 0 || !left.is_multiple_of(2) {
         return Err(SYNTAX);
-    } else if add.only_new && add.only_existing {
+    }
+    if add.only_new && add.only_existing {
         return Err("ERR XX and NX options at the same time are not compatible".into());
-    } else if u8::from(add.only_new) + u8::from(add.only_greater) + u8::from(add.only_less) > 1 {
+    }
+    if u8::from(add.only_new) + u8::from(add.only_greater) + u8::from(add.only_less) > 1 {
         return Err("ERR GT, LT, and/or NX options at the same time are not compatible".into());
-    } else if add.increments && left > 2 {
+    }
+    if add.increments && left > 2 {
         return Err("ERR INCR option supports a single increment-element pair".into());
     }
+
     let entries = args.pairs(first).map(|(score, member)| Some((member, parse_score(score)?)));
     let entries: Option<SmallVec<[Entry; 4]>> = entries.collect();
     add.apply(data, &args[1], &entries.ok_or(NOT_A_FLOAT)?)
@@ -415,10 +446,12 @@ fn zrank(args: &Args, data: &Data, order: Order) -> Outcome {
         4 => return Err(SYNTAX),
         _ => return Err(wrong_arity(&args.name())),
     };
+
     let set = data.get(&args[1], SortedSet)?;
     let Some(score) = score_of(set, &args[2]) else {
         return Ok(if with_score { data.no_list() } else { Value::Null });
     };
+
     let before = rank(set, (&args[2], score));
     let rank = count(if order == Ascending { before } else { len(set).saturating_sub(before + 1) });
     Ok(if with_score { Value::List(vec![rank, Score(score).into()]) } else { rank })
@@ -434,6 +467,7 @@ fn pop(
     let set = data.get(key, SortedSet)?;
     let ranks = order.limit(0..len(set), 0, wanted);
     let reply = reply(data, &mut order.walk(slice(set, ranks.clone())).map(printed))?;
+
     if !ranks.is_empty() {
         data.notify(key, if order == Ascending { "zpopmin" } else { "zpopmax" });
     }
@@ -453,7 +487,9 @@ fn zmpop(args: &Args, data: &mut Data) -> Outcome {
     let (keys, order, wanted) = args.multi_pop([("min", Ascending), ("max", Descending)])?;
     for key in keys.map(|i| &args[i]) {
         if !data.get(key, SortedSet)?.is_empty() {
-            return pop(data, key, (order, wanted), |data, it| data.flat([(key, data.list(it))]));
+            return pop(data, key, (order, wanted), |data, popped| {
+                data.flat([(key, data.list(popped))])
+            });
         }
     }
     Ok(data.no_list())

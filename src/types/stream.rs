@@ -164,7 +164,11 @@ pub(super) const BLOCK_BYTES: usize = 4096;
 const USUAL_TRIM_ENTRIES: usize = 100 * BLOCK_ENTRIES;
 
 fn existing<'a>(data: &'a Data, key: &[u8]) -> Outcome<&'a Rows> {
-    Ok(Some(data.get(key, Stream)?).filter(|it| !it.is_empty()).ok_or("ERR no such key")?)
+    let stream = data.get(key, Stream)?;
+    if stream.is_empty() {
+        return Err("ERR no such key".into());
+    }
+    Ok(stream)
 }
 
 /// Argument `i` as a number, with this error if it is negative.
@@ -193,17 +197,19 @@ struct Options {
 
 impl Options {
     fn parse(args: &Args, format: Format) -> Outcome<Self> {
-        let (mut options, mut i) = (Self::default(), 2);
+        let mut options = Self::default();
+        let mut i = 2;
         loop {
             let takes_policy =
                 format.has(Feature::StreamDeletePolicies) && options.policy.is_none();
-            match (&args.keyword(i)[..], i + 1 < args.len()) {
-                (b"maxlen" | b"minid", true) if options.keep.is_some() => {
+            let has_value = i + 1 < args.len();
+            match &args.keyword(i)[..] {
+                b"maxlen" | b"minid" if has_value && options.keep.is_some() => {
                     return Err("ERR syntax error, MAXLEN and MINID options at the same time are \
                                 not compatible"
                         .into());
                 }
-                (option @ (b"maxlen" | b"minid"), true) => {
+                option @ (b"maxlen" | b"minid") if has_value => {
                     options.is_rough = &args[i + 1] == b"~";
                     let has_sign = matches!(&args[i + 1], b"~" | b"=") && i + 2 < args.len();
                     i += 1 + usize::from(has_sign);
@@ -213,13 +219,13 @@ impl Options {
                         Keep::Newest(unsigned(args, i, "ERR The MAXLEN argument must be >= 0.")?)
                     });
                 }
-                (b"limit", true) => {
+                b"limit" if has_value => {
                     i += 1;
                     options.limit =
                         Some(unsigned(args, i, "ERR The LIMIT argument must be >= 0.")?);
                 }
-                (b"nomkstream", _) if args.is(0, "xadd") => options.needs_stream = true,
-                (arg, _) if takes_policy && let Some(policy) = Policy::named(arg) => {
+                b"nomkstream" if args.is(0, "xadd") => options.needs_stream = true,
+                arg if takes_policy && let Some(policy) = Policy::named(arg) => {
                     options.policy = Some(policy);
                 }
                 _ => return Ok(Self { end: i, ..options }),
@@ -273,13 +279,14 @@ impl Options {
     fn trim(&self, data: &Data, stream: &Rows, new: Option<Id>) -> Outcome<Removal> {
         let Some(keep) = self.keep else { return Ok(Removal::default()) };
         let entries = Entry::all(stream);
-        let len = entries.len() + new.iter().len();
+        let len = entries.len() + usize::from(new.is_some());
         let excess = match keep {
             Keep::Newest(kept) => len.saturating_sub(kept),
             Keep::From(id) if new.is_some_and(|new| new < id) => len,
             Keep::From(id) => entries.len() - Entry::range(stream, id..).len(),
         };
         let wanted = if self.is_rough { self.roughly(stream, excess, len) } else { excess };
+
         // In place of the entries that ACKED keeps, MAXLEN removes later ones.
         let candidates = if matches!(keep, Keep::Newest(_)) { len } else { excess };
         let stored = Entry::last(stream, entries.len());
@@ -297,6 +304,7 @@ impl Options {
         let block_entries = (BLOCK_BYTES / (entry_bytes + 1)).clamp(1, BLOCK_ENTRIES);
         let in_blocks =
             |count: usize| if count < len { count - count % block_entries } else { len };
+
         match self.policy.unwrap_or_default() {
             Policy::KeepReferences => in_blocks(excess.min(limit)),
             // With the other policies, Redis also trims within a block that the limit covers.
@@ -314,14 +322,18 @@ fn xadd(args: &Args, data: &mut Data) -> Outcome {
     if fields.len() == 0 || fields.len() % 2 == 1 {
         return Err(wrong_arity("xadd"));
     }
+
+    // The argument allows a range of ids. `*` allows all from the current time on.
     let (lowest, highest) = wanted.unwrap_or((Id::new(data.unix_ms(), 0), Id::MAX));
     if highest == Id::ZERO {
         return Err("ERR The ID specified in XADD must be greater than 0-0".into());
     }
+
     let stream = data.get(&args[1], Stream)?;
     if stream.is_empty() && options.needs_stream {
         return Ok(Value::Null);
     }
+
     let counters = Counters::of(stream);
     let exhausted = "ERR The stream has exhausted the last possible ID, unable to add more items";
     let id = counters.last.next().ok_or(exhausted)?.max(lowest);
@@ -330,11 +342,15 @@ fn xadd(args: &Args, data: &mut Data) -> Outcome {
             "ERR The ID specified in XADD is equal or smaller than the target stream top item";
         return Err(error.into());
     }
+
+    // The trim is planned before the edit, because it can exceed the budget.
     let trim = options.trim(data, stream, Some(id))?;
     let stream = data.edit(&args[1], Stream);
     Counters { last: id, added: counters.added.saturating_add(1), ..counters }.save(stream);
     Entry::insert(stream, id, fields);
     trim.apply(stream);
+
+    // A named notification replaces the usual one, so `xadd` has to be named too.
     if trim.len() > 0 {
         data.notify(&args[1], "xadd");
         data.notify(&args[1], "xtrim");
@@ -348,6 +364,7 @@ fn xtrim(args: &Args, data: &mut Data) -> Outcome {
         return Err(SYNTAX);
     }
     options.check(args)?;
+
     let trim = options.trim(data, data.get(&args[1], Stream)?, None)?;
     if trim.len() > 0 {
         trim.apply(data.edit(&args[1], Stream));
@@ -356,18 +373,31 @@ fn xtrim(args: &Args, data: &mut Data) -> Outcome {
 }
 
 fn xdel(args: &Args, data: &mut Data) -> Outcome {
-    let (stream, mut ids) = (data.get(&args[1], Stream)?, Vec::new());
-    for arg in args.from(2).filter(|_| !stream.is_empty()) {
+    let stream = data.get(&args[1], Stream)?;
+    if stream.is_empty() {
+        return Ok(count(false));
+    }
+
+    let mut ids = Vec::new();
+    for arg in args.from(2) {
         if let Some(entry) = Entry::find(stream, Id::parse(arg)?) {
             data.spend_bytes(entry.body.len())?;
             ids.push(entry.id);
         }
     }
     let Some(&highest) = ids.iter().max() else { return Ok(count(false)) };
+
     let counters = Counters::of(stream);
     let stream = data.edit(&args[1], Stream);
     Counters { deleted: counters.deleted.max(highest), ..counters }.save(stream);
-    Ok(count(ids.into_iter().filter(|&id| Entry::remove(stream, id)).count()))
+
+    // An id that is named twice counts once.
+    let mut removed = 0_usize;
+    for id in ids {
+        let existed = Entry::remove(stream, id);
+        removed += usize::from(existed);
+    }
+    Ok(count(removed))
 }
 
 fn most_in_range(args: &Args) -> usize {
@@ -384,11 +414,17 @@ fn xrange(args: &Args, data: &Data, low: usize, high: usize) -> Outcome {
         }
         limit = args.integer(i + 1)?.max(0) as usize;
     }
+
     let stream = data.get(&args[1], Stream)?;
-    match Entry::range(stream, ids) {
-        _ if limit == 0 && !stream.is_empty() => Ok(data.no_list()),
-        entries if low < high => data.list(entries.take(limit).map(|it| it.reply(data))),
-        entries => data.list(entries.rev().take(limit).map(|it| it.reply(data))),
+    if limit == 0 && !stream.is_empty() {
+        return Ok(data.no_list());
+    }
+    let entries = Entry::range(stream, ids);
+    let is_ascending = low < high;
+    if is_ascending {
+        data.list(entries.take(limit).map(|entry| entry.reply(data)))
+    } else {
+        data.list(entries.rev().take(limit).map(|entry| entry.reply(data)))
     }
 }
 
@@ -396,7 +432,10 @@ fn xsetid(args: &Args, data: &mut Data) -> Outcome {
     let below = |what, than| {
         Err(format!("ERR The {what} specified in XSETID is smaller than {than}").into())
     };
-    let (last, mut added, mut deleted) = (Id::parse(&args[2])?, None, Id::ZERO);
+
+    let last = Id::parse(&args[2])?;
+    let mut added = None;
+    let mut deleted = Id::ZERO;
     for i in (3..args.len()).step_by(2) {
         match &args.keyword(i)[..] {
             _ if i + 1 == args.len() => return Err(SYNTAX),
@@ -410,15 +449,19 @@ fn xsetid(args: &Args, data: &mut Data) -> Outcome {
             return below("ID", "the provided max_deleted_entry_id");
         }
     }
+
     let stream = existing(data, &args[1])?;
     let old = Counters::of(stream);
     if last < old.deleted {
         return below("ID", "current max_deleted_entry_id");
-    } else if Entry::range(stream, last.after()).len() > 0 {
+    }
+    if Entry::range(stream, last.after()).len() > 0 {
         return below("ID", "the target stream top item");
-    } else if added.is_some_and(|added| added < Entry::all(stream).len()) {
+    }
+    if added.is_some_and(|added| added < Entry::all(stream).len()) {
         return below("entries_added", "the target stream length");
     }
+
     let added = added.map_or(old.added, |added| added as i64);
     let deleted = if deleted == Id::ZERO { old.deleted } else { deleted };
     Counters { last, deleted, added, ..old }.save(data.edit(&args[1], Stream));

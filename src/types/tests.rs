@@ -30,9 +30,16 @@ impl Default for Keys {
 impl Keys {
     pub fn find(&self, name: &[u8]) -> Option<Object> {
         let now_ms = self.context.now_ms;
-        let object = self.objects.get(name).filter(|it| it.expiry_ms.is_none_or(|it| it > now_ms));
+        let object = self.objects.get(name)?;
+        if object.expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms) {
+            return None;
+        }
+
         let is_gone = |rows: &Rows| rows.due(now_ms).len() == rows.section(DEADLINES).start;
-        object.filter(|it| !matches!(&it.content, Content::Rows(_, rows) if is_gone(rows))).cloned()
+        if matches!(&object.content, Content::Rows(_, rows) if is_gone(rows)) {
+            return None;
+        }
+        Some(object.clone())
     }
 
     /// Runs a call. It is first stopped as long at a varying point, which must leave no trace.
@@ -51,10 +58,13 @@ impl Keys {
         };
         let short_rows = call.args().len() + (self.context.seed >> 32) as usize % 5;
         let reply = run(short_rows).or_else(|| run(usize::MAX)).unwrap();
+
         for Slot { key, object, .. } in slots.into_iter().filter(|slot| slot.is_changed) {
-            assert!(call.keys().iter().any(|(it, access)| *it == key && access.writes()));
+            assert!(call.keys().iter().any(|(named, access)| *named == key && access.writes()));
             self.objects.remove(&key.name[..]);
-            self.objects.extend(object.map(|object| (key.name.to_vec(), object)));
+            if let Some(object) = object {
+                self.objects.insert(key.name.to_vec(), object);
+            }
         }
         reply.unpacked().unwrap()
     }
@@ -116,14 +126,17 @@ fn sets_combine_and_refuse_a_count_that_no_reply_could_hold() {
 /// option that a function forgets to guard would change what an old entry does.
 #[test]
 fn a_call_needs_format_4_exactly_if_it_works_only_there() {
-    let (mut keys, rng) = (Keys::default(), &mut SmallRng::seed_from_u64(1));
+    let mut keys = Keys::default();
+    let rng = &mut SmallRng::seed_from_u64(1);
     let mut newer = std::collections::BTreeSet::new();
     for _ in 0..40_000 {
         let args = templates::ALL.choose(rng).unwrap().draw(rng, 0.2);
         let Ok(call) = Call::parse(0, &args) else { continue };
         let mut old_keys = keys.clone();
         old_keys.context.format = Format::V3;
-        let (old, new) = (old_keys.call(&call), keys.call(&call));
+        let old = old_keys.call(&call);
+        let new = keys.call(&call);
+
         if call.definition().since > Format::V3 {
             assert_eq!(call.format(), call.definition().since);
         } else if call.format() > Format::V3 {
@@ -133,6 +146,7 @@ fn a_call_needs_format_4_exactly_if_it_works_only_there() {
             assert_eq!(format!("{old:?}"), format!("{new:?}"), "{args:?}");
         }
     }
+
     let expected = "bitop xadd xreadgroup xtrim zinter zinterstore zunion zunionstore";
     assert_eq!(Vec::from_iter(newer).join(" "), expected);
 }

@@ -27,8 +27,9 @@ pub struct Bits {
 impl Bits {
     /// Opens the string of a key, which is empty if the key is absent.
     pub fn open(data: &Data, key: &[u8]) -> Outcome<Self> {
-        let stored =
-            data.object(key)?.map_or(Content::String(Bytes::new()), |it| it.content.clone());
+        let stored = data
+            .object(key)?
+            .map_or(Content::String(Bytes::new()), |object| object.content.clone());
         let len = match &stored {
             Content::String(bytes) => bytes.len(),
             Content::Rows(Kind::String, chunks) => joined_len(chunks),
@@ -56,7 +57,9 @@ impl Bits {
     fn change_from(&mut self, data: &Data, start: usize) -> Outcome<()> {
         let numbers = start / CHUNK_BYTES..self.len.div_ceil(CHUNK_BYTES);
         data.spend(2 * numbers.len())?;
-        numbers.for_each(|number| _ = self.chunk_mut(number));
+        for number in numbers {
+            self.chunk_mut(number);
+        }
         Ok(())
     }
 
@@ -64,7 +67,8 @@ impl Bits {
     pub fn grow(&mut self, data: &Data, len: usize) -> Outcome<()> {
         if len <= self.len {
             return Ok(());
-        } else if len > GROWN_VALUE_BYTES {
+        }
+        if len > GROWN_VALUE_BYTES {
             return Err(failed("", Failure::TooLong));
         }
         let old_len = std::mem::replace(&mut self.len, len);
@@ -115,7 +119,10 @@ impl Bits {
     pub fn save(mut self, data: &mut Data, key: &[u8]) -> Outcome<()> {
         if self.changed.is_empty() {
             return Ok(());
-        } else if let Content::String(_) = self.stored {
+        }
+
+        // A string that is stored whole is rewritten whole, as a string or as chunks.
+        if let Content::String(_) = self.stored {
             self.change_from(data, 0)?;
             if self.len <= WHOLE_BYTES {
                 let whole = self.changed.into_values().collect::<Vec<_>>().concat();
@@ -124,10 +131,13 @@ impl Bits {
             }
             data.update(key, Content::Rows(Kind::String, Rows::default()));
         }
+
         // While this clone exists, a write would copy nodes of the tree.
         drop(self.stored);
         let chunks = data.edit(key, Kind::String);
-        self.changed.into_iter().for_each(|(number, it)| _ = chunks.put(chunk_name(number), &it));
+        for (number, chunk) in self.changed {
+            chunks.put(chunk_name(number), &chunk);
+        }
         Ok(())
     }
 }

@@ -114,15 +114,19 @@ pub fn bitop(args: &Args, data: &mut Data) -> Outcome {
     let is_known = |operator: &Operator| operator.since() <= data.format;
     let operator = Operator::of(args).filter(is_known).ok_or(SYNTAX)?;
     operator.check_sources(args)?;
+
     let sources = args.from(3).map(|key| Bits::open(data, key)).collect::<Outcome<Vec<_>>>()?;
     let len = sources.iter().map(|source| source.len).max().unwrap_or(0);
     data.spend_bytes(len.saturating_mul(sources.len() + 1))?;
+
     let mut result = vec![0; len];
     let numbers = 0..len.div_ceil(CHUNK_BYTES);
     let mut readers = Vec::from_iter(sources.iter().map(|source| source.chunks(numbers.clone())));
     for part in result.chunks_mut(CHUNK_BYTES) {
         operator.apply(part, readers.iter_mut().map(|chunks| chunks.next().unwrap_or_default()));
     }
+
+    // An empty result deletes the destination.
     if len > 0 || data.object(&args[2])?.is_some() {
         let object = Object { content: Content::String(result.into()), expiry_ms: None };
         *data.object_mut(&args[2]) = (len > 0).then_some(object);

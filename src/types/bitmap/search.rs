@@ -26,6 +26,7 @@ impl<'a> Piece<'a> {
         if bytes.is_empty() {
             return None;
         }
+
         let mut first_mask = 0xff >> (bits.start % 8);
         let mut last_mask = 0xff << (bits.end.next_multiple_of(8) - bits.end);
         if bytes.len() == 1 {
@@ -52,6 +53,7 @@ impl<'a> Piece<'a> {
             let matches = (self.bytes[at] ^ skipped) & mask;
             (matches != 0).then(|| self.offset + at * 8 + matches.leading_zeros() as usize)
         };
+
         let in_first = in_byte(0, self.first_mask);
         let [_, between @ .., _] = self.bytes else { return in_first };
         in_first.or_else(|| match first_other_than(skipped, between) {

@@ -23,6 +23,14 @@ struct Axis(f64);
 const LONGITUDE: Axis = Axis(180.0);
 const LATITUDE: Axis = Axis(85.051_128_78);
 
+/// The cells of one axis that a search visits.
+struct Cover {
+    /// The cell of the center, and the next and the previous one if they are within reach.
+    cells: [Option<i64>; 3],
+    /// Whether three cells are enough.
+    is_complete: bool,
+}
+
 impl Axis {
     fn cell(self, degrees: f64, level: u32) -> i64 {
         ((degrees + self.0) / (2.0 * self.0) * f64::from(1 << level)) as i64
@@ -37,18 +45,21 @@ impl Axis {
         self.edge(cell, FINEST).midpoint(self.edge(cell + 1, FINEST)).clamp(-self.0, self.0)
     }
 
-    /// Returns the cell of `center`, and the next and the previous one if they are within `reach`.
-    /// Also returns whether three cells are enough.
-    fn cover(self, center: f64, reach: f64, level: u32) -> ([Option<i64>; 3], bool) {
-        let (cell, edge) = (self.cell(center, level), |cell| self.edge(cell, level));
-        let [next, previous] = [cell + 1, cell - 1].map(|it| it.rem_euclid(1 << level));
-        let (low, high) = (center - reach, center + reach);
+    /// Finds the cells within `reach` degrees of `center`.
+    fn cover(self, center: f64, reach: f64, level: u32) -> Cover {
+        let cell = self.cell(center, level);
+        let next = (cell + 1).rem_euclid(1 << level);
+        let previous = (cell - 1).rem_euclid(1 << level);
+
+        let edge = |cell| self.edge(cell, level);
+        let low = center - reach;
+        let high = center + reach;
         let cells = [
             Some(cell),
             (level == 1 || edge(cell + 1) <= high).then_some(next),
             (level == 1 || edge(cell) >= low).then_some(previous),
         ];
-        (cells, edge(previous) <= low && high <= edge(next + 1))
+        Cover { cells, is_complete: edge(previous) <= low && high <= edge(next + 1) }
     }
 }
 
@@ -97,7 +108,8 @@ impl Point {
 
     /// The distance by the haversine formula.
     pub fn meters_to(self, other: Self) -> f64 {
-        let (from, to) = (self.latitude.to_radians(), other.latitude.to_radians());
+        let from = self.latitude.to_radians();
+        let to = other.latitude.to_radians();
         let east = sin((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0);
         if east == 0.0 {
             return RADIUS_M * (to - from).abs();
@@ -118,7 +130,9 @@ impl Shape {
     /// The meters from the center to a point, if the point is inside.
     pub fn locate(self, center: Point, point: Point) -> Option<f64> {
         match self {
-            Self::Circle(radius) => Some(center.meters_to(point)).filter(|&it| it <= radius),
+            Self::Circle(radius) => {
+                Some(center.meters_to(point)).filter(|&meters| meters <= radius)
+            }
             Self::Box { east, north } => {
                 let corner = Point { latitude: point.latitude, ..center };
                 let is_inside =
@@ -137,8 +151,10 @@ impl Shape {
             Self::Circle(radius) => (radius, radius, radius),
             Self::Box { east, north } => (east, north, (east * east + north * north).sqrt()),
         };
+
         // Towards a pole, a meter has more degrees of longitude, so the cells have to be larger.
-        let (latitude, north) = (center.latitude.abs(), (north / RADIUS_M).to_degrees());
+        let latitude = center.latitude.abs();
+        let north = (north / RADIUS_M).to_degrees();
         let east = (east / RADIUS_M / cos((latitude + north).to_radians())).to_degrees();
         let coarser = 1 + u32::from(latitude > 66.0) + u32::from(latitude > 80.0);
         let halvings = (0..30).take_while(|i| radius * f64::from(1 << i) < HALF_MAP_M).count();
@@ -146,9 +162,11 @@ impl Shape {
 
         let columns = |level| LONGITUDE.cover(center.longitude, east, level);
         let rows = |level| LATITUDE.cover(center.latitude, north, level);
-        let level =
-            if level == 1 || (columns(level).1 && rows(level).1) { level } else { level - 1 };
-        let (columns, rows) = (columns(level).0, rows(level).0);
+        let fits = level == 1 || (columns(level).is_complete && rows(level).is_complete);
+        let level = if fits { level } else { level - 1 };
+        let columns = columns(level).cells;
+        let rows = rows(level).cells;
+
         let cells = ORDER.map(|(column, row)| Some(interleave(columns[column]?, rows[row]?)));
         let distinct =
             (0..9).filter_map(move |i| cells[i].filter(|_| !cells[..i].contains(&cells[i])));

@@ -45,6 +45,7 @@ pub fn hexpire(args: &Args, data: &mut Data, unit: TimeUnit) -> Outcome {
     let new_ms = expiry_time(data, parse_time(args, 2, unit, data.unix_ms())?);
     let Options { fields, condition, .. } = Options::parse(args, data.unix_ms())?;
     let condition = condition.map(|i| args.keyword(i));
+
     set_expiry_times(args, data, fields, new_ms, |old_ms| {
         let is_met = match condition.as_deref() {
             Some(b"nx") => old_ms.is_none(),
@@ -74,11 +75,22 @@ pub fn hgetex(args: &Args, data: &mut Data) -> Outcome {
 }
 
 fn get_and_expire(args: &Args, data: &mut Data, fields: Range<usize>, expiry: Expiry) -> Outcome {
-    let (hash, new_ms) = (data.get(&args[1], Hash)?, expiry_time(data, expiry));
+    let hash = data.get(&args[1], Hash)?;
+    let new_ms = expiry_time(data, expiry);
+
     // A field that the call deletes is absent when it is named again.
-    let (stays, mut deleted) = (new_ms.is_none_or(|ms| ms > data.now_ms), BTreeSet::new());
-    let get = |name| value(hash, name, data.now_ms).filter(|_| stays || deleted.insert(name));
+    let stays = new_ms.is_none_or(|ms| ms > data.now_ms);
+    let mut deleted = BTreeSet::new();
+    let get = |name| {
+        let found = value(hash, name, data.now_ms)?;
+        if stays {
+            return Some(found);
+        }
+        let is_first_mention = deleted.insert(name);
+        is_first_mention.then_some(found)
+    };
     let reply = data.list(fields.clone().map(|i| &args[i]).map(get))?;
+
     if expiry != Expiry::Keep {
         set_expiry_times(args, data, fields, new_ms, |old_ms| {
             (old_ms == new_ms).then_some(REFUSED)
@@ -96,22 +108,27 @@ fn set_expiry_times(
     expiry_ms: Option<u64>,
     refusal: impl Fn(Option<u64>) -> Option<i64>,
 ) -> Outcome {
-    let (key, names, now_ms) = (&args[1], fields.map(|i| &args[i]), data.now_ms);
+    let key = &args[1];
+    let names = fields.map(|i| &args[i]);
+    let now_ms = data.now_ms;
     spend_values(data, key, names.clone())?;
     data.check_reply(names.len() * (1 + size_of::<i64>()))?;
+
     let mut set = |name| {
         let old = find(data.get(key, Hash).ok()?, name, now_ms)?;
         if let Some(reply) = refusal(old.expiry_ms) {
-            Some(reply)
-        } else if expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms) {
-            data.notify(key, "hdel");
-            remove(data.edit(key, Hash), name, now_ms).then_some(DELETED)
-        } else {
-            let value = &old.value.to_vec();
-            put(data.edit(key, Hash), Field { name, value, expiry_ms }, now_ms);
-            data.notify(key, if expiry_ms.is_some() { "hexpire" } else { "hpersist" });
-            Some(CHANGED)
+            return Some(reply);
         }
+        if expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms) {
+            data.notify(key, "hdel");
+            let was_live = remove(data.edit(key, Hash), name, now_ms);
+            return was_live.then_some(DELETED);
+        }
+
+        let value = &old.value.to_vec();
+        put(data.edit(key, Hash), Field { name, value, expiry_ms }, now_ms);
+        data.notify(key, if expiry_ms.is_some() { "hexpire" } else { "hpersist" });
+        Some(CHANGED)
     };
     Ok(Value::List(names.map(|name| Value::Integer(set(name).unwrap_or(NO_FIELD))).collect()))
 }
@@ -120,19 +137,32 @@ pub fn hsetex(args: &Args, data: &mut Data) -> Outcome {
     let Options { fields, condition, expiry } = Options::parse(args, data.unix_ms())?;
     let pairs = args.pairs(fields.start).take(fields.len() / 2);
     let live = spend_values(data, &args[1], pairs.clone().map(|(name, _)| name))?;
-    let (now_ms, new_ms) = (data.now_ms, expiry.and_then(|expiry| expiry_time(data, expiry)));
-    if condition.is_some_and(|i| live != if args.is(i, "fxx") { pairs.len() } else { 0 }) {
-        return Ok(count(false));
-    } else if new_ms.is_none_or(|new_ms| new_ms > now_ms) {
-        let (keeps, hash) = (expiry == Some(Expiry::Keep), edit_to_add(data, &args[1])?);
+
+    // FXX requires that all the fields exist, and FNX that none does.
+    if let Some(i) = condition {
+        let required = if args.is(i, "fxx") { pairs.len() } else { 0 };
+        if live != required {
+            return Ok(count(false));
+        }
+    }
+
+    let now_ms = data.now_ms;
+    let new_ms = expiry.and_then(|expiry| expiry_time(data, expiry));
+    if new_ms.is_none_or(|new_ms| new_ms > now_ms) {
+        let keeps_ttl = expiry == Some(Expiry::Keep);
+        let hash = edit_to_add(data, &args[1])?;
         for (name, value) in pairs {
             let old_ms = || find(hash, name, now_ms)?.expiry_ms;
-            let expiry_ms = if keeps { old_ms() } else { new_ms };
+            let expiry_ms = if keeps_ttl { old_ms() } else { new_ms };
             put(hash, Field { name, value, expiry_ms }, now_ms);
         }
     } else if live > 0 {
-        pairs.for_each(|(name, _)| _ = remove(data.edit(&args[1], Hash), name, now_ms));
+        // The new values would expire at once.
+        for (name, _) in pairs {
+            remove(data.edit(&args[1], Hash), name, now_ms);
+        }
     }
+
     data.notify(&args[1], "hset");
     if let Some(new_ms) = new_ms {
         data.notify(&args[1], if new_ms > now_ms { "hexpire" } else { "hdel" });
@@ -188,13 +218,18 @@ struct Options {
 
 impl Options {
     fn parse(args: &Args, unix_ms: u64) -> Outcome<Self> {
-        let (is_get, is_set) = (args.is(0, "hgetex"), args.is(0, "hsetex"));
+        let is_get = args.is(0, "hgetex");
+        let is_set = args.is(0, "hsetex");
         let is_expire = !is_get && !is_set;
         let (flag, untimed) =
             if is_set { ("KEEPTTL", Expiry::Keep) } else { ("PERSIST", Expiry::Never) };
         let only_one =
             |of: &str| Err(format!("ERR Only one of {of} arguments can be specified").into());
-        let (mut options, mut rest) = (Self::default(), 2 + usize::from(is_expire)..args.len());
+
+        // HEXPIRE and its relatives have their time before the options.
+        let first = if is_expire { 3 } else { 2 };
+        let mut rest = first..args.len();
+        let mut options = Self::default();
         let mut has_conflict = false;
         while let Some(i) = rest.next() {
             match &args.keyword(i)[..] {
@@ -213,37 +248,42 @@ impl Options {
                     options.condition = Some(i)
                 }
                 b"fnx" | b"fxx" if is_set => return only_one("FXX or FNX"),
-                arg => match TimeUnit::of(arg) {
-                    unit if is_expire || (unit.is_none() && !args.is(i, flag)) => {
+                arg => {
+                    let unit = TimeUnit::of(arg);
+                    if is_expire || (unit.is_none() && !args.is(i, flag)) {
                         return Err(format!("ERR unknown argument: {}", args.shown(i)).into());
                     }
-                    _ if options.expiry.is_some() => {
+                    if options.expiry.is_some() {
                         return only_one(&format!("EX, PX, EXAT, PXAT or {flag}"));
                     }
-                    Some(unit) => {
-                        let time = rest.next().ok_or("ERR missing expire time")?;
-                        options.expiry = Some(parse_time(args, time, unit, unix_ms)?);
-                    }
-                    None => options.expiry = Some(untimed),
-                },
+
+                    options.expiry = Some(match unit {
+                        Some(unit) => {
+                            let time = rest.next().ok_or("ERR missing expire time")?;
+                            parse_time(args, time, unit, unix_ms)?
+                        }
+                        None => untimed,
+                    });
+                }
             }
         }
+
         if options.fields.is_empty() {
-            Err("ERR missing FIELDS argument".into())
-        } else if has_conflict {
-            Err("ERR Multiple condition flags specified".into())
-        } else {
-            Ok(options)
+            return Err("ERR missing FIELDS argument".into());
         }
+        if has_conflict {
+            return Err("ERR Multiple condition flags specified".into());
+        }
+        Ok(options)
     }
 }
 
 /// Parses the number after FIELDS. HEXPIRE and its relatives have errors of their own.
 fn parse_count(args: &Args, i: usize, is_expire: bool) -> Outcome<usize> {
+    if is_expire && i + 1 >= args.len() {
+        return Err("ERR FIELDS requires at least numfields and one field argument".into());
+    }
     match args.at_least(i, 1).filter(|&fields| i32::try_from(fields).is_ok()) {
-        _ if is_expire && i + 1 >= args.len() => {
-            Err("ERR FIELDS requires at least numfields and one field argument".into())
-        }
         Some(fields) => Ok(fields),
         None if is_expire => Err("ERR Parameter `numFields` should be greater than 0".into()),
         None if i == args.len() => Err(wrong_arity(&args.name())),

@@ -19,7 +19,8 @@ pub struct Field<'a> {
 
 impl<'a> Field<'a> {
     pub(super) fn of(Row { name, mut value }: Row<'a>) -> Self {
-        let expiry_ms = (take_varint(&mut value) & 1 == 1).then(|| take_varint(&mut value));
+        let has_ttl = take_varint(&mut value) & 1 == 1;
+        let expiry_ms = if has_ttl { Some(take_varint(&mut value)) } else { None };
         Self { name: name.bytes, value, expiry_ms }
     }
 
@@ -36,9 +37,13 @@ impl<'a> Field<'a> {
         const TWO_VARINTS: usize = 20;
         let mut encoded = SmallVec::with_capacity(TWO_VARINTS + self.value.len());
         encoded.extend_from_slice(&[0; TWO_VARINTS]);
+
         let mut free = &mut encoded[..];
         put_varint(&mut free, serial << 1 | u64::from(self.expiry_ms.is_some()));
-        self.expiry_ms.inspect(|&expiry_ms| put_varint(&mut free, expiry_ms));
+        if let Some(expiry_ms) = self.expiry_ms {
+            put_varint(&mut free, expiry_ms);
+        }
+
         let used = TWO_VARINTS - free.len();
         encoded.truncate(used);
         encoded.extend_from_slice(self.value);
@@ -69,6 +74,8 @@ pub fn live_len(hash: &Rows, now_ms: u64) -> usize {
 pub fn fields(hash: &Rows, now_ms: u64) -> impl Iterator<Item = Field<'_>> {
     let is_live = move |&row: &Row| Field::of(row).is_live(now_ms);
     let mut rows = hash.in_section(MEMBERS).filter(is_live);
+
+    // All rows of a small hash move to `sorted`, so one half of the chain is always empty.
     let is_small = live_len(hash, now_ms) <= SMALL;
     let mut sorted = if is_small { rows.by_ref().collect() } else { Vec::new() };
     sorted.sort_by_key(|row| serial(row.value));
@@ -102,10 +109,17 @@ pub fn put(hash: &mut Rows, field: Field, now_ms: u64) -> bool {
     let old = hash.get(name).map(|value| (Field::of(Row { name, value }), serial(value)));
     let old_ms = old.and_then(|(old, _)| old.expiry_ms);
     let serial = old.and_then(|(old, serial)| old.is_live(now_ms).then_some(serial));
+
     if old_ms != field.expiry_ms {
-        old_ms.map(|old_ms| hash.remove(Name::new(DEADLINES, old_ms, field.name)));
-        field.expiry_ms.map(|new_ms| hash.put(Name::new(DEADLINES, new_ms, field.name), &[]));
+        if let Some(old_ms) = old_ms {
+            hash.remove(Name::new(DEADLINES, old_ms, field.name));
+        }
+        if let Some(new_ms) = field.expiry_ms {
+            hash.put(Name::new(DEADLINES, new_ms, field.name), &[]);
+        }
     }
+
+    // A live field keeps its place in the order of replies.
     hash.put(name, &field.encode(serial.unwrap_or_else(|| next_serial(hash))));
     serial.is_none()
 }
@@ -115,7 +129,9 @@ pub fn put_shifted(hash: &mut Rows, row: Row, shift: impl Fn(u64) -> u64) {
     if row.name.section == MEMBERS {
         let field = Field::of(row);
         let expiry_ms = field.expiry_ms.map(shift);
-        expiry_ms.map(|ms| hash.put(Name::new(DEADLINES, ms, field.name), &[]));
+        if let Some(expiry_ms) = expiry_ms {
+            hash.put(Name::new(DEADLINES, expiry_ms, field.name), &[]);
+        }
         hash.put(row.name, &Field { expiry_ms, ..field }.encode(serial(row.value)));
     }
 }
@@ -123,7 +139,9 @@ pub fn put_shifted(hash: &mut Rows, row: Row, shift: impl Fn(u64) -> u64) {
 /// Removes a field if it is live, and returns whether it was.
 pub fn remove(hash: &mut Rows, name: &[u8], now_ms: u64) -> bool {
     let Some(Field { expiry_ms, .. }) = find(hash, name, now_ms) else { return false };
-    expiry_ms.map(|expiry_ms| hash.remove(Name::new(DEADLINES, expiry_ms, name)));
+    if let Some(expiry_ms) = expiry_ms {
+        hash.remove(Name::new(DEADLINES, expiry_ms, name));
+    }
     hash.remove(Name::member(name))
 }
 
@@ -134,8 +152,9 @@ pub fn edit_to_add<'a>(data: &'a mut Data, key: &[u8]) -> Outcome<&'a mut Rows> 
     let due = hash.due(data.now_ms);
     if !due.is_empty() && live_len(hash, data.now_ms) < SMALL {
         data.spend_all(hash)?;
-        data.edit(key, Hash)
-            .remove_range(due, |hash, due| _ = hash.remove(Name::member(due.bytes)));
+        data.edit(key, Hash).remove_range(due, |hash, due| {
+            hash.remove(Name::member(due.bytes));
+        });
     }
     Ok(data.edit(key, Hash))
 }
@@ -147,8 +166,14 @@ pub fn spend_values<'a>(
     names: impl Iterator<Item = &'a [u8]>,
 ) -> Outcome<usize> {
     let hash = data.get(key, Hash)?;
-    let values = names.filter_map(|name| value(hash, name, data.now_ms));
-    values.map(|value| data.spend_row(value.len()).map(|()| 1)).sum()
+    let mut live = 0;
+    for name in names {
+        if let Some(found) = value(hash, name, data.now_ms) {
+            data.spend_row(found.len())?;
+            live += 1;
+        }
+    }
+    Ok(live)
 }
 
 /// The encoding that Redis would choose for a hash of this size.

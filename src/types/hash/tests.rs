@@ -14,6 +14,7 @@ fn a_field_expires_at_its_latest_expiry_time() {
          HPEXPIREAT h 5011 GT FIELDS 3 b c x => [0 1 -2]
          HGETDEL h FIELDS 2 d d => [4 nil]",
     );
+
     keys.context.now_ms = 10;
     keys.check(
         "HLEN h => 2
@@ -32,8 +33,13 @@ fn no_reply_depends_on_whether_due_fields_are_removed() {
     for live in [3, 127, 128, 300] {
         let [hidden, removed] = [1, 0].map(|ttl| {
             let mut keys = Keys::default();
-            (0..200 + live).rev().for_each(|i| _ = keys.run(&format!("HSET h {i} v")));
-            (0..200).for_each(|i| _ = keys.run(&format!("HPEXPIRE h {ttl} FIELDS 1 {i}")));
+            for i in (0..200 + live).rev() {
+                keys.run(&format!("HSET h {i} v"));
+            }
+            for i in 0..200 {
+                keys.run(&format!("HPEXPIRE h {ttl} FIELDS 1 {i}"));
+            }
+
             keys.context.now_ms = 1;
             script.split(',').map(|line| keys.run(line)).collect::<Vec<_>>()
         });

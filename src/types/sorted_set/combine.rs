@@ -75,12 +75,25 @@ pub fn list(args: &Args, data: &Data, operator: Operator) -> Outcome {
 }
 
 pub fn store(args: &Args, data: &mut Data, operator: Operator) -> Outcome {
-    let set = collect(data, combine(args, data, operator, Output::Store)?.0)?;
+    let (entries, _) = combine(args, data, operator, Output::Store)?;
+    let set = collect(data, entries)?;
     Ok(super::store(data, &args[1], set))
 }
 
 pub fn zintercard(args: &Args, data: &Data) -> Outcome {
-    Ok(count(combine(args, data, Operator::Intersection, Output::Count)?.0.len()))
+    let (entries, _) = combine(args, data, Operator::Intersection, Output::Count)?;
+    Ok(count(entries.len()))
+}
+
+/// Opens the keys from argument `first` on. The argument before them is their number.
+fn open_sources<'a>(args: &Args, data: &'a Data, first: usize) -> Outcome<Vec<Source<'a>>> {
+    if args.integer(first - 1)? < 1 {
+        let error = format!("ERR at least 1 input key is needed for '{}' command", args.name());
+        return Err(error.into());
+    }
+    let keys =
+        args.at_least(first - 1, 1).filter(|&keys| keys <= args.len() - first).ok_or(SYNTAX)?;
+    args.from(first).take(keys).map(|key| Source::open(data, key)).collect()
 }
 
 /// Returns the entries of the result, and whether the call has WITHSCORES.
@@ -91,17 +104,13 @@ fn combine<'a>(
     output: Output,
 ) -> Outcome<(Vec<Entry<'a>>, bool)> {
     let first = if output == Output::Store { 3 } else { 2 };
-    if args.integer(first - 1)? < 1 {
-        return Err(
-            format!("ERR at least 1 input key is needed for '{}' command", args.name()).into()
-        );
-    }
-    let keys = args.at_least(first - 1, 1).filter(|&it| it <= args.len() - first).ok_or(SYNTAX)?;
-    let sources = args.from(first).take(keys).map(|key| Source::open(data, key));
-    let mut sources = sources.collect::<Outcome<Vec<_>>>()?;
+    let mut sources = open_sources(args, data, first)?;
+    let keys = sources.len();
 
     let joins_scores = operator != Operator::Difference && output != Output::Count;
-    let (mut aggregate, mut limit, mut with_scores): (Aggregate, _, _) = (sum, 0, false);
+    let mut aggregate: Aggregate = sum;
+    let mut limit = 0;
+    let mut with_scores = false;
     let mut ignores_scores = false;
     let mut options = first + keys..args.len();
     while let Some(i) = options.next() {
@@ -129,14 +138,18 @@ fn combine<'a>(
             _ => return Err(SYNTAX),
         }
     }
+
     // COUNT sums the weights of the sources that have a member, as SUM does for plain sets.
     if ignores_scores {
-        sources.iter_mut().for_each(|source| source.has_scores = false);
+        for source in &mut sources {
+            source.has_scores = false;
+        }
     }
     // The rounding of a sum depends on its order, and Redis begins with the smallest source.
     if operator != Operator::Difference {
         sources.sort_by_cached_key(|source| source.members().len());
     }
+
     let entries = match operator {
         Operator::Union => union(data, &sources, aggregate),
         Operator::Intersection => select(data, &sources, Some(aggregate), limit),
@@ -151,7 +164,10 @@ fn union<'a>(data: &Data, sources: &[Source<'a>], aggregate: Aggregate) -> Outco
         for Row { name, value } in source.members() {
             data.spend_row(name.bytes.len())?;
             let score = or_zero(source.score(value));
-            scores.entry(name).and_modify(|it| *it = aggregate(*it, score)).or_insert(score);
+            scores
+                .entry(name)
+                .and_modify(|total| *total = aggregate(*total, score))
+                .or_insert(score);
         }
     }
     Ok(scores.into_iter().map(|(name, score)| (name.bytes, score)).collect())
@@ -177,6 +193,7 @@ fn select<'a>(
                 _ => continue 'members,
             }
         }
+
         entries.push((name.bytes, score));
         if entries.len() == limit {
             break;

@@ -20,6 +20,12 @@ pub enum By {
     Member,
 }
 
+#[derive(Clone, Copy)]
+enum Bound {
+    Min,
+    Max,
+}
+
 /// A place between two members, at which a range starts or ends.
 #[derive(Clone, Copy)]
 enum Cut<'a> {
@@ -30,9 +36,14 @@ enum Cut<'a> {
 }
 
 impl<'a> Cut<'a> {
-    fn parse(arg: &'a [u8], by: By, is_max: bool) -> Outcome<Self> {
+    fn parse(arg: &'a [u8], by: By, bound: Bound) -> Outcome<Self> {
         let excluded = arg.strip_prefix(b"(");
-        let is_after = is_max == excluded.is_none();
+        // The cut lies after an excluded minimum, and after an included maximum.
+        let is_after = match bound {
+            Bound::Min => excluded.is_some(),
+            Bound::Max => excluded.is_none(),
+        };
+
         if by == By::Score {
             return match parse_bound(excluded.unwrap_or(arg)) {
                 Some(f64::INFINITY) if is_after => Ok(Self::End),
@@ -41,6 +52,7 @@ impl<'a> Cut<'a> {
                 None => Err("ERR min or max is not a float".into()),
             };
         }
+
         match arg {
             b"-" => Ok(Self::BeforeScore(f64::NEG_INFINITY)),
             b"+" => Ok(Self::End),
@@ -75,13 +87,16 @@ fn bisect(set: &Rows, is_before: impl Fn(&[u8]) -> bool) -> usize {
 /// The ranks in the set at argument `key` that lie between the next two arguments.
 fn find(args: &Args, data: &Data, key: usize, by: By, order: Order) -> Outcome<Range<usize>> {
     if by == By::Rank {
-        let (start, stop) = (args.integer(key + 1)?, args.integer(key + 2)?);
+        let start = args.integer(key + 1)?;
+        let stop = args.integer(key + 2)?;
         let len = len(data.get(&args[key], SortedSet)?);
         let positions = positions(start, stop, len);
         return Ok(order.limit(0..len, positions.start, positions.len()));
     }
-    let (min, max) = if order == Ascending { (key + 1, key + 2) } else { (key + 2, key + 1) };
-    let (min, max) = (Cut::parse(&args[min], by, false)?, Cut::parse(&args[max], by, true)?);
+
+    let (min_at, max_at) = if order == Ascending { (key + 1, key + 2) } else { (key + 2, key + 1) };
+    let min = Cut::parse(&args[min_at], by, Bound::Min)?;
+    let max = Cut::parse(&args[max_at], by, Bound::Max)?;
     let set = data.get(&args[key], SortedSet)?;
     Ok(min.rank(set)..max.rank(set))
 }
@@ -94,13 +109,18 @@ fn select<'a>(
     fixed: Option<(By, Order)>,
     stores: bool,
 ) -> Outcome<(impl Iterator<Item = Entry<'a>> + use<'a>, bool)> {
-    let (key, (mut by, mut order)) = (1 + usize::from(stores), fixed.unzip());
-    let (mut offset, mut limit, mut with_scores, mut options) = (0, -1, false, key + 3..args.len());
+    let key = if stores { 2 } else { 1 };
+    let (mut by, mut order) = fixed.unzip();
+    let mut offset = 0;
+    let mut limit = -1;
+    let mut with_scores = false;
+    let mut options = key + 3..args.len();
     while let Some(i) = options.next() {
         match &args.keyword(i)[..] {
             b"withscores" if !stores => with_scores = true,
             b"limit" if options.nth(1).is_some() => {
-                (offset, limit) = (args.integer(i + 1)?, args.integer(i + 2)?);
+                offset = args.integer(i + 1)?;
+                limit = args.integer(i + 2)?;
             }
             b"rev" if order.is_none() => order = Some(Descending),
             b"byscore" if by.is_none() => by = Some(By::Score),
@@ -108,14 +128,20 @@ fn select<'a>(
             _ => return Err(SYNTAX),
         }
     }
-    let (by, order) = (by.unwrap_or(By::Rank), order.unwrap_or(Ascending));
+
+    let by = by.unwrap_or(By::Rank);
+    let order = order.unwrap_or(Ascending);
     if by == By::Rank && limit != -1 {
         let problem = "LIMIT is only supported in combination with either BYSCORE or BYLEX";
         return Err(format!("ERR syntax error, {problem}").into());
-    } else if by == By::Member && with_scores {
+    }
+    if by == By::Member && with_scores {
         return Err("ERR syntax error, WITHSCORES not supported in combination with BYLEX".into());
     }
-    let [offset, limit] = [offset, limit].map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+
+    // A negative offset skips all members, and a negative count takes all.
+    let offset = usize::try_from(offset).unwrap_or(usize::MAX);
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let ranks = find(args, data, key, by, order)?;
     let ranks = if by == By::Rank { ranks } else { order.limit(ranks, offset, limit) };
     Ok((order.walk(slice(data.get(&args[key], SortedSet)?, ranks)), with_scores))
@@ -133,12 +159,15 @@ pub fn most_by_limit(args: &Args) -> usize {
 }
 
 pub fn zrange(args: &Args, data: &Data, fixed: Option<(By, Order)>) -> Outcome {
-    let (entries, with_scores) = select(args, data, fixed, false)?;
+    let stores = false;
+    let (entries, with_scores) = select(args, data, fixed, stores)?;
     reply(data, entries, with_scores)
 }
 
 pub fn zrangestore(args: &Args, data: &mut Data) -> Outcome {
-    let set = collect(data, select(args, data, None, true)?.0)?;
+    let stores = true;
+    let (entries, _) = select(args, data, None, stores)?;
+    let set = collect(data, entries)?;
     Ok(store(data, &args[1], set))
 }
 

@@ -33,10 +33,14 @@ pub fn from_bytes(bytes: &[u8]) -> f64 {
 
 /// Parses a score. It refuses NaN, and a number that would be rounded to 0 or to infinity.
 pub fn parse_score(text: &[u8]) -> Option<f64> {
+    let score = parse(text)?;
+    if score != 0.0 && score.is_finite() {
+        return Some(score);
+    }
+
     let mut mantissa = text.iter().take_while(|byte| !b"eEpP".contains(byte));
-    parse(text).filter(|&it| {
-        (it != 0.0 && it.is_finite()) || !mantissa.any(|it| matches!(it, b'1'..=b'9'))
-    })
+    let was_rounded = mantissa.any(|byte| matches!(byte, b'1'..=b'9'));
+    (!was_rounded).then_some(score)
 }
 
 /// Parses the bound of a range, which may also be empty, rounded, or begin with spaces.
@@ -51,13 +55,16 @@ fn parse(text: &[u8]) -> Option<f64> {
 
 /// Parses a number such as `-0x1.8p3`, as C does.
 fn parse_hexadecimal(text: &str) -> Option<f64> {
-    let (prefix, rest) =
-        text.split_once(['x', 'X']).filter(|it| ["0", "+0", "-0"].contains(&it.0))?;
+    let (prefix, rest) = text.split_once(['x', 'X'])?;
+    if !["0", "+0", "-0"].contains(&prefix) {
+        return None;
+    }
     let (mantissa, exponent) = rest.split_once(['p', 'P']).unwrap_or((rest, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+
     let digits = u128::from_str_radix(&format!("+{whole}{fraction}"), 16).ok()? as f64;
-    let exponent =
-        exponent.parse::<i32>().ok()?.checked_sub((4 * fraction.len()).try_into().ok()?)?;
+    let fraction_bits = i32::try_from(4 * fraction.len()).ok()?;
+    let exponent = exponent.parse::<i32>().ok()?.checked_sub(fraction_bits)?;
     Some(libm::scalbn(if prefix == "-0" { -digits } else { digits }, exponent))
 }
 
@@ -79,18 +86,23 @@ impl Element for Score {
 impl fmt::Display for Score {
     fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
         out.write_str(if self.0.is_sign_negative() { "-" } else { "" })?;
-        let (size, whole) = (self.0.abs(), self.0.abs() as u64);
+        let size = self.0.abs();
+        let whole = size as u64;
         if !size.is_finite() {
             return out.write_str("inf");
-        } else if whole as f64 == size && whole <= 1 << 62 {
+        }
+        if whole as f64 == size && whole <= 1 << 62 {
             return whole.fmt(out);
         }
+
         let (digits, power) = decimal(size);
         let exponent = power + digits.max(1).ilog10() as i32;
         let is_plain = if power < 0 { power > -7 || exponent.abs() < 4 } else { power < 8 };
+
         // A negative number of decimal places stands for zeros before the point.
         let places = if is_plain { -power } else { exponent - power };
-        let (unit, width) = (10u128.pow(places.unsigned_abs()), places as usize);
+        let unit = 10u128.pow(places.unsigned_abs());
+        let width = places as usize;
         match places {
             ..=0 => write!(out, "{}", digits * unit)?,
             _ => write!(out, "{}.{:0width$}", digits / unit, digits % unit)?,
@@ -110,7 +122,8 @@ struct Power {
 /// Every eighth power of ten, in rising order. They are computed with 124 bits, and then rounded.
 static POWERS: LazyLock<Vec<Power>> = LazyLock::new(|| {
     let power = |decimal: i32| {
-        let (mut mantissa, mut binary) = (1u128 << 123, -123);
+        let mut mantissa = 1u128 << 123;
+        let mut binary = -123;
         for _ in 0..decimal.abs() {
             mantissa = if decimal < 0 { mantissa / 10 } else { mantissa * 10 };
             binary += 4 - mantissa.leading_zeros() as i32;
@@ -126,7 +139,8 @@ static POWERS: LazyLock<Vec<Power>> = LazyLock::new(|| {
 /// This is Loitsch's algorithm Grisu2, which Redis uses. Rust's own digits are sometimes fewer or
 /// closer, as for 1e23, and a user's program that compares scores as text would notice.
 fn decimal(number: f64) -> (u128, i32) {
-    let (biased, fraction) = ((number.to_bits() >> 52) as i32, number.to_bits() % (1 << 52));
+    let biased = (number.to_bits() >> 52) as i32;
+    let fraction = number.to_bits() % (1 << 52);
     let mantissa = fraction | u64::from(biased > 0) << 52;
     let zeros = mantissa.leading_zeros();
     let binary = biased.max(1) - 1075 - zeros as i32;
@@ -143,19 +157,32 @@ fn decimal(number: f64) -> (u128, i32) {
     let mut target = top - scale(4 * mantissa);
 
     // The digits are those of `top`, without as large a rest as the room allows.
-    let (mut unit, mut exponent) = (1 << point(power), -power.decimal);
-    let (mut digits, mut rest) = (top / unit, top % unit);
+    let mut unit: u128 = 1 << point(power);
+    let mut exponent = -power.decimal;
+    let mut digits = top / unit;
+    let mut rest = top % unit;
     let needs_fraction = rest > room;
-    while needs_fraction && rest >= room {
-        (digits, rest) = (digits * 10 + ((rest * 10) >> point(power)), (rest * 10) & (unit - 1));
-        (room, target, exponent) = (room * 10, target * 10, exponent - 1);
+    if needs_fraction {
+        while rest >= room {
+            digits = digits * 10 + ((rest * 10) >> point(power));
+            rest = (rest * 10) & (unit - 1);
+            room *= 10;
+            target *= 10;
+            exponent -= 1;
+        }
+    } else {
+        while top % (unit * 10) <= room {
+            unit *= 10;
+            exponent += 1;
+            digits = top / unit;
+            rest = top % unit;
+        }
     }
-    while !needs_fraction && top % (unit * 10) <= room {
-        (unit, exponent) = (unit * 10, exponent + 1);
-        (digits, rest) = (top / unit, top % unit);
-    }
+
+    // The last digit is lowered while that brings the decimal closer to the number.
     while rest + unit <= room && target.abs_diff(rest + unit) < target.abs_diff(rest) {
-        (digits, rest) = (digits - 1, rest + unit);
+        digits -= 1;
+        rest += unit;
     }
     (digits, exponent)
 }

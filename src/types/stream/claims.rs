@@ -34,49 +34,94 @@ pub fn format_of_claim(args: &Args) -> Format {
     if keeps { Feature::ClaimKeepsDeleted.first_format() } else { Format::V3 }
 }
 
-pub fn xclaim(args: &Args, data: &mut Data) -> Outcome {
-    let number =
-        |i, name| args.integer(i).map_err(|_| format!("ERR Invalid {name} argument for XCLAIM"));
-    let (stream, mut group) = groups::find(args, data, 1, 2)?;
-    let (min_idle_ms, now_ms) = (number(4, "min-idle-time")?, data.unix_ms() as i64);
-    let ids: Vec<Id> = args.from(5).map_while(|arg| Id::parse(arg).ok()).collect();
-    let (mut is_forced, mut only_ids, mut time_ms, mut deliveries) = (false, false, now_ms, -1);
-    let (mut last, mut positions) = (Id::ZERO, 5 + ids.len()..args.len());
-    let mut keeps_deleted = false;
-    while let Some(i) = positions.next() {
-        let unknown = || Err(format!("ERR Unrecognized XCLAIM option '{}'", args.shown(i)).into());
-        match &args.keyword(i)[..] {
-            b"force" => is_forced = true,
-            b"justid" => only_ids = true,
-            // Redis lacks this option. An import needs it to rebuild a large stream.
-            b"keepref" if data.format.has(Feature::ClaimKeepsDeleted) => keeps_deleted = true,
-            _ if positions.next().is_none() => return unknown(),
-            b"idle" => time_ms = now_ms.saturating_sub(number(i + 1, "IDLE option")?),
-            b"time" => time_ms = number(i + 1, "TIME option")?,
-            b"retrycount" => deliveries = number(i + 1, "RETRYCOUNT option")?,
-            b"lastid" => last = Id::parse(&args[i + 1])?,
-            _ => return unknown(),
+/// The arguments of XCLAIM after the consumer.
+struct Claim {
+    min_idle_ms: i64,
+    ids: Vec<Id>,
+    is_forced: bool,
+    only_ids: bool,
+    keeps_deleted: bool,
+    /// The Unix time of the delivery. A negative or future one means now.
+    time_ms: i64,
+    /// The argument of RETRYCOUNT. A negative one counts as absent.
+    deliveries: i64,
+    /// The argument of LASTID.
+    last: Id,
+}
+
+impl Claim {
+    fn parse(args: &Args, now_ms: i64, format: Format) -> Outcome<Self> {
+        let number = |i, name| {
+            args.integer(i).map_err(|_| format!("ERR Invalid {name} argument for XCLAIM"))
+        };
+        let mut claim = Self {
+            min_idle_ms: number(4, "min-idle-time")?,
+            ids: args.from(5).map_while(|arg| Id::parse(arg).ok()).collect(),
+            is_forced: false,
+            only_ids: false,
+            keeps_deleted: false,
+            time_ms: now_ms,
+            deliveries: -1,
+            last: Id::ZERO,
+        };
+
+        let mut positions = 5 + claim.ids.len()..args.len();
+        while let Some(i) = positions.next() {
+            let unknown =
+                || Err(format!("ERR Unrecognized XCLAIM option '{}'", args.shown(i)).into());
+            match &args.keyword(i)[..] {
+                b"force" => claim.is_forced = true,
+                b"justid" => claim.only_ids = true,
+                // Redis lacks this option. An import needs it to rebuild a large stream.
+                b"keepref" if format.has(Feature::ClaimKeepsDeleted) => claim.keeps_deleted = true,
+                // All other options have an argument.
+                _ if positions.next().is_none() => return unknown(),
+                b"idle" => claim.time_ms = now_ms.saturating_sub(number(i + 1, "IDLE option")?),
+                b"time" => claim.time_ms = number(i + 1, "TIME option")?,
+                b"retrycount" => claim.deliveries = number(i + 1, "RETRYCOUNT option")?,
+                b"lastid" => claim.last = Id::parse(&args[i + 1])?,
+                _ => return unknown(),
+            }
         }
+        Ok(claim)
     }
+}
+
+pub fn xclaim(args: &Args, data: &mut Data) -> Outcome {
+    let (stream, mut group) = groups::find(args, data, 1, 2)?;
+    let now_ms = data.unix_ms() as i64;
+    let Claim { min_idle_ms, ids, is_forced, only_ids, keeps_deleted, time_ms, deliveries, last } =
+        Claim::parse(args, now_ms, data.format)?;
+
     group.last = group.last.max(last);
-    let (mut delivery, mut claimed) = (Delivery::new(data, group, &args[3]), Vec::new());
+    let mut delivery = Delivery::new(data, group, &args[3]);
+    let mut claimed = Vec::new();
     for id in ids {
         let entry = Entry::find(stream, id);
         if entry.is_none() && !keeps_deleted {
             delivery.gone.push(id);
             continue;
         }
-        let old = match delivery.given.get(&id).copied().or(Pending::find(stream, group.serial, id))
-        {
+
+        // An id that is named again sees its earlier claim.
+        let given = delivery.given.get(&id).copied();
+        let old = match given.or(Pending::find(stream, group.serial, id)) {
             Some(old) if idle_ms(data, old.delivered_ms) >= min_idle_ms => old,
             None if is_forced => Pending { id, deliveries: 1, ..Pending::default() },
             _ => continue,
         };
+
+        // JUSTID doesn't count as a delivery.
         let new = delivery.give(data, old, (!only_ids).into())?;
         new.delivered_ms = if time_ms < 0 { now_ms } else { time_ms.min(now_ms) };
-        new.deliveries = if deliveries < 0 { new.deliveries } else { deliveries };
-        claimed.extend(entry);
+        if deliveries >= 0 {
+            new.deliveries = deliveries;
+        }
+        if let Some(entry) = entry {
+            claimed.push(entry);
+        }
     }
+
     let reply = claim_reply(data, claimed, only_ids)?;
     delivery.save(data, &args[1]);
     Ok(reply)
@@ -86,7 +131,10 @@ pub fn xautoclaim(args: &Args, data: &mut Data) -> Outcome {
     let min_idle_ms =
         args.integer(4).or(Err("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
     let start = Id::parse_start(&args[5])?;
-    let (mut limit, mut only_ids, mut positions) = (DEFAULT_CLAIMS, false, 6..args.len());
+
+    let mut limit = DEFAULT_CLAIMS;
+    let mut only_ids = false;
+    let mut positions = 6..args.len();
     while let Some(i) = positions.next() {
         match &args.keyword(i)[..] {
             b"justid" => only_ids = true,
@@ -97,14 +145,17 @@ pub fn xautoclaim(args: &Args, data: &mut Data) -> Outcome {
             _ => return Err(SYNTAX),
         }
     }
+
     let (stream, group) = groups::find(args, data, 1, 2)?;
-    let (mut delivery, mut claimed) = (Delivery::new(data, group, &args[3]), Vec::new());
+    let mut delivery = Delivery::new(data, group, &args[3]);
+    let mut claimed = Vec::new();
     let mut cursor = Id::ZERO;
     for (visited, pending) in group.pending(stream, start..).enumerate() {
         if visited == VISITS_PER_CLAIM * limit || claimed.len() + delivery.gone.len() == limit {
             cursor = pending.id;
             break;
         }
+
         data.spend(2)?;
         match Entry::find(stream, pending.id) {
             None => delivery.gone.push(pending.id),
@@ -115,6 +166,7 @@ pub fn xautoclaim(args: &Args, data: &mut Data) -> Outcome {
             }
         }
     }
+
     let gone = data.list(delivery.gone.iter().map(|id| id.reply()))?;
     let reply = data.list([cursor.reply(), claim_reply(data, claimed, only_ids)?, gone])?;
     delivery.save(data, &args[1]);

@@ -35,10 +35,16 @@ impl Read {
     }
 
     fn parse(args: &Args, unix_ms: u64, format: Format) -> Outcome<Self> {
-        let mut min_idle_ms = None;
+        let is_plain = args.is(0, "xread");
+        let mut limit = usize::MAX;
+        let mut group = None;
+        let mut needs_ack = true;
+        let mut timeout_ms = None;
         let mut timeout_at = None;
-        let (mut limit, mut group, mut needs_ack, mut timeout_ms) = (usize::MAX, None, true, None);
-        let (is_plain, mut positions) = (args.is(0, "xread"), 1..args.len());
+        let mut min_idle_ms = None;
+
+        // STREAMS ends the options. Without it, the call has a syntax error.
+        let mut positions = 1..args.len();
         while let Some(i) = positions.next() {
             match &args.keyword(i)[..] {
                 b"block" if positions.next().is_some() => {
@@ -55,20 +61,12 @@ impl Read {
                     min_idle_ms = Some(parse_min_idle(args, i + 1)?);
                 }
                 b"count" if positions.next().is_some() => {
-                    limit = Some(args.integer(i + 1)?).filter(|&it| it > 0).unwrap_or(i64::MAX)
-                        as usize;
+                    let count = args.integer(i + 1)?;
+                    limit = if count > 0 { count as usize } else { i64::MAX as usize };
                 }
                 b"group" if positions.nth(1).is_some() => group = Some(i + 1),
                 b"noack" => needs_ack = false,
-                b"streams" if positions.len() % 2 == 1 => {
-                    let id = if is_plain { "ID, '+', or '$'" } else { "ID or '>'" };
-                    let rule = format!("for each stream key an {id} must be specified.");
-                    return Err(format!(
-                        "ERR Unbalanced '{}' list of streams: {rule}",
-                        args.name()
-                    )
-                    .into());
-                }
+                b"streams" if positions.len() % 2 == 1 => return Err(unbalanced(args, is_plain)),
                 b"streams" if !positions.is_empty() => {
                     let keys = i + 1..args.len().midpoint(i + 1);
                     return Ok(Self {
@@ -83,12 +81,20 @@ impl Read {
                 }
                 _ => break,
             }
+
             if is_plain && (group.is_some() || !needs_ack) {
                 return Err(only_for_groups(args, i));
             }
         }
         Err(SYNTAX)
     }
+}
+
+/// The error for different numbers of keys and ids.
+fn unbalanced(args: &Args, is_plain: bool) -> CommandError {
+    let id = if is_plain { "ID, '+', or '$'" } else { "ID or '>'" };
+    let rule = format!("for each stream key an {id} must be specified.");
+    format!("ERR Unbalanced '{}' list of streams: {rule}", args.name()).into()
 }
 
 /// The error of XREAD for the option in argument `i`.
@@ -155,8 +161,10 @@ pub fn ready(args: &Args, data: &Data) -> Outcome {
         let Ok((stream, group)) = groups::find(args, data, 1, 3) else { return Ok(ALL) };
         return Ok(count(Entry::range(stream, group.last.after()).len()));
     }
+
     let last = if args.is(2, "+") { Id::ZERO } else { Id::parse(&args[2])? };
-    Ok(Entry::range(data.get(&args[1], Stream)?, last.after()).next().map_or(count(false), |_| ALL))
+    let has_new = Entry::range(data.get(&args[1], Stream)?, last.after()).next().is_some();
+    Ok(if has_new { ALL } else { count(false) })
 }
 
 /// Makes `_XDUE key group min-idle-time` for each stream of an XREADGROUP with CLAIM.
@@ -175,6 +183,7 @@ pub fn due(args: &Args, data: &Data) -> Outcome {
     let Ok((stream, group)) = groups::find(args, data, 1, 2) else { return Ok(Value::Null) };
     let all = group.pending(stream, ..);
     data.spend(all.len())?;
+
     let mut earliest_ms = None;
     for pending in all {
         let is_earlier = earliest_ms.is_none_or(|ms| pending.delivered_ms < ms);
@@ -182,12 +191,16 @@ pub fn due(args: &Args, data: &Data) -> Outcome {
             earliest_ms = Some(pending.delivered_ms);
         }
     }
+
     let Some(earliest_ms) = earliest_ms else { return Ok(Value::Null) };
     Ok(Value::Integer((min_idle_ms - idle_ms(data, earliest_ms)).max(0)))
 }
 
 pub fn last_ids(args: &Args, data: &Data) -> Outcome {
-    data.list(args.from(1).map(|key| data.get(key, Stream).map(|it| Counters::of(it).last.reply())))
+    data.list(
+        args.from(1)
+            .map(|key| data.get(key, Stream).map(|stream| Counters::of(stream).last.reply())),
+    )
 }
 
 /// Replies with the entries that `read` returns for the key at each position, or with nil.
@@ -221,8 +234,12 @@ pub fn xread(args: &Args, data: &Data) -> Outcome {
             }
             id => Id::parse(id)?,
         };
+
         let entries = Entry::range(stream, last.after()).take(limit);
-        (entries.len() > 0).then(|| data.list(entries.map(|it| it.reply(data)))).transpose()
+        if entries.len() == 0 {
+            return Ok(None);
+        }
+        data.list(entries.map(|entry| entry.reply(data))).map(Some)
     })
 }
 
@@ -258,15 +275,16 @@ pub struct Delivery<'a> {
 
 impl<'a> Delivery<'a> {
     pub fn new(data: &Data, group: Group<'a>, consumer: &'a [u8]) -> Self {
-        let (given, gone, now_ms) = (BTreeMap::new(), Vec::new(), data.unix_ms() as i64);
-        Self { group, consumer, now_ms, given, gone, is_repeat: false }
+        let now_ms = data.unix_ms() as i64;
+        Self { group, consumer, now_ms, given: BTreeMap::new(), gone: Vec::new(), is_repeat: false }
     }
 
     /// Gives an entry to the consumer now, and adds to its number of deliveries.
     pub fn give(&mut self, data: &Data, old: Pending, added: i64) -> Outcome<&mut Pending> {
         data.spend(4)?;
         let new = self.given.entry(old.id).or_insert(old);
-        (new.delivered_ms, new.deliveries) = (self.now_ms, old.deliveries.saturating_add(added));
+        new.delivered_ms = self.now_ms;
+        new.deliveries = old.deliveries.saturating_add(added);
         Ok(new)
     }
 
@@ -303,6 +321,7 @@ impl<'a> Delivery<'a> {
         let mut idle = Vec::from_iter(all.filter(is_idle));
         data.spend(idle.len())?;
         idle.sort_unstable_by_key(|pending| (pending.delivered_ms, pending.id));
+
         let with_entry = |pending: Pending| Some((pending, Entry::find(stream, pending.id)?));
         let mut claimed = Vec::new();
         for (pending, entry) in idle.into_iter().filter_map(with_entry).take(limit) {
@@ -320,8 +339,12 @@ impl<'a> Delivery<'a> {
     fn read_new(&mut self, data: &Data, stream: &Rows, read: &Read) -> Outcome<Option<Value>> {
         let Some(min_idle_ms) = read.min_idle_ms else {
             let entries = self.take_new(data, stream, read.limit, read.needs_ack);
-            return (entries.len() > 0).then(|| data.list(entries)).transpose();
+            if entries.len() == 0 {
+                return Ok(None);
+            }
+            return data.list(entries).map(Some);
         };
+
         let claimed = self.take_idle(data, stream, read.limit, min_idle_ms)?;
         let new = self.take_new(data, stream, read.limit - claimed.len(), read.needs_ack);
         if claimed.is_empty() && new.len() == 0 {
@@ -346,7 +369,8 @@ impl<'a> Delivery<'a> {
     }
 
     pub fn save(&self, data: &mut Data, key: &[u8]) {
-        if Consumer::find(data.edit(key, Stream), self.group.serial, self.consumer).is_none() {
+        let stream = data.edit(key, Stream);
+        if Consumer::find(stream, self.group.serial, self.consumer).is_none() {
             data.notify(key, "xgroup-createconsumer");
         }
         self.apply(data.edit(key, Stream));
@@ -357,27 +381,37 @@ impl<'a> Delivery<'a> {
         let active_ms = (!self.given.is_empty() && !self.is_repeat).then_some(self.now_ms);
         let owner = Consumer::touch(stream, group, self.consumer, self.now_ms, active_ms);
         self.group.save(stream);
-        self.given.values().for_each(|pending| pending.give(stream, group, owner));
-        self.gone.iter().for_each(|&id| _ = Pending::remove(stream, group, id));
+
+        for pending in self.given.values() {
+            pending.give(stream, group, owner);
+        }
+        for &id in &self.gone {
+            Pending::remove(stream, group, id);
+        }
     }
 }
 
 pub fn xreadgroup(args: &Args, data: &mut Data) -> Outcome {
     let mut read = Read::parse(args, data.unix_ms(), data.format)?;
     let at = read.group.ok_or("ERR Missing GROUP option for XREADGROUP")?;
+
     // Each stream stores the names, so they are limited like a reply that repeats them.
     let name_bytes = read.keys.len() * (args[at].len() + args[at + 1].len());
-    data.check_reply(name_bytes).and_then(|()| data.spend_bytes(2 * name_bytes))?;
+    data.check_reply(name_bytes)?;
+    data.spend_bytes(2 * name_bytes)?;
+
     let mut deliveries = BTreeMap::<&[u8], (Rows, Vec<Delivery>)>::new();
     let reply = by_key(args, data, read.keys.clone(), |key| {
         data.spend(8)?;
         let (stream, mut group) = groups::find(args, data, key, at)?;
+
         // A key that is named again is read from a copy that has the earlier deliveries.
         let (stream, earlier) = deliveries.entry(&args[key]).or_insert((stream.clone(), vec![]));
         if let Some(previous) = earlier.last() {
             previous.apply(stream);
             group = previous.group;
         }
+
         let delivery = earlier.push_mut(Delivery::new(data, group, &args[at + 1]));
         match parse_group_id(&args[key + read.keys.len()])? {
             Id::MAX => delivery.read_new(data, stream, &read),
@@ -388,10 +422,13 @@ pub fn xreadgroup(args: &Args, data: &mut Data) -> Outcome {
             }
         }
     })?;
+
     for (key, (copy, deliveries)) in deliveries {
         // Without this, the edit would copy the nodes that it shares with the copy.
         drop(copy);
-        deliveries.iter().for_each(|delivery| delivery.save(data, key));
+        for delivery in &deliveries {
+            delivery.save(data, key);
+        }
     }
     Ok(reply)
 }

@@ -11,7 +11,8 @@ pub fn find<'d, 'w>(
 ) -> Outcome<(&'d Rows, Group<'w>)> {
     let stream = data.get(&args[key], Stream)?;
     let missing = || {
-        let (key, group) = (args.shown(key), args.shown(group));
+        let key = args.shown(key);
+        let group = args.shown(group);
         let place = if args.is(0, "xreadgroup") { " in XREADGROUP with GROUP option" } else { "" };
         format!("NOGROUP No such key '{key}' or consumer group '{group}'{place}")
     };
@@ -21,14 +22,17 @@ pub fn find<'d, 'w>(
 /// Finds the group of a subcommand.
 pub fn group_of<'a>(args: &'a Args, stream: &Rows) -> Outcome<Group<'a>> {
     Group::find(stream, &args[3]).ok_or_else(|| {
-        let (key, group) = (args.shown(2), args.shown(3));
+        let key = args.shown(2);
+        let group = args.shown(3);
         format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into()
     })
 }
 
 /// Parses the options of XGROUP. Returns the stream and the value of ENTRIESREAD.
 fn open<'a>(args: &Args, data: &'a Data) -> Outcome<(&'a Rows, Option<i64>)> {
-    let (mut may_create, mut read, mut positions) = (false, -1, 5..args.len());
+    let mut may_create = false;
+    let mut read = -1;
+    let mut positions = 5..args.len();
     while let Some(i) = positions.next() {
         match &args.keyword(i)[..] {
             b"mkstream" if args.is(1, "create") => may_create = true,
@@ -39,6 +43,7 @@ fn open<'a>(args: &Args, data: &'a Data) -> Outcome<(&'a Rows, Option<i64>)> {
             return Err("ERR value for ENTRIESREAD must be positive or -1".into());
         }
     }
+
     let stream = data.get(&args[2], Stream)?;
     if stream.is_empty() && !may_create {
         return Err(
@@ -52,11 +57,14 @@ fn open<'a>(args: &Args, data: &'a Data) -> Outcome<(&'a Rows, Option<i64>)> {
 
 pub fn create(args: &Args, data: &mut Data) -> Outcome {
     let (stream, read) = open(args, data)?;
+    if args.len() > 8 {
+        return Err(args.bad_options());
+    }
     let last = match &args[4] {
-        _ if args.len() > 8 => return Err(args.bad_options()),
         b"$" => Counters::of(stream).last,
         id => Id::parse(id)?,
     };
+
     if Group::find(stream, &args[3]).is_some() {
         return Err("BUSYGROUP Consumer Group name already exists".into());
     }
@@ -67,8 +75,11 @@ pub fn create(args: &Args, data: &mut Data) -> Outcome {
 pub fn setid(args: &Args, data: &mut Data) -> Outcome {
     let (stream, read) = open(args, data)?;
     let group = group_of(args, stream)?;
+    if args.len() > 7 {
+        return Err(args.bad_options());
+    }
+
     let last = match &args[4] {
-        _ if args.len() > 7 => return Err(args.bad_options()),
         b"$" => Counters::of(stream).last,
         id => Id::parse_bound(id, 0)?,
     };
@@ -79,14 +90,17 @@ pub fn setid(args: &Args, data: &mut Data) -> Outcome {
 pub fn destroy(args: &Args, data: &mut Data) -> Outcome {
     let (stream, _) = open(args, data)?;
     let Some(group) = Group::find(stream, &args[3]) else { return Ok(count(false)) };
-    group.consumers(stream).try_for_each(|consumer| consumer.spend(data, stream))?;
+    for consumer in group.consumers(stream) {
+        consumer.spend(data, stream)?;
+    }
     group.remove(data.edit(&args[2], Stream));
     Ok(count(true))
 }
 
 pub fn createconsumer(args: &Args, data: &mut Data) -> Outcome {
     let (stream, _) = open(args, data)?;
-    let (group, now_ms) = (group_of(args, stream)?.serial, data.unix_ms() as i64);
+    let group = group_of(args, stream)?.serial;
+    let now_ms = data.unix_ms() as i64;
     let is_new = Consumer::find(stream, group, &args[4]).is_none();
     if is_new {
         Consumer::touch(data.edit(&args[2], Stream), group, &args[4], now_ms, None);
@@ -98,6 +112,7 @@ pub fn delconsumer(args: &Args, data: &mut Data) -> Outcome {
     let (stream, _) = open(args, data)?;
     let group = group_of(args, stream)?.serial;
     let Some(consumer) = Consumer::find(stream, group, &args[4]) else { return Ok(count(false)) };
+
     let pending = consumer.pending(stream, ..).len();
     consumer.spend(data, stream)?;
     consumer.remove(data.edit(&args[2], Stream));
@@ -108,9 +123,15 @@ pub fn xack(args: &Args, data: &mut Data) -> Outcome {
     let stream = data.get(&args[1], Stream)?;
     let Some(group) = Group::find(stream, &args[2]) else { return Ok(count(false)) };
     let mut ids = args.from(3).map(Id::parse).collect::<Outcome<Vec<_>>>()?;
+    // An edit marks the key as changed, so ids that aren't pending are dropped first.
     ids.retain(|&id| Pending::find(stream, group.serial, id).is_some());
-    ids.retain(|&id| Pending::remove(data.edit(&args[1], Stream), group.serial, id));
-    Ok(count(ids.len()))
+
+    let mut acknowledged = 0_usize;
+    for id in ids {
+        let was_pending = Pending::remove(data.edit(&args[1], Stream), group.serial, id);
+        acknowledged += usize::from(was_pending);
+    }
+    Ok(count(acknowledged))
 }
 
 /// The facts from which Redis derives how far a group has read. XDEL can make that unknown.
@@ -132,6 +153,7 @@ impl Progress {
         if added == 0 || id == last || (self.len == 0 && id < last) {
             return Some(added);
         }
+
         let is_known =
             id <= self.first && deleted < self.first && (id == Id::ZERO || id >= deleted);
         is_known.then(|| added.saturating_sub(self.len - i64::from(id == self.first)))
@@ -153,6 +175,7 @@ impl Progress {
         if self.len == 0 || group.last.max(self.counters.deleted) < self.first {
             return Some(self.len);
         }
-        Some(self.counters.added.saturating_sub(self.read(group).or(self.added_until(group.last))?))
+        let read = self.read(group).or(self.added_until(group.last))?;
+        Some(self.counters.added.saturating_sub(read))
     }
 }

@@ -25,18 +25,26 @@ pub fn xpending(args: &Args, data: &Data) -> Outcome {
         6..=9 => (0, 3),
         _ => return Err(SYNTAX),
     };
-    let limit = args.get(i + 2).ok_or(SYNTAX).and(args.integer(i + 2))?.max(0) as usize;
+    if i + 2 >= args.len() {
+        return Err(SYNTAX);
+    }
+    let limit = args.integer(i + 2)?.max(0) as usize;
     let ids = Id::parse_start(&args[i])?..=Id::parse_end(&args[i + 1])?;
+
     let (stream, group) = find(args, data, 1, 2)?;
     let consumer = args.get(i + 3).map(|name| Consumer::find(stream, group.serial, name));
     let all: &mut dyn Iterator<Item = Pending> = match consumer {
         Some(consumer) => &mut consumer.unwrap_or_default().pending(stream, ids),
         None => &mut group.pending(stream, ids),
     };
-    let reply = |pending: Pending| {
+
+    let reply = |pending: Pending| -> Outcome<Option<Value>> {
         data.spend(1)?;
         let idle_ms = idle_ms(data, pending.delivered_ms);
-        (idle_ms >= min_idle_ms).then(|| pending_reply(data, stream, pending, idle_ms)).transpose()
+        if idle_ms < min_idle_ms {
+            return Ok(None);
+        }
+        pending_reply(data, stream, pending, idle_ms).map(Some)
     };
     data.list(all.map(reply).filter_map(Result::transpose).take(limit))
 }
@@ -47,6 +55,7 @@ fn pending_summary(args: &Args, data: &Data) -> Outcome {
     let Some((first, last)) = all.clone().next().zip(all.clone().next_back()) else {
         return data.list([Integer(0), Null, Null, data.no_list()]);
     };
+
     data.spend(2 * group.consumers(stream).len())?;
     let owners = data.list(group.consumers(stream).filter_map(|consumer| {
         let owned = consumer.pending(stream, ..).len();
@@ -57,15 +66,14 @@ fn pending_summary(args: &Args, data: &Data) -> Outcome {
 
 pub fn consumers(args: &Args, data: &Data) -> Outcome {
     let stream = existing(data, &args[2])?;
-    data.list(group_of(args, stream)?.consumers(stream).map(|it| {
+    data.list(group_of(args, stream)?.consumers(stream).map(|consumer| {
+        let inactive_ms =
+            if consumer.active_ms == -1 { -1 } else { idle_ms(data, consumer.active_ms) };
         let facts = [
-            ("name", data.bulk(Some(it.name))?),
-            ("pending", count(it.pending(stream, ..).len())),
-            ("idle", Integer(idle_ms(data, it.seen_ms))),
-            (
-                "inactive",
-                Integer(if it.active_ms == -1 { -1 } else { idle_ms(data, it.active_ms) }),
-            ),
+            ("name", data.bulk(Some(consumer.name))?),
+            ("pending", count(consumer.pending(stream, ..).len())),
+            ("idle", Integer(idle_ms(data, consumer.seen_ms))),
+            ("inactive", Integer(inactive_ms)),
         ];
         describe(data, facts)
     }))
@@ -97,7 +105,9 @@ pub fn stream(args: &Args, data: &Data) -> Outcome {
         },
         _ => return Err(args.bad_options()),
     };
-    let (counters, mut entries) = (Counters::of(stream), Entry::all(stream));
+
+    let counters = Counters::of(stream);
+    let mut entries = Entry::all(stream);
     let blocks = entries.len().div_ceil(BLOCK_ENTRIES);
     // There is no radix tree and no idempotent producer here, but clients expect those facts.
     let mut facts = vec![
@@ -112,9 +122,10 @@ pub fn stream(args: &Args, data: &Data) -> Outcome {
     facts.extend(["idmp-duration", "idmp-maxsize"].map(|name| (name, Integer(100))));
     let unused = ["pids-tracked", "iids-tracked", "iids-added", "iids-duplicates"];
     facts.extend(unused.map(|name| (name, Integer(0))));
+
     if let Some(limit) = limit {
         let groups = Group::all(stream).map(|group| full_group(data, stream, group, limit));
-        facts.push(("entries", data.list(entries.take(limit).map(|it| it.reply(data)))?));
+        facts.push(("entries", data.list(entries.take(limit).map(|entry| entry.reply(data)))?));
         facts.push(("groups", data.list(groups)?));
     } else {
         let reply = |entry: Entry| data.list([entry.id.reply(), data.list(entry.elements())?]);
@@ -127,8 +138,12 @@ pub fn stream(args: &Args, data: &Data) -> Outcome {
 
 fn full_group(data: &Data, stream: &Rows, group: Group, limit: usize) -> Outcome {
     let consumers = group.consumers(stream).map(|consumer| {
-        let reply = |it: Pending| {
-            data.list([it.id.reply(), Integer(it.delivered_ms), Integer(it.deliveries)])
+        let reply = |pending: Pending| {
+            data.list([
+                pending.id.reply(),
+                Integer(pending.delivered_ms),
+                Integer(pending.deliveries),
+            ])
         };
         let pending = consumer.pending(stream, ..).map(reply);
         let facts = [
@@ -140,8 +155,10 @@ fn full_group(data: &Data, stream: &Rows, group: Group, limit: usize) -> Outcome
         ];
         describe(data, facts)
     });
-    let pending =
-        group.pending(stream, ..).map(|it| pending_reply(data, stream, it, it.delivered_ms));
+
+    let pending = group
+        .pending(stream, ..)
+        .map(|pending| pending_reply(data, stream, pending, pending.delivered_ms));
     let facts = [
         ("name", data.bulk(Some(group.name))?),
         ("last-delivered-id", group.last.reply()),

@@ -31,7 +31,9 @@ fn numbers<const N: usize>(mut value: &[u8]) -> [u64; N] {
 fn put_numbers(stream: &mut Rows, name: Name, numbers: &[u64]) {
     let mut value = [0; 60];
     let mut rest = &mut value[..];
-    numbers.iter().for_each(|&number| put_varint(&mut rest, number));
+    for &number in numbers {
+        put_varint(&mut rest, number);
+    }
     let unused = rest.len();
     stream.put(name, &value[..value.len() - unused]);
 }
@@ -48,13 +50,18 @@ fn narrow(
     rank: impl Fn(Id) -> usize,
     end: impl Fn() -> usize,
 ) -> Range<usize> {
-    let position = |bound: Bound<&Id>, is_end| match (bound, is_end) {
-        (Bound::Included(&id), false) | (Bound::Excluded(&id), true) => rank(id),
-        (Bound::Included(id) | Bound::Excluded(id), _) => id.next().map_or_else(&end, &rank),
-        (Bound::Unbounded, false) => rank(Id::ZERO),
-        (Bound::Unbounded, true) => end(),
+    let rank_after = |id: Id| id.next().map_or_else(&end, &rank);
+    let start = match ids.start_bound() {
+        Bound::Included(&id) => rank(id),
+        Bound::Excluded(&id) => rank_after(id),
+        Bound::Unbounded => rank(Id::ZERO),
     };
-    position(ids.start_bound(), false)..position(ids.end_bound(), true)
+    let stop = match ids.end_bound() {
+        Bound::Included(&id) => rank_after(id),
+        Bound::Excluded(&id) => rank(id),
+        Bound::Unbounded => end(),
+    };
+    start..stop
 }
 
 fn big_endian(bytes: &[u8]) -> u128 {
@@ -76,8 +83,14 @@ pub struct Counters {
 
 impl Counters {
     pub fn of(stream: &Rows) -> Self {
-        let [a, b, c, d, added, serial] = numbers(stream.get(COUNTERS).unwrap_or_default());
-        Self { last: Id::new(a, b), deleted: Id::new(c, d), added: added as i64, serial }
+        let [last_ms, last_sequence, deleted_ms, deleted_sequence, added, serial] =
+            numbers(stream.get(COUNTERS).unwrap_or_default());
+        Self {
+            last: Id::new(last_ms, last_sequence),
+            deleted: Id::new(deleted_ms, deleted_sequence),
+            added: added as i64,
+            serial,
+        }
     }
 
     pub fn save(self, stream: &mut Rows) {
@@ -143,7 +156,8 @@ impl<'a> Entry<'a> {
     /// Each field, followed by its value.
     pub fn elements(self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let mut rest = self.body;
-        (0..self.body.len().min(take_varint(&mut rest) as usize)).map(move |_| {
+        let count = self.body.len().min(take_varint(&mut rest) as usize);
+        (0..count).map(move |_| {
             let length = take_varint(&mut rest) as usize;
             rest.split_off(..length).unwrap_or_default()
         })
@@ -237,8 +251,9 @@ impl<'a> Group<'a> {
     pub fn remove(self, stream: &mut Rows) {
         while let Some(consumer) = { self.consumers(stream).next() } {
             let Consumer { group, serial, name, .. } = consumer;
-            Consumer { group, serial, name: &Vec::from(name), ..Consumer::default() }
-                .remove(stream);
+            // The name borrows from the stream, so it is copied before the stream changes.
+            let name = name.to_vec();
+            Consumer { group, serial, name: &name, ..Consumer::default() }.remove(stream);
         }
         stream.remove(Name::new(GROUPS, 0, self.name));
     }
@@ -297,10 +312,15 @@ impl<'a> Consumer<'a> {
         active_ms: Option<i64>,
     ) -> u64 {
         let old = Self::find(stream, group, name);
-        let serial = old.map_or_else(|| Counters::new_serial(stream), |old| old.serial);
-        if old.is_none() {
-            stream.put(Name::new(NAMES, serial, &[]), name);
-        }
+        let serial = match old {
+            Some(old) => old.serial,
+            None => {
+                let serial = Counters::new_serial(stream);
+                stream.put(Name::new(NAMES, serial, &[]), name);
+                serial
+            }
+        };
+
         let active_ms = active_ms.or(old.map(|old| old.active_ms)).unwrap_or(-1);
         let value = [serial, seen_ms as u64, active_ms as u64];
         put_numbers(stream, Name::new(CONSUMERS, group, name), &value);
@@ -344,7 +364,9 @@ impl Pending {
     }
 
     pub fn find(stream: &Rows, group: u64, id: Id) -> Option<Self> {
-        stream.get(Name::new(PENDING, group, &id.0.to_be_bytes())).map(|it| Self::decode(id, it))
+        stream
+            .get(Name::new(PENDING, group, &id.0.to_be_bytes()))
+            .map(|value| Self::decode(id, value))
     }
 
     pub fn owner_name(self, stream: &Rows) -> &[u8] {

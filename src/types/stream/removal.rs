@@ -53,9 +53,11 @@ struct Reference {
 fn find_references(data: &Data, stream: &Rows, ids: &[Id]) -> Outcome<Vec<Reference>> {
     let mut references = Vec::new();
     let (Some(&lowest), Some(&highest)) = (ids.first(), ids.last()) else { return Ok(references) };
+
     for group in Group::all(stream) {
         let pending = group.pending(stream, lowest..=highest);
         data.spend(2 + pending.len().min(ids.len()))?;
+
         let reference = |id| Reference { group: group.serial, id };
         if pending.len() <= ids.len() {
             let found = pending.map(|entry| entry.id).filter(|id| ids.binary_search(id).is_ok());
@@ -94,6 +96,7 @@ impl Removal {
         let ids = Vec::from_iter(ids.iter().copied());
         let mut removal = Self::default();
         let mut kept = BTreeSet::new();
+
         if policy != Policy::KeepReferences {
             removal.references = find_references(data, stream, &ids)?;
             removal.references.retain(|reference| Some(reference.group) != acknowledger);
@@ -107,6 +110,7 @@ impl Removal {
             removal.references.extend(ids.iter().map(|&id| Reference { group, id }));
         }
         data.spend(2 * removal.references.len())?;
+
         for &id in ids.iter().filter(|id| !kept.contains(id)) {
             if let Some(entry) = Entry::find(stream, id) {
                 removal.add(data, entry)?;
@@ -126,6 +130,7 @@ impl Removal {
         if policy == Policy::OnlyAcknowledged {
             return Self::of_acknowledged(data, stream, oldest, wanted);
         }
+
         let mut removal = Self::default();
         oldest.take(wanted).try_for_each(|entry| removal.add(data, entry))?;
         if policy == Policy::DeleteReferences {
@@ -147,6 +152,7 @@ impl Removal {
         if wanted == 0 {
             return Ok(removal);
         }
+
         let last_read = read_by_all(data, stream)?;
         let mut candidates = oldest.take_while(|entry| entry.id <= last_read).peekable();
         let mut batch_len = wanted;
@@ -156,6 +162,7 @@ impl Removal {
                 data.spend(1)?;
                 batch.push(entry);
             }
+
             let ids = Vec::from_iter(batch.iter().map(|entry| entry.id));
             let references = find_references(data, stream, &ids)?;
             let pending = BTreeSet::from_iter(references.iter().map(|reference| reference.id));
@@ -183,7 +190,8 @@ impl Removal {
     }
 
     pub fn apply(&self, stream: &mut Rows) {
-        if !Entry::cut_if_adjacent(stream, &self.entries) {
+        let was_cut = Entry::cut_if_adjacent(stream, &self.entries);
+        if !was_cut {
             for &id in &self.entries {
                 Entry::remove(stream, id);
             }
@@ -198,6 +206,7 @@ impl Removal {
         if self.entries.is_empty() && self.references.is_empty() {
             return;
         }
+
         let stream = data.edit(key, Stream);
         self.apply(stream);
         if let Some(&highest) = self.entries.last() {
@@ -217,14 +226,18 @@ struct Selection {
 
 impl Selection {
     fn parse(args: &Args, first: usize) -> Outcome<Self> {
-        let (mut policy, mut ids) = (None, None);
+        let mut policy = None;
+        let mut ids = None;
         let mut i = first;
         while i < args.len() {
-            if let (None, Some(named)) = (policy, Policy::named(&args.keyword(i))) {
+            if policy.is_none()
+                && let Some(named) = Policy::named(&args.keyword(i))
+            {
                 policy = Some(named);
                 i += 1;
                 continue;
             }
+
             if !args.is(i, "ids") || i + 1 == args.len() {
                 return Err(SYNTAX);
             }
@@ -237,6 +250,7 @@ impl Selection {
             i = start + count;
             ids = Some(start..i);
         }
+
         let ids = ids.ok_or("ERR IDS option is required")?;
         Ok(Self { policy: policy.unwrap_or_default(), ids })
     }
@@ -257,9 +271,11 @@ pub fn xdelex(args: &Args, data: &mut Data) -> Outcome {
     if stream.is_empty() {
         return data.list(selection.ids.map(|_| NOT_FOUND));
     }
+
     let ids = selection.parse_ids(args)?;
     let distinct = BTreeSet::from_iter(ids.iter().copied());
     let (removal, kept) = Removal::of_ids(data, stream, &distinct, selection.policy, None)?;
+
     // An id that is named again has no entry any more.
     let mut unreported = BTreeSet::from_iter(&removal.entries);
     let reply = data.list(ids.iter().map(|id| match unreported.remove(id) {
@@ -277,11 +293,13 @@ pub fn xackdel(args: &Args, data: &mut Data) -> Outcome {
     let Some(group) = Group::find(stream, &args[2]) else {
         return data.list(selection.ids.map(|_| NOT_FOUND));
     };
+
     let ids = selection.parse_ids(args)?;
     let is_pending = |id: &Id| Pending::find(stream, group.serial, *id).is_some();
     let mut pending = BTreeSet::from_iter(ids.iter().copied().filter(is_pending));
     let (removal, kept) =
         Removal::of_ids(data, stream, &pending, selection.policy, Some(group.serial))?;
+
     // An id that is named again is no longer pending. One whose entry is gone counts as removed.
     let reply = data.list(ids.iter().map(|id| match pending.remove(id) {
         true if kept.contains(id) => STILL_NEEDED,

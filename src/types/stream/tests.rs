@@ -14,8 +14,10 @@ fn ids_rise_and_idle_times_are_not_negative_when_the_clock_goes_back() {
          XGROUP CREATE s g 0 => OK
          XREADGROUP GROUP g ada BLOCK 0 STREAMS s s > > => [s [[500-0 [a 1]]]]",
     );
+
     keys.context.offset_ms = 400;
     keys.check("XADD s * a 2 => 500-1 \n XPENDING s g - + 9 => [[500-0 ada 0 1]]");
+
     keys.context.now_ms = 130;
     keys.check(
         "XINFO CONSUMERS s g => [[name ada pending 1 idle 30 inactive 30]]
@@ -29,9 +31,12 @@ fn ids_rise_and_idle_times_are_not_negative_when_the_clock_goes_back() {
 #[test]
 fn a_rough_trim_removes_whole_blocks_and_an_emptied_stream_keeps_one_row() {
     let mut keys = Keys::default();
-    (0..450).for_each(|_| _ = keys.run("XADD s 1-* a b"));
+    for _ in 0..450 {
+        keys.run("XADD s 1-* a b");
+    }
     keys.run("XGROUP CREATE s g 0");
     keys.run("XREADGROUP GROUP g ada STREAMS s >");
+
     keys.check(
         "XRANGE s (1-254 + COUNT 2 => [[1-255 [a b]] [1-256 [a b]]]
          XTRIM s MAXLEN ~ 351 => 0
@@ -41,6 +46,7 @@ fn a_rough_trim_removes_whole_blocks_and_an_emptied_stream_keeps_one_row() {
          XPENDING s g => [450 1-0 1-449 [[ada 450]]]
          XGROUP DESTROY s g => 1",
     );
+
     let content = keys.find(b"s").unwrap().content;
     assert!(matches!(content, Content::Rows(Kind::Stream, rows) if rows.len() == 1));
 }
@@ -48,7 +54,9 @@ fn a_rough_trim_removes_whole_blocks_and_an_emptied_stream_keeps_one_row() {
 /// Makes the stream `s` with the ids from 1 to `len`, and the group `g`, which has read `read`.
 fn stream_with_group(len: usize, read: usize) -> Keys {
     let mut keys = Keys::default();
-    (1..=len).for_each(|id| _ = keys.run(&format!("XADD s {id} a b")));
+    for id in 1..=len {
+        keys.run(&format!("XADD s {id} a b"));
+    }
     keys.run("XGROUP CREATE s g 0");
     keys.run(&format!("XREADGROUP GROUP g ada COUNT {read} STREAMS s >"));
     keys
@@ -105,10 +113,12 @@ fn a_blocked_claim_is_due_when_its_attempt_gets_an_entry() {
     keys.context.now_ms = 10;
     keys.run("XCLAIM s g ada 0 2");
     keys.run("XDEL s 1");
+
     for (now_ms, due, reply) in [(59, "1", "nil"), (60, "0", "[s [[2-0 [a b] 50 2]]]")] {
         keys.context.now_ms = now_ms;
         assert_eq!([query, &blocked].map(|call| show(&keys.call(call))), [due, reply]);
     }
+
     keys.run("XACK s g 2");
     assert_eq!(show(&keys.call(query)), "nil");
     assert!(call("XREADGROUP GROUP g bob BLOCK 0 STREAMS s >").due_queries().is_empty());
@@ -118,9 +128,12 @@ fn a_blocked_claim_is_due_when_its_attempt_gets_an_entry() {
 #[test]
 fn a_policy_states_its_visits_and_spends_in_proportion_to_the_stream() {
     let mut keys = stream_with_group(1000, 1000);
-    (0..1000).for_each(|group| _ = keys.run(&format!("XGROUP CREATE s {group} $")));
+    for group in 0..1000 {
+        keys.run(&format!("XGROUP CREATE s {group} $"));
+    }
     let Content::Rows(_, rows) = keys.find(b"s").unwrap().content else { panic!("no stream") };
     let ids = Vec::from_iter((1..=1000).map(|id| id.to_string())).join(" ");
+
     for line in [
         &format!("XDELEX s DELREF IDS 1000 {ids}"),
         &format!("XACKDEL s g ACKED IDS 1000 {ids}"),
@@ -128,12 +141,14 @@ fn a_policy_states_its_visits_and_spends_in_proportion_to_the_stream() {
         "XADD s ACKED MAXLEN 1000 2000 a b",
         "XREADGROUP GROUP g bob COUNT 1 CLAIM 5 STREAMS s >",
     ] {
-        let (call, mut budget) = (call(line), Budget::ENTRY);
+        let call = call(line);
+        let mut budget = Budget::ENTRY;
         let mut slots = call.slots(|key| keys.find(&key.name));
         call.run(&mut slots, &|_| None, keys.context, &mut budget, &mut Events::default());
         let spent = Budget::ENTRY.rows - budget.rows;
         assert!((1000..8 * rows.len()).contains(&spent), "{line:.40} has spent {spent}");
         assert_eq!(call.visited_rows(), usize::MAX, "{line:.40}");
     }
+
     assert_eq!(call("XADD s KEEPREF MAXLEN 5 * a b").visited_rows(), 0);
 }
