@@ -71,7 +71,9 @@ fn count_own_uses(BeforeExec { batch, calls, exec, .. }: &mut BeforeExec, no_tou
         };
         command.each_key(&mut |key| note(key));
         if let Command::Many(many) = command {
-            Command::all_of(many).for_each(|single| single.each_key(&mut |key| note(key)));
+            for single in Command::all_of(many) {
+                single.each_key(&mut |key| note(key));
+            }
         }
     }
 

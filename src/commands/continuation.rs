@@ -5,7 +5,7 @@ use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
 use super::node::info;
 use super::peek::Part;
-use super::plan::{Continuation, Step, batch_request};
+use super::plan::{Confirmation, Continuation, Step, batch_request};
 use super::reply::shape;
 use super::reply::writer::Writer;
 use super::state::State;
@@ -33,12 +33,14 @@ pub fn write(
         if let Continuation::Write(shape::ReplyShape::Bulks(_)) = continuation {
             shape::write_error(&Reply::too_large_to_answer(limits.reply_bytes), out);
             return None;
-        } else if let Continuation::Exec(exec) = continuation {
+        }
+        if let Continuation::Exec(exec) = continuation {
             exec::apply_settings(*exec, state, node);
         }
         out.error(REPLY_TOO_LARGE);
         return None;
     }
+
     match (continuation, reply) {
         (Continuation::Write(shape), Reply::Answers(answers)) => {
             shape.write(name, &mut answers.iter(), out)
@@ -46,6 +48,7 @@ pub fn write(
         (Continuation::Then(_, resume), Reply::Answers(answers)) => {
             return resume(answers, out);
         }
+
         (Continuation::Watch(keys), Reply::Answers(answers)) => {
             for (key, answer) in keys.into_iter().zip(answers) {
                 state.watched.add(key, Part::NONE.of(answer).answer.version());
@@ -59,6 +62,7 @@ pub fn write(
             state.watched.has_failed = true;
             shape::write_error(reply, out);
         }
+
         (Continuation::Info(write, None), Reply::Status(status)) => {
             let request = batch_request(info::count_keys(), Consistency::Stale);
             return Some((request, Continuation::Info(write, Some(status.clone()))));
@@ -69,6 +73,14 @@ pub fn write(
         // The keys can't be counted now, but INFO can still report the node's status.
         (Continuation::Info(write, Some(status)), Reply::Error(..)) => write(&status, &[], out),
         (Continuation::Status(write), Reply::Status(status)) => write(status, node, out),
+
+        (Continuation::Configure(apply), Reply::Done) => {
+            apply(node);
+            out.ok();
+        }
+
+        // After its batch, EXEC counts the disks, changes the cluster's settings and gets the node's
+        // status. It skips each step that none of its commands needs.
         (Continuation::BeforeExec(before), Reply::Answers(answers)) => {
             return Some(before_exec::resume(before, answers, state));
         }
@@ -89,17 +101,15 @@ pub fn write(
         (Continuation::Exec(mut exec), Reply::Answers(answers)) if exec.needs_status() => {
             exec.answers.clone_from(answers);
             return Some(match exec::cluster_change(&exec, state, node, limits) {
-                Some(it) => (Request::Configure(it), Continuation::ExecAfterConfigure(exec)),
+                Some(change) => {
+                    (Request::Configure(change), Continuation::ExecAfterConfigure(exec))
+                }
                 None => (Request::Status, Continuation::Exec(exec)),
             });
         }
         (Continuation::ExecAfterConfigure(mut exec), _) => {
             exec.configure_error = (*reply != Reply::Done).then(|| reply.clone());
             return Some((Request::Status, Continuation::Exec(exec)));
-        }
-        (Continuation::Configure(apply), Reply::Done) => {
-            apply(node);
-            out.ok();
         }
         (Continuation::Exec(exec), Reply::Answers(answers)) => {
             exec::write_exec(*exec, answers, None, state, node, limits, out);
@@ -109,24 +119,43 @@ pub fn write(
             let status = Some(&**status);
             return exec::write_exec(*exec, &answers, status, state, node, limits, out);
         }
-        (Continuation::Confirm(it), Reply::Done) => {
-            match subscriptions::check_confirmed(&it.changes, node) {
-                Err(denial) if !it.is_of_exec => {
-                    shape::write_error(&denial.into(), out);
-                    state.is_closing = true;
-                }
-                _ => out.bytes.extend_from_slice(&it.reply),
-            }
-        }
-        // An error would deny the effects of the transaction.
-        (Continuation::Confirm(it), _) if it.is_of_exec => state.is_closing = true,
-        (Continuation::Confirm(it), _) => {
-            subscriptions::fail(&it.changes, reply, state, out);
-            state.publish_description(node);
-            // The replies to later commands have counted the topics.
-            state.is_closing |= has_later;
+
+        (Continuation::Confirm(confirmation), _) => {
+            confirm(&confirmation, reply, has_later, state, node, out);
         }
         _ => shape::write_error(reply, out),
     }
     None
+}
+
+/// Writes a reply that has waited for a change of subscriptions, given the router's `reply`.
+fn confirm(
+    confirmation: &Confirmation,
+    reply: &Reply,
+    has_later: bool,
+    state: &mut State,
+    node: &mut dyn NodeContext,
+    out: &mut Writer<'_>,
+) {
+    if matches!(reply, Reply::Done) {
+        match subscriptions::check_confirmed(&confirmation.changes, node) {
+            Err(denial) if !confirmation.is_of_exec => {
+                shape::write_error(&denial.into(), out);
+                state.is_closing = true;
+            }
+            _ => out.bytes.extend_from_slice(&confirmation.reply),
+        }
+        return;
+    }
+
+    // An error would deny the effects of the transaction.
+    if confirmation.is_of_exec {
+        state.is_closing = true;
+        return;
+    }
+
+    subscriptions::fail(&confirmation.changes, reply, state, out);
+    state.publish_description(node);
+    // The replies to later commands have counted the topics.
+    state.is_closing |= has_later;
 }

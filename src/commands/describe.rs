@@ -14,7 +14,9 @@ pub fn docs(call: &Invocation<'_>, specs: Vec<Option<&Spec>>) -> PlanResult {
     let specs = Vec::from_iter(specs.into_iter().flatten());
     call.reply(|out| {
         out.map(specs.len());
-        specs.into_iter().for_each(|spec| write_docs(spec, out));
+        for spec in specs {
+            write_docs(spec, out);
+        }
     })
 }
 
@@ -24,10 +26,13 @@ fn write_docs(spec: &Spec, out: &mut Writer<'_>) {
     out.map(3 + usize::from(has_subcommands));
     out.bulks(["summary", spec.summary, "group", spec.group]);
     write_arguments(&syntax::arguments_of(spec), out);
+
     if has_subcommands {
         out.bulk("subcommands");
         out.map(spec.subcommands.len());
-        spec.subcommands.iter().for_each(|subcommand| write_docs(subcommand, out));
+        for subcommand in spec.subcommands {
+            write_docs(subcommand, out);
+        }
     }
 }
 
@@ -42,6 +47,7 @@ fn write_arguments(arguments: &[Argument], out: &mut Writer<'_>) {
             Form::Block(_) => "block",
             Form::OneOf(_) => "oneof",
         };
+
         out.map(4);
         out.bulks(["name", &argument.name(), "type", kind, "flags"]);
         let flags = [("optional", argument.is_optional), ("multiple", argument.is_repeated)];
@@ -62,6 +68,7 @@ fn names_that_hold<'a>(flags: &'a [(&'a str, bool)]) -> impl Iterator<Item = &'a
 pub fn list(call: &Invocation<'_>, all: impl Iterator<Item = &'static Spec>) -> PlanResult {
     const MAX_PATTERN_BYTES: usize = 256;
     let mut specs = Vec::from_iter(all);
+
     let filters_by = |kind| call.len() == 5 && call.is(2, "FILTERBY") && call.is(3, kind);
     if filters_by("MODULE") {
         specs.clear();
@@ -75,6 +82,7 @@ pub fn list(call: &Invocation<'_>, all: impl Iterator<Item = &'static Spec>) -> 
     } else if call.len() > 2 {
         return Err(SYNTAX);
     }
+
     let names: Vec<_> = specs.iter().map(|spec| spec.name).collect();
     call.reply(|out| out.list(&names))
 }
@@ -83,37 +91,57 @@ pub fn list(call: &Invocation<'_>, all: impl Iterator<Item = &'static Spec>) -> 
 pub fn info(call: &Invocation<'_>, specs: Vec<Option<&Spec>>) -> PlanResult {
     call.reply(|out| {
         out.array(specs.len());
-        specs.into_iter().for_each(|spec| write_info(spec, out));
+        for spec in specs {
+            write_info(spec, out);
+        }
     })
 }
 
 fn write_info(spec: Option<&Spec>, out: &mut Writer<'_>) {
     let Some(spec) = spec else { return out.null() };
-    let is_fixed = |keys: &&KeySpec| {
-        matches!(keys.extent, Extent::Fixed(_) | Extent::Rest { .. } | Extent::AllButLast)
-    };
     let key_specs = if spec.keys.is_empty() { spec.shard_channels.as_slice() } else { spec.keys };
-    let moves = !key_specs.iter().all(|keys| is_fixed(&keys));
-    let (first, last, step) =
-        match key_specs.iter().rfind(is_fixed).map(|keys| (keys.first, keys.extent)) {
-            Some((at, Extent::Fixed(count))) => (key_specs[0].first, (at + count) as i64 - 1, 1),
-            Some((_, Extent::Rest { step })) => (key_specs[0].first, -1, step),
-            Some((at, Extent::AllButLast)) => (at, -2, 1),
-            _ => (0, 0, 0),
-        };
-    let flag = |category, name| spec.is_in(category).then_some(name);
+    let movable_keys = (!key_specs.iter().all(has_fixed_positions)).then_some("movablekeys");
+    let categories = Category::ALL.iter().filter(|(category, _)| spec.is_in(*category));
+
     out.array(10);
     out.bulk(spec.name);
     out.integer(spec.arity.into());
-    write_flags(names_that_hold(&flags_of(spec)).chain(moves.then_some("movablekeys")), out);
-    [first as i64, last, step as i64].into_iter().for_each(|number| out.integer(number));
-    write_flags(Category::ALL.iter().filter_map(|&(category, name)| flag(category, name)), out);
+    write_flags(names_that_hold(&flags_of(spec)).chain(movable_keys), out);
+    write_key_range(key_specs, out);
+    write_flags(categories.map(|(_, name)| *name), out);
     // There are no tips, which are meant for clients of Redis Cluster.
     out.array(0);
+
     out.array(key_specs.len());
-    key_specs.iter().for_each(|keys| write_key_spec(keys, out));
+    for keys in key_specs {
+        write_key_spec(keys, out);
+    }
+
     out.array(spec.subcommands.len());
-    spec.subcommands.iter().for_each(|spec| write_info(Some(spec), out));
+    for subcommand in spec.subcommands {
+        write_info(Some(subcommand), out);
+    }
+}
+
+/// Whether a client can find these keys without parsing the other arguments.
+fn has_fixed_positions(keys: &KeySpec) -> bool {
+    matches!(keys.extent, Extent::Fixed(_) | Extent::Rest { .. } | Extent::AllButLast)
+}
+
+/// Writes the positions of the first and the last key, and the step between keys. A negative position
+/// counts from the end.
+fn write_key_range(key_specs: &[KeySpec], out: &mut Writer<'_>) {
+    let last_fixed = key_specs.iter().rfind(|keys| has_fixed_positions(keys));
+    let (first, last, step) = match last_fixed.map(|keys| (keys.first, keys.extent)) {
+        Some((at, Extent::Fixed(count))) => (key_specs[0].first, (at + count) as i64 - 1, 1),
+        Some((_, Extent::Rest { step })) => (key_specs[0].first, -1, step),
+        Some((at, Extent::AllButLast)) => (at, -2, 1),
+        _ => (0, 0, 0),
+    };
+
+    out.integer(first as i64);
+    out.integer(last);
+    out.integer(step as i64);
 }
 
 /// The flags of Redis, in its order, each with whether it holds for a command.
@@ -138,10 +166,44 @@ fn flags_of(spec: &Spec) -> [(&'static str, bool); 13] {
 
 fn write_flags<'a>(flags: impl Iterator<Item = &'a str> + Clone, out: &mut Writer<'_>) {
     out.set(flags.clone().count());
-    flags.for_each(|flag| out.simple(flag));
+    for flag in flags {
+        out.simple(flag);
+    }
 }
 
 fn write_key_spec(keys: &KeySpec, out: &mut Writer<'_>) {
+    out.map(3);
+    out.bulk("flags");
+    let varies = keys.without_options.map(|_| "variable_flags");
+    write_flags(keys.access.0.iter().copied().chain(varies), out);
+    write_begin_search(keys, out);
+    write_find_keys(keys, out);
+}
+
+/// Writes the field of a key specification that says where the keys begin.
+fn write_begin_search(keys: &KeySpec, out: &mut Writer<'_>) {
+    let keyword = match keys.extent {
+        Extent::After(option) => Some(option),
+        Extent::Streams => Some("STREAMS"),
+        _ => None,
+    };
+
+    out.bulk("begin_search");
+    out.map(2);
+    if let Some(keyword) = keyword {
+        out.bulks(["type", "keyword", "spec"]);
+        out.map(2);
+        out.bulks(["keyword", keyword, "startfrom"]);
+    } else {
+        out.bulks(["type", "index", "spec"]);
+        out.map(1);
+        out.bulk("index");
+    }
+    out.integer(keys.first as i64);
+}
+
+/// Writes the field of a key specification that says which arguments are keys, once they have begun.
+fn write_find_keys(keys: &KeySpec, out: &mut Writer<'_>) {
     let range = |last, step| ("range", [("lastkey", last), ("keystep", step), ("limit", 0)]);
     let (kind, fields) = match keys.extent {
         Extent::Fixed(count) => range(count as i64 - 1, 1),
@@ -153,34 +215,26 @@ fn write_key_spec(keys: &KeySpec, out: &mut Writer<'_>) {
             ("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", step as i64)])
         }
     };
-    out.map(3);
-    out.bulk("flags");
-    let varies = keys.without_options.map(|_| "variable_flags");
-    write_flags(keys.access.0.iter().copied().chain(varies), out);
-    let keyword = match keys.extent {
-        Extent::After(option) => Some(option),
-        Extent::Streams => Some("STREAMS"),
-        _ => None,
-    };
-    let (search, field) =
-        if keyword.is_some() { ("keyword", "startfrom") } else { ("index", "index") };
-    let begin = ("begin_search", search, &[(field, keys.first as i64)][..]);
-    for (name, kind, fields) in [begin, ("find_keys", kind, &fields)] {
+
+    out.bulk("find_keys");
+    out.map(2);
+    out.bulks(["type", kind, "spec"]);
+    out.map(fields.len());
+    for (name, number) in fields {
         out.bulk(name);
-        out.map(2);
-        out.bulks(["type", kind, "spec"]);
-        let keyword = keyword.filter(|_| kind == "keyword");
-        out.map(fields.len() + keyword.iter().len());
-        out.bulks(keyword.into_iter().flat_map(|it| ["keyword", it]));
-        for (name, number) in fields {
-            out.bulk(name);
-            out.integer(*number);
-        }
+        out.integer(number);
     }
 }
 
+/// Whether the reply shows what a command does to each key, as COMMAND GETKEYSANDFLAGS does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum KeyFlags {
+    Shown,
+    Omitted,
+}
+
 /// COMMAND GETKEYS. `spec` is the command that begins at argument 2.
-pub fn keys(call: &Invocation<'_>, spec: Option<&Spec>, with_flags: bool) -> PlanResult {
+pub fn keys(call: &Invocation<'_>, spec: Option<&Spec>, flags: KeyFlags) -> PlanResult {
     let spec = spec.ok_or("ERR Invalid command specified")?;
     if !spec.fits(call.len() - 2) {
         return Err("ERR Invalid number of arguments specified for command".into());
@@ -188,11 +242,12 @@ pub fn keys(call: &Invocation<'_>, spec: Option<&Spec>, with_flags: bool) -> Pla
     if spec.keys.is_empty() {
         return Err("ERR The command has no key arguments".into());
     }
+
     let keys: Vec<_> = spec.keys_of(call.len() - 2, |i| &call[2 + i]).collect();
     call.reply(|out| {
         out.array(keys.len());
         for (i, access) in keys {
-            if with_flags {
+            if flags == KeyFlags::Shown {
                 out.array(2);
                 out.bulk(&call[2 + i]);
                 write_flags(access.0.iter().copied(), out);

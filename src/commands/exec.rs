@@ -30,18 +30,10 @@ pub fn cluster_change(
 ) -> Option<SettingsChange> {
     let mut all = SettingsChange::default();
     for queued in &exec.queued {
-        if let Queued::AtExec(args, _) = queued
-            && let spec = spec_of(args)
-            && let Some(it) = config::cluster_change(&Invocation {
-                spec,
-                args,
-                packed: None,
-                state,
-                node,
-                limits,
-            })
-        {
-            all = all.followed_by(it);
+        let Queued::AtExec(args, _) = queued else { continue };
+        let call = Invocation { spec: spec_of(args), args, packed: None, state, node, limits };
+        if let Some(change) = config::cluster_change(&call) {
+            all = all.followed_by(change);
         }
     }
     (all != SettingsChange::default()).then_some(all)
@@ -78,7 +70,10 @@ pub fn write_exec(
     limits: &Limits,
     out: &mut Writer<'_>,
 ) -> Option<Step> {
-    let (mut answers, start, mut changes) = (answers.iter(), out.bytes.len(), Changes::new());
+    let mut answers = answers.iter();
+    let mut changes = Changes::new();
+    let start = out.bytes.len();
+
     out.array(exec.queued.len());
     for queued in &exec.queued {
         let own_start = out.bytes.len();
@@ -89,6 +84,7 @@ pub fn write_exec(
             Queued::Wait(query) => query.name,
         };
         node.count_command(name, CommandEvent::Called);
+
         match queued {
             // The reply is too large already and will be replaced by an error.
             _ if own_start - start > max_encoded_bytes(limits) => {}
@@ -107,37 +103,59 @@ pub fn write_exec(
                 let spec = spec_of(args);
                 let counts: Vec<Answer> = answers.by_ref().take(*count).cloned().collect();
                 let mut call = Invocation { spec, args, packed: None, state, node, limits };
-                match call.plan() {
-                    Err(error) => out.error(&error.0),
-                    Ok(Plan::Reply(bytes)) => out.bytes.extend_from_slice(&bytes),
-                    Ok(Plan::Request((_, Continuation::Info(write, _)))) => {
-                        write(status, &counts, out)
-                    }
-                    Ok(Plan::Request((_, Continuation::Status(write)))) => write(status, node, out),
-                    Ok(Plan::Request((_, Continuation::Configure(apply)))) => {
-                        match &exec.configure_error {
-                            Some(error) => write_error(error, out),
-                            None => {
-                                apply(node);
-                                out.ok();
-                            }
-                        }
-                    }
-                    Ok(Plan::Request((_, Continuation::Confirm(it)))) => {
-                        out.bytes.extend_from_slice(&it.reply);
-                        changes.extend(it.changes);
-                    }
-                    _ => unreachable!("the command is about the node"),
-                }
+                run_at_exec(&mut call, &exec, status, &counts, &mut changes, out);
             }
         }
+
         if let Some(error) = out.dialect.error_in(&out.bytes[own_start..]) {
             node.count_command(name, CommandEvent::Failed(error));
         }
     }
+
     apply_settings(exec, state, node);
-    let reply = (!changes.is_empty()).then(|| out.bytes.split_off(start).freeze())?;
+    if changes.is_empty() {
+        return None;
+    }
+
+    // The whole reply waits until the router has changed the subscriptions.
+    let reply = out.bytes.split_off(start).freeze();
     Some(Confirmation { reply, changes, dialect: out.dialect, is_of_exec: true }.step())
+}
+
+/// Runs a queued command about the node, and writes its reply. `answers` are its part of the batch.
+/// Its changes of subscriptions are added to `changes`.
+fn run_at_exec(
+    call: &mut Invocation<'_>,
+    exec: &Exec,
+    status: &Status,
+    answers: &[Answer],
+    changes: &mut Changes,
+    out: &mut Writer<'_>,
+) {
+    let continuation = match call.plan() {
+        Err(error) => return out.error(&error.0),
+        Ok(Plan::Reply(bytes)) => return out.bytes.extend_from_slice(&bytes),
+        // EXEC makes each kind of request once for all of its commands.
+        Ok(Plan::Request((_, continuation))) => continuation,
+        Ok(_) => unreachable!("the command is about the node"),
+    };
+
+    match continuation {
+        Continuation::Info(write, _) => write(status, answers, out),
+        Continuation::Status(write) => write(status, call.node, out),
+        Continuation::Configure(apply) => match &exec.configure_error {
+            Some(error) => write_error(error, out),
+            None => {
+                apply(call.node);
+                out.ok();
+            }
+        },
+        Continuation::Confirm(confirmation) => {
+            out.bytes.extend_from_slice(&confirmation.reply);
+            changes.extend(confirmation.changes);
+        }
+        _ => unreachable!("the command is about the node"),
+    }
 }
 
 /// Applies the settings of a transaction that has succeeded.

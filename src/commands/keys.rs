@@ -23,6 +23,11 @@ use crate::types::{Args, Route, commands};
 /// Redis calls a string up to this length embedded.
 const EMBEDDED_BYTES: usize = 44;
 
+const SECONDS: TimeUnit = TimeUnit { unit_ms: 1000, absolute: false };
+const MILLISECONDS: TimeUnit = TimeUnit { unit_ms: 1, absolute: false };
+const UNIX_SECONDS: TimeUnit = TimeUnit { unit_ms: 1000, absolute: true };
+const UNIX_MILLISECONDS: TimeUnit = TimeUnit { unit_ms: 1, absolute: true };
+
 commands! {
     static COMMANDS: [Spec];
 
@@ -40,10 +45,10 @@ commands! {
         |call| call.for_each_key(), verb: Some(Verb::Exists);
     /// Sets a TTL in seconds.
     "EXPIRE key seconds [NX | XX | GT | LT]"
-    "expire" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1000, false);
+    "expire" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, SECONDS);
     /// Sets a key's expiry time as a Unix time in seconds.
     "EXPIREAT key unix-time-seconds [NX | XX | GT | LT]"
-    "expireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1000, true);
+    "expireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, UNIX_SECONDS);
     /// Returns a key's expiry time as a Unix time in seconds.
     "EXPIRETIME key"
     "expiretime" 2 [NO_TOUCH] [Keyspace Read Fast] [READ.at(1)] =>
@@ -54,7 +59,9 @@ commands! {
         if call.state.is_in_transaction() {
             return keys_in_transaction(call);
         }
-        let (db, pattern) = (call.state.settings.db, Some(call.bytes(1)));
+
+        let db = call.state.settings.db;
+        let pattern = Some(call.bytes(1));
         let search = Search { db, pattern, found: Vec::new(), max_bytes: call.limits.reply_bytes };
         Ok(Plan::Request(search.step(0, 0, call.state.settings.consistency)))
     }, answer_limit: Some(|answers| match answers {
@@ -76,7 +83,9 @@ commands! {
     "object|encoding" 3 [NO_TOUCH] [Keyspace Read] [INSPECT.at(2)] => |call| {
         let beginning = Part { from: 0, to: EMBEDDED_BYTES as i64 };
         peek(call, 2, beginning, |peeked, out| match peeked.answer {
-            Answer::Collection(it) => out.bulk(format!("{:?}", it.encoding).to_lowercase()),
+            Answer::Collection(collection) => {
+                out.bulk(format!("{:?}", collection.encoding).to_lowercase())
+            }
             Answer::Item(Some(_)) => out.bulk(encoding_of(peeked.bytes)),
             _ => out.null(),
         })
@@ -84,11 +93,11 @@ commands! {
     /// Returns a key's access frequency, if the node has an LFU policy.
     "OBJECT FREQ key"
     "object|freq" 3 [LOCAL NO_SCRIPT NO_TOUCH NO_HITS] [Keyspace Read] [INSPECT.at(2)] =>
-        |call| usage(call, true);
+        |call| usage(call, Usage::Frequency);
     /// Returns a key's idle time, unless the node has an LFU policy.
     "OBJECT IDLETIME key"
     "object|idletime" 3 [LOCAL NO_SCRIPT NO_TOUCH NO_HITS] [Keyspace Read] [INSPECT.at(2)] =>
-        |call| usage(call, false);
+        |call| usage(call, Usage::IdleTime);
     /// Returns 1 if the key exists.
     "OBJECT REFCOUNT key"
     "object|refcount" 3 [NO_TOUCH] [Keyspace Read] [INSPECT.at(2)] => |call| {
@@ -104,10 +113,11 @@ commands! {
     };
     /// Sets a TTL in milliseconds.
     "PEXPIRE key milliseconds [NX | XX | GT | LT]"
-    "pexpire" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1, false);
+    "pexpire" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, MILLISECONDS);
     /// Sets a key's expiry time as a Unix time in milliseconds.
     "PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]"
-    "pexpireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1, true);
+    "pexpireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] =>
+        |call| expire(call, UNIX_MILLISECONDS);
     /// Returns a key's expiry time as a Unix time in milliseconds.
     "PEXPIRETIME key"
     "pexpiretime" 2 [NO_TOUCH] [Keyspace Read Fast] [READ.at(1)] =>
@@ -118,26 +128,29 @@ commands! {
     /// Returns a random key.
     "RANDOMKEY"
     "randomkey" 1 [] [Keyspace Read] => |call| {
-        let (db, random): (_, u64) = (call.state.settings.db, call.state.rng.random());
+        let db = call.state.settings.db;
+        let random: u64 = call.state.rng.random();
         if call.state.is_in_transaction() {
             let scan = Command::Scan { db, cursor: 0, count: RANDOMKEY_CHOICES, pattern: None };
             return execute(scan, ReplyShape::of(move |answer, out| write_random(answer, random, out)));
         }
-        let consistency = call.state.settings.consistency;
+
         // A SCAN cursor has 46 bits, so this one can point anywhere in the database.
-        Ok(Plan::Request(random_step(db, random >> 18, random, false, consistency)))
+        let cursor = random >> 18;
+        let wrapped = false;
+        Ok(Plan::Request(random_step(db, cursor, random, wrapped, call.state.settings.consistency)))
     };
     /// Renames a key.
     "RENAME key newkey"
     "rename" 3 [] [Keyspace Write] [TAKE.at(1), REPLACE.at(2)] => |call| {
-        let (from, to) = (call.key(1), call.key(2));
-        execute(Command::Rename { from, to, replace: true }, ReplyShape::Ok)
+        let rename = Command::Rename { from: call.key(1), to: call.key(2), replace: true };
+        execute(rename, ReplyShape::Ok)
     };
     /// Renames a key if the new name doesn't exist.
     "RENAMENX key newkey"
     "renamenx" 3 [] [Keyspace Write Fast] [TAKE.at(1), CREATE.at(2)] => |call| {
-        let (from, to) = (call.key(1), call.key(2));
-        execute(Command::Rename { from, to, replace: false }, ReplyShape::Integer)
+        let rename = Command::Rename { from: call.key(1), to: call.key(2), replace: false };
+        execute(rename, ReplyShape::Integer)
     };
     /// Iterates over the keys of a database with a cursor.
     "SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]"
@@ -204,7 +217,10 @@ fn time(call: &Invocation<'_>, command: fn(Key) -> Command, unit_ms: u64) -> Pla
 
 /// Parses the condition of an EXPIRE command.
 fn only(call: &Invocation<'_>) -> Result<Option<Only>, CommandError> {
-    let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
+    let mut nx = false;
+    let mut xx = false;
+    let mut gt = false;
+    let mut lt = false;
     for i in 3..call.len() {
         match &call[i].to_ascii_uppercase()[..] {
             b"NX" => nx = true,
@@ -214,12 +230,14 @@ fn only(call: &Invocation<'_>) -> Result<Option<Only>, CommandError> {
             _ => return Err(format!("ERR Unsupported option {}", call.text(i)).into()),
         }
     }
+
     if nx && (xx || gt || lt) {
         return Err("ERR NX and XX, GT or LT options at the same time are not compatible".into());
     }
     if gt && lt {
         return Err("ERR GT and LT options at the same time are not compatible".into());
     }
+
     Ok(match (nx, xx, gt, lt) {
         (true, ..) => Some(Only::IfNone),
         // GT never applies to a key without a TTL, because that counts as infinite. So XX adds
@@ -232,10 +250,10 @@ fn only(call: &Invocation<'_>) -> Result<Option<Only>, CommandError> {
     })
 }
 
-/// EXPIRE and PEXPIRE, and if the time is `absolute`, EXPIREAT and PEXPIREAT.
-fn expire(call: &Invocation<'_>, unit_ms: i64, absolute: bool) -> PlanResult {
+/// EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT.
+fn expire(call: &Invocation<'_>, unit: TimeUnit) -> PlanResult {
     let only = only(call)?;
-    let expiry = TimeUnit { unit_ms, absolute }.expiry(&call[2], call.spec.name)?;
+    let expiry = unit.expiry(&call[2], call.spec.name)?;
     let key = call.key(1);
     let command = match only {
         Some(only) => Command::ExpireOnly { key, expiry, only },
@@ -245,8 +263,11 @@ fn expire(call: &Invocation<'_>, unit_ms: i64, absolute: bool) -> PlanResult {
 }
 
 fn copy(call: &mut Invocation<'_>) -> PlanResult {
-    let (from, mut to) = (call.key(1), call.key(2));
-    let (mut replace, mut args) = (false, 3..call.len());
+    let from = call.key(1);
+    let mut to = call.key(2);
+    let mut replace = false;
+
+    let mut args = 3..call.len();
     while let Some(i) = args.next() {
         if call.is(i, "REPLACE") {
             replace = true;
@@ -256,6 +277,7 @@ fn copy(call: &mut Invocation<'_>) -> PlanResult {
             return Err(SYNTAX);
         }
     }
+
     if from == to {
         return Err(SAME_OBJECT.into());
     }
@@ -271,7 +293,11 @@ fn flush(call: &Invocation<'_>, db: Option<u8>) -> PlanResult {
 
 fn scan(call: &mut Invocation<'_>) -> PlanResult {
     let cursor = parse_cursor(&call[1])?;
-    let (mut count, mut pattern, mut kind) = (10, None, None);
+
+    let mut count = 10;
+    let mut pattern = None;
+    // This becomes `Some(None)` for an unknown type, which matches no key.
+    let mut kind = None;
     for i in (2..call.len()).step_by(2) {
         if i + 1 == call.len() {
             return Err(SYNTAX);
@@ -289,6 +315,7 @@ fn scan(call: &mut Invocation<'_>) -> PlanResult {
             return Err(SYNTAX);
         }
     }
+
     let count = count.min(MAX_SCAN_COUNT) as u32;
     let db = call.state.settings.db;
     let (scan, type_matches) = match kind {
@@ -296,11 +323,12 @@ fn scan(call: &mut Invocation<'_>) -> PlanResult {
             (Command::ScanKind { db, cursor, count, pattern, kind }, true)
         }
         // An earlier format has only strings.
-        _ => (
-            Command::Scan { db, cursor, count, pattern },
-            kind.is_none_or(|it| it == Some(Kind::String)),
-        ),
+        _ => {
+            let wants_strings = matches!(kind, None | Some(Some(Kind::String)));
+            (Command::Scan { db, cursor, count, pattern }, wants_strings)
+        }
     };
+
     let shape = ReplyShape::of(move |answer, out| {
         let Answer::Names { cursor, names } = answer else { return out.null() };
         out.array(2);
@@ -361,8 +389,8 @@ impl Search {
     /// Returns the next step. The keys found so far take `bytes`. Each step is as consistent as the
     /// first, because it may go to another shard.
     fn step(mut self, cursor: u64, bytes: usize, consistency: Consistency) -> Step {
-        let (db, pattern) = (self.db, self.pattern.clone());
-        let scan = Command::Scan { db, cursor, count: KEYS_PER_STEP, pattern };
+        let pattern = self.pattern.clone();
+        let scan = Command::Scan { db: self.db, cursor, count: KEYS_PER_STEP, pattern };
         let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
             let [answer @ Answer::Names { cursor, names }] = answers else { return mismatch(out) };
             self.found.extend_from_slice(names);
@@ -413,35 +441,46 @@ fn encoding_of(value: &[u8]) -> &'static str {
     }
 }
 
+/// A figure about the use of a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Usage {
+    Frequency,
+    IdleTime,
+}
+
 /// OBJECT FREQ, which needs an LFU policy on this node, and IDLETIME, which needs another. Their
 /// [`Request::Usage`] counts as a hit or a miss, so their rows keep a transaction from counting again.
-fn usage(call: &Invocation<'_>, frequency: bool) -> PlanResult {
+fn usage(call: &Invocation<'_>, figure: Usage) -> PlanResult {
     const NOTE: &str = "Please note that when switching between policies at runtime LRU and LFU \
                         data will take some time to adjust.";
     let refuse = |why| Err(format!("ERR An LFU maxmemory policy is {why}. {NOTE}").into());
     let node_info = call.node.node_settings();
-    match (frequency, node_info.memory.eviction.order()) {
-        (true, Some(EvictionOrder::Lfu)) => {}
-        (true, _) => return refuse("not selected, access frequency not tracked"),
-        (false, Some(EvictionOrder::Lfu)) => return refuse("selected, idle time not tracked"),
-        (false, _) => {}
+    let has_lfu = matches!(node_info.memory.eviction.order(), Some(EvictionOrder::Lfu));
+    if figure == Usage::Frequency && !has_lfu {
+        return refuse("not selected, access frequency not tracked");
     }
-    let (key, consistency) = (call.key(2), call.state.settings.consistency);
+    if figure == Usage::IdleTime && has_lfu {
+        return refuse("selected, idle time not tracked");
+    }
+
     // The node doesn't know when the key was used before it started.
     let uptime_s = node_info.uptime_s.cast_signed();
     let shape = ReplyShape::Custom(Box::new(move |answers, out| match answers.as_slice() {
-        [_, Answer::Integer(uses)] if frequency => out.integer(*uses),
+        [_, Answer::Integer(uses)] if figure == Usage::Frequency => out.integer(*uses),
         [Answer::Integer(idle_s), _] => out.integer(uptime_s.min(*idle_s)),
         _ => out.null(),
     }));
-    let read = read_before_usage(key.db, consistency);
+
+    let key = call.key(2);
+    let read = read_before_usage(key.db, call.state.settings.consistency);
     let query = (Request::Usage(key), Continuation::Write(shape));
     if call.state.is_in_transaction() {
         return Ok(Plan::Request(query));
     }
 
-    let before = |next: Step| (read.clone(), Continuation::Then(0, Box::new(|_, _| Some(next))));
-    Ok(Plan::Request(before(before(query))))
+    let after_read =
+        |next: Step| (read.clone(), Continuation::Then(0, Box::new(|_, _| Some(next))));
+    Ok(Plan::Request(after_read(after_read(query))))
 }
 
 /// The read that is sent twice before a [`Request::Usage`], and uses no key. The first time, it waits
@@ -457,6 +496,7 @@ fn memory_usage(call: &mut Invocation<'_>) -> PlanResult {
     if !is_known {
         return Err(SYNTAX);
     }
+
     let bytes = call[2].len() + ITEM_BYTES;
     peek(call, 2, Part::NONE, move |Peeked { answer, length, .. }, out| match answer {
         Answer::Collection(collection) => out.integer(collection.memory_bytes as i64),

@@ -18,7 +18,9 @@ pub fn name_of(request: &Request) -> &'static str {
         [Command::Many(many)] if many.verb() == Verb::Set => "mset",
         // The last step of a conditional command is its write.
         [command] => command_like(command.steps().last().unwrap_or(command)).name,
-        [_, _, ..] if batch.commands.iter().all(|it| matches!(it, Command::Get(_))) => "mget",
+        [_, _, ..] if batch.commands.iter().all(|command| matches!(command, Command::Get(_))) => {
+            "mget"
+        }
         _ => request.name(),
     }
 }

@@ -38,6 +38,7 @@ impl PendingCommands {
         for i in 0..public.min(fitting) {
             self.push_arg(&args[i]);
         }
+
         if public < args.len() {
             self.push_arg(b"(redacted)");
         } else if fitting < args.len() {
@@ -57,7 +58,9 @@ impl PendingCommands {
     /// Returns these arguments in the form that [`shown_args`] reads.
     pub fn of_args(args: &[&str]) -> Box<[u8]> {
         let mut single = Self::default();
-        args.iter().for_each(|arg| single.push_arg(arg.as_bytes()));
+        for arg in args {
+            single.push_arg(arg.as_bytes());
+        }
         single.bytes.into()
     }
 
@@ -128,14 +131,18 @@ mod tests {
             recent.pop(lengths[i]);
             args
         };
+
         assert_eq!(first(0), [&b"GET"[..], b"k"]);
         assert_eq!(first(1)[2], format!("{}... (72 more bytes)", "x".repeat(128)).as_bytes());
         assert_eq!(first(2), [&b"SET"[..], b"", b"v"]);
         let many = first(3);
         assert_eq!((many.len(), &many[31][..]), (32, &b"... (10 more arguments)"[..]));
+
         let lengths: Vec<_> = (0..1000).map(|_| push(&mut recent, &long)).collect();
         assert!(recent.size_bytes() > MAX_IDLE_BYTES);
-        lengths.into_iter().for_each(|length| recent.pop(length));
+        for length in lengths {
+            recent.pop(length);
+        }
         assert_eq!((recent.size_bytes(), recent.bytes.capacity()), (0, 0));
     }
 }

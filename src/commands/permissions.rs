@@ -22,6 +22,7 @@ pub fn check(user: &User, spec: &Spec, args: &Args, packed: Option<&Many>) -> Re
     }
     user.check_command(spec)?;
     user.check_channels(spec, args.from(1))?;
+
     let mut keys = spec.keys_of(args.len(), |i| &args[i]).peekable();
     // All keys of a packed command need the same access.
     if let (Some(many), Some(&(_, access))) = (packed, keys.peek())
@@ -30,6 +31,7 @@ pub fn check(user: &User, spec: &Spec, args: &Args, packed: Option<&Many>) -> Re
         return Ok(());
     }
     keys.try_for_each(|(i, access)| user.check_key(&args[i], access.into()))?;
+
     if spec.call.is_some_and(|call| (call.reads_other_keys)(args)) {
         user.check_reads_all_keys()?;
     }
@@ -44,6 +46,7 @@ pub fn authorize(call: &mut Invocation<'_>) -> Verdict {
     if spec.has(Flags::NO_LOGIN) {
         return Poll::Ready(Ok(()));
     }
+
     let mut judgement = judgement_of(spec, call.state.is_in_transaction());
     if spec.has(Flags::SUBSCRIBES) && subscriptions::is_confirmed_by_log(call) {
         judgement = Judgement::Subscription;
@@ -61,6 +64,7 @@ fn judgement_of(spec: &Spec, is_in_transaction: bool) -> Judgement {
         let is_message = spec.keys.is_empty() && spec.is_in(Category::PubSub);
         return if is_message { Judgement::Message } else { Judgement::Repeated };
     }
+
     if spec.is_in(Category::Admin) {
         return Judgement::Admin;
     }

@@ -214,10 +214,13 @@ impl Invocation<'_> {
         let verb = self.spec.verb.expect("the row has a verb");
         let step = verb.words_per_key();
         let count = (self.len() - 1) / step;
-        let queued = self.state.transaction.as_ref().map_or(0, |it| it.commands.len());
+        let queued =
+            self.state.transaction.as_ref().map_or(0, |transaction| transaction.commands.len());
         let is_packed = count > 1 && queued + count > FORMAT_1_PARTS;
+
         let commands = if is_packed {
-            let (db, args) = (self.state.settings.db, self.from(1));
+            let db = self.state.settings.db;
+            let args = self.from(1);
             let many = match self.packed {
                 Some(many) => many.in_db(db),
                 // The parser packs only long commands, and no inline ones.
@@ -233,6 +236,7 @@ impl Invocation<'_> {
             };
             (1..self.len()).step_by(step).map(command).collect()
         };
+
         let shape = match verb {
             Verb::Get if is_packed => ReplyShape::of(|answer, out| match answer {
                 Answer::Nested(Some(items)) => {

@@ -117,7 +117,8 @@ impl Session {
     /// are any. The client is told as if it had asked for that, as in Redis Cluster.
     pub fn leave_slots(&mut self, slots: &Slots, node: &mut dyn NodeContext) -> Option<Request> {
         let (spec, args) = subscriptions::leaving(&self.state, slots)?;
-        let (state, limits) = (&mut self.state, &self.limits);
+        let state = &mut self.state;
+        let limits = &self.limits;
         let mut call = Invocation { spec, args: &args, packed: None, state, node, limits };
         let Ok(Plan::Request(step)) = call.plan() else { return None };
         let Action::Request(request) = self.send(spec, &args, step, None) else { return None };
@@ -147,6 +148,7 @@ impl Session {
             self.awaits_reply = true;
             return None;
         }
+
         let spec = match found {
             Ok(spec) => spec,
             Err(error) => {
@@ -157,7 +159,10 @@ impl Session {
             }
         };
         let is_monitored = node.note_command(spec.name);
-        let (state, limits, packed) = (&mut self.state, &self.limits, input.packed.as_deref());
+
+        let state = &mut self.state;
+        let limits = &self.limits;
+        let packed = input.packed.as_deref();
         let mut call = Invocation { spec, args, packed, state, node, limits };
         match permissions::authorize(&mut call) {
             Poll::Pending => return None,
@@ -171,6 +176,7 @@ impl Session {
         {
             return Some(self.refuse(spec.name, args, error, node));
         }
+
         let is_queued = call.state.is_in_transaction() && !spec.has(Flags::IMMEDIATE);
         let plan = if is_queued { queue(&mut call) } else { plan(&mut call) };
         let mut read = None;
@@ -180,6 +186,7 @@ impl Session {
         if is_monitored && !matches!(plan, Ok(Plan::Pending)) {
             slow::show_to_monitors(&mut call);
         }
+
         let step = match plan {
             Ok(Plan::Pending) => return None,
             Err(error) => return Some(self.fail(&error)),
@@ -214,6 +221,7 @@ impl Session {
                 spec
             }
         };
+
         // Each argument may become a command of the state machine, which takes more memory.
         let usual = 2 * self.limits.batch_commands + 16;
         if count > usual
@@ -263,8 +271,9 @@ impl Session {
     #[inline]
     fn send(&mut self, spec: &'static Spec, args: &Args, step: Step, read: Option<u64>) -> Action {
         let (request, continuation) = step;
-        let wants_reply =
-            self.state.wants_reply() || matches!(continuation, Continuation::Confirm(_));
+        // `wants_reply` counts the command for CLIENT REPLY SKIP, so it has to be called in any case.
+        let mut wants_reply = self.state.wants_reply();
+        wants_reply |= matches!(continuation, Continuation::Confirm(_));
         self.awaits_reply = match &continuation {
             Continuation::Confirm(_) => !spec.has(Flags::SUBSCRIBES),
             Continuation::Exec(exec) => {
@@ -274,6 +283,7 @@ impl Session {
             Continuation::Status(_) => false,
             _ => true,
         };
+
         let shown_length = self.pending_commands.push(spec, args);
         let dialect = self.state.dialect;
         let pending = PendingReply { spec, continuation, dialect, wants_reply, read, shown_length };
@@ -292,20 +302,24 @@ impl Session {
     ) -> Option<Request> {
         let pending = self.pending.pop_front().expect("each reply has a pending request");
         let PendingReply { spec, continuation, dialect, wants_reply, read, shown_length } = pending;
+
         let start = output.len();
         let mut out = Writer { bytes: output, dialect };
-        let (state, has_later) = (&mut self.state, !self.pending.is_empty());
+        let state = &mut self.state;
+        let has_later = !self.pending.is_empty();
         let command = (spec.name, continuation);
-        if let Some((request, continuation)) =
-            continuation::write(state, &self.limits, has_later, command, reply, &mut out, node)
-        {
+        let next_step =
+            continuation::write(state, &self.limits, has_later, command, reply, &mut out, node);
+        if let Some((request, continuation)) = next_step {
             self.pending.push_front(PendingReply { continuation, ..pending });
             return Some(request);
         }
+
         self.forget(shown_length);
         if let Some(number) = read {
             node.track(Note::Replied(number));
         }
+
         if output.len() - start > exec::max_encoded_bytes(&self.limits) {
             output.truncate(start);
             Writer { bytes: output, dialect }.error(continuation::REPLY_TOO_LARGE);
@@ -334,6 +348,7 @@ impl Session {
     pub fn skip_value(&mut self, reply: &Reply, node: &mut dyn NodeContext) -> bool {
         let Reply::Answers(answers) = reply else { return false };
         let [Answer::Value(value)] = &answers[..] else { return false };
+
         let skipped = self.pending.pop_front_if(|pending| pending.is_plain_value());
         let Some(pending) = skipped else { return false };
         if let Value::Error(error) = value {
@@ -430,6 +445,7 @@ fn plan(call: &mut Invocation<'_>) -> PlanResult {
     let name = call.spec.name;
     call.state.calls = Calls::One(&call.spec.facts.declaration);
     let plan = call.plan();
+
     let error = match &plan {
         Ok(Plan::Pending) => return plan,
         Ok(Plan::Execute(..) | Plan::Request(_) | Plan::DelayedReply(..)) => {
@@ -439,6 +455,7 @@ fn plan(call: &mut Invocation<'_>) -> PlanResult {
         Ok(Plan::Reply(reply)) => call.state.dialect.error_in(reply),
         Err(error) => Some(error.0.as_bytes()),
     };
+
     call.node.count_command(name, CommandEvent::Answered);
     if let Some(error) = error {
         call.node.count_command(name, CommandEvent::Failed(error));

@@ -290,6 +290,7 @@ impl State {
     /// Tells the node what CLIENT LIST shows of this connection.
     pub fn publish_description(&self, node: &mut dyn NodeContext) {
         let [library, library_version] = self.library.clone();
+        let tracking_mode = self.tracking.as_ref().map(|tracking| &tracking.mode);
         node.set_description(ClientDescription {
             name: String::from_utf8_lossy(&self.settings.name).into_owned(),
             library,
@@ -299,8 +300,8 @@ impl State {
             queued: self.transaction.as_ref().map(|transaction| transaction.queued.len()),
             queued_bytes: self.transaction.as_ref().map_or(0, Transaction::memory_bytes),
             watched: self.watched.len(),
-            redirect: self.tracking.as_ref().map(|it| it.mode.redirect.unwrap_or(0)),
-            broadcasts: self.tracking.as_ref().is_some_and(|it| !it.mode.prefixes.is_empty()),
+            redirect: tracking_mode.map(|mode| mode.redirect.unwrap_or(0)),
+            broadcasts: tracking_mode.is_some_and(|mode| !mode.prefixes.is_empty()),
             no_evict: self.settings.no_evict,
             no_touch: self.settings.no_touch,
             subscriptions: self.subscription_counts,

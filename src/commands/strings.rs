@@ -58,7 +58,7 @@ commands! {
     "GETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds \
      | PXAT unix-time-milliseconds | PERSIST]"
     "getex" -2 [] [Write String Fast] [MODIFY.at(1)] => |call| {
-        let options = Options::of(call, 2, false)?;
+        let options = Options::of(call, 2, Grammar::GetEx)?;
         let expiry = match options.parse_expiry(call) {
             Ok(None) => return get(call, 1, ReplyShape::Bulk),
             Ok(Some(expiry)) => expiry,
@@ -164,6 +164,14 @@ fn conditional_set(key: Key, value: Bytes, expiry: Expiry, condition: Condition)
     Command::Set { key, value, expiry, condition }
 }
 
+/// The set of options that a command takes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Grammar {
+    /// The options of SET, which MSETEX parses too.
+    Set,
+    GetEx,
+}
+
 /// The options of SET, MSETEX and GETEX.
 #[derive(Default)]
 struct Options {
@@ -177,25 +185,40 @@ struct Options {
 impl Options {
     /// Parses the options from argument `from` on. An option may be repeated, but two that
     /// contradict each other are a syntax error.
-    fn of(call: &Invocation<'_>, from: usize, is_set: bool) -> Result<Self, CommandError> {
-        let (mut options, mut args) = (Self::default(), from..call.len());
+    fn of(call: &Invocation<'_>, from: usize, grammar: Grammar) -> Result<Self, CommandError> {
+        let is_set = grammar == Grammar::Set;
+        let mut options = Self::default();
         let Self { expiry, time, condition, get } = &mut options;
+
+        let mut args = from..call.len();
         while let Some(i) = args.next() {
             if let Some(unit) = TimeUnit::of(&call[i]) {
-                let fits = expiry.is_none() && time.is_none_or(|(earlier, _)| earlier == unit);
-                *time = Some((unit, args.next().filter(|_| fits).ok_or(SYNTAX)?));
-            } else if time.is_none() && call.is(i, if is_set { "KEEPTTL" } else { "PERSIST" }) {
+                if expiry.is_some() || time.is_some_and(|(earlier, _)| earlier != unit) {
+                    return Err(SYNTAX);
+                }
+                let number_at = args.next().ok_or(SYNTAX)?;
+                *time = Some((unit, number_at));
+                continue;
+            }
+            if time.is_none() && call.is(i, if is_set { "KEEPTTL" } else { "PERSIST" }) {
                 *expiry = Some(if is_set { Expiry::Keep } else { Expiry::Never });
-            } else if is_set && call.is(i, "NX") && matches!(condition, None | Some(IfAbsent)) {
-                *condition = Some(IfAbsent);
-            } else if is_set && call.is(i, "XX") && matches!(condition, None | Some(IfPresent)) {
-                *condition = Some(IfPresent);
-            } else if is_set && call.is(i, "GET") {
-                *get = true;
-            } else if is_set && condition.is_none() && args.next().is_some() {
-                *condition = Some(compare(call, i)?.ok_or(SYNTAX)?);
-            } else {
+                continue;
+            }
+
+            // GETEX has only the options about the TTL.
+            if !is_set {
                 return Err(SYNTAX);
+            }
+            match condition {
+                None | Some(IfAbsent) if call.is(i, "NX") => *condition = Some(IfAbsent),
+                None | Some(IfPresent) if call.is(i, "XX") => *condition = Some(IfPresent),
+                _ if call.is(i, "GET") => *get = true,
+                None => {
+                    // A comparison takes the next argument too.
+                    args.next().ok_or(SYNTAX)?;
+                    *condition = Some(compare(call, i)?.ok_or(SYNTAX)?);
+                }
+                Some(_) => return Err(SYNTAX),
             }
         }
         Ok(options)
@@ -219,6 +242,7 @@ fn compare(call: &Invocation<'_>, i: usize) -> Result<Option<Condition>, Command
         text.and_then(|text| u64::from_str_radix(text, 16).ok())
             .ok_or(CommandError::from("ERR digest must be exactly 16 hexadecimal characters"))
     };
+
     Ok(Some(match &call[i].to_ascii_uppercase()[..] {
         b"IFEQ" => Condition::IfValue(call.bytes(i + 1)),
         b"IFNE" => Condition::UnlessValue(call.bytes(i + 1)),
@@ -263,12 +287,14 @@ fn msetex(call: &mut Invocation<'_>) -> PlanResult {
     if count > (call.len() - 2) / 2 {
         return Err(wrong_arity("msetex"));
     }
+
     let from = 2 + 2 * count;
-    let options = Options::of(call, from, true)?;
+    let options = Options::of(call, from, Grammar::Set)?;
     let expiry = options.parse_expiry(call)?.unwrap_or(Expiry::Never);
     if options.get || !matches!(options.condition, None | Some(IfAbsent | IfPresent)) {
         return Err(SYNTAX);
     }
+
     let keys = (2..from).step_by(2);
     let test = |i| Some(Test { key: call.key(i), condition: options.condition.clone()? });
     let tests = keys.clone().filter_map(test).collect();
@@ -277,11 +303,13 @@ fn msetex(call: &mut Invocation<'_>) -> PlanResult {
 }
 
 fn set(call: &mut Invocation<'_>) -> PlanResult {
-    let (key, value) = (call.key(1), call.bytes(2));
+    let key = call.key(1);
+    let value = call.bytes(2);
     if call.len() == 3 {
         return execute(Command::set(key, value), ReplyShape::Ok);
     }
-    let options = Options::of(call, 3, true)?;
+
+    let options = Options::of(call, 3, Grammar::Set)?;
     let expiry = options.parse_expiry(call)?.unwrap_or(Expiry::Never);
     let condition = options.condition.unwrap_or(Always);
     let set = conditional_set(key.clone(), value, expiry, condition);
@@ -307,6 +335,7 @@ fn setrange(call: &mut Invocation<'_>) -> PlanResult {
     let value = call.bytes(3);
     // An empty value changes nothing, whatever the offset is.
     let offset = if value.is_empty() { 0 } else { offset };
+
     match u32::try_from(offset) {
         Ok(offset) if offset as usize + value.len() <= call.limits.value_bytes => {
             execute(Command::SetRange { key: call.key(1), offset, value }, ReplyShape::Integer)
@@ -324,7 +353,8 @@ fn increment(call: &Invocation<'_>, by: i64) -> PlanResult {
 }
 
 fn lcs(call: &mut Invocation<'_>) -> PlanResult {
-    let (mut lcs, mut args) = (Lcs::default(), 3..call.len());
+    let mut lcs = Lcs::default();
+    let mut args = 3..call.len();
     while let Some(i) = args.next() {
         if call.is(i, "LEN") {
             lcs.length_only = true;
@@ -341,6 +371,7 @@ fn lcs(call: &mut Invocation<'_>) -> PlanResult {
     if lcs.length_only && lcs.positions {
         return Err("ERR If you want both the length and indexes, please just use IDX.".into());
     }
+
     let commands = vec![Command::Get(call.key(1)), Command::Get(call.key(2))];
     Ok(Plan::Execute(commands, ReplyShape::Lcs(lcs)))
 }
@@ -348,11 +379,10 @@ fn lcs(call: &mut Invocation<'_>) -> PlanResult {
 fn increment_float(call: &mut Invocation<'_>) -> PlanResult {
     let infinities = ["inf", "+inf", "-inf", "infinity", "+infinity", "-infinity"];
     if !infinities.iter().any(|arg| call.is(2, arg)) {
-        return execute(
-            Command::IncrementFloat { key: call.key(1), by: call.bytes(2) },
-            ReplyShape::Bulk,
-        );
+        let increment = Command::IncrementFloat { key: call.key(1), by: call.bytes(2) };
+        return execute(increment, ReplyShape::Bulk);
     }
+
     // The command fails in any case, but as in Redis, the error for a non-numeric value takes
     // precedence.
     let write = |answer: &Answer, out: &mut Writer<'_>| match answer {

@@ -68,6 +68,7 @@ fn parse(syntax: &'static str) -> Vec<Argument> {
         [word, &piece[word.len()..]]
     });
     let mut pieces = pieces.filter(|piece| !piece.is_empty()).peekable();
+
     let arguments = sequence(&mut pieces);
     assert_eq!(pieces.next(), None, "`{syntax}` has a stray mark");
     arguments
@@ -178,7 +179,7 @@ mod tests {
             let arguments = arguments_of(spec);
             let fewest = name.split(' ').count() + arguments.iter().map(fewest_args).sum::<usize>();
             assert!(spec.fits(fewest), "{}", spec.syntax);
-            let varies = |it: &Argument| it.is_optional || it.is_repeated;
+            let varies = |argument: &Argument| argument.is_optional || argument.is_repeated;
             assert!(spec.arity < 0 || !arguments.iter().any(varies), "{}", spec.syntax);
         }
     }

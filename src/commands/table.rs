@@ -53,11 +53,11 @@ commands! {
     /// Returns the keys of a command.
     "COMMAND GETKEYS command [arg ...]"
     "command|getkeys" -3 [LOCAL] [Connection] =>
-        |call| describe::keys(call, named_at(call, 2), false);
+        |call| describe::keys(call, named_at(call, 2), describe::KeyFlags::Omitted);
     /// Returns the keys of a command, and what it does to each.
     "COMMAND GETKEYSANDFLAGS command [arg ...]"
     "command|getkeysandflags" -3 [LOCAL] [Connection] =>
-        |call| describe::keys(call, named_at(call, 2), true);
+        |call| describe::keys(call, named_at(call, 2), describe::KeyFlags::Shown);
     /// Describes some commands.
     "COMMAND INFO [command-name ...]"
     "command|info" -2 [LOCAL] [Connection] => |call| describe::info(call, named_or_all(call)?);
@@ -88,6 +88,7 @@ pub static ALL: LazyLock<Vec<Spec>> = LazyLock::new(|| {
     let mut all = planned.concat();
     all.extend(operation::definitions().map(of_operation));
     all.extend(types::definitions().map(of_call));
+
     let first_word = |spec: &Spec| spec.declaration.name.split('|').next();
     all.sort_by_key(|spec| (first_word(spec), spec.declaration.name));
     all.chunk_by(|a, b| first_word(a) == first_word(b)).map(with_subcommands).collect()
@@ -116,6 +117,7 @@ fn of_operation(definition: &operation::Definition) -> Spec {
     let syntax = format!("{} {usage}", declaration.name.to_uppercase()).leak();
     let mut facts = Facts::new(declaration, syntax, definition.id.0.name(), definition.format);
     facts.flags.set(Flags::GROWS, definition.code.grows());
+
     Spec::new(facts, |call| {
         let args: Vec<_> = (0..call.len()).map(|i| call.bytes(i)).collect();
         let operation = Operation::parse(call.state.settings.db, &args)?;
@@ -128,21 +130,24 @@ fn with_subcommands(family: &[Spec]) -> Spec {
     assert!(family.is_sorted_by(|a, b| a.name < b.name), "{} is declared twice", family[0].name);
     let last = family[family.len() - 1];
     let Some((name, _)) = last.declaration.name.split_once('|') else { return last };
+
     let derive = |name: &'static str, arity, categories, summary| {
         let declaration = Declaration { name, arity, categories, keys: &[], summary };
         let syntax = name.to_uppercase().replace('|', " ").leak();
         let mut facts = Facts::new(declaration, syntax, last.group, Spec::FIRST_FORMAT);
         // A script can ask for help only about commands that don't need the data.
         let helps_scripts =
-            family.iter().all(|it| it.has(Flags::LOCAL) && !it.has(Flags::NO_SCRIPT));
+            family.iter().all(|spec| spec.has(Flags::LOCAL) && !spec.has(Flags::NO_SCRIPT));
         facts.flags = if helps_scripts { Flags::LOCAL } else { Flags::LOCAL | Flags::NO_SCRIPT };
         facts.flags.set(Flags::FOR_SENTINELS, last.has(Flags::FOR_SENTINELS));
         Spec::new(facts, help)
     };
+
     let (parent, mut subcommands) = match family {
         [parent, rest @ ..] if parent.name == name => (*parent, rest.to_vec()),
         _ => (derive(name, -2, &[], "Has subcommands, which HELP lists."), family.to_vec()),
     };
+
     // As in Redis, HELP has only the category that names the topic of its command.
     let mut topics =
         vec![Category::Keyspace, Category::Connection, Category::Scripting, Category::Stream];
@@ -155,6 +160,7 @@ fn with_subcommands(family: &[Spec]) -> Spec {
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
     static BY_NAME: LazyLock<HashMap<&[u8], &Spec, FixedState>> =
         LazyLock::new(|| each().map(|spec| (spec.name.as_bytes(), spec)).collect());
+
     let mut lower = [0; MAX_NAME_BYTES];
     let lower = lower.get_mut(..name.len())?;
     lower.copy_from_slice(name);
@@ -173,10 +179,13 @@ pub enum Unknown {
 
 /// Returns the command or the subcommand that begins with these two arguments.
 pub fn resolve(first: &[u8], second: Option<&[u8]>) -> Result<&'static Spec, Unknown> {
+    // The table has subcommands under names like `client|id`, but a client can't call them so.
     let command = find(first).filter(|_| !first.contains(&b'|')).ok_or(Unknown::Command)?;
-    let Some(second) = second.filter(|_| !command.subcommands.is_empty()) else {
+    let Some(second) = second else { return Ok(command) };
+    if command.subcommands.is_empty() {
         return Ok(command);
-    };
+    }
+
     let is_named =
         |spec: &&Spec| second.eq_ignore_ascii_case(&spec.name.as_bytes()[first.len() + 1..]);
     command.subcommands.iter().find(is_named).ok_or(Unknown::Subcommand(command))

@@ -83,15 +83,23 @@ fn watch(call: &mut Invocation<'_>) -> PlanResult {
     if call.state.is_in_transaction() {
         return Err("ERR WATCH inside MULTI is not allowed".into());
     }
-    let keys = keys_to_watch(call).inspect_err(|_| call.state.watched.has_failed = true)?;
+    let keys = match keys_to_watch(call) {
+        Ok(keys) => keys,
+        Err(error) => {
+            call.state.watched.has_failed = true;
+            return Err(error);
+        }
+    };
 
     let mut reads = Vec::from_iter(keys.iter().map(|key| Part::NONE.read(call, key.clone())));
+    // A final EXISTS tells the router to keep more watched keys than it usually does.
     let total = call.state.watched.len() + keys.len();
     if total > USUAL_WATCHED_KEYS.max(keys.len())
         && let Some(key) = keys.first()
     {
         reads.push(Command::Exists(key.clone()));
     }
+
     let request = batch_request(reads, call.state.settings.consistency);
     Ok(Plan::Request((request, Continuation::Watch(keys))))
 }
@@ -125,9 +133,9 @@ fn keys_to_watch(call: &Invocation<'_>) -> Result<Vec<Key>, CommandError> {
 fn exec(call: &mut Invocation<'_>) -> PlanResult {
     // After READONLY, a lagging node would check an administrator's commands against outdated
     // permissions.
-    let administers = |it: &Transaction| {
-        it.previous_settings.is_readonly
-            && it.calls.iter().any(|(command, _)| command.is_in(Category::Admin))
+    let administers = |transaction: &Transaction| {
+        transaction.previous_settings.is_readonly
+            && transaction.calls.iter().any(|(command, _)| command.is_in(Category::Admin))
     };
     if call.state.transaction.as_ref().is_some_and(administers) && call.node.catch_up().is_pending()
     {
@@ -138,10 +146,13 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
     if call.state.guards_absent_key() && call.node.catch_up().is_pending() {
         return Ok(Plan::Pending);
     }
+
     let transaction = call.state.transaction.take().ok_or("ERR EXEC without MULTI")?;
     let memory_bytes = transaction.memory_bytes();
+    // Queued commands such as SELECT have changed the settings, which may last only if EXEC succeeds.
     let after = std::mem::replace(&mut call.state.settings, transaction.previous_settings);
     let settings = (after != call.state.settings).then_some(after);
+
     if transaction.failed {
         call.state.watched.clear();
         return Err("EXECABORT Transaction discarded because of previous errors.".into());
@@ -209,9 +220,12 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
         let error = "ERR Command not allowed inside a transaction".into();
         return Err(reject(call.state, call.args, error));
     }
+
     let known = |reply| (Vec::new(), Queued::Planned(spec.name, ReplyShape::Encoded(reply)));
     let (commands, queued) = if spec.has(Flags::AT_EXEC) {
-        (spec.check_limits)(call).map_err(|error| reject(call.state, call.args, error))?;
+        if let Err(error) = (spec.check_limits)(call) {
+            return Err(reject(call.state, call.args, error));
+        }
         let commands = (spec.at_exec)(call);
         let queued = Queued::AtExec(Box::new(call.compact()), commands.len());
         (commands, queued)
@@ -234,6 +248,22 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
             Err(error) => known(call.state.dialect.encode(|out| out.error(&error.0))),
         }
     };
+
+    if let Err(error) = append(call, commands, queued) {
+        return Err(reject(call.state, call.args, error));
+    }
+    call.state.publish_description(call.node);
+    Ok(Plan::Reply(call.state.dialect.status("+QUEUED\r\n")))
+}
+
+/// Adds a command and its part of the batch to the transaction, unless that exceeds a limit.
+#[inline]
+fn append(
+    call: &mut Invocation<'_>,
+    commands: Vec<Command>,
+    queued: Queued,
+) -> Result<(), CommandError> {
+    let spec = call.spec;
     let (bytes, is_slow) = match &queued {
         Queued::AtExec(args, _) => (args.memory_bytes(), true),
         Queued::Planned(_, ReplyShape::Encoded(bytes)) => (bytes.len(), false),
@@ -241,6 +271,7 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
         Queued::Usage(_) => (size_of::<UsageQuery>(), false),
         Queued::Wait(_) => (size_of::<DiskQuery>(), false),
     };
+
     let transaction = call.state.transaction.as_mut().expect("MULTI has begun a transaction");
     if spec.has(Flags::SUBSCRIBES) {
         transaction.topics += call.args.len() - 1;
@@ -248,12 +279,9 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
     transaction.slow_commands += usize::from(is_slow);
     if transaction.slow_commands > MAX_SLOW_COMMANDS {
         let most = format!("at most {MAX_SLOW_COMMANDS} LCS and commands about the node");
-        return Err(reject(
-            call.state,
-            call.args,
-            format!("ERR a transaction can have {most}").into(),
-        ));
+        return Err(format!("ERR a transaction can have {most}").into());
     }
+
     let batch = Batch::all(commands);
     // A key or a value shares its memory with all arguments, also with an option that is
     // overridden.
@@ -261,26 +289,25 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
     transaction.request_bytes += batch.size_bytes().max(shared_bytes) + bytes + size_of::<Queued>();
     transaction.heap_bytes += shared_bytes + bytes + BLOCKS_PER_COMMAND * BLOCK_BYTES;
     transaction.heap_bytes += batch.commands.iter().map(heap_bytes_of).sum::<usize>();
+
     let count = transaction.queued.len() + transaction.commands.len() + batch.commands.len();
     let request_bytes = call.limits.request_bytes;
     if transaction.request_bytes > request_bytes || count > 2 * MAX_PARTS {
         // EXEC will fail, so the queued commands needn't stay in memory.
-        (transaction.commands, transaction.queued, transaction.calls) = Default::default();
+        transaction.commands = Vec::new();
+        transaction.queued = Vec::new();
+        transaction.calls = Vec::new();
         transaction.heap_bytes = 0;
         let limit = format!("{request_bytes} bytes or {MAX_PARTS} commands");
-        return Err(reject(
-            call.state,
-            call.args,
-            format!("ERR a transaction exceeds the limit of {limit}").into(),
-        ));
+        return Err(format!("ERR a transaction exceeds the limit of {limit}").into());
     }
+
     if !spec.has(Flags::NO_LOGIN) {
         transaction.calls.push((&spec.declaration, batch.commands.len() as u32));
     }
     transaction.commands.extend(batch.commands);
     transaction.queued.push(queued);
-    call.state.publish_description(call.node);
-    Ok(Plan::Reply(call.state.dialect.status("+QUEUED\r\n")))
+    Ok(())
 }
 
 /// Queues a command that needs a request of its own beside the batch. Also returns its part of
@@ -323,7 +350,7 @@ fn cancels_transaction(error: &CommandError) -> bool {
 }
 
 fn is_import(state: &State) -> bool {
-    let first = state.transaction.as_ref().and_then(|it| it.calls.first());
+    let first = state.transaction.as_ref().and_then(|transaction| transaction.calls.first());
     first.is_some_and(|(command, _)| import::is_step(command))
 }
 
@@ -334,6 +361,7 @@ pub fn reject(state: &mut State, args: &Args, error: CommandError) -> CommandErr
         let reason = error.0.trim_start_matches("ERR ");
         return format!("EXECABORT Transaction discarded because of: {reason}").into();
     }
+
     if let Some(transaction) = &mut state.transaction {
         transaction.failed = true;
     } else if args.is(0, "watch") {

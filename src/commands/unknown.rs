@@ -91,6 +91,7 @@ pub fn unknown_command(args: &Args) -> CommandError {
     const SHOWN_BYTES: usize = 128;
     let shown =
         |arg: &[u8], limit| String::from_utf8_lossy(&arg[..arg.len().min(limit)]).into_owned();
+
     let mut arguments = String::new();
     for i in 1..args.len() {
         if arguments.len() >= SHOWN_BYTES {
@@ -99,6 +100,7 @@ pub fn unknown_command(args: &Args) -> CommandError {
         let room = SHOWN_BYTES - arguments.len();
         arguments += &format!("'{}' ", shown(&args[i], room));
     }
+
     let name = shown(&args[0], SHOWN_BYTES);
     let error = format!("ERR unknown command '{name}', with args beginning with: {arguments}");
     with_advice(error, advice_for_command(&args[0][..args[0].len().min(SHOWN_BYTES)]))

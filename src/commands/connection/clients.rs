@@ -79,6 +79,7 @@ fn client_list(call: &mut Invocation<'_>) -> PlanResult {
     let mut clients = call.node.clients();
     let lists = call.node.clients_of_others();
     let mut others = Vec::from_iter(lists.iter().flat_map(|list| &list.clients));
+
     if call.len() == 4 && call.is(2, "TYPE") {
         let has_type = has_type(call, 3)?;
         clients.retain(|client| has_type(client.description.is_subscriber()));
@@ -91,6 +92,7 @@ fn client_list(call: &mut Invocation<'_>) -> PlanResult {
     } else if call.len() > 2 {
         return Err(SYNTAX);
     }
+
     let mut text: String = clients.iter().map(|client| client_line(client) + "\n").collect();
     text.extend(others.iter().flat_map(|client| [client.line.as_str(), "\n"]));
     call.reply(|out| out.verbatim(&text))
@@ -104,6 +106,7 @@ pub fn client_line(client: &ClientInfo) -> String {
     let Buffers { input_bytes, output_bytes, total_bytes } = client.buffers;
     let [sub, psub, ssub] = client.description.subscriptions;
     let redirect = client.description.redirect.map_or(-1, u64::cast_signed);
+
     let flags = [
         ('O', client.is_monitor),
         ('P', client.description.is_subscriber()),
@@ -114,8 +117,10 @@ pub fn client_line(client: &ClientInfo) -> String {
         ('e', client.description.no_evict),
         ('T', client.description.no_touch),
     ];
-    let flags: String = flags.iter().filter(|it| it.1).map(|it| it.0).collect();
+    let flags: String =
+        flags.iter().filter(|(_, is_set)| *is_set).map(|(letter, _)| *letter).collect();
     let flags = if flags.is_empty() { "N" } else { &flags };
+
     let multi = queued.map_or(-1, |count| count as i64);
     let events = if output_bytes > 0 { "rw" } else { "r" };
     let command = if client.command.is_empty() { "NULL" } else { client.command };
@@ -145,6 +150,8 @@ fn has_type(call: &Invocation<'_>, i: usize) -> Result<fn(bool) -> bool, Command
 fn client_kill(call: &mut Invocation<'_>) -> PlanResult {
     call.check_arg_limit()?;
     let mut clients = call.node.clients();
+
+    // The old form of the command takes only an address.
     if call.len() == 3 {
         clients.retain(|client| client.address.as_bytes() == &call[2]);
         if clients.is_empty() {
@@ -153,6 +160,7 @@ fn client_kill(call: &mut Invocation<'_>) -> PlanResult {
         disconnect(call, &clients);
         return call.ok();
     }
+
     let mut skips_self = true;
     for i in (2..call.len()).step_by(2) {
         if i + 1 == call.len() {
@@ -188,6 +196,7 @@ fn client_kill(call: &mut Invocation<'_>) -> PlanResult {
             _ => return Err(SYNTAX),
         }
     }
+
     clients.retain(|client| !skips_self || client.id != call.state.id);
     disconnect(call, &clients);
     call.reply(|out| out.integer(clients.len() as i64))

@@ -157,6 +157,7 @@ fn auth(call: &mut Invocation<'_>) -> PlanResult {
         3 => &call.args[1],
         _ => return Err(SYNTAX),
     };
+
     let password = &call.args[call.len() - 1];
     let verdict = call.node.log_in(user, password, LoginScope::Connection)?;
     if verdict.is_pending() { Ok(Plan::Pending) } else { call.ok() }
@@ -183,7 +184,15 @@ fn args_before_login(args: &Args) -> usize {
     2 + usize::from(args.is(2, "AUTH"))
 }
 
-fn hello(call: &mut Invocation<'_>) -> PlanResult {
+/// The arguments of HELLO. The connection's current settings stand in for those that are missing.
+struct HelloOptions<'a> {
+    dialect: Dialect,
+    /// The user and the password.
+    credentials: Option<(&'a [u8], &'a [u8])>,
+    name: Bytes,
+}
+
+fn parse_hello<'a>(call: &Invocation<'a>) -> Result<HelloOptions<'a>, CommandError> {
     let mut dialect = call.state.dialect;
     if call.len() > 1 {
         dialect = match parse_i64(&call[1]) {
@@ -193,7 +202,10 @@ fn hello(call: &mut Invocation<'_>) -> PlanResult {
             None => return Err("ERR Protocol version is not an integer or out of range".into()),
         };
     }
-    let (mut i, mut credentials, mut name) = (2, None, call.state.settings.name.clone());
+
+    let mut credentials = None;
+    let mut name = call.state.settings.name.clone();
+    let mut i = 2;
     while i < call.len() {
         let more = call.len() - i - 1;
         if call.is(i, "AUTH") && more >= 2 {
@@ -207,6 +219,13 @@ fn hello(call: &mut Invocation<'_>) -> PlanResult {
             return Err(format!("ERR Syntax error in HELLO option '{}'", call.text(i)).into());
         }
     }
+    Ok(HelloOptions { dialect, credentials, name })
+}
+
+fn hello(call: &mut Invocation<'_>) -> PlanResult {
+    let HelloOptions { dialect, credentials, name } = parse_hello(call)?;
+
+    // The settings change only if the login succeeds.
     let verdict = match credentials {
         Some((user, password)) => call.node.log_in(user, password, LoginScope::Connection)?,
         None => call.node.check_login().map_err(|_| {
@@ -217,8 +236,10 @@ fn hello(call: &mut Invocation<'_>) -> PlanResult {
     if verdict.is_pending() {
         return Ok(Plan::Pending);
     }
+
     call.state.dialect = dialect;
     call.state.settings.name = name;
+
     let role = match call.state.port {
         Port::Sentinel => None,
         // In this reply alone, Redis has the newer word for a slave.
@@ -227,6 +248,7 @@ fn hello(call: &mut Invocation<'_>) -> PlanResult {
         }
         Port::Cluster | Port::Usual => Some("master"),
     };
+
     call.reply(|out| {
         out.map(6 + usize::from(role.is_some()));
         out.bulks(["server", "redis", "version", REDIS_VERSION, "proto"]);

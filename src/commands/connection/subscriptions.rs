@@ -25,32 +25,32 @@ commands! {
     /// Subscribes to the channels that match patterns.
     "PSUBSCRIBE pattern [pattern ...]"
     "psubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
-        |call| change(call, TopicKind::Pattern, true),
+        |call| subscribe(call, TopicKind::Pattern),
         check_limits: |call| check_limits(call, TopicKind::Pattern);
     /// Unsubscribes from some patterns, or from all.
     "PUNSUBSCRIBE [pattern ...]"
     "punsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
-        |call| change(call, TopicKind::Pattern, false);
+        |call| change(call, TopicKind::Pattern, Change::Unsubscribe);
     /// Subscribes to shard channels.
     "SSUBSCRIBE shardchannel [shardchannel ...]"
     "ssubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub],
         shard_channels: Some(Access::CHANNEL.rest(1, 1)) =>
-        |call| change(call, TopicKind::Shard, true),
+        |call| subscribe(call, TopicKind::Shard),
         check_limits: |call| check_limits(call, TopicKind::Shard);
     /// Subscribes to channels.
     "SUBSCRIBE channel [channel ...]"
     "subscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
-        |call| change(call, TopicKind::Channel, true),
+        |call| subscribe(call, TopicKind::Channel),
         check_limits: |call| check_limits(call, TopicKind::Channel);
     /// Unsubscribes from some shard channels, or from all.
     "SUNSUBSCRIBE [shardchannel ...]"
     "sunsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub],
         shard_channels: Some(Access::CHANNEL.rest(1, 1)) =>
-        |call| change(call, TopicKind::Shard, false);
+        |call| change(call, TopicKind::Shard, Change::Unsubscribe);
     /// Unsubscribes from some channels, or from all.
     "UNSUBSCRIBE [channel ...]"
     "unsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES FOR_SENTINELS] [PubSub] =>
-        |call| change(call, TopicKind::Channel, false);
+        |call| change(call, TopicKind::Channel, Change::Unsubscribe);
 }
 
 /// The maximum number of subscriptions of a connection.
@@ -67,17 +67,27 @@ fn check_limits(call: &Invocation<'_>, kind: TopicKind) -> Result<(), CommandErr
     Ok(())
 }
 
-fn change(call: &mut Invocation<'_>, kind: TopicKind, is_on: bool) -> PlanResult {
+fn subscribe(call: &mut Invocation<'_>, kind: TopicKind) -> PlanResult {
     // In a transaction, the user may have lost a permission since the command was authorised.
-    if let (true, Some(client)) = (is_on, call.node.own_client())
+    if let Some(client) = call.node.own_client()
         && let Some(user) = call.node.users().find(client.user.as_bytes())
     {
         let is_pattern = kind == TopicKind::Pattern;
         (1..call.len()).try_for_each(|i| user.check_channel(&call[i], is_pattern))?;
     }
-    if is_on {
-        check_limits(call, kind)?;
-    }
+    check_limits(call, kind)?;
+
+    change(call, kind, Change::Subscribe)
+}
+
+#[derive(Clone, Copy)]
+enum Change {
+    Subscribe,
+    Unsubscribe,
+}
+
+/// Changes the subscriptions to the topics that a command names, or else to all of this kind.
+fn change(call: &mut Invocation<'_>, kind: TopicKind, change: Change) -> PlanResult {
     let State { subscriptions, subscription_counts: counts, dialect, .. } = &mut *call.state;
     let names: Vec<Bytes> = match call.args.len() {
         1 => {
@@ -86,30 +96,54 @@ fn change(call: &mut Invocation<'_>, kind: TopicKind, is_on: bool) -> PlanResult
         }
         count => (1..count).map(|i| Bytes::copy_from_slice(&call.args[i])).collect(),
     };
+
     let mut changes = Changes::new();
     let reply = dialect.encode(|out| {
-        for name in names.iter().map(Some).chain(names.is_empty().then_some(None)) {
-            out.push(3);
-            out.bulk(call.spec.name);
-            match name {
-                Some(name) => out.bulk(name),
-                None => out.null(),
-            }
-            if let Some(topic) = name.map(|name| (kind, name.clone())) {
-                if is_on && subscriptions.insert(topic.clone()) {
-                    counts[kind as usize] += 1;
-                    changes.insert(topic, true);
-                } else if !is_on && subscriptions.remove(&topic) {
-                    counts[kind as usize] -= 1;
-                    changes.insert(topic, false);
+        if names.is_empty() {
+            write_confirmation(call.spec, None, kind, *counts, out);
+        }
+        for name in &names {
+            let topic = (kind, name.clone());
+            match change {
+                Change::Subscribe => {
+                    let is_new = subscriptions.insert(topic.clone());
+                    if is_new {
+                        counts[kind as usize] += 1;
+                        changes.insert(topic, true);
+                    }
+                }
+                Change::Unsubscribe => {
+                    let was_subscribed = subscriptions.remove(&topic);
+                    if was_subscribed {
+                        counts[kind as usize] -= 1;
+                        changes.insert(topic, false);
+                    }
                 }
             }
-            let [channels, patterns, shards] = *counts;
-            out.integer(if kind == TopicKind::Shard { shards } else { channels + patterns } as i64);
+            write_confirmation(call.spec, Some(name), kind, *counts, out);
         }
     });
+
     call.state.publish_description(call.node);
     Ok(Plan::Request(Confirmation::new(reply, changes, call.state.dialect).step()))
+}
+
+/// Confirms the change of one topic, given the connection's number of subscriptions of each kind.
+fn write_confirmation(
+    spec: &Spec,
+    name: Option<&Bytes>,
+    kind: TopicKind,
+    [channels, patterns, shard_channels]: [usize; 3],
+    out: &mut Writer<'_>,
+) {
+    out.push(3);
+    out.bulk(spec.name);
+    match name {
+        Some(name) => out.bulk(name),
+        None => out.null(),
+    }
+    let count = if kind == TopicKind::Shard { shard_channels } else { channels + patterns };
+    out.integer(count as i64);
 }
 
 /// Plans a command that ends all subscriptions without confirming that to the client.
@@ -117,8 +151,9 @@ pub fn end_all(state: &mut State, reply: Bytes) -> Plan {
     if state.subscriptions.is_empty() {
         return Plan::Reply(reply);
     }
+
     state.subscription_counts = [0; 3];
-    let changes = std::mem::take(&mut state.subscriptions).into_iter().map(|it| (it, false));
+    let changes = std::mem::take(&mut state.subscriptions).into_iter().map(|topic| (topic, false));
     Plan::Request(Confirmation::new(reply, changes.collect(), state.dialect).step())
 }
 
@@ -133,9 +168,13 @@ pub fn leaving(state: &State, slots: &Slots) -> Option<(&'static Spec, Args)> {
 
 /// Writes the error of a SUBSCRIBE, and removes its topics again.
 pub fn fail(changes: &Changes, reply: &Reply, state: &mut State, out: &mut Writer<'_>) {
-    for topic in changes.keys().filter(|topic| state.subscriptions.remove(*topic)) {
-        state.subscription_counts[topic.0 as usize] -= 1;
+    for topic @ (kind, _) in changes.keys() {
+        let was_subscribed = state.subscriptions.remove(topic);
+        if was_subscribed {
+            state.subscription_counts[*kind as usize] -= 1;
+        }
     }
+
     match reply {
         Reply::Answers(answers) => ReplyShape::Bulk.write("subscribe", &mut answers.iter(), out),
         _ => write_error(reply, out),

@@ -39,7 +39,8 @@ const MAX_PREFIXES: usize = 256;
 const MAX_PREFIX_BYTES: usize = 1024;
 
 fn redirect_of(call: &Invocation<'_>) -> i64 {
-    call.state.tracking.as_ref().map_or(-1, |it| it.mode.redirect.unwrap_or(0).cast_signed())
+    let Some(tracking) = &call.state.tracking else { return -1 };
+    tracking.mode.redirect.unwrap_or(0).cast_signed()
 }
 
 /// Ends the tracking of a connection, if it has any.
@@ -50,7 +51,7 @@ pub fn turn_off(call: &mut Invocation<'_>) {
 }
 
 fn set(call: &mut Invocation<'_>, tracking: Option<Tracking>) {
-    call.node.track(Note::Mode(tracking.as_ref().map(|it| it.mode.clone())));
+    call.node.track(Note::Mode(tracking.as_ref().map(|tracking| tracking.mode.clone())));
     call.state.tracking = tracking.map(Box::new);
     call.state.publish_description(call.node);
 }
@@ -59,7 +60,47 @@ fn tracking(call: &mut Invocation<'_>) -> PlanResult {
     if call.is(2, "on") && !call.state.knows_slots() && call.node.has_shards() {
         return Err("ERR with shards, tracking needs a cluster client and --listen-cluster".into());
     }
-    let (mut new, mut broadcasts, mut prefixes) = (Tracking::default(), false, Vec::new());
+
+    let options = parse_options(call)?;
+    if call.is(2, "off") {
+        set(call, None);
+        return call.ok();
+    }
+    if !call.is(2, "on") {
+        return Err(SYNTAX);
+    }
+    let old = call.state.tracking.as_deref();
+    check_options(&options, old)?;
+
+    let Options { mut new, broadcasts, prefixes } = options;
+    if let Some(old) = old {
+        new.mode.prefixes = old.mode.prefixes.clone();
+        new.keys = old.keys.clone();
+    }
+    check_prefixes(&prefixes, &new.mode)?;
+    if broadcasts && prefixes.is_empty() {
+        // The empty prefix matches every key.
+        new.mode.prefixes.insert(Bytes::new());
+    }
+    new.mode.prefixes.extend(prefixes.into_iter().map(Bytes::copy_from_slice));
+
+    set(call, Some(new));
+    call.ok()
+}
+
+/// The options of CLIENT TRACKING.
+struct Options<'a> {
+    /// The requested tracking, still without prefixes.
+    new: Tracking,
+    broadcasts: bool,
+    prefixes: Vec<&'a [u8]>,
+}
+
+fn parse_options<'a>(call: &mut Invocation<'a>) -> Result<Options<'a>, CommandError> {
+    let mut new = Tracking::default();
+    let mut broadcasts = false;
+    let mut prefixes = Vec::new();
+
     let mut args = 3..call.len();
     while let Some(i) = args.next() {
         match &call[i].to_ascii_lowercase()[..] {
@@ -68,59 +109,62 @@ fn tracking(call: &mut Invocation<'_>) -> PlanResult {
             b"optout" => new.opts_out = true,
             b"noloop" => new.mode.skips_own = true,
             b"prefix" => prefixes.push(&call.args[args.next().ok_or(SYNTAX)?]),
-            b"redirect" if args.next().is_some() => {
-                let id = call.integer(i + 1)?.cast_unsigned();
-                if new.mode.redirect.replace(id).is_some() {
+            b"redirect" => {
+                let id_at = args.next().ok_or(SYNTAX)?;
+                let id = call.integer(id_at)?.cast_unsigned();
+                if new.mode.redirect.is_some() {
                     return Err("ERR A client can only redirect to a single other client".into());
-                } else if !exists(call, id) {
+                }
+                if !exists(call, id) {
                     return Err("ERR The client ID you want redirect to does not exist".into());
                 }
+                new.mode.redirect = Some(id);
             }
             _ => return Err(SYNTAX),
         }
     }
-    let old = call.state.tracking.as_deref();
+    Ok(Options { new, broadcasts, prefixes })
+}
+
+/// Refuses options that contradict each other, or the tracking that is on already.
+fn check_options(options: &Options<'_>, old: Option<&Tracking>) -> Result<(), CommandError> {
+    let Options { new, broadcasts, prefixes } = options;
     let no_switch = |what| {
         let rule = "for this client, and then re-enabling it with a different mode.";
         Err(format!("ERR You can't switch {what} before disabling tracking {rule}").into())
     };
-    if call.is(2, "off") {
-        set(call, None);
-        return call.ok();
-    } else if !call.is(2, "on") {
-        return Err(SYNTAX);
-    } else if !broadcasts && !prefixes.is_empty() {
+
+    if !*broadcasts && !prefixes.is_empty() {
         return Err("ERR PREFIX option requires BCAST mode to be enabled".into());
-    } else if old.is_some_and(|old| old.mode.prefixes.is_empty() == broadcasts) {
-        return no_switch("BCAST mode on/off");
-    } else if broadcasts && (new.opts_in || new.opts_out) {
-        return Err("ERR OPTIN and OPTOUT are not compatible with BCAST".into());
-    } else if new.opts_in && new.opts_out {
-        return Err("ERR You can't specify both OPTIN mode and OPTOUT mode".into());
-    } else if let Some(old) = old {
-        if (old.opts_in && new.opts_out) || (old.opts_out && new.opts_in) {
-            return no_switch("OPTIN/OPTOUT mode");
-        }
-        (new.mode.prefixes, new.keys) = (old.mode.prefixes.clone(), old.keys.clone());
     }
-    check_prefixes(&prefixes, &new.mode)?;
-    new.mode.prefixes.extend((broadcasts && prefixes.is_empty()).then(Bytes::new));
-    new.mode.prefixes.extend(prefixes.into_iter().map(Bytes::copy_from_slice));
-    set(call, Some(new));
-    call.ok()
+    // A tracking has prefixes exactly if it broadcasts.
+    if old.is_some_and(|old| old.mode.prefixes.is_empty() == *broadcasts) {
+        return no_switch("BCAST mode on/off");
+    }
+
+    if *broadcasts && (new.opts_in || new.opts_out) {
+        return Err("ERR OPTIN and OPTOUT are not compatible with BCAST".into());
+    }
+    if new.opts_in && new.opts_out {
+        return Err("ERR You can't specify both OPTIN mode and OPTOUT mode".into());
+    }
+    if old.is_some_and(|old| (old.opts_in && new.opts_out) || (old.opts_out && new.opts_in)) {
+        return no_switch("OPTIN/OPTOUT mode");
+    }
+    Ok(())
 }
 
 fn check_prefixes(new: &[&[u8]], old: &Mode) -> Result<(), CommandError> {
     let count = new.len() + old.prefixes.len();
-    if count > MAX_PREFIXES || new.iter().any(|it| it.len() > MAX_PREFIX_BYTES) {
+    if count > MAX_PREFIXES || new.iter().any(|prefix| prefix.len() > MAX_PREFIX_BYTES) {
         return Err(TOO_MANY_PREFIXES.into());
     }
+
     for (i, &prefix) in new.iter().enumerate() {
-        let existing = old.prefixes.iter().map(|it| (&it[..], "an existing"));
-        let mut others = existing.chain(new[i + 1..].iter().map(|&it| (it, "another provided")));
-        if let Some((other, which)) =
-            others.find(|it| it.0.starts_with(prefix) || prefix.starts_with(it.0))
-        {
+        let existing = old.prefixes.iter().map(|other| (&other[..], "an existing"));
+        let provided = new[i + 1..].iter().map(|&other| (other, "another provided"));
+        let overlaps = |other: &[u8]| other.starts_with(prefix) || prefix.starts_with(other);
+        if let Some((other, which)) = existing.chain(provided).find(|&(other, _)| overlaps(other)) {
             let [prefix, other] = [prefix, other].map(String::from_utf8_lossy);
             let fault = format!("Prefix '{prefix}' overlaps with {which} prefix '{other}'");
             return Err(
@@ -137,34 +181,37 @@ fn caching(call: &mut Invocation<'_>) -> PlanResult {
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
          OPTOUT mode enabled",
     )?;
+
     let (is_valid, mode) = match &arg[..] {
         "YES" => (tracking.opts_in, "OPTIN"),
         "NO" => (tracking.opts_out, "OPTOUT"),
         _ => return Err(SYNTAX),
     };
-    tracking.has_opted |= is_valid;
-    let rule = "is only valid when tracking is enabled in";
-    if is_valid {
-        call.ok()
-    } else {
-        Err(format!("ERR CLIENT CACHING {arg} {rule} {mode} mode.").into())
+    if !is_valid {
+        let rule = "is only valid when tracking is enabled in";
+        return Err(format!("ERR CLIENT CACHING {arg} {rule} {mode} mode.").into());
     }
+
+    tracking.has_opted = true;
+    call.ok()
 }
 
 fn trackinginfo(call: &mut Invocation<'_>) -> PlanResult {
-    let (redirect, off) = (redirect_of(call), Tracking::default());
+    let redirect = redirect_of(call);
     let is_broken = redirect > 0 && !exists(call, redirect.cast_unsigned());
-    let it = call.state.tracking.as_deref().unwrap_or(&off);
+    let off = Tracking::default();
+    let tracking = call.state.tracking.as_deref().unwrap_or(&off);
     let flags = [
         (if redirect < 0 { "off" } else { "on" }, true),
-        ("bcast", !it.mode.prefixes.is_empty()),
-        ("optin", it.opts_in),
-        ("optout", it.opts_out),
-        (if it.opts_in { "caching-yes" } else { "caching-no" }, it.has_opted),
-        ("noloop", it.mode.skips_own),
+        ("bcast", !tracking.mode.prefixes.is_empty()),
+        ("optin", tracking.opts_in),
+        ("optout", tracking.opts_out),
+        (if tracking.opts_in { "caching-yes" } else { "caching-no" }, tracking.has_opted),
+        ("noloop", tracking.mode.skips_own),
         ("broken_redirect", is_broken),
     ];
-    let flags = flags.iter().filter(|flag| flag.1).map(|flag| flag.0);
+    let flags = flags.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| *name);
+
     call.reply(|out| {
         out.map(3);
         out.bulk("flags");
@@ -172,8 +219,8 @@ fn trackinginfo(call: &mut Invocation<'_>) -> PlanResult {
         out.bulks(flags.chain(["redirect"]));
         out.integer(redirect);
         out.bulk("prefixes");
-        out.array(it.mode.prefixes.len());
-        out.bulks(&it.mode.prefixes);
+        out.array(tracking.mode.prefixes.len());
+        out.bulks(&tracking.mode.prefixes);
     })
 }
 
@@ -185,28 +232,39 @@ pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
     if matches!(plan, Ok(Plan::Pending)) || spec.name.starts_with("client|") {
         return None;
     }
+
     // All invalidations would have to wait for the reply to a blocked XREAD.
     let mut options = (1..call.len()).take_while(|&i| !call.is(i, "streams"));
     let blocks = spec.is_in(Category::Blocking) && options.any(|i| call.is(i, "block"));
     let reads = (spec.is_in(Category::Read) || spec.is_in(Category::Scripting)) && !blocks;
+
     let Invocation { args, state, node, .. } = call;
-    let it = state.tracking.as_mut()?;
+    let tracking = state.tracking.as_mut()?;
     let has_failed = state.transaction.as_ref().is_some_and(|transaction| transaction.failed);
-    if reads && it.opts_in == it.has_opted && !has_failed {
+    // With OPTIN, CLIENT CACHING turns tracking on for a command. With OPTOUT, it turns it off.
+    let is_wanted = tracking.opts_in == tracking.has_opted;
+    if reads && is_wanted && !has_failed {
         let keys = spec.keys_of(args.len(), |i| &args[i]);
-        let keys = keys.take(MAX_READ_KEYS + 1 - it.keys.len());
-        it.keys.extend(keys.map(|(i, _)| Bytes::copy_from_slice(&args[i])));
+        let keys = keys.take(MAX_READ_KEYS + 1 - tracking.keys.len());
+        tracking.keys.extend(keys.map(|(i, _)| Bytes::copy_from_slice(&args[i])));
     }
+
+    // The keys of a transaction are announced together, at EXEC.
     if state.transaction.is_some() {
         return None;
     }
-    it.has_opted = false;
-    let mut keys = std::mem::take(&mut it.keys);
+    tracking.has_opted = false;
+    let mut keys = std::mem::take(&mut tracking.keys);
     if keys.is_empty() || !matches!(plan, Ok(Plan::Execute(..) | Plan::Request(_))) {
         return None;
     }
-    keys.retain(|_| it.mode.prefixes.is_empty());
+
+    // BCAST tracks prefixes instead of keys.
+    if !tracking.mode.prefixes.is_empty() {
+        keys.clear();
+    }
+    let tracked_keys = (keys.len() <= MAX_READ_KEYS).then_some(keys);
     state.tracked_reads += 1;
-    node.track(Note::Read(state.tracked_reads, (keys.len() <= MAX_READ_KEYS).then_some(keys)));
+    node.track(Note::Read(state.tracked_reads, tracked_keys));
     Some(state.tracked_reads)
 }

@@ -48,10 +48,12 @@ impl DenialLog {
             old.denial == denial && old.user == user && last_ms <= old.last_ms + GROUPING_MS
         };
         let place = self.entries.iter().take(COMPARED_ENTRIES).position(is_same);
-        let (id, count, first_ms) = match place.and_then(|place| self.entries.remove(place)) {
+        let earlier = place.and_then(|place| self.entries.remove(place));
+        let (id, count, first_ms) = match earlier {
             Some(old) => (old.id, old.count + 1, old.first_ms),
             None => (self.next_id, 1, last_ms),
         };
+
         self.next_id = self.next_id.max(id + 1);
         self.entries.push_front(LoggedDenial {
             id,

@@ -103,9 +103,12 @@ impl SlowLog {
         if !self.settings.is_event(took) {
             return;
         }
-        let (at_s, ms) = (now_s(), u64::try_from(took.as_millis()).unwrap_or(u64::MAX));
+
+        let at_s = now_s();
+        let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         let event = self.events.entry(event).or_default();
         event.longest_ms = event.longest_ms.max(ms);
+
         match event.samples.back_mut() {
             Some((last_s, longest)) if *last_s == at_s => *longest = (*longest).max(ms),
             _ => event.samples.push_back((at_s, ms)),
@@ -138,10 +141,14 @@ mod tests {
     fn the_newest_requests_are_kept_and_numbered() {
         let mut slow = SlowLog::default();
         assert!(!slow.settings.is_slow(9 * MS) && slow.settings.is_slow(10 * MS));
+
         slow.set_settings(LatencySettings { slowlog_length: 2, ..LatencySettings::default() });
-        (10..15).for_each(|ms| note(&mut slow, ms));
+        for ms in 10..15 {
+            note(&mut slow, ms);
+        }
         let kept: Vec<_> = slow.requests.iter().map(|kept| (kept.id, kept.took)).collect();
         assert_eq!(kept, [(4, 14 * MS), (3, 13 * MS)]);
+
         slow.set_settings(LatencySettings {
             slowlog_length: 1,
             slowlog_threshold: None,
@@ -149,6 +156,7 @@ mod tests {
         });
         assert_eq!((slow.requests.len(), slow.requests[0].id), (1, 4));
         assert!(!slow.settings.is_slow(Duration::MAX));
+
         slow.requests.clear();
         note(&mut slow, 15);
         assert_eq!(slow.requests[0].id, 5, "a number is used only once");
@@ -159,13 +167,17 @@ mod tests {
         let mut slow = SlowLog::default();
         slow.note_event("turn", Duration::from_secs(9), || 1);
         assert!(slow.events.is_empty(), "the threshold of 0 turns it off");
+
         slow.settings.latency_threshold = MS;
         for (at_s, ms) in [(1, 20), (1, 50), (1, 30), (2, 10)] {
             slow.note_event("turn", ms * MS, || at_s);
         }
         let expected = LatencyEvent { samples: [(1, 50), (2, 10)].into(), longest_ms: 50 };
         assert_eq!(slow.events["turn"], expected);
-        (3..1000).for_each(|at_s| slow.note_event("turn", MS, || at_s));
+
+        for at_s in 3..1000 {
+            slow.note_event("turn", MS, || at_s);
+        }
         let samples = &slow.events["turn"].samples;
         assert_eq!(
             (samples.len(), samples[0], samples[SAMPLES - 1]),

@@ -9,25 +9,29 @@ use crate::types::hidden::scripts::{NO_SCRIPT, key_count};
 
 /// Plans a command about scripts, unless it has to become a call.
 pub fn without_lua(call: &mut Invocation<'_>) -> Option<PlanResult> {
-    let is_sync = |call: &Invocation| {
+    let has_flush_syntax = |call: &Invocation| {
         call.len() == 2 || call.len() == 3 && (call.is(2, "SYNC") || call.is(2, "ASYNC"))
     };
-    if call.spec.name == "script|flush" && is_sync(call) {
+    if call.spec.name == "script|flush" && has_flush_syntax(call) {
         call.state.scripts = LoadedSources::default();
     }
+
     // Only this connection knows a script source that it loaded before the upgrade.
     let by_digest = call.spec.name.starts_with("evalsha");
-    if call.node.format().has(Feature::Lua) && !(by_digest && call.state.scripts.has(&call[1])) {
-        return (call.spec.name == "script|exists").then(|| stored_or_known(call));
+    let is_loaded_here = || by_digest && call.state.scripts.has(&call[1]);
+    if call.node.format().has(Feature::Lua) && !is_loaded_here() {
+        return match call.spec.name {
+            "script|exists" => Some(stored_or_known(call)),
+            _ => None,
+        };
     }
+
     Some(match call.spec.name {
         _ if by_digest => known_by_digest(call),
-        "eval" | "eval_ro"
-            if let Err(error) = call.integer(2).and_then(|it| key_count(it, call.len())) =>
-        {
-            Err(error)
-        }
         "eval" | "eval_ro" => {
+            if let Err(error) = call.integer(2).and_then(|count| key_count(count, call.len())) {
+                return Some(Err(error));
+            }
             let digest = call.state.scripts.load(&call.args[1])?.digest.clone();
             eval(call, digest.as_bytes())
         }
@@ -35,15 +39,8 @@ pub fn without_lua(call: &mut Invocation<'_>) -> Option<PlanResult> {
             let source = call.state.scripts.load(&call.args[2])?;
             call.reply(|out| out.bulk(&source.digest))
         }
-        "script|exists" => call.check_arg_limit().and_then(|()| {
-            call.reply(|out| {
-                out.array(call.len() - 2);
-                for i in 2..call.len() {
-                    out.integer(i64::from(call.state.scripts.find(&call[i]).is_some()));
-                }
-            })
-        }),
-        "script|flush" | "function|flush" if is_sync(call) => call.ok(),
+        "script|exists" => known_only(call),
+        "script|flush" | "function|flush" if has_flush_syntax(call) => call.ok(),
         "script|flush" => Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
         "function|flush" if call.len() == 3 => {
             Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".into())
@@ -51,6 +48,17 @@ pub fn without_lua(call: &mut Invocation<'_>) -> Option<PlanResult> {
         "function|flush" => Err(call.bad_options()),
         "function|list" => call.reply(|out| out.array(0)),
         _ => return None,
+    })
+}
+
+/// SCRIPT EXISTS below format 3, which stores no sources.
+fn known_only(call: &Invocation<'_>) -> PlanResult {
+    call.check_arg_limit()?;
+    call.reply(|out| {
+        out.array(call.len() - 2);
+        for i in 2..call.len() {
+            out.integer(i64::from(call.state.scripts.find(&call[i]).is_some()));
+        }
     })
 }
 
@@ -80,11 +88,13 @@ fn eval(call: &Invocation<'_>, digest: &[u8]) -> PlanResult {
     if digest.len() != 40 {
         return Err(NO_SCRIPT.into());
     }
-    let keys = key_count(call.integer(2)?, call.len())?;
+
+    let keys_end = 3 + key_count(call.integer(2)?, call.len())?;
     let source = call.state.scripts.find(digest).ok_or(NO_SCRIPT)?;
-    let values = (3 + keys..call.len()).map(|i| call.bytes(i)).collect();
-    let (commands, shape) =
-        source.translate((3..3 + keys).map(|i| call.key(i)).collect(), values)?;
+    let values = (keys_end..call.len()).map(|i| call.bytes(i)).collect();
+    let keys = (3..keys_end).map(|i| call.key(i)).collect();
+    let (commands, shape) = source.translate(keys, values)?;
+
     // EVAL_RO and EVALSHA_RO don't execute scripts that write.
     if call.spec.name.ends_with("_ro") && commands.iter().any(Command::is_write) {
         return Err(READ_ONLY.into());

@@ -231,7 +231,8 @@ fn touch(arguments: &Arguments) -> Translation {
 fn touch_or_set(arguments: &Arguments) -> Translation {
     let held = if_held(arguments, pexpire(arguments), Returns::CommandResult, "pexpire");
     let set = arguments.positive(1, 1, "set").map(|expiry| {
-        let (key, value) = (arguments.key(), arguments.value(0));
+        let key = arguments.key();
+        let value = arguments.value(0);
         vec![Command::Set { key, value, expiry, condition: Condition::IfAbsent }]
     });
     first_of([held, part(Vec::new(), set, Returns::CommandResult, Call("set", 2))], Returns::Null)
@@ -247,6 +248,7 @@ fn extend(arguments: &Arguments) -> Translation {
         let expiry = arguments.time(1, 1, "pexpire")?;
         Command::ExpireOnly { key, expiry, only: Only::IfAny }
     };
+
     let tests = vec![holds(arguments.key(), arguments.value(0))];
     let only = part(tests, Ok(vec![extend]), Returns::CommandResult, Call("pexpire", 2));
     first_of([only], Returns::Number(0))
@@ -325,6 +327,7 @@ fn compare_and_set(arguments: &Arguments) -> Translation {
         Some(Some(TimeUnit { unit_ms, absolute: false })) => arguments.positive(3, unit_ms, "set"),
         Some(_) => Err(SYNTAX),
     };
+
     let set = expiry.map(|expiry| vec![set(arguments.key(), arguments.value(0), expiry)]);
     let tests = vec![holds(arguments.key(), arguments.value(1))];
     let call = Call("set", if with_time { 1 } else { 2 });
@@ -357,11 +360,13 @@ fn increment_window(arguments: &Arguments) -> Translation {
     if by.unsigned_abs() >= MAX_SAFE_INTEGER {
         return Err("ERR the script of limits takes amounts below 2^53".into());
     }
+
     let key = arguments.key();
     let begins = vec![holds(key.clone(), by.to_string().into())];
     let expire = arguments.time(0, 1000, "expire");
     let expire = expire.map(|expiry| vec![Command::Expire { key: key.clone(), expiry }]);
     let (window, part) = part(begins, expire, Returns::Null, Call("expire", 1));
+
     let commands = vec![Command::Increment { key, by }, window];
     Ok((commands, ReplyRule::Window(Call("incrby", 0), part)))
 }
@@ -406,17 +411,20 @@ fn hit_in_new(key: Key, expiry: Expiry, extends: bool) -> Translation {
 
 /// Counts a hit in a window of some milliseconds.
 fn hit(arguments: &Arguments) -> Translation {
-    hit_in_new(arguments.key(), window(arguments, 0, 1)?, false)
+    let extends = false;
+    hit_in_new(arguments.key(), window(arguments, 0, 1)?, extends)
 }
 
 /// Counts a hit as `hit` does. But if the first argument is 1, each hit begins the window again.
 fn begin_or_hit(arguments: &Arguments) -> Translation {
-    hit_in_new(arguments.key(), window(arguments, 1, 1)?, arguments.values[0] == "1")
+    let extends = arguments.values[0] == "1";
+    hit_in_new(arguments.key(), window(arguments, 1, 1)?, extends)
 }
 
 /// Counts a hit, and gives the key a TTL if it has none, or if the first argument is 1.
 fn hit_or_begin(arguments: &Arguments) -> Translation {
-    let (key, expiry) = (arguments.key(), window(arguments, 1, 1)?);
+    let key = arguments.key();
+    let expiry = window(arguments, 1, 1)?;
     let expire = if arguments.values[0] == "1" {
         Command::Expire { key: key.clone(), expiry }
     } else {
@@ -428,7 +436,8 @@ fn hit_or_begin(arguments: &Arguments) -> Translation {
 
 /// Adds points in a window of some seconds.
 fn consume(arguments: &Arguments) -> Translation {
-    let (key, by) = (arguments.key(), arguments.integer(0)?);
+    let key = arguments.key();
+    let by = arguments.integer(0)?;
     let expiry = window(arguments, 1, 1000)?;
     let expire = Command::ExpireOnly { key: key.clone(), expiry, only: Only::IfNone };
     let parts = vec![

@@ -19,7 +19,8 @@ pub struct Normalized {
 pub fn normalize(source: &[u8]) -> Normalized {
     let mut normalized =
         Normalized { tokens: Vec::with_capacity(source.len()), call_lines: Vec::new() };
-    let (mut at, mut line) = (0, 1);
+    let mut at = 0;
+    let mut line = 1;
     while at < source.len() {
         let length = length_of_token(&source[at..]);
         let token = &source[at..at + length];
@@ -40,6 +41,7 @@ impl Normalized {
         if names_command {
             self.call_lines.push(line);
         }
+
         match string_of(token) {
             Some(string) if names_command => self.quote(&string.to_ascii_lowercase()),
             Some(string) => self.quote(string),

@@ -65,10 +65,14 @@ type CallError = (CommandError, Call);
 impl ReplyRule {
     /// Writes the reply of a script. If one of its calls has failed, nothing is written.
     pub fn write(&self, answers: &[&Answer], out: &mut Writer<'_>) -> Result<(), CallError> {
-        let is_wrong =
-            |it: &&Answer| matches!(it, Answer::Collection(_) | Answer::Failed(Failure::WrongType));
+        let is_wrong = |answer: &&Answer| {
+            matches!(answer, Answer::Collection(_) | Answer::Failed(Failure::WrongType))
+        };
+        if answers.iter().any(is_wrong) {
+            return Err((WRONG_TYPE, Call("get", 0)));
+        }
+
         match self {
-            _ if answers.iter().any(is_wrong) => return Err((WRONG_TYPE, Call("get", 0))),
             Self::First(parts, or) => {
                 let mut parts = parts.iter().zip(answers);
                 match parts.find_map(|(part, answer)| Some((part, nested_answers(answer)?))) {
@@ -85,12 +89,16 @@ impl ReplyRule {
             }
             Self::Window(call, part) => {
                 check_call(*call, answers[0])?;
-                nested_answers(answers[1]).map_or(Ok(()), |answers| part.check(answers))?;
+                if let Some(nested) = nested_answers(answers[1]) {
+                    part.check(nested)?;
+                }
                 out.integer(lua_number(integer(answers[0])));
             }
             Self::Hits { counted, calls } => {
                 let parts = nested_answers(answers[0]).unwrap_or_default();
-                calls.iter().zip(parts).try_for_each(|(call, answer)| check_call(*call, answer))?;
+                for (call, answer) in calls.iter().zip(parts) {
+                    check_call(*call, answer)?;
+                }
                 out.array(2);
                 out.integer(lua_number(parts.get(*counted).map_or(0, integer)));
                 out.integer(lua_number(parts.last().map_or(0, |answer| time(answer, 1))));
@@ -137,7 +145,8 @@ fn lua_number(number: i64) -> i64 {
 
 fn check_call(call: Call, answer: &Answer) -> Result<(), CallError> {
     let Answer::Failed(failure) = answer else { return Ok(()) };
-    Err((failed(call.0, *failure), call))
+    let Call(name, _) = call;
+    Err((failed(name, *failure), call))
 }
 
 /// Returns the answers within a `When`, or `None` if its tests failed.

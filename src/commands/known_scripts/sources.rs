@@ -33,7 +33,8 @@ pub struct KnownSource {
 /// The sources that the libraries send.
 static LIBRARY_SOURCES: LazyLock<Vec<Arc<KnownSource>>> = LazyLock::new(|| {
     let source_of = |script: &'static Script| {
-        let (digest, call_lines) = (script.digest.to_owned(), script.call_lines.to_vec());
+        let digest = script.digest.to_owned();
+        let call_lines = script.call_lines.to_vec();
         Arc::new(KnownSource { script, digest, call_lines })
     };
     SCRIPTS.iter().map(source_of).collect()
@@ -65,13 +66,16 @@ impl LoadedSources {
         if source.len() > MAX_SOURCE_BYTES {
             return None;
         }
+
         let digest = sha1_hex(source);
         if let Some(source) = self.find(digest.as_bytes()) {
             return Some(source);
         }
+
         let lua::Normalized { tokens, call_lines } = lua::normalize(source);
         let token_digest = sha1_hex(&tokens);
         let script = SCRIPTS.iter().find(|script| script.token_digest == token_digest)?;
+
         let source = Arc::new(KnownSource { script, digest, call_lines });
         self.0.truncate(MAX_LOADED_SOURCES - 1);
         self.0.push_front(source.clone());
@@ -91,12 +95,14 @@ impl KnownSource {
             let least = format!("{least_keys} keys and {arguments} arguments");
             return Err(format!("ERR the script {name} takes at least {least}").into());
         }
+
         let (commands, reply) = run(&Arguments { keys, values })?;
         let count = commands.len();
         let shape = ReplyShape::Custom(Box::new(move |answers, out| {
             let answers: Vec<_> = answers.take(count).collect();
             if let Err((error, Call(_, i))) = reply.write(&answers, out) {
-                let (digest, line) = (&self.digest, self.call_lines.get(i).unwrap_or(&1));
+                let digest = &self.digest;
+                let line = self.call_lines.get(i).unwrap_or(&1);
                 out.error(&format!("{error} script: {digest}, on @user_script:{line}."));
             }
         }));

@@ -145,6 +145,7 @@ fn release_scripts_delete_only_the_owners_key() {
         let replies: [(&[Answer], _); 2] = [(&[passed_with(1)], ":1\r\n"), (&[FAILED], ":0\r\n")];
         check(name, &["1", "k", "token"], std::slice::from_ref(&release), &replies);
     }
+
     let gone = when(vec![test("k", Condition::IfAbsent)], vec![]);
     check(
         "redsync_release",
@@ -178,6 +179,7 @@ fn extend_scripts_change_only_the_owners_key() {
             &[when(vec![owned("k")], vec![expire("k", 500)])],
             &[(&[passed_with(1)], ":1\r\n"), (&[FAILED], ":0\r\n"), (&[failed], &error)],
         );
+
         let error = error.replace(
             "invalid expire time in 'pexpire' command",
             "value is not an integer or out of range",
@@ -189,6 +191,7 @@ fn extend_scripts_change_only_the_owners_key() {
             &[(&[passed(vec![])], &error), (&[FAILED], ":0\r\n")],
         );
     }
+
     check(
         "redsync_touch_or_set",
         &["1", "k", "token", "500"],
@@ -202,6 +205,7 @@ fn extend_scripts_change_only_the_owners_key() {
             (&[FAILED, passed(vec![Answer::NotStored { version: 7 }])], ":0\r\n"),
         ],
     );
+
     let only = Only::IfAny;
     check(
         "redis_py_extend",
@@ -212,12 +216,14 @@ fn extend_scripts_change_only_the_owners_key() {
         )],
         &[(&[passed_with(1)], ":1\r\n"), (&[passed_with(0)], ":0\r\n"), (&[FAILED], ":0\r\n")],
     );
+
     let later = |ms| when(vec![owned("k")], vec![expiring("k", Expiry::LaterMs(ms))]);
     let replies: [(&[Answer], _); 2] = [(&[passed_with(1)], ":1\r\n"), (&[FAILED], ":0\r\n")];
     for ms in [500, -500] {
         let args = ["1", "k", "token", &ms.to_string(), "0"];
         check("redis_py_extend", &args, &[later(ms)], &replies);
     }
+
     check(
         "pottery_acquired",
         &["1", "k", "token"],
@@ -237,12 +243,14 @@ fn redlock_sets_all_keys_or_none() {
     let args = ["2", "a", "b", "token", "500"];
     let replies: [(&[Answer], _); 2] =
         [(&[passed(vec![STORED, STORED])], ":2\r\n"), (&[FAILED], ":0\r\n")];
+
     for name in ["redlock_4_acquire", "redlock_5_acquire"] {
         check(name, &args, &[when(absent.clone(), sets())], &replies);
     }
     for name in ["redlock_4_extend", "redlock_5_extend"] {
         check(name, &args, &[when(vec![owned("a"), owned("b")], sets())], &replies);
     }
+
     for name in ["redlock_4_release", "redlock_5_release"] {
         let release = |name| when(vec![owned(name)], vec![delete(name)]);
         let replies: [(&[Answer], _); 2] =
@@ -265,6 +273,7 @@ fn aioredlock_gets_its_own_replies() {
             (&[FAILED, FAILED], "-ERR ERROR\r\n"),
         ],
     );
+
     check(
         "aioredlock_unset",
         &["1", "k", "token"],
@@ -275,6 +284,7 @@ fn aioredlock_gets_its_own_replies() {
             (&[FAILED, FAILED], "-ERR ERROR\r\n"),
         ],
     );
+
     check(
         "aioredlock_ttl",
         &["1", "k", "token"],
@@ -295,12 +305,14 @@ fn cache_scripts_add_compare_and_count() {
         &[when(vec![test("k", Condition::IfAbsent)], vec![set_for("k", "v", 5000)])],
         &[(&[passed(vec![STORED])], "+OK\r\n"), (&[FAILED], "$-1\r\n")],
     );
+
     let swap = |expiry| when(vec![owned("k")], vec![set("k", "new", expiry, Condition::Always)]);
     let replies: [(&[Answer], _); 2] =
         [(&[passed(vec![STORED])], "+OK\r\n"), (&[FAILED], ":0\r\n")];
     check("aiocache_cas", &["1", "k", "new", "token"], &[swap(Expiry::Never)], &replies);
     let args = ["1", "k", "new", "token", "EX", "5"];
     check("aiocache_cas", &args, &[swap(Expiry::AfterMs(5000))], &replies);
+
     let by_two = || vec![Command::Increment { key: key("k"), by: 2 }];
     let present = test("k", Condition::IfPresent);
     check(
@@ -309,6 +321,7 @@ fn cache_scripts_add_compare_and_count() {
         &[when(vec![present], by_two())],
         &[(&[passed_with(7)], ":7\r\n"), (&[FAILED], "$-1\r\n")],
     );
+
     let failed = passed(vec![Answer::Failed(Failure::Overflow)]);
     let error = "-ERR increment or decrement would overflow script: \
                  4d15273b16b10c15e1d9202cbe93c959ab7d250b, on @user_script:2.\r\n";
@@ -364,11 +377,13 @@ fn a_limiter_stops_at_the_first_failed_command() {
         *answers.last_mut().unwrap() = Answer::Ttl(Ttl::Ms(400));
         let failed = [&answers[..counted], &[Answer::Failed(Failure::NotAnInteger)]].concat();
         let chain = Command::Chain { tests: vec![], then };
-        let (counted, error) = (passed(answers), error(name, line));
+        let counted = passed(answers);
+        let error = error(name, line);
         let replies: [(&[Answer], &str); 2] =
             [(&[counted], "*2\r\n:3\r\n:400\r\n"), (&[passed(failed)], &error)];
         check(name, &[&["1", "k"], args].concat(), &[chain], &replies);
     };
+
     let only = |expiry| Command::ExpireOnly { key: key("k"), expiry, only: Only::IfNone };
     let begin = |ms| set("k", "0", Expiry::AfterMs(ms), Condition::IfAbsent);
     let by = |by| Command::Increment { key: key("k"), by };
@@ -376,13 +391,16 @@ fn a_limiter_stops_at_the_first_failed_command() {
     let gone = || only(Expiry::AtMs(0));
     let plain = || vec![gone(), begin(500), by(1), ttl()];
     let again = || vec![gone(), begin(500), by(1), expire("k", 500), ttl()];
+
     check("rate_limit_redis_6_increment", &["500"], plain(), 2, 7);
     check("rate_limit_redis_5_increment", &["0", "500"], plain(), 2, 8);
     check("rate_limit_redis_5_increment", &["1", "500"], again(), 2, 8);
+
     let kept = vec![by(1), only(Expiry::AfterMs(500)), ttl()];
     check("rate_limit_redis_3_increment", &["0", "500"], kept, 0, 1);
     let renewed = vec![by(1), expire("k", 500), ttl()];
     check("rate_limit_redis_3_increment", &["1", "500"], renewed, 0, 1);
+
     let points = vec![begin(5000), by(-2), only(Expiry::AfterMs(5000)), ttl()];
     check("rate_limiter_flexible_increment", &["-2", "5"], points, 1, 1);
 }
@@ -400,6 +418,7 @@ fn scripts_that_only_read_are_reads() {
             (&[Answer::Item(Some(item)), Answer::Ttl(Ttl::Ms(9))], "*2\r\n$1\r\n3\r\n:9\r\n"),
         ],
     );
+
     let mut client = Client::new();
     for name in ["rate_limit_redis_get", "pottery_acquired", "aioredlock_ttl"] {
         let commands = client.commands_of(&["EVALSHA_RO", digest_of(name), "1", "k", "token"]);
@@ -420,6 +439,7 @@ fn unknown_scripts_need_format_3() {
             assert_eq!(Client::new().commands_of(&args)[0].format(), crate::format::Format::V3);
         }
     }
+
     for digest in ["e0e1f9fabfc9d4800c877a703b823ac0578ff8db", "abc", ""] {
         assert_eq!(client.reply_of(&["EVALSHA", digest, "0"]), format!("-{NO_SCRIPT}\r\n"));
         assert_eq!(
@@ -427,6 +447,7 @@ fn unknown_scripts_need_format_3() {
             "-NOSCRIPT No matching script. Please use EVAL.\r\n"
         );
     }
+
     let few = "-ERR the script django_redis_incr takes at least 1 keys and 1 arguments\r\n";
     assert_eq!(client.reply_of(&["EVAL", INCREMENT, "1", "k"]), few);
     assert_eq!(client.reply_of(&["EVAL", INCREMENT, "0", "2"]), few);
@@ -446,13 +467,16 @@ fn invalid_windows_are_refused_before_anything_is_counted() {
             assert!(reply.starts_with("-ERR "), "{name} {ms}: {reply}");
         }
     }
+
     let consume = digest_of("rate_limiter_flexible_increment");
     assert!(client.reply_of(&["EVALSHA", consume, "1", "k", "1.5", "60"]).starts_with("-ERR "));
+
     let extend = digest_of("redis_py_extend");
     for ms in ["1.5", "9007199254740992", "-9007199254740992"] {
         let reply = client.reply_of(&["EVALSHA", extend, "1", "k", "token", ms, "0"]);
         assert!(reply.starts_with("-ERR "), "{ms}: {reply}");
     }
+
     let limits = digest_of("limits_incr_expire");
     for amount in ["9007199254740992", "-9007199254740992", "-9223372036854775808"] {
         let reply = client.reply_of(&["EVALSHA", limits, "1", "k", "60", amount]);
@@ -472,20 +496,24 @@ fn a_connection_remembers_the_scripts_that_it_sent() {
         let reply = client.reply_of(&["SCRIPT", "EXISTS", &own.to_uppercase(), &digest(i)]);
         reply == "*2\r\n:1\r\n:1\r\n"
     };
+
     assert!(!has(&mut client, 0));
     assert_eq!(client.reply_of(&["SCRIPT", "LOAD", &reworded(0)]), bulk(&digest(0)));
     assert!(has(&mut client, 0));
     let args = call(&digest(0).to_uppercase());
     assert_eq!(client.commands_of(&args.each_ref().map(String::as_str)).len(), 1);
     assert!(!has(&mut Client::new(), 0), "other connections don't know it");
+
     client.commands_of(&["EVAL", &reworded(1), "1", "k", "2"]);
     assert!(has(&mut client, 1), "EVAL loads it as well");
+
     for i in 2..MAX_LOADED_SOURCES + 1 {
         client.reply_of(&["SCRIPT", "LOAD", &reworded(i)]);
         client.reply_of(&["SCRIPT", "LOAD", &reworded(i)]);
     }
     assert!(!has(&mut client, 0), "the oldest is forgotten");
     assert!((1..MAX_LOADED_SOURCES + 1).all(|i| has(&mut client, i)), "all others are known");
+
     assert_eq!(client.reply_of(&["SCRIPT", "FLUSH", "ASYNC"]), "+OK\r\n");
     assert!(!has(&mut client, 1));
     assert_eq!(client.reply_of(&["SCRIPT", "EXISTS", own]), "*1\r\n:1\r\n");
@@ -503,10 +531,12 @@ fn scripts_are_executed_in_a_transaction() {
     ] {
         assert_eq!(client.reply_of(args), "+QUEUED\r\n");
     }
+
     let commands = client.commands_of(&["EXEC"]);
     let increment = Command::Increment { key: key("k"), by: 2 };
     let expected = [when(vec![], vec![increment]), Command::Get(key("k"))];
     assert_eq!(commands, expected);
+
     let reply = client.encode(vec![passed_with(1), Answer::Item(None)]);
     assert!(reply.starts_with("*4\r\n:1\r\n"), "{reply}");
     let rest = format!(

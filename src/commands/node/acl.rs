@@ -72,13 +72,15 @@ pub fn dry_run(call: &Invocation<'_>, spec: Option<&Spec>) -> PlanResult {
     let users = call.node.users();
     let missing = |what, i| format!("ERR {what} '{}' not found", call.text(i));
     let user = users.find(&call[2]).ok_or_else(|| missing("User", 2))?;
-    let is_named = |it: &&&Declaration| call[3].eq_ignore_ascii_case(it.name.as_bytes());
+
+    let is_named = |native: &&&Declaration| call[3].eq_ignore_ascii_case(native.name.as_bytes());
     let verdict = match (spec, NATIVE_COMMANDS.iter().find(is_named)) {
         (Some(spec), _) if !spec.fits(call.len() - 3) => return Err(wrong_arity(spec.name)),
         (Some(spec), _) => permissions::check(user, spec, &Args::of(call.from(3)), None),
         (None, Some(native)) => user.check_command(native),
         (None, None) => return Err(missing("Command", 3).into()),
     };
+
     match verdict {
         Ok(()) => call.ok(),
         Err(denial) => call.reply(|out| out.bulk(denial.to_string())),
@@ -94,7 +96,8 @@ pub fn categories(call: &Invocation<'_>, all: impl Iterator<Item = &'static Spec
             let category = Category::find(&call[2]).ok_or_else(unknown)?;
             // Permissions such as `join` and `backup` have no command in this protocol.
             let commands = all.map(|spec| &spec.declaration).chain(NATIVE_COMMANDS.iter().copied());
-            let names = commands.filter(|it| it.is_in(category)).map(|it| it.name);
+            let names =
+                commands.filter(|command| command.is_in(category)).map(|command| command.name);
             names.collect::<BTreeSet<_>>().into_iter().collect()
         }
         _ => return Err(call.bad_options()),
@@ -115,12 +118,16 @@ pub fn set_user(call: &Invocation<'_>, is_declared: fn(&str) -> bool) -> PlanRes
         }
         rule => Ok(rule),
     };
+
     Users::check_count(call.len() - 3).map_err(|reason| format!("ERR {reason}"))?;
     let mut rules = Vec::new();
     for i in 3..call.len() {
         let explain = |why| format!("ERR Error in ACL SETUSER modifier '{}': {why}", call.text(i));
-        rules.extend(parse(i).map_err(explain)?);
+        if let Some(rule) = parse(i).map_err(explain)? {
+            rules.push(rule);
+        }
     }
+
     let name = String::from_utf8(call[2].to_vec()).map_err(|_| "ERR Usernames must be UTF-8")?;
     change(SecurityChange::SetUser { name, rules }, ReplyShape::Encoded(call.state.dialect.ok()))
 }
@@ -147,6 +154,7 @@ fn genpass(call: &mut Invocation<'_>) -> PlanResult {
     if !(1..=4096).contains(&bits) {
         return Err("ERR ACL GENPASS argument must be the number of bits, from 1 to 4096".into());
     }
+
     let digits = (bits as usize).div_ceil(4);
     let part = |_| call.node.random().map(|number| format!("{number:016x}"));
     let text: Option<String> = (0..digits.div_ceil(16)).map(part).collect();
@@ -171,7 +179,10 @@ fn write_user(user: &User, out: &mut Writer<'_>) {
     out.bulk("flags");
     out.set(1 + usize::from(user.needs_no_password));
     out.bulk(if user.is_on { "on" } else { "off" });
-    out.bulks(user.needs_no_password.then_some("nopass"));
+    if user.needs_no_password {
+        out.bulk("nopass");
+    }
+
     out.bulk("passwords");
     out.list(&user.passwords.iter().map(|hash| hash.to_hex()).collect::<Vec<_>>());
     out.bulk("commands");
@@ -194,10 +205,13 @@ fn log(call: &mut Invocation<'_>) -> PlanResult {
         3 => usize::try_from(call.integer(2)?).unwrap_or(0),
         _ => return Err(call.bad_options()),
     };
+
     let (entries, now_ms) = call.node.denials();
     call.reply(|out| {
         out.array(entries.len().min(count));
-        entries.iter().take(count).for_each(|entry| write_denial(entry, now_ms, out));
+        for entry in entries.iter().take(count) {
+            write_denial(entry, now_ms, out);
+        }
     })
 }
 
@@ -212,6 +226,7 @@ fn write_denial(entry: &LoggedDenial, now_ms: u64, out: &mut Writer<'_>) {
     };
     let context = if entry.client.description.queued.is_some() { "multi" } else { "toplevel" };
     let age_s = now_ms.saturating_sub(entry.last_ms) as f64 / 1000.0;
+
     out.map(10);
     out.bulk("count");
     out.integer(entry.count.cast_signed());

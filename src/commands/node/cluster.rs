@@ -55,26 +55,28 @@ commands! {
         if !call.is(3, "on") && !call.is(3, "off") {
             return Err(SYNTAX);
         }
-        give(Order::Hold(call.integer(2)?.cast_unsigned(), call.is(3, "on")))
+        let holder = call.integer(2)?.cast_unsigned();
+        let is_on = call.is(3, "on");
+        plan_order(Order::Hold(holder, is_on))
     };
     /// Returns the encoded shard map, for `cachecli`.
     "SHARDS MAP"
     "shards|map" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: Format::V3 =>
-        |_| give(Order::Layout);
+        |_| plan_order(Order::Layout);
     /// Executes an encoded request from `cachecli shards`.
     "SHARDS ORDER order"
     "shards|order" 3 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: Format::V3 => |call| {
         let order = Order::decode_all(call.bytes(2)).ok().filter(Order::is_for_operators);
-        give(order.ok_or(SYNTAX)?)
+        plan_order(order.ok_or(SYNTAX)?)
     };
     /// Returns the encoded shard map and this node's view of the shards' health, for `cachecli`.
     "SHARDS OVERVIEW"
     "shards|overview" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: Format::V3 =>
-        |_| give(Order::Overview);
+        |_| plan_order(Order::Overview);
 }
 
 /// Plans an order whose answer is the reply.
-fn give(order: Order) -> PlanResult {
+fn plan_order(order: Order) -> PlanResult {
     Ok(Plan::Request((order.into(), Continuation::Write(ReplyShape::Bulk))))
 }
 
@@ -89,7 +91,7 @@ fn ask_about_slot(call: &mut Invocation<'_>, order_for: impl Fn(u32) -> Order) -
         return unsupported(call);
     }
     let slot = u32::try_from(call.integer(2)?).ok().filter(|&slot| (slot as usize) < SLOTS);
-    give(order_for(slot.ok_or("ERR Invalid slot")?))
+    plan_order(order_for(slot.ok_or("ERR Invalid slot")?))
 }
 
 fn unsupported(call: &mut Invocation<'_>) -> PlanResult {
@@ -122,15 +124,19 @@ impl View {
 fn describe(call: &mut Invocation<'_>, write: fn(&View, &mut Writer<'_>)) -> PlanResult {
     if !call.state.knows_slots() || call.state.is_in_transaction() {
         return unsupported(call);
-    } else if !call.node.node_settings().format.has(Feature::Shards) {
+    }
+    if !call.node.node_settings().format.has(Feature::Shards) {
         return Err("CLUSTERDOWN this port needs cluster format 3: run `cachecli upgrade`".into());
     }
+
     let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
         let Some((mut overview, vitals)) = result_of::<(Overview, _)>(answers) else {
             return mismatch(out);
         };
         let map = &mut overview.map;
-        map.shards.iter_mut().for_each(|it| it.nodes.retain(|node| node.cluster_port > 0));
+        for shard in &mut map.shards {
+            shard.nodes.retain(|node| node.cluster_port > 0);
+        }
         map.shards.retain(|shard| !shard.nodes.is_empty());
         write(&View { overview, vitals }, out);
         None
@@ -139,18 +145,21 @@ fn describe(call: &mut Invocation<'_>, write: fn(&View, &mut Writer<'_>)) -> Pla
 }
 
 fn host(node: &Node) -> &str {
-    host_and_port(&node.client_address).0
+    let (host, _) = host_and_port(&node.client_address);
+    host
 }
 
 /// The state stays `ok` while a shard is down, because some clients wouldn't connect otherwise.
 fn info(View { overview, .. }: &View, out: &mut Writer<'_>) {
     let map = &overview.map;
     let failed: usize = map.shards.iter().map(|shard| overview.failed_slots(shard.id)).sum();
-    let sum = |count: fn(&Shard) -> usize| map.shards.iter().map(count).sum::<usize>();
-    let (slots, nodes) = (sum(|it| it.slots.count()), sum(|it| it.nodes.len()));
-    let (state, size, epoch) =
-        (if map.is_valid() { "ok" } else { "fail" }, map.shards.len(), map.revision);
+    let slots: usize = map.shards.iter().map(|shard| shard.slots.count()).sum();
     let working = slots - failed;
+    let nodes: usize = map.shards.iter().map(|shard| shard.nodes.len()).sum();
+    let state = if map.is_valid() { "ok" } else { "fail" };
+    let size = map.shards.len();
+    let epoch = map.revision;
+
     out.verbatim(&format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{slots}\r\ncluster_slots_ok:{working}\r\n\
          cluster_slots_pfail:0\r\ncluster_slots_fail:{failed}\r\ncluster_known_nodes:{nodes}\r\n\
@@ -164,22 +173,28 @@ fn nodes(view: &View, out: &mut Writer<'_>) {
     let epoch = overview.map.revision;
     for Shard { id, nodes, slots, .. } in &overview.map.shards {
         for (rank, node) in nodes.iter().enumerate() {
+            let is_master = rank == 0;
             let (fail, link) = match view.vitals_of(*id, node).state {
                 MemberState::Down => (",fail", "disconnected"),
                 // Clients would find no node for the slots of a failed master.
-                MemberState::Loading if rank > 0 => (",fail", "connected"),
+                MemberState::Loading if !is_master => (",fail", "connected"),
                 _ => ("", "connected"),
             };
-            let role = if rank == 0 {
+            let role = if is_master {
                 format!("master{fail} -")
             } else {
                 format!("slave{fail} {}", long_id(nodes[0].id))
             };
             let myself = if node.id == overview.node { "myself," } else { "" };
-            let (id, host, port) = (long_id(node.id), host(node), node.cluster_port);
+
+            let id = long_id(node.id);
+            let host = host(node);
+            let port = node.cluster_port;
             let _ = write!(text, "{id} {host}:{port}@0 {myself}{role} 0 0 {epoch} {link}");
-            for range in slots.ranges().iter().filter(|_| rank == 0) {
-                let _ = write!(text, " {}-{}", range.start, range.end - 1);
+            if is_master {
+                for range in slots.ranges() {
+                    let _ = write!(text, " {}-{}", range.start, range.end - 1);
+                }
             }
             text.push('\n');
         }
@@ -198,8 +213,10 @@ fn slots(view: &View, out: &mut Writer<'_>) {
         let (master, replicas) = shard.nodes.split_at(1);
         let serves = |node: &&Node| view.vitals_of(shard.id, node).state == MemberState::Serving;
         let nodes = Vec::from_iter(master.iter().chain(replicas.iter().filter(serves)));
+
         out.array(2 + nodes.len());
-        [range.start, range.end - 1].into_iter().for_each(|slot| out.integer(slot as i64));
+        out.integer(range.start as i64);
+        out.integer((range.end - 1) as i64);
         for node in nodes {
             out.array(4);
             out.bulk(host(node));
@@ -217,8 +234,11 @@ fn shards(view: &View, out: &mut Writer<'_>) {
         out.map(2);
         out.bulk("slots");
         out.array(2 * slots.ranges().len());
-        let bounds = slots.ranges().iter().flat_map(|it| [it.start, it.end - 1]);
-        bounds.for_each(|slot| out.integer(slot as i64));
+        for range in slots.ranges() {
+            out.integer(range.start as i64);
+            out.integer((range.end - 1) as i64);
+        }
+
         out.bulk("nodes");
         out.array(nodes.len());
         for (rank, node) in nodes.iter().enumerate() {
@@ -226,15 +246,7 @@ fn shards(view: &View, out: &mut Writer<'_>) {
             out.map(7);
             out.bulks(["id", &long_id(node.id), "port"]);
             out.integer(node.cluster_port.into());
-            out.bulks([
-                "ip",
-                host(node),
-                "endpoint",
-                host(node),
-                "role",
-                role,
-                "replication-offset",
-            ]);
+            out.bulks(["ip", host(node), "endpoint", host(node), "role", role]);
 
             let Vitals { state, durable, .. } = view.vitals_of(*id, node);
             let health = match state {
@@ -242,6 +254,7 @@ fn shards(view: &View, out: &mut Writer<'_>) {
                 MemberState::Loading => "loading",
                 MemberState::Down => "fail",
             };
+            out.bulk("replication-offset");
             out.integer(durable.cast_signed());
             out.bulks(["health", health]);
         }

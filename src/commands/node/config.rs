@@ -61,9 +61,10 @@ fn settings(
     let slowlog_threshold_us = latency
         .slowlog_threshold
         .map_or(-1, |least| i64::try_from(least.as_micros()).unwrap_or(i64::MAX));
-    let is_open = call.node.users().default_user().needs_no_password;
+    let needs_no_password = call.node.users().default_user().needs_no_password;
     let ClientSettings { idle_timeout_s, keepalive_s, output_limit_bytes } =
         node_info.client_settings;
+
     // A value is made only if it is wanted, because most calls ask for one setting.
     let effective: [(&str, &dyn Fn() -> String); _] = [
         ("client-output-buffer-limit", &|| {
@@ -73,7 +74,9 @@ fn settings(
         ("election-timeout-ms", &|| node_info.election_timeout.as_millis().to_string()),
         ("io-threads", &|| node_info.io_threads.to_string()),
         ("latency-monitor-threshold", &|| latency.latency_threshold.as_millis().to_string()),
-        ("latency-tracking-info-percentiles", &|| PERCENTILES.map(|it| it.to_string()).join(" ")),
+        ("latency-tracking-info-percentiles", &|| {
+            PERCENTILES.map(|share| share.to_string()).join(" ")
+        }),
         ("loglevel", &|| name_of_level(call.node.log_level()).to_owned()),
         ("maxclients", &|| node_info.clients_limit.to_string()),
         ("maxmemory", &|| node_info.memory.bytes.to_string()),
@@ -81,12 +84,13 @@ fn settings(
         (ALL_SHARDS, &|| if node_info.notifies_all_shards { "yes" } else { "no" }.to_owned()),
         ("port", &|| node_info.port.to_string()),
         ("proto-max-bulk-len", &|| call.limits.value_bytes.to_string()),
-        ("requirepass", &|| if is_open { "" } else { "(hidden)" }.to_owned()),
+        ("requirepass", &|| if needs_no_password { "" } else { "(hidden)" }.to_owned()),
         ("slowlog-log-slower-than", &|| slowlog_threshold_us.to_string()),
         ("slowlog-max-len", &|| latency.slowlog_length.to_string()),
         ("tcp-keepalive", &|| keepalive_s.to_string()),
         ("timeout", &|| idle_timeout_s.to_string()),
     ];
+
     let mut found = Vec::new();
     for (name, value) in effective.into_iter().filter(|(name, _)| is_wanted(name)) {
         found.push((name, value()));
@@ -113,13 +117,16 @@ fn check_limits(call: &Invocation<'_>) -> Result<(), CommandError> {
 
 fn config_get(call: &mut Invocation<'_>) -> PlanResult {
     check_limits(call)?;
+
     let patterns: Vec<Vec<u8>> = (2..call.len()).map(|i| call[i].to_ascii_lowercase()).collect();
     let has_wildcard = |pattern: &&Vec<u8>| first_special(pattern).is_some();
-    let mut globs = Vec::from_iter(patterns.iter().filter(has_wildcard).map(|it| Pattern::new(it)));
+    let mut globs =
+        Vec::from_iter(patterns.iter().filter(has_wildcard).map(|glob| Pattern::new(glob)));
     let position_of = |name: &str| patterns.iter().position(|pattern| pattern == name.as_bytes());
     let is_wanted = |name: &str| {
         position_of(name).is_some() || globs.iter_mut().any(|glob| glob.matches(name.as_bytes()))
     };
+
     // If a pattern is the whole name, the reply repeats it in the client's own case.
     let name_to_report =
         |name: &'static str| position_of(name).map_or(name.as_bytes(), |i| &call[2 + i]);
@@ -127,6 +134,7 @@ fn config_get(call: &mut Invocation<'_>) -> PlanResult {
         .into_iter()
         .map(|(name, value)| (name_to_report(name), value))
         .collect();
+
     call.reply(|out| {
         out.map(found.len());
         out.bulks(found.iter().flat_map(|(name, value)| [*name, value.as_bytes()]));
@@ -136,23 +144,30 @@ fn config_get(call: &mut Invocation<'_>) -> PlanResult {
 fn config_set(call: &mut Invocation<'_>) -> PlanResult {
     let (Changeable { cluster: change, .. }, apply) = check_changes(call)?;
     let commands = commands_of(call);
+
     // A transaction has executed these commands with its others.
     if !commands.is_empty() && matches!(call.state.calls, Calls::One(_)) {
         // Even an empty change makes the node catch up before the next CONFIG GET.
         let second = (Request::Configure(change), Continuation::Configure(Box::new(apply)));
         let first = batch_request(commands, call.state.settings.consistency);
         return Ok(Plan::Request((first, Continuation::Then(0, Box::new(|_, _| Some(second))))));
-    } else if change != SettingsChange::default() {
+    }
+    if change != SettingsChange::default() {
         let continuation = Continuation::Configure(Box::new(apply));
         return Ok(Plan::Request((Request::Configure(change), continuation)));
     }
+
     apply(call.node);
     call.ok()
 }
 
 /// What a call changes of the cluster's settings; `None` unless it is a valid CONFIG SET.
 pub fn cluster_change(call: &Invocation<'_>) -> Option<SettingsChange> {
-    if call.spec.name == "config|set" { Some(check_changes(call).ok()?.0.cluster) } else { None }
+    if call.spec.name != "config|set" {
+        return None;
+    }
+    let (changed, _) = check_changes(call).ok()?;
+    Some(changed.cluster)
 }
 
 /// The commands by which CONFIG SET changes the settings in the hidden database.
@@ -170,43 +185,52 @@ fn check_changes(
     if call.len() % 2 == 1 {
         return Err(SYNTAX);
     }
-    let (mut ignored, settings) = (Vec::new(), settings(call, |_| true));
-    let (latency, clients) =
-        (call.node.latency_settings(), call.node.node_settings().client_settings);
+
+    let settings = settings(call, |_| true);
+    let latency = call.node.latency_settings();
+    let clients = call.node.node_settings().client_settings;
+    let mut ignored = Vec::new();
     let mut changed = Changeable { latency, clients, ..Changeable::default() };
+
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.len()).step_by(2) {
-        let (arg, value) = (call.text(i), call.text(i + 1));
+        let arg = call.text(i);
+        let value = call.text(i + 1);
         let failed = |why: &str| set_failed(&arg.to_lowercase(), why);
         if (2..i).step_by(2).any(|j| call[j].eq_ignore_ascii_case(&call[i])) {
             return Err(failed("duplicate parameter"));
         }
         let Some((name, old)) = settings.iter().find(|(name, _)| call.is(i, name)) else {
-            let what = "Unknown option or number of arguments for CONFIG SET";
-            let advice = settings::advice_for(&arg.to_lowercase());
-            let advice = advice.map(|advice| format!(" ({advice})")).unwrap_or_default();
-            return Err(format!("ERR {what} - '{arg}'{advice}").into());
+            return Err(unknown_setting(&arg));
         };
+
         if *name == SETTING && call.node.node_settings().format.has(Feature::KeyspaceNotifications)
         {
             let wrong = || failed("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.");
             changed.notified = Some(Classes::parse(&call[i + 1]).ok_or_else(wrong)?);
             // This ends the warning about a value from before the upgrade.
             ignored.push((*name, String::new()));
-        } else if settings::ignored().any(|(ignored, _)| ignored == *name) {
+            continue;
+        }
+
+        if settings::ignored().any(|(ignored, _)| ignored == *name) {
             if value.len() > MAX_SETTING_BYTES {
                 return Err(format!("ERR a setting exceeds {MAX_SETTING_BYTES} bytes").into());
             }
             change(name, &value, &mut changed).map_err(|why| failed(&why))?;
             ignored.push((*name, value.into_owned()));
-        } else if !change(name, &value, &mut changed).map_err(|why| failed(&why))?
-            && !call.is(i + 1, old)
-        {
+            continue;
+        }
+
+        // A fixed setting accepts the value that it has already.
+        let is_changeable = change(name, &value, &mut changed).map_err(|why| failed(&why))?;
+        if !is_changeable && !call.is(i + 1, old) {
             let advice = settings::advice_for(name).unwrap_or("it is fixed");
             return Err(set_failed(&arg, &format!("can't set immutable config: {advice}")));
         }
     }
-    Ok((changed, move |node: &mut dyn NodeContext| {
+
+    let apply = move |node: &mut dyn NodeContext| {
         for (name, value) in ignored {
             node.set_ignored_setting(name, value);
         }
@@ -222,7 +246,8 @@ fn check_changes(
         if changed.latency != latency {
             node.set_latency_settings(changed.latency);
         }
-    }))
+    };
+    Ok((changed, apply))
 }
 
 /// The levels of Redis, which has none for `--log-level error`. `redis.log` has the same.
@@ -236,7 +261,8 @@ pub const LOG_LEVELS: [(&str, LevelFilter); 6] = [
 ];
 
 fn name_of_level(level: LevelFilter) -> &'static str {
-    let (name, _) = LOG_LEVELS.iter().find(|(_, it)| *it == level).expect("all levels are listed");
+    let (name, _) =
+        LOG_LEVELS.iter().find(|(_, listed)| *listed == level).expect("all levels are listed");
     name
 }
 
@@ -268,6 +294,7 @@ pub fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool
         Some(_) => Err(format!("argument must be between {least} and {most} inclusive")),
         None => Err("argument couldn't be parsed into an integer".to_owned()),
     };
+
     match name {
         "maxmemory" => {
             let bytes = units::bytes(value).map_err(|_| "argument must be a memory value")?;
@@ -324,6 +351,7 @@ fn set_output_limit(list: &str, clients: &mut ClientSettings) -> Result<(), &'st
     let (classes, []) = args.as_chunks() else {
         return Err("Wrong number of arguments in buffer limit configuration.");
     };
+
     for [class, hard, soft, seconds] in classes {
         let (Ok(hard), Ok(_), Ok(_)) =
             (units::bytes(hard), units::bytes(soft), seconds.parse::<u32>())
@@ -339,6 +367,13 @@ fn set_output_limit(list: &str, clients: &mut ClientSettings) -> Result<(), &'st
         }
     }
     Ok(())
+}
+
+fn unknown_setting(arg: &str) -> CommandError {
+    let what = "Unknown option or number of arguments for CONFIG SET";
+    let advice = settings::advice_for(&arg.to_lowercase());
+    let advice = advice.map(|advice| format!(" ({advice})")).unwrap_or_default();
+    format!("ERR {what} - '{arg}'{advice}").into()
 }
 
 fn set_failed(name: &str, why: &str) -> CommandError {

@@ -58,7 +58,7 @@ const SECTIONS: [Section; 14] = [
     ("Commandstats", command_stats),
     ("Errorstats", error_stats),
     ("Latencystats", latency_stats),
-    ("Cluster", |it, text| put(text, &[("cluster_enabled", &u8::from(it.port == Port::Cluster))])),
+    ("Cluster", cluster),
     ("Raftcache", raftcache),
     ("Keyspace", keyspace),
 ];
@@ -79,6 +79,7 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
     if call.len() > MAX_SECTIONS {
         return Err(SYNTAX);
     }
+
     let is_named = |name| (1..call.len()).any(|i| call.is(i, name));
     let is_default = call.len() == 1 || is_named("default");
     let is_wanted = |(title, _): &Section| {
@@ -88,11 +89,15 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
     let port = call.state.port;
     let offered = if port == Port::Sentinel { &SENTINEL_SECTIONS[..] } else { &SECTIONS };
     let sections: Vec<Section> = offered.iter().copied().filter(is_wanted).collect();
-    let (node, availability) = (call.node.node_info(), call.node.availability());
+
+    let node = call.node.node_info();
+    let availability = call.node.availability();
     let directory = call.node.directory();
     let lists_commands = sections.iter().any(|(title, _)| ABOUT_COMMANDS.contains(title));
     let commands = if lists_commands { call.node.command_statistics() } else { Vec::new() };
-    let (counts, errors) = (call.node.client_counts(), call.node.error_counts());
+    let counts = call.node.client_counts();
+    let errors = call.node.error_counts();
+
     let write = move |status: &Status, key_counts: &[Answer], out: &mut Writer<'_>| {
         let facts = Facts {
             node: &node,
@@ -105,6 +110,7 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
             status,
             key_counts,
         };
+
         let mut text = String::new();
         for (title, append_fields) in &sections {
             let gap = if text.is_empty() { "" } else { "\r\n" };
@@ -147,7 +153,9 @@ fn put_sizes(text: &mut String, sizes: &[(&str, u64)]) {
 
 /// Appends counts of things that raftcache doesn't have. Dashboards expect the fields anyway.
 fn put_zeros(text: &mut String, names: &str) {
-    names.split(' ').for_each(|name| put(text, &[(name, &0)]));
+    for name in names.split(' ') {
+        put(text, &[(name, &0)]);
+    }
 }
 
 fn server(Facts { node, status, port, .. }: &Facts<'_>, text: &mut String) {
@@ -186,7 +194,8 @@ fn clients(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
 }
 
 fn memory(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
-    let (used_bytes, resident_bytes) = (status.memory_bytes, node.usage.resident_bytes);
+    let used_bytes = status.memory_bytes;
+    let resident_bytes = node.usage.resident_bytes;
     let sizes = [
         ("used_memory", used_bytes),
         ("used_memory_rss", resident_bytes),
@@ -196,6 +205,7 @@ fn memory(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
         ("maxmemory", node.memory.bytes),
     ];
     put_sizes(text, &sizes);
+
     // An empty data set takes no memory at all, so it has no ratio.
     let ratio = if used_bytes == 0 { 1.0 } else { resident_bytes as f64 / used_bytes as f64 };
     let fields: &[(_, &dyn Display)] = &[
@@ -298,9 +308,11 @@ fn sentinel(Facts { directory, availability, port, .. }: &Facts<'_>, text: &mut 
     let master = named_master(directory, *availability);
     put(text, &[("sentinel_masters", &u8::from(master.is_some()))]);
     put_zeros(text, "sentinel_tilt sentinel_running_scripts sentinel_scripts_queue_length");
+
     let Some(master) = master else { return };
     let sentinels = 1 + other_sentinels(directory, *port).len();
-    let (name, (host, port)) = (&directory.name, host_and_port(&master.address));
+    let name = &directory.name;
+    let (host, port) = host_and_port(&master.address);
     let status = if master.serves() { "ok" } else { "sdown" };
     let replicas = directory.read_replicas().count();
     let state = format!(
@@ -310,8 +322,8 @@ fn sentinel(Facts { directory, availability, port, .. }: &Facts<'_>, text: &mut 
 }
 
 fn cpu(Facts { node, .. }: &Facts<'_>, text: &mut String) {
-    let [system, user] =
-        [node.usage.system_time, node.usage.user_time].map(|it| format!("{:.6}", it.as_secs_f64()));
+    let system = format!("{:.6}", node.usage.system_time.as_secs_f64());
+    let user = format!("{:.6}", node.usage.user_time.as_secs_f64());
     put(text, &[("used_cpu_sys", &system), ("used_cpu_user", &user)]);
 }
 
@@ -345,6 +357,10 @@ fn latency_stats(facts: &Facts<'_>, text: &mut String) {
     }
 }
 
+fn cluster(facts: &Facts<'_>, text: &mut String) {
+    put(text, &[("cluster_enabled", &u8::from(facts.port == Port::Cluster))]);
+}
+
 fn raftcache(Facts { status, node, directory, .. }: &Facts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("raft_node", &status.name),
@@ -364,7 +380,8 @@ fn raftcache(Facts { status, node, directory, .. }: &Facts<'_>, text: &mut Strin
 
 fn keyspace(facts: &Facts<'_>, text: &mut String) {
     for (db, pair) in facts.key_counts.chunks_exact(2).enumerate() {
-        let (keys, expiring) = (integer(&pair[0]), integer(&pair[1]));
+        let keys = integer(&pair[0]);
+        let expiring = integer(&pair[1]);
         if keys > 0 {
             let hashes = facts.node.expiring_collections[db];
             let _ = write!(

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use crate::acl::Calls;
+use crate::acl::{Calls, User};
 use crate::commands::context::node_context::{Judgement, NodeContext};
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::writer::{Dialect, Writer};
@@ -151,7 +151,10 @@ fn address(call: &mut Invocation<'_>) -> PlanResult {
         return call.reply(|out| out.null_array());
     }
     answer(call, |view, out| match view.named() {
-        Some(master) => out.list(&<[_; 2]>::from(host_and_port(&master.address))),
+        Some(master) => {
+            let (host, port) = host_and_port(&master.address);
+            out.list(&[host, port]);
+        }
         None => out.null_array(),
     })
 }
@@ -165,13 +168,12 @@ fn own_id(_: &mut Invocation<'_>) -> PlanResult {
 fn fail_over(call: &mut Invocation<'_>) -> PlanResult {
     // Applications have the permission for SENTINEL.
     let transfer = Request::Transfer { to: None };
-    match call
-        .node
-        .authorize(Judgement::Admin, &|user| user.check_request(&Calls::Implied, &transfer))
-    {
+    let check = |user: &User| user.check_request(&Calls::Implied, &transfer);
+    match call.node.authorize(Judgement::Admin, &check) {
         Poll::Pending => return Ok(Plan::Pending),
         Poll::Ready(verdict) => verdict?,
     }
+
     if call.node.catch_up().is_pending() {
         return Ok(Plan::Pending);
     }
@@ -245,7 +247,7 @@ impl View {
             ["failover-timeout", "180000"],
             ["parallel-syncs", "1"],
         ];
-        let port = host_and_port(&master.address).1;
+        let (_, port) = host_and_port(&master.address);
         write_record(master, [&directory.name, port, "master"], &fields, out);
     }
 
@@ -275,7 +277,7 @@ impl View {
                 ["slave-repl-offset", &replica.durable.to_string()],
                 ["replica-announced", "1"],
             ];
-            let port = host_and_port(&replica.address).1;
+            let (_, port) = host_and_port(&replica.address);
             write_record(replica, [&replica.address, port, "slave"], &fields, out);
         }
     }
@@ -284,13 +286,9 @@ impl View {
         let sentinels = other_sentinels(&self.directory, self.port);
         out.array(sentinels.len());
         for (node, port) in &sentinels {
-            let host = node.address.rsplit_once(':').unwrap_or_default().0;
-            write_record(
-                node,
-                [&format!("{host}:{port}"), port, "sentinel"],
-                &SENTINEL_FIELDS,
-                out,
-            );
+            let (host, _) = node.address.rsplit_once(':').unwrap_or_default();
+            let name = format!("{host}:{port}");
+            write_record(node, [&name, port, "sentinel"], &SENTINEL_FIELDS, out);
         }
     }
 }
@@ -302,7 +300,8 @@ fn write_record(
     further: &[[&str; 2]],
     out: &mut Writer<'_>,
 ) {
-    let (host, id) = (host_and_port(&node.address).0, long_id(node.node));
+    let (host, _) = host_and_port(&node.address);
+    let id = long_id(node.node);
     let flags = if node.serves() { role.to_owned() } else { format!("s_down,{role}") };
     let mut fields =
         vec![["name", name], ["ip", host], ["port", port], ["runid", &id], ["flags", &flags]];
@@ -312,6 +311,7 @@ fn write_record(
     }
     fields.push(["down-after-milliseconds", "1000"]);
     fields.extend(further);
+
     out.map(fields.len());
     out.bulks(fields.into_iter().flatten());
 }

@@ -198,17 +198,19 @@ fn write_disks(followers: i64, leader: Option<i64>, out: &mut Writer<'_>) {
 fn wait_step(others: u32, own: Option<bool>, remaining: Option<Duration>) -> Step {
     let within = remaining.map_or(WAIT_STEP, |remaining| remaining.min(WAIT_STEP));
     let remaining = remaining.map(|remaining| remaining - within);
+
     let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
         let [Answer::Integer(followers), Answer::Integer(leader)] = *answers else {
             return mismatch(out);
         };
-        let is_there = followers >= i64::from(others) && leader >= i64::from(own == Some(true));
-        if !is_there && remaining != Some(Duration::ZERO) {
+        let is_durable = followers >= i64::from(others) && leader >= i64::from(own == Some(true));
+        if !is_durable && remaining != Some(Duration::ZERO) {
             return Some(wait_step(others, own, remaining));
         }
         write_disks(followers, own.map(|_| leader), out);
         None
     };
+
     let request = Request::AwaitDurable { others, own: own == Some(true), within };
     (request, Continuation::Then(0, Box::new(resume)))
 }

@@ -95,6 +95,7 @@ pub fn show_to_monitors(call: &mut Invocation<'_>) {
     if spec.is_in(Category::Admin) {
         return;
     }
+
     let shown = spec.shown_args.map_or(args.len(), |shown_args| shown_args(args));
     let arg = |i| if i < shown { &args[i] } else { &b"(redacted)"[..] };
     call.node.show_to_monitors(call.state.settings.db, &mut (0..args.len()).map(arg));
@@ -114,16 +115,17 @@ fn slowlog_get(call: &mut Invocation<'_>) -> PlanResult {
         },
         _ => return Err(call.bad_options()),
     };
+
     let requests = &call.node.slow_log().requests;
     call.reply(|out| {
         out.array(requests.len().min(shown));
-        for SlowRequest { id, at_s, took, protocol, asked, address, name } in
-            requests.iter().take(shown)
-        {
-            let args = match shown_args(asked) {
-                args if args.is_empty() => vec![protocol.name().into()],
-                args => args,
-            };
+        for request in requests.iter().take(shown) {
+            let SlowRequest { id, at_s, took, protocol, asked, address, name } = request;
+            let mut args = shown_args(asked);
+            if args.is_empty() {
+                args = vec![protocol.name().into()];
+            }
+
             out.array(6);
             out.integer(id.cast_signed());
             out.integer(at_s.cast_signed());
@@ -173,6 +175,7 @@ fn latency_histogram(call: &mut Invocation<'_>) -> PlanResult {
         call.len() == 2 || (2..call.len()).any(|i| call.is(i, name) || call.is(i, parent))
     };
     commands.retain(|command| !command.histogram.is_empty() && is_named(command.name));
+
     call.reply(|out| {
         out.map(commands.len());
         for command in &commands {
@@ -201,6 +204,7 @@ fn latency_doctor(call: &mut Invocation<'_>) -> PlanResult {
         (false, true) => format!("No event took {} ms or more.\n", threshold.as_millis()),
         (false, false) => String::new(),
     };
+
     for (event, LatencyEvent { samples, longest_ms }) in &slow_log.events {
         let total: u64 = samples.iter().map(|(_, ms)| ms).sum();
         let mean_ms = total / samples.len().max(1) as u64;

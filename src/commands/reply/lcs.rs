@@ -23,8 +23,12 @@ pub struct Lcs {
     pub min_match_length: i64,
 }
 
-/// A match: the positions of its first and last byte in either value.
-type Match = ((usize, usize), (usize, usize));
+/// A run of bytes that both values have.
+struct Match {
+    start_in_a: usize,
+    start_in_b: usize,
+    length: usize,
+}
 
 impl Lcs {
     /// Writes the reply for the values `a` and `b`.
@@ -36,24 +40,26 @@ impl Lcs {
         if self.length_only {
             return out.integer(number(table.length()));
         }
+
         let (common, matches) = table.backtrack(a, b);
         if !self.positions {
             return out.bulk(&common);
         }
-        let wanted = |(range, _): &&Match| number(range.1 - range.0 + 1) >= self.min_match_length;
+
+        let wanted = |found: &&Match| number(found.length) >= self.min_match_length;
         let matches: Vec<&Match> = matches.iter().filter(wanted).collect();
         out.map(2);
         out.bulk("matches");
         out.array(matches.len());
-        for (in_a, in_b) in matches {
+        for &Match { start_in_a, start_in_b, length } in matches {
             out.array(if self.with_lengths { 3 } else { 2 });
-            for (from, to) in [in_a, in_b] {
+            for start in [start_in_a, start_in_b] {
                 out.array(2);
-                out.integer(number(*from));
-                out.integer(number(*to));
+                out.integer(number(start));
+                out.integer(number(start + length - 1));
             }
             if self.with_lengths {
-                out.integer(number(in_a.1 - in_a.0 + 1));
+                out.integer(number(length));
             }
         }
         out.bulk("len");
@@ -87,6 +93,7 @@ impl Table {
         if a.is_empty() || b.is_empty() {
             return Some(Self { cells: vec![0; 1], width: 1 });
         }
+
         let mut table = Self { cells: vec![0; count_cells(a, b)?], width: b.len() + 1 };
         for (i, x) in (1..).zip(a) {
             for (j, y) in (1..).zip(b) {
@@ -110,17 +117,21 @@ impl Table {
 
     /// Returns the subsequence, and its matches from the last to the first, in the order of Redis.
     fn backtrack(&self, a: &[u8], b: &[u8]) -> (Vec<u8>, Vec<Match>) {
-        let (mut i, mut j) = (a.len(), b.len());
-        let (mut common, mut matches) = (Vec::with_capacity(self.length()), Vec::<Match>::new());
+        let mut common = Vec::with_capacity(self.length());
+        let mut matches = Vec::<Match>::new();
+
+        let mut i = a.len();
+        let mut j = b.len();
         while i > 0 && j > 0 {
             if a[i - 1] == b[j - 1] {
-                (i, j) = (i - 1, j - 1);
+                i -= 1;
+                j -= 1;
                 common.push(a[i]);
                 match matches.last_mut() {
-                    Some((in_a, in_b)) if in_a.0 == i + 1 && in_b.0 == j + 1 => {
-                        (in_a.0, in_b.0) = (i, j);
+                    Some(last) if last.start_in_a == i + 1 && last.start_in_b == j + 1 => {
+                        *last = Match { start_in_a: i, start_in_b: j, length: last.length + 1 };
                     }
-                    _ => matches.push(((i, i), (j, j))),
+                    _ => matches.push(Match { start_in_a: i, start_in_b: j, length: 1 }),
                 }
             } else if self.at(i - 1, j) > self.at(i, j - 1) {
                 i -= 1;
@@ -128,6 +139,7 @@ impl Table {
                 j -= 1;
             }
         }
+
         common.reverse();
         (common, matches)
     }

@@ -49,7 +49,11 @@ type WriteReply = dyn Fn(&mut Iter<'_, Answer>, &mut Writer<'_>) + Send;
 impl ReplyShape {
     /// Returns the shape in which `write` makes the reply of one answer.
     pub fn of(write: impl Fn(&Answer, &mut Writer<'_>) + Send + 'static) -> Self {
-        Self::Custom(Box::new(move |answers, out| answers.take(1).for_each(|it| write(it, out))))
+        Self::Custom(Box::new(move |answers, out| {
+            if let Some(answer) = answers.next() {
+                write(answer, out);
+            }
+        }))
     }
 
     /// Does the same for the answer to a `Get` whose key must not hold a collection.
@@ -72,7 +76,8 @@ impl ReplyShape {
     /// are too few.
     pub fn write(&self, command: &str, answers: &mut Iter<'_, Answer>, out: &mut Writer<'_>) {
         let mut next = || answers.next().expect("each command has an answer");
-        let is_failure = |answer: &&Answer| matches!(answer, Answer::Failed(_));
+
+        // A shape either writes its whole reply here, or picks the one answer that determines it.
         let answer = match self {
             Self::Encoded(bytes) => return out.bytes.extend_from_slice(bytes),
             Self::AllOk(count) => {
@@ -81,21 +86,20 @@ impl ReplyShape {
             Self::Sum(count) => return out.integer((0..*count).map(|_| integer(next())).sum()),
             Self::Bulks(count) => {
                 out.array(*count);
-                return (0..*count).for_each(|_| write_item(next(), out));
+                for _ in 0..*count {
+                    write_item(next(), out);
+                }
+                return;
             }
             Self::OldValue | Self::OldValueIfPresent => match next() {
                 Answer::Nested(Some(answers)) => match (self, &answers[..]) {
                     (Self::OldValueIfPresent, [absent @ Answer::Item(None), _]) => absent,
-                    _ => {
-                        answers.iter().find(is_failure).or(answers.first()).unwrap_or(&Answer::Done)
-                    }
+                    _ => failure_or_first(answers),
                 },
                 answer => answer,
             },
             Self::Integer => match next() {
-                Answer::Nested(Some(answers)) => {
-                    answers.iter().find(is_failure).or(answers.first()).unwrap_or(&Answer::Done)
-                }
+                Answer::Nested(Some(answers)) => failure_or_first(answers),
                 answer => answer,
             },
             Self::Custom(write) => return write(answers, out),
@@ -109,6 +113,7 @@ impl ReplyShape {
             }
             _ => next(),
         };
+
         match (self, answer) {
             (Self::Copied, Answer::Failed(Failure::NoSuchKey)) => out.integer(0),
             (_, Answer::Failed(failure)) => out.error(&failed(command, *failure).0),
@@ -120,6 +125,15 @@ impl ReplyShape {
             _ => write_item(answer, out),
         }
     }
+}
+
+fn is_failure(answer: &&Answer) -> bool {
+    matches!(answer, Answer::Failed(_))
+}
+
+/// Returns the answer that stands for all steps of a conditional command.
+fn failure_or_first(answers: &[Answer]) -> &Answer {
+    answers.iter().find(is_failure).or(answers.first()).unwrap_or(&Answer::Done)
 }
 
 /// Returns the value of a key, or an empty one if the key doesn't exist.
@@ -164,16 +178,17 @@ pub fn time(answer: &Answer, unit_ms: u64) -> i64 {
 pub const NO_VALID_REPLY: &str = "UNKNOWN the node lost the answer";
 
 /// The error codes with which a reason may begin already.
-const OWN_WORDS: [&str; 4] = ["MOVED ", "CROSSSLOT ", "TRYAGAIN ", "READONLY "];
+const OWN_CODES: [&str; 4] = ["MOVED ", "CROSSSLOT ", "TRYAGAIN ", "READONLY "];
 
 /// Writes the error of a request that failed as a whole. `UNKNOWN` isn't an error code of Redis, so
 /// no client library repeats the command on its own. Any other reply becomes [`NO_VALID_REPLY`].
 pub fn write_error(reply: &Reply, out: &mut Writer<'_>) {
     let Reply::Error(kind, reason) = reply else { return out.error(NO_VALID_REPLY) };
-    let word = match kind {
-        _ if OWN_WORDS.iter().any(|it| reason.starts_with(it)) => {
-            return out.error(reason);
-        }
+    if OWN_CODES.iter().any(|code| reason.starts_with(code)) {
+        return out.error(reason);
+    }
+
+    let code = match kind {
         ErrorKind::NoLeader | ErrorKind::NotServing => "CLUSTERDOWN",
         ErrorKind::Unknown => "UNKNOWN",
         ErrorKind::OutOfMemory if reason.starts_with("OOM ") => return out.error(reason),
@@ -185,7 +200,7 @@ pub fn write_error(reply: &Reply, out: &mut Writer<'_>) {
         ErrorKind::Busy => "BUSY",
         ErrorKind::Invalid | ErrorKind::SessionExpired | ErrorKind::Refused => "ERR",
     };
-    out.error(&format!("{word} {reason}"));
+    out.error(&format!("{code} {reason}"));
 }
 
 #[cfg(test)]

@@ -129,7 +129,9 @@ impl Writer<'_> {
 
     /// Writes several bulk strings.
     pub fn bulks<T: AsRef<[u8]>>(&mut self, strings: impl IntoIterator<Item = T>) {
-        strings.into_iter().for_each(|string| self.bulk(string));
+        for string in strings {
+            self.bulk(string);
+        }
     }
 
     /// Writes an array of bulk strings.
@@ -228,8 +230,10 @@ impl Writer<'_> {
     }
 
     fn number(&mut self, kind: u8, number: i64) {
-        // A sign and up to 19 digits.
-        let (mut digits, mut at, mut rest) = ([0; 20], 20, number.unsigned_abs());
+        // The buffer holds a sign and up to 19 digits, and is filled from its end.
+        let mut digits = [0; 20];
+        let mut at = digits.len();
+        let mut rest = number.unsigned_abs();
         loop {
             at -= 1;
             digits[at] = b'0' + (rest % 10) as u8;
@@ -238,6 +242,7 @@ impl Writer<'_> {
                 break;
             }
         }
+
         if number < 0 {
             at -= 1;
             digits[at] = b'-';
@@ -305,6 +310,7 @@ mod tests {
             ),
         ];
         assert_eq!(value_of(tokens).unpacked(), Ok(Value::Map(pairs)));
+
         assert_eq!(value_of(Tokens.ok()).unpacked(), Ok(Value::Status("OK".into())));
         let error = Tokens.encode(|out| out.error("ERR a\nb"));
         assert_eq!(value_of(error), Value::Error("ERR a b".into()));
