@@ -58,7 +58,10 @@ impl Context<'_> {
     /// Calls `visit` for each front end, this one included, and wakes those that have work
     /// afterwards. Meanwhile, other front ends may visit this one.
     pub fn visit_all(&mut self, mut visit: impl FnMut(&mut Common)) {
-        let [_, _, ..] = self.shared.members[..] else { return visit(&mut self.common) };
+        if self.shared.members.len() < 2 {
+            return visit(&mut self.common);
+        }
+
         MutexGuard::unlocked(&mut self.common, || {
             let _only_visitor = self.shared.visit.lock();
             for member in &self.shared.members {
@@ -80,7 +83,8 @@ impl Context<'_> {
 
     /// Bytes in the buffers of all connections of the node.
     pub fn buffered_bytes(&self) -> usize {
-        let others = self.shared.members.iter().enumerate().filter(|it| it.0 != self.position);
+        let members = self.shared.members.iter().enumerate();
+        let others = members.filter(|&(position, _)| position != self.position);
         let elsewhere: usize = others.map(|(_, other)| other.buffered_bytes.load(Relaxed)).sum();
         self.common.buffered_bytes + elsewhere
     }
@@ -127,6 +131,7 @@ impl Context<'_> {
         if matches!(denial, Denial::Loading | Denial::KeysWithheld) {
             return verdict;
         }
+
         self.client().gate.was_refused = true;
         if *denial != Denial::NoLogin
             && let Some(client) = self.own_client()
@@ -156,7 +161,8 @@ impl NodeContext for Context<'_> {
     }
 
     fn node_settings(&self) -> NodeInfo {
-        let (common, counts) = (&*self.common, self.host.counts());
+        let common = &*self.common;
+        let counts = self.host.counts();
         NodeInfo {
             process_id: std::process::id(),
             format: counts.format,
@@ -198,6 +204,7 @@ impl NodeContext for Context<'_> {
         let mut counts = ClientCounts { blocked_clients, blocking_keys, ..ClientCounts::default() };
         counts.hits = hits.saturating_sub(self.common.counts_at_reset.hits);
         counts.misses = misses.saturating_sub(self.common.counts_at_reset.misses);
+
         self.visit_all(|common| {
             counts.add(&common.client_counts());
             for client in common.clients.values() {
@@ -274,6 +281,7 @@ impl NodeContext for Context<'_> {
         if clients[&self.id].gate.admits_at_once(logins, judgement) {
             return Poll::Ready(Ok(()));
         }
+
         let verdict = self.with_authorizer(|authorizer| authorizer.authorize(judgement, check));
         self.note_verdict(verdict, None)
     }
@@ -325,6 +333,7 @@ impl NodeContext for Context<'_> {
             certificate_days_left: self.common.tls.as_ref().map(|tls| tls.days_left()),
             ..Security::default()
         };
+
         // A client may have logged in with the password before the cluster had it.
         let is_anonymous = |Client { gate, .. }: &&Client| {
             gate.is_anonymous
@@ -343,7 +352,8 @@ impl NodeContext for Context<'_> {
     }
 
     fn clients(&mut self) -> Vec<ClientInfo> {
-        let (mut all, now) = (Vec::new(), self.now);
+        let now = self.now;
+        let mut all = Vec::new();
         self.visit_all(|Common { clients, logins, .. }| {
             let listed = clients.iter().filter(|(_, client)| !client.is_killed);
             all.extend(listed.map(|(&id, client)| client.info(id, logins.users(), now)));
@@ -354,7 +364,11 @@ impl NodeContext for Context<'_> {
     }
 
     fn kill(&mut self, clients: &[u64]) {
-        self.visit_all(|common| clients.iter().for_each(|&id| common.kill(id)));
+        self.visit_all(|common| {
+            for &id in clients {
+                common.kill(id);
+            }
+        });
     }
 
     fn unblock(&mut self, client: u64, how: Unblock) -> bool {
@@ -427,8 +441,9 @@ impl NodeContext for Context<'_> {
 
     fn show_to_monitors(&mut self, db: u8, args: &mut dyn Iterator<Item = &[u8]>) {
         let address = self.client().address;
+        let shown_bytes = self.shared.monitors.show(db, address, args);
         // Quoting a byte takes several times as long as sending it.
-        self.spend(1, 4 * self.shared.monitors.show(db, address, args));
+        self.spend(1, 4 * shown_bytes);
     }
 
     fn ignored_setting(&self, name: &str) -> Option<String> {

@@ -143,6 +143,7 @@ impl<S: Sockets> Frontend<S> {
         let work_per_turn = limits.work_per_turn.div_ceil(all.len());
         let common = || Common::new(ClientLimits { work_per_turn, ..limits.clone() }, port);
         let shared = Arc::new(Shared::new(all.iter().map(|sockets| (common(), sockets.wake()))));
+
         let create = |(position, sockets)| Self {
             sockets,
             shared: Arc::clone(&shared),
@@ -225,7 +226,9 @@ impl<S: Sockets> Frontend<S> {
 
     /// Finds the sockets that have become ready, and runs a round.
     pub fn poll(&mut self, host: &mut dyn Host) -> io::Result<()> {
-        self.wait(Duration::ZERO, host).map(|()| self.deliver([], host))
+        self.wait(Duration::ZERO, host)?;
+        self.deliver([], host);
+        Ok(())
     }
 
     /// Waits up to `timeout` until a socket is ready or the front end is woken. A round has to
@@ -266,6 +269,7 @@ impl<S: Sockets> Frontend<S> {
     pub fn deliver(&mut self, outputs: impl IntoIterator<Item = Output>, host: &mut dyn Host) {
         let now = self.run_round(outputs, host);
         self.excess.expire(now);
+
         // This comes last, so that a new client can take the place of one that has just left.
         if self.accept_at.is_some_and(|at| at <= now) {
             self.accept_at = self.accept(now).unwrap_or_else(|error| {
@@ -282,12 +286,16 @@ impl<S: Sockets> Frontend<S> {
         outputs: impl IntoIterator<Item = Output>,
         host: &mut dyn Host,
     ) -> Instant {
-        let (shared, position) = (&*self.shared, self.position);
+        let shared = &*self.shared;
+        let position = self.position;
         let common = shared.members[position].common.lock();
         let mut cx = Context { id: 0, now: shared.started_at, common, position, shared, host };
+
         for output in outputs {
             match output {
-                Output::Replies(it) => self.connections.set_replies(it, &mut cx.common, shared),
+                Output::Replies(replies) => {
+                    self.connections.set_replies(replies, &mut cx.common, shared)
+                }
                 Output::Push(push) => self.connections.push(&push, &mut cx.common),
                 Output::Users(users) => self.connections.set_users(users, &mut cx),
                 Output::Paused(ticket) => self.connections.pause(ticket, &mut cx.common),
@@ -301,15 +309,18 @@ impl<S: Sockets> Frontend<S> {
                 }
             }
         }
+
         // This follows the outputs, so that a monitor whose login has just ended gets no lines.
         shared.monitors.fetch(&mut cx.common, || cx.host.is_caught_up());
         for push in std::mem::take(&mut cx.common.pushes) {
             self.connections.push(&push, &mut cx.common);
         }
+
         cx.common.woken.append(&mut self.ready);
         let now = cx.read_clock();
         self.connections.serve(&mut cx);
         cx.common.sample_rate(now);
+
         // Without this, a busy front end could take the lock again before a visitor wakes up.
         MutexGuard::unlock_fair(cx.common);
         now
@@ -321,7 +332,10 @@ impl<S: Sockets> Frontend<S> {
         // The notice of a closed connection can wait for the next turn, unless there are many.
         let can_wait = |input| matches!(input, &Input::ConnectionClosed { .. }) && !is_stopping;
         let has_inputs = inputs.len() > CLOSES_PER_ROUND || !inputs.iter().all(can_wait);
-        has_inputs || !woken.is_empty() || self.connections.have_work(true)
+
+        // A turn renews the budget.
+        let has_budget = true;
+        has_inputs || !woken.is_empty() || self.connections.have_work(has_budget)
     }
 
     /// Whether writes wait for a turn, and nothing else would suffer if they waited a little longer.
@@ -365,6 +379,7 @@ impl<S: Sockets> Frontend<S> {
                 self.excess.add(id, socket, now, self.shared.members.len());
                 continue;
             }
+
             common.add_client(id, Client::new(&*socket, now));
             let connection = Connection::new(socket, self.acceptor.clone().map(Encryption::new));
             self.connections.open.insert(id, Box::new(connection));

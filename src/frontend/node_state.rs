@@ -136,10 +136,10 @@ impl Shared {
     /// rarely name the same time.
     pub(super) fn time_us(&self, unix_ms: u64) -> u64 {
         let own_us = u64::from(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_micros());
-        let next = |last_us| {
-            later_than(last_us, unix_ms.saturating_mul(1000).saturating_add(own_us % 1000))
-        };
-        next(self.last_time_us.update(Relaxed, Relaxed, next))
+        let wanted_us = unix_ms.saturating_mul(1000).saturating_add(own_us % 1000);
+        let next = |last_us| later_than(last_us, wanted_us);
+        let last_us = self.last_time_us.update(Relaxed, Relaxed, next);
+        next(last_us)
     }
 
     /// Describes the named connections. The caller must not be in a round of a front end.
@@ -214,11 +214,18 @@ impl Shared {
 
     /// The warnings that the front ends add to the node's status.
     pub(super) fn warnings(&self, now: Instant) -> impl Iterator<Item = Warning> {
-        let events = self.ignored_setting(EVENTS_SETTING).filter(|it| !it.is_empty());
-        let options = self.options_warning.lock().clone();
-        let options = options.filter(|(at, _)| now < *at + OPTIONS_SHOWN_FOR);
-        let mut warnings = Vec::from_iter(events.map(|_| warnings::events_need_upgrade()));
-        warnings.extend(options.map(|(_, warning)| warning));
+        let mut warnings = Vec::new();
+        if self.ignored_setting(EVENTS_SETTING).is_some_and(|value| !value.is_empty()) {
+            warnings.push(warnings::events_need_upgrade());
+        }
+
+        let options_warning = self.options_warning.lock().clone();
+        if let Some((at, warning)) = options_warning
+            && now < at + OPTIONS_SHOWN_FOR
+        {
+            warnings.push(warning);
+        }
+
         warnings.extend(self.lasting_warnings.lock().values().flatten().cloned());
         warnings.into_iter()
     }

@@ -113,8 +113,9 @@ impl Common {
 
     /// Removes a client from all lists.
     pub fn remove_client(&mut self, id: u64) {
+        let removed = self.clients.remove(&id);
         // This causes a turn, so that PUBLISH soon stops counting the client.
-        if self.clients.remove(&id).is_some_and(|client| client.description.is_subscriber()) {
+        if removed.is_some_and(|client| client.description.is_subscriber()) {
             self.woken.push(id);
         }
         self.blocked.remove(&id);
@@ -133,13 +134,15 @@ impl Common {
 
     /// Has the router end the blocking command of a client. Returns whether there is one.
     pub fn unblock(&mut self, id: u64, how: Unblock) -> bool {
-        let is_blocked =
-            self.clients.get_mut(&id).is_some_and(|it| std::mem::take(&mut it.is_blocked));
-        if is_blocked {
-            self.inputs.push(Input::Unblock(id, how));
-            self.woken.push(id);
+        let Some(client) = self.clients.get_mut(&id) else { return false };
+        if !client.is_blocked {
+            return false;
         }
-        is_blocked
+
+        client.is_blocked = false;
+        self.inputs.push(Input::Unblock(id, how));
+        self.woken.push(id);
+        true
     }
 
     /// Makes the next round close the connection of a client.
@@ -152,7 +155,8 @@ impl Common {
 
     /// The counts for INFO.
     pub fn client_counts(&self) -> ClientCounts {
-        let (clients, blocked_clients) = (self.clients.len() as u64, self.blocked.len() as u64);
+        let clients = self.clients.len() as u64;
+        let blocked_clients = self.blocked.len() as u64;
         ClientCounts { clients, blocked_clients, ..self.info }
     }
 

@@ -132,12 +132,15 @@ mod tests {
 
     #[test]
     fn the_queue_is_bounded_and_dropped_jobs_are_skipped() {
-        let ((wake, woken), (release, gate)) = (channel(), channel());
+        let (wake, woken) = channel();
+        let (release, gate) = channel();
         let worker = Worker::start("test", || (), move |id| wake.send(id).unwrap()).unwrap();
         let mut first = worker.submit(7, move || gate.recv().unwrap()).unwrap();
+
         let submit = |_| worker.submit::<()>(8, || panic!("the job was cancelled"));
         let queued = (0..2 * MAX_JOBS).filter_map(submit).count();
         assert!(queued <= MAX_JOBS && first.take().is_none());
+
         release.send("done").unwrap();
         assert_eq!((woken.recv(), first.take()), (Ok(7), Some("done")));
         drop(worker);

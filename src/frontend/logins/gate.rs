@@ -95,25 +95,32 @@ impl Gate {
     /// Replaces the login.
     pub fn set_login(&mut self, login: Login) {
         self.had_login |= login != Login::ANONYMOUS;
-        (self.login, self.unrestricted_by, self.is_anonymous) = (login, None, false);
+        self.login = login;
+        self.unrestricted_by = None;
+        self.is_anonymous = false;
     }
 
     /// Follows a change of the users. An earlier verdict is forgotten, because a later change may
     /// bring back users with the same hash.
     pub fn set_users(&mut self, old: &Users, new: &Users) {
-        (self.login, self.unrestricted_by) = (self.login.after_change(old, new), None);
+        self.login = self.login.after_change(old, new);
+        self.unrestricted_by = None;
     }
 
     /// Ends the wait if it is over.
     pub fn update_wait(&mut self, now: Instant) {
-        self.wait.take_if(|wait| match wait {
+        let Some(wait) = &mut self.wait else { return };
+        let is_over = match wait {
             Wait::Hash(tag, job) => {
                 self.hashed = job.take().map(|hash| (*tag, hash));
                 self.hashed.is_some()
             }
             Wait::CatchUp => self.is_caught_up.is_some(),
             Wait::Delay(until) => *until <= now,
-        });
+        };
+        if is_over {
+            self.wait = None;
+        }
     }
 
     /// The fast path for most requests: admits one that needs neither a check nor a wait.
@@ -168,30 +175,36 @@ impl Authorizer<'_> {
 
     /// Decides whether the connection may make a request.
     pub fn authorize(&mut self, judgement: Judgement, check: Check<'_>) -> Verdict {
-        let (users, login) = (&self.logins.users, self.gate.login);
+        let users = &self.logins.users;
+        let login = self.gate.login;
         let user = users.user_of(login);
         if users.withhold_keys() && user.is_ok() && uses_data(judgement, check) {
-            return self.catch_up().map(|_| Err(Denial::KeysWithheld));
+            ready!(self.catch_up());
+            return Poll::Ready(Err(Denial::KeysWithheld));
         }
 
-        let is_repeated = matches!(judgement, Judgement::Repeated | Judgement::Message);
+        // These facts let `admits_at_once` decide about the next requests.
         self.gate.is_anonymous = user.as_ref().is_ok_and(|user| !login.is_proved_for(user));
         let is_unrestricted = user.as_ref().is_ok_and(|user| user.is_unrestricted());
         let serves_keys = !users.is_provisional() && !users.withhold_keys();
         self.gate.unrestricted_by = (is_unrestricted && serves_keys).then(|| users.hash());
+
+        let is_repeated = matches!(judgement, Judgement::Repeated | Judgement::Message);
         let mut verdict = user.and_then(check);
         // Only a request of `default` can wait for the real users, because no other id is known.
         if users.is_provisional() && is_repeated && (verdict.is_err() || login.user != 0) {
-            return self.catch_up().map(|_| Err(Denial::Loading));
+            ready!(self.catch_up());
+            return Poll::Ready(Err(Denial::Loading));
         }
         if verdict.is_err() || needs_current_users(users, judgement) {
-            let is_sure = ready!(self.catch_up());
+            let is_caught_up = ready!(self.catch_up());
             // The user may have been granted the permission meanwhile. The state that serves the
             // request will show that.
-            if !is_sure && is_repeated && verdict != Err(Denial::NoLogin) {
+            if !is_caught_up && is_repeated && verdict != Err(Denial::NoLogin) {
                 verdict = Ok(());
             }
         }
+
         self.logins.anonymous_requests += u64::from(verdict.is_ok() && self.gate.is_anonymous);
         Poll::Ready(verdict)
     }
@@ -199,12 +212,19 @@ impl Authorizer<'_> {
     /// Logs the connection in. After a failure, it keeps the login that it had.
     pub fn log_in(&mut self, name: &[u8], password: &[u8], scope: LoginScope) -> Verdict {
         // A longer password stays wrong if it is cut off here.
-        let (tag, hash) =
-            ready!(self.hash(&password[..password.len().min(MAX_PASSWORD_BYTES + 1)]));
+        let password = &password[..password.len().min(MAX_PASSWORD_BYTES + 1)];
+        let (tag, hash) = ready!(self.hash(password));
         let users = Arc::clone(&self.logins.users);
-        let (user, result) = (users.find(name), users.log_in(name, hash));
+        let user = users.find(name);
+        let result = users.log_in(name, hash);
+
+        // A refusal needs current users, and so does a login that lasts beyond this request.
         let is_lasting = scope == LoginScope::Connection && !users.is_initial();
-        let is_sure = (is_lasting || result.is_err()) && ready!(self.catch_up());
+        let mut is_caught_up = false;
+        if is_lasting || result.is_err() {
+            is_caught_up = ready!(self.catch_up());
+        }
+
         let was_delayed = std::mem::take(&mut self.gate.was_delayed);
         // A proxy in front of a cluster without authentication may pass on credentials that are
         // meant for itself.
@@ -212,7 +232,10 @@ impl Authorizer<'_> {
         let login = match result {
             Ok(login) if user.is_some_and(|user| user.passwords.contains(&hash)) => {
                 self.logins.proved.insert(tag, hash);
-                user.filter(|_| is_sure).map_or(login, Login::lasting)
+                match user {
+                    Some(user) if is_caught_up => Login::lasting(user),
+                    _ => login,
+                }
             }
             Ok(login) => login,
             Err(_) if is_foreign && users.login_mode() != LoginMode::Required => Login::ANONYMOUS,
@@ -226,6 +249,7 @@ impl Authorizer<'_> {
                 return Poll::Pending;
             }
         };
+
         self.gate.set_login(login);
         Poll::Ready(Ok(()))
     }
@@ -233,15 +257,20 @@ impl Authorizer<'_> {
     /// Returns the tag and the hash of a password. Unless it is known, the worker hashes it.
     fn hash(&mut self, password: &[u8]) -> Poll<(u128, PasswordHash)> {
         let tag = self.logins.tagger.hash(password).as_u128();
-        let proved = || Some((tag, *self.logins.proved.get(&tag)?));
-        self.gate.hashed = self.gate.hashed.filter(|known| known.0 == tag).or_else(proved);
-        if self.gate.hashed.is_none() {
-            let password = password.to_vec();
-            let job = self.logins.worker.submit(self.id, move || PasswordHash::of(&password));
-            // If the worker's queue is full, the login is tried again later.
-            let later = Wait::Delay(self.now + FAILED_LOGIN_DELAY);
-            self.gate.wait = Some(job.map_or(later, |job| Wait::Hash(tag, job)));
+        if self.gate.hashed.is_none_or(|(known_tag, _)| known_tag != tag) {
+            self.gate.hashed = self.logins.proved.get(&tag).map(|&hash| (tag, hash));
         }
-        self.gate.hashed.map_or(Poll::Pending, Poll::Ready)
+        if let Some(hashed) = self.gate.hashed {
+            return Poll::Ready(hashed);
+        }
+
+        let password = password.to_vec();
+        let job = self.logins.worker.submit(self.id, move || PasswordHash::of(&password));
+        self.gate.wait = Some(match job {
+            Some(job) => Wait::Hash(tag, job),
+            // The worker's queue is full, so the login is tried again later.
+            None => Wait::Delay(self.now + FAILED_LOGIN_DELAY),
+        });
+        Poll::Pending
     }
 }

@@ -55,6 +55,7 @@ impl<'a> Change<'a> {
     /// closes the target, before a later invalidation can reach it.
     pub fn close_targets(self, cx: &mut Context) {
         let own_changes = cx.common.logins.changes;
+
         // Each target has a flag that says whether one of its trackers has lost its permission.
         let mut targets = BTreeMap::<u64, bool>::new();
         cx.visit_all(|common| {
@@ -71,6 +72,7 @@ impl<'a> Change<'a> {
         if targets.is_empty() {
             return;
         }
+
         cx.visit_all(|common| {
             for (&id, &is_revoked) in &targets {
                 let Some(target) = common.clients.get(&id) else { continue };

@@ -64,16 +64,19 @@ pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The socket of a connection that has ended. Dropping it sends the last alert of TLS, if the
 /// socket has room, and closes it.
-pub struct Ended(Box<dyn Socket>, Option<Box<Encryption>>);
+pub struct Ended {
+    socket: Box<dyn Socket>,
+    tls: Option<Box<Encryption>>,
+}
 
 impl Drop for Ended {
     fn drop(&mut self) {
-        if let Some(tls) = &mut self.1
+        if let Some(tls) = &mut self.tls
             && tls.close().is_ok()
             && tls.output.has_remaining()
         {
             // If this fails, the client is gone or doesn't read.
-            let _ = self.0.send(&tls.output.buffer);
+            let _ = self.socket.send(&tls.output.buffer);
         }
     }
 }
@@ -98,11 +101,18 @@ pub struct Connection {
     pub buffered_bytes: usize,
     /// Whether the last byte has been read that the client will send, or that is discarded.
     is_input_over: bool,
-    /// The time until which the connection lingers, and the bytes that it has discarded.
-    lingering: Option<(Instant, usize)>,
+    lingering: Option<Lingering>,
     waits: Waits,
     /// The last time at which a read has found that nothing had arrived.
     found_silent_at: Option<Instant>,
+}
+
+/// The state of a connection that has sent its last reply, and discards its input.
+#[derive(Clone, Copy)]
+struct Lingering {
+    /// The time at which the connection is closed at the latest.
+    until: Instant,
+    discarded_bytes: usize,
 }
 
 /// The times since which a connection has been waiting. `None` if it doesn't wait.
@@ -146,7 +156,7 @@ impl Connection {
 
     /// Frees the requests and replies.
     pub fn end(self) -> Ended {
-        Ended(self.socket, self.tls)
+        Ended { socket: self.socket, tls: self.tls }
     }
 
     /// Remembers that the socket has become ready.
@@ -175,6 +185,7 @@ impl Connection {
             tls.resume(&mut self.pipeline, cx)?;
             self.note_tls_end();
         }
+
         self.write(cx)?;
         self.decode(cx);
         if self.ready.is_readable && self.wants_input(cx) && cx.has_budget() {
@@ -192,7 +203,9 @@ impl Connection {
         self.write(cx)?;
         let jammed_at = self.check_jam(cx)?;
         self.pipeline.resume_if_taken(cx);
-        let delayed_until = earlier(self.pipeline.release_delayed(cx), self.look_ahead(cx));
+        let released_at = self.pipeline.release_delayed(cx);
+        let look_ahead_ends_at = self.look_ahead(cx);
+        let delayed_until = earlier(released_at, look_ahead_ends_at);
         self.pipeline.unblock_if_ending(cx);
         if self.ready.has_failed {
             self.pipeline.stop_if_blocked(cx);
@@ -202,23 +215,8 @@ impl Connection {
         self.pipeline.is_closing |= self.is_input_over
             && !self.pipeline.has_requests
             && self.pipeline.has_room(&cx.common.limits);
-        if self.pipeline.is_finished() && self.close_tls(cx)? {
-            self.has_ended = self.is_input_over || self.ready.has_failed || cx.common.is_stopping;
-            if !self.has_ended && self.lingering.is_none() {
-                let time = match self.pipeline.has_invalid_resp {
-                    true => FAREWELL_TIMEOUT,
-                    false => cx.common.limits.partial_request_timeout,
-                };
-                let client = &cx.client().description;
-                if client.is_subscriber() || client.resp == 3 {
-                    cx.track(Note::Ended);
-                }
-                // This frees the buffers and the codec.
-                (self.pipeline, self.waits) = Default::default();
-                self.pipeline.is_closing = true;
-                self.lingering = Some((cx.now + time, 0));
-                self.socket.close_sending_side()?;
-            }
+        if self.pipeline.is_finished() {
+            self.finish(cx)?;
         }
 
         self.count_buffers(cx);
@@ -232,6 +230,34 @@ impl Connection {
             }
             deadline => Ok(earlier(deadline, earlier(delayed_until, jammed_at))),
         }
+    }
+
+    /// Ends the connection after its last reply, or lets it linger if the client may still be sending.
+    fn finish(&mut self, cx: &mut Context) -> io::Result<()> {
+        let is_all_written = self.close_tls(cx)?;
+        if !is_all_written {
+            return Ok(());
+        }
+        self.has_ended = self.is_input_over || self.ready.has_failed || cx.common.is_stopping;
+        if self.has_ended || self.lingering.is_some() {
+            return Ok(());
+        }
+
+        let time = match self.pipeline.has_invalid_resp {
+            true => FAREWELL_TIMEOUT,
+            false => cx.common.limits.partial_request_timeout,
+        };
+        let client = &cx.client().description;
+        if client.is_subscriber() || client.resp == 3 {
+            cx.track(Note::Ended);
+        }
+
+        // This frees the buffers and the codec.
+        self.pipeline = Pipeline::default();
+        self.pipeline.is_closing = true;
+        self.waits = Waits::default();
+        self.lingering = Some(Lingering { until: cx.now + time, discarded_bytes: 0 });
+        self.socket.close_sending_side()
     }
 
     /// Notes whether the client and the node wait for each other. If that isn't clear yet, returns
@@ -307,6 +333,7 @@ impl Connection {
         if !self.pipeline.is_looking_ahead() {
             return None;
         }
+
         let until = cx.client().last_active_at + cx.common.limits.plain_lines_wait;
         let latest = *self.waits.lines.get_or_insert(cx.now) + LOOK_AHEAD_TIMEOUT;
         // Only a read proves the silence. The clock alone would also count a long round.
@@ -334,11 +361,17 @@ impl Connection {
         let Some(tls) = &mut self.tls else { return Ok(true) };
         tls.close()?;
         self.write(cx)?;
-        Ok(self.tls.take_if(|tls| !tls.output.has_remaining()).is_some())
+
+        let is_all_written = self.tls.as_ref().is_some_and(|tls| !tls.output.has_remaining());
+        if is_all_written {
+            self.tls = None;
+        }
+        Ok(is_all_written)
     }
 
     fn read(&mut self, cx: &mut Context) -> io::Result<()> {
-        if self.receive(cx)? {
+        let may_have_requests = self.receive(cx)?;
+        if may_have_requests {
             self.decode(cx);
         }
         // Only small replies wait for the second half of the round.
@@ -352,6 +385,7 @@ impl Connection {
     fn read_before_error(&mut self, cx: &mut Context) -> io::Result<()> {
         // Many such clients together must not reach the limit at which connections are closed.
         let has_memory = cx.buffered_bytes() < cx.common.limits.buffers_total_bytes / 2;
+
         while has_memory && self.ready.is_readable && self.can_receive() && self.may_read_ahead(cx)
         {
             if !cx.has_budget() {
@@ -363,8 +397,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads from the socket once. Returns whether there may be new requests to decode.
-    fn receive(&mut self, cx: &mut Context) -> io::Result<bool> {
+    /// Makes room in the input buffer, and returns the number of bytes that the next read may take.
+    #[inline]
+    fn reserve_input(&mut self, cx: &Context) -> usize {
         let input = &mut self.pipeline.input;
         // Waiting requests share the buffer. If each of them had a new one, they would keep far more
         // memory than is counted for them.
@@ -379,10 +414,17 @@ impl Connection {
             let missing = announced.min(MAX_GROWTH * input.len()).saturating_sub(input.len());
             input.reserve((missing + BUFFER_BYTES).max(input.len() / 2));
         }
+
         let is_long_list = input.len() >= BUFFER_BYTES
-            && self.pipeline.codec.as_ref().is_some_and(|(_, it)| it.has_long_list());
+            && self.pipeline.codec.as_ref().is_some_and(|(_, codec)| codec.has_long_list());
         let chunk_bytes = if is_long_list { PACKING_CHUNK_BYTES } else { CHUNK_BYTES };
-        let room = (input.capacity() - input.len()).min(chunk_bytes);
+        (input.capacity() - input.len()).min(chunk_bytes)
+    }
+
+    /// Reads from the socket once. Returns whether there may be new requests to decode.
+    fn receive(&mut self, cx: &mut Context) -> io::Result<bool> {
+        let room = self.reserve_input(cx);
+        let input = &mut self.pipeline.input;
         let count = match &self.tls {
             Some(tls) if tls.has_client_closed() => Some(0),
             _ => unless_blocked(self.socket.receive(input, room)).unwrap_or_else(|error| {
@@ -397,41 +439,72 @@ impl Connection {
             self.found_silent_at = Some(cx.now);
             return Ok(false);
         };
+
         cx.spend(0, count);
         cx.common.info.received_bytes += count as u64;
         let now = cx.read_clock();
         let client = cx.client();
-        (client.last_active_at, client.gate.is_caught_up) = (now, None);
+        client.last_active_at = now;
+        client.gate.is_caught_up = None;
+
         if count == 0 {
             self.is_input_over = true;
-        } else if let Some((_, discarded_bytes)) = &mut self.lingering {
-            self.pipeline.input.clear();
-            *discarded_bytes += count;
-            self.is_input_over = *discarded_bytes >= MAX_DISCARDED_BYTES;
-            self.waits.input = None;
-        } else if self.pipeline.is_closing {
-            // No more requests will run, but the client may read its replies only after the last one.
-            self.pipeline.input.clear();
-        } else {
-            if let Some(tls) = &mut self.tls {
-                match tls.receive(&mut self.pipeline, count, cx)? {
-                    true => self.note_tls_end(),
-                    false => self.tls = None,
-                }
-            }
-            self.pipeline.has_requests = !self.pipeline.input.is_empty();
-            (self.waits.output, self.waits.idle) = (None, None);
-            // Until the protocol is known, the timeout counts from the first byte.
-            self.waits.input.take_if(|_| self.pipeline.codec.is_some());
+            return Ok(false);
         }
-        Ok(count > 0 && !self.pipeline.is_closing)
+        self.take_received(count, cx)?;
+        Ok(!self.pipeline.is_closing)
+    }
+
+    /// Makes the last `count` bytes of the input ready for decoding, or discards the input.
+    #[inline]
+    fn take_received(&mut self, count: usize, cx: &Context) -> io::Result<()> {
+        if let Some(lingering) = &mut self.lingering {
+            self.pipeline.input.clear();
+            lingering.discarded_bytes += count;
+            self.is_input_over = lingering.discarded_bytes >= MAX_DISCARDED_BYTES;
+            self.waits.input = None;
+            return Ok(());
+        }
+        // No more requests will run, but the client may read its replies only after the last one.
+        if self.pipeline.is_closing {
+            self.pipeline.input.clear();
+            return Ok(());
+        }
+
+        if let Some(tls) = &mut self.tls {
+            let uses_tls = tls.receive(&mut self.pipeline, count, cx)?;
+            if uses_tls {
+                self.note_tls_end();
+            } else {
+                self.tls = None;
+            }
+        }
+        self.pipeline.has_requests = !self.pipeline.input.is_empty();
+
+        self.waits.output = None;
+        self.waits.idle = None;
+        // Until the protocol is known, the timeout counts from the first byte.
+        if self.pipeline.codec.is_some() {
+            self.waits.input = None;
+        }
+        Ok(())
     }
 
     fn decode(&mut self, cx: &mut Context) {
-        if self.pipeline.has_work() && !cx.is_paused() && self.pipeline.decode(cx) {
-            (self.waits.input, self.waits.stalled) = (None, None);
-            let is_http = matches!(self.pipeline.codec, Some((Protocol::Http, _)));
-            self.waits.login.take_if(|_| is_http && !cx.client().gate.was_refused);
+        if !self.pipeline.has_work() || cx.is_paused() {
+            return;
+        }
+        let had_request = self.pipeline.decode(cx);
+        if !had_request {
+            return;
+        }
+
+        self.waits.input = None;
+        self.waits.stalled = None;
+        // A health check needs no login; see `LOGIN_TIMEOUT`.
+        let is_http = matches!(self.pipeline.codec, Some((Protocol::Http, _)));
+        if self.waits.login.is_some() && is_http && !cx.client().gate.was_refused {
+            self.waits.login = None;
         }
     }
 
@@ -446,6 +519,7 @@ impl Connection {
         if !cx.has_budget() {
             return Ok(());
         }
+
         self.pipeline.encode(cx);
         let mut output = &mut self.pipeline.output;
         if let Some(tls) = &mut self.tls {
@@ -453,6 +527,7 @@ impl Connection {
             output.free_if_larger(BUFFER_BYTES);
             output = &mut tls.output;
         }
+
         if self.ready.has_failed {
             output.advance(output.remaining());
             self.waits.output = None;
@@ -484,11 +559,13 @@ impl Connection {
         let in_tls = self.tls.as_ref().map_or(0, |tls| tls.buffered_bytes());
         let total_bytes = self.pipeline.buffered_bytes() + in_tls;
         let before = std::mem::replace(&mut self.buffered_bytes, total_bytes);
-        let (input_bytes, output_bytes) = (self.pipeline.input.len(), self.pipeline.unsent_bytes());
+        let input_bytes = self.pipeline.input.len();
+        let output_bytes = self.pipeline.unsent_bytes();
         if total_bytes != before {
             cx.common.buffered_bytes = cx.common.buffered_bytes + total_bytes - before;
             cx.client().buffers = Buffers { input_bytes, output_bytes, total_bytes };
         }
+
         let limit = cx.common.limits.output_limit_bytes;
         if output_bytes > limit {
             log::warn!(
@@ -507,7 +584,8 @@ impl Connection {
 
     /// The time at which the connection is closed unless it makes progress.
     fn deadline(&mut self, cx: &Context) -> Option<Instant> {
-        let (pipeline, limits) = (&self.pipeline, &cx.common.limits);
+        let pipeline = &self.pipeline;
+        let limits = &cx.common.limits;
         let input_timeout = match (self.lingering, &pipeline.codec) {
             (Some(_), _) => FAREWELL_TIMEOUT,
             (None, None) => FIRST_LINE_TIMEOUT,
@@ -515,6 +593,7 @@ impl Connection {
         };
         let output_timeout =
             if cx.common.is_stopping { FAREWELL_TIMEOUT } else { limits.slow_reader_timeout };
+
         let has_input = !pipeline.input.is_empty()
             || self.tls.as_ref().is_some_and(|tls| tls.has_partial_record());
         let is_partial = (has_input && pipeline.has_room(limits))
@@ -526,17 +605,21 @@ impl Connection {
             && !has_unsent
             && !cx.common.clients[&cx.id].is_monitor
             && !cx.common.clients[&cx.id].description.is_subscriber();
+
         // While the connection waits for a new budget, the delay isn't the client's fault.
         let is_served = cx.has_budget() || !self.has_work(cx);
-        let mut deadline = earlier(self.lingering.map(|(until, _)| until), pipeline.gives_up_at());
-        let mut wait = |since: &mut Option<Instant>, is_waiting: bool, timeout: Duration| {
+        let lingers_until = self.lingering.map(|lingering| lingering.until);
+        let mut deadline = earlier(lingers_until, pipeline.gives_up_at());
+        // Each wait keeps its start for as long as its condition holds.
+        let mut update_wait = |since: &mut Option<Instant>, is_waiting: bool, timeout: Duration| {
             *since = (is_waiting && is_served).then(|| since.unwrap_or(cx.now));
             deadline = earlier(deadline, since.map(|since| since + timeout));
         };
-        wait(&mut self.waits.input, is_partial || self.lingering.is_some(), input_timeout);
-        wait(&mut self.waits.output, has_unsent, output_timeout);
-        wait(&mut self.waits.stalled, is_abandoned, HANG_UP_TIMEOUT);
-        wait(&mut self.waits.idle, is_idle, limits.idle_timeout);
+        update_wait(&mut self.waits.input, is_partial || self.lingering.is_some(), input_timeout);
+        update_wait(&mut self.waits.output, has_unsent, output_timeout);
+        update_wait(&mut self.waits.stalled, is_abandoned, HANG_UP_TIMEOUT);
+        update_wait(&mut self.waits.idle, is_idle, limits.idle_timeout);
+
         let needs_login = !cx.has_login() && !cx.common.clients[&cx.id].gate.had_login;
         self.waits.login = needs_login.then(|| self.waits.login.unwrap_or(cx.now));
         earlier(deadline, self.waits.login.map(|since| since + LOGIN_TIMEOUT))

@@ -79,7 +79,8 @@ impl Acceptor {
         let mut warned_at = self.warned_at.lock().expect("only one thread takes this lock");
         let mut level = log::Level::Debug;
         if warned_at.is_none_or(|at| at + WARNING_INTERVAL <= cx.now) {
-            (*warned_at, level) = (Some(cx.now), log::Level::Warn);
+            *warned_at = Some(cx.now);
+            level = log::Level::Warn;
         }
         log::log!(level, "TLS with {cx} failed: {reason}");
     }
@@ -138,6 +139,7 @@ impl Encryption {
             }
             State::AtWorker(_) | State::Closed => return Err(io::ErrorKind::NotConnected.into()),
         };
+
         let received = input[input.len() - count..].to_vec();
         input.truncate(input.len() - count);
         if !session.is_handshaking() {
@@ -145,6 +147,7 @@ impl Encryption {
             self.state = State::Open(session);
             return result.map(|()| true);
         }
+
         self.handshake_bytes += count;
         self.awaits_answer = !session.has_answered_hello();
         let Some(job) = self.acceptor.submit(cx.id, session, received) else {
@@ -155,7 +158,8 @@ impl Encryption {
             return Err(io::ErrorKind::ResourceBusy.into());
         };
         self.state = State::AtWorker(job);
-        self.resume(pipeline, cx).map(|()| true)
+        self.resume(pipeline, cx)?;
+        Ok(true)
     }
 
     /// Continues the handshake, if the worker has finished a step of it.
@@ -185,7 +189,8 @@ impl Encryption {
             }
             Err(error) => {
                 self.acceptor.log_refusal(&error.to_string(), cx);
-                (self.state, pipeline.is_closing) = (State::Closed, true);
+                self.state = State::Closed;
+                pipeline.is_closing = true;
             }
         }
         Ok(())
@@ -193,17 +198,19 @@ impl Encryption {
 
     /// Takes the next piece off the replies, unless the last one is still unsent.
     pub fn encrypt(&mut self, replies: &mut OutputQueue) -> io::Result<()> {
-        if let (State::Open(session), 0) = (&mut self.state, self.output.remaining()) {
-            let mut piece = replies.take(PIECE_BYTES);
-            loop {
-                session.encrypt(piece.chunk(), &mut self.output.buffer)?;
-                piece.advance(piece.chunk().len());
-                if !piece.has_remaining() {
-                    break;
-                }
+        let State::Open(session) = &mut self.state else { return Ok(()) };
+        if self.output.has_remaining() {
+            return Ok(());
+        }
+
+        let mut piece = replies.take(PIECE_BYTES);
+        loop {
+            session.encrypt(piece.chunk(), &mut self.output.buffer)?;
+            piece.advance(piece.chunk().len());
+            if !piece.has_remaining() {
+                return Ok(());
             }
         }
-        Ok(())
     }
 
     /// Queues the notice that no more replies follow, once.

@@ -37,7 +37,7 @@ impl ExcessClients {
     pub fn add(&mut self, id: u64, socket: Box<dyn Socket>, now: Instant, front_ends: usize) {
         self.0.push_back(Excess { id, socket, accepted_at: now, session: None, step: None });
         if self.0.len() > MAX_WAITING.div_ceil(front_ends) {
-            drop(self.0.pop_front().map(|mut oldest| oldest.end_wait()));
+            self.end_wait_of(0);
         }
     }
 
@@ -49,7 +49,14 @@ impl ExcessClients {
     /// Refuses the clients whose wait is over.
     pub fn expire(&mut self, now: Instant) {
         while let Some(index) = self.0.iter().position(|client| client.deadline() <= now) {
-            drop(self.0.remove(index).map(|mut client| client.end_wait()));
+            self.end_wait_of(index);
+        }
+    }
+
+    fn end_wait_of(&mut self, index: usize) {
+        if let Some(mut client) = self.0.remove(index) {
+            // The client is dropped even if its refusal can't be sent.
+            let _ = client.end_wait();
         }
     }
 
@@ -77,7 +84,8 @@ impl Excess {
     /// Returns `None` if nothing has arrived, and no bytes if the client will send no more.
     fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut input = BytesMut::with_capacity(READ_BYTES);
-        Ok(unless_blocked(self.socket.receive(&mut input, READ_BYTES))?.map(|_| input.to_vec()))
+        let count = unless_blocked(self.socket.receive(&mut input, READ_BYTES))?;
+        Ok(count.map(|_| input.to_vec()))
     }
 
     /// Continues the handshake, or refuses the first request. Returns whether the client keeps
@@ -86,30 +94,47 @@ impl Excess {
         let request = loop {
             if let Some(step) = &mut self.step {
                 let Some(Progress { session, data, .. }) = step.take() else { return Ok(true) };
-                let mut output = Vec::new();
                 self.step = None;
-                self.session.insert(session).encrypt(&[], &mut output)?;
+                let session = self.session.insert(session);
+                let mut output = Vec::new();
+                session.encrypt(&[], &mut output)?;
                 if !output.is_empty() {
                     self.socket.send(&output)?;
                 }
-                if !data.as_ref().is_ok_and(Vec::is_empty) {
-                    break data?;
+
+                let data = data?;
+                if !data.is_empty() {
+                    break data;
                 }
             }
+
             let Some(input) = self.read()? else { return Ok(true) };
             let is_tls =
-                input.first().is_some_and(|&it| it == FIRST_BYTE || self.session.is_some());
+                input.first().is_some_and(|&byte| byte == FIRST_BYTE || self.session.is_some());
             let Some(acceptor) = acceptor.filter(|_| is_tls) else { break input };
-            let session = self.session.take().map_or_else(|| acceptor.begin(), Ok)?;
+
+            let session = match self.session.take() {
+                Some(session) => session,
+                None => acceptor.begin()?,
+            };
             let step = acceptor.submit(self.id, session, input);
             self.step = Some(step.ok_or(ErrorKind::ResourceBusy)?);
         };
-        self.refuse(&request).map(|_| false)
+
+        self.refuse(&request)?;
+        Ok(false)
     }
 
     fn end_wait(&mut self) -> io::Result<usize> {
-        let input = self.read()?.filter(|_| self.session.is_none());
-        if self.step.is_some() { Ok(0) } else { self.refuse(&input.unwrap_or_default()) }
+        let input = self.read()?;
+        // Nothing can be encrypted while the worker has the session.
+        if self.step.is_some() {
+            return Ok(0);
+        }
+
+        // Encrypted bytes don't show the protocol.
+        let request = if self.session.is_none() { input } else { None };
+        self.refuse(&request.unwrap_or_default())
     }
 
     fn refuse(&mut self, request: &[u8]) -> io::Result<usize> {

@@ -56,7 +56,8 @@ impl Accepted {
         os::inherit_keep_alive(&listener.into(), &(&stream).into())?;
 
         let addresses = (client, stream.local_addr()?);
-        let (stream, closing) = (Some(stream), Arc::clone(closing));
+        let stream = Some(stream);
+        let closing = Arc::clone(closing);
         Ok(Self { stream, addresses, has_left: false, closing, front_end: Arc::default() })
     }
 
@@ -103,6 +104,7 @@ impl Listener {
             poll.registry().register(listener, Token(0), Interest::READABLE)?;
         }
         let stop = Waker::new(poll.registry(), STOP)?;
+
         let (queues, ends): (Vec<_>, Vec<_>) =
             wakes.iter().map(|_| sync_channel(MAX_QUEUED.div_ceil(wakes.len()))).unzip();
         let counters: Vec<Arc<()>> = wakes.iter().map(|_| Arc::default()).collect();
@@ -110,17 +112,19 @@ impl Listener {
             let fewest = (0..counters.len()).min_by_key(|&at| Arc::strong_count(&counters[at]));
             let at = fewest.expect("there is a front end");
             client.front_end = Arc::clone(&counters[at]);
-            drop(queues[at].send(client).map(|()| wakes[at]()));
+            let sent = queues[at].send(client);
+            if sent.is_ok() {
+                wakes[at]();
+            }
         };
+
         let handle = thread::Builder::new().name("listener".to_owned()).spawn(move || {
             prepare();
             run(poll, &listeners, hand_over);
         })?;
         let thread = Arc::new(Thread { handle: Some(handle), stop });
-        Ok(ends
-            .into_iter()
-            .map(|accepted| Self { accepted, _thread: Arc::clone(&thread) })
-            .collect())
+        let listener_of = |accepted| Self { accepted, _thread: Arc::clone(&thread) };
+        Ok(ends.into_iter().map(listener_of).collect())
     }
 
     /// Takes the next client.
@@ -131,24 +135,40 @@ impl Listener {
 
 impl Drop for Thread {
     fn drop(&mut self) {
-        if self.stop.wake().is_ok() {
-            drop(self.handle.take().map(JoinHandle::join));
+        if self.stop.wake().is_err() {
+            return;
+        }
+        if let Some(handle) = self.handle.take() {
+            let _ = handle.join();
         }
     }
 }
 
+/// Closes the queued sockets. `next` replaces the queue; see [`Closing`].
+fn close_queued(closing: &Closing, next: Option<Vec<TcpStream>>) {
+    let Ok(mut queue) = closing.lock() else { return };
+    let sockets = std::mem::replace(&mut *queue, next);
+
+    // The sockets are closed after the lock is released.
+    drop(queue);
+    drop(sockets);
+}
+
 fn run(mut poll: Poll, listeners: &[TcpListener], hand_over: impl Fn(Accepted)) {
-    let (closing, mut events) = (Closing::default(), Events::with_capacity(listeners.len() + 1));
-    let close_queued = |goes_on: bool| {
-        // The sockets are closed after the lock is released.
-        let swapped =
-            closing.lock().map(|mut it| std::mem::replace(&mut *it, goes_on.then(Vec::new)));
-        drop(swapped);
-    };
+    let closing = Closing::default();
+    let mut events = Events::with_capacity(listeners.len() + 1);
+
     let mut timeout = None;
-    // A failed poll was interrupted by a signal.
-    while poll.poll(&mut events, timeout).is_err() || events.iter().all(|it| it.token() != STOP) {
+    loop {
+        // A failed poll was interrupted by a signal.
+        let polled = poll.poll(&mut events, timeout);
+        if polled.is_ok() && events.iter().any(|event| event.token() == STOP) {
+            break;
+        }
+
+        // After a client, the thread polls again at once, then for `BUSY_TIME`, and then sleeps.
         timeout = (timeout == Some(Duration::ZERO)).then_some(BUSY_TIME);
+
         // The listeners alternate, so that a busy one doesn't starve another.
         for listener in listeners {
             let prepare = |(stream, from)| Accepted::new(listener, stream, from, &closing);
@@ -157,7 +177,7 @@ fn run(mut poll: Poll, listeners: &[TcpListener], hand_over: impl Fn(Accepted)) 
                 Err(error) => {
                     let ms = ACCEPT_RETRY_DELAY.as_millis();
                     log::warn!("cannot accept a connection: {error}; trying again in {ms} ms");
-                    close_queued(false);
+                    close_queued(&closing, None);
                     thread::sleep(ACCEPT_RETRY_DELAY);
                 }
                 Ok(Err(error)) => log::debug!("a client left before it was served: {error}"),
@@ -165,9 +185,11 @@ fn run(mut poll: Poll, listeners: &[TcpListener], hand_over: impl Fn(Accepted)) 
             }
             timeout = Some(Duration::ZERO);
         }
-        close_queued(timeout.is_some());
+
+        let stays_awake = timeout.is_some();
+        close_queued(&closing, stays_awake.then(Vec::new));
     }
-    close_queued(false);
+    close_queued(&closing, None);
 }
 
 #[cfg(test)]
@@ -180,22 +202,26 @@ mod tests {
     #[test]
     fn every_client_is_accepted_and_closed_and_a_full_queue_does_not_prevent_the_stop() {
         const PATIENCE: Duration = Duration::from_secs(20);
-        let (socket, (wake, woken)) = (StdListener::bind("127.0.0.1:0").unwrap(), channel());
+        let socket = StdListener::bind("127.0.0.1:0").unwrap();
+        let (wake, woken) = channel();
         socket.set_nonblocking(true).unwrap();
         let address = socket.local_addr().unwrap();
         let wakes = vec![move || wake.send(()).unwrap()];
         let listener = Listener::start(vec![socket], || (), wakes).unwrap().remove(0);
         let connect =
             || [(); 3 * MAX_QUEUED].map(|()| std::net::TcpStream::connect(address).unwrap());
+
         let clients = connect();
         for _ in &clients {
             woken.recv_timeout(PATIENCE).unwrap();
             listener.next().unwrap().has_left = true;
         }
+
         for mut client in clients {
             client.set_read_timeout(Some(PATIENCE)).unwrap();
             assert_eq!(client.read_to_end(&mut Vec::new()).unwrap(), 0);
         }
+
         let _waiting = connect();
         assert_eq!(woken.iter().take(MAX_QUEUED).count(), MAX_QUEUED);
         drop(listener);

@@ -55,19 +55,20 @@ impl OutputQueue {
         }
     }
 
-    /// Writes up to `most` bytes, and returns their number.
-    pub fn send(&mut self, socket: &mut dyn Socket, mut most: usize) -> io::Result<usize> {
+    /// Writes up to `max_bytes` bytes, and returns their number.
+    pub fn send(&mut self, socket: &mut dyn Socket, mut max_bytes: usize) -> io::Result<usize> {
         let count = if self.parts.is_empty() {
-            socket.send(&self.buffer[..self.buffer.len().min(most)])?
+            socket.send(&self.buffer[..self.buffer.len().min(max_bytes)])?
         } else {
             let parts = self.parts.iter().map(|part| &part[..]).chain([&self.buffer[..]]);
             let slices = parts.take(PARTS_PER_WRITE).map(|part| {
-                let count = part.len().min(most);
-                most -= count;
+                let count = part.len().min(max_bytes);
+                max_bytes -= count;
                 IoSlice::new(&part[..count])
             });
             socket.send_parts(&Vec::from_iter(slices))?
         };
+
         self.advance(count);
         Ok(count)
     }

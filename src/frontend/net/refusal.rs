@@ -12,10 +12,13 @@ pub fn refusal(input: &[u8], status: u16, why: &str) -> BytesMut {
     match recognise(input) {
         Recognition::Protocol(Protocol::Binary) => {
             // The client's request may be incomplete, so this replies to a ping in its place.
-            let (limits, mut ping, mut output) = Default::default();
-            let mut codec = BinaryCodec::new(Limits::default());
+            let limits = Limits::default();
+            let mut codec = BinaryCodec::new(limits);
+            let mut ping = BytesMut::new();
             encode_request(&Request::Ping, &limits, &mut ping).expect("a ping is small");
             codec.decode(&mut ping).expect("a ping is valid");
+
+            let mut output = BytesMut::new();
             codec.encode(&Reply::Error(ErrorKind::NotServing, why.to_owned()), &mut output);
             output
         }

@@ -67,6 +67,7 @@ impl Connections {
         let old = Arc::clone(cx.common.logins.users());
         let change = Change { old: &old, new: &users };
         change.close_targets(cx);
+
         let common = &mut *cx.common;
         for (id, client) in &mut common.clients {
             if users.get(client.gate.login.user).is_none()
@@ -76,6 +77,7 @@ impl Connections {
             {
                 connection.pipeline.is_closing = true;
             }
+
             if let Some(connection) = self.open.get_mut(id)
                 && let Some((_, codec)) = &connection.pipeline.codec
                 && change.revokes(client, &**codec)
@@ -84,12 +86,14 @@ impl Connections {
                 client.is_killed |= common.blocked.contains(id);
                 common.woken.push(*id);
             }
+
             client.gate.set_users(&old, &users);
             // The login timeout starts now if the cluster had no authentication until now.
             if users.user_of(client.gate.login).is_err() {
                 common.woken.push(*id);
             }
         }
+
         common.logins.set_users(users);
         cx.shared.monitors.note_users(common.logins.changes);
     }
@@ -113,7 +117,8 @@ impl Connections {
         for id in push.to.iter() {
             let Some(connection) = self.open.get_mut(id) else { continue };
             connection.pipeline.push(push, || common.blocked.contains(id));
-            if !std::mem::replace(&mut connection.is_woken_by_push, true) {
+            if !connection.is_woken_by_push {
+                connection.is_woken_by_push = true;
                 common.woken.push(*id);
             }
         }
@@ -133,6 +138,7 @@ impl Connections {
         shared: &Shared,
     ) {
         for (ticket, mut reply) in replies {
+            // The ticket of a catch-up has the connection in the place of the request's number.
             if ticket.connection == Ticket::CATCH_UP {
                 if let Some(client) = common.clients.get_mut(&ticket.number) {
                     client.awaits_catch_up = false;
@@ -141,6 +147,7 @@ impl Connections {
                 }
                 continue;
             }
+
             if let Reply::Status(status) = &mut reply {
                 status.add_warnings(shared.warnings(Instant::now()));
             }
@@ -159,7 +166,9 @@ impl Connections {
     pub fn serve(&mut self, cx: &mut Context) {
         let mut round: Vec<u64> = cx.common.woken.drain(..).collect();
         round.extend(self.timers.iter().map_while(|&(at, id)| (at <= cx.now).then_some(id)));
-        let (woken, mut served) = (round.len(), 0);
+        let woken_count = round.len();
+
+        let mut served = 0;
         let mut begin_round = |connection: &mut Connection, cx: &mut Context| {
             let result = connection.begin_round(cx);
             served += 1;
@@ -168,6 +177,7 @@ impl Connections {
             }
             result
         };
+
         while cx.has_budget()
             && let Some(id) = self.deferred.pop_front()
         {
@@ -177,21 +187,28 @@ impl Connections {
                 begin_round(connection, cx)
             });
         }
-        for &id in &round[..woken] {
+        for &id in &round[..woken_count] {
             self.visit(id, cx, &mut begin_round);
         }
+
         for id in round {
             let Some(timer) = self.visit(id, cx, Connection::end_round) else { continue };
             let connection = self.open.get_mut(&id).expect("the connection wasn't closed");
             set_timer(&mut self.timers, id, connection, timer);
-            if connection.has_work(cx) && !std::mem::replace(&mut connection.is_deferred, true) {
+            if connection.has_work(cx) && !connection.is_deferred {
+                connection.is_deferred = true;
                 self.deferred.push_back(id);
             }
         }
+
         self.limit_buffers(cx);
-        cx.shared.note_closed(self.ended.drain(..self.ended.len().min(CLOSES_PER_ROUND)).count());
+        let closed_count = self.ended.len().min(CLOSES_PER_ROUND);
+        self.ended.drain(..closed_count);
+        cx.shared.note_closed(closed_count);
+
         let Common { is_unpaused, woken, blocked, .. } = &mut *cx.common;
-        if std::mem::take(is_unpaused) {
+        if *is_unpaused {
+            *is_unpaused = false;
             woken.extend(&*blocked);
         }
     }
@@ -199,29 +216,60 @@ impl Connections {
     /// Pauses the connection with the largest buffers while all buffers together exceed their
     /// total. Closes it if that lasts, or if the others grow by a further share meanwhile.
     fn limit_buffers(&mut self, cx: &mut Context) {
-        let limits = &cx.common.limits;
-        let (total, share) = (limits.buffers_total_bytes, limits.buffers_per_client_bytes());
-        let (shared, mut holders, mut paused) = (cx.shared, BinaryHeap::new(), None);
-        if cx.buffered_bytes() > total {
-            cx.visit_all(|common| {
-                holders.extend(common.clients.iter().map(|(&id, it)| (it.buffers.total_bytes, id)));
-            });
+        let paused = self.relieve_buffers(cx);
+        cx.publish_buffered_bytes();
+
+        if cx.buffered_bytes() <= cx.common.limits.buffers_total_bytes {
+            let had_overflow = cx.shared.overflow_ends_at.lock().take().is_some();
+            if had_overflow {
+                // Another front end may have paused a connection.
+                for member in &cx.shared.members {
+                    (member.wake)();
+                }
+            }
         }
-        while paused.is_none()
-            && cx.buffered_bytes() > total
-            && let Some((_, id)) = holders.pop()
+
+        self.pause_ends_at = paused.map(|(_, until)| until);
+        let paused = paused.map(|(id, _)| id);
+        if let Some(before) = cx.common.paused
+            && paused != Some(before)
         {
+            cx.common.woken.push(before);
+        }
+        cx.common.paused = paused;
+    }
+
+    /// Closes the connections with the largest buffers, until all buffers fit into their total or a pause
+    /// is enough. Returns the connection to pause, and the time at which it will be closed.
+    #[inline]
+    fn relieve_buffers(&mut self, cx: &mut Context) -> Option<(u64, Instant)> {
+        let shared = cx.shared;
+        let total = cx.common.limits.buffers_total_bytes;
+        let share = cx.common.limits.buffers_per_client_bytes();
+        if cx.buffered_bytes() <= total {
+            return None;
+        }
+
+        let mut holders = BinaryHeap::new();
+        cx.visit_all(|common| {
+            let clients = common.clients.iter();
+            holders.extend(clients.map(|(&id, client)| (client.buffers.total_bytes, id)));
+        });
+
+        while cx.buffered_bytes() > total {
+            let (_, id) = holders.pop()?;
             if !self.open.contains_key(&id) {
                 // The front end of that connection comes to the same result in its next round.
                 cx.publish_buffered_bytes();
                 (shared.members[shared.front_end_of(id)].wake)();
-                break;
+                return None;
             }
+
             let ends_at = *shared.overflow_ends_at.lock().get_or_insert(cx.now + OVERFLOW_TIMEOUT);
             if cx.now < ends_at && cx.buffered_bytes() <= total + share {
-                paused = Some((id, ends_at));
-                continue;
+                return Some((id, ends_at));
             }
+
             self.visit(id, cx, |connection, cx| {
                 log::warn!(
                     "closing the connection of {cx}: it has the largest buffers, and the \
@@ -233,15 +281,7 @@ impl Connections {
                 Ok(())
             });
         }
-        cx.publish_buffered_bytes();
-        if cx.buffered_bytes() <= total && shared.overflow_ends_at.lock().take().is_some() {
-            // Another front end may have paused a connection.
-            shared.members.iter().for_each(|member| (member.wake)());
-        }
-        self.pause_ends_at = paused.map(|(_, until)| until);
-        let paused = paused.map(|(id, _)| id);
-        let before = std::mem::replace(&mut cx.common.paused, paused);
-        cx.common.woken.extend(before.filter(|_| before != paused));
+        None
     }
 
     /// Lets a connection take a step, and closes it if it was killed, has failed or has ended.
@@ -254,11 +294,14 @@ impl Connections {
     ) -> Option<T> {
         let connection = self.open.get_mut(&id)?;
         cx.id = id;
-        match (!cx.client().is_killed).then(|| step(connection, cx)) {
-            Some(Ok(result)) if !connection.has_ended => return Some(result),
-            Some(Err(error)) => log::debug!("lost the connection of {cx}: {error}"),
-            _ => {}
+        if !cx.client().is_killed {
+            match step(connection, cx) {
+                Ok(result) if !connection.has_ended => return Some(result),
+                Ok(_) => {}
+                Err(error) => log::debug!("lost the connection of {cx}: {error}"),
+            }
         }
+
         set_timer(&mut self.timers, id, connection, None);
         cx.common.buffered_bytes -= connection.buffered_bytes;
         cx.set_monitor(false);
@@ -267,14 +310,18 @@ impl Connections {
         }
         cx.common.remove_client(id);
         cx.common.inputs.push(Input::ConnectionClosed { connection: id });
-        self.ended.push_back(self.open.remove(&id)?.end());
+        let connection = self.open.remove(&id)?;
+        self.ended.push_back(connection.end());
         None
     }
 }
 
 fn set_timer(timers: &mut Timers, id: u64, connection: &mut Connection, at: Option<Instant>) {
-    if let Some(old) = std::mem::replace(&mut connection.timer, at) {
+    if let Some(old) = connection.timer {
         timers.remove(&(old, id));
     }
-    timers.extend(at.map(|at| (at, id)));
+    connection.timer = at;
+    if let Some(at) = at {
+        timers.insert((at, id));
+    }
 }

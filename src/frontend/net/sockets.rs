@@ -144,7 +144,8 @@ pub struct TcpSockets {
     listener: Option<Listener>,
     waker: Arc<Waker>,
     /// Connections whose jobs are done. Each poll empties this queue.
-    finished: (mpsc::Sender<u64>, mpsc::Receiver<u64>),
+    finished: mpsc::Receiver<u64>,
+    finished_sender: mpsc::Sender<u64>,
     /// The tokens of other nodes' sockets that polls have found ready, until they are taken.
     peer_events: Vec<(usize, Readiness)>,
     /// Whether a poll was woken since this was last reset.
@@ -162,20 +163,25 @@ impl TcpSockets {
         let mut all = (0..count).map(|_| Self::new()).collect::<io::Result<Vec<_>>>()?;
         let reporters = all.iter().map(Self::reporter).map(|report| move || report(LISTENERS));
         let queues = Listener::start(listeners, prepare, reporters.collect())?;
-        all.iter_mut().zip(queues).for_each(|(sockets, queue)| sockets.listener = Some(queue));
+        for (sockets, queue) in all.iter_mut().zip(queues) {
+            sockets.listener = Some(queue);
+        }
         Ok(all)
     }
 
     /// Creates a poll without a listener.
     pub(crate) fn new() -> io::Result<Self> {
-        let (poll, events) = (Poll::new()?, Events::with_capacity(64));
-        let (waker, finished) = (Arc::new(Waker::new(poll.registry(), WORKERS)?), mpsc::channel());
+        let poll = Poll::new()?;
+        let events = Events::with_capacity(64);
+        let waker = Arc::new(Waker::new(poll.registry(), WORKERS)?);
+        let (finished_sender, finished) = mpsc::channel();
         Ok(Self {
             poll,
             events,
             listener: None,
             waker,
             finished,
+            finished_sender,
             peer_events: Vec::new(),
             was_woken: false,
         })
@@ -183,9 +189,13 @@ impl TcpSockets {
 
     /// Returns a function by which another thread makes [`Sockets::poll`] report a number.
     pub fn reporter(&self) -> impl Fn(u64) + Send + use<> {
-        let (waker, finished) = (Arc::clone(&self.waker), self.finished.0.clone());
-        // These calls fail only if the front end is gone.
-        move |id| drop((finished.send(id), waker.wake()))
+        let waker = Arc::clone(&self.waker);
+        let finished = self.finished_sender.clone();
+        move |id| {
+            // These calls fail only if the front end is gone.
+            let _ = finished.send(id);
+            let _ = waker.wake();
+        }
     }
 
     /// Returns the registry of the poll, for sockets with tokens from [`FIRST_PEER_TOKEN`] on.
@@ -206,14 +216,20 @@ impl Sockets for TcpSockets {
         mut report: impl FnMut(u64, Readiness),
     ) -> io::Result<()> {
         loop {
-            match self.poll.poll(&mut self.events, Some(std::mem::take(&mut timeout))) {
+            let polled = self.poll.poll(&mut self.events, Some(timeout));
+            // Only the first poll waits.
+            timeout = Duration::ZERO;
+            match polled {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 other => other?,
             }
+
             for event in &self.events {
                 if event.token() == WORKERS {
                     self.was_woken = true;
-                    self.finished.1.try_iter().for_each(|id| report(id, Readiness::default()));
+                    for id in self.finished.try_iter() {
+                        report(id, Readiness::default());
+                    }
                     continue;
                 }
                 match event.token().0 {
@@ -221,6 +237,7 @@ impl Sockets for TcpSockets {
                     id => report(id as u64, event.into()),
                 }
             }
+
             if self.events.iter().count() < self.events.capacity() {
                 return Ok(());
             }
@@ -238,6 +255,7 @@ impl Sockets for TcpSockets {
     fn accept(&mut self, next_id: impl FnOnce() -> u64) -> io::Result<Option<NumberedSocket>> {
         let next = self.listener.as_ref().and_then(Listener::next);
         let Some(mut socket) = next else { return Ok(None) };
+
         let id = next_id();
         let token = Token(usize::try_from(id).map_err(io::Error::other)?);
         let interest = Interest::READABLE | Interest::WRITABLE;

@@ -29,14 +29,16 @@ impl Pipeline {
         cx: &mut Context,
     ) {
         if claim.blocking_call(&request).is_some() {
-            (self.blocking, cx.client().is_blocked) = (Some(ticket.number), true);
+            self.blocking = Some(ticket.number);
+            cx.client().is_blocked = true;
             if self.has_hung_up {
                 let refusal = Reply::Error(ErrorKind::NoLeader, HUNG_UP.to_owned());
                 return self.set_reply(ticket, SlotReply::Reply(refusal), &mut cx.common);
             }
-        } else if changes_of(&request).is_some_and(|it| it.values().all(|is_on| !is_on)) {
+        } else if changes_of(&request).is_some_and(|changes| changes.values().all(|is_on| !is_on)) {
             self.replies.removals.push_back(ticket.number);
         }
+
         if let Some(held) = self.failure.input_before(ticket) {
             cx.common.inputs.push(held);
         }
@@ -61,10 +63,14 @@ impl Pipeline {
         reply: SlotReply,
         common: &mut Common,
     ) -> SlotReply {
-        if self.blocking.take_if(|number| *number == ticket.number).is_none() {
+        if self.blocking != Some(ticket.number) {
             return reply;
         }
-        common.clients.entry(ticket.connection).and_modify(|client| client.is_blocked = false);
+        self.blocking = None;
+        if let Some(client) = common.clients.get_mut(&ticket.connection) {
+            client.is_blocked = false;
+        }
+
         let SlotReply::Reply(Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _)) = reply
         else {
             return reply;

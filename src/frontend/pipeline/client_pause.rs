@@ -9,29 +9,41 @@ use crate::request::{Command, Request};
 /// Maximum length of a pause.
 const LONGEST: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// The end of the last pause, if any, and whether it concerns only writes.
+/// The last pause, if any.
 #[derive(Default)]
-pub struct ClientPause(Option<(Instant, bool)>);
+pub struct ClientPause(Option<Period>);
+
+#[derive(Clone, Copy)]
+struct Period {
+    end: Instant,
+    allows_reads: bool,
+}
 
 impl ClientPause {
     /// Begins a pause, or ends it if `pause` is `None`. If a pause is in force, the new one can
     /// only extend it, and only add reads to it.
     pub fn set(&mut self, pause: Option<Pause>, now: Instant) {
-        let (end, allows_reads) = self.0.filter(|&(end, _)| now < end).unwrap_or((now, true));
-        self.0 = pause.map(|Pause { length, writes_only }| {
-            (end.max(now + length.min(LONGEST)), allows_reads && writes_only)
+        let current = self.in_force(now).unwrap_or(Period { end: now, allows_reads: true });
+        self.0 = pause.map(|Pause { length, writes_only }| Period {
+            end: current.end.max(now + length.min(LONGEST)),
+            allows_reads: current.allows_reads && writes_only,
         });
+    }
+
+    #[inline]
+    fn in_force(&self, now: Instant) -> Option<Period> {
+        self.0.filter(|period| now < period.end)
     }
 
     /// Whether a pause is in force that lets reads pass.
     pub fn holds_only_writes(&self, now: Instant) -> bool {
-        self.0.is_some_and(|(end, allows_reads)| now < end && allows_reads)
+        self.in_force(now).is_some_and(|period| period.allows_reads)
     }
 
     /// The time until which a request has to wait, if it has to. Requests about nodes or
     /// subscriptions don't wait, and neither do those that only count keys, because INFO makes them.
     pub fn holds_until(&self, request: &Request, now: Instant) -> Option<Instant> {
-        let (end, allows_reads) = self.0.filter(|&(end, _)| now < end)?;
+        let Period { end, allows_reads } = self.in_force(now)?;
         let is_held = match request {
             _ if changes_of(request).is_some() => false,
             Request::Run { batch, .. } if batch.commands.iter().all(counts_keys) => false,

@@ -27,9 +27,10 @@ const NO_OPTIONS: &str = "SET has no options in the text protocol, not applied: 
 
 /// Whether a connection to the address `local` has come in at one of the `bound` addresses.
 fn is_at(local: SocketAddr, bound: &[SocketAddr]) -> bool {
-    bound
-        .iter()
-        .any(|it| it.port() == local.port() && (it.ip() == local.ip() || it.ip().is_unspecified()))
+    bound.iter().any(|address| {
+        address.port() == local.port()
+            && (address.ip() == local.ip() || address.ip().is_unspecified())
+    })
 }
 
 /// The port to which the client has connected.
@@ -46,10 +47,12 @@ pub fn port_of(cx: &mut Context) -> Port {
 
 /// Creates the codec for a client that speaks this protocol.
 pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> {
-    let (limits, local) = (cx.common.limits.of(protocol), cx.client().local_address);
+    let limits = cx.common.limits.of(protocol);
+    let local = cx.client().local_address;
     cx.client().description.resp = if protocol == Protocol::Resp { 2 } else { 0 };
     let seed = cx.common.seed.get_or_insert_with(|| cx.host.seed()).wrapping_add(cx.id);
     let caller = Caller::new(limits, cx.id, seed);
+
     match protocol {
         Protocol::Binary if is_at(local, &cx.common.cashe_addresses) => {
             Box::new(CasheCodec::new(limits))
@@ -93,6 +96,7 @@ pub fn authorize_request(
         Request::Security => cx.authorize(Judgement::Admin, check),
         _ => cx.authorize(Judgement::Final, check),
     };
+
     Poll::Ready(match (ready!(verdict), request) {
         (Err(denial), _) => Some(denial.into()),
         (Ok(()), Request::Login { .. }) => Some(Reply::Done),
@@ -135,6 +139,7 @@ pub fn check_text_set(request: &Request, cx: &mut Context) -> Option<Reply> {
     if cx.common.limits.plain_lines != PlainLines::Text {
         return None;
     }
+
     let is_refused = is_word_with_options(value);
     // A refusal is a warning too, because a script that sends plain lines may ignore the replies.
     if is_refused || ends_in_option(value) {

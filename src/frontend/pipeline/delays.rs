@@ -32,23 +32,25 @@ impl Pipeline {
             // If the node stops, the reply is due at once.
             Delayed::Reply(_, at) => (cx.now < *at && !self.is_closing).then_some(*at),
         };
-        if until.is_none() {
-            let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
-            match self.delayed.take()? {
-                Delayed::Verdict => {}
-                Delayed::Request(request, claim) => {
-                    if !matches!(request, Request::AwaitDurable { .. }) {
-                        cx.common.blocked.remove(&cx.id);
-                    }
-                    self.pass_on(ticket, request, claim, cx);
-                    self.failure.end_request();
+        if until.is_some() {
+            return until;
+        }
+
+        let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
+        match self.delayed.take()? {
+            Delayed::Verdict => {}
+            Delayed::Request(request, claim) => {
+                if !matches!(request, Request::AwaitDurable { .. }) {
+                    cx.common.blocked.remove(&cx.id);
                 }
-                Delayed::Reply(bytes, _) => {
-                    self.set_reply(ticket, SlotReply::Encoded(bytes), &mut cx.common)
-                }
+                self.pass_on(ticket, request, claim, cx);
+                self.failure.end_request();
+            }
+            Delayed::Reply(bytes, _) => {
+                self.set_reply(ticket, SlotReply::Encoded(bytes), &mut cx.common)
             }
         }
-        until
+        None
     }
 
     /// Lets decoding proceed once the gate has stopped waiting. Returns the end of a delay.
@@ -57,7 +59,8 @@ impl Pipeline {
         let gate = &mut cx.client().gate;
         gate.update_wait(now);
         if gate.wait.is_none() {
-            (self.delayed, self.has_requests) = (None, true);
+            self.delayed = None;
+            self.has_requests = true;
         }
         if let Some(Wait::Delay(until)) = gate.wait { Some(until) } else { None }
     }

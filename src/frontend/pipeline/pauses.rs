@@ -27,6 +27,7 @@ impl Pipeline {
         if self.pauses.is_empty() {
             return;
         }
+
         self.pauses.retain(|pause| !self.replies.is_answered(pause.number));
         let has_room = self.output.remaining() < self.pause_bytes(&cx.common.limits);
         for Pause { number, is_resumed } in &mut self.pauses {

@@ -5,7 +5,7 @@
 //! requests, and only as fast as the client reads them. It knows nothing of sockets.
 
 use std::task::Poll;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
 
@@ -104,9 +104,11 @@ impl Pipeline {
         if !self.lost_slots.is_empty() && self.has_room(&cx.common.limits) {
             self.leave_lost_slots(cx);
         }
+
         let was_large = self.input.len() > BUFFER_BYTES;
         // Nothing arrives and no turn is taken during this call, so its reads can share a permit.
-        let (mut permit, mut count) = (ReadPermit::NotChecked, 0);
+        let mut permit = ReadPermit::NotChecked;
+        let mut count = 0;
         while self.has_requests && self.has_room(&cx.common.limits) && cx.has_budget() {
             if self.lines.is_some() && !self.scan_lines(cx) {
                 break;
@@ -118,6 +120,7 @@ impl Pipeline {
             {
                 cx.host.prefetch(&|| codec.peek_keys(&self.input));
             }
+
             let bytes_before = self.input.len();
             let decoded = self.decode_one(cx);
             self.failure.note_decoded(bytes_before.saturating_sub(self.input.len()));
@@ -127,12 +130,14 @@ impl Pipeline {
                 self.wait_for_more(cx);
                 break;
             };
+
             self.handle(decoded, &mut permit, cx);
             if !self.has_begun_request() {
                 self.failure.end_request();
             }
             count += 1;
         }
+
         if was_large && self.input.len() <= BUFFER_BYTES {
             // An idle connection doesn't keep the memory of a large request, even if the client has
             // begun to send another one.
@@ -152,18 +157,23 @@ impl Pipeline {
     #[cold]
     fn leave_lost_slots(&mut self, cx: &mut Context) {
         let slots = std::mem::take(&mut self.lost_slots);
-        if let Some(request) = self.codec.as_mut().and_then(|(_, it)| it.leave_slots(&slots, cx)) {
+        let Some((_, codec)) = &mut self.codec else { return };
+        if let Some(request) = codec.leave_slots(&slots, cx) {
             self.submit(request, Label::default(), &mut ReadPermit::Denied, cx);
         }
     }
 
     /// Waits for an authorisation, or for the rest of a request.
     fn wait_for_more(&mut self, cx: &mut Context) {
-        let size = self.input.len();
         if cx.client().gate.wait.is_some() {
             self.delayed = Some(Delayed::Verdict);
-        } else if size > BYTES_BEFORE_LOGIN && !self.is_closing && !cx.has_login() {
-            let (what, limit) = ("unauthenticated request", BYTES_BEFORE_LOGIN);
+            return;
+        }
+
+        let size = self.input.len();
+        let limit = BYTES_BEFORE_LOGIN;
+        if size > limit && !self.is_closing && !cx.has_login() {
+            let what = "unauthenticated request";
             self.farewell = Some(ProtocolError::OverLimit { what, size, limit });
             self.is_closing = true;
         }
@@ -179,18 +189,19 @@ impl Pipeline {
             None => {
                 // The command of another client may have had to wait for its authorisation.
                 cx.common.decoded_command = None;
-                let decoded = codec.decode_with(&mut self.input, cx).unwrap_or_else(|error| {
-                    log::info!("closing the connection of {cx}: {error}");
-                    self.has_invalid_resp =
-                        matches!(error, ProtocolError::Resp(_) | ProtocolError::NoBulk(_));
-                    (self.farewell, self.is_closing) = (Some(error), true);
-                    None
-                })?;
+                let decoded = match codec.decode_with(&mut self.input, cx) {
+                    Ok(decoded) => decoded?,
+                    Err(error) => {
+                        self.close_with_error(error, cx);
+                        return None;
+                    }
+                };
                 cx.spend(1, before - self.input.len());
                 self.label = cx.count_request(*protocol, &decoded);
                 decoded
             }
         };
+
         // The codec of RESP asks for the authorisation itself, because it executes many commands.
         if *protocol != Protocol::Resp
             && let Decoded::Request(request) = &mut decoded
@@ -209,8 +220,18 @@ impl Pipeline {
                 }
             }
         }
+
         self.is_closing |= codec.ends_connection();
         Some(decoded)
+    }
+
+    /// Ends a connection whose input is invalid. The client gets the error after all replies.
+    #[cold]
+    fn close_with_error(&mut self, error: ProtocolError, cx: &Context) {
+        log::info!("closing the connection of {cx}: {error}");
+        self.has_invalid_resp = matches!(error, ProtocolError::Resp(_) | ProtocolError::NoBulk(_));
+        self.farewell = Some(error);
+        self.is_closing = true;
     }
 
     fn handle(&mut self, decoded: Decoded, permit: &mut ReadPermit, cx: &mut Context) {
@@ -230,9 +251,9 @@ impl Pipeline {
                 return;
             }
         };
-        let ticket =
-            Ticket { connection: cx.id, number: self.replies.add_slot(None, self.label, None) };
-        self.set_reply(ticket, reply, &mut cx.common);
+
+        let number = self.replies.add_slot(None, self.label, None);
+        self.set_reply(Ticket { connection: cx.id, number }, reply, &mut cx.common);
     }
 
     /// Queues a request for the ordering thread, unless it is paused or can be answered at once.
@@ -272,18 +293,24 @@ impl Pipeline {
 
         let is_paused = cx.common.pause.holds_until(&request, cx.now).is_some();
         let is_blocked = is_paused || is_long_wait(&request, &claim.calls);
-        match is_blocked {
-            true => cx.common.blocked.insert(cx.id),
-            false => cx.common.blocked.remove(&cx.id),
-        };
+        if is_blocked {
+            cx.common.blocked.insert(cx.id);
+        } else {
+            cx.common.blocked.remove(&cx.id);
+        }
+
         let is_next_read = self.replies.unanswered == 0 && reads_of(&request).is_some();
         let is_timed = !is_blocked && request.blocking_call().is_none();
         let requested_at = is_timed.then_some(last_active_at);
         let number = self.replies.add_slot(Some(&request), label, requested_at);
-        let follows_read = matches!(permit, ReadPermit::Granted(_));
         if is_paused {
             self.delayed = Some(Delayed::Request(request, claim));
-        } else if is_next_read && let Some(reply) = cx.host.read(permit, cx.id, &request, &claim) {
+            return;
+        }
+
+        // A read may skip the turn only if no earlier request of the connection is unanswered.
+        let follows_read = matches!(permit, ReadPermit::Granted(_));
+        if is_next_read && let Some(reply) = cx.host.read(permit, cx.id, &request, &claim) {
             self.was_passed_on = false;
             cx.common.count_reply(&reply);
             self.replies.set(number, SlotReply::Reply(reply));
@@ -293,11 +320,12 @@ impl Pipeline {
             }
             // Encoding the reply now frees its memory for the next one.
             self.encode_since_reading(cx);
-        } else {
-            self.was_passed_on = true;
-            let ticket = Ticket { connection: cx.id, number };
-            self.pass_on(ticket, request, claim, cx);
+            return;
         }
+
+        self.was_passed_on = true;
+        let ticket = Ticket { connection: cx.id, number };
+        self.pass_on(ticket, request, claim, cx);
     }
 
     /// Stores the reply to a request, without encoding it yet.
@@ -306,11 +334,13 @@ impl Pipeline {
             self.failure.note_reply(ticket.number, reply);
             self.is_closing |= self.has_lost_client() && asks_for_retry(reply);
         }
+
         let reply = self.end_blocking(ticket, reply, common);
         self.replies.set(ticket.number, reply);
         if !self.replies.removals.is_empty() {
             self.replies.removals.retain(|&number| number != ticket.number);
         }
+
         // Only the last request of a client can block it.
         if ticket.number == self.replies.last_number() {
             common.blocked.remove(&ticket.connection);
@@ -320,15 +350,24 @@ impl Pipeline {
     /// Sends messages behind the replies to all decoded requests, but not behind a blocked one. An
     /// invalidation names a reply that it has to precede.
     pub fn push(&mut self, push: &SharedPush, is_blocked: impl FnOnce() -> bool) {
-        let Some(resp3) = self.codec.as_ref().and_then(|it| it.1.pushes_resp3()) else { return };
+        let Some((_, codec)) = &self.codec else { return };
+        let Some(resp3) = codec.pushes_resp3() else { return };
         if !push.lost_slots.is_empty() {
             self.lost_slots = self.lost_slots.with(&push.lost_slots);
         }
+
+        // The removals that this message confirms have taken effect, so it follows their replies.
+        while let Some(&number) = self.replies.removals.front()
+            && Some(number) <= push.confirms
+        {
+            self.replies.removals.pop_front();
+        }
+
         let message = if resp3 { &push.resp3 } else { &push.resp2 };
-        while self.replies.removals.pop_front_if(|it| Some(*it) <= push.confirms).is_some() {}
         if self.is_closing || message.is_empty() {
             return;
         }
+
         let parts = [message, &push.tail];
         match push.precedes {
             Some(number) => self.replies.push_before(number, parts),
@@ -359,7 +398,10 @@ impl Pipeline {
         let begun = cx.now;
         // A transaction that asks about the use of keys is sent only after the replies to that.
         let had_transaction = self.failure.has_taken_bytes() && codec.is_in_transaction();
-        let (before, mut follow_up, mut may_be_slow) = (self.output.remaining(), None, false);
+
+        let before = self.output.remaining();
+        let mut follow_up = None;
+        let mut may_be_slow = false;
         while self.output.remaining() < pause_bytes
             && follow_up.is_none()
             && let Some(slot) = self.replies.pop()
@@ -370,39 +412,23 @@ impl Pipeline {
                     let is_single = matches!(&reply, Reply::Answers(answers) if answers.len() == 1);
                     may_be_slow |= !is_single || slot.bytes > BYTES_PER_COMMAND;
                     let took = slot.requested_at.map(|at| begun - at);
-                    let is_slow = took.is_some_and(|took| cx.common.latency.is_slow(took));
-                    let label = slot.label;
-                    let request = is_slow.then(|| match label.is_native {
-                        true => native::shown(label.name, *protocol),
-                        false => codec.oldest_request(),
-                    });
-                    let buffer = &mut self.output.buffer;
-                    if let Some(value) = large_value(&reply)
-                        && let Some(at) = codec.encode_around(value.len(), buffer)
-                    {
-                        self.output.share(at, value.clone());
-                    } else {
-                        let next = codec.encode_with(&reply, buffer, cx);
-                        follow_up =
-                            next.map(|request| (cx.label_of_next(label, &request), request));
-                    }
-                    if follow_up.is_none() && label.is_native {
-                        native::count_error(label.name, &reply, cx);
-                    }
-                    if let (None, Some(took)) = (&follow_up, took) {
-                        cx.note_reply(*protocol, label, took, request);
-                    }
+                    let output = &mut self.output;
+                    follow_up =
+                        encode_reply(&reply, slot.label, took, *protocol, &mut **codec, output, cx);
+
                     // A transaction executes local commands only now, and one may end this
                     // connection, such as CLIENT KILL. A held request has to be answered first.
                     self.is_closing |= self.held.is_none() && codec.ends_connection();
                 }
             }
         }
+
         // The time counts as work as well, a microsecond as much as a command. A HEAD request
         // encodes a whole document only to learn its length, and a thousand of them would keep the
         // event loop busy for seconds. One small answer isn't worth reading the clock.
         let took_us = if may_be_slow { (cx.read_clock() - begun).as_micros() as usize } else { 0 };
         cx.spend(took_us, self.output.remaining() - before);
+
         match follow_up {
             // The wait could take forever, and the connection has to end.
             Some((_, request)) if self.is_closing && is_long_wait(&request, &codec.calls()) => {}
@@ -491,6 +517,45 @@ impl Pipeline {
         });
         self.input.len() + self.unsent_bytes() + delayed
     }
+}
+
+/// Encodes and counts the reply to a request, or returns the next step of that request. `took` is
+/// `None` if the request isn't timed.
+#[inline(always)]
+fn encode_reply(
+    reply: &Reply,
+    label: Label,
+    took: Option<Duration>,
+    protocol: Protocol,
+    codec: &mut (dyn Codec + Send),
+    output: &mut OutputQueue,
+    cx: &mut Context,
+) -> Option<(Label, Request)> {
+    // The codec forgets a request when it encodes the reply, so the slow log's copy comes first.
+    let is_slow = took.is_some_and(|took| cx.common.latency.is_slow(took));
+    let slow_request = is_slow.then(|| match label.is_native {
+        true => native::shown(label.name, protocol),
+        false => codec.oldest_request(),
+    });
+
+    if let Some(value) = large_value(reply)
+        && let Some(at) = codec.encode_around(value.len(), &mut output.buffer)
+    {
+        output.share(at, value.clone());
+    } else {
+        let next = codec.encode_with(reply, &mut output.buffer, cx);
+        if let Some(request) = next {
+            return Some((cx.label_of_next(label, &request), request));
+        }
+    }
+
+    if label.is_native {
+        native::count_error(label.name, reply, cx);
+    }
+    if let Some(took) = took {
+        cx.note_reply(protocol, label, took, slow_request);
+    }
+    None
 }
 
 fn is_one_quick_read(request: &Request) -> bool {

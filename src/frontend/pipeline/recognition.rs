@@ -30,6 +30,7 @@ impl Pipeline {
             let answer = format!("{JOIN_QUESTION}{}\n", cx.common.peer_address);
             return self.output.buffer.extend_from_slice(answer.as_bytes());
         }
+
         let protocol = match recognise(&self.input) {
             Recognition::NeedMore => return,
             Recognition::Protocol(protocol) => protocol,
@@ -42,6 +43,7 @@ impl Pipeline {
         if let Some(why) = self.certificate_refusal.as_ref().map(ToString::to_string) {
             return self.serve_without_certificate(protocol, why, cx);
         }
+
         let protocol = match (port_of(cx), protocol) {
             // Plain lines are inline commands of Redis there, such as the PING of a health check.
             (Port::Sentinel, Protocol::Resp | Protocol::Text) => Protocol::Resp,
@@ -52,6 +54,7 @@ impl Pipeline {
             }
             _ => protocol,
         };
+
         self.lines = (protocol == Protocol::Text).then(LineScanner::default);
         self.codec = Some((protocol, new_codec(protocol, cx)));
         // Plain lines may still turn out to be RESP, which has the largest replies.
@@ -77,12 +80,18 @@ impl Pipeline {
     /// the next line can be decoded.
     #[cold]
     pub(super) fn scan_lines(&mut self, cx: &mut Context) -> bool {
-        let (Some(scanner), None) = (&mut self.lines, &self.held) else { return true };
+        let Some(scanner) = &mut self.lines else { return true };
+        if self.held.is_some() {
+            return true;
+        }
+
         let before = scanner.scanned_bytes;
         let finding = scanner.scan(&self.input, cx.common.limits.plain_lines);
         cx.spend((scanner.scanned_bytes - before) / SCANNED_BYTES_PER_COMMAND, 0);
+
         let limits = &cx.common.limits;
-        let most = if cx.has_login() { limits.protocol.request_bytes } else { BYTES_BEFORE_LOGIN };
+        let max_bytes =
+            if cx.has_login() { limits.protocol.request_bytes } else { BYTES_BEFORE_LOGIN };
         match finding {
             Finding::Ping => return true,
             Finding::Protocol(Protocol::Text) => {}
@@ -90,12 +99,13 @@ impl Pipeline {
             Finding::Protocol(_) if self.replies.count() > 0 => return false,
             Finding::Protocol(protocol) => self.codec = Some((protocol, new_codec(protocol, cx))),
             Finding::SharedWrites if limits.plain_lines_wait.is_zero() => {}
-            _ if self.input.len() > most => self.stop_looking_ahead(cx),
+            _ if self.input.len() > max_bytes => self.stop_looking_ahead(cx),
             Finding::SharedWrites | Finding::Incomplete => {
                 self.has_requests = false;
                 return false;
             }
         }
+
         self.lines = None;
         true
     }
@@ -119,6 +129,8 @@ impl Pipeline {
                 );
             });
         }
-        (self.lines, self.has_requests) = (None, true);
+
+        self.lines = None;
+        self.has_requests = true;
     }
 }

@@ -124,7 +124,8 @@ impl ReplyQueue {
         label: Label,
         requested_at: Option<Instant>,
     ) -> u64 {
-        let (mut values, mut has_names) = (0, false);
+        let mut values = 0;
+        let mut has_names = false;
         if let Some(Request::Run { batch, .. }) = request {
             for command in batch.commands.iter().flat_map(Command::steps) {
                 values += match command {
@@ -138,10 +139,12 @@ impl ReplyQueue {
                 has_names |= matches!(command, Command::Scan { .. } | Command::ScanKind { .. });
             }
         }
+
         // Names of keys may be long, and their number isn't known in advance. So no other request
         // of this client is decoded until such a reply is known.
         let bytes = if has_names { usize::MAX } else { values.saturating_mul(self.value_bytes) };
         let bytes = bytes.min(self.max_reply_bytes);
+
         self.expected_bytes += bytes;
         self.unanswered += 1;
         self.slots.push_back(Slot { reply: None, values, bytes, requested_at, label });
@@ -154,12 +157,16 @@ impl ReplyQueue {
             SlotReply::Reply(reply) => reply.size_bytes().min(self.max_reply_bytes),
             SlotReply::Encoded(bytes) => bytes.len(),
         };
+
         let index = usize::try_from(number - self.first_number).expect("slots are in memory");
         let slot = &mut self.slots[index];
-        self.expected_bytes -= std::mem::replace(&mut slot.bytes, bytes);
+        self.expected_bytes -= slot.bytes;
+        slot.bytes = bytes;
         self.bytes += bytes;
         slot.reply = Some(reply);
         self.unanswered -= 1;
+
+        // The estimate rises at once, and falls slowly.
         if let Some(each) = bytes.checked_div(slot.values) {
             let decayed = self.value_bytes - self.value_bytes / 16;
             self.value_bytes = each.max(decayed).max(MIN_VALUE_BYTES);
@@ -186,6 +193,7 @@ impl ReplyQueue {
         if self.pushed.back().is_some_and(|(last, _)| *last > before) {
             at = self.pushed.partition_point(|(other, _)| *other <= before);
         }
+
         for part in parts.into_iter().rev().filter(|part| !part.is_empty()) {
             self.pushed_bytes += part.len();
             self.pushed.insert(at, (before, part.clone()));
@@ -195,18 +203,21 @@ impl ReplyQueue {
     /// Makes the messages wait for one more slot, in which the last request continues.
     pub fn postpone_pushed(&mut self) {
         self.after_continued = self.first_number + self.slots.len() as u64 + 1;
-        self.pushed.iter_mut().for_each(|(before, _)| *before += 1);
+        for (before, _) in &mut self.pushed {
+            *before += 1;
+        }
     }
 
     /// Whether a message or a reply can be sent next.
     pub fn is_ready(&self) -> bool {
         self.slots.front().is_some_and(|slot| slot.reply.is_some())
-            || self.pushed.front().is_some_and(|it| it.0 <= self.first_number)
+            || self.pushed.front().is_some_and(|(before, _)| *before <= self.first_number)
     }
 
     /// Removes the next message, or the first slot if it has its reply.
     pub fn pop(&mut self) -> Option<Slot> {
-        if let Some((_, message)) = self.pushed.pop_front_if(|it| it.0 <= self.first_number) {
+        let due = self.pushed.pop_front_if(|(before, _)| *before <= self.first_number);
+        if let Some((_, message)) = due {
             self.pushed_bytes -= message.len();
             if self.pushed.is_empty() {
                 self.pushed.shrink_to(KEPT_SLOTS);
@@ -220,6 +231,7 @@ impl ReplyQueue {
                 label: Label::default(),
             });
         }
+
         let slot = self.slots.pop_front_if(|slot| slot.reply.is_some())?;
         self.first_number += 1;
         self.bytes -= slot.bytes;
@@ -236,7 +248,9 @@ mod tests {
 
     fn with_slots(count: usize) -> ReplyQueue {
         let mut queue = ReplyQueue::new(1000);
-        (0..count).for_each(|_| _ = queue.add_slot(None, Label::default(), None));
+        for _ in 0..count {
+            queue.add_slot(None, Label::default(), None);
+        }
         queue
     }
 

@@ -23,6 +23,7 @@ impl Context<'_> {
         };
         self.common.info.requests += 1;
         self.common.metrics.count_request(protocol, metric);
+
         // A session counts its commands itself.
         if let Some(name) = command {
             return Label { name, is_native: false };
@@ -62,7 +63,8 @@ impl Context<'_> {
     }
 
     pub fn note_slow(&mut self, protocol: Protocol, took: Duration, asked: Box<[u8]>) {
-        let (address, name) = (self.client().address, self.client().description.name.clone());
+        let address = self.client().address;
+        let name = self.client().description.name.clone();
         let slow = SlowRequest { id: 0, at_s: now_s(), took, protocol, asked, address, name };
         self.shared.slow_log.lock().add_request(slow);
     }
@@ -77,6 +79,7 @@ impl Context<'_> {
         if name.is_empty() {
             return;
         }
+
         match event {
             CommandEvent::Called => self.common.statistics.of(name).calls += 1,
             CommandEvent::Answered => {

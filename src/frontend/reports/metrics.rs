@@ -84,19 +84,29 @@ fn latencies() -> Histogram {
     Histogram::new(bucket_bounds())
 }
 
-/// A histogram without a lock for each protocol: the sum, and the count of each bucket.
+/// A histogram without a lock.
+#[derive(Debug, Clone, Copy, Default)]
+struct PlainHistogram {
+    sum: Duration,
+    /// The count of each bucket.
+    counts: [u64; BUCKETS + 1],
+}
+
+/// A histogram for each protocol.
 #[derive(Debug, Clone, Default)]
-struct RequestDurations([(Duration, [u64; BUCKETS + 1]); Protocol::ALL.len()]);
+struct RequestDurations([PlainHistogram; Protocol::ALL.len()]);
 
 impl EncodeMetric for RequestDurations {
     fn encode(&self, mut encoder: MetricEncoder) -> fmt::Result {
-        Protocol::ALL.into_iter().try_for_each(|protocol| {
-            let (sum, counts) = self.0[protocol as usize];
+        for protocol in Protocol::ALL {
+            let PlainHistogram { sum, counts } = self.0[protocol as usize];
             let buckets: Vec<_> = bucket_bounds().chain([f64::INFINITY]).zip(counts).collect();
-            let (label, count) = ([("protocol", protocol.name())], counts.iter().sum());
+            let label = [("protocol", protocol.name())];
+            let count = counts.iter().sum();
             let mut encoder = encoder.encode_family(&label)?;
-            encoder.encode_histogram::<NoLabelSet>(sum.as_secs_f64(), count, &buckets, None)
-        })
+            encoder.encode_histogram::<NoLabelSet>(sum.as_secs_f64(), count, &buckets, None)?;
+        }
+        Ok(())
     }
 
     fn metric_type(&self) -> MetricType {
@@ -130,11 +140,13 @@ impl Default for Durations {
 impl Metrics {
     /// Counts a request. The names are compile-time constants, so their number is bounded.
     pub fn count_request(&mut self, protocol: Protocol, command: &'static str) {
-        if self.streak.0 != (protocol, command) {
-            let (kind, count) = std::mem::replace(&mut self.streak, ((protocol, command), 0));
-            *self.requests.entry(kind).or_default() += count;
+        let (last_kind, count) = &mut self.streak;
+        if *last_kind != (protocol, command) {
+            *self.requests.entry(*last_kind).or_default() += *count;
+            *last_kind = (protocol, command);
+            *count = 0;
         }
-        self.streak.1 += 1;
+        *count += 1;
     }
 
     /// Counts a refused request.
@@ -144,9 +156,10 @@ impl Metrics {
 
     /// Records how long a request took.
     pub fn note_reply(&mut self, protocol: Protocol, took: Duration) {
-        let (sum, counts) = &mut self.request_durations.0[protocol as usize];
+        let PlainHistogram { sum, counts } = &mut self.request_durations.0[protocol as usize];
         let multiple = (took.as_nanos() as u64).div_ceil(FIRST_BUCKET.as_nanos() as u64);
-        counts[BUCKETS.min(multiple.next_power_of_two().ilog2() as usize)] += 1;
+        let bucket = BUCKETS.min(multiple.next_power_of_two().ilog2() as usize);
+        counts[bucket] += 1;
         *sum += took;
     }
 
@@ -159,9 +172,12 @@ impl Metrics {
             *self.refused.entry(kind).or_default() += count;
         }
         self.errors.add(&other.errors);
+
         for (own, other) in self.request_durations.0.iter_mut().zip(&other.request_durations.0) {
-            own.0 += other.0;
-            own.1.iter_mut().zip(other.1).for_each(|(sum, count)| *sum += count);
+            own.sum += other.sum;
+            for (total, count) in own.counts.iter_mut().zip(other.counts) {
+                *total += count;
+            }
         }
     }
 
@@ -180,6 +196,7 @@ impl Metrics {
         register_counts(&mut registry, &node.counts);
         register_security(&mut registry, &node.security);
         register_peers(&mut registry, status, &node.health);
+
         let mut text = String::new();
         // Writing into a string can't fail.
         let _ = encode(&mut text, &registry);
@@ -191,6 +208,7 @@ impl Metrics {
         registry.register("keyspace_hits", "Reads of a key that found it", hits);
         let misses = ConstCounter::new(counts.misses);
         registry.register("keyspace_misses", "Reads of a key that was absent", misses);
+
         let errors = Family::<_, Counter>::default();
         // With this series, a query finds a rate of 0 before the first error, and not nothing.
         for (code, count) in self.errors.iter().chain([("ERR", 0)]) {
@@ -208,6 +226,7 @@ impl Metrics {
             requests.get_or_create(&labels).inc_by(count);
         }
         registry.register("requests", "Requests received", requests);
+
         let refused = Family::<_, Counter>::default();
         for (&kind, &count) in &self.refused {
             refused.get_or_create(&[("reason", kind.name())]).inc_by(count);
@@ -217,6 +236,7 @@ impl Metrics {
             "Requests that failed, by reason; those with the reason unknown may have taken effect",
             refused,
         );
+
         let entries = "Time from the proposal of an entry on this node until it is applied, for \
                        the slowest entry of each turn";
         let turns = "Time that this node took for each turn in which it applied entries";
@@ -228,10 +248,12 @@ impl Metrics {
         ] {
             registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
         }
+
         let reads =
             "Time from reading a request until its reply, for requests that the router handled";
         let durations = self.request_durations.clone();
         registry.register_with_unit("request_duration", reads, Unit::Seconds, durations);
+
         let help = "Duration of the longest turn of the event loop since startup";
         let longest = Duration::from_nanos(of_node.longest_turn_ns.load(Ordering::Relaxed));
         seconds(registry, "longest_turn", help, longest.as_secs_f64());
@@ -241,7 +263,8 @@ impl Metrics {
 /// Converts OpenMetrics to the text format 0.0.4 of Prometheus. There, HELP and TYPE name the whole
 /// metric with its suffix, and there is no type `info`, no UNIT and no EOF.
 fn to_prometheus_format(open_metrics: &str) -> String {
-    let (mut text, mut help) = (String::new(), "");
+    let mut text = String::new();
+    let mut help = "";
     for line in open_metrics.lines() {
         let words: Vec<_> = line.splitn(4, ' ').collect();
         match words[..] {
@@ -270,13 +293,15 @@ fn seconds(registry: &mut Registry, name: &str, help: &str, value: f64) {
 }
 
 fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
-    let (node_info, subscribers) = (&node.info, node.counts.subscribers);
+    let node_info = &node.info;
+    let subscribers = node.counts.subscribers;
     let info = vec![
         ("name", status.name.clone()),
         ("version", VERSION.to_owned()),
         ("cluster", format!("{:032x}", status.cluster)),
     ];
     registry.register("node", "This node", Info::new(info));
+
     let is_leader = u64::from(status.role == RoleName::Leader);
     for (name, help, value) in [
         ("is_leader", "1 if this node is the leader", is_leader),
@@ -318,11 +343,13 @@ fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
     ] {
         gauge(registry, name, help, value);
     }
+
     if let Some(disk) = node.disk {
         let help = "Space that the node may still use on the file system of its data directory";
         gauge(registry, "disk_free_bytes", help, disk.free_bytes);
         gauge(registry, "disk_size_bytes", "Size of that file system", disk.size_bytes);
     }
+
     let help = "Log lines that were dropped, because the log was read or written too slowly";
     registry.register(
         "log_lines_dropped",
@@ -377,6 +404,7 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     ] {
         registry.register(name, help, ConstCounter::new(value));
     }
+
     gauge(registry, "read_replicas", "Members that never vote", counts.read_replicas as u64);
     gauge(registry, "shards", "Shards in this node's map", counts.shards.max(1) as u64);
     let help = "Shards that haven't answered this node for the request timeout";
@@ -385,6 +413,7 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     gauge(registry, "slots_unavailable", help, counts.slots_unavailable);
     let help = "1 if this node's shard waits for `cachecli shards add` or `relink`";
     gauge(registry, "shard_unlisted", help, counts.is_unlisted.into());
+
     let bytes = counts.last_snapshot_bytes;
     gauge(registry, "last_snapshot_bytes", "Size of the newest snapshot file", bytes);
     let took = counts.last_snapshot_took.as_secs_f64();
@@ -394,13 +423,15 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     seconds(registry, "last_backup_timestamp", help, last_backup_ms as f64 / 1000.0);
     let help = "Unix time since which this node's history has every state; 0 without --history";
     seconds(registry, "history_since_timestamp", help, counts.history_since_ms as f64 / 1000.0);
+
     let help = "0 if this node refuses requests because its state may be wrong, or is too large for it; see /status";
     gauge(registry, "serving", help, u64::from(counts.serves));
 }
 
 /// Registers which members respond to the leader, and how many entries each follower is behind.
 fn register_peers(registry: &mut Registry, status: &Status, health: &Health) {
-    let (lag, silent) = (Family::<_, Gauge>::default(), Family::<_, Gauge>::default());
+    let lag = Family::<_, Gauge>::default();
+    let silent = Family::<_, Gauge>::default();
     for member in &status.members {
         let labels = vec![("peer", member.name.clone())];
         if health.tolerated_failures.is_some() {
@@ -411,6 +442,7 @@ fn register_peers(registry: &mut Registry, status: &Status, health: &Health) {
             lag.get_or_create(&labels).set(i64::try_from(behind).unwrap_or(i64::MAX));
         }
     }
+
     registry.register(
         "raft_peer_lag",
         "Entries that are missing on the disk of that member; only the leader knows",
@@ -446,11 +478,13 @@ mod tests {
 
     #[test]
     fn request_durations_fall_into_the_same_buckets_as_other_durations() {
-        let (mut metrics, node) = (Metrics::default(), NodeState::default());
+        let mut metrics = Metrics::default();
+        let node = NodeState::default();
         for ns in [0, 1, 16_000, 16_001, 32_000, 48_000, 64_001, 8_000_000_000, 99_000_000_000] {
             metrics.note_reply(Protocol::Text, Duration::from_nanos(ns));
             node.durations.sync.observe(Duration::from_nanos(ns).as_secs_f64());
         }
+
         let text = metrics.text(&Status::default(), &node, true);
         let expected: Vec<_> =
             text.lines().filter(|line| line.contains("sync_duration_seconds_bucket")).collect();
@@ -470,6 +504,7 @@ mod tests {
         }
         metrics.count_refused(ErrorKind::OutOfMemory);
         metrics.note_reply(Protocol::Http, Duration::from_millis(5));
+
         let status = Status {
             name: "n\"1".to_owned(),
             last: 10,
@@ -478,12 +513,13 @@ mod tests {
             ..Status::default()
         };
         let counts = Counts { evicted: 4, ..Counts::default() };
-        let (silent_members, tolerated_failures) = (vec!["a".to_owned()], Some(2));
-        let health = Health { silent_members, tolerated_failures, replicas: Vec::new() };
+        let silent_members = vec!["a".to_owned()];
+        let health = Health { silent_members, tolerated_failures: Some(2), replicas: Vec::new() };
         let security = Security { certificate_days_left: Some(9), ..Security::default() };
         let disk = Some(DiskSpace { free_bytes: 1, size_bytes: 2 });
         let node = NodeState { counts, health, security, disk, ..NodeState::default() };
         node.durations.sync.observe(0.001);
+
         let [text, classic] = [true, false].map(|is_open| metrics.text(&status, &node, is_open));
         for line in [
             "raftcache_requests_total{protocol=\"resp\",command=\"get\"} 3",
@@ -505,20 +541,25 @@ mod tests {
                 assert!(text.lines().any(|found| found == line), "no {line:?} in\n{text}");
             }
         }
+
         assert!(classic.contains("_info This node.\n# TYPE raftcache_node_info gauge\n"));
         assert!(classic.contains("# TYPE raftcache_evicted_keys_total counter\n"));
         assert!(!classic.contains("# UNIT") && !classic.contains("# EOF"));
         assert!(text.contains("raftcache_node_info{name=\"n\\\"1\""), "{text}");
         assert!(!text.contains("lag{peer=\"b\""));
         assert!(text.ends_with("# EOF\n"));
-        let is_in_name = |it: char| it.is_ascii_alphanumeric() || it == '_';
-        let known: Vec<_> = classic.lines().flat_map(|it| it.split([' ', '{']).next()).collect();
+
+        let is_in_name = |character: char| character.is_ascii_alphanumeric() || character == '_';
+        let known: Vec<_> =
+            classic.lines().flat_map(|line| line.split([' ', '{']).next()).collect();
         let alerts = include_str!("../../../tools/dist/alerts.yml");
         for file in [alerts, include_str!("../../../tools/dist/grafana.json")] {
-            let words = file.split(|it| !is_in_name(it));
+            let words = file.split(|character| !is_in_name(character));
             let names: Vec<_> = words.filter(|word| word.starts_with("raftcache_")).collect();
             assert!(names.len() > 10);
-            names.iter().for_each(|name| assert!(known.contains(name), "{name} is not a metric"));
+            for name in &names {
+                assert!(known.contains(name), "{name} is not a metric");
+            }
         }
     }
 }

@@ -76,7 +76,8 @@ impl Monitors {
     /// Adds the line of a command for all monitors, and returns the number of added bytes.
     pub fn show(&self, db: u8, from: SocketAddr, args: &mut dyn Iterator<Item = &[u8]>) -> usize {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let (seconds, micros) = (now.as_secs(), now.subsec_micros());
+        let seconds = now.as_secs();
+        let micros = now.subsec_micros();
         let mut line = format!("+{seconds}.{micros:06} [{db} {from}]").into_bytes();
         for arg in args {
             let room = SHOWN_BYTES.saturating_sub(line.len());
@@ -87,6 +88,7 @@ impl Monitors {
             }
         }
         line.extend(b"\r\n");
+
         let mut all = self.lines.lock();
         for lines in all.values_mut().filter(|lines| !lines.are_too_many()) {
             if lines.new.is_empty() {
@@ -112,6 +114,7 @@ impl Monitors {
         if common.logins.changes < self.changes_of_users.load(Relaxed) {
             return;
         }
+
         for (&id, lines) in all.iter_mut() {
             if lines.are_too_many() {
                 common.kill(id);
@@ -121,6 +124,7 @@ impl Monitors {
             if client.awaits_catch_up {
                 continue;
             }
+
             let mut due = std::mem::take(&mut lines.waiting);
             if !lines.new.is_empty() {
                 let is_current = is_caught_up();
@@ -147,7 +151,9 @@ pub fn show_batch(batch: &Batch, node: &mut dyn NodeContext) {
             node.show_to_monitors(call.db(), &mut call.args().from(0));
             continue;
         }
-        let (mut db, mut args) = (command.database(), vec![command.name().as_bytes()]);
+
+        let mut db = command.database();
+        let mut args = vec![command.name().as_bytes()];
         command.each_key(&mut |key| {
             db.get_or_insert(key.db);
             args.push(&key.name);

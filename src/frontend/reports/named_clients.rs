@@ -63,7 +63,8 @@ pub(in crate::frontend) fn describe<'a>(
     front_ends: impl Iterator<Item = &'a Mutex<Common>>,
     now: Instant,
 ) -> Vec<NamedClient> {
-    let (mut named, mut bytes) = (Vec::new(), 0);
+    let mut named = Vec::new();
+    let mut bytes = 0;
     for front_end in front_ends {
         let common = front_end.lock();
         for (&id, client) in &common.clients {

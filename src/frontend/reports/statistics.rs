@@ -45,7 +45,9 @@ impl ErrorCounts {
 
     /// Adds the counts of another front end.
     pub fn add(&mut self, other: &Self) {
-        other.iter().for_each(|(code, count)| self.add_to(code, count));
+        for (code, count) in other.iter() {
+            self.add_to(code, count);
+        }
     }
 
     fn add_to(&mut self, code: &str, count: u64) {
@@ -53,6 +55,7 @@ impl ErrorCounts {
             *known += count;
             return;
         }
+
         let has_room = self.0.len() < MAX_CODES || OWN_CODES.split(' ').any(|own| own == code);
         let code = if has_room { code } else { OTHER_CODE };
         *self.0.entry(code.to_owned()).or_default() += count;
@@ -131,6 +134,7 @@ impl Command {
             histogram.pop_if(|(last_bound, _)| *last_bound == bound);
             histogram.push((bound, calls));
         }
+
         CommandStatistics {
             name: self.name,
             // A call may have begun before CONFIG RESETSTAT.
@@ -205,8 +209,12 @@ mod tests {
             statistics.of("blpop").calls += 1;
         }
         front_ends[1].of("get").rejected_calls += 1;
+
         let mut all = Statistics::default();
-        front_ends.iter_mut().for_each(|statistics| all.add_commands(statistics));
+        for statistics in &mut front_ends {
+            all.add_commands(statistics);
+        }
+
         let [blpop, get] = &all.summaries()[..] else { panic!("two commands were called") };
         assert_eq!((blpop.calls, blpop.percentiles), (1000, None));
         assert_eq!((get.calls, get.time.as_micros()), (999, 985 * 100 + 15 * 50_000));
@@ -222,7 +230,10 @@ mod tests {
             errors.count(error.as_bytes());
         }
         assert_eq!(Vec::from_iter(errors.iter()), [("ERR", 4), ("OOM", 2)]);
-        (0..1000).for_each(|number| errors.count(format!("E{number} text").as_bytes()));
+
+        for number in 0..1000 {
+            errors.count(format!("E{number} text").as_bytes());
+        }
         assert_eq!(errors.iter().count(), MAX_CODES + 1);
         assert_eq!(errors.iter().map(|(_, count)| count).sum::<u64>(), 1006);
         errors.count(b"BUSY retry later");

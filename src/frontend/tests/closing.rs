@@ -24,6 +24,7 @@ fn a_connection_with_an_incomplete_request_is_closed() {
         server.assert_closes_after(&incomplete, ClientLimits::default().partial_request_timeout);
         assert_eq!(incomplete.read(), "");
     }
+
     let unrecognised = server.connect("GET /");
     server.assert_closes_after(&unrecognised, FIRST_LINE_TIMEOUT);
     silent.write(PING);
@@ -55,7 +56,8 @@ fn a_client_that_does_not_close_is_disconnected() {
 #[test]
 fn a_stopping_node_does_not_wait_for_clients_without_requests() {
     let mut server = Server::start();
-    let (leaving, staying) = (server.connect("QUIT\n"), server.connect_resp());
+    let leaving = server.connect("QUIT\n");
+    let staying = server.connect_resp();
     assert_eq!(server.read_to_close(&leaving), "Success\n");
     leaving.write("x");
     staying.write("x");
@@ -68,9 +70,11 @@ fn a_stopping_node_answers_waiting_requests_but_does_not_wait_for_slow_readers()
     let mut server = Server::start();
     server.set("large", 4 << 20);
     let slow = server.connect("GET large\n");
-    let (sleeping, paused) = (server.connect_resp(), server.connect_resp());
+    let sleeping = server.connect_resp();
+    let paused = server.connect_resp();
     assert_eq!(server.ask(&sleeping, "DEBUG SLEEP 9"), "");
     assert_eq!(server.ask(&paused, "CLIENT PAUSE 9000\r\nSET k v\r\nPING"), "+OK\r\n");
+
     server.deliver(Output::Close);
     assert_eq!(server.read_to_close(&sleeping), "+OK\r\n");
     assert_eq!(server.read_to_close(&paused), "+OK\r\n");
@@ -84,6 +88,7 @@ fn requests_behind_the_last_one_are_not_executed() {
     let put = |key: &str, last: &str| {
         format!("PUT /v1/keys/{key} HTTP/1.1\r\nHost: n\r\n{last}Content-Length: 1\r\n\r\nv")
     };
+
     for (each, last, behind) in [
         ("SET k v\n", "QUIT\n", "SET late v\n"),
         ("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n", "QUIT\r\n", "SET late v\r\n"),
@@ -125,7 +130,8 @@ fn only_the_client_that_exceeds_its_output_limit_is_disconnected() {
     let mut server =
         Server::with(ClientLimits { output_limit_bytes: 4 << 20, ..Default::default() });
     server.set("k", 3 << 20);
-    let (modest, greedy) = (server.connect("GET k\n"), server.connect("GET k\n".repeat(10)));
+    let modest = server.connect("GET k\n");
+    let greedy = server.connect("GET k\n".repeat(10));
     assert_eq!(server.read_all(&modest).len(), (3 << 20) + 1);
     assert!(greedy.is_closed());
     assert_eq!(server.ask(&modest, "GET k").len(), (3 << 20) + 1);
@@ -170,7 +176,8 @@ fn the_client_with_the_largest_buffers_is_closed_if_the_buffers_stay_used_up_or_
 
 #[test]
 fn a_slow_upload_is_not_closed_while_it_makes_progress() {
-    let (mut server, timeout) = (Server::start(), ClientLimits::default().partial_request_timeout);
+    let mut server = Server::start();
+    let timeout = ClientLimits::default().partial_request_timeout;
     let client = server.connect("*2\r\n$4\r\nECHO\r\n$5\r\n");
     for _ in 0..5 {
         server.wait(timeout / 2);
@@ -205,7 +212,8 @@ fn a_client_that_sends_nonsense_is_not_read_for_long() {
 #[test]
 fn a_killed_client_is_unlisted_at_once_and_its_further_requests_are_ignored() {
     let mut server = Server::start();
-    let (operator, killed) = (server.connect_resp(), server.connect_resp());
+    let operator = server.connect_resp();
+    let killed = server.connect_resp();
     killed.write("SET k v\r\n");
     let list = server.ask(&operator, "CLIENT KILL ID 2\r\nCLIENT LIST");
     assert!(list.contains("id=1 ") && list.contains("resp=2") && !list.contains("id=2 "), "{list}");
@@ -243,15 +251,18 @@ fn only_a_login_or_health_checks_keep_a_connection_to_a_cluster_with_auth() {
     let mut server = Server::start();
     let [earlier, known] = [(); 2].map(|()| server.connect_resp());
     server.wait(2 * LOGIN_TIMEOUT);
+
     let rules = vec![Rule::AddPassword(PasswordHash::of(b"right"))];
     let change = SecurityChange::SetUser { name: "default".to_owned(), rules };
     server.deliver(Output::Users(Users::default().changed(1, &change).unwrap().into()));
     let [silent, refused, probe] = [(); 3].map(|()| server.connect(""));
     assert_eq!(server.ask(&known, "AUTH right\r\nRESET"), "+OK\r\n+RESET\r\n");
+
     server.wait(LOGIN_TIMEOUT / 2);
     assert_eq!(server.ask(&earlier, "RESET"), "+RESET\r\n");
     assert!(server.ask(&refused, "GET /status HTTP/1.1\r\nHost: localhost\r\n").contains(" 401 "));
     assert!(server.ask(&probe, "GET /health HTTP/1.1\r\nHost: localhost\r\n").contains(" 200 "));
+
     server.assert_closes_after(&refused, LOGIN_TIMEOUT / 2);
     assert!(earlier.is_closed() && silent.is_closed());
     server.assert_closes_after(&probe, LOGIN_TIMEOUT / 2);

@@ -25,11 +25,14 @@ fn start_with(worker: Worker) -> (Server, Trust) {
 
 /// Sends requests together with the last message of the handshake.
 fn connect(server: &mut Server, trust: &Trust, requests: &str) -> (End, Session) {
-    let (mut session, mut hello, mut rest) = (trust.begin("node:1").unwrap(), vec![], vec![]);
+    let mut session = trust.begin("node:1").unwrap();
+    let mut hello = vec![];
     session.encrypt(&[], &mut hello).unwrap();
     let client = server.connect(hello);
     server.settle();
     session.decrypt(&client.read_bytes(), &mut vec![]).unwrap();
+
+    let mut rest = vec![];
     session.encrypt(format!("{RESP_PING}{requests}").as_bytes(), &mut rest).unwrap();
     client.write(rest);
     (client, session)
@@ -40,7 +43,8 @@ fn the_last_encrypted_bytes_wait_for_room_in_the_socket() {
     let (mut server, trust) = start();
     server.set("k", 1 << 20);
     for (requests, end) in [("GET k\r\n", "v\r\n"), ("GET k\r\nQUIT\r\n", "v\r\n+OK\r\n")] {
-        let ((client, mut session), mut data) = (connect(&mut server, &trust, requests), vec![]);
+        let (client, mut session) = connect(&mut server, &trust, requests);
+        let mut data = vec![];
         for is_full in [true, false] {
             server.settle();
             assert_eq!(server.frontend.common().buffered_bytes > 0, is_full);
@@ -65,6 +69,7 @@ fn stalled_handshakes_and_slow_readers_time_out() {
     let (mut server, trust) = start();
     let client = server.connect([0x16, 3, 1]);
     server.assert_closes_after(&client, FIRST_LINE_TIMEOUT);
+
     server.set("k", 1 << 20);
     let (client, _) = connect(&mut server, &trust, "GET k\r\n");
     server.assert_closes_after(&client, ClientLimits::default().slow_reader_timeout);
@@ -84,13 +89,17 @@ fn half_a_record_times_out_and_every_end_has_an_alert() {
     let (mut server, trust) = start();
     let timeout = ClientLimits::default().partial_request_timeout;
     for sent in [1, 5, 20] {
-        let ((client, mut session), mut records) = (connect(&mut server, &trust, ""), vec![]);
+        let (client, mut session) = connect(&mut server, &trust, "");
         server.wait(2 * timeout);
-        (0..2).for_each(|_| session.encrypt(b"PING\r\n", &mut records).unwrap());
+        let mut records = vec![];
+        for _ in 0..2 {
+            session.encrypt(b"PING\r\n", &mut records).unwrap();
+        }
         client.write(&records[..records.len() / 2 + sent]);
         server.assert_closes_after(&client, timeout);
         assert_eq!(remaining_data((client, session)).unwrap(), "+PONG\r\n+PONG\r\n");
     }
+
     let damaged = connect(&mut server, &trust, "");
     server.settle();
     damaged.0.write([&[0x17, 3, 3, 0, 32][..], &[0; 32]].concat());
@@ -102,7 +111,8 @@ fn half_a_record_times_out_and_every_end_has_an_alert() {
 fn a_client_beyond_the_limit_learns_the_reason_through_tls() {
     let (mut server, trust) = start();
     server.frontend.common().limits.connections = 0;
-    let (stalled, refused) = (server.connect([0x16, 3, 1]), connect(&mut server, &trust, ""));
+    let stalled = server.connect([0x16, 3, 1]);
+    let refused = connect(&mut server, &trust, "");
     server.settle();
     assert_eq!(remaining_data(refused).unwrap(), "-ERR max number of clients reached\r\n");
     server.assert_closes_after(&stalled, TLS_REFUSAL_WAIT);

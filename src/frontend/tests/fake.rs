@@ -297,7 +297,8 @@ impl Server {
     /// Connects a client that has sent these bytes. The node accepts it and reads once.
     pub fn connect(&mut self, bytes: impl AsRef<[u8]>) -> End {
         let client = self.dial(bytes);
-        (0..2).for_each(|_| self.poll());
+        self.poll();
+        self.poll();
         client
     }
 
@@ -327,8 +328,10 @@ impl Server {
 
     /// Stores a value of this many bytes, all of them `v`.
     pub fn set(&mut self, name: impl ToString, bytes: usize) {
-        let (key, value) = (Key::new(name.to_string()), Bytes::from(vec![b'v'; bytes]));
-        let (expiry, condition) = (Expiry::Never, Condition::Always);
+        let key = Key::new(name.to_string());
+        let value = Bytes::from(vec![b'v'; bytes]);
+        let expiry = Expiry::Never;
+        let condition = Condition::Always;
         self.run(Batch::of(Command::Set { key, value, expiry, condition }));
     }
 

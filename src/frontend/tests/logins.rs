@@ -48,6 +48,7 @@ fn a_joining_node_admits_its_operator_and_tells_other_clients_to_try_later() {
     assert!(server.ask(&client, "GET k\r\nAUTH new").starts_with("-LOADING"));
     server.wait(FAILED_LOGIN_DELAY);
     assert!(server.read_all(&client).starts_with("-LOADING"));
+
     let http = server.connect("");
     for _ in 0..3 {
         let response = server.ask(&http, "GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n");
@@ -55,6 +56,7 @@ fn a_joining_node_admits_its_operator_and_tells_other_clients_to_try_later() {
         server.wait(LOGIN_TIMEOUT / 2);
     }
     assert!(silent.is_closed(), "strangers could use up the connections that operators need");
+
     set_users(&mut server, users(Format::V3, &[">new"]));
     assert!(server.ask(&operator, "GET k").starts_with("-NOAUTH"));
 }
@@ -108,6 +110,7 @@ fn pushes_end_with_the_login_or_the_permission() {
             let done = server.take_requests().into_iter().map(|(ticket, _)| (ticket, Reply::Done));
             server.deliver(Output::Replies(done.collect()));
             server.read_all(&client);
+
             set_users(&mut server, users(Format::V3, &[harmless]));
             assert!(is_pushed(&mut server, &client, 1), "{command} after {harmless}");
             set_users(&mut server, users(Format::V3, &[harmless, ending]));
@@ -127,6 +130,7 @@ fn a_subscription_that_is_not_confirmed_yet_ends_with_the_permission_too() {
         server.poll();
         let done = server.take_requests().into_iter().map(|(ticket, _)| (ticket, Reply::Done));
         let done = Vec::from_iter(done);
+
         set_users(&mut server, users(Format::V3, &[ending]));
         is_pushed(&mut server, &client, 1);
         server.deliver(Output::Replies(done));
@@ -138,12 +142,15 @@ fn a_subscription_that_is_not_confirmed_yet_ends_with_the_permission_too() {
 #[test]
 fn a_monitor_gets_no_lines_from_a_front_end_with_newer_users() {
     let [mut behind, mut ahead] = Server::several(ClientLimits::default());
-    let (monitor, client) = (behind.connect_resp(), ahead.connect_resp());
+    let monitor = behind.connect_resp();
+    let client = ahead.connect_resp();
     assert_eq!(behind.ask(&monitor, "MONITOR"), "+OK\r\n");
+
     set_users(&mut ahead, users(Format::V3, &["-get"]));
     ahead.ask(&client, "SET public 1");
     set_users(&mut behind, users(Format::V3, &["-get"]));
     assert!(behind.read_all(&monitor).contains("public"));
+
     set_users(&mut ahead, users(Format::V3, &["-monitor"]));
     ahead.ask(&client, "SET private 1");
     assert_eq!(behind.read_all(&monitor), "");
@@ -160,7 +167,10 @@ fn the_target_of_a_redirect_is_closed_by_the_first_front_end_that_learns_of_the_
             servers[1].ask(&target, "HELLO 3");
             let id: u64 = servers[1].ask(&target, "CLIENT ID")[1..].trim().parse().unwrap();
             servers[0].ask(&tracker, &format!("CLIENT TRACKING ON BCAST REDIRECT {id}"));
-            servers.iter_mut().for_each(|it| set_users(it, users(Format::V3, &["-get"])));
+
+            for server in &mut servers {
+                set_users(server, users(Format::V3, &["-get"]));
+            }
             assert!(is_pushed(&mut servers[1], &target, id));
             set_users(&mut servers[first], users(Format::V3, &[ending]));
             assert!(!is_pushed(&mut servers[1], &target, id) && target.is_closed(), "{ending}");

@@ -111,7 +111,8 @@ fn a_request_is_held_from_its_first_byte() {
 
         client.write(format!("{after_error}SET c 1\r\n"));
         server.host.now = server.host.now.map(|now| now + Duration::from_millis(100));
-        (0..2).for_each(|_| server.poll());
+        server.poll();
+        server.poll();
         let mut inputs = Vec::new();
         server.frontend.take_inputs(&mut inputs);
         let found = inputs.iter().filter(|input| matches!(input, Input::Held { .. })).count();

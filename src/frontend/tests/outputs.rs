@@ -26,7 +26,8 @@ fn push_of(connection: u64, message: bytes::Bytes) -> Output {
 fn change(server: &mut Server, client: &End, command: &str) -> String {
     client.write(format!("{command}\r\n"));
     server.poll();
-    let replies = server.take_requests().into_iter().map(|it| (it.0, Reply::Done)).collect();
+    let requests = server.take_requests();
+    let replies = requests.into_iter().map(|(ticket, _)| (ticket, Reply::Done)).collect();
     server.deliver(push(1));
     server.deliver(Output::Replies(replies));
     server.read_all(client)
@@ -81,7 +82,9 @@ fn a_pushed_message_comes_between_earlier_and_later_replies() {
 #[test]
 fn a_pushed_message_does_not_split_a_reply() {
     let mut server = Server::start();
-    (0..20_000).for_each(|number| server.set(number, 1));
+    for number in 0..20_000 {
+        server.set(number, 1);
+    }
     server.set("large", 3 << 20);
     let client = server.connect_resp();
     for request in ["GET large", "KEYS *"] {
@@ -128,7 +131,8 @@ fn a_closing_or_closed_connection_ignores_a_pushed_message() {
 #[test]
 fn the_order_to_close_ends_only_its_connection() {
     let mut server = Server::start();
-    let (killed, other) = (server.connect("SET k v\n"), server.connect(""));
+    let killed = server.connect("SET k v\n");
+    let other = server.connect("");
     let late = server.take_requests();
     server.deliver(Output::Kill(1));
     assert!(killed.is_closed());
@@ -177,14 +181,14 @@ fn the_tail_of_a_message_follows_its_head_and_is_sent_without_a_copy() {
     let client = server.connect_resp();
     let tail = bytes::Bytes::from(vec![b'x'; 2 << 20]);
     for head in ["", "head"] {
-        let (resp2, tail) = (head.into(), tail.clone());
         server.deliver(Output::Push(SharedPush {
             to: [1].into(),
-            resp2,
-            tail,
+            resp2: head.into(),
+            tail: tail.clone(),
             ..SharedPush::default()
         }));
     }
+
     server.settle();
     assert!(!tail.is_unique(), "the unsent part is a copy");
     let expected = format!("head{}+PONG\r\n", "x".repeat(2 << 20));
@@ -199,11 +203,13 @@ fn a_paused_connection_is_resumed_once_its_client_has_taken_the_earlier_replies(
     let client = server.connect_resp();
     client.write("GET k\r\nSET a 1\r\n");
     server.poll();
+
     let mut requests = server.take_requests();
     let held = requests.split_off(1);
     server.deliver(Output::Paused(held[0].0));
     client.write("SET b 2\r\n");
     server.reply_to(requests);
+
     let inputs = |server: &mut Server| {
         let mut inputs = Vec::new();
         for _ in 0..20 {
@@ -215,6 +221,7 @@ fn a_paused_connection_is_resumed_once_its_client_has_taken_the_earlier_replies(
     };
     assert!(inputs(&mut server).is_empty());
     assert!(client.wire().requests.is_empty(), "a client may send all before it reads");
+
     client.read();
     assert!(inputs(&mut server).is_empty());
     client.read();

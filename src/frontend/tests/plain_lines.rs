@@ -10,7 +10,8 @@ use crate::protocol::plain_lines::PlainLines;
 
 /// Starts a server whose plain lines wait as they do on a node, and returns that time too.
 fn patient() -> (Server, Duration) {
-    let (server, wait) = (Server::start(), ClientLimits::default().plain_lines_wait);
+    let server = Server::start();
+    let wait = ClientLimits::default().plain_lines_wait;
     server.frontend.common().limits.plain_lines_wait = wait;
     (server, wait)
 }
@@ -18,7 +19,8 @@ fn patient() -> (Server, Duration) {
 #[test]
 fn a_redis_command_behind_a_ping_shows_a_redis_client() {
     let (mut server, _) = patient();
-    let (checker, hasty) = (server.connect(""), server.connect(""));
+    let checker = server.connect("");
+    let hasty = server.connect("");
     assert_eq!(server.ask(&checker, "PING"), "+PONG\r\n");
     assert_eq!(server.ask(&checker, "ECHO a"), "$1\r\na\r\n");
     assert_eq!(server.ask(&checker, "QUIT"), "+OK\r\n");
@@ -29,13 +31,15 @@ fn a_redis_command_behind_a_ping_shows_a_redis_client() {
 #[test]
 fn writes_wait_for_resp_behind_them_until_the_client_is_silent() {
     let (mut server, wait) = patient();
-    let (pipe, text) = (server.connect("SET a 1 EX 60\n"), server.connect("SET b 1 and 2\n"));
+    let pipe = server.connect("SET a 1 EX 60\n");
+    let text = server.connect("SET b 1 and 2\n");
     server.wait(wait / 2);
     assert_eq!(server.ask(&pipe, "GET a") + &text.read(), "");
     server.wait(wait / 2);
     assert_eq!(text.read(), "Success\n");
     pipe.write("\r\n*2\r\n$4\r\nECHO\r\n$1\r\n.\r\n");
     assert_eq!(server.read_all(&pipe), "+OK\r\n$1\r\n1\r\n$1\r\n.\r\n");
+
     // Once a line was executed, the protocol stays.
     assert_eq!(server.ask(&text, "GET b\nINCR b"), "1 and 2\nInvalid command in message\n");
 }
@@ -43,10 +47,12 @@ fn writes_wait_for_resp_behind_them_until_the_client_is_silent() {
 #[test]
 fn lines_do_not_wait_if_no_more_can_follow_or_there_are_too_many() {
     let (mut server, _) = patient();
-    let (quitting, leaving) = (server.connect("SET a 1\nQUIT\n"), server.connect("SET b 2\nSET c"));
+    let quitting = server.connect("SET a 1\nQUIT\n");
+    let leaving = server.connect("SET b 2\nSET c");
     leaving.hang_up();
     assert_eq!(server.read_to_close(&quitting), "Success\nSuccess\n");
     assert_eq!(server.read_to_close(&leaving), "Success\n");
+
     server.frontend.common().limits.protocol.request_bytes = 100;
     let flood = server.connect("DEL a\n".repeat(20));
     assert_eq!(server.read_all(&flood), "Success\n".repeat(20));
@@ -55,7 +61,8 @@ fn lines_do_not_wait_if_no_more_can_follow_or_there_are_too_many() {
 #[test]
 fn the_lines_of_a_client_that_never_pauses_wait_only_a_second() {
     let (mut server, wait) = patient();
-    let (client, mut waited) = (server.connect(""), Duration::ZERO);
+    let client = server.connect("");
+    let mut waited = Duration::ZERO;
     while server.ask(&client, "SET a 1").is_empty() {
         server.wait(wait / 2);
         waited += wait / 2;
@@ -85,13 +92,16 @@ fn a_setting_gives_all_shared_lines_to_redis() {
 fn a_text_set_with_options_is_a_warning_unless_the_protocol_was_chosen() {
     for (plain_lines, count) in [(PlainLines::Text, 1), (PlainLines::ChosenText, 0)] {
         let mut server = Server::with(ClientLimits { plain_lines, ..Default::default() });
-        let (client, now) = (server.connect("SET k two words\n"), server.host.now.unwrap());
+        let client = server.connect("SET k two words\n");
+        let now = server.host.now.unwrap();
         assert_eq!(server.read_all(&client), "Success\n");
         assert_eq!(server.frontend.shared.warnings(now).count(), 0);
+
         assert_eq!(server.ask(&client, "SET lock a b NX\nGET lock"), "Success\na b NX\n");
         let address = server.frontend.common().clients.values().next().unwrap().address.to_string();
-        let shown =
-            |at| server.frontend.shared.warnings(at).filter(|it| it.text().contains(&address));
+        let shown = |at| {
+            server.frontend.shared.warnings(at).filter(|warning| warning.text().contains(&address))
+        };
         assert_eq!([now, now + OPTIONS_SHOWN_FOR].map(|at| shown(at).count()), [count, 0]);
     }
 }

@@ -20,7 +20,10 @@ fn a_front_end_and_its_queues_can_move_to_another_thread() {
 fn accepting_continues_after_an_error_and_after_a_full_round() {
     let mut server = Server::start();
     server.frontend.sockets.backlog.push_back(Err(io::Error::other("too many open files")));
-    (0..=ACCEPTS_PER_ROUND).for_each(|_| drop(server.dial("")));
+    for _ in 0..=ACCEPTS_PER_ROUND {
+        server.dial("");
+    }
+
     server.wait(ACCEPT_RETRY_DELAY / 2);
     assert_eq!(server.frontend.shared.connection_count(), 0);
     server.wait(ACCEPT_RETRY_DELAY / 2);
@@ -41,10 +44,12 @@ fn a_client_beyond_the_limit_is_refused_until_another_one_leaves() {
         let refused = server.connect(sent);
         assert!(refused.is_closed() && refused.read().starts_with(expected), "{sent:?}");
     }
+
     let silent: Vec<_> = (0..100).map(|_| server.connect("")).collect();
     assert!(silent[0].is_closed(), "only some of them may wait");
     server.assert_closes_after(&silent[99], REFUSAL_WAIT);
     assert_eq!([silent[0].read(), silent[99].read()], [error; 2]);
+
     first.hang_up();
     server.connect_resp();
 }
@@ -61,6 +66,7 @@ fn requests_beyond_the_budget_wait_for_later_turns_in_order() {
     while server.frontend.needs_turn() {
         turns.push(server.turn());
     }
+
     assert!(turns.iter().all(|tickets| tickets.len() <= 6), "{turns:?}");
     let of_first = turns.iter().flatten().filter(|ticket| ticket.connection == 1);
     assert!(of_first.map(|ticket| ticket.number).eq(0..100), "{turns:?}");
@@ -73,7 +79,9 @@ fn requests_beyond_the_budget_wait_for_later_turns_in_order() {
 fn all_received_requests_are_read_before_the_first_reply_is_written() {
     let mut server = Server::start();
     let clients: Vec<_> = (0..20).map(|_| server.connect("")).collect();
-    clients.iter().for_each(|client| client.write(RESP_PING));
+    for client in &clients {
+        client.write(RESP_PING);
+    }
     assert_eq!(server.settle(), 0);
     assert_eq!(*server.calls.lock().unwrap(), "r".repeat(20) + &"w".repeat(20));
     assert!(clients.iter().all(|client| client.read() == "+PONG\r\n"));
@@ -112,7 +120,9 @@ fn commands_without_a_reply_use_up_the_budget() {
 fn leader(keys: u32, value_bytes: usize) -> Server {
     let mut server = Server::start();
     server.host.has_lease = true;
-    (0..keys).for_each(|number| server.set(number, value_bytes));
+    for number in 0..keys {
+        server.set(number, value_bytes);
+    }
     server
 }
 
@@ -120,7 +130,9 @@ fn leader(keys: u32, value_bytes: usize) -> Server {
 fn reads_are_answered_without_a_turn() {
     let mut server = leader(1, 1);
     let client = server.connect("*2\r\n$3\r\nGET\r\n$1\r\n0\r\n".repeat(3000));
-    (0..10).for_each(|_| server.poll());
+    for _ in 0..10 {
+        server.poll();
+    }
     assert_eq!(client.read(), "$1\r\nv\r\n".repeat(3000));
     assert!(!server.frontend.needs_turn());
 }
@@ -131,7 +143,9 @@ fn reads_that_arrive_later_get_a_new_permit() {
     let mut server = Server::start();
     let clients = [server.connect_resp(), server.connect_resp()];
     for round in 1..=3 {
-        clients.iter().for_each(|client| client.write("GET k\r\n"));
+        for client in &clients {
+            client.write("GET k\r\n");
+        }
         server.settle();
         assert_eq!(server.host.new_permits, 2 * round);
     }
@@ -175,12 +189,18 @@ fn a_round_serves_a_limited_number_of_connections() {
     while server.frontend.shared.connection_count() < clients.len() {
         server.settle();
     }
-    clients.iter().for_each(|client| client.write(&RESP_PING[..1]));
+
+    for client in &clients {
+        client.write(&RESP_PING[..1]);
+    }
     server.poll();
     assert_eq!(server.calls.lock().unwrap().len(), CONNECTIONS_PER_ROUND);
     server.turn();
     assert_eq!(server.calls.lock().unwrap().len(), 2 * CONNECTIONS_PER_ROUND);
-    clients.iter().for_each(|client| client.write(&RESP_PING[1..]));
+
+    for client in &clients {
+        client.write(&RESP_PING[1..]);
+    }
     server.settle();
     assert!(clients.iter().all(|client| client.read() == "+PONG\r\n"));
 }
@@ -206,7 +226,9 @@ fn a_pipeline_continues_behind_a_full_socket_when_the_budget_is_renewed() {
 #[test]
 fn a_client_may_send_its_whole_pipeline_before_it_reads() {
     let limits = ClientLimits { buffers_total_bytes: 64 << 20, ..Default::default() };
-    let (large, long) = (format!("SET k {}\r\n", "v".repeat(100)), "ECHO 1234567890123\r\n");
+    let large = format!("SET k {}\r\n", "v".repeat(100));
+    let long = "ECHO 1234567890123\r\n";
+
     // In one case the requests are larger than the client's share, in the other the replies.
     for (pair, reply_bytes, count) in
         [(large + long, 5 + 20, 130_000), ("GET a\r\n".into(), 1009, 30_000)]

@@ -20,12 +20,14 @@ fn upload(kib: usize) -> String {
 #[test]
 fn clients_are_listed_and_killed_wherever_they_are() {
     let [mut a, mut b] = Server::several(ClientLimits::default());
-    let (victim, admin) = (b.connect_resp(), a.connect_resp());
+    let victim = b.connect_resp();
+    let admin = a.connect_resp();
     assert_eq!([b.ask(&victim, "CLIENT ID"), a.ask(&admin, "CLIENT ID")], [":3\r\n", ":4\r\n"]);
     b.ask(&victim, "CLIENT SETNAME victim");
     let list = a.ask(&admin, "CLIENT LIST");
     assert!(list.contains("name=victim") && list.contains("id=4"), "{list}");
     assert!(!was_woken(&b));
+
     assert_eq!(a.ask(&admin, "CLIENT KILL ID 3"), ":1\r\n");
     assert!(was_woken(&b) && !a.ask(&admin, "CLIENT LIST").contains("victim"));
     b.settle();
@@ -35,7 +37,8 @@ fn clients_are_listed_and_killed_wherever_they_are() {
 #[test]
 fn a_pause_and_changed_settings_hold_everywhere() {
     let [mut a, mut b] = Server::several(ClientLimits::default());
-    let (admin, client) = (a.connect_resp(), b.connect_resp());
+    let admin = a.connect_resp();
+    let client = b.connect_resp();
     a.ask(&admin, "CLIENT PAUSE 100000");
     assert_eq!(b.ask(&client, "SET k v"), "");
     a.ask(&admin, "CLIENT UNPAUSE");
@@ -70,7 +73,11 @@ fn the_client_with_the_largest_buffers_is_closed_although_another_front_end_fill
     let last = a.connect(upload(400));
     a.settle();
     assert!(was_woken(&b));
-    (0..2).for_each(|_| [&mut a, &mut b].into_iter().for_each(|it| it.wait(OVERFLOW_TIMEOUT)));
+
+    for _ in 0..2 {
+        a.wait(OVERFLOW_TIMEOUT);
+        b.wait(OVERFLOW_TIMEOUT);
+    }
     assert_eq!((largest.is_closed(), last.is_closed()), (true, false));
 }
 
@@ -81,8 +88,10 @@ fn a_paused_client_goes_on_as_soon_as_another_front_end_has_made_room() {
     let _largest = b.connect(upload(700));
     b.settle();
     let last = a.connect(upload(400));
-    [&mut a, &mut b].into_iter().for_each(|server| _ = server.settle());
+    a.settle();
+    b.settle();
     assert!(was_woken(&b) && b.frontend.common().paused.is_some());
+
     last.reset();
     a.settle();
     assert!(was_woken(&b));

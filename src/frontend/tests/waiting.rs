@@ -18,6 +18,7 @@ fn a_pipeline_with_waiting_requests_is_answered_in_order() {
         client.write("SET x 1\r\nWATCH k\r\nMULTI\r\nSET k v\r\nEXEC\r\nKEYS *\r\nRANDOMKEY\r\n");
         client.write("WATCH k\r\nSET k w\r\nMULTI\r\nGET k\r\nEXEC\r\nPING\r\n");
         client.hang_up();
+
         let all = "+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n";
         let rest = "+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n*-1\r\n+PONG\r\n";
         let found = server.read_to_close(&client);
@@ -34,16 +35,22 @@ fn a_pipeline_with_waiting_requests_is_answered_in_order() {
 #[test]
 fn a_client_may_disconnect_between_two_steps_of_a_request() {
     let mut server = Server::start();
-    (0..20_000).for_each(|number| server.set(number, 1));
+    for number in 0..20_000 {
+        server.set(number, 1);
+    }
+
     for taken in 0..3 {
         let client = server.connect("*2\r\n$4\r\nKEYS\r\n$1\r\n*\r\nPING\r\nKEYS");
-        (0..taken).for_each(|_| assert_eq!(server.turn().len(), 1));
+        for _ in 0..taken {
+            assert_eq!(server.turn().len(), 1);
+        }
         let step = server.take_requests();
         client.reset();
         server.poll();
         server.reply_to(step);
         server.assert_all_closed();
     }
+
     let client = server.connect_resp();
     assert_eq!(server.ask(&client, "KEYS *").lines().count(), 1 + 2 * 20_000);
 }
@@ -52,12 +59,15 @@ fn a_client_may_disconnect_between_two_steps_of_a_request() {
 /// complete the next request. Its time begins when the node reads again.
 #[test]
 fn the_time_for_a_request_begins_when_the_node_reads_it() {
-    let (mut server, timeout) = (Server::start(), ClientLimits::default().partial_request_timeout);
+    let mut server = Server::start();
+    let timeout = ClientLimits::default().partial_request_timeout;
     let client = server.connect("*2\r\n$5\r\nWATCH\r\n$1\r\nk\r\n*1\r\n$4\r\nPI");
     let watch = server.take_requests();
+
     // This client has nothing that waits, so its time runs out.
     let slow = server.connect("*1\r\n$4\r\nPI");
     server.assert_closes_after(&slow, timeout);
+
     server.reply_to(watch);
     server.wait(timeout / 2);
     client.write("NG\r\n*1\r\n$4\r\nPI");
@@ -68,7 +78,8 @@ fn the_time_for_a_request_begins_when_the_node_reads_it() {
 #[test]
 fn a_pause_can_be_extended_and_ended() {
     let mut server = Server::start();
-    let (operator, client) = (server.connect_resp(), server.connect_resp());
+    let operator = server.connect_resp();
+    let client = server.connect_resp();
     server.ask(&operator, "CLIENT PAUSE 1000 WRITE");
     assert_eq!(server.ask(&client, "GET k\r\nSET k v\r\nPING"), "$-1\r\n");
     server.ask(&operator, "CLIENT PAUSE 2000 WRITE\r\nCLIENT PAUSE 1 WRITE");
