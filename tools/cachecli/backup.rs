@@ -64,23 +64,28 @@ pub fn run(
     Backup { file, check, one_shard, upload }: &Backup,
     is_prompt: bool,
 ) -> Outcome {
-    on_own_thread(|| match (check, file == Path::new("-")) {
-        (true, true) if is_prompt => {
-            Err(Failure::Usage("standard input holds commands: name a file".to_owned()))
+    let is_pipe = file == Path::new("-");
+    on_own_thread(|| {
+        if *check {
+            if is_pipe && is_prompt {
+                return Err(Failure::Usage(
+                    "standard input holds commands: name a file".to_owned(),
+                ));
+            }
+            return check_backup(file);
         }
-        (true, true) => Ok(describe(&[load(io::stdin(), "standard input")?], "intact")),
-        (true, false) if file.is_dir() => check_directory(file),
-        (true, false) => Ok(describe(&[load_file(file)?], "intact")),
-        (false, is_pipe) if upload.place.is_some() => {
+
+        if upload.place.is_some() {
             if is_pipe || links_to_standard_output(file) {
                 return Err(Failure::Usage(
                     "--upload needs a file, which it then copies".to_owned(),
                 ));
             }
-            save_in_files(options, file, Product::Backup, Some(upload))
+            return save_in_files(options, file, Product::Backup, Some(upload));
         }
-        (false, _) if *one_shard => save(options, file, Product::OneShard),
-        (false, _) => save(options, file, Product::Backup),
+
+        let product = if *one_shard { Product::OneShard } else { Product::Backup };
+        save(options, file, product)
     })
 }
 
@@ -128,20 +133,33 @@ fn load(source: impl Read + Send, name: &str) -> Result<Part, Failure> {
     backup::check_kind(&mut source, name).map_err(Failure::Damaged)?;
 
     let loaded = backup::open(source, name).and_then(|mut reader| {
-        let standing = storage::restore(&mut reader)?.standing().map(|it| (**it).clone());
+        let standing =
+            storage::restore(&mut reader)?.standing().map(|standing| (**standing).clone());
         Part::of(&reader, standing, None)
     });
     loaded.map_err(|error| Failure::Damaged(backup::explain(&error)))
 }
 
 fn load_file(file: &Path) -> Result<Part, Failure> {
-    let source = File::open(file).map_err(|it| Failure::Usage(cannot("read", file, it)))?;
+    let source = File::open(file).map_err(|error| Failure::Usage(cannot("read", file, error)))?;
     load(source, &file.display().to_string())
+}
+
+/// Checks the backup in a file, in a directory, or for `-` on standard input.
+fn check_backup(path: &Path) -> Outcome {
+    if path == Path::new("-") {
+        return Ok(describe(&[load(io::stdin(), "standard input")?], "intact"));
+    }
+    if path.is_dir() {
+        return check_directory(path);
+    }
+    Ok(describe(&[load_file(path)?], "intact"))
 }
 
 fn check_directory(dir: &Path) -> Outcome {
     let damaged = |failure: Failure| Failure::Damaged(failure.to_string());
-    let (mut parts, mut next) = (Vec::new(), Some(FIRST_NAME.to_owned()));
+    let mut parts = Vec::new();
+    let mut next = Some(FIRST_NAME.to_owned());
     while let Some(name) = next {
         parts.push(load_file(&dir.join(file_name(&name))).map_err(damaged)?);
         next = next_shard(&parts).map_err(damaged)?.map(|shard| shard.name);
@@ -160,22 +178,26 @@ fn gather(
 ) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime with one thread can always be built");
-    let hold = (product != Product::OneShard).then(|| Hold::begin(options));
-    let (mut options, mut parts) = (options.clone(), Vec::new());
+    let hold = if product == Product::OneShard { None } else { Some(Hold::begin(options)) };
+    let mut options = options.clone();
+    let mut parts = Vec::new();
     let mut writer = match product {
         Product::Rdb(dialect) => Some(Writer::new(dialect).only(options.chosen_db)),
         Product::Backup | Product::OneShard => None,
     };
+
     loop {
         let target = target_after(&parts)?;
-        let (part, mut attempt) = download::run(&runtime, &options, writer, &target, name)?;
-        writer = parts.push_mut(part).writer.take();
+        let (mut part, mut attempt) = download::run(&runtime, &options, writer, &target, name)?;
+        writer = part.writer.take();
+        parts.push(part);
         if product != Product::OneShard
             && let Some(shard) = next_shard(&parts)?
         {
             options.addr = shard.nodes.into_iter().map(|node| node.client_address).collect();
             continue;
         }
+
         // An upload can take long, and slots may move meanwhile.
         drop(hold);
         let Some((end, counts)) = writer.map(Writer::finish) else {
@@ -187,8 +209,10 @@ fn gather(
             }
             return Ok(describe(&parts, "complete"));
         };
+
         target.write(&end).map_err(not_written(name))?;
-        return store(&parts).map(|()| export::describe(counts, parts[0].index, parts.len()));
+        store(&parts)?;
+        return Ok(export::describe(counts, parts[0].index, parts.len()));
     }
 }
 
@@ -206,11 +230,13 @@ fn to_standard_output(options: &Options, product: Product) -> Outcome {
         let what = if let Product::Rdb(_) = product { "an RDB file" } else { "a backup" };
         return Err(Failure::Usage(format!("{what} isn't text: name a file, or add a pipe")));
     }
+
     let target_after = |parts: &[Part]| match (parts, product) {
         ([_, ..], Product::Backup) => Err(needs_directory()),
         _ => Ok(Target::Stdout),
     };
     let shown = gather(options, product, Path::new("standard output"), target_after, |_| Ok(()))?;
+
     if options.output != Output::Raw {
         // Standard error may be closed, which does the backup no harm.
         let _ = io::stderr().write_all(&shown.to_bytes(options.output));
@@ -221,8 +247,8 @@ fn to_standard_output(options: &Options, product: Product) -> Outcome {
 /// Writes under other names first, so that a failure doesn't destroy earlier files.
 fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Upload>) -> Outcome {
     let no_file = || Failure::Usage(format!("{} isn't a file: name one, or -", path.display()));
-    let (is_dir, is_export) =
-        (product == Product::Backup && path.is_dir(), matches!(product, Product::Rdb(_)));
+    let is_dir = product == Product::Backup && path.is_dir();
+    let is_export = matches!(product, Product::Rdb(_));
     if !is_dir && path.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(no_file());
     }
@@ -232,52 +258,79 @@ fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Up
         return Err(Failure::Usage(reason));
     }
 
-    let path = &follow_links(path).map_err(|it| Failure::Usage(cannot("create", path, it)))?;
+    let path =
+        &follow_links(path).map_err(|error| Failure::Usage(cannot("create", path, error)))?;
     let stem = if is_dir { &path.join("new") } else { path };
     let temporary = |number: usize| match number {
         0 => stem.with_added_extension("tmp"),
         _ => stem.with_added_extension(format!("{number}.tmp")),
     };
+
     // The files stay open, and so locked, until all have their names and are uploaded.
     let files = Mutex::new(Vec::new());
     let target_after = |parts: &[Part]| {
-        let (name, mut files) = (temporary(parts.len()), files.lock());
+        let name = temporary(parts.len());
+        let mut files = files.lock();
         if !parts.is_empty() && !is_export && path.is_file() {
             return Err(needs_directory());
-        } else if parts.is_empty() || !is_export {
-            files.push(create(&name).map_err(|it| Failure::Usage(cannot("create", &name, it)))?);
+        }
+
+        // A backup has a file for each shard, and an export has one for all.
+        if parts.is_empty() || !is_export {
+            let file =
+                create(&name).map_err(|error| Failure::Usage(cannot("create", &name, error)))?;
+            files.push(file);
         }
         files[files.len() - 1].try_clone().map(Target::File).map_err(not_written(path))
     };
-    let rename = |parts: &[Part]| {
-        let (files, mut names) = (files.lock(), vec![path.clone()]);
-        files.iter().try_for_each(os::sync_backup)?;
-        if is_dir || files.len() > 1 {
-            names = parts.iter().map(|it| path.join(file_name(it.name()))).collect();
+
+    let rename = |parts: &[Part]| -> io::Result<Vec<PathBuf>> {
+        let files = files.lock();
+        for file in files.iter() {
+            os::sync_backup(file)?;
         }
+
+        let names: Vec<PathBuf> = if is_dir || files.len() > 1 {
+            parts.iter().map(|part| path.join(file_name(part.name()))).collect()
+        } else {
+            vec![path.clone()]
+        };
         if !is_dir && files.len() > 1 {
             fs::create_dir(path)?;
             os::sync_backup_directory(&path.with_file_name("."))?;
         }
-        names.iter().try_for_each(|name| refuse_if_in_use(name))?;
+
+        for name in &names {
+            refuse_if_in_use(name)?;
+        }
         for (number, name) in names.iter().enumerate() {
             if !is_export {
                 keep_other_cluster(name, &temporary(number))?;
             }
             os::rename(&temporary(number), name)?;
         }
-        os::sync_backup_directory(&names[0].with_file_name(".")).map(|()| names)
+        os::sync_backup_directory(&names[0].with_file_name("."))?;
+        Ok(names)
     };
+
     let store = |parts: &[Part]| {
         if is_dir && parts[0].standing.is_none() {
             return Err(no_file());
         }
         let names = rename(parts).map_err(not_written(path))?;
-        upload.map_or(Ok(()), |upload| upload.run(parts, &names))
+        match upload {
+            Some(upload) => upload.run(parts, &names),
+            None => Ok(()),
+        }
     };
-    gather(options, product, path, target_after, store).inspect_err(|_| {
-        (0..files.lock().len()).rev().for_each(|it| drop(fs::remove_file(temporary(it))))
-    })
+
+    let outcome = gather(options, product, path, target_after, store);
+    if outcome.is_err() {
+        for number in (0..files.lock().len()).rev() {
+            let _ = fs::remove_file(temporary(number));
+        }
+    }
+    outcome
 }
 
 /// Returns the file that a path leads to, which need not exist yet. The system reports a loop of
@@ -291,7 +344,9 @@ fn follow_links(path: &Path) -> io::Result<PathBuf> {
 /// nightly backup of an empty cluster would otherwise replace the only copy of the data.
 fn keep_other_cluster(old: &Path, new: &Path) -> io::Result<()> {
     let cluster_of = |path| Some(backup::open(File::open(path).ok()?, "").ok()?.cluster());
-    if let Some(other) = cluster_of(old).filter(|&it| Some(it) != cluster_of(new)) {
+    if let Some(other) = cluster_of(old)
+        && Some(other) != cluster_of(new)
+    {
         let aside = old.with_added_extension("other-cluster");
         os::rename(old, &aside)?;
         eprintln!(
@@ -318,6 +373,8 @@ fn create(path: &Path) -> io::Result<File> {
         os::try_lock(&left, Lock::Exclusive).map_err(in_use)?;
         fs::remove_file(path)?;
     }
+
     let file = os::create_new(path, Readers::Owner)?;
-    os::try_lock(&file, Lock::Exclusive).map_err(in_use).map(|()| file)
+    os::try_lock(&file, Lock::Exclusive).map_err(in_use)?;
+    Ok(file)
 }

@@ -19,7 +19,7 @@ mod relink;
 mod resize;
 mod show;
 
-pub use orders::{client_of, hold, map_at, overview_at};
+pub use orders::{client_of, hold, map_at, overview_at, release};
 
 use crate::addresses::address;
 use crate::commands::{Failure, Outcome, Session};
@@ -68,8 +68,8 @@ pub async fn run(session: &mut Session, plan: Option<Plan>) -> Outcome {
             resize::add(session, &addresses, yes, force).await
         }
         Some(Plan::Remove { name, force }) => resize::remove(&session.options, &name, force).await,
-        Some(Plan::Pause) => resize::pause(&session.options, true).await,
-        Some(Plan::Resume) => resize::pause(&session.options, false).await,
+        Some(Plan::Pause) => resize::pause(&session.options).await,
+        Some(Plan::Resume) => resize::resume(&session.options).await,
         Some(Plan::Relink(plan)) => relink::run(session, &plan).await,
     }
 }

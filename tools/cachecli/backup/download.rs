@@ -85,14 +85,21 @@ pub fn run<'a>(
     name: &Path,
 ) -> Result<(Part, Attempt<'a>), Failure> {
     let not_written = not_written(name);
-    let start = target.file().map_or(Ok(0), |mut it| it.stream_position()).map_err(not_written)?;
-    let mut queue: VecDeque<_> = options.addr.iter().map(|it| options.client(&[it])).collect();
-    let (mut patience, mut refusal) = (options.timeout(), None);
+    let start = match target.file() {
+        Some(mut file) => file.stream_position().map_err(not_written)?,
+        None => 0,
+    };
+    let mut queue: VecDeque<_> =
+        options.addr.iter().map(|address| options.client(&[address])).collect();
+    let mut patience = options.timeout();
+    let mut refusal = None;
+
     loop {
         let client = queue.pop_front().expect("the failure of the last address ends the loop");
         let address = client.address().to_owned();
-        let mut attempt =
-            Attempt::new(runtime, client, writer.clone(), target, queue.front().map(|_| patience));
+        let stall_limit = if queue.is_empty() { None } else { Some(patience) };
+        let mut attempt = Attempt::new(runtime, client, writer.clone(), target, stall_limit);
+
         match attempt.copy() {
             Ok(part) => return Ok((part, attempt)),
             Err(Stop::Target(error)) => return Err(not_written(error)),
@@ -108,6 +115,7 @@ pub fn run<'a>(
                 return Err(failure);
             }
             Err(Stop::Node(failure)) if queue.is_empty() => {
+                // An earlier node's refusal says more than the silence of the last one.
                 return Err(refusal.filter(|_| failure.is_unreachable()).unwrap_or(failure));
             }
             Err(Stop::Node(failure)) if failure.is_unreachable() => {}
@@ -118,10 +126,11 @@ pub fn run<'a>(
                 refusal = Some(failure);
             }
         }
+
+        // An export has the earlier shards before `start`, so only this attempt is cut off.
         if let Some(mut file) = target.file() {
-            file.set_len(start)
-                .and_then(|()| file.seek(SeekFrom::Start(start)))
-                .map_err(not_written)?;
+            file.set_len(start).map_err(not_written)?;
+            file.seek(SeekFrom::Start(start)).map_err(not_written)?;
         }
     }
 }
@@ -168,7 +177,6 @@ impl<'a> Attempt<'a> {
     ) -> Self {
         let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {eta} {msg}");
         let progress = ProgressBar::new(1).with_style(style.expect("the template is valid"));
-        let (size_bytes, offset, unread) = (0, 0, Bytes::new());
         Self {
             runtime,
             client,
@@ -176,9 +184,9 @@ impl<'a> Attempt<'a> {
             writer,
             target,
             patience,
-            size_bytes,
-            offset,
-            unread,
+            size_bytes: 0,
+            offset: 0,
+            unread: Bytes::new(),
             progress,
             stop: None,
         }
@@ -193,22 +201,31 @@ impl<'a> Attempt<'a> {
         if !self.client.is_connected() {
             self.step(BackupStep::Begin).map_err(Stop::Node)?;
         }
+
         let name = format!("the snapshot of {}", self.client.address());
         let copied = self.read_blocks(&name);
         self.progress.finish_and_clear();
-        self.stop.take().map_or(copied, Err)
+
+        // The reader of the blocks sees a failed download only as an I/O error without a reason.
+        match self.stop.take() {
+            Some(stop) => Err(stop),
+            None => copied,
+        }
     }
 
     /// Checks each block of the backup, and for an export writes it as a part of the RDB file.
     fn read_blocks(&mut self, name: &str) -> Result<Part, Stop> {
-        let (target, writer) = (self.target, self.writer.clone());
+        let target = self.target;
+        let writer = self.writer.clone();
         let attempt = Shared(Mutex::new(self));
         let mut reader = backup::open(&attempt, name)?;
         let mut export = Export::new(backup::head_of(&reader)?, writer)?;
+
         while let Some(block) = reader.next_block()? {
             let write = || target.write(&export.push(block)?).map_err(Stop::Target);
             attempt.lock().keep_alive_during(write)?;
         }
+
         let (writer, standing) = export.finish()?;
         Ok(Part::of(&reader, standing, writer)?)
     }
@@ -258,16 +275,21 @@ impl<'a> Attempt<'a> {
                 Some(chunk) => break chunk,
                 None => self.progress.set_message("the node takes a snapshot"),
             }
-            if self.can_be_undone() && self.patience.is_some_and(|it| asked_at.elapsed() >= it) {
+            if self.can_be_undone()
+                && self.patience.is_some_and(|limit| asked_at.elapsed() >= limit)
+            {
                 return Err(Stop::Stalled);
             }
             std::thread::sleep(ASK_AGAIN);
         };
+
         self.size_bytes = size_bytes;
-        if let (None, target) = (&self.writer, self.target) {
+        if self.writer.is_none() {
+            let target = self.target;
             self.keep_alive_during(|| target.write(&bytes)).map_err(Stop::Target)?;
         }
         self.offset += bytes.len() as u64;
+
         self.progress.set_message("");
         self.progress.set_length(size_bytes);
         self.progress.set_position(self.offset);
@@ -278,8 +300,13 @@ impl<'a> Attempt<'a> {
 impl Read for Attempt<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty() {
-            let fetched = self.fetch().map_err(|stop| self.stop = Some(stop));
-            self.unread = fetched.map_err(|()| io::ErrorKind::Other)?;
+            match self.fetch() {
+                Ok(bytes) => self.unread = bytes,
+                Err(stop) => {
+                    self.stop = Some(stop);
+                    return Err(io::ErrorKind::Other.into());
+                }
+            }
         }
         (&mut self.unread).reader().read(into)
     }

@@ -13,7 +13,7 @@ use raftcache::request::ErrorKind;
 use raftcache::request::shards::HOLD_MS;
 
 use crate::args::Options;
-use crate::shards::{hold, map_at};
+use crate::shards::{hold, map_at, release};
 use crate::status::PATIENCE;
 
 const RENEW_AFTER: Duration = Duration::from_millis(HOLD_MS / 5);
@@ -35,6 +35,7 @@ impl Hold {
         let client = options.client(&options.addr);
         let patience = options.timeout();
         let thread = thread::spawn(move || keep(client, patience, begin, &ended));
+
         // The thread only drops its end of the channel.
         let _ = begun.recv();
         Self { end, thread: Some(thread) }
@@ -45,23 +46,27 @@ impl Drop for Hold {
     fn drop(&mut self) {
         // The thread has already exited if there is nothing to hold.
         let _ = self.end.send(());
-        self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
     }
 }
 
 fn keep(client: Client, timeout: Duration, begin: Sender<()>, ended: &Receiver<()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime with one thread can always be built");
+
     // The download reports a cluster that doesn't answer.
     let mut client = client.with_timeout(timeout.min(PATIENCE));
     if !runtime.block_on(map_at(&mut client)).is_ok_and(|(_, map)| map.revision > 0) {
         return;
     }
+
     let mut client = client.with_timeout(timeout);
     let holder = RandomState::new().hash_one(()).cast_signed();
     let start = Instant::now();
     loop {
-        match runtime.block_on(hold(&mut client, holder, true)) {
+        match runtime.block_on(hold(&mut client, holder)) {
             Err(Error::Refused(ErrorKind::Busy, _)) if start.elapsed() < LONGEST_MOVE => {
                 thread::sleep(RENEW_AFTER / 20);
             }
@@ -71,9 +76,10 @@ fn keep(client: Client, timeout: Duration, begin: Sender<()>, ended: &Receiver<(
         }
     }
     drop(begin);
+
     // A renewal that fails is followed by the next, and a hold that isn't ended expires.
     while ended.recv_timeout(RENEW_AFTER) == Err(RecvTimeoutError::Timeout) {
-        let _ = runtime.block_on(hold(&mut client, holder, true));
+        let _ = runtime.block_on(hold(&mut client, holder));
     }
-    let _ = runtime.block_on(hold(&mut client, holder, false));
+    let _ = runtime.block_on(release(&mut client, holder));
 }

@@ -33,7 +33,9 @@ impl Part {
         writer: Option<Writer>,
     ) -> Result<Self, WalError> {
         let head = backup::head_of(reader)?;
-        let (keys, bytes, index) = (head.keys(), reader.read_bytes(), head.applied);
+        let keys = head.keys();
+        let bytes = reader.read_bytes();
+        let index = head.applied;
         let members = reader.meta().membership.iter().map(|(_, member)| &member.name);
         let mut members: Vec<_> = members.collect();
         members.sort();
@@ -41,6 +43,7 @@ impl Part {
             Ok(time) if head.written_ms() > 0 => format!(", last written at {time}"),
             _ => String::new(),
         };
+
         let mut json = json!({
             "keys": keys,
             "bytes": bytes,
@@ -50,14 +53,16 @@ impl Part {
             "cluster": reader.cluster().to_string(),
             "members": members,
         });
-        standing.iter().for_each(|it| json["shard"] = json!(it.name));
+        if let Some(standing) = &standing {
+            json["shard"] = json!(standing.name);
+        }
         let text = format!("{keys} keys in {}, at index {index}{written}", size(bytes));
         Ok(Self { cluster: reader.cluster().0, standing, writer, index, text, json })
     }
 
     /// The name of its shard.
     pub fn name(&self) -> &str {
-        self.standing.as_ref().map_or(FIRST_NAME, |it| &it.name)
+        self.standing.as_ref().map_or(FIRST_NAME, |standing| &standing.name)
     }
 
     /// The id of its cluster; with shards, that of the first one.
@@ -68,8 +73,9 @@ impl Part {
 
     /// The other shards that have slots.
     pub fn others(&self) -> impl Iterator<Item = &Shard> {
-        let all = self.standing.iter().flat_map(|it| it.map.shards.iter().map(|s| (it.id, s)));
-        all.filter(|(own, it)| it.id != *own && it.slots.count() > 0).map(|(_, it)| it)
+        self.standing.iter().flat_map(|own| {
+            own.map.shards.iter().filter(move |shard| shard.id != own.id && shard.slots.count() > 0)
+        })
     }
 }
 
@@ -80,33 +86,43 @@ pub fn file_name(shard: &str) -> String {
 
 /// Checks that the parts so far have each of their slots once. Returns the next shard, if any.
 pub fn next_shard(parts: &[Part]) -> Result<Option<Shard>, Failure> {
-    let Some(own) = parts[0].standing.as_ref().filter(|_| parts[0].others().count() > 0) else {
+    let Some(own) = &parts[0].standing else { return Ok(None) };
+    if parts[0].others().count() == 0 {
         return Ok(None);
-    };
+    }
+
+    // The map of the first part gives the order: its own shard, and then the other shards.
     let mut shards = [own.map.get(own.id)].into_iter().chain(parts[0].others().map(Some));
     for (part, shard) in parts.iter().zip(&mut shards) {
-        match (shard, &part.standing) {
-            (Some(shard), Some(it)) if (part.cluster, it.first) == (shard.id, own.first) => {
-                if (it.map.moved_at, &it.slots) != (own.map.moved_at, &shard.slots) {
-                    if let Some(old) = [it, own].into_iter().find(|it| it.marks.doubt.is_some()) {
-                        let name = &old.name;
-                        return Err(Failure::Condition(format!(
-                            "shard {name} was rolled back to an old copy: run \
-                             `cachecli shards relink`"
-                        )));
-                    }
-                    return Err(Failure::Moved);
-                }
-            }
-            _ => {
-                let name = shard.map_or(&own.name, |it| &it.name);
-                return Err(Failure::Condition(format!(
-                    "the snapshot for shard {name} is of a cluster that isn't linked with the others"
-                )));
-            }
-        }
+        check_part(part, shard, own)?;
     }
     Ok(shards.next().flatten().cloned())
+}
+
+/// Checks that a part is the snapshot of `shard`, as the map in `own`, of the first part, lists it.
+fn check_part(part: &Part, shard: Option<&Shard>, own: &Standing) -> Result<(), Failure> {
+    let unlinked = || {
+        let name = shard.map_or(&own.name, |shard| &shard.name);
+        Failure::Condition(format!(
+            "the snapshot for shard {name} is of a cluster that isn't linked with the others"
+        ))
+    };
+    let (Some(shard), Some(theirs)) = (shard, &part.standing) else { return Err(unlinked()) };
+    if part.cluster != shard.id || theirs.first != own.first {
+        return Err(unlinked());
+    }
+
+    if theirs.map.moved_at == own.map.moved_at && theirs.slots == shard.slots {
+        return Ok(());
+    }
+
+    let fenced = [theirs, own].into_iter().find(|standing| standing.marks.doubt.is_some());
+    if let Some(Standing { name, .. }) = fenced {
+        return Err(Failure::Condition(format!(
+            "shard {name} was rolled back to an old copy: run `cachecli shards relink`"
+        )));
+    }
+    Err(Failure::Moved)
 }
 
 /// Describes a backup that is in this state.
@@ -116,9 +132,11 @@ pub fn describe(parts: &[Part], state: &str) -> Shown {
         let text = format!("the backup{} is {state}: {}", only.unwrap_or_default(), part.text);
         return Shown::text(text, part.json.clone());
     }
-    let lines = String::from_iter(parts.iter().map(|it| format!("\n  {}: {}", it.name(), it.text)));
-    let all = Vec::from_iter(parts.iter().map(|it| &it.json));
-    let sum = |field| all.iter().filter_map(|it| it.get(field)?.as_u64()).sum::<u64>();
+
+    let lines =
+        String::from_iter(parts.iter().map(|part| format!("\n  {}: {}", part.name(), part.text)));
+    let all = Vec::from_iter(parts.iter().map(|part| &part.json));
+    let sum = |field| all.iter().filter_map(|part| part.get(field)?.as_u64()).sum::<u64>();
     let json = json!({ "keys": sum("keys"), "bytes": sum("bytes"), "shards": all });
     Shown::text(format!("the backup of {} shards is {state}:{lines}", parts.len()), json)
 }

@@ -28,12 +28,14 @@ impl Place {
         if Path::new(place).is_absolute() {
             return Self::open_folder(Path::new(place));
         }
+
         // The name of a remote doesn't show its kind. An alias may even stand for a local folder.
         let described = rclone::run(rclone::command(&["backend", "features"]).arg(place))?;
         let described: Value = serde_json::from_str(&described).map_err(|error| {
             io::Error::other(format!("rclone's description of the place isn't JSON: {error}"))
         })?;
         let root = described["Root"].as_str().unwrap_or_default();
+
         if described["Features"]["IsLocal"] == true {
             return Self::open_folder(Path::new(root));
         }
@@ -106,7 +108,7 @@ fn without_prefix<'a>(place: &'a str, root: &str) -> &'a str {
 /// Writes a new private file at a path below a folder, and syncs it with all names that lead to it.
 fn write_durably(folder: &Path, path: &str, mut content: impl Read) -> io::Result<()> {
     let target = folder.join(path);
-    let parents = Vec::from_iter(target.ancestors().skip(1).take_while(|&it| it != folder));
+    let parents = Vec::from_iter(target.ancestors().skip(1).take_while(|&parent| parent != folder));
     let mut write = || {
         // `create_dir_all` would also create the folder itself, if its share has just gone away.
         for parent in parents.iter().rev() {
@@ -115,6 +117,7 @@ fn write_durably(folder: &Path, path: &str, mut content: impl Read) -> io::Resul
                 created => created?,
             }
         }
+
         let mut file = os::create_new(&target, Readers::Owner)?;
         io::copy(&mut content, &mut file)?;
         os::sync_backup(&file)?;

@@ -51,9 +51,11 @@ pub fn run_if_present(command: &mut Command) -> io::Result<bool> {
         // An absent folder is no error here, so the complaints of rclone are dropped.
         return Ok(false);
     }
+
     // Standard error may be closed, which does the backup no harm.
     let _ = io::stderr().write_all(&output.stderr);
-    check(&output).map(|()| true)
+    check(&output)?;
+    Ok(true)
 }
 
 fn check(output: &Output) -> io::Result<()> {

@@ -27,11 +27,13 @@ impl Retention {
         // A folder with another kind of name is the operator's own.
         let dated = complete.iter().filter_map(|&name| Some((time_of(name)?, name)));
         let mut sets = Vec::from_iter(dated);
+
         // A clock that was ahead has named the sets from the future, so they may be the oldest of all.
         // They stay, but don't take the place of any other.
         sets.retain(|&(time, _)| time <= now);
         sets.sort_unstable();
         sets.truncate(sets.len().saturating_sub(self.count));
+
         let oldest_kept = now.saturating_sub(self.age);
         sets.into_iter().filter(|&(time, _)| time < oldest_kept).map(|(_, name)| name).collect()
     }

@@ -46,11 +46,13 @@ impl Upload {
     /// Uploads the files of a backup, which has these parts, if a place is given.
     pub fn run(&self, parts: &[Part], files: &[PathBuf]) -> Result<(), Failure> {
         let Some(place) = &self.place else { return Ok(()) };
+
         let shown = |text: String| without_secrets(place, &text);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let cluster = format!("{:032x}", parts[0].family());
         let set = within(&cluster, &sets::new_name(now));
-        let (sets_path, set_path) = (within(place, &cluster), within(place, &set));
+        let sets_path = within(place, &cluster);
+        let set_path = within(place, &set);
         let failure = |path: &str, error: io::Error| {
             Failure::Condition(shown(format!("cannot upload the backup to {path}: {error}")))
         };
@@ -102,17 +104,21 @@ fn verify(file: &Path, uploaded: &str) -> io::Result<()> {
     let reader = rclone::command(&["cat"]).arg(uploaded).stdout(Stdio::piped()).spawn();
     let mut reader = reader.map_err(rclone::cannot_start)?;
     let theirs = reader.stdout.take().expect("standard output is a pipe");
-    let is_equal = File::open(file).and_then(|ours| have_same_bytes(ours, theirs));
-    match (is_equal?, reader.wait()?.success()) {
-        (true, true) => Ok(()),
-        _ => Err(io::Error::other(format!("{uploaded} doesn't read back as it was written"))),
+    let is_equal = have_same_bytes(File::open(file)?, theirs)?;
+    let status = reader.wait()?;
+
+    if !is_equal || !status.success() {
+        return Err(io::Error::other(format!("{uploaded} doesn't read back as it was written")));
     }
+    Ok(())
 }
 
 fn have_same_bytes(ours: impl Read, theirs: impl Read) -> io::Result<bool> {
-    let (mut ours, mut theirs) = (BufReader::new(ours), BufReader::new(theirs));
+    let mut ours = BufReader::new(ours);
+    let mut theirs = BufReader::new(theirs);
     loop {
-        let (one, other) = (ours.fill_buf()?, theirs.fill_buf()?);
+        let one = ours.fill_buf()?;
+        let other = theirs.fill_buf()?;
         let count = one.len().min(other.len());
         if count == 0 || one[..count] != other[..count] {
             return Ok(one.is_empty() && other.is_empty());
@@ -164,11 +170,10 @@ mod tests {
             |theirs: &[u8]| have_same_bytes(&ours[..], theirs[..7].chain(&theirs[7..])).unwrap();
         let mut changed = ours.clone();
         changed[19_999] ^= 1;
+
         assert!(is_same(&ours));
-        assert!(
-            !is_same(&ours[..19_999])
-                && !is_same(&[&ours[..], &[0]].concat())
-                && !is_same(&changed)
-        );
+        assert!(!is_same(&ours[..19_999]));
+        assert!(!is_same(&[&ours[..], &[0]].concat()));
+        assert!(!is_same(&changed));
     }
 }

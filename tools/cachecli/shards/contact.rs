@@ -33,6 +33,7 @@ impl Contact {
         client.reach().await?;
         let report: Report = order(&mut client, Order::Report).await?;
         let details = details_at(&mut client).await?;
+
         let others = report.shard.nodes.iter().map(|node| node.client_address.as_str());
         let client = options.client(&Vec::from_iter([client.address()].into_iter().chain(others)));
         Ok(Self { client, candidate: Candidate::new(report, details) })
@@ -46,7 +47,8 @@ impl Contact {
             match all.iter().find(|known| known.name() == new.name()) {
                 Some(known) if known.id() == new.id() => {}
                 Some(known) => {
-                    let (name, other) = (new.name(), known.client.address());
+                    let name = new.name();
+                    let other = known.client.address();
                     return Err(refused(format!(
                         "two clusters are named {name}: {other} and {address}"
                     )));
@@ -65,6 +67,7 @@ impl Contact {
         {
             found = Self::new(options, client_of(options, first)).await?;
         }
+
         if found.name() != FIRST_NAME {
             return Err(refused(
                 "--addr names a shard that isn't added: name a node of the cluster",
@@ -127,10 +130,17 @@ impl Contact {
             let replaces = map.revision;
             edit(&mut map)?;
             map.revision += 1;
-            match order(&mut self.client, Order::Change(Change::Map(replaces, map))).await {
-                Err(_)
-                    if start.elapsed() < PATIENCE && self.refresh().await?.revision > replaces => {}
-                result => return Ok(result?),
+
+            let change = Order::Change(Change::Map(replaces, map));
+            let Err(error) = order::<()>(&mut self.client, change).await else { return Ok(()) };
+            if start.elapsed() >= PATIENCE {
+                return Err(error.into());
+            }
+
+            // Another attempt helps only if the edit was based on an outdated map.
+            let latest = self.refresh().await?;
+            if latest.revision <= replaces {
+                return Err(error.into());
             }
         }
     }

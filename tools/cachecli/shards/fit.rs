@@ -21,6 +21,7 @@ pub async fn check(options: &Options, map: &Map) -> Result<(), Failure> {
             shards.insert(shard.id, contact);
         }
     }
+
     for source in map.shards.iter().filter(|shard| shard.stage == Stage::Leaving) {
         let sizes = shards.get(&source.id).and_then(|contact| contact.details());
         let mut sizes = sizes.iter().flat_map(|details| &details.sizes);
@@ -33,10 +34,13 @@ pub async fn check(options: &Options, map: &Map) -> Result<(), Failure> {
             )));
         }
     }
-    let bytes_of = |source, slot| shards.get(&source).map_or(0, |it| slot_bytes(it, slot));
+
+    let bytes_of =
+        |source, slot| shards.get(&source).map_or(0, |contact| slot_bytes(contact, slot));
     for (target, arriving) in arrivals(map, bytes_of) {
         let Some(contact) = shards.get(&target) else { continue };
-        let (present, limit) = (contact.report().memory_bytes, contact.report().limit_bytes);
+        let present = contact.report().memory_bytes;
+        let limit = contact.report().limit_bytes;
         let needed = present.saturating_add(arriving);
         if needed > limit {
             return Err(refused(format!(
@@ -69,6 +73,7 @@ fn arrivals(map: &Map, bytes_of: impl Fn(ShardId, usize) -> u64) -> BTreeMap<Sha
     let vacancies = map
         .excesses()
         .flat_map(|(target, excess)| std::iter::repeat_n(target.id, excess.min(0).unsigned_abs()));
+
     let mut arrivals = BTreeMap::<ShardId, u64>::new();
     for (target, bytes) in vacancies.zip(departures) {
         let sum = arrivals.entry(target).or_default();

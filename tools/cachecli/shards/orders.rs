@@ -16,8 +16,8 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// The time between two attempts, and two looks at the map.
 pub const PAUSE: Duration = Duration::from_millis(100);
 
-async fn call<T: Wire>(client: &mut Client, words: &[&[u8]]) -> Result<T, Error> {
-    let reason = match client.run_call(0, words).await? {
+async fn call<T: Wire>(client: &mut Client, args: &[&[u8]]) -> Result<T, Error> {
+    let reason = match client.run_call(0, args).await? {
         Value::Bytes(bytes) => match T::decode_all(bytes) {
             Ok(result) => return Ok(result),
             Err(error) => format!("the node's reply is {error}"),
@@ -39,7 +39,8 @@ pub fn unless_too_new<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
 /// Returns the id of a node's cluster, and the map as that node knows it. The revision is 0 if the
 /// cluster never had shards.
 pub async fn map_at(client: &mut Client) -> Result<(ShardId, Map), Error> {
-    call(client, &[b"SHARDS", b"MAP"]).await.map(|(_, own, map): (u128, _, _)| (own, map))
+    let (_, own, map): (u128, ShardId, Map) = call(client, &[b"SHARDS", b"MAP"]).await?;
+    Ok((own, map))
 }
 
 /// Returns what a node knows about the health of the shards, unless it runs version 0.3.
@@ -52,10 +53,14 @@ pub async fn details_at(client: &mut Client) -> Result<Option<Details>, Error> {
     unless_too_new(order(client, Order::Details).await)
 }
 
-/// Begins or renews the hold with this number, which keeps slots from moving, or ends it.
-pub async fn hold(client: &mut Client, holder: i64, is_on: bool) -> Result<(), Error> {
-    let state: &[u8] = if is_on { b"ON" } else { b"OFF" };
-    call(client, &[b"SHARDS", b"HOLD", holder.to_string().as_bytes(), state]).await
+/// Begins or renews the hold with this number, which keeps slots from moving.
+pub async fn hold(client: &mut Client, holder: i64) -> Result<(), Error> {
+    call(client, &[b"SHARDS", b"HOLD", holder.to_string().as_bytes(), b"ON"]).await
+}
+
+/// Ends the hold with this number.
+pub async fn release(client: &mut Client, holder: i64) -> Result<(), Error> {
+    call(client, &[b"SHARDS", b"HOLD", holder.to_string().as_bytes(), b"OFF"]).await
 }
 
 /// Returns a client for the nodes of a shard.

@@ -54,6 +54,7 @@ pub async fn run(session: &Session, plan: &Relink) -> Outcome {
         };
         return Ok(Shown::text(text, json!({ "shards": all.len(), "warnings": warnings })));
     }
+
     // Scripts have always relinked the shards of one cluster without --yes.
     let asks = uncertainty.is_some() || (!losses.is_empty() && session.can_ask());
     if asks && !plan.yes {
@@ -65,6 +66,7 @@ pub async fn run(session: &Session, plan: &Relink) -> Outcome {
             eprintln!("cachecli: warning: {warning}");
         }
     }
+
     link_all(options, &mut all, plan.force).await?;
     Ok(done(&format!("{} shards are linked", all.len())))
 }
@@ -77,12 +79,14 @@ fn candidates(all: &[Contact]) -> Vec<Candidate> {
 fn check_descent(all: &[Contact]) -> Result<Option<String>, Failure> {
     let candidates = candidates(all);
     let Some((one, other, kinship)) = find_strangers(&candidates) else { return Ok(None) };
+
     let describe = |candidate: &Candidate| {
         let contact = all.iter().find(|contact| contact.id() == candidate.id());
         let address = contact.map_or("", |contact| contact.client.address());
         format!("shard {} at {address}, with {} keys,", candidate.name(), candidate.report().keys)
     };
-    let (one, other) = (describe(one), describe(other));
+    let one = describe(one);
+    let other = describe(other);
     if kinship == Kinship::Foreign {
         return Err(refused(format!(
             "{one} and {other} descend from different clusters: check the addresses"
@@ -133,18 +137,21 @@ async fn check_security(all: &mut [Contact]) -> Result<(), Failure> {
         let login = contact.client.security().await.map(|security| security.login);
         logins.push(login.ok());
     }
+
     let Some(place) = all.iter().position(|contact| contact.name() == FIRST_NAME) else {
         return Err(refused("name a node of the first shard too"));
     };
-    let (first, first_login) = (all[place].terms(), logins[place]);
+    let first = all[place].terms();
+    let first_login = logins[place];
+
     for (contact, &login) in all.iter().zip(&logins) {
         let loses_login = matches!(
             (first_login, login),
             (Some(LoginMode::Open), Some(LoginMode::Optional | LoginMode::Required))
                 | (Some(LoginMode::Optional), Some(LoginMode::Required))
         );
-        let (lost, remedy) = if loses_login || (contact.terms().has_password && !first.has_password)
-        {
+        let loses_password = contact.terms().has_password && !first.has_password;
+        let (lost, remedy) = if loses_login || loses_password {
             ("its password", "passwd")
         } else if contact.terms().requires_tls && !first.requires_tls {
             ("the requirement of TLS", "tls require")
@@ -176,7 +183,9 @@ fn losses(contact: &Contact, map: &Map) -> Vec<String> {
         let count = surplus.count();
         losses.push(format!("Shard {name} deletes {keys} of {count} slots that other shards own."));
     }
-    if let count @ 1.. = map.slots_of(contact.id()).without(&contact.received()).count() {
+
+    let count = map.slots_of(contact.id()).without(&contact.received()).count();
+    if count > 0 {
         losses.push(format!("{count} slots of shard {name} begin empty."));
     }
     losses
@@ -191,11 +200,13 @@ pub async fn link_all(
     let first = all.iter().find(|contact| contact.name() == FIRST_NAME);
     let first = first.ok_or_else(|| refused("name a node of the first shard too"))?;
     let mut first = Contact::new(options, options.client(&[first.client.address()])).await?;
+
     // From here on, no late map of a lost first shard can take effect.
     for contact in all.iter_mut() {
         let is_new = contact.map().revision == 0;
         contact.link(first.shard(), first.report().index, is_new).await?;
     }
+
     let candidates = candidates(all);
     let renew = |map: &mut Map| {
         *map = renewed(map, &candidates, is_forced).map_err(refused)?;

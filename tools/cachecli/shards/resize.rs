@@ -41,6 +41,7 @@ pub async fn add(
             return Err(refused(format!("cannot add {}: {reason}", contact.client.address())));
         }
     }
+
     let mut planned = map.clone();
     if map.shards.len() <= 1 {
         planned.shards = vec![first.sole_shard()];
@@ -50,6 +51,7 @@ pub async fn add(
     if planned != unchanged && !is_forced {
         fit::check(options, &planned).await?;
     }
+
     // Scripts have always added a shard again without --yes.
     let asks = map.revision == 0 || (map.shards.len() == 1 && session.can_ask());
     if asks && !is_confirmed && !session.agrees(RESTRICTIONS, "Add the shard?")? {
@@ -59,19 +61,23 @@ pub async fn add(
     // A cluster that was restored after its last other shard had left has to list its new id.
     if first.was_restored() {
         let mut alone = [Contact::new(options, options.client(&[first.client.address()])).await?];
-        relink::link_all(options, &mut alone, false).await?;
+        let may_begin_empty = false;
+        relink::link_all(options, &mut alone, may_begin_empty).await?;
         first.refresh().await?;
     }
+
+    let is_new = true;
     for contact in named.iter_mut().filter(|contact| map.get(contact.id()).is_none()) {
         inherit(contact, first.terms()).await?;
-        contact.link(first.shard(), 0, true).await?;
+        contact.link(first.shard(), 0, is_new).await?;
     }
     if map.revision == 0 {
-        first.link(first.shard(), 0, true).await?;
+        first.link(first.shard(), 0, is_new).await?;
     }
     if notifies_per_shard(&mut first).await {
         eprintln!("cachecli: {NOTIFICATIONS}");
     }
+
     let edit = |map: &mut Map| {
         include(map, &named);
         Ok(())
@@ -95,6 +101,7 @@ fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> 
         }
         return (listed.stage == Stage::Gone).then(|| "it is being dropped: try again".to_owned());
     }
+
     if map.shards.iter().any(|shard| shard.name == new.name()) {
         return Some("its name is taken".to_owned());
     }
@@ -104,12 +111,16 @@ fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> 
     if map.shards.len().max(1) + new_count > MAX_SHARDS {
         return Some(format!("a cluster has at most {MAX_SHARDS} shards"));
     }
-    let (own, theirs) = (first.terms(), new.terms());
+
+    // `inherit` sets the eviction policy and can require TLS. All other settings have to be equal.
+    let own = first.terms();
+    let theirs = new.terms();
     let mut inherited = theirs;
     inherited.policy = own.policy;
     inherited.requires_tls = own.requires_tls;
     if inherited != own || (theirs.requires_tls && !own.requires_tls) {
-        let (theirs, own) = (&new.report().settings, &first.report().settings);
+        let theirs = &new.report().settings;
+        let own = &first.report().settings;
         return Some(format!("it has {theirs}; the cluster has {own}"));
     }
     None
@@ -139,20 +150,16 @@ async fn inherit(new: &mut Contact, cluster: Terms<'_>) -> Result<(), Failure> {
 
 /// Whether keyspace notifications are on, and `notify-all-shards` is off.
 async fn notifies_per_shard(first: &mut Contact) -> bool {
-    let mut setting = async |name: &str| match first
-        .client
-        .run_call(0, &["CONFIG", "GET", name])
-        .await
-        .ok()?
-        .unpacked()
-        .ok()?
-    {
-        Value::Map(mut pairs) => pairs.pop().map(|(_, value)| value),
-        _ => None,
-    };
-    let is_on =
-        setting("notify-keyspace-events").await.is_some_and(|it| it != Value::Bytes("".into()));
-    is_on && setting("notify-all-shards").await == Some(Value::Bytes("no".into()))
+    let events = setting(first, "notify-keyspace-events").await;
+    let is_on = events.is_some_and(|events| events != Value::Bytes("".into()));
+    is_on && setting(first, "notify-all-shards").await == Some(Value::Bytes("no".into()))
+}
+
+/// Asks a shard for the value of a setting.
+async fn setting(shard: &mut Contact, name: &str) -> Option<Value> {
+    let reply = shard.client.run_call(0, &["CONFIG", "GET", name]).await.ok()?;
+    let Value::Map(mut pairs) = reply.unpacked().ok()? else { return None };
+    pairs.pop().map(|(_, value)| value)
 }
 
 pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
@@ -163,6 +170,7 @@ pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
     let Some(listed) = first.map().shards.into_iter().find(|shard| shard.name == name) else {
         return Err(refused(format!("no shard is named {name}: it may be removed already")));
     };
+
     let is_dead = is_forced && client_of(options, &listed).reach().await.is_err();
     let mark = |map: &mut Map| {
         let is_target = map.open_move().is_some_and(|open| open.target == listed.id);
@@ -176,13 +184,16 @@ pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
         }
         Ok(())
     };
+
     if listed.stage == Stage::Active && !is_forced {
         let mut planned = first.map();
         mark(&mut planned)?;
         fit::check(options, &planned).await?;
     }
+
     first.edit(mark).await?;
-    if watch(&mut first).await?.shards.iter().any(|shard| shard.name == name) {
+    let balanced = watch(&mut first).await?;
+    if balanced.shards.iter().any(|shard| shard.name == name) {
         return Err(refused(format!("shard {name} was added again meanwhile")));
     }
     Ok(done(&format!("shard {name} is removed: its nodes can be stopped")))
@@ -203,10 +214,12 @@ async fn watch(first: &mut Contact) -> Result<Map, Failure> {
         if map.problem != last.problem && !map.problem.is_empty() {
             bar.suspend(|| eprintln!("cachecli: waiting: {}", map.problem));
         }
+
         if map.is_balanced() {
             bar.finish_and_clear();
             return Ok(map);
         }
+
         if map.moved_at != last.moved_at {
             waits_since = Instant::now();
         }
@@ -221,23 +234,36 @@ async fn watch(first: &mut Contact) -> Result<Map, Failure> {
             bar.suspend(|| eprintln!("cachecli: the moves wait for a backup or export"));
             waits_since = Instant::now();
         }
+
         last = map;
         sleep(PAUSE).await;
     }
 }
 
-/// Pauses the moves and waits for the end of the present one, or resumes them.
-pub async fn pause(options: &Options, is_on: bool) -> Outcome {
+/// Pauses or resumes the moves, and returns the first shard.
+async fn set_paused(options: &Options, is_paused: bool) -> Result<Contact, Failure> {
     let mut first = Contact::first(options).await?;
     if first.map().revision == 0 {
         return Err(refused("the cluster has no shards"));
     }
-    let result = order::<()>(&mut first.client, Order::Change(Change::Pause(is_on))).await;
+
+    let result = order::<()>(&mut first.client, Order::Change(Change::Pause(is_paused))).await;
     unless_too_new(result)?
         .ok_or_else(|| refused("this needs cluster format 4: run `cachecli upgrade`"))?;
-    if !is_on {
-        return Ok(done("the slots can move again"));
-    }
+    Ok(first)
+}
+
+pub async fn resume(options: &Options) -> Outcome {
+    let is_paused = false;
+    set_paused(options, is_paused).await?;
+    Ok(done("the slots can move again"))
+}
+
+/// Pauses the moves, and waits for the end of the present one.
+pub async fn pause(options: &Options) -> Outcome {
+    let is_paused = true;
+    let mut first = set_paused(options, is_paused).await?;
+
     let start = Instant::now();
     while first.refresh().await?.moving.is_some() {
         if start.elapsed() > PATIENCE {

@@ -47,6 +47,7 @@ impl<'a> Row<'a> {
         let is_cut_off = view.is_down(shard.id);
         let timeout = if is_cut_off { options.timeout().min(PATIENCE) } else { options.timeout() };
         let client = &mut client.with_timeout(timeout);
+
         let report = match order_once::<Report>(client, &Order::Report).await {
             Err(error @ Error::Refused(ErrorKind::NoPermission | ErrorKind::Refused, _)) => {
                 return Err(error);
@@ -120,7 +121,9 @@ impl<'a> Row<'a> {
         if let Some(Usage { keys, memory_bytes, limit_bytes }) = self.usage() {
             cells.extend([keys.to_string(), size(memory_bytes), size(limit_bytes)]);
         }
-        cells.extend(self.largest_slot().map(|(slot, bytes)| format!("{slot}: {}", size(bytes))));
+        if let Some((slot, bytes)) = self.largest_slot() {
+            cells.push(format!("{slot}: {}", size(bytes)));
+        }
         cells.resize(HEADER.len(), String::new());
         cells
     }
@@ -151,7 +154,8 @@ pub async fn run(session: &mut Session) -> Outcome {
         let client = client_of(&session.options, shard);
         rows.push(Row::ask(&session.options, client, shard, &view).await?);
     }
-    let has_hearsay = complete_from_outside(session, own, &view, &mut rows).await?;
+    let has_indirect_rows = complete_from_outside(session, own, &view, &mut rows).await?;
+
     let is_healthy = rows.iter().all(|row| row.fault().is_none());
     let of_first = rows.first().and_then(|row| row.details.as_ref());
     let note = if map.get(own).is_some_and(|shard| shard.stage == Stage::Gone) {
@@ -165,17 +169,20 @@ pub async fn run(session: &mut Session) -> Outcome {
         "paused": of_first.is_some_and(|details| details.is_paused),
         "note": note,
     });
+
     let mut lines = format!("{note}\n");
-    if has_hearsay {
+    if has_indirect_rows {
         lines += "This machine doesn't reach the shards' own addresses, so a row without a leader \
                   shows what the node of --addr knows.\n";
     }
     for row in &rows {
         for (slot, bytes) in row.immovable_slots() {
-            let (name, size) = (&row.shard.name, size(bytes));
+            let name = &row.shard.name;
+            let size = size(bytes);
             lines += &format!("slot {slot} of shard {name} has {size}, and is too large to move\n");
         }
     }
+
     let cells = Vec::from_iter(rows.iter().map(Row::cells));
     let exit = if is_healthy { 0 } else { UNHEALTHY };
     Ok(Shown::rows(&HEADER, &cells, json).with_note(&lines).exiting(exit))
@@ -196,6 +203,7 @@ async fn complete_from_outside<'a>(
     if own_row.shard.nodes.iter().any(|node| node.client_address == address) {
         return Ok(false);
     }
+
     let client = session.options.client(&[address]);
     *own_row = Row::ask(&session.options, client, own_row.shard, view).await?;
     for row in rows.iter_mut().filter(|row| row.report.is_none() && !row.is_cut_off) {
@@ -206,7 +214,8 @@ async fn complete_from_outside<'a>(
 
 /// The line that says whether slots move, and why not.
 fn summary<'a>(map: &'a Map, of_first: Option<&Details>, is_healthy: bool) -> &'a str {
-    let (is_paused, is_held) = of_first.map_or((false, false), |it| (it.is_paused, it.is_held));
+    let is_paused = of_first.is_some_and(|details| details.is_paused);
+    let is_held = of_first.is_some_and(|details| details.is_held);
     match &*map.problem {
         _ if map.shards.is_empty() => "this shard isn't added yet",
         "" if is_paused => "the moves are paused: run `cachecli shards resume`",
