@@ -150,14 +150,16 @@ impl Import {
     }
 
     fn selection(&self, options: &Options, shards: &[Shard]) -> Result<Selection, Failure> {
-        let bytes =
-            |all: &[OsString]| all.iter().map(|it| it.as_encoded_bytes().to_vec()).collect();
+        let bytes = |all: &[OsString]| {
+            all.iter().map(|pattern| pattern.as_encoded_bytes().to_vec()).collect()
+        };
         let share_of = |name: &String| match shards.iter().position(|shard| shard.name == *name) {
             Some(place) => Ok(Share { slots: shards[place].slots.clone(), is_first: place == 0 }),
             None => Err(Failure::Usage(format!(
                 "there is no shard {name:?}: `cachecli shards` lists them"
             ))),
         };
+
         Ok(Selection {
             matched: bytes(&self.matched),
             excluded: bytes(&self.excluded),
@@ -174,19 +176,22 @@ pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
     if session.is_prompt && plan.source.as_ref().is_some_and(|path| path.as_os_str() == "-") {
         return Err(Failure::Usage("standard input holds commands: name a file".to_owned()));
     }
+
     // The other members take over if the named nodes die.
     let members = session.client.members().await.unwrap_or_default();
     let (_, shards) = across::shards(session).await.unwrap_or_default();
     let has_format_4 = has_format_4(session, plan).await?;
     let is_refused_whole = plan.follow && has_format_5(session, &shards).await;
+
     let options = &session.options;
     let addresses =
-        options.addr.iter().cloned().chain(members.into_iter().map(|it| it.client_address));
+        options.addr.iter().cloned().chain(members.into_iter().map(|member| member.client_address));
     let style = ProgressStyle::with_template("{spinner} {bytes} {wide_bar} {msg}");
     let progress = ProgressBar::no_length().with_style(style.expect("the template is valid"));
     let mut writer = Writer::new(Target::new(options, addresses.collect()), progress.clone());
     writer.has_format_4 = has_format_4;
     writer.is_refused_whole = is_refused_whole;
+
     let outcome = crate::backup::on_own_thread(|| Job { plan, options, shards, writer }.run());
     progress.finish_and_clear();
     outcome
@@ -244,11 +249,13 @@ fn explain_stop(stop: Stop, name: &str, writer: &mut Writer) -> Failure {
         Stop::Unreadable(error) => error,
         Stop::Failed(failure) => return failure,
     };
+
     let has_sent = writer.counts.keys.sent > 0 || writer.next.step > 1;
     writer.drop_large();
     if has_sent && let Err(failure) = writer.flush() {
         return failure;
     }
+
     let written = match writer.counts.keys.sent {
         0 => "nothing was written".to_owned(),
         keys => format!("up to {keys} keys were written, and stay"),
@@ -266,7 +273,8 @@ struct Job<'a> {
 
 impl Job<'_> {
     fn run(mut self) -> Outcome {
-        let (start, plan) = (Instant::now(), self.plan);
+        let start = Instant::now();
+        let plan = self.plan;
         let Some(path) = &plan.source else {
             self.writer.target.restart()?;
             if self.writer.target.position.is_empty() {
@@ -275,6 +283,7 @@ impl Job<'_> {
             self.writer.finish()?;
             return Ok(done("the import has ended as it is; no import is in progress now"));
         };
+
         let selection = plan.selection(self.options, &self.shards)?;
         let mut source = Source::open(path, plan, selection, &self.writer.progress)?;
         if plan.verify {
@@ -297,6 +306,7 @@ impl Job<'_> {
             (false, _) if source.is_backup() => ImportMode::Merge,
             (false, _) => ImportMode::Copy,
         };
+
         let place = self.begin(&source)?;
         let result = match &source.kind {
             Kind::Servers(servers, _) if plan.follow => {
@@ -311,43 +321,58 @@ impl Job<'_> {
     /// Stores the first position, or returns the place at which `--follow` continues.
     fn begin(&mut self, source: &Source) -> Result<Option<Place>, Failure> {
         let failures = self.writer.target.restart()?;
-        let stored = self.writer.target.position.clone();
-        let stored_mode = ImportMode::of(stored.as_bytes());
+        let stored_mode = ImportMode::of(self.writer.target.position.as_bytes());
         if stored_mode.is_some_and(ImportMode::follows) {
-            let reason = "an earlier import with --follow is unfinished, and this one can't \
-                          continue it: end it with `cachecli import --finish`";
-            // Leaving the flag out must not let clients write before the import is finished.
-            if stored_mode == Some(ImportMode::FollowReadOnly) {
-                self.writer.next.mode = ImportMode::FollowReadOnly;
-            }
-            let stored_route = Position::parse(&stored).and_then(|position| position.route);
-            if self.plan.follow && stored_route != self.writer.next.route {
-                let flags = stored_route
-                    .map_or("neither --source-db nor --db".to_owned(), |route| {
-                        format!("--source-db {} --db {}", route.from, route.to)
-                    });
-                return Err(Failure::Condition(format!("{reason}, or give {flags} as it did")));
-            }
-            if self.plan.follow && failures > 0 {
-                return Err(ended(
-                    "another client has written here during the earlier import, or a command of the \
-                     source has failed, so the data differs",
-                ));
-            }
-            let place = Position::place_in(&stored).filter(|_| self.plan.follow);
-            return place.map(Some).ok_or_else(|| Failure::Condition(reason.to_owned()));
+            return self.place_to_resume(failures).map(Some);
         }
+
         if let Kind::Servers(servers, _) = &source.kind
             && let Some(here) = Info::of(&self.writer.target.ask(0, &[b"INFO", b"memory"])?)
         {
             let shards = self.shards.len().max(1);
             examine::check_fit(servers, &here, shards, &source.selection, self.plan.replace)?;
         }
+
         if stored_mode.is_some() {
             self.check_may_supersede(source)?;
             self.writer.finish()?;
         }
-        self.writer.flush().map(|()| None).map_err(|failure| self.give_up(failure))
+
+        self.writer.flush().map_err(|failure| self.give_up(failure))?;
+        Ok(None)
+    }
+
+    /// Returns the place that an unfinished `--follow` has reached, if this import can continue it.
+    /// `failures` is the number that the cluster has counted for it.
+    fn place_to_resume(&mut self, failures: u64) -> Result<Place, Failure> {
+        let reason = "an earlier import with --follow is unfinished, and this one can't \
+                      continue it: end it with `cachecli import --finish`";
+        let stored = self.writer.target.position.clone();
+
+        // Leaving the flag out must not let clients write before the import is finished.
+        if ImportMode::of(stored.as_bytes()) == Some(ImportMode::FollowReadOnly) {
+            self.writer.next.mode = ImportMode::FollowReadOnly;
+        }
+        if !self.plan.follow {
+            return Err(Failure::Condition(reason.to_owned()));
+        }
+
+        let stored_route = Position::parse(&stored).and_then(|position| position.route);
+        if stored_route != self.writer.next.route {
+            let flags = match stored_route {
+                Some(route) => format!("--source-db {} --db {}", route.from, route.to),
+                None => "neither --source-db nor --db".to_owned(),
+            };
+            return Err(Failure::Condition(format!("{reason}, or give {flags} as it did")));
+        }
+
+        if failures > 0 {
+            return Err(ended(
+                "another client has written here during the earlier import, or a command of the \
+                 source has failed, so the data differs",
+            ));
+        }
+        Position::place_in(&stored).ok_or_else(|| Failure::Condition(reason.to_owned()))
     }
 
     /// Checks that this import can complete an unfinished one. Otherwise it would only end the warning.
@@ -392,17 +417,16 @@ impl Job<'_> {
 
     /// Ends a failed import if it has written nothing, or if a full cache has to evict again.
     fn give_up(&mut self, failure: Failure) -> Failure {
-        let writer = &mut self.writer;
+        let writer = &self.writer;
         let is_full = matches!(&failure, Failure::Condition(text) if text.starts_with("OOM"));
         let has_only_begun =
             writer.next.step == 1 && Position::place_in(&writer.target.position).is_none();
         let may_end = has_only_begun || (is_full && !self.plan.follow);
-        if may_end
-            && writer.target.restart().is_ok()
-            && Position::parse(&writer.target.position).is_none_or(|it| it.run == writer.next.run)
-        {
-            let _ = writer.finish();
+        if may_end {
+            // The user is told of the first failure, and not of this one.
+            let _ = self.finish_own_import();
         }
+
         if !is_full {
             return failure;
         }
@@ -412,6 +436,16 @@ impl Job<'_> {
         ))
     }
 
+    /// Ends the import, unless another process has taken it over.
+    fn finish_own_import(&mut self) -> Result<(), Failure> {
+        self.writer.target.restart()?;
+        let stored = Position::parse(&self.writer.target.position);
+        if stored.is_some_and(|stored| stored.run != self.writer.next.run) {
+            return Ok(());
+        }
+        self.writer.finish()
+    }
+
     /// Ends a complete import, and describes it.
     fn conclude(mut self, start: Instant) -> Outcome {
         self.writer.check_libraries()?;
@@ -419,9 +453,11 @@ impl Job<'_> {
         self.writer.finish()?;
         if self.writer.next.mode == ImportMode::Merge
             && let Ok(reply) = self.writer.target.ask(0, &[b"INFO", b"memory"])
+            && let Some(info) = Info::of(&reply)
         {
-            Info::of(&reply).inspect(examine::warn_of_eviction);
+            examine::warn_of_eviction(&info);
         }
+
         let counts = &self.writer.counts;
         let KeyCounts { sent, expired, filtered, left_out } = counts.keys;
         if sent + left_out + counts.commands == 0 && !self.writer.selection.is_all() {
@@ -432,9 +468,12 @@ impl Job<'_> {
             true => (0, counted + counts.foreign_library_changes),
             false => (counted.saturating_sub(counts.explained_failures), 0),
         };
-        let (keys, left_out) = (sent.saturating_sub(failures), left_out + failures);
-        let (libraries, commands) = (counts.libraries.len(), counts.commands);
+        let keys = sent.saturating_sub(failures);
+        let left_out = left_out + failures;
+        let libraries = counts.libraries.len();
+        let commands = counts.commands;
         let seconds = start.elapsed().as_secs_f64();
+
         let followed =
             if self.plan.follow { format!(", {commands} commands") } else { String::new() };
         let mut text = format!(
@@ -455,6 +494,7 @@ impl Job<'_> {
                  differ: `cachecli import --verify` names the keys"
             );
         }
+
         let json = json!({
             "keys": keys, "libraries": libraries, "commands": commands, "left_out": left_out,
             "expired": expired, "filtered": filtered, "other_left_out": other_losses,

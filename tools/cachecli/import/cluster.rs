@@ -38,6 +38,7 @@ impl Masters {
                 }
             }
         }
+
         let masters = Self(masters);
         masters.check_slots(plan)?;
         Ok(masters)
@@ -49,11 +50,13 @@ impl Masters {
 
     /// Checks that each slot has exactly one master, and stays there.
     fn check_slots(&self, plan: &Import) -> Result<(), Failure> {
-        let (mut served, mut doubled) = (Slots::default(), 0);
+        let mut served = Slots::default();
+        let mut doubled = 0;
         for Master { claim, .. } in &self.0 {
             doubled += claim.slots.within(&served).count();
             served = served.with(&claim.slots);
         }
+
         let missing = SLOTS - served.count();
         if missing > 0 {
             plan.refuse_unless_accepted(&format!(

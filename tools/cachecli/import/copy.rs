@@ -44,6 +44,7 @@ pub fn copy(
 ) -> io::Result<()> {
     let mut link = server.connect_as_replica()?;
     link.ask(&[b"REPLCONF", b"rdb-only", b"1"])?;
+
     // A user for replicas has only the permission for PSYNC, and Redis 2.6 knows only SYNC.
     if let Reply::Error(text) = link.ask(&[b"PSYNC", b"?", b"-1"])? {
         report_if_cut_off(&text, converter)?;
@@ -53,6 +54,7 @@ pub fn copy(
     let Some(refusal) = header.strip_prefix(b"-") else {
         return read_rdb(&mut link, &header, converter, progress);
     };
+
     let refusal = String::from_utf8_lossy(refusal);
     report_if_cut_off(&refusal, converter)?;
     let mut link = server.connect(PATIENCE)?;
@@ -83,11 +85,13 @@ pub fn begin_stream(
     let reply = link.ask(&[b"PSYNC", b"?", b"-1"])?.ok().map_err(|error| {
         io::Error::other(format!("it refuses a replica ({error}), which --follow has to be"))
     })?;
+
     let [_, id, offset] = reply.text().split(' ').collect::<Vec<_>>()[..] else {
         return Err(io::Error::other("its reply to PSYNC is invalid"));
     };
     let place =
         Place { id: id.to_owned(), offset: offset.parse().map_err(io::Error::other)?, db: 0 };
+
     let header = line(&mut link)?;
     read_rdb(&mut link, &header, converter, progress)?;
     Ok((link, place))
@@ -100,13 +104,18 @@ fn read_rdb(
     converter: &mut Converter,
     progress: &ProgressBar,
 ) -> io::Result<()> {
-    let length = str::from_utf8(header).ok().and_then(|it| it.strip_prefix('$')?.parse().ok());
-    let (mark, start) = (header.strip_prefix(b"$EOF:"), link.offset);
+    let length = str::from_utf8(header).ok().and_then(|text| text.strip_prefix('$')?.parse().ok());
+    let mark = header.strip_prefix(b"$EOF:");
+    let start = link.offset;
     if length.is_none() && mark.is_none() {
         return Err(io::Error::other(format!("it answers {}", header.escape_ascii())));
     }
-    length.inspect(|&bytes| progress.set_length(bytes));
+
+    if let Some(bytes) = length {
+        progress.set_length(bytes);
+    }
     converter.file(progress.wrap_read(&mut *link)).map_err(io::Error::other)?;
+
     let mut end = Vec::new();
     link.take(mark.map_or(0, <[u8]>::len) as u64).read_to_end(&mut end)?;
     let is_whole = mark == Some(&end[..]) || length == Some(link.offset - start);
@@ -127,6 +136,7 @@ pub fn scan(
     if scope.has_libraries {
         copy_libraries(link, converter)?;
     }
+
     let used_dbs = scope.used_dbs.as_ref();
     let mut scan = Scan { link, scope, converter, progress, window_keys: FIRST_WINDOW_KEYS };
     scan.database(0)?;
@@ -138,25 +148,32 @@ pub fn scan(
             }
             // The server has no further database.
             Reply::Error(text) if text.starts_with("ERR") => break,
-            reply => reply.ok().and_then(|_| scan.database(db))?,
+            reply => {
+                reply.ok()?;
+                scan.database(db)?;
+            }
         }
     }
     Ok(())
 }
 
 fn copy_libraries(link: &mut Link, converter: &mut Converter) -> io::Result<()> {
-    match link.ask(&[b"FUNCTION", b"DUMP"])? {
+    let reply = match link.ask(&[b"FUNCTION", b"DUMP"])? {
         // Functions came with Redis 7.
-        Reply::Error(text) if text.starts_with("ERR unknown command") => Ok(()),
-        Reply::Error(text) => (converter.take)(Record::Lost(format!("any functions: {text}"))),
-        payload => {
-            let payload = downgraded(payload.bytes()).map_err(io::Error::other)?;
-            libraries_in(&payload).and_then(|mut texts| {
-                texts.try_for_each(|text| (converter.take)(Record::Library(&text?)))
-            })
+        Reply::Error(text) if text.starts_with("ERR unknown command") => return Ok(()),
+        Reply::Error(text) => {
+            let lost = Record::Lost(format!("any functions: {text}"));
+            return (converter.take)(lost).map_err(stopped);
         }
+        reply => reply,
+    };
+
+    let payload = downgraded(reply.bytes()).map_err(io::Error::other)?;
+    for source in libraries_in(&payload).map_err(stopped)? {
+        let source = source.map_err(stopped)?;
+        (converter.take)(Record::Library(&source)).map_err(stopped)?;
     }
-    .map_err(stopped)
+    Ok(())
 }
 
 struct Scan<'a, 'b> {
@@ -178,8 +195,12 @@ impl Scan<'_, '_> {
             let [next, names] = page.elements() else {
                 return Err(io::Error::other("SCAN failed"));
             };
+
             let mut wanted = Vec::new();
-            for name in names.strings().into_iter().filter(|name| seen.is_new(name)) {
+            for name in names.strings() {
+                if !seen.insert(name) {
+                    continue;
+                }
                 let key = Key { db, name, deadline_ms: None };
                 if (self.converter.selects)(&key) {
                     wanted.push(name);
@@ -187,12 +208,14 @@ impl Scan<'_, '_> {
                     self.take(Record::Filtered(&key))?;
                 }
             }
+
             let mut rest = &wanted[..];
             while !rest.is_empty() {
                 let (window, later) = rest.split_at(self.window_keys.min(rest.len()));
                 self.values(db, window)?;
                 rest = later;
             }
+
             cursor = next.bytes().to_vec();
             if cursor == b"0" {
                 return Ok(());
@@ -209,13 +232,16 @@ impl Scan<'_, '_> {
             encode(&[b"DUMP", name], &mut commands);
             encode(&[time_command, name], &mut commands);
         }
+
         // The replies may be read much later, while the cluster is slow.
         let origin_ms = if self.scope.has_expiry_times { 0 } else { self.scope.clock.now_ms() };
         let start = self.link.offset;
         self.link.write(&commands)?;
+
         let mut refused = Vec::new();
         for name in names {
-            let (payload, ttl) = (self.link.receive()?, self.link.receive()?);
+            let payload = self.link.receive()?;
+            let ttl = self.link.receive()?;
             let deadline_ms = ttl.text().parse().ok().map(|ms: u64| ms.saturating_add(origin_ms));
             let key = Key { db, name, deadline_ms };
             self.progress.inc(payload.bytes().len() as u64);
@@ -229,11 +255,16 @@ impl Scan<'_, '_> {
                 _ => self.take(Record::Expired)?,
             }
         }
+
         let key_bytes = (self.link.offset - start) as usize / names.len();
         self.window_keys =
             (WINDOW_BYTES / key_bytes).clamp(1, MAX_WINDOW_KEYS.min(2 * self.window_keys));
+
         // The link is free for other commands only now.
-        refused.iter().try_for_each(|(key, refusal)| self.without_payload(key, refusal))
+        for (key, refusal) in &refused {
+            self.without_payload(key, refusal)?;
+        }
+        Ok(())
     }
 
     /// Handles a key for which DUMP has failed, as it does here if the value is too large for a reply.

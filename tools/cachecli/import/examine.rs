@@ -82,12 +82,14 @@ impl Examined {
 
     /// Checks that the server has its data, and that this is current.
     pub fn check_role(&self, plan: &Import) -> Result<(), Failure> {
-        let (Some(info), address) = (&self.info, &self.server.address) else { return Ok(()) };
+        let Some(info) = &self.info else { return Ok(()) };
+        let address = &self.server.address;
         if info.text("loading") == "1" {
             return Err(Failure::Condition(format!(
                 "{address} is still loading its data: wait for that"
             )));
         }
+
         let master = joined(info.text("master_host"), info.text("master_port"));
         if info.is_cut_off() {
             return plan.refuse_unless_accepted(&format!(
@@ -105,7 +107,8 @@ impl Examined {
 fn warn_of_modules(link: &mut Link) -> io::Result<()> {
     let modules = link.ask(&[b"MODULE", b"LIST"])?;
     let names = modules.elements().iter().filter_map(|module| module.elements().get(1));
-    let names = Vec::from_iter(names.map(Reply::text).filter(|it| !BUILT_IN_MODULES.contains(it)));
+    let names =
+        Vec::from_iter(names.map(Reply::text).filter(|name| !BUILT_IN_MODULES.contains(name)));
     if !names.is_empty() {
         warn(format!(
             "the source has the modules {names:?}, whose keys and commands don't exist here"
@@ -132,13 +135,15 @@ pub fn check_fit(
              once memory is full: see CONFIG SET maxmemory-policy"
         ));
     }
+
     let Some(limit_bytes) = here.number("maxmemory").filter(|_| selection.is_all()) else {
         return Ok(());
     };
-    let used_bytes = here.number("used_memory").filter(|_| !replaces).unwrap_or(0);
+    let used_bytes = if replaces { 0 } else { here.number("used_memory").unwrap_or(0) };
     let room_bytes = limit_bytes.saturating_sub(used_bytes).saturating_mul(shards as u64);
     let data_bytes = infos.iter().filter_map(|info| info.number("used_memory_dataset"));
     let data_bytes: u64 = data_bytes.map(|bytes| bytes.saturating_sub(EMPTY_BYTES)).sum();
+
     let sizes = format!(
         "the source has about {} of data, and this cluster has room for {}: raise maxmemory, or \
          choose keys with --match",
@@ -156,8 +161,9 @@ pub fn check_fit(
 
 /// Warns if the cluster, whose INFO this is, is so full that it may have evicted imported keys.
 pub fn warn_of_eviction(here: &Info) {
-    let (used_bytes, limit_bytes) = (here.number("used_memory"), here.number("maxmemory"));
-    let is_full = used_bytes.zip(limit_bytes).is_some_and(|(used, limit)| used >= limit / 10 * 9);
+    let Some(used_bytes) = here.number("used_memory") else { return };
+    let Some(limit_bytes) = here.number("maxmemory") else { return };
+    let is_full = used_bytes >= limit_bytes / 10 * 9;
     if is_full && here.text("maxmemory_policy") != "noeviction" {
         warn("the cache is full, so keys may have been evicted: `import --verify` names them");
     }
@@ -189,13 +195,16 @@ pub fn check_endings<'a>(
     selection: &Selection,
     endings: impl Iterator<Item = &'a Ending>,
 ) -> Result<(), Failure> {
+    // Only database 0 is spread over the slots. The first shard has all other databases.
     let mut wanted = selection.share.clone().unwrap_or_else(Share::whole);
     match selection.source_db {
         Some(0) => wanted.is_first = false,
         Some(_) => wanted = Share { slots: Slots::default(), is_first: true },
         None => {}
     }
-    let (mut found, mut doubled) = (Share::default(), 0);
+
+    let mut found = Share::default();
+    let mut doubled = 0;
     for ending in endings {
         if ending.further_bytes > 0 && !plan.accept_stale {
             let bytes = ending.further_bytes;
@@ -210,6 +219,7 @@ pub fn check_endings<'a>(
             is_first: found.is_first || share.is_first,
         };
     }
+
     let missing = wanted.slots.without(&found.slots).count();
     if missing > 0 || (wanted.is_first && !found.is_first) {
         let what =

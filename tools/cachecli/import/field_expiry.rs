@@ -42,8 +42,12 @@ impl<'a> WithFields<'a> {
     /// Parses a command that has XX and a comparison. Valkey replicates the whole family under this
     /// name, with the time as the first option.
     fn with_two_conditions(args: &'a [&'a [u8]]) -> Option<Self> {
-        args.first().filter(|name| name.eq_ignore_ascii_case(b"hpexpireat"))?;
-        Self::parse(args).filter(|it| it.has("xx") && (it.has("gt") || it.has("lt")))
+        if !args.first()?.eq_ignore_ascii_case(b"hpexpireat") {
+            return None;
+        }
+        let command = Self::parse(args)?;
+        let has_both = command.has("xx") && (command.has("gt") || command.has("lt"));
+        has_both.then_some(command)
     }
 
     fn has(&self, option: &str) -> bool {
@@ -63,6 +67,7 @@ pub fn needs_lookup(args: &[&[u8]]) -> bool {
 
 /// Rewrites the commands of a transaction that begins in the database `db`.
 pub fn translate(commands: &mut [Reply], db: u64, ask: Ask) -> Result<(), Failure> {
+    // The cluster has the state before the transaction, so all lookups precede the tracing.
     let mut hashes = Hashes::default();
     let mut selected = db;
     for command in &*commands {
@@ -74,6 +79,7 @@ pub fn translate(commands: &mut [Reply], db: u64, ask: Ask) -> Result<(), Failur
             hashes.look_up(selected, args[1], expire.arguments, ask)?;
         }
     }
+
     let mut selected = db;
     for command in commands {
         let args = command.strings();
@@ -82,6 +88,7 @@ pub fn translate(commands: &mut [Reply], db: u64, ask: Ask) -> Result<(), Failur
             hashes.trace(selected, &args);
             continue;
         };
+
         let state_of = |field: &[u8]| hashes.state(selected, args[1], field);
         let mut fields = expire.arguments.to_vec();
         if expire.needs_lookup() {
@@ -93,6 +100,7 @@ pub fn translate(commands: &mut [Reply], db: u64, ask: Ask) -> Result<(), Failur
             }
             fields.retain(|field| state_of(field) != Some(State::Lasting));
         }
+
         let comparison = if expire.has("lt") { b"LT" } else { b"GT" };
         let count = fields.len().to_string();
         let head = [args[0], args[1], args[2], comparison, b"FIELDS", count.as_bytes()];
@@ -104,7 +112,10 @@ pub fn translate(commands: &mut [Reply], db: u64, ask: Ask) -> Result<(), Failur
 
 fn selected_by(args: &[&[u8]]) -> Option<u64> {
     let [name, db] = args else { return None };
-    name.eq_ignore_ascii_case(b"select").then(|| str::from_utf8(db).ok()?.parse().ok())?
+    if !name.eq_ignore_ascii_case(b"select") {
+        return None;
+    }
+    str::from_utf8(db).ok()?.parse().ok()
 }
 
 impl Hashes {
@@ -112,6 +123,7 @@ impl Hashes {
         let count = fields.len().to_string();
         let command = [&[b"HPTTL", key, b"FIELDS", count.as_bytes()], fields].concat();
         let Some(reply) = ask(db, &command)? else { return Ok(()) };
+
         let hash = self.0.entry((db, key.to_vec())).or_default();
         for (index, field) in fields.iter().enumerate() {
             let state = match (&reply, reply.elements().get(index).and_then(Reply::number)) {
@@ -140,13 +152,15 @@ impl Hashes {
         let Some((name, arguments)) = args.split_first() else { return };
         let name = name.to_ascii_lowercase();
         let is_named = |key: &[u8]| arguments.contains(&key);
+
         match &name[..] {
             b"flushall" => self.reset(|_, _| true, State::Absent),
             b"flushdb" => self.reset(|other, _| other == db, State::Absent),
             b"del" | b"unlink" => {
                 for key in arguments {
-                    if let Some(hash) = self.0.get_mut(&(db, key.to_vec())) {
-                        hash.values_mut().for_each(|state| *state = State::Absent);
+                    let Some(hash) = self.0.get_mut(&(db, key.to_vec())) else { continue };
+                    for state in hash.values_mut() {
+                        *state = State::Absent;
                     }
                 }
             }
@@ -161,7 +175,9 @@ impl Hashes {
     /// Gives all fields of the chosen hashes one state.
     fn reset(&mut self, is_chosen: impl Fn(u64, &[u8]) -> bool, new: State) {
         for (_, hash) in self.0.iter_mut().filter(|((db, key), _)| is_chosen(*db, key)) {
-            hash.values_mut().for_each(|state| *state = new);
+            for state in hash.values_mut() {
+                *state = new;
+            }
         }
     }
 
@@ -170,6 +186,7 @@ impl Hashes {
 
         let [_, key, rest @ ..] = args else { return };
         let Some(hash) = self.0.get_mut(&(db, key.to_vec())) else { return };
+
         // The fields among these arguments get the state `new`, if they have the state `old` or
         // none is given.
         let mut set = |args: &[&[u8]], args_per_field: usize, old: Option<State>, new: State| {
@@ -181,19 +198,22 @@ impl Hashes {
                 }
             }
         };
+
         match (name, WithFields::parse(args)) {
             (b"hset" | b"hmset", _) => set(rest, 2, None, Lasting),
             (b"hsetnx" | b"hincrby", _) => set(rest, 2, Some(Absent), Lasting),
             (b"hdel", _) => set(rest, 1, None, Absent),
-            (b"hgetdel", Some(it)) => set(it.arguments, 1, None, Absent),
-            (b"hpersist", Some(it)) => set(it.arguments, 1, Some(Expiring), Lasting),
-            (b"hsetex", Some(it)) if it.has("keepttl") => {
-                set(it.arguments, 2, Some(Absent), Lasting);
+            (b"hgetdel", Some(command)) => set(command.arguments, 1, None, Absent),
+            (b"hpersist", Some(command)) => set(command.arguments, 1, Some(Expiring), Lasting),
+            (b"hsetex", Some(command)) if command.has("keepttl") => {
+                set(command.arguments, 2, Some(Absent), Lasting);
             }
-            (b"hsetex", Some(it)) if it.has("pxat") => set(it.arguments, 2, None, Expiring),
-            (b"hsetex", Some(it)) => set(it.arguments, 2, None, Lasting),
-            (b"hpexpireat", Some(it)) if !it.has("xx") && !it.has("gt") => {
-                set(it.arguments, 1, Some(Lasting), Expiring);
+            (b"hsetex", Some(command)) if command.has("pxat") => {
+                set(command.arguments, 2, None, Expiring)
+            }
+            (b"hsetex", Some(command)) => set(command.arguments, 2, None, Lasting),
+            (b"hpexpireat", Some(command)) if !command.has("xx") && !command.has("gt") => {
+                set(command.arguments, 1, Some(Lasting), Expiring);
             }
             _ => {}
         }

@@ -64,6 +64,7 @@ impl Opened {
         if self.is_backup {
             return read_backup(self.input, converter);
         }
+
         converter.file(&mut self.input).map_err(io::Error::other)?;
         // `redis-cli --rdb -` leaves the 40 bytes that mark the end of a transfer.
         let further_bytes = io::copy(&mut self.input, &mut io::sink())?;
@@ -88,15 +89,23 @@ fn read_backup(input: impl Read + Send, converter: &mut Converter) -> io::Result
         expired_keys: 0,
         failure: None,
     };
+
     let converted = converter.file(&mut rdb);
     // The converter would name an offset in the RDB file, which the user doesn't have.
-    rdb.failure.map_or(converted.map_err(io::Error::other), Err)?;
+    if let Some(failure) = rdb.failure {
+        return Err(failure);
+    }
+    converted.map_err(io::Error::other)?;
+
     let mut take = |record| (converter.take)(record).map_err(|error| io::Error::other(error.0));
-    (0..rdb.expired_keys).try_for_each(|_| take(Record::Expired))?;
+    for _ in 0..rdb.expired_keys {
+        take(Record::Expired)?;
+    }
     if rdb.has_unfinished_import {
         take(Record::Partial(Partial::UnfinishedImport))?;
     }
-    Ok(Ending { standing: rdb.standing.filter(|it| it.map.revision > 0), further_bytes: 0 })
+    let standing = rdb.standing.filter(|standing| standing.map.revision > 0);
+    Ok(Ending { standing, further_bytes: 0 })
 }
 
 fn explain(error: impl Into<Failure>) -> io::Error {
@@ -128,6 +137,7 @@ impl<R: Read + Send> BackupAsRdb<R> {
             self.expired_keys = counts.expired;
             return Ok(bytes);
         };
+
         let bytes = export.push(block).map_err(explain)?;
         self.export = Some(export);
         Ok(bytes)
@@ -162,9 +172,13 @@ pub struct Checked {
 
 impl Checked {
     pub fn new(path: PathBuf, progress: &ProgressBar) -> io::Result<Self> {
-        let (opened, used_dbs, mut partial) = (open(&path, progress)?, RefCell::default(), None);
+        let opened = open(&path, progress)?;
+
+        // This pass selects no key, and only notes the database of each.
+        let used_dbs = RefCell::new(BTreeSet::new());
+        let mut partial = None;
         let selects = &|key: &Key| {
-            BTreeSet::insert(&mut RefCell::borrow_mut(&used_dbs), key.db);
+            used_dbs.borrow_mut().insert(key.db);
             false
         };
         let take = &mut |record: Record| {
@@ -173,6 +187,7 @@ impl Checked {
             }
             Ok(())
         };
+
         let Opened { is_backup, start_hash, .. } = opened;
         let ending = opened.read(&mut Converter { product: Product::Additions, selects, take })?;
         Ok(Self { path, is_backup, start_hash, used_dbs: used_dbs.into_inner(), partial, ending })
@@ -211,6 +226,7 @@ pub fn backups_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
             "it holds an append-only file: start a Redis on it, and import that",
         ));
     }
+
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "backup"));
     paths.sort();
     if paths.is_empty() { Err(io::Error::other("it has no file NAME.backup")) } else { Ok(paths) }

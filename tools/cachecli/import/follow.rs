@@ -75,16 +75,20 @@ impl Watch {
     /// Fails if a command of the source has failed. Reports the first write of another client.
     fn look(&mut self, writer: &mut Writer) -> Result<(), Failure> {
         let failures = writer.target.state()?.failures;
-        let (has_risen, target) = (failures > self.foreign_writes, &mut writer.target);
-        if target.has_failed {
+        let has_risen = failures > self.foreign_writes;
+        if writer.target.has_failed {
             return Err(ended("a command of the source has failed here, so the data differs"));
         }
-        if std::mem::take(&mut target.has_lost_reply) && has_risen {
+
+        // Without the reply to a step, a failed command can't be told from another client's write.
+        let has_lost_reply = std::mem::take(&mut writer.target.has_lost_reply);
+        if has_lost_reply && has_risen {
             return Err(ended(
                 "a command of the source has failed here, or another client has written, so the \
                  data differs",
             ));
         }
+
         if has_risen && self.foreign_writes == 0 {
             writer.progress.suspend(|| {
                 warn(
@@ -121,9 +125,47 @@ struct Ending {
 }
 
 impl Ending {
+    /// Begins at the moment of Ctrl-C, at which the source has this offset.
+    fn new(offset_then: Option<u64>) -> Self {
+        let now = Instant::now();
+        Self {
+            offset_then,
+            pressed_at: now,
+            quiet_since: now,
+            goal: None,
+            confirmed_at: now,
+            obstacle: None,
+        }
+    }
+
+    fn restart_quiet_period(&mut self) {
+        self.quiet_since = Instant::now();
+        self.goal = None;
+    }
+
+    /// Notes a write of the source, and warns if a client has made it after Ctrl-C.
+    fn note_write(&mut self, Write { command, offset }: Write, writer: &Writer) {
+        self.restart_quiet_period();
+
+        // A write from the backlog says nothing about the source's clients, even if a newer ping
+        // has followed it.
+        let is_new = match self.offset_then {
+            Some(offset_then) => offset >= offset_then,
+            None => self.pressed_at.elapsed() > SILENCE,
+        };
+        if is_new {
+            let advice = format!(
+                "a client still writes to the source ({command}): stop it, and the import ends \
+                 by itself"
+            );
+            self.report(STILL_WRITTEN, &advice, writer);
+        }
+    }
+
     /// Warns of an obstacle, unless it is the last one that the user was warned of.
     fn report(&mut self, obstacle: &'static str, advice: &str, writer: &Writer) {
-        if self.obstacle.replace(obstacle) != Some(obstacle) {
+        if self.obstacle != Some(obstacle) {
+            self.obstacle = Some(obstacle);
             writer.progress.suspend(|| warn(format!("{advice}; another Ctrl-C gives up")));
         }
     }
@@ -179,8 +221,10 @@ impl<'a, 'b> Follower<'a, 'b> {
             None => self.first_copy()?,
         };
         stream.store(self.writer)?;
+
         let mut interrupts = Interrupts::new();
-        let (mut received_at, mut tick_at) = (Instant::now(), Instant::now());
+        let mut received_at = Instant::now();
+        let mut tick_at = Instant::now();
         loop {
             let offset_before = stream.place.offset;
             let mut is_linked = self.advance(&mut stream)?.is_ok();
@@ -188,29 +232,38 @@ impl<'a, 'b> Follower<'a, 'b> {
             if !is_idle {
                 received_at = Instant::now();
             }
+
             let is_due = Instant::now() >= tick_at || self.writer.target.has_failed;
-            if is_due && self.server.follow_failover() {
-                is_linked = false;
+            if is_due {
+                let has_new_master = self.server.follow_failover();
+                is_linked &= !has_new_master;
             }
+
             if !is_linked || received_at.elapsed() > PATIENCE {
                 let reason = "the link to the source has ended";
                 stream = self.reconnect(stream, reason, &mut interrupts)?;
                 received_at = Instant::now();
-            } else if is_due {
-                self.watch.look(self.writer)?;
-                let answer = self.ask_source();
-                if self.has_ended(&mut stream, &answer, interrupts.take())? {
-                    return Ok(());
-                }
-                if answer.has_other_stream(&stream.place) {
-                    let reason = "the address of the source leads to another replication stream";
-                    stream = self.reconnect(stream, reason, &mut interrupts)?;
-                    received_at = Instant::now();
-                } else {
-                    self.show_lag(&answer, is_idle);
-                }
-                tick_at = Instant::now() + TICK;
+                continue;
             }
+            if !is_due {
+                continue;
+            }
+
+            self.watch.look(self.writer)?;
+            let answer = self.ask_source();
+            let is_pressed = interrupts.take();
+            if self.has_ended(&mut stream, &answer, is_pressed)? {
+                return Ok(());
+            }
+
+            if answer.has_other_stream(&stream.place) {
+                let reason = "the address of the source leads to another replication stream";
+                stream = self.reconnect(stream, reason, &mut interrupts)?;
+                received_at = Instant::now();
+            } else {
+                self.show_lag(&answer, is_idle);
+            }
+            tick_at = Instant::now() + TICK;
         }
     }
 
@@ -222,14 +275,19 @@ impl<'a, 'b> Follower<'a, 'b> {
         if stream.place.offset != offset_before {
             stream.store(self.writer)?;
         }
+
         let has_more = read.and_then(|()| stream.link.has_input(Duration::ZERO));
         if !matches!(has_more, Ok(true)) {
             self.writer.target.settle()?;
         }
+
+        if let Err(error) = has_more {
+            return Ok(Err(error));
+        }
+
         // WAIT at the source counts this replica, so it acknowledges only what the cluster has.
-        let stored = self.stored_offset();
-        Ok(has_more
-            .and_then(|_| stream.link.send(&[b"REPLCONF", b"ACK", stored.to_string().as_bytes()])))
+        let stored = self.stored_offset().to_string();
+        Ok(stream.link.send(&[b"REPLCONF", b"ACK", stored.as_bytes()]))
     }
 
     /// The offset up to which the cluster has acknowledged the stream.
@@ -239,14 +297,20 @@ impl<'a, 'b> Follower<'a, 'b> {
 
     fn first_copy(&mut self) -> Result<Stream, Failure> {
         let Self { source, server, writer, watch, .. } = self;
-        let (product, progress) = (writer.product(), writer.progress.clone());
+        let product = writer.product();
+        let progress = writer.progress.clone();
         let take = &mut |record: Record| {
             writer.take(record)?;
             if watch.looked_at.elapsed() >= 4 * TICK { watch.look(writer) } else { Ok(()) }
         };
-        let read =
-            source.convert(product, |_| true, take, |it| copy::begin_stream(server, it, &progress));
+        let read = source.convert(
+            product,
+            |_| true,
+            take,
+            |converter| copy::begin_stream(server, converter, &progress),
+        );
         let (link, place) = read.map_err(|stop| explain_stop(stop, &source.name, writer))?;
+
         writer.flush()?;
         watch.look(writer)?;
         if writer.counts.keys.left_out + writer.counts.other_losses > 0 {
@@ -264,15 +328,16 @@ impl<'a, 'b> Follower<'a, 'b> {
         drop(old.link);
         self.observer.disconnect();
         self.watch.look(self.writer)?;
+
         self.writer.progress.suspend(|| {
             warn(format!("{reason}; connecting again for up to {PATIENCE:?}"));
         });
         let mut stream = self.resume(old.place, Some(interrupts))?;
         stream.store(self.writer)?;
+
         // Writes may have been missed, so the quiet period starts again.
         if let Some(ending) = &mut self.ending {
-            ending.quiet_since = Instant::now();
-            ending.goal = None;
+            ending.restart_quiet_period();
             stream.probes_from = Some(0);
         }
         Ok(stream)
@@ -284,15 +349,18 @@ impl<'a, 'b> Follower<'a, 'b> {
         place: Place,
         mut interrupts: Option<&mut Interrupts>,
     ) -> Result<Stream, Failure> {
-        let (start, next) = (Instant::now(), place.offset.saturating_add(1).to_string());
+        let start = Instant::now();
+        let next = place.offset.saturating_add(1).to_string();
         loop {
             self.server.follow_failover();
             // A machine that is gone doesn't refuse a connection, and a sentinel may soon name another.
             let attempt = self.server.connect(SHORT_PATIENCE).and_then(|_| {
                 let mut link = self.server.connect_as_replica()?;
-                Ok((link.ask(&[b"PSYNC", place.id.as_bytes(), next.as_bytes()])?.ok()?, link))
+                let reply = link.ask(&[b"PSYNC", place.id.as_bytes(), next.as_bytes()])?.ok()?;
+                Ok((reply, link))
             });
-            match attempt {
+
+            let error = match attempt {
                 Ok((reply, link)) if reply.text().starts_with("CONTINUE") => {
                     // A source that was promoted has a new replication id.
                     let id = reply.text().strip_prefix("CONTINUE ").map_or(place.id, str::to_owned);
@@ -300,21 +368,23 @@ impl<'a, 'b> Follower<'a, 'b> {
                 }
                 Ok((reply, link)) => {
                     drop(link);
-                    return self.after_lost_place(&place, &reply, interrupts.is_some());
+                    let was_running = interrupts.is_some();
+                    return self.after_lost_place(&place, &reply, was_running);
                 }
-                Err(error)
-                    if start.elapsed() > PATIENCE
-                        || interrupts.as_mut().is_some_and(|it| it.take()) =>
-                {
-                    return Err(Failure::Damaged(format!(
-                        "cannot follow {} any further: {error}. Its last writes may be missing, so the \
-                         import is unfinished: run this command again, or accept the data as it is \
-                         with `cachecli import --finish`",
-                        self.server.address
-                    )));
-                }
-                Err(_) => std::thread::sleep(PAUSE),
+                Err(error) => error,
+            };
+
+            let gives_up = start.elapsed() > PATIENCE
+                || interrupts.as_mut().is_some_and(|presses| presses.take());
+            if gives_up {
+                return Err(Failure::Damaged(format!(
+                    "cannot follow {} any further: {error}. Its last writes may be missing, so the \
+                     import is unfinished: run this command again, or accept the data as it is \
+                     with `cachecli import --finish`",
+                    self.server.address
+                )));
             }
+            std::thread::sleep(PAUSE);
         }
     }
 
@@ -336,20 +406,16 @@ impl<'a, 'b> Follower<'a, 'b> {
         let is_successor = !is_same && former_id == place.id && self.server.has_sentinels();
         self.watch.look(self.writer)?;
         let has_only_copies = self.writer.has_format_4 && self.watch.foreign_writes == 0;
+
         // A failover can lose writes that the cluster has received. Like any replica, it then
         // starts over with a full copy.
         if is_successor && was_running && has_only_copies {
             warn(
                 "the new master can't continue where the old one has ended, so it is copied again",
             );
-            self.writer.next.progress = Progress::Copying;
-            self.writer.target.push(0, &[b"FLUSHALL"], 0);
-            self.writer.flush()?;
-            self.writer.replaces = true;
-            self.writer.counts.keys = KeyCounts::default();
-            self.has_caught_up = false;
-            return self.first_copy();
+            return self.start_over();
         }
+
         // This is the first offset at which the new master's stream differs from the old one's.
         let fork = info.number("second_repl_offset");
         if !is_same && former_id == place.id && fork.is_some_and(|fork| fork <= place.offset) {
@@ -369,6 +435,18 @@ impl<'a, 'b> Follower<'a, 'b> {
         ))
     }
 
+    /// Deletes all keys of the cluster, and copies the source again.
+    fn start_over(&mut self) -> Result<Stream, Failure> {
+        self.writer.next.progress = Progress::Copying;
+        self.writer.target.push(0, &[b"FLUSHALL"], 0);
+        self.writer.flush()?;
+
+        self.writer.replaces = true;
+        self.writer.counts.keys = KeyCounts::default();
+        self.has_caught_up = false;
+        self.first_copy()
+    }
+
     /// Asks for the source's offset. The answers that can end the import come from new connections.
     fn ask_source(&mut self) -> Answer {
         match self.ending {
@@ -379,14 +457,19 @@ impl<'a, 'b> Follower<'a, 'b> {
 
     fn show_lag(&mut self, answer: &Answer, is_idle: bool) {
         let lag = answer.offset().map(|end| end.saturating_sub(self.stored_offset()));
-        let is_close = answer.offset().map_or(is_idle, |end| self.is_close_to(end));
+        let is_close = match answer.offset() {
+            Some(end) => self.is_close_to(end),
+            None => is_idle,
+        };
         let shown = lag.map_or("unknown".to_owned(), |bytes| format!("{bytes} bytes"));
+
         let progress = &self.writer.progress;
         progress.set_message(format!("following, lag {shown}"));
         if progress.is_hidden() && self.reported_at.elapsed() >= REPORT_INTERVAL {
             self.reported_at = Instant::now();
             eprintln!("cachecli: following, lag {shown}");
         }
+
         if !self.has_caught_up && is_close {
             self.has_caught_up = true;
             let shown = if lag.is_some_and(|bytes| bytes > 0) { "under a second" } else { &shown };
@@ -421,40 +504,24 @@ impl<'a, 'b> Follower<'a, 'b> {
         // since.
         let deletion = || Write { command: "DEL".to_owned(), offset: stream.place.offset };
         let last_write = stream.last_write.take().or(has_deleted.then(deletion));
+
         let Some(ending) = &mut self.ending else {
-            let (now, offset_then) = (Instant::now(), answer.offset());
-            stream.probes_from = is_pressed.then_some(offset_then.unwrap_or(0));
-            let ending = Ending {
-                offset_then,
-                pressed_at: now,
-                quiet_since: now,
-                goal: None,
-                confirmed_at: now,
-                obstacle: None,
-            };
-            self.ending = is_pressed.then_some(ending);
+            if is_pressed {
+                self.ending = Some(Ending::new(answer.offset()));
+                stream.probes_from = Some(answer.offset().unwrap_or(0));
+            } else {
+                stream.probes_from = None;
+            }
             return Ok(false);
         };
         if is_pressed && let Some(obstacle) = ending.obstacle {
             return Err(unfinished(obstacle));
         }
-        if let Some(Write { command, offset }) = last_write {
-            ending.quiet_since = Instant::now();
-            ending.goal = None;
-            // A write from the backlog says nothing about the source's clients, even if a newer
-            // ping has followed it.
-            let is_new = match ending.offset_then {
-                Some(offset_then) => offset >= offset_then,
-                None => ending.pressed_at.elapsed() > SILENCE,
-            };
-            if is_new {
-                let advice = format!(
-                    "a client still writes to the source ({command}): stop it, and the import ends \
-                     by itself"
-                );
-                ending.report(STILL_WRITTEN, &advice, self.writer);
-            }
+
+        if let Some(write) = last_write {
+            ending.note_write(write, self.writer);
         }
+
         // A server that refuses INFO isn't the one that has answered it before, or is overloaded.
         let lacks_answer = self.observer.names_stream && answer.offset().is_none();
         if lacks_answer || answer.has_other_stream(&stream.place) {
@@ -468,11 +535,14 @@ impl<'a, 'b> Follower<'a, 'b> {
             }
             return Ok(false);
         }
+
         ending.confirmed_at = Instant::now();
         let quiet = ending.quiet_since.elapsed();
         match (answer, answer.offset()) {
             (Answer::Info(info), Some(end)) if quiet >= QUIET => {
-                let is_reached = stream.place.offset >= *ending.goal.get_or_insert(end);
+                // The goal stays fixed, because pings advance the offset of a quiet source too.
+                let goal = *ending.goal.get_or_insert(end);
+                let is_reached = stream.place.offset >= goal;
                 if is_reached && info.is_cut_off() {
                     self.plan.refuse_unless_accepted(
                         "the source is a replica that has lost the link to its master",

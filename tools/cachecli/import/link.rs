@@ -69,7 +69,9 @@ impl Reply {
             (b'$', Ok(length)) => {
                 let mut bytes = Vec::new();
                 input.take(length).read_to_end(&mut bytes)?;
-                input.read_exact(&mut [0; 2]).map(|()| Self::Text(bytes))?
+                let mut line_end = [0; 2];
+                input.read_exact(&mut line_end)?;
+                Self::Text(bytes)
             }
             (b'*', Ok(count)) if depth < MAX_DEPTH => Self::List(
                 (0..count).map(|_| Self::read(input, depth + 1)).collect::<io::Result<_>>()?,
@@ -127,9 +129,14 @@ impl Link {
     pub fn open(address: &str, trust: Option<&Trust>, timeout: Duration) -> io::Result<Self> {
         let mut socket = Err(io::Error::from(ErrorKind::AddrNotAvailable));
         for found in address.to_socket_addrs()? {
-            socket = socket.or_else(|_| TcpStream::connect_timeout(&found, timeout));
+            socket = TcpStream::connect_timeout(&found, timeout);
+            if socket.is_ok() {
+                break;
+            }
         }
-        let (socket, tls) = (socket?, trust.map(|trust| trust.begin(address)).transpose()?);
+        let socket = socket?;
+
+        let tls = trust.map(|trust| trust.begin(address)).transpose()?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
 
@@ -231,6 +238,7 @@ impl Link {
             self.input.extend_from_slice(&unread);
             return Ok(());
         };
+
         match session.decrypt(&unread, &mut self.input) {
             // The handshake may need an answer.
             Ok(()) => self.write(&[]),
@@ -254,7 +262,8 @@ impl Link {
     }
 
     pub fn ask(&mut self, args: &[&[u8]]) -> io::Result<Reply> {
-        self.send(args).and_then(|()| self.receive())
+        self.send(args)?;
+        self.receive()
     }
 
     /// Whether input has arrived, or arrives within this time.
@@ -280,7 +289,9 @@ impl BufRead for Link {
 
 impl Read for Link {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.fill_buf()?.read(into).inspect(|&count| self.consume(count))
+        let count = self.fill_buf()?.read(into)?;
+        self.consume(count);
+        Ok(count)
     }
 }
 

@@ -43,13 +43,15 @@ impl Node {
     fn parse(line: &str) -> Option<Self> {
         let words = Vec::from_iter(line.split(' '));
         let [id, announced, flags, _, _, _, _, _, ranges @ ..] = &words[..] else { return None };
-        let has = |flag| flags.split(',').any(|it| it == flag);
+        let has = |flag| flags.split(',').any(|given| given == flag);
+
         let mut slots = Slots::default();
         if has("master") && !has("fail") {
             let ranges = ranges.iter().filter_map(|range| slots_in(range));
             slots = ranges.fold(slots, |all, range| all.with(&range));
         }
         let is_migrating = ranges.iter().any(|range| range.starts_with('['));
+
         Some(Self {
             id: (*id).to_owned(),
             announced: (*announced).to_owned(),
@@ -70,6 +72,7 @@ impl Node {
 /// Reads `FIRST-LAST`, or a single slot.
 fn slots_in(range: &str) -> Option<Slots> {
     let (first, last) = range.split_once('-').unwrap_or((range, range));
-    let (first, last): (usize, usize) = (first.parse().ok()?, last.parse().ok()?);
+    let first: usize = first.parse().ok()?;
+    let last: usize = last.parse().ok()?;
     (first <= last && last < SLOTS).then(|| Slots::of(first..last + 1))
 }

@@ -72,9 +72,12 @@ impl Observer {
             self.link = server.connect(SHORT_PATIENCE).ok();
             self.connected_at = Instant::now();
         }
+
+        // A link that fails isn't put back, so the next call connects again.
         let Some(mut link) = self.link.take() else { return Answer::Silence };
         let Ok(reply) = link.ask(&[b"INFO", b"replication"]) else { return Answer::Silence };
         self.link = Some(link);
+
         match reply {
             // The server can't answer now, because a script runs.
             Reply::Error(text) if text.starts_with("BUSY") => Answer::Silence,

@@ -66,7 +66,8 @@ impl Pages<'_> {
         after: &[&[u8]],
     ) -> Result<Reply, Error> {
         loop {
-            let (start, number) = (self.link.offset, number(self.elements).to_string());
+            let start = self.link.offset;
+            let number = number(self.elements).to_string();
             match self.ask(&[before, &[number.as_bytes()], after].concat()) {
                 // These elements may be far larger than the earlier ones.
                 Err(Error::Refused(_)) if self.elements > 1 => self.elements = 1,
@@ -122,6 +123,7 @@ impl Pages<'_> {
                 take(&mut self.digester, id.bytes(), content);
                 last_id = Some(id.bytes());
             }
+
             match last_id {
                 Some(id) if id != greatest_id.as_bytes() => start = [b"(", id].concat(),
                 _ => return Ok(()),
@@ -136,7 +138,9 @@ impl Pages<'_> {
             if page.elements().is_empty() {
                 return Ok(());
             }
-            page.elements().iter().for_each(|element| self.digester.element(element.bytes()));
+            for element in page.elements() {
+                self.digester.element(element.bytes());
+            }
             index += page.elements().len();
         }
     }
@@ -159,8 +163,10 @@ impl Pages<'_> {
     fn set(&mut self) -> Result<(), Error> {
         let mut seen = Seen::default();
         self.scan(b"SSCAN", |pages, members| {
-            for member in members.iter().filter(|member| seen.is_new(member)) {
-                pages.digester.member(member);
+            for member in members {
+                if seen.insert(member) {
+                    pages.digester.member(member);
+                }
             }
             Ok(())
         })
@@ -169,24 +175,30 @@ impl Pages<'_> {
     fn hash(&mut self) -> Result<(), Error> {
         let mut seen = Seen::default();
         self.scan(b"HSCAN", |pages, elements| {
-            let pairs =
-                Vec::from_iter(elements.chunks_exact(2).filter(|pair| seen.is_new(pair[0])));
+            let mut pairs = Vec::new();
+            for pair in elements.chunks_exact(2) {
+                if seen.insert(pair[0]) {
+                    pairs.push((pair[0], pair[1]));
+                }
+            }
             if pairs.is_empty() {
                 return Ok(());
             }
+
             let count = pairs.len().to_string();
             let mut command = vec![b"HPEXPIRETIME", pages.key, b"FIELDS", count.as_bytes()];
-            command.extend(pairs.iter().map(|pair| pair[0]));
+            command.extend(pairs.iter().map(|&(field, _)| field));
             let times = pages.ask(&command)?;
             if times.elements().len() != pairs.len() {
                 return Err(invalid());
             }
-            for (pair, time) in pairs.iter().zip(times.elements()) {
+
+            for (&(field, value), time) in pairs.iter().zip(times.elements()) {
                 match time.number().ok_or_else(invalid)? {
-                    -1 => pages.digester.field(pair[0], pair[1], None),
+                    -1 => pages.digester.field(field, value, None),
                     // The field has expired since the page was read.
                     ..0 => {}
-                    ms => pages.digester.field(pair[0], pair[1], Some(ms as u64)),
+                    ms => pages.digester.field(field, value, Some(ms as u64)),
                 }
             }
             Ok(())
@@ -198,8 +210,10 @@ impl Pages<'_> {
         self.by_id(&[b"XRANGE", key], &[b"+", b"COUNT"], |digester, id, fields| {
             digester.entry(id, &fields.strings());
         })?;
+
         let facts = self.ask(&[b"XINFO", b"STREAM", key])?;
         self.digester.last_id(facts.field("last-generated-id").bytes());
+
         for group in self.ask(&[b"XINFO", b"GROUPS", key])?.elements() {
             let name = group.field("name").bytes();
             self.digester.group(name, group.field("last-delivered-id").bytes());

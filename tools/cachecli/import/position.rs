@@ -72,8 +72,10 @@ impl Position {
         let mode = ImportMode::of(text.as_bytes())?;
         let words = Vec::from_iter(text.strip_prefix(mode.prefix())?.split(' '));
         let [run, step, rest @ ..] = &words[..] else { return None };
+
         let route = rest.first().and_then(|word| Route::parse(word));
-        let progress = match &rest[usize::from(route.is_some())..] {
+        let rest = if route.is_some() { &rest[1..] } else { rest };
+        let progress = match rest {
             [] => Progress::Copying,
             [part] => {
                 let (db, name) = part.strip_prefix("part=")?.split_once(':')?;
@@ -86,6 +88,7 @@ impl Position {
             }),
             _ => return None,
         };
+
         Some(Self {
             mode,
             run: u64::from_str_radix(run, 16).ok()?,

@@ -13,7 +13,7 @@ pub struct Seen {
 
 impl Seen {
     /// Notes a name, and returns whether this is its first time.
-    pub fn is_new(&mut self, name: &[u8]) -> bool {
+    pub fn insert(&mut self, name: &[u8]) -> bool {
         self.hashes.insert(self.hashers.each_ref().map(|hasher| hasher.hash_one(name)))
     }
 }

@@ -89,6 +89,7 @@ impl Selection {
         if self.target_db.is_none() || self.source_db.is_some() {
             return Ok(());
         }
+
         let Some(used) = used.filter(|used| used.len() <= 1) else {
             let reason = "--db takes one database of the source, which may have keys in several: \
                           name it with --source-db. A database in --addr counts as --db";

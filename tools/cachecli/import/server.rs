@@ -126,10 +126,13 @@ impl Server {
 
     /// A node of the cluster itself, whose keys are read for a comparison.
     pub fn of_node(options: &Options, address: &str) -> Self {
-        let login = options.login.iter();
-        let login = login.flat_map(|it| [it.user.clone().into_bytes(), it.password.0.to_vec()]);
-        let (address, trust) = (dialled(address).to_string(), options.trust.clone());
-        Self { address, db: None, trust, login: login.collect(), sentinels: None, wanted: None }
+        let login = match &options.login {
+            Some(login) => vec![login.user.clone().into_bytes(), login.password.0.to_vec()],
+            None => Vec::new(),
+        };
+        let address = dialled(address).to_string();
+        let trust = options.trust.clone();
+        Self { address, db: None, trust, login, sentinels: None, wanted: None }
     }
 
     /// A node of the Redis Cluster to which this address leads, and which has `node_count` nodes.
@@ -153,8 +156,10 @@ impl Server {
         if self.login.is_empty() {
             return Ok((link, Reply::Nil));
         }
-        let login = self.login.iter().map(Vec::as_slice);
-        let reply = link.ask(&[&b"AUTH"[..]].into_iter().chain(login).collect::<Vec<_>>())?;
+
+        let mut args = vec![&b"AUTH"[..]];
+        args.extend(self.login.iter().map(Vec::as_slice));
+        let reply = link.ask(&args)?;
         Ok((link, reply))
     }
 
@@ -167,7 +172,8 @@ impl Server {
 
     fn log_in(&self, address: &str, timeout: Duration) -> io::Result<Link> {
         let (link, login) = self.open(address, timeout)?;
-        login.ok().map(|_| link)
+        login.ok()?;
+        Ok(link)
     }
 
     /// Connects to a node at its announced address, or else through the typed one.
@@ -179,6 +185,7 @@ impl Server {
                 Err(error) => reason = error.to_string(),
             }
         }
+
         // The announced address may be valid only inside the cluster's network.
         let start = Instant::now();
         for _ in (0..wanted.attempts).take_while(|_| start.elapsed() < PATIENCE) {
@@ -187,6 +194,7 @@ impl Server {
                 return Ok(link);
             }
         }
+
         let WantedNode { id, typed_address, .. } = wanted;
         Err(io::Error::other(format!(
             "{reason}, and {typed_address} doesn't lead to the node {id} either"
@@ -222,6 +230,7 @@ impl Server {
         if !is_sentinel && master_name.is_none() {
             return Ok(());
         }
+
         let masters = link.ask(&[b"SENTINEL", b"MASTERS"])?.ok()?;
         let names =
             Vec::from_iter(masters.elements().iter().map(|master| master.field("name").text()));
@@ -235,8 +244,9 @@ impl Server {
                 return Err(io::Error::other(reason));
             }
         };
+
         let others = link.ask(&[b"SENTINEL", b"SENTINELS", master_name.as_bytes()])?;
-        let address_of = |it: &Reply| joined(it.field("ip").text(), it.field("port").text());
+        let address_of = |peer: &Reply| joined(peer.field("ip").text(), peer.field("port").text());
         let others = others.elements().iter().map(address_of);
         let addresses = [self.address.clone()].into_iter().chain(others).collect();
         self.sentinels = Some(Sentinels { addresses, master_name });
@@ -270,7 +280,7 @@ impl Server {
 
     /// Goes to the present master, if there are sentinels. Returns whether that is another server.
     pub fn follow_failover(&mut self) -> bool {
-        let Some(master) = self.ask_sentinels().filter(|it| *it != self.address) else {
+        let Some(master) = self.ask_sentinels().filter(|master| *master != self.address) else {
             return false;
         };
         self.address = master;
@@ -287,6 +297,7 @@ impl Server {
             let [host, port] = reply.elements() else { return None };
             Some(joined(host.text(), port.text()))
         };
+
         let mut answers = addresses.iter().enumerate();
         let (place, master) = answers.find_map(|(place, address)| Some((place, ask(address)?)))?;
         self.sentinels.as_mut()?.addresses.rotate_left(place);

@@ -68,6 +68,7 @@ impl<'a> Source<'a> {
             progress: progress.clone(),
             is_part_accepted: Cell::new(false),
         };
+
         match Server::parse(&path.to_string_lossy(), plan)? {
             Some(server) => source.open_server(server)?,
             None if plan.follow => {
@@ -104,16 +105,20 @@ impl<'a> Source<'a> {
     fn open_server(&mut self, mut server: Server) -> Result<(), Failure> {
         // Most URLs end in `/0`, which alone doesn't ask for only that database.
         let named_db = server.db.filter(|&db| db != 0 || self.selection.target_db.is_some());
-        if let Some((given, named)) = self.selection.source_db.zip(server.db.filter(|&db| db != 0))
+        if let Some(given) = self.selection.source_db
+            && let Some(named) = server.db
+            && named != 0
             && given != named
         {
             let reason = format!("the URL names database {named}, but --source-db names {given}");
             return Err(Failure::Usage(reason));
         }
         self.selection.source_db = self.selection.source_db.or(named_db);
+
         let passed = server.pass_sentinel(self.plan.source_master.as_deref());
         passed.map_err(|error| server.unreachable(&error))?;
         self.name.clone_from(&server.address);
+
         let examine = |server: Server| {
             Examined::new(server.clone()).map_err(|error| server.unreachable(&error))
         };
@@ -135,10 +140,14 @@ impl<'a> Source<'a> {
                 }
             }
         }
-        servers.iter().try_for_each(|server| server.check_role(self.plan))?;
+
+        for server in &servers {
+            server.check_role(self.plan)?;
+        }
         if servers.iter().any(|server| server.info.as_ref().is_some_and(Info::is_cut_off)) {
             self.is_part_accepted.set(true);
         }
+
         let used_dbs = servers.iter().map(Examined::used_dbs).collect::<Option<Vec<_>>>();
         let used_dbs = used_dbs.map(|all| BTreeSet::from_iter(all.into_iter().flatten()));
         self.kind = Kind::Servers(servers, cluster);
@@ -150,6 +159,7 @@ impl<'a> Source<'a> {
         let advice = if is_address { "; a server is written as redis://HOST:PORT" } else { "" };
         let unreadable =
             |error| Failure::Usage(format!("cannot read {}: {error}{advice}", path.display()));
+
         let pipe = if path.as_os_str() == "-" {
             self.name = "standard input".to_owned();
             Opened::new(self.progress.wrap_read(io::stdin()))
@@ -174,19 +184,22 @@ impl<'a> Source<'a> {
             Checked::new(path, &self.progress).map_err(|error| damaged(&name, &error))
         };
         let mut files = paths.into_iter().map(check).collect::<Result<Vec<_>, _>>()?;
+
         // A directory keeps the file of a shard that was removed before the last backup.
         let mut standings = files.iter().filter_map(|file| file.ending.standing.as_ref());
         if let Some(map) = standings.find(|own| own.is_first()).map(|first| first.map.clone()) {
-            let is_listed =
-                |name: &str| map.shards.iter().any(|it| it.name == name && !it.slots.is_empty());
-            files.retain(|file| {
-                file.ending
-                    .standing
-                    .as_ref()
-                    .is_none_or(|own| own.is_first() || is_listed(&own.name))
+            let is_listed = |name: &str| {
+                map.shards.iter().any(|shard| shard.name == name && !shard.slots.is_empty())
+            };
+            files.retain(|file| match &file.ending.standing {
+                Some(own) => own.is_first() || is_listed(&own.name),
+                None => true,
             });
         }
-        files.iter().filter_map(|file| file.partial).try_for_each(|it| self.refuse_partial(it))?;
+
+        for partial in files.iter().filter_map(|file| file.partial) {
+            self.refuse_partial(partial)?;
+        }
         let used_dbs = files.iter().flat_map(|file| &file.used_dbs).copied().collect();
         self.selection.choose_source_db(Some(&used_dbs))?;
         check_endings(self.plan, &self.selection, files.iter().map(|file| &file.ending))?;
@@ -195,11 +208,11 @@ impl<'a> Source<'a> {
     }
 
     fn refuse_partial(&self, partial: Partial) -> Result<(), Failure> {
-        if self.is_part_accepted.replace(true) {
-            Ok(())
-        } else {
-            self.plan.refuse_unless_accepted(explain(partial))
+        if self.is_part_accepted.get() {
+            return Ok(());
         }
+        self.is_part_accepted.set(true);
+        self.plan.refuse_unless_accepted(explain(partial))
     }
 
     /// Hands all selected data to `take`.
@@ -212,10 +225,14 @@ impl<'a> Source<'a> {
             return check_endings(self.plan, &self.selection, [ending].iter())
                 .map_err(|failure| Stop::Unreadable(io::Error::other(failure.to_string())));
         }
+
         match &self.kind {
             Kind::Pipe(_) => unreachable!("a source is read once"),
             Kind::Files(files) => {
-                files.iter().try_for_each(|file| self.read_file(file, product, take))
+                for file in files {
+                    self.read_file(file, product, take)?;
+                }
+                Ok(())
             }
             Kind::Servers(servers, cluster) => {
                 for examined in servers {
@@ -231,6 +248,7 @@ impl<'a> Source<'a> {
                     };
                     self.convert(product, |_| true, take, read)?;
                 }
+
                 let Some(masters) = cluster else { return Ok(()) };
                 masters.check_unchanged(self.plan).map_err(Stop::Failed)
             }
@@ -253,6 +271,7 @@ impl<'a> Source<'a> {
         take: Take,
         read: impl FnOnce(&mut Converter) -> io::Result<T>,
     ) -> Result<T, Stop> {
+        // The converter's error is only a text, so the failure itself is kept here.
         let mut failure = None;
         let take = &mut |record: Record| {
             let result = match record {
@@ -262,11 +281,19 @@ impl<'a> Source<'a> {
                 Record::Filtered(key) if !is_own(key) => Ok(()),
                 _ => take(record),
             };
-            result.map_err(|error| failure = Some(error)).map_err(|()| "stopped".into())
+            if let Err(error) = result {
+                failure = Some(error);
+                return Err("stopped".into());
+            }
+            Ok(())
         };
+
         let selects = &|key: &Key| self.selection.selects(key) && is_own(key);
         let result = read(&mut Converter { product, selects, take });
-        failure.map_or(result.map_err(Stop::Unreadable), |failure| Err(Stop::Failed(failure)))
+        match failure {
+            Some(failure) => Err(Stop::Failed(failure)),
+            None => result.map_err(Stop::Unreadable),
+        }
     }
 }
 

@@ -25,7 +25,8 @@ impl Batch {
     }
 
     fn select(&mut self, db: u64) {
-        if self.db.replace(db) != Some(db) {
+        if self.db != Some(db) {
+            self.db = Some(db);
             self.push(&[b"SELECT", db.to_string().as_bytes()]);
         }
     }
@@ -60,12 +61,14 @@ pub struct Step {
 impl Step {
     /// Adds a command that needs `memory_bytes` beyond its arguments.
     pub fn push(&mut self, db: u64, args: &[&[u8]], memory_bytes: usize) {
-        self.add(db, args, false);
+        let is_probe = false;
+        self.add(db, args, is_probe);
         self.weight_bytes += memory_bytes / 4;
     }
 
     pub fn push_probe(&mut self, db: u64, args: &[&[u8]]) {
-        self.add(db, args, true);
+        let is_probe = true;
+        self.add(db, args, is_probe);
     }
 
     fn add(&mut self, db: u64, args: &[&[u8]], is_probe: bool) {
@@ -97,6 +100,7 @@ impl Step {
         let mut batch = Batch::default();
         batch.push(&[b"MULTI"]);
         batch.push(&[b"IMPORT", b"STEP", self.from.as_bytes(), self.to.as_bytes()]);
+
         for command in &self.commands {
             batch.select(command.db);
             if command.is_probe {
@@ -106,6 +110,7 @@ impl Step {
             batch.bytes.extend(&command.encoded);
             batch.count += 1;
         }
+
         batch.push(&[b"EXEC"]);
         batch
     }
@@ -119,6 +124,7 @@ impl Step {
         self.boundaries.retain(|boundary| boundary.commands < self.commands.len());
         let mut later = self.boundaries.split_off(self.boundaries.len() / 2).into_iter();
         let middle = later.next()?;
+
         let shifted = |boundary: Boundary| Boundary {
             commands: boundary.commands - middle.commands,
             ..boundary

@@ -61,7 +61,7 @@ impl Stream {
         let end = Instant::now() + wait;
         while !writer.target.is_full() {
             let start = self.link.offset;
-            let commands = match next_commands(&mut self.link, std::mem::take(&mut wait)) {
+            let commands = match next_commands(&mut self.link, wait) {
                 Ok(commands) if commands.is_empty() => break,
                 Ok(_) if self.link.offset - start > MAX_BYTES => {
                     return Err(ended("a transaction of the source is too large"));
@@ -69,6 +69,9 @@ impl Stream {
                 Ok(commands) => commands,
                 Err(error) => return Ok(Err(error)),
             };
+            // Only the first command is waited for.
+            wait = Duration::ZERO;
+
             self.add_transaction(writer, commands)?;
             self.place.offset += self.link.offset - start;
             self.allow_split(writer, self.place.clone());
@@ -101,6 +104,7 @@ impl Stream {
             // Functions can't be loaded in a step, and a lookup has to see the earlier writes.
             needs_earlier_ones |= is(command, "function") || field_expiry::needs_lookup(&args);
         }
+
         let may_exceed_limit = shares > 0 && self.shares > 0 && self.shares + shares > STEP_SHARES;
         if may_exceed_limit || needs_earlier_ones {
             self.store(writer)?;
@@ -168,7 +172,10 @@ impl Stream {
             }
             return Ok(());
         };
+
         let db = writer.selection.db_here(writer.selection.source_db.unwrap_or(self.place.db));
+
+        // The source replicates an expiry as a deletion. The TTL here tells it from a client's write.
         let probes_deletions = self.probes_from.is_some_and(|from| self.place.offset >= from);
         match (name, &args[..]) {
             (b"del" | b"unlink", [_, key]) if probes_deletions => {
@@ -183,6 +190,7 @@ impl Stream {
             }
             _ => self.note_write(name),
         }
+
         writer.counts.commands += 1;
         match (name, &args[..]) {
             (b"xadd" | b"xtrim", _) => writer.target.push(db, &exact_trim(args), 0),
@@ -214,12 +222,18 @@ fn within_database<'a>(
         (b"move", [_, _, other]) => (Some(db), number(other)),
         (b"copy", _) => {
             match (3..args.len() - 1).find(|&at| args[at].eq_ignore_ascii_case(b"db")) {
-                Some(at) => (Some(db), args.drain(at..at + 2).next_back().and_then(number)),
+                Some(at) => {
+                    // The database may have another number here, so the option is removed.
+                    let destination = number(args[at + 1]);
+                    args.drain(at..at + 2);
+                    (Some(db), destination)
+                }
                 None => (Some(db), Some(db)),
             }
         }
         _ => (Some(db), Some(db)),
     };
+
     match (from == Some(chosen), to == Some(chosen)) {
         (true, true) if name != b"swapdb" => Ok(Some(args)),
         (true, true) | (false, false) => Ok(None),
@@ -232,7 +246,7 @@ fn within_database<'a>(
 
 /// Repeats a change of the functions, in a form that does no harm if it is sent twice.
 fn change_functions(writer: &mut Writer, args: &[&[u8]]) -> Result<(), Failure> {
-    let keyword = |i| args.get(i).map(|it: &&[u8]| it.to_ascii_lowercase()).unwrap_or_default();
+    let keyword = |i| args.get(i).map(|arg: &&[u8]| arg.to_ascii_lowercase()).unwrap_or_default();
     let accepted;
     let repeatable: &[&[u8]] = match args {
         [_, _, .., text] if keyword(1) == b"load" => &[b"FUNCTION", b"LOAD", b"REPLACE", text],
@@ -243,6 +257,7 @@ fn change_functions(writer: &mut Writer, args: &[&[u8]]) -> Result<(), Failure> 
         }
         _ => args,
     };
+
     writer.counts.commands += 1;
     match writer.change_libraries(repeatable)? {
         Reply::Error(text) if text != "ERR Library not found" => Err(ended(text)),
@@ -251,13 +266,17 @@ fn change_functions(writer: &mut Writer, args: &[&[u8]]) -> Result<(), Failure> 
 }
 
 fn is(command: &Reply, name: &str) -> bool {
-    command.elements().first().is_some_and(|it| it.text().eq_ignore_ascii_case(name))
+    command.elements().first().is_some_and(|first| first.text().eq_ignore_ascii_case(name))
 }
 
 /// Returns the next command or transaction, which is empty if none begins within `wait`.
 fn next_commands(link: &mut Link, wait: Duration) -> io::Result<Vec<Reply>> {
     let start = link.offset;
-    let mut commands = Vec::from_iter(link.has_input(wait)?.then(|| link.receive()).transpose()?);
+    if !link.has_input(wait)? {
+        return Ok(Vec::new());
+    }
+
+    let mut commands = vec![link.receive()?];
     while let Some((first, last)) = commands.first().zip(commands.last())
         && is(first, "multi")
         && !is(last, "exec")

@@ -134,10 +134,18 @@ impl<'a> Target<'a> {
         while self.sent.len() >= MAX_SENT_STEPS || !self.window.has_room(self.sent_bytes()) {
             self.settle_oldest()?;
         }
+
         let from = std::mem::replace(&mut self.position, position.clone());
         let step = std::mem::take(&mut self.filling).between(from, position);
         let sent = Sent { earlier_bytes: self.sent_bytes(), ..Sent::of(step) };
-        self.link.take_if(|link| link.write(&sent.batch.bytes).is_err());
+
+        // If the link fails, `settle_oldest` sends the step again.
+        if let Some(link) = &mut self.link {
+            let written = link.write(&sent.batch.bytes);
+            if written.is_err() {
+                self.link = None;
+            }
+        }
         self.sent.push_back(sent);
         Ok(())
     }
@@ -167,7 +175,11 @@ impl<'a> Target<'a> {
                 // A shard that has stored its part may still run those of the later steps.
                 let mut unsettled = std::mem::take(&mut self.sent);
                 for later in &unsettled {
-                    self.link.take_if(|link| receive(link, &later.batch).is_err());
+                    let Some(link) = &mut self.link else { break };
+                    let reply = receive(link, &later.batch);
+                    if reply.is_err() {
+                        self.link = None;
+                    }
                 }
                 split(oldest.step, text, &mut unsettled)?;
                 self.send_again(unsettled)
@@ -195,21 +207,25 @@ impl<'a> Target<'a> {
                 }
             }
         }
+
         if !is_unsure {
             return Ok(());
         }
+
+        // Only the stored position shows whether the steps have taken effect.
         self.has_lost_reply = true;
         self.stored = self.state()?.position;
-        let was_first = Position::parse(&self.position).is_some_and(|it| it.step == 0);
         if self.stored == self.position {
-            Ok(())
-        } else if was_first && Position::parse(&self.stored).is_none() {
-            Err(refused(
-                "--follow needs a cluster without keys in any database: `cachecli flushall` deletes them",
-            ))
-        } else {
-            Err(refused("another command has ended this import, or has taken it over"))
+            return Ok(());
         }
+
+        let was_first = Position::parse(&self.position).is_some_and(|position| position.step == 0);
+        if was_first && Position::parse(&self.stored).is_none() {
+            return Err(refused(
+                "--follow needs a cluster without keys in any database: `cachecli flushall` deletes them",
+            ));
+        }
+        Err(refused("another command has ended this import, or has taken it over"))
     }
 
     fn confirm(&mut self, Sent { step, batch, .. }: Sent, replies: &[Reply]) {
@@ -222,17 +238,22 @@ impl<'a> Target<'a> {
     }
 
     fn name_failures(&mut self, batch: &Batch, replies: &[Reply]) {
-        let (mut rest, mut db) = (&batch.bytes[..], String::new());
+        let mut rest = &batch.bytes[..];
+        let mut db = String::new();
         let commands = std::iter::from_fn(|| Reply::read(&mut rest, 0).ok());
+
+        // The first command is MULTI, which has no reply within that to EXEC.
         for (command, reply) in commands.skip(1).zip(replies) {
             let args = command.strings();
-            let (name, key) = (args[0].escape_ascii(), args.get(1).unwrap_or(&args[0]));
+            let name = args[0].escape_ascii();
+            let key = args.get(1).unwrap_or(&args[0]);
             let key = key[..key.len().min(200)].escape_ascii();
+            if args[0] == b"SELECT" {
+                db = key.to_string();
+                continue;
+            }
+
             let reason = match reply {
-                _ if args[0] == b"SELECT" => {
-                    db = key.to_string();
-                    continue;
-                }
                 Reply::Nil if args[0] == b"SET" && args.ends_with(&[b"NX"]) => super::EXISTS,
                 Reply::Error(text) if text.starts_with("BUSYKEY") => super::EXISTS,
                 Reply::Error(text) => &format!("{name} has failed: {text}"),
@@ -308,12 +329,15 @@ impl<'a> Target<'a> {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error.to_string(),
             };
+
             let reason = format!("{}: {reason}", self.addresses[0]);
             if !self.has_connected && attempts == self.addresses.len() {
                 return Err(Error::Unreachable(reason).into());
-            } else if start.elapsed() > PATIENCE {
+            }
+            if start.elapsed() > PATIENCE {
                 return Err(Error::Unknown(reason).into());
             }
+
             self.link = None;
             self.addresses.rotate_left(1);
             std::thread::sleep(PAUSE);
@@ -328,15 +352,16 @@ impl<'a> Target<'a> {
             None => {
                 let address = dialled(&self.addresses[0]);
                 let mut link = Link::open(&address, trust.as_ref(), self.options.timeout())?;
-                if let Some(it) = login
-                    && let error @ Reply::Error(_) =
-                        link.ask(&[b"AUTH", it.user.as_bytes(), &it.password.0])?
-                {
-                    return Ok(error);
+                if let Some(login) = login {
+                    let reply = link.ask(&[b"AUTH", login.user.as_bytes(), &login.password.0])?;
+                    if matches!(reply, Reply::Error(_)) {
+                        return Ok(reply);
+                    }
                 }
                 self.link.insert(link)
             }
         };
+
         link.write(&batch.bytes)?;
         let result = receive(link, batch)?;
         self.has_connected = true;
@@ -357,7 +382,9 @@ fn receive(link: &mut Link, batch: &Batch) -> io::Result<Reply> {
     let mut result = Reply::Nil;
     for _ in 0..batch.count {
         let reply = link.receive()?;
-        result = if let Reply::Error(_) = result { result } else { reply };
+        if !matches!(result, Reply::Error(_)) {
+            result = reply;
+        }
     }
     Ok(result)
 }

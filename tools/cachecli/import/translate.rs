@@ -13,7 +13,7 @@ pub fn exact_trim(mut args: Vec<&[u8]>) -> Vec<&[u8]> {
     let mut at = 2;
     while let Some(arg) = args.get(at) {
         match &arg.to_ascii_lowercase()[..] {
-            b"maxlen" | b"minid" if args.get(at + 1).is_some_and(|it| it == b"=") => at += 3,
+            b"maxlen" | b"minid" if args.get(at + 1).is_some_and(|next| next == b"=") => at += 3,
             b"maxlen" | b"minid" => at += 2,
             b"nomkstream" => at += 1,
             b"keepref" => _ = args.remove(at),

@@ -32,17 +32,17 @@ const DIFFERS: u8 = 1;
 #[derive(Clone, Copy)]
 struct Value {
     digest: u64,
-    deadline_ms: Option<u64>,
+    expires_at_ms: Option<u64>,
 }
 
 impl Value {
     /// Whether the key may have expired on the other side before it was read there.
     fn is_expiring(&self, clock: Clock) -> bool {
-        self.deadline_ms.is_some_and(|ms| ms <= clock.now_ms() + EXPIRY_MARGIN_MS)
+        self.expires_at_ms.is_some_and(|ms| ms <= clock.now_ms() + EXPIRY_MARGIN_MS)
     }
 
     fn difference_from(&self, other: &Self, clock: Clock) -> Option<&'static str> {
-        let have_same_expiry = match (self.deadline_ms, other.deadline_ms) {
+        let have_same_expiry = match (self.expires_at_ms, other.expires_at_ms) {
             (Some(one), Some(another)) => one.abs_diff(another) <= EXPIRY_MARGIN_MS,
             (one, another) => one == another,
         };
@@ -59,8 +59,8 @@ struct Comparison {
     /// The keys of the source, by their database here and their name. One that is counted already
     /// has no value any more, so that it isn't counted again.
     keys: BTreeMap<(u64, Vec<u8>), Option<Value>>,
-    /// The libraries of the source, and those of the cluster.
-    libraries: [BTreeSet<Vec<u8>>; 2],
+    source_libraries: BTreeSet<Vec<u8>>,
+    cluster_libraries: BTreeSet<Vec<u8>>,
     equal: u64,
     different: u64,
     /// The first differences.
@@ -78,14 +78,14 @@ impl Comparison {
     fn take_of_source(&mut self, record: Record, db_here: impl Fn(u64) -> u64) {
         match record {
             Record::Digest(key, Some(digest)) => {
-                let value = Value { digest, deadline_ms: key.deadline_ms };
+                let value = Value { digest, expires_at_ms: key.deadline_ms };
                 self.keys.insert((db_here(key.db), key.name.to_vec()), Some(value));
             }
             Record::LostKey(key, reason) => {
                 self.keys.insert((db_here(key.db), key.name.to_vec()), None);
                 self.differs(key.describe(reason));
             }
-            Record::Library(text) => _ = self.libraries[0].insert(text.to_vec()),
+            Record::Library(text) => _ = self.source_libraries.insert(text.to_vec()),
             Record::Lost(what) => self.differs(what),
             _ => {}
         }
@@ -94,8 +94,9 @@ impl Comparison {
     fn take_of_cluster(&mut self, record: Record, clock: Clock) {
         match record {
             Record::Digest(key, Some(digest)) => {
-                let ours = Value { digest, deadline_ms: key.deadline_ms };
-                let difference = match self.keys.insert((key.db, key.name.to_vec()), None) {
+                let ours = Value { digest, expires_at_ms: key.deadline_ms };
+                let before = self.keys.insert((key.db, key.name.to_vec()), None);
+                let difference = match before {
                     Some(Some(theirs)) => ours.difference_from(&theirs, clock),
                     None if !ours.is_expiring(clock) => Some("the source doesn't have it"),
                     None | Some(None) => return,
@@ -112,7 +113,7 @@ impl Comparison {
                     self.differs(key.describe(reason));
                 }
             }
-            Record::Library(text) => _ = self.libraries[1].insert(text.to_vec()),
+            Record::Library(text) => _ = self.cluster_libraries.insert(text.to_vec()),
             Record::Lost(what) => self.differs(what),
             _ => {}
         }
@@ -126,9 +127,10 @@ impl Comparison {
                 );
             }
         }
-        if compares_libraries && self.libraries[0] != self.libraries[1] {
+        if compares_libraries && self.source_libraries != self.cluster_libraries {
             self.differs("the functions differ".to_owned());
         }
+
         let Self { equal, different, named, .. } = self;
         let lines = String::from_iter(named.iter().map(|what| format!("{what}\n")));
         let rest = if different > MAX_NAMED {
@@ -147,6 +149,7 @@ pub fn run(mut source: Source, node: &Server, clock: Clock, progress: &ProgressB
     let product = Product::Digests(clock.now_ms() + FIELD_MARGIN_MS);
     let selection = source.selection.clone();
     let mut comparison = Comparison::default();
+
     let take = &mut |record: Record| {
         comparison.take_of_source(record, |db| selection.db_here(db));
         Ok(())
@@ -181,5 +184,6 @@ pub fn run(mut source: Source, node: &Server, clock: Clock, progress: &ProgressB
         denial if denial.starts_with("NOPERM") => Failure::Condition(denial),
         reason => Error::Unreachable(format!("{}: {reason}", node.address)).into(),
     })?;
+
     Ok(comparison.finish(selection.selects_libraries(), clock))
 }

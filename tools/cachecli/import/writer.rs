@@ -55,7 +55,7 @@ struct Large {
     /// Its database in the source, its name, and its expiry time.
     source_db: u64,
     name: Vec<u8>,
-    deadline_ms: Option<u64>,
+    expires_at_ms: Option<u64>,
     temporary: Temporary,
     /// The cluster's count of failures before its first command.
     failures_before: u64,
@@ -134,7 +134,8 @@ impl<'a> Writer<'a> {
 
     /// Sends the pending commands, and waits until all are stored.
     pub fn flush(&mut self) -> Result<(), Failure> {
-        self.step().and_then(|()| self.target.settle())
+        self.step()?;
+        self.target.settle()
     }
 
     /// Ends the import whose position the target has, and deletes a large key that it has begun.
@@ -146,7 +147,10 @@ impl<'a> Writer<'a> {
             let next = Position { run: self.next.run, progress: Progress::Copying, ..stored };
             self.target.step(next.to_string())?;
         }
-        self.target.step(String::new()).and_then(|()| self.target.settle())
+
+        // The empty position means that no import is in progress.
+        self.target.step(String::new())?;
+        self.target.settle()
     }
 
     pub fn take(&mut self, record: Record) -> Result<(), Failure> {
@@ -205,6 +209,7 @@ impl<'a> Writer<'a> {
             self.counts.keys.expired += 1;
             return None;
         }
+
         let db = self.selection.db_here(key.db);
         if db >= DATABASES.into() {
             self.lose_key(key, "the databases are 0 to 15");
@@ -214,8 +219,8 @@ impl<'a> Writer<'a> {
     }
 
     /// Whether an expiry time has passed.
-    fn has_passed(&self, deadline_ms: Option<u64>) -> bool {
-        deadline_ms.zip(self.clock).is_some_and(|(ms, clock)| ms <= clock.now_ms())
+    fn has_passed(&self, expires_at_ms: Option<u64>) -> bool {
+        expires_at_ms.zip(self.clock).is_some_and(|(ms, clock)| ms <= clock.now_ms())
     }
 
     fn add(&mut self, args: &[&[u8]], memory_bytes: usize) -> Result<(), Failure> {
@@ -229,20 +234,25 @@ impl<'a> Writer<'a> {
             }
             _ => false,
         };
+
         match &mut self.current {
             Current::Small(db) => self.target.push(*db, args, memory_bytes),
             // An expired field would create no key, and so no TTL.
             Current::Large(Large { temporary, has_begun, .. }) if !has_expired => {
                 self.target.push(temporary.db, args, memory_bytes);
-                let renewal = [b"PEXPIRE", temporary.name.as_bytes(), TEMPORARY_TTL_MS, b"XX"];
-                if !std::mem::replace(has_begun, true) {
-                    self.target.push(temporary.db, &renewal[..3], 0);
+
+                // With XX, a key that was evicted and begun again gets no TTL, which `rename` notices.
+                let name = temporary.name.as_bytes();
+                if !*has_begun {
+                    *has_begun = true;
+                    self.target.push(temporary.db, &[b"PEXPIRE", name, TEMPORARY_TTL_MS], 0);
                 } else if self.target.is_full() {
-                    self.target.push(temporary.db, &renewal, 0);
+                    self.target.push(temporary.db, &[b"PEXPIRE", name, TEMPORARY_TTL_MS, b"XX"], 0);
                 }
             }
             Current::Large(_) | Current::SkippedLarge | Current::None => {}
         }
+
         if self.target.is_full() {
             self.progress.set_message(format!("{} keys", self.counts.keys.sent));
             self.step()?;
@@ -253,12 +263,14 @@ impl<'a> Writer<'a> {
     fn begin_large(&mut self, key: &Key, temporary: &str) -> Result<(), Failure> {
         self.current = Current::SkippedLarge;
         let Some(db) = self.admit(key) else { return Ok(()) };
+
         // The failures of the pending commands must not count for this key.
         self.step()?;
         if !self.replaces && self.target.ask(db, &[b"EXISTS", key.name])?.text() != "0" {
             self.lose_key(key, EXISTS);
             return Ok(());
         }
+
         let failures_before = self.target.state()?.failures;
         let temporary = Temporary { db, name: temporary.to_owned() };
         self.target.push(db, &[b"DEL", temporary.name.as_bytes()], 0);
@@ -266,7 +278,7 @@ impl<'a> Writer<'a> {
         self.current = Current::Large(Large {
             source_db: key.db,
             name: key.name.to_vec(),
-            deadline_ms: key.deadline_ms,
+            expires_at_ms: key.deadline_ms,
             temporary,
             failures_before,
             has_begun: false,
@@ -277,26 +289,38 @@ impl<'a> Writer<'a> {
     /// Deletes the temporary key, if there is one.
     pub fn drop_large(&mut self) {
         self.current = Current::None;
-        if let Progress::Building(Temporary { db, name }) = std::mem::take(&mut self.next.progress)
-        {
+        let progress = std::mem::take(&mut self.next.progress);
+        if let Progress::Building(Temporary { db, name }) = progress {
             self.target.push(db, &[b"DEL", name.as_bytes()], 0);
         }
     }
 
     fn end_large(&mut self) -> Result<(), Failure> {
-        if let Current::Large(large) = std::mem::replace(&mut self.current, Current::None) {
-            let failures = self.explain_failures(&large)?;
-            // It hasn't begun if all its fields have expired.
-            if !large.has_begun || self.has_passed(large.deadline_ms) {
-                self.counts.keys.expired += 1;
-            } else if let Some(reason) = self.rename(&large, failures)? {
-                let key = Key { db: large.source_db, name: &large.name, deadline_ms: None };
-                self.lose_key(&key, reason);
-            } else {
-                self.counts.keys.sent += 1;
-            }
+        let current = std::mem::replace(&mut self.current, Current::None);
+        if let Current::Large(large) = current {
+            self.complete_large(&large)?;
         }
         self.drop_large();
+        Ok(())
+    }
+
+    /// Renames a large key after its last part, and counts it as sent, expired or left out.
+    fn complete_large(&mut self, large: &Large) -> Result<(), Failure> {
+        let failures = self.explain_failures(large)?;
+
+        // It hasn't begun if all its fields have expired.
+        if !large.has_begun || self.has_passed(large.expires_at_ms) {
+            self.counts.keys.expired += 1;
+            return Ok(());
+        }
+
+        match self.rename(large, failures)? {
+            Some(reason) => {
+                let key = Key { db: large.source_db, name: &large.name, deadline_ms: None };
+                self.lose_key(&key, reason);
+            }
+            None => self.counts.keys.sent += 1,
+        }
         Ok(())
     }
 
@@ -311,20 +335,25 @@ impl<'a> Writer<'a> {
     /// Gives a large key its name and its expiry time, if it is whole. Returns the reason if it
     /// isn't.
     fn rename(&mut self, large: &Large, failures: u64) -> Result<Option<&'static str>, Failure> {
-        let (db, temporary) = (large.temporary.db, large.temporary.name.as_bytes());
-        if self.target.ask(db, &[b"PTTL", temporary])?.number().is_none_or(|ttl_ms| ttl_ms <= 0) {
+        let db = large.temporary.db;
+        let temporary = large.temporary.name.as_bytes();
+        let ttl_ms = self.target.ask(db, &[b"PTTL", temporary])?.number();
+        if ttl_ms.is_none_or(|ttl_ms| ttl_ms <= 0) {
             return Ok(Some("a part of it was evicted or deleted on the way"));
         }
         if failures > 0 {
             return Ok(Some("a part of it has failed, or another client has written meanwhile"));
         }
-        match large.deadline_ms.map(|ms| ms.clamp(1, MAX_TIME_MS).to_string()) {
+
+        match large.expires_at_ms.map(|ms| ms.clamp(1, MAX_TIME_MS).to_string()) {
             Some(ms) => self.target.push(db, &[b"PEXPIREAT", temporary, ms.as_bytes()], 0),
             None => self.target.push(db, &[b"PERSIST", temporary], 0),
         }
         let rename: &[u8] = if self.replaces { b"RENAME" } else { b"RENAMENX" };
         self.target.push(db, &[rename, temporary, &large.name], 0);
         self.step()?;
+
+        // RENAMENX leaves the temporary key if the name was taken meanwhile.
         let has_stayed = self.target.ask(db, &[b"EXISTS", temporary])?.text() != "0";
         Ok(has_stayed.then_some(EXISTS))
     }
@@ -334,6 +363,7 @@ impl<'a> Writer<'a> {
         if !self.next.mode.follows() {
             return Ok(());
         }
+
         let present = self.target.ask(0, &[b"FUNCTION", b"LIST", b"WITHCODE"])?;
         if self.libraries.as_ref().is_some_and(|expected| *expected != present) {
             self.counts.foreign_library_changes += 1;
@@ -347,12 +377,13 @@ impl<'a> Writer<'a> {
         self.check_libraries()?;
         let reply = self.target.change_functions(args)?;
         self.libraries = None;
-        self.check_libraries().map(|()| reply)
+        self.check_libraries()?;
+        Ok(reply)
     }
 
     fn load_library(&mut self, text: &[u8]) -> Result<(), Failure> {
         let mut args = vec![&b"FUNCTION"[..], b"LOAD", b"REPLACE", text];
-        args.retain(|it| self.replaces || it != b"REPLACE");
+        args.retain(|arg| self.replaces || arg != b"REPLACE");
         match self.change_libraries(&args)? {
             // An earlier attempt may have loaded it, or another master of a Redis Cluster.
             Reply::Error(error) if !self.target.has_library(text)? => {
