@@ -35,7 +35,9 @@ const MAX_REMOVED_KEYS: u64 = 1_000_000;
 /// `bench`
 pub fn run(options: &Options, plan: &Bench) -> Outcome {
     os::raise_descriptor_limit();
-    let (db, stale) = (options.db, plan.stale);
+
+    let db = options.db;
+    let stale = plan.stale;
     let wire: &dyn Wire = match plan.protocol {
         Protocol::Binary => &Binary { db, stale },
         Protocol::Resp => &Resp { db, stale },
@@ -43,6 +45,7 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
     let login = options.login.as_ref().map(|login| encode_login(login, plan.protocol));
     let logged_in = login.transpose()?.map(|login| LoggedIn { wire, login });
     let wire = logged_in.as_ref().map_or(wire, |wire| wire);
+
     let addresses = options.addr.iter().map(|address| resolve(address, options.timeout()));
     let begin_tls = options.trust.as_ref().map(|trust| {
         move |index: usize| -> io::Result<Box<dyn Cipher>> {
@@ -66,28 +69,38 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
             duration: plan.duration,
         },
     };
+
     if logged_in.is_some() {
         check_login(&load)?;
     }
     let prepares = plan.read_share > 0.0 && !plan.no_prepare;
     let measured = measure(plan, &load, prepares);
+
     // A run that only reads has no keys of its own, and one that reached no node has written none.
     let writes = measured.as_ref().map_or(0, |tally| tally.writes.len());
     let written = if prepares { plan.keys } else { writes };
     let is_unreachable = measured.as_ref().is_err_and(Failure::is_unreachable);
     let removes = written > 0 && !is_unreachable && !plan.keep_keys;
-    if removes && plan.keys > MAX_REMOVED_KEYS.max(10 * written) {
-        eprintln!("cachecli: warning: too many names to try, so the keys {PREFIX}* are left");
-    } else if removes {
-        let wire = &Removing { wire, protocol: plan.protocol, db };
-        if let Err(error) = write_each_key(&Plan { wire, ..load.clone() }) {
-            eprintln!("cachecli: warning: some of the keys {PREFIX}* were not removed: {error}");
-        }
+    if removes {
+        remove_keys(plan, &load, db, written);
     }
 
     let tally = measured?;
     warn_of_debug_builds(options);
     Ok(report(plan, &tally))
+}
+
+/// Deletes the keys of a run that has written about `written` of them. A failure is only a warning.
+fn remove_keys(plan: &Bench, load: &Plan<'_>, db: u8, written: u64) {
+    if plan.keys > MAX_REMOVED_KEYS.max(10 * written) {
+        eprintln!("cachecli: warning: too many names to try, so the keys {PREFIX}* are left");
+        return;
+    }
+
+    let wire = &Removing { wire: load.wire, protocol: plan.protocol, db };
+    if let Err(error) = write_each_key(&Plan { wire, ..load.clone() }) {
+        eprintln!("cachecli: warning: some of the keys {PREFIX}* were not removed: {error}");
+    }
 }
 
 /// Warns if a slow build of this tool or of the first node that answers has spoilt the figures.
@@ -110,12 +123,14 @@ fn measure(plan: &Bench, load: &Plan<'_>, prepares: bool) -> Result<Tally, Failu
     if prepares {
         write_each_key(load)?;
     }
+
     let bar = progress(plan.duration);
     let tally = load::run(load, |elapsed, done| {
         bar.set_position(elapsed.as_millis() as u64);
         bar.set_message(format!("{:.0} ops/s", done as f64 / elapsed.as_secs_f64().max(1e-3)));
     });
     bar.finish_and_clear();
+
     let tally = tally.map_err(no_sockets)?;
     match &tally.last_error {
         Some(error) if tally.done() == 0 => Err(Failure::Load(error.clone())),
@@ -194,6 +209,7 @@ fn encode_login(login: &Login, protocol: Protocol) -> Result<Vec<u8>, Failure> {
         put_command(&[b"AUTH", user.as_bytes(), &password.0], &mut output);
         return Ok(output);
     }
+
     let mut output = BytesMut::new();
     encode_request(&Request::Login { user, password }, &Limits::default(), &mut output)
         .map_err(|error| Failure::Usage(format!("--user: {error}")))?;
@@ -202,15 +218,14 @@ fn encode_login(login: &Login, protocol: Protocol) -> Result<Vec<u8>, Failure> {
 
 /// Logs in once at each address, so that a wrong password fails before any key is written.
 fn check_login(load: &Plan<'_>) -> Result<(), Failure> {
-    let (idle, duration) = (load.addresses.len(), Duration::ZERO);
-    let work = Work { clients: 0, idle, duration, ..load.work.clone() };
+    let idle = load.addresses.len();
+    let work = Work { clients: 0, idle, duration: Duration::ZERO, ..load.work.clone() };
     let tally = load::run(&Plan { work, ..load.clone() }, |_, _| ()).map_err(no_sockets)?;
+
     let kind = ErrorKind::WrongPassword;
-    if tally
-        .errors
-        .keys()
-        .any(|name| name == kind.name() || Some(name.as_str()) == kind.denial_word())
-    {
+    let is_denial =
+        |name: &String| name == kind.name() || Some(name.as_str()) == kind.denial_word();
+    if tally.errors.keys().any(is_denial) {
         return Err(Error::Refused(kind, "the server refused the login".to_owned()).into());
     }
     Ok(())
@@ -253,6 +268,7 @@ fn resolve(address: &str, timeout: Duration) -> Result<SocketAddr, Failure> {
     };
     let found = dialled(address).to_socket_addrs().map_err(|error| unknown(error.to_string()))?;
     let found: Vec<_> = found.collect();
+
     let answers = |address: &&SocketAddr| TcpStream::connect_timeout(address, timeout).is_ok();
     let first = if found.len() > 1 { found.iter().find(answers) } else { None };
     first.or(found.first()).copied().ok_or_else(|| unknown("no such host".to_owned()))
@@ -269,17 +285,19 @@ fn report(plan: &Bench, tally: &Tally) -> Shown {
     let kinds = [("SET", &tally.writes), ("GET", &tally.reads)];
     let kinds = kinds.into_iter().filter(|(_, latencies)| !latencies.is_empty());
     let seconds = tally.duration.as_secs_f64();
-    let rate = |of: &Histogram<u64>| of.len() as f64 / seconds;
+    let rate = |latencies: &Histogram<u64>| latencies.len() as f64 / seconds;
+
     let row = |(name, latencies): (&str, &Histogram<u64>)| {
         let mut row = vec![name.to_owned(), format!("{:.0}", rate(latencies))];
         row.extend(histogram::cells(latencies));
         row
     };
     let rows: Vec<_> = kinds.clone().map(row).collect();
-    let picture = |(name, latencies)| format!("\n{name} latency\n{}", histogram::render(latencies));
-    let pictures: String = kinds.map(picture).collect();
+    let chart = |(name, latencies)| format!("\n{name} latency\n{}", histogram::render(latencies));
+    let charts: String = kinds.map(chart).collect();
+
     let header = [&["", "ops/s"][..], &histogram::titles()[..]].concat();
-    let note = format!("{}{pictures}", faults(plan, tally));
+    let note = format!("{}{charts}", faults(plan, tally));
     let exit = u8::from(tally.wrong > 0);
     Shown::rows(&header, &rows, report_json(plan, tally, seconds)).with_note(&note).exiting(exit)
 }
@@ -299,10 +317,10 @@ fn faults(plan: &Bench, tally: &Tally) -> String {
 }
 
 fn report_json(plan: &Bench, tally: &Tally, seconds: f64) -> Value {
-    let kind = |of: &Histogram<u64>| {
-        let mut json = histogram::figures(of);
-        json["count"] = of.len().into();
-        json["ops_per_s"] = json!(of.len() as f64 / seconds);
+    let kind = |latencies: &Histogram<u64>| {
+        let mut json = histogram::figures(latencies);
+        json["count"] = latencies.len().into();
+        json["ops_per_s"] = json!(latencies.len() as f64 / seconds);
         json
     };
     json!({
@@ -349,6 +367,7 @@ mod tests {
         wire.put_set(b"key", b"value", &mut request);
         let Command::Set { key, value, .. } = taken(codec, &request) else { panic!("no SET") };
         assert_eq!((key.db, &key.name[..], &value[..]), (0, &b"key"[..], &b"value"[..]));
+
         let mut answered = |reads, reply: &Said, expected: &dyn Fn(Reply<'_>) -> bool| {
             if reads {
                 let mut request = Vec::new();
@@ -361,6 +380,7 @@ mod tests {
             assert_eq!(length, output.len());
             assert!(expected(reply), "{output:?}");
         };
+
         let one = |answer| Said::Answers(vec![answer]);
         answered(false, &one(Answer::Stored { version: 7 }), &|reply| reply == Reply::Done);
         let item = Item { value: Bytes::from_static(b"value"), version: 7 };
@@ -380,9 +400,11 @@ mod tests {
     #[test]
     fn failures_have_the_names_of_the_library() {
         for kind in ErrorKind::ALL {
-            let (mut codec, mut request) = (BinaryCodec::default(), Vec::new());
+            let mut codec = BinaryCodec::default();
+            let mut request = Vec::new();
             Binary::default().put_get(b"key", &mut request);
             taken(&mut codec, &request);
+
             let mut output = BytesMut::new();
             codec.encode(&Said::Error(kind, "why".to_owned()), &mut output);
             let failed = Reply::Failed { kind: kind.name(), message: "why" };

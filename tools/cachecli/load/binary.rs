@@ -77,13 +77,14 @@ impl Wire for Binary {
         };
         let end = HEAD_BYTES + u32::from_le_bytes([a, b, c, d]) as usize;
         let Some(payload) = input.get(HEAD_BYTES..end) else { return Ok(None) };
+
         let reply = match status {
             DONE if reads => Reply::Value(payload.get(VERSION_BYTES..).ok_or("no version")?),
             DONE => Reply::Done,
             NOT_FOUND => Reply::Missing,
             _ => {
                 // An unknown status doesn't say whether the request took effect.
-                let known = FAILURES.iter().find(|(of, _)| *of == status);
+                let known = FAILURES.iter().find(|(code, _)| *code == status);
                 let kind = known.map_or("unknown", |(_, kind)| kind);
                 Reply::Failed { kind, message: text(payload) }
             }

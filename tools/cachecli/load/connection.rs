@@ -34,6 +34,12 @@ struct Flight {
     operation: Option<Operation>,
 }
 
+struct Tls {
+    cipher: Box<dyn Cipher>,
+    /// Number of output bytes that are encrypted already.
+    encrypted_bytes: usize,
+}
+
 /// One connection.
 pub(super) struct Connection {
     token: Token,
@@ -42,8 +48,7 @@ pub(super) struct Connection {
     /// Number of connections lost. With the token, it selects the next address.
     losses: usize,
     stream: Option<TcpStream>,
-    /// The TLS session, and the number of output bytes that are encrypted already.
-    tls: Option<(Box<dyn Cipher>, usize)>,
+    tls: Option<Tls>,
     /// Whether the server has accepted the connection.
     is_open: bool,
     /// When the connection was started or lost.
@@ -77,10 +82,14 @@ impl Connection {
         self.stream.is_some() && !self.is_open
     }
 
+    /// The index of this connection's address among those of the plan.
+    fn address_index(&self, plan: &Plan) -> usize {
+        (self.token.0 + self.losses) % plan.addresses.len()
+    }
+
     /// Starts to connect.
     pub fn open(&mut self, shared: &mut Shared) {
-        let addresses = &shared.plan.addresses;
-        let address = addresses[(self.token.0 + self.losses) % addresses.len()];
+        let address = shared.plan.addresses[self.address_index(shared.plan)];
         self.since = Instant::now();
         let stream = TcpStream::connect(address).and_then(|mut stream| {
             let both = Interest::READABLE | Interest::WRITABLE;
@@ -109,14 +118,20 @@ impl Connection {
         shared: &mut Shared,
         event: Option<&Event>,
     ) -> Result<(), String> {
-        if !self.is_open && !self.set_up(stream, shared).map_err(|error| error.to_string())? {
-            return Ok(());
+        if !self.is_open {
+            let is_accepted = self.set_up(stream, shared).map_err(|error| error.to_string())?;
+            if !is_accepted {
+                return Ok(());
+            }
         }
+
         // On Windows, each read of an empty socket causes another event, so none is tried blindly.
-        let has_input = |it: &&Event| it.is_readable() || it.is_read_closed() || it.is_error();
+        let has_input =
+            |event: &&Event| event.is_readable() || event.is_read_closed() || event.is_error();
         if let Some(event) = event.filter(has_input) {
             self.receive(stream, shared, event.is_read_closed())?;
         }
+
         if self.is_active && self.flights.len() < shared.plan.work.pipeline {
             self.queue_requests(shared);
         }
@@ -128,7 +143,8 @@ impl Connection {
         let sent = Instant::now();
         while self.flights.len() < shared.plan.work.pipeline {
             let Some(operation) = shared.requests.next() else { return };
-            let (wire, requests) = (shared.plan.wire, &shared.requests);
+            let wire = shared.plan.wire;
+            let requests = &shared.requests;
             match operation {
                 Operation::Get(_) => wire.put_get(requests.key(), &mut self.output),
                 Operation::Set(_) => {
@@ -149,11 +165,13 @@ impl Connection {
         if stream.peer_addr().is_err() {
             return Ok(false);
         }
+
         stream.set_nodelay(true)?;
         if let Some(begin) = shared.plan.tls {
-            self.tls =
-                Some((begin((self.token.0 + self.losses) % shared.plan.addresses.len())?, 0));
+            let cipher = begin(self.address_index(shared.plan))?;
+            self.tls = Some(Tls { cipher, encrypted_bytes: 0 });
         }
+
         let replies = shared.plan.wire.put_setup(&mut self.output);
         let flight = Flight { sent: Instant::now(), operation: None };
         self.flights.extend(std::iter::repeat_n(flight, replies));
@@ -178,11 +196,15 @@ impl Connection {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error.to_string()),
             };
-            if let Some((cipher, _)) = &mut self.tls {
+
+            if let Some(Tls { cipher, .. }) = &mut self.tls {
                 let result = cipher.decrypt(&shared.scratch[..count], &mut self.input);
                 result.map_err(|error| error.to_string())?;
             }
-            self.take_replies(if self.tls.is_some() { 0 } else { count }, shared)?;
+            // Decrypted bytes are in `input` already.
+            let plain_bytes = if self.tls.is_some() { 0 } else { count };
+            self.take_replies(plain_bytes, shared)?;
+
             if SHORT_READ_EMPTIES_SOCKET && count < shared.scratch.len() && !is_closed {
                 return Ok(());
             }
@@ -193,11 +215,14 @@ impl Connection {
     fn take_replies(&mut self, count: usize, shared: &mut Shared) -> Result<(), String> {
         let Shared { plan, requests, tally, scratch, in_flight, .. } = shared;
         let now = Instant::now();
+
+        // Replies are parsed in the shared buffer, unless earlier input precedes them.
         let continues = !self.input.is_empty();
         if continues {
             self.input.extend_from_slice(&scratch[..count]);
         }
         let bytes = if continues { &self.input[..] } else { &scratch[..count] };
+
         let mut taken = 0;
         while let Some(flight) = self.flights.front() {
             let reads = matches!(flight.operation, Some(Operation::Get(_)));
@@ -210,6 +235,7 @@ impl Connection {
         if self.flights.is_empty() && taken < bytes.len() {
             return Err("the server answered what was not asked".to_owned());
         }
+
         if continues {
             self.input.drain(..taken);
         } else {
@@ -219,10 +245,12 @@ impl Connection {
     }
 
     fn send(&mut self, stream: &mut TcpStream) -> IoResult<()> {
-        if let Some((cipher, encrypted)) = &mut self.tls {
-            cipher.encrypt(&self.output.split_off(*encrypted), &mut self.output)?;
-            *encrypted = self.output.len();
+        if let Some(tls) = &mut self.tls {
+            let plain = self.output.split_off(tls.encrypted_bytes);
+            tls.cipher.encrypt(&plain, &mut self.output)?;
+            tls.encrypted_bytes = self.output.len();
         }
+
         while self.written < self.output.len() {
             match stream.write(&self.output[self.written..]) {
                 Ok(count) => self.written += count,
@@ -231,10 +259,11 @@ impl Connection {
                 Err(error) => return Err(error),
             }
         }
+
         self.output.clear();
         self.written = 0;
-        if let Some((_, encrypted)) = &mut self.tls {
-            *encrypted = 0;
+        if let Some(tls) = &mut self.tls {
+            tls.encrypted_bytes = 0;
         }
         Ok(())
     }
@@ -247,6 +276,7 @@ impl Connection {
             }
             return;
         }
+
         let first = self.flights.front().map(|flight| flight.sent);
         let waits = if self.is_open { first } else { Some(self.since) };
         if waits.is_some_and(|since| now.saturating_duration_since(since) > shared.plan.timeout) {
@@ -257,12 +287,12 @@ impl Connection {
 
     /// Closes the connection. After a pause, the next address is tried.
     fn close(&mut self, why: &str, shared: &mut Shared) {
-        let addresses = &shared.plan.addresses;
-        let address = addresses[(self.token.0 + self.losses) % addresses.len()];
+        let address = shared.plan.addresses[self.address_index(shared.plan)];
         let kind = if self.is_open { Error::UNKNOWN } else { Error::UNREACHABLE };
         let count = self.flights.len().max(1);
         shared.tally.fail(kind, &format!("{address}: {why}"), count as u64);
         shared.in_flight -= self.flights.len();
+
         self.flights.clear();
         self.input.clear();
         self.output.clear();

@@ -18,13 +18,13 @@ pub fn titles() -> [&'static str; 5] {
 }
 
 /// Formats the figures for people.
-pub fn cells(of: &Histogram<u64>) -> [String; 5] {
-    FIGURES.map(|(_, quantile)| time(of.value_at_quantile(quantile)))
+pub fn cells(latencies: &Histogram<u64>) -> [String; 5] {
+    FIGURES.map(|(_, quantile)| time(latencies.value_at_quantile(quantile)))
 }
 
 /// Returns the figures as JSON, in microseconds.
-pub fn figures(of: &Histogram<u64>) -> Value {
-    let us = |quantile| json!(of.value_at_quantile(quantile) as f64 / 1000.0);
+pub fn figures(latencies: &Histogram<u64>) -> Value {
+    let us = |quantile| json!(latencies.value_at_quantile(quantile) as f64 / 1000.0);
     let named = |(name, quantile): (&str, f64)| (format!("{name}_us"), us(quantile));
     FIGURES.into_iter().map(named).collect::<serde_json::Map<_, _>>().into()
 }
@@ -38,12 +38,13 @@ fn time(ns: u64) -> String {
 }
 
 /// Renders one line per doubling of the latency. The length of the bar shows the share of requests.
-pub fn render(of: &Histogram<u64>) -> String {
+pub fn render(latencies: &Histogram<u64>) -> String {
     const WIDTH: u64 = 50;
     let mut counts = [0u64; 64];
-    for step in of.iter_recorded() {
+    for step in latencies.iter_recorded() {
         counts[step.value_iterated_to().max(1).ilog2() as usize] += step.count_at_value();
     }
+
     let first = counts.iter().position(|&count| count > 0).unwrap_or(0);
     let last = counts.iter().rposition(|&count| count > 0).map_or(0, |last| last + 1);
     let most = counts.iter().copied().max().unwrap_or(0).max(1);

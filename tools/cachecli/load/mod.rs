@@ -133,12 +133,15 @@ pub fn run(plan: &Plan, mut watch: impl FnMut(Duration, u64)) -> io::Result<Tall
         scratch: vec![0; READ_BYTES],
         in_flight: 0,
     };
+
     let mut connections: Vec<_> = (0..plan.work.clients + plan.work.idle)
         .map(|number| Connection::new(Token(number), number < plan.work.clients))
         .collect();
     for group in 0..connections.len().div_ceil(MAX_OPENING) {
         let group = group * MAX_OPENING..connections.len().min((group + 1) * MAX_OPENING);
-        connections[group.clone()].iter_mut().for_each(|connection| connection.open(&mut shared));
+        for connection in &mut connections[group.clone()] {
+            connection.open(&mut shared);
+        }
         while connections[group.clone()].iter().any(Connection::is_opening) {
             turn(&mut poll, &mut events, &mut connections, &mut shared)?;
         }
@@ -151,9 +154,13 @@ pub fn run(plan: &Plan, mut watch: impl FnMut(Duration, u64)) -> io::Result<Tall
     let start = Instant::now();
     shared.requests.begin(start + plan.work.duration);
     shared.tally.begin(start);
-    connections.iter_mut().for_each(|connection| connection.continue_exchange(&mut shared, None));
+    for connection in &mut connections {
+        connection.continue_exchange(&mut shared, None);
+    }
+
     while shared.requests.is_running() || shared.in_flight > 0 {
-        if turn(&mut poll, &mut events, &mut connections, &mut shared)? {
+        let has_checked_timeouts = turn(&mut poll, &mut events, &mut connections, &mut shared)?;
+        if has_checked_timeouts {
             watch(start.elapsed(), shared.tally.done());
         }
     }
@@ -172,13 +179,17 @@ fn turn(
         Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(false),
         result => result?,
     }
+
     for event in events.iter() {
         connections[event.token().0].continue_exchange(shared, Some(event));
     }
+
     let now = Instant::now();
     let is_time = shared.requests.check_clock(now);
     if is_time {
-        connections.iter_mut().for_each(|connection| connection.check_clock(now, shared));
+        for connection in connections {
+            connection.check_clock(now, shared);
+        }
     }
     Ok(is_time)
 }

@@ -16,7 +16,7 @@ pub struct Requests<'a> {
     work: &'a Work,
     /// When to stop. `None` before the start and after the end: then there are no requests.
     end: Option<Instant>,
-    looked: Instant,
+    checked_at: Instant,
     random: u64,
     /// A request reads if its random number is below this.
     reads_below: f64,
@@ -31,7 +31,7 @@ impl<'a> Requests<'a> {
         Self {
             work,
             end: None,
-            looked: Instant::now(),
+            checked_at: Instant::now(),
             random: 0,
             reads_below: work.read_share * u64::MAX as f64,
             next_key: work.keys.start,
@@ -53,9 +53,9 @@ impl<'a> Requests<'a> {
     /// returned true.
     pub fn check_clock(&mut self, now: Instant) -> bool {
         self.end = self.end.filter(|&end| now < end);
-        let is_time = now - self.looked >= PAUSE;
+        let is_time = now - self.checked_at >= PAUSE;
         if is_time {
-            self.looked = now;
+            self.checked_at = now;
         }
         is_time
     }
@@ -88,12 +88,14 @@ impl<'a> Requests<'a> {
     /// Generates the next request, if there is one.
     pub fn next(&mut self) -> Option<Operation> {
         self.end?;
+
         let number = self.next_key();
         self.key.clear();
         values::put_key(self.work.prefix, number, &mut self.key);
         if (self.next_random() as f64) < self.reads_below {
             return Some(Operation::Get(number));
         }
+
         self.written += 1;
         self.value.clear();
         values::put_value(&self.key, self.written, self.work.value_bytes, &mut self.value);

@@ -60,6 +60,7 @@ impl Wire for Resp {
             [kind, line @ .., b'\r'] => (*kind, line),
             other => return Err(format!("no reply of Redis: {}", text(other))),
         };
+
         let begin = end + 1;
         match kind {
             b'+' | b':' => Ok(Some((Reply::Done, begin))),

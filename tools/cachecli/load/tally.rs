@@ -65,7 +65,8 @@ impl Tally {
     }
 
     pub fn begin(&mut self, now: Instant) {
-        (self.begun, self.last_write) = (now, now);
+        self.begun = now;
+        self.last_write = now;
     }
 
     pub fn end(&mut self, now: Instant) {
@@ -111,6 +112,6 @@ impl Tally {
     }
 }
 
-fn nanoseconds(of: Duration) -> u64 {
-    u64::try_from(of.as_nanos()).unwrap_or(u64::MAX)
+fn nanoseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
