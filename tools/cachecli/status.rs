@@ -7,10 +7,12 @@
 mod members;
 mod outside;
 mod read_replicas;
+mod table;
 
 pub use members::members;
 pub use outside::is_outside;
 use read_replicas::{ask_read_replicas, mark_read_replicas, read_replicas_at};
+use table::{HEADER, Table};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +29,7 @@ use tokio::task::JoinSet;
 
 use crate::args::Options;
 use crate::commands::{Outcome, Session};
-use crate::output::{Shown, raw_rows, size};
+use crate::output::{Shown, raw_rows};
 use crate::shards::overview_at;
 use crate::upgrade::version_at;
 use crate::{across, memory, security};
@@ -38,9 +40,6 @@ pub const PATIENCE: Duration = Duration::from_secs(1);
 /// The exit code without a leader, with unavailable slots, or with several clusters. A refused
 /// write has the same exit code.
 const UNHEALTHY: u8 = 4;
-
-const HEADER: [&str; 11] =
-    ["id", "client", "peer", "role", "term", "commit", "applied", "log", "keys", "memory", "lag"];
 
 /// A member, and the status and version that it reported.
 pub struct Node {
@@ -76,7 +75,10 @@ pub struct Node {
 impl Node {
     /// Its name in the lines below the table.
     fn name(&self) -> String {
-        self.shard.as_ref().map(|it| format!("{it}/")).unwrap_or_default() + &self.member.name
+        match &self.shard {
+            Some(shard) => format!("{shard}/{}", self.member.name),
+            None => self.member.name.clone(),
+        }
     }
 
     /// The word for its role in a table, given the role that it or another node has reported.
@@ -109,7 +111,8 @@ pub fn home(nodes: &[Node]) -> u128 {
     let mut clusters: BTreeMap<u128, (usize, u64)> = BTreeMap::new();
     for status in nodes.iter().filter_map(|node| node.status.as_ref().ok()) {
         let (count, commit) = clusters.entry(status.cluster).or_default();
-        (*count, *commit) = (*count + 1, status.commit.max(*commit));
+        *count += 1;
+        *commit = status.commit.max(*commit);
     }
     clusters.remove(&0);
     clusters.into_iter().max_by_key(|&(_, rank)| rank).map_or(0, |(cluster, _)| cluster)
@@ -128,7 +131,8 @@ pub async fn ask_members(session: &mut Session) -> Result<Vec<MemberInfo>, Error
 
 /// Asks one member. It uses a single connection, which the count of clients can leave out.
 pub async fn ask(options: Options, member: MemberInfo) -> Node {
-    let (address, timeout) = ([&member.client_address], options.timeout().min(PATIENCE));
+    let address = [&member.client_address];
+    let timeout = options.timeout().min(PATIENCE);
     let mut client = options.client(&address).with_timeout(timeout);
     let mut status = client.status().await;
     if matches!(&status, Err(Error::Unreachable(reason)) if Reason::LacksPasswords.matches(reason))
@@ -136,7 +140,8 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         client = options.anonymous_client(&address).with_timeout(timeout);
         status = client.status().await;
     }
-    let stranger = status.as_ref().ok().filter(|it| it.node != member.node).cloned();
+
+    let stranger = status.as_ref().ok().filter(|status| status.node != member.node).cloned();
     if let Some(Status { name, node, .. }) = &stranger {
         let mut found =
             format!("another node answers there, {name:?} with the identity {node:032x}");
@@ -145,31 +150,39 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         }
         status = Err(Error::Unreachable(format!("{}: {found}", member.client_address)));
     }
-    let (mut version, mut security) = (None, None);
+
+    // The version decides which of the further requests the node understands.
+    let mut version = None;
     if !matches!(status, Err(Error::Unreachable(_))) {
         version = version_at(&mut client).await;
     }
-    if version.as_ref().is_some_and(|it| it.program != Program::first()) {
+    let mut security = None;
+    if version.as_ref().is_some_and(|version| version.program != Program::first()) {
         security = security::ask(&mut client).await.ok().map(|report| report.security);
     }
+
     let mut policy = None;
-    if version.as_ref().is_some_and(|it| memory::are_per_node(it.format)) && options.trust.is_none()
+    if version.as_ref().is_some_and(|version| memory::are_per_node(version.format))
+        && options.trust.is_none()
     {
         let asked = tokio::time::timeout(timeout, memory::ask_policy(&member.client_address));
         policy = asked.await.ok().flatten();
     }
+
     let mut read_replicas = BTreeSet::new();
     if let (Ok(status), Some(version)) = (&status, &version) {
         read_replicas = ask_read_replicas(&mut client, &status.members, version).await;
     }
+
     let mut info = String::new();
-    if version.as_ref().is_some_and(|it| it.program.reads.has(Feature::History)) {
+    if version.as_ref().is_some_and(|version| version.program.reads.has(Feature::History)) {
         info = ask_info(&mut client).await.unwrap_or_default();
     }
     let since_s = number_in(&info, "raft_history_since").filter(|&seconds| seconds > 0);
     let history_since = since_s.and_then(|seconds| Timestamp::from_second(seconds).ok());
-    let has_certificate = security.is_some_and(|it| it.certificate_days_left.is_some());
+    let has_certificate = security.is_some_and(|security| security.certificate_days_left.is_some());
     let is_tls_optional = has_certificate && number_in(&info, "raft_tls_only") == Some(0);
+
     let address = member.client_address.clone();
     Node {
         member,
@@ -256,7 +269,8 @@ pub async fn ask_all(session: &mut Session) -> Result<Vec<Node>, Error> {
 }
 
 async fn ask_each(options: &Options, members: Vec<MemberInfo>) -> Vec<Node> {
-    let asked: JoinSet<_> = members.into_iter().map(|it| ask(options.clone(), it)).collect();
+    let asked: JoinSet<_> =
+        members.into_iter().map(|member| ask(options.clone(), member)).collect();
     let mut nodes = asked.join_all().await;
     nodes.sort_by(|a, b| (&a.member.name, a.member.node).cmp(&(&b.member.name, b.member.node)));
     nodes
@@ -265,68 +279,77 @@ async fn ask_each(options: &Options, members: Vec<MemberInfo>) -> Vec<Node> {
 /// Asks the node of the session, which knows no members because it hasn't joined a cluster.
 async fn ask_joining_node(session: &mut Session) -> Result<Node, Error> {
     let Status { name, node, .. } = session.client.status().await?;
-    let (client_address, peer_address) = (session.client.address().to_owned(), "-".to_owned());
-    let (voter, leader, durable) = (false, false, None);
-    let member = MemberInfo { name, node, peer_address, client_address, voter, leader, durable };
+    let member = MemberInfo {
+        name,
+        node,
+        peer_address: "-".to_owned(),
+        client_address: session.client.address().to_owned(),
+        voter: false,
+        leader: false,
+        durable: None,
+    };
     session.client.disconnect();
     Ok(ask(session.options.clone(), member).await)
 }
 
+/// Asks the members of all shards, and returns them in the order of the shards. There are no shards
+/// if the cluster has no map.
+async fn ask_all_shards(session: &mut Session) -> Result<(Vec<Node>, Vec<Shard>), Error> {
+    let mut own_nodes = ask_all(session).await?;
+    if own_nodes.is_empty() {
+        let joining = ask_joining_node(session).await?;
+        return Ok((vec![joining], Vec::new()));
+    }
+    let (own, shards) = across::shards(session).await?;
+    if shards.is_empty() {
+        return Ok((own_nodes, shards));
+    }
+
+    let mut nodes = Vec::new();
+    for shard in &shards {
+        let found = if shard.id == own {
+            std::mem::take(&mut own_nodes)
+        } else {
+            let members = across::members_of(&session.options, shard).await;
+            ask_each(&session.options, members).await
+        };
+        for node in found {
+            nodes.push(Node { shard: Some(shard.name.clone()), ..node });
+        }
+    }
+    Ok((nodes, shards))
+}
+
 /// `status`
 pub async fn show(session: &mut Session) -> Outcome {
-    let mut nodes = ask_all(session).await?;
-    let (own, shards) = if nodes.is_empty() {
-        nodes.push(ask_joining_node(session).await?);
-        Default::default()
-    } else {
-        across::shards(session).await?
-    };
-    let mut near = if shards.is_empty() { Vec::new() } else { std::mem::take(&mut nodes) };
-    for shard in &shards {
-        let options = &session.options;
-        let found = match shard.id == own {
-            true => std::mem::take(&mut near),
-            false => ask_each(options, across::members_of(options, shard).await).await,
-        };
-        nodes.extend(found.into_iter().map(|it| Node { shard: Some(shard.name.clone()), ..it }));
-    }
+    let (mut nodes, shards) = ask_all_shards(session).await?;
     refuse_if_denied(nodes.iter().map(|node| &node.status))?;
-    let hearsay = outside::complete(&session.options, &mut nodes, &shards).await?;
+    let outside_note = outside::complete(&session.options, &mut nodes, &shards).await?;
     mark_read_replicas(&mut nodes, BTreeSet::new());
-    let (mut rows, mut json, mut reports) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut note, mut latest, mut has_leader) = (String::new(), None, true);
+
+    let mut table = Table::default();
     for nodes in nodes.chunk_by(|a, b| a.shard == b.shard) {
-        let shard = shards.iter().find(|it| Some(&it.name) == nodes[0].shard.as_ref());
-        let home = shard.map_or_else(|| home(nodes), |it| it.id);
-        let commit = nodes.iter().filter_map(|it| Some(it.of(home)?.commit)).max().unwrap_or(0);
-        let lag = |node: &Node| Some(commit.saturating_sub(node.of(home)?.applied));
-        rows.extend(nodes.iter().map(|node| row(node, lag(node))));
-        json.extend(nodes.iter().map(|node| node_json(node, lag(node))));
-        note.extend(old_format_warning(nodes, home));
-        note.extend(
-            nodes.iter().map(|it| warnings(it, home)).chain([memory_warnings(nodes, home)]),
-        );
-        let own = nodes.iter().filter(|node| node.of(home).is_some());
-        reports.extend(own.filter_map(|node| Some((node.name(), node.security?))));
-        let applied = nodes.iter().filter_map(|it| Some((it.of(home)?.applied, it.security?)));
-        latest = latest.or(applied.filter(|it| it.0 > 0).max_by_key(|it| it.0));
-        let knows_leader = |node: &Node| node.of(home).is_some_and(|it| it.leader.is_some());
-        has_leader &= nodes.iter().any(|node| knows_leader(node) || node.reported_role.is_some());
+        let shard = shards.iter().find(|shard| Some(&shard.name) == nodes[0].shard.as_ref());
+        let home = shard.map_or_else(|| home(nodes), |shard| shard.id);
+        table.add(nodes, home);
     }
-    let note = security::summary(&reports, latest.map(|(_, security)| security))
+    let note = security::summary(&table.security, table.latest_security)
         + &optional_tls(&nodes)
         + &loading(&nodes)
         + &histories(&nodes)
-        + &hearsay
+        + &outside_note
         + &notices(&nodes)
-        + &note;
+        + &table.warnings;
+
     let is_split = warn_of_several_clusters(&session.options, &nodes, &shards).await;
-    let is_whole = shards.len() < 2 || reach_all_slots(&session.options, &nodes).await;
+    let serves_all_slots = shards.len() < 2 || reach_all_slots(&session.options, &nodes).await;
     let mut kinds = nodes.iter().flat_map(Node::warnings).map(|warning| warning.row().kind);
-    let is_called =
+    let meets_other_cluster =
         kinds.any(|kind| matches!(kind, Kind::CalledByOtherCluster | Kind::BlockedByOtherCluster));
-    let exit = if has_leader && is_whole && !is_split && !is_called { 0 } else { UNHEALTHY };
-    Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&note).exiting(exit))
+    let is_unhealthy = table.lacks_leader || !serves_all_slots || is_split || meets_other_cluster;
+
+    let exit = if is_unhealthy { UNHEALTHY } else { 0 };
+    Ok(with_versions(&nodes, &HEADER, table.rows, table.json).with_note(&note).exiting(exit))
 }
 
 /// Fails if a node has denied its status to this user, because that node isn't unreachable.
@@ -350,6 +373,7 @@ async fn reach_all_slots(options: &Options, nodes: &[Node]) -> bool {
     let is_asked = |node: &Node| node.member.leader || node.address != node.member.client_address;
     let leaders = nodes.iter().filter(|node| is_asked(node) && node.status.is_ok());
     let views = leaders.map(ask).collect::<JoinSet<_>>().join_all().await;
+
     let mut healths = views.iter().flatten().flat_map(|view| &view.health);
     healths.all(|health| !health.is_down && !health.is_in_doubt())
 }
@@ -386,17 +410,24 @@ pub async fn statuses(
 
 /// Warns if the addresses of `--addr` lead to different clusters, and returns whether they do.
 async fn warn_of_several_clusters(options: &Options, nodes: &[Node], shards: &[Shard]) -> bool {
+    if options.addr.len() < 2 {
+        return false;
+    }
+
     let is_silent = |address: &String| {
-        nodes.iter().any(|it| it.member.client_address == *address && it.answer().is_none())
+        nodes.iter().any(|node| node.member.client_address == *address && node.answer().is_none())
     };
-    let addresses = options.addr.iter().filter(|it| options.addr.len() > 1 && !is_silent(it));
+    let addresses = options.addr.iter().filter(|address| !is_silent(address));
+
+    // All shards count as one cluster, and a node that hasn't joined any (0) doesn't count.
     let mut clusters: BTreeMap<u128, Vec<String>> = BTreeMap::new();
     for (address, status) in statuses(options, addresses).await {
-        let is_shard = shards.iter().any(|it| it.id == status.cluster);
+        let is_shard = shards.iter().any(|shard| shard.id == status.cluster);
         let cluster = if is_shard { shards[0].id } else { status.cluster };
         clusters.entry(cluster).or_default().push(address);
     }
     clusters.remove(&0);
+
     if clusters.len() > 1 {
         eprintln!(
             "cachecli: warning: the addresses lead to different clusters, which share no data:"
@@ -419,117 +450,23 @@ fn with_versions(
     let raw = raw_rows(&rows);
     for ((node, row), json) in nodes.iter().zip(&mut rows).zip(&mut json) {
         let version = node.version.as_ref();
-        row.push(version.map_or("-".to_owned(), |it| it.program.version.clone()));
-        row.push(version.map_or("-".to_owned(), |it| it.format.0.to_string()));
-        json["version"] = json!(version.map(|it| &it.program.version));
-        json["max_format"] = json!(version.map(|it| it.program.reads.0));
-        json["cluster_format"] = json!(version.map(|it| it.format.0));
-        row.extend(node.shard.clone().inspect(|shard| json["shard"] = json!(shard)));
-    }
-    let shard = nodes.iter().any(|it| it.shard.is_some()).then_some("shard");
-    Shown::rows(&[header, &["version", "format"], shard.as_slice()].concat(), &rows, json.into())
-        .with_raw(raw)
-}
-
-/// Returns the warnings that a node reports, and one if it belongs to another cluster or doesn't
-/// answer.
-fn warnings(node: &Node, home: u128) -> String {
-    let error = node.status.as_ref().err().filter(|_| node.reported_role.is_none());
-    let mut texts = Vec::from_iter(error.map(Error::to_string));
-    if let Some(status) = node.answer() {
-        texts.extend(status.warnings.iter().cloned());
-        if ![0, home].contains(&status.cluster) {
-            texts.push(format!("belongs to another cluster ({:032x})", status.cluster));
+        row.push(version.map_or("-".to_owned(), |version| version.program.version.clone()));
+        row.push(version.map_or("-".to_owned(), |version| version.format.0.to_string()));
+        json["version"] = json!(version.map(|version| &version.program.version));
+        json["max_format"] = json!(version.map(|version| version.program.reads.0));
+        json["cluster_format"] = json!(version.map(|version| version.format.0));
+        if let Some(shard) = &node.shard {
+            json["shard"] = json!(shard);
+            row.push(shard.clone());
         }
     }
-    texts.iter().map(|text| format!("warning: {}: {text}\n", node.name())).collect()
-}
 
-/// Returns a warning if the format of a cluster is so old that most commands are refused. This is
-/// no warning of the nodes, because their health would then raise alerts during an upgrade.
-fn old_format_warning(nodes: &[Node], home: u128) -> Option<String> {
-    // A node that has applied nothing reports format 1, and one that lags may report an old format.
-    let has_applied = |node: &&Node| node.of(home).is_some_and(|status| status.applied > 0);
-    let versions = nodes.iter().filter(has_applied).filter_map(|node| node.version.as_ref());
-    let format = versions.map(|version| version.format).max()?;
-    if format.has(Feature::ValueTypes) {
-        return None;
+    let mut header = header.to_vec();
+    header.extend(["version", "format"]);
+    if nodes.iter().any(|node| node.shard.is_some()) {
+        header.push("shard");
     }
-    Some(format!(
-        "warning: the cluster has {format}, which lacks hashes, lists, Lua and some safeguards: \
-         run `cachecli upgrade` once all nodes run {}\n",
-        Feature::ValueTypes.first_format().readers()
-    ))
-}
-
-/// Returns warnings if nodes have their own memory settings, and these differ.
-fn memory_warnings(nodes: &[Node], home: u128) -> String {
-    let has_own =
-        |node: &&Node| node.version.as_ref().is_some_and(|it| memory::are_per_node(it.format));
-    let settings: Vec<_> = nodes
-        .iter()
-        .filter(has_own)
-        .filter_map(|it| Some((&*it.member.name, it.of(home)?.memory_limit_bytes, it.policy)))
-        .collect();
-    memory::warnings(&settings)
-}
-
-fn row(node: &Node, lag: Option<u64>) -> Vec<String> {
-    let member = &node.member;
-    let mut row =
-        vec![member.name.clone(), member.client_address.clone(), member.peer_address.clone()];
-    match &node.status {
-        Ok(status) => row.extend([
-            node.role(status.role.name()).to_owned(),
-            status.term.to_string(),
-            status.commit.to_string(),
-            status.applied.to_string(),
-            size(status.log_bytes),
-            status.keys.to_string(),
-            size(status.memory_bytes),
-            lag.map_or("-".to_owned(), |lag| lag.to_string()),
-        ]),
-        Err(_) => {
-            row.push(node.role(node.reported_role.unwrap_or("unreachable")).to_owned());
-            row.resize(HEADER.len(), "-".to_owned());
-        }
-    }
-    row
-}
-
-fn node_json(node: &Node, lag: Option<u64>) -> Value {
-    let mut json = member_json(node);
-    security::add_fields(&mut json, node.security);
-    match &node.status {
-        Ok(status) => {
-            json["role"] = status.role.name().into();
-            json["state"] = json!(node.state);
-            json["known_leader"] = json!(status.leader);
-            json["term"] = status.term.into();
-            json["last"] = status.last.into();
-            json["durable"] = status.durable.into();
-            json["commit"] = status.commit.into();
-            json["applied"] = status.applied.into();
-            json["lag"] = json!(lag);
-            json["log_bytes"] = status.log_bytes.into();
-            json["keys"] = status.keys.into();
-            json["memory_bytes"] = status.memory_bytes.into();
-            json["memory_limit_bytes"] = status.memory_limit_bytes.into();
-            json["state_hash"] = format!("{:016x}", status.state_hash).into();
-            json["log_time_ms"] = status.log_time_ms.into();
-            json["clock_offset_ms"] = status.clock_offset_ms.into();
-            json["cluster"] = format!("{:032x}", status.cluster).into();
-            json["warnings"] = json!(status.warnings);
-            json["warning_details"] = node.warnings().iter().map(Warning::to_json).collect();
-            json["history_since_ms"] = json!(node.history_since.map(Timestamp::as_millisecond));
-        }
-        Err(error) => {
-            json["role"] = node.reported_role.unwrap_or("unreachable").into();
-            json["state"] = json!(node.reported_role.is_none().then_some("down"));
-            json["error"] = error.to_string().into();
-        }
-    }
-    json
+    Shown::rows(&header, &rows, json.into()).with_raw(raw)
 }
 
 fn member_json(Node { member, is_read_replica, .. }: &Node) -> Value {

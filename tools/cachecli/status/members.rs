@@ -23,13 +23,16 @@ pub async fn members(session: &mut Session) -> Outcome {
             leads.to_owned(),
         ]
     };
+
     // Raw output has no versions, so it need not wait for a member that doesn't answer.
     if session.options.output == Output::Raw {
         let members = ask_members(session).await?;
         let replicas = read_replicas_at(session, &members).await;
-        let rows: Vec<_> = members.iter().map(|it| row(it, replicas.contains(&it.node))).collect();
+        let rows: Vec<_> =
+            members.iter().map(|member| row(member, replicas.contains(&member.node))).collect();
         return Ok(Shown::rows(&HEADER, &rows, Value::Null));
     }
+
     let nodes = ask_all(session).await?;
     let rows: Vec<_> = nodes.iter().map(|node| row(&node.member, node.is_read_replica)).collect();
     let json: Vec<_> = nodes.iter().map(member_json).collect();

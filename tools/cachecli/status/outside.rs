@@ -20,20 +20,23 @@ pub async fn complete(
     nodes: &mut [Node],
     shards: &[Shard],
 ) -> Result<String, Error> {
-    let is_advertised = |address: &&String| nodes.iter().any(|it| it.address == **address);
+    let is_advertised = |address: &&String| nodes.iter().any(|node| node.address == **address);
     let given = Vec::from_iter(options.addr.iter().filter(|address| !is_advertised(address)));
     if nodes.iter().all(|node| node.answer().is_some()) {
         return Ok(String::new());
     }
+
     let answers = answers_at(options, given.into_iter()).await;
     refuse_if_denied(answers.iter().map(|(_, answer)| answer))?;
+
     let mut witness = None;
     for (address, answer) in answers {
         let Ok(status) = answer else { continue };
         let is_missed = |node: &&mut Node| node.member.node == status.node && node.status.is_err();
         let Some(node) = nodes.iter_mut().find(is_missed) else { continue };
         let moved = MemberInfo { client_address: address.clone(), ..node.member.clone() };
-        let (member, shard) = (node.member.clone(), node.shard.take());
+        let member = node.member.clone();
+        let shard = node.shard.take();
         *node = Node { member, shard, ..ask(options.clone(), moved).await };
         witness.get_or_insert((address, status));
     }
@@ -44,9 +47,14 @@ pub async fn complete(
         return Ok(String::new());
     };
     let mut serving = Vec::new();
-    if let (false, Ok(Some(overview))) = (shards.is_empty(), overview_at(&mut client).await) {
-        serving.extend(overview.health.iter().filter(|it| !it.is_down).map(|it| it.shard));
+    let overview = overview_at(&mut client).await;
+    if !shards.is_empty()
+        && let Ok(Some(overview)) = overview
+    {
+        let running = overview.health.iter().filter(|health| !health.is_down);
+        serving.extend(running.map(|health| health.shard));
     }
+
     for node in nodes.iter_mut().filter(|node| node.answer().is_none()) {
         let shard = shards.iter().find(|shard| Some(&shard.name) == node.shard.as_ref());
         node.reported_role = match shard.filter(|shard| shard.id != status.cluster) {
@@ -54,6 +62,7 @@ pub async fn complete(
             None => role_by(&status, &problems, node.member.node),
         };
     }
+
     if nodes.iter().all(|node| node.reported_role.is_none()) {
         return Ok(String::new());
     }
@@ -77,8 +86,9 @@ pub async fn is_outside(session: &Session) -> Result<bool, Error> {
 
 /// The role of a member, if the leader of the `witness` node receives heartbeat responses from it.
 fn role_by(witness: &Status, problems: &[Problem], node: u128) -> Option<&'static str> {
-    let is_absent =
-        |it: &Problem| [it.node, it.peer] == [node; 2] && it.severity == Severity::Absent;
+    let is_absent = |problem: &Problem| {
+        problem.node == node && problem.peer == node && problem.severity == Severity::Absent
+    };
     if witness.leader.is_none() || problems.iter().any(is_absent) {
         return None;
     }
