@@ -19,9 +19,10 @@ use crate::status::PATIENCE;
 pub async fn shards(session: &Session) -> Result<(ShardId, Vec<Shard>), Error> {
     let client = &mut session.options.client(&[session.client.address()]);
     // Older versions close the connection at a request that they don't know.
-    if !client.version().await.is_ok_and(|it| it.format.has(Feature::Shards)) {
+    if !client.version().await.is_ok_and(|version| version.format.has(Feature::Shards)) {
         return Ok(Default::default());
     }
+
     match map_at(client).await {
         Ok((own, map)) if map.revision > 0 && map.get(own).is_some() => Ok((own, map.shards)),
         Err(Error::Unreachable(why) | Error::Unknown(why)) => Err(Error::Unreachable(why)),
@@ -32,16 +33,20 @@ pub async fn shards(session: &Session) -> Result<(ShardId, Vec<Shard>), Error> {
 /// Asks a shard for its members. Without an answer, they are the map's voters, named by address.
 pub async fn members_of(options: &Options, shard: &Shard) -> Vec<MemberInfo> {
     let mut client = client_of(options, shard).with_timeout(options.timeout().min(PATIENCE));
-    let listed = shard.nodes.iter().cloned().map(|it| MemberInfo {
-        name: it.client_address.clone(),
-        node: it.id,
-        peer_address: it.peer_address,
-        client_address: it.client_address,
+    let listed = shard.nodes.iter().cloned().map(|node| MemberInfo {
+        name: node.client_address.clone(),
+        node: node.id,
+        peer_address: node.peer_address,
+        client_address: node.client_address,
         voter: true,
         leader: false,
         durable: None,
     });
-    client.members().await.ok().filter(|it| !it.is_empty()).unwrap_or_else(|| listed.collect())
+
+    match client.members().await {
+        Ok(members) if !members.is_empty() => members,
+        _ => listed.collect(),
+    }
 }
 
 fn crosses_slots(error: &Error) -> bool {
@@ -71,7 +76,10 @@ pub async fn run_batch(
 ) -> Result<Vec<Answer>, Error> {
     match client.run_batch(Batch::all(commands.clone()), consistency).await {
         Ok(answers) => Ok(answers.unwrap_or_default()),
-        Err(it) => split(it, &mut options.client(&[client.address()]), commands, consistency).await,
+        Err(error) => {
+            let mut without_session = options.client(&[client.address()]);
+            split(error, &mut without_session, commands, consistency).await
+        }
     }
 }
 
@@ -86,25 +94,34 @@ pub async fn split(
     if !crosses_slots(&error) {
         return Err(error);
     }
-    let mut parts = BTreeMap::<_, Vec<_>>::new();
+
+    let mut indexes_by_slot = BTreeMap::<_, Vec<_>>::new();
     for (i, command) in commands.iter().enumerate() {
-        command.each_key(&mut |key| parts.entry(slot_of(&key.name)).or_default().push(i));
+        command.each_key(&mut |key| indexes_by_slot.entry(slot_of(&key.name)).or_default().push(i));
     }
-    let requests = parts.values().map(|part| {
-        let batch = Batch::all(part.iter().map(|&i| commands[i].clone()).collect());
+    let requests = indexes_by_slot.values().map(|indexes| {
+        let batch = Batch::all(indexes.iter().map(|&i| commands[i].clone()).collect());
         Request::Run { batch, consistency, session: None }
     });
     let results = client.call_many(requests.collect()).await;
+
+    // Once a slot may have been written, an error must not claim that nothing took effect.
     let has_written = commands[0].is_write()
-        && results.iter().any(|it| matches!(it, Ok(_) | Err(Error::Unknown(_))));
+        && results.iter().any(|result| matches!(result, Ok(_) | Err(Error::Unknown(_))));
+
     let mut answers = vec![Answer::Done; commands.len()];
-    for (part, result) in parts.into_values().zip(results) {
+    for (indexes, result) in indexes_by_slot.into_values().zip(results) {
         match result {
-            Ok(Reply::Answers(all)) => {
-                part.into_iter().zip(all).for_each(|it| answers[it.0] = it.1)
+            Ok(Reply::Answers(of_slot)) => {
+                for (i, answer) in indexes.into_iter().zip(of_slot) {
+                    answers[i] = answer;
+                }
             }
-            Err(it) if has_written => return Err(Error::Unknown(format!("for some keys: {it}"))),
-            result => _ = result?,
+            Err(error) if has_written => {
+                return Err(Error::Unknown(format!("for some keys: {error}")));
+            }
+            Err(error) => return Err(error),
+            Ok(_) => {}
         }
     }
     Ok(answers)

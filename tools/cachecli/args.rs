@@ -60,6 +60,7 @@ impl Args {
         for warning in variables::warnings_of_client(&program, &VARIABLES_WITHOUT_FLAG) {
             eprintln!("cachecli: warning: {warning}");
         }
+
         let arranged = data_words::arrange(&program, std::env::args_os().collect())?;
         let mut args: Self = command_line::parse(crate::help::arrange(program), &arranged.args)?;
         args.may_have_password = arranged.may_have_password;
@@ -449,7 +450,8 @@ impl FromArgMatches for Words {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|words| *self = words)
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
     }
 }
 
@@ -540,6 +542,7 @@ pub fn with_tip(mut error: clap::Error) -> clap::Error {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![advice.into()]));
         return error;
     }
+
     let Some(ContextValue::String(argument)) = error.get(ContextKind::InvalidArg) else {
         return error;
     };
@@ -556,6 +559,7 @@ pub fn with_tip(mut error: clap::Error) -> clap::Error {
         option if option.starts_with('-') => return error,
         _ => "put a key or value with spaces in quotes: 'hello world'".to_owned(),
     };
+
     let tips = ContextValue::StyledStrs(vec![StyledStr::from(tip)]);
     error.insert(ContextKind::Suggested, tips);
     error

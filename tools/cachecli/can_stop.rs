@@ -37,6 +37,13 @@ struct Answer {
     read_replicas: BTreeSet<u128>,
 }
 
+/// The reason why a node can't stop.
+enum Refusal {
+    /// Waiting may help.
+    Temporary(String),
+    Permanent(String),
+}
+
 /// The result of one round of questions.
 #[derive(Default)]
 struct Survey {
@@ -57,13 +64,24 @@ impl Survey {
         ends: impl Fn(&Self) -> bool,
     ) -> Self {
         // A member's own address may not work from here, as outside of its container.
-        let is_other = |it: &&String| members.iter().all(|member| member.client_address != **it);
+        let is_other =
+            |address: &&String| members.iter().all(|member| member.client_address != **address);
         let given = statuses(options, options.addr.iter().filter(is_other)).await;
-        let given = given.into_iter().map(|(address, it)| (it.node, address)).collect();
-        let (mut survey, mut commit, mut until) = (Self { members, ..Self::default() }, None, None);
+        let given = given.into_iter().map(|(address, status)| (status.node, address)).collect();
+
+        let mut survey = Self { members, ..Self::default() };
+        let mut commit = None;
+        let mut grace_end = None;
         loop {
             survey.renew(options, &given, &mut commit).await;
-            if ends(&survey) || Instant::now() >= *until.get_or_insert(Instant::now() + GRACE) {
+            if ends(&survey) {
+                return survey;
+            }
+
+            // The grace period begins after the first round.
+            let now = Instant::now();
+            let until = *grace_end.get_or_insert(now + GRACE);
+            if now >= until {
                 return survey;
             }
             sleep(INTERVAL).await;
@@ -79,77 +97,106 @@ impl Survey {
     ) {
         let mut asked = JoinSet::new();
         for mut member in self.members.iter().cloned() {
-            member.client_address =
-                given.get(&member.node).cloned().unwrap_or(member.client_address);
+            if let Some(address) = given.get(&member.node) {
+                member.client_address.clone_from(address);
+            }
             let options = options.clone();
             asked.spawn(async move { (member.node, ask_problems(options, member).await) });
         }
         let answers = BTreeMap::from_iter(asked.join_all().await);
         let all = || answers.values().flatten();
-        let leaders = all().map(|it| &it.status).filter(|it| it.role == RoleName::Leader);
-        let leader = leaders.max_by_key(|it| it.term);
+
+        // A deposed leader may not know of its successor yet, so the highest term counts.
+        let leaders =
+            all().map(|answer| &answer.status).filter(|status| status.role == RoleName::Leader);
+        let leader = leaders.max_by_key(|status| status.term);
         if let Some(leader) = leader {
             self.members.clone_from(&leader.members);
             commit.get_or_insert(leader.commit);
         }
         self.has_leader = leader.is_some();
-        self.problems = all().flat_map(|it| it.problems.clone()).collect();
-        self.read_replicas = all().flat_map(|it| it.read_replicas.clone()).collect();
+
+        self.problems = all().flat_map(|answer| answer.problems.clone()).collect();
+        self.read_replicas = all().flat_map(|answer| answer.read_replicas.clone()).collect();
         for member in &self.members {
             let reason = match answers.get(&member.node) {
                 Some(Ok(Answer { status, .. })) => explain_unfit(member, status, leader, *commit),
                 Some(Err(error)) => Some(error.to_string()),
                 None => Some("it has only just joined".to_owned()),
             };
-            let text = reason.map(|reason| format!("{}: {reason}", member.name));
-            self.problems
-                .extend(text.map(|it| Problem::new([member.node; 2], Severity::Absent, &it)));
+            if let Some(reason) = reason {
+                let text = format!("{}: {reason}", member.name);
+                self.problems.push(Problem::new([member.node; 2], Severity::Absent, &text));
+            }
         }
-        let runs = |it: &MemberInfo| answers.get(&it.node).is_some_and(Result::is_ok);
-        let will_vote = |it: &MemberInfo| runs(it) && !self.read_replicas.contains(&it.node);
-        let count = self.members.iter().filter(|it| it.voter || will_vote(it)).count();
+
+        let runs = |member: &MemberInfo| answers.get(&member.node).is_some_and(Result::is_ok);
+        let will_vote =
+            |member: &MemberInfo| runs(member) && !self.read_replicas.contains(&member.node);
+        let count = self.members.iter().filter(|member| member.voter || will_vote(member)).count();
         self.is_too_small = matches!(count, 1 | 2);
     }
 
     fn voters(&self) -> Vec<u128> {
-        self.members.iter().filter(|it| it.voter).map(|it| it.node).collect()
+        self.members.iter().filter(|member| member.voter).map(|member| member.node).collect()
     }
 
     /// The warnings about single members. These still count, but might not after a restart.
     fn warnings(&self) -> BTreeSet<String> {
-        let is_of_member = |it: &&Problem| it.severity == Severity::Warning && it.node == it.peer;
+        let is_of_member = |problem: &&Problem| {
+            problem.severity == Severity::Warning && problem.node == problem.peer
+        };
         self.problems.iter().filter(is_of_member).map(|problem| problem.text.clone()).collect()
     }
 
-    /// Checks that the cluster survives the stop of a node. An error tells whether waiting may help.
-    fn check_can_stop(&self, name: &str) -> Result<(), (String, bool)> {
-        let is_meant = |it: &&MemberInfo| is_called(it, name);
+    /// Checks that the cluster survives the stop of a node.
+    fn check_can_stop(&self, name: &str) -> Result<(), Refusal> {
+        let is_meant = |member: &&MemberInfo| is_called(member, name);
         let member = match self.members.iter().filter(is_meant).collect::<Vec<_>>()[..] {
             [member] => member,
-            [] => return Err((format!("no member is known as {name}"), !self.has_leader)),
+            [] => {
+                let reason = format!("no member is known as {name}");
+                if self.has_leader {
+                    return Err(Refusal::Permanent(reason));
+                }
+                return Err(Refusal::Temporary(reason));
+            }
             ref several => {
-                let all = several.iter().map(|it| format!("{} at {}", id(it), it.peer_address));
+                let all = several
+                    .iter()
+                    .map(|member| format!("{} at {}", id(member), member.peer_address));
                 let all = all.collect::<Vec<_>>().join(", ");
-                return Err((format!("{name} is ambiguous; name one of these: {all}"), true));
+                let reason = format!("{name} is ambiguous; name one of these: {all}");
+                return Err(Refusal::Temporary(reason));
             }
         };
+
         // Only the leader knows for certain that the member hasn't been promoted.
         if self.has_leader && !member.voter && self.read_replicas.contains(&member.node) {
             return Ok(());
         }
+
         let refusal = format!("the cluster would stop without {name}");
         if member.voter && self.voters().len() <= 2 {
             let reason = format!("{refusal}: one or two voters tolerate no failure, so add a node");
-            return Err((reason, !self.is_too_small));
+            if self.is_too_small {
+                return Err(Refusal::Permanent(reason));
+            }
+            return Err(Refusal::Temporary(reason));
         }
-        let stop = Problem::new([member.node; 2], Severity::Absent, "");
-        if spare_voters(&self.voters(), &[&self.problems[..], &[stop]].concat()).is_some() {
+
+        let mut after_stop = self.problems.clone();
+        after_stop.push(Problem::new([member.node; 2], Severity::Absent, ""));
+        if spare_voters(&self.voters(), &after_stop).is_some() {
             return Ok(());
         }
-        let matters = |it: &&Problem| it.severity != Severity::Warning && !it.concerns(member.node);
+
+        let matters = |problem: &&Problem| {
+            problem.severity != Severity::Warning && !problem.concerns(member.node)
+        };
         let reasons: BTreeSet<_> =
-            self.problems.iter().filter(matters).map(|it| &*it.text).collect();
-        Err((format!("{refusal}:\n  {}", Vec::from_iter(reasons).join("\n  ")), true))
+            self.problems.iter().filter(matters).map(|problem| &*problem.text).collect();
+        Err(Refusal::Temporary(format!("{refusal}:\n  {}", Vec::from_iter(reasons).join("\n  "))))
     }
 }
 
@@ -157,18 +204,22 @@ fn id(member: &MemberInfo) -> String {
     format!("{:032x}", member.node)
 }
 
-fn is_called(it: &MemberInfo, name: &str) -> bool {
-    [&it.name, &it.client_address, &it.peer_address, &id(it)].iter().any(|it| *it == name)
+fn is_called(member: &MemberInfo, name: &str) -> bool {
+    let id = id(member);
+    let names = [&member.name, &member.client_address, &member.peer_address, &id];
+    names.iter().any(|known| *known == name)
 }
 
 /// Returns the members of the shard that has this node, or else those of the session's.
 async fn members_around(session: &mut Session, name: &str) -> Result<Vec<MemberInfo>, Failure> {
     let mut all = vec![ask_members(session).await?];
     let (own, shards) = across::shards(session).await?;
-    for shard in shards.iter().filter(|it| it.id != own) {
+    for shard in shards.iter().filter(|shard| shard.id != own) {
         all.push(across::members_of(&session.options, shard).await);
     }
-    let mut found = all.iter().filter(|members| members.iter().any(|it| is_called(it, name)));
+
+    let mut found =
+        all.iter().filter(|members| members.iter().any(|member| is_called(member, name)));
     match (found.next(), found.next()) {
         (only, None) => Ok(only.unwrap_or(&all[0]).clone()),
         _ => Err(Failure::Condition(format!("several shards have a {name}: name its address"))),
@@ -180,7 +231,8 @@ async fn ask_problems(options: Options, member: MemberInfo) -> Result<Answer, Er
     let node = ask(options, member).await;
     let mut answer =
         Answer { status: node.status?, problems: Vec::new(), read_replicas: node.read_replicas };
-    if node.version.is_none_or(|it| it.program.reads.has(Feature::ProblemReports))
+
+    if node.version.is_none_or(|version| version.program.reads.has(Feature::ProblemReports))
         && let Reply::Problems(problems) = client.call(Request::Problems).await?
     {
         answer.problems = problems;
@@ -197,14 +249,15 @@ fn explain_unfit(
 ) -> Option<String> {
     let warning =
         status.warnings.iter().find(|text| Warning::read(text).row().level == Level::Critical);
-    if warning.is_some() {
-        warning.cloned()
-    } else if status.leader.is_none() || leader.is_none_or(|it| it.term != status.term) {
-        Some("it has no leader that answers".to_owned())
-    } else {
-        let lags = member.durable.min(Some(status.applied)) < commit;
-        lags.then(|| "it lacks committed entries".to_owned())
+    if let Some(warning) = warning {
+        return Some(warning.clone());
     }
+    if status.leader.is_none() || leader.is_none_or(|leader| leader.term != status.term) {
+        return Some("it has no leader that answers".to_owned());
+    }
+
+    let lags = member.durable.min(Some(status.applied)) < commit;
+    lags.then(|| "it lacks committed entries".to_owned())
 }
 
 /// `can-stop`
@@ -214,6 +267,7 @@ pub async fn run(session: &mut Session, name: &str, wait: Duration) -> Outcome {
     for warning in warnings {
         eprintln!("cachecli: warning: {warning}");
     }
+
     match outcome {
         Err(Failure::Condition(reason)) if is_outside(session).await? => {
             Err(Failure::Condition(format!("{reason}\n{FROM_OUTSIDE}")))
@@ -230,25 +284,28 @@ async fn survey_until(
     wait: Duration,
     warnings: &mut BTreeSet<String>,
 ) -> Outcome {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         let failure = match members_around(session, name).await {
             Ok(members) => {
-                let ends = |it: &Survey| !matches!(it.check_can_stop(name), Err((_, true)));
+                let ends = |survey: &Survey| {
+                    !matches!(survey.check_can_stop(name), Err(Refusal::Temporary(_)))
+                };
                 let survey = Survey::take(&session.options, members, ends).await;
                 *warnings = survey.warnings();
                 match survey.check_can_stop(name) {
                     Ok(()) => {
                         return Ok(done(&format!("the cluster keeps working without {name}")));
                     }
-                    Err((reason, true)) => Failure::Condition(reason),
-                    Err((reason, false)) => return Err(Failure::Condition(reason)),
+                    Err(Refusal::Temporary(reason)) => Failure::Condition(reason),
+                    Err(Refusal::Permanent(reason)) => return Err(Failure::Condition(reason)),
                 }
             }
             Err(failure) if failure.is_unreachable() => failure,
             Err(failure) => return Err(failure),
         };
-        if begun.elapsed() >= wait {
+
+        if started_at.elapsed() >= wait {
             return Err(failure);
         }
         sleep(INTERVAL).await;
@@ -258,8 +315,9 @@ async fn survey_until(
 /// Warns if the cluster would stop with the next voter that fails. It asks the members from before a
 /// removal, because the node of the session may be the one that has left.
 pub async fn warn_of_no_spare_voter(options: &Options, before: Vec<MemberInfo>) {
-    let has_spare = |it: &Survey| spare_voters(&it.voters(), &it.problems) > Some(0);
-    let ends = |it: &Survey| it.members.is_empty() || it.is_too_small || has_spare(it);
+    let has_spare = |survey: &Survey| spare_voters(&survey.voters(), &survey.problems) > Some(0);
+    let ends =
+        |survey: &Survey| survey.members.is_empty() || survey.is_too_small || has_spare(survey);
     let survey = Survey::take(options, before, ends).await;
     if survey.has_leader && !has_spare(&survey) {
         eprintln!(

@@ -50,11 +50,13 @@ fn file_name(name: &str) -> Result<String, String> {
 fn node(text: &str) -> Result<Node, String> {
     let (name, hosts) = text.split_once('=').unwrap_or((text, ""));
     file_name(name)?;
+
     let is_host = |host: &&str| ServerName::try_from(host.trim_start_matches("*.")).is_ok();
     let mut hosts: Vec<_> = split_list(hosts).collect();
     if let Some(wrong) = hosts.iter().find(|host| !is_host(host)) {
         return Err(format!("{wrong:?} is not a host name or IP address; write it without a port"));
     }
+
     hosts.extend([name, "localhost", "127.0.0.1", "::1"].into_iter().filter(is_host));
     hosts.sort_unstable();
     hosts.dedup();
@@ -69,13 +71,15 @@ pub fn run(plan @ Cert { nodes, clients, dir, days }: &Cert) -> Outcome {
     let paths = |name: &str| ["crt", "key"].map(|kind| dir.join(format!("{name}.{kind}")));
     let shown = |name: &str| paths(name).map(|path| path.display().to_string());
     fs::create_dir_all(dir).map_err(failed)?;
-    let own = paths("ca");
-    let is_new = !own.iter().any(|path| path.exists());
+
+    let ca_paths = paths("ca");
+    let is_new = !ca_paths.iter().any(|path| path.exists());
     if is_new {
-        create(&own, &Authority::create()?).map_err(failed)?;
+        create(&ca_paths, &Authority::create()?).map_err(failed)?;
     }
-    let authority = Authority::load(&own[0], &own[1])?;
-    let ([ca, ca_key], verb) = (shown("ca"), if is_new { "Made" } else { "Used" });
+    let authority = Authority::load(&ca_paths[0], &ca_paths[1])?;
+    let [ca, ca_key] = shown("ca");
+    let verb = if is_new { "Made" } else { "Used" };
     let mut text = format!("{verb} the CA {ca}. Keep {ca_key} secret; no node needs it.\n");
 
     let mut listed_nodes = Vec::new();
@@ -124,6 +128,7 @@ fn check_holders(Cert { nodes, clients, dir, .. }: &Cert) -> Result<(), Failure>
             )));
         }
     }
+
     for name in clients {
         // Some file systems ignore the case of letters.
         let is_node = nodes.iter().any(|node| node.name.eq_ignore_ascii_case(name));
@@ -148,7 +153,13 @@ fn create([certificate, key]: &[PathBuf; 2], issued: &Issued) -> io::Result<()> 
 fn replace(paths: &[PathBuf; 2], issued: &Issued) -> io::Result<()> {
     let new = paths.each_ref().map(|path| path.with_added_extension("tmp"));
     // An interrupted run may have left these files.
-    new.iter().for_each(|path| drop(fs::remove_file(path)));
+    for path in &new {
+        let _ = fs::remove_file(path);
+    }
+
     create(&new, issued)?;
-    new.iter().zip(paths).try_for_each(|(new, path)| os::rename(new, path))
+    for (new, path) in new.iter().zip(paths) {
+        os::rename(new, path)?;
+    }
+    Ok(())
 }

@@ -10,7 +10,7 @@ use raftcache::protocol::calls::declaration_of;
 use raftcache::raft::Membership;
 use raftcache::request::security::SecurityChange;
 use raftcache::request::{
-    self, Answer, Condition, Consistency, ErrorKind, Expiry, Item, Key, Operation, Ttl,
+    self, Answer, Condition, Consistency, ErrorKind, Expiry, Key, Operation, Ttl,
 };
 use serde_json::{Value, json};
 
@@ -144,11 +144,11 @@ impl Session {
     }
 
     /// Applies `--key-hex` to the keys among the arguments of a command.
-    fn with_keys(&self, words: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
-        let mut decoded = words.clone();
-        if let Some(command) = declaration_of(&words).filter(|it| it.fits(words.len())) {
-            for (i, _) in command.keys_of(words.len(), |i| &words[i]) {
-                decoded[i] = self.key(&words[i])?.name;
+    fn with_keys(&self, args: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
+        let mut decoded = args.clone();
+        if let Some(command) = declaration_of(&args).filter(|command| command.fits(args.len())) {
+            for (i, _) in command.keys_of(args.len(), |i| &args[i]) {
+                decoded[i] = self.key(&args[i])?.name;
             }
         }
         Ok(decoded)
@@ -160,6 +160,7 @@ impl Session {
         let Some(address) = self.known.find_living(&self.options, &current).await else {
             return false;
         };
+
         if address != current {
             eprintln!("cachecli: {current} doesn't answer; continuing with {address}");
             self.options.addr.retain(|known| *known != address);
@@ -183,11 +184,15 @@ impl Session {
                 _ => self.known.refresh(&mut self.client).await,
             }
         }
+
         let outcome = self.execute(command).await;
-        if matches!(outcome, Err(Failure::Client(Error::Unreachable(_) | Error::Unknown(_))))
-            && self.change_node().await
-            && let Some(command) = again
-        {
+        if !matches!(outcome, Err(Failure::Client(Error::Unreachable(_) | Error::Unknown(_)))) {
+            return outcome;
+        }
+
+        // The next command of a prompt needs a running node too, even if this one isn't repeated.
+        let has_node = self.change_node().await;
+        if has_node && let Some(command) = again {
             return self.execute(command).await;
         }
         outcome
@@ -197,6 +202,7 @@ impl Session {
     /// instead, as far as that can be found out.
     pub async fn run(&mut self, command: Command) -> Outcome {
         let outcome = self.execute_anywhere(command).await;
+
         if let Err(Failure::Client(Error::Unreachable(_) | Error::Unknown(_))) = outcome
             && let Some(tip) =
                 diagnosis::explain_silence(&self.options, self.client.address()).await
@@ -213,6 +219,7 @@ impl Session {
 
     async fn execute(&mut self, command: Command) -> Outcome {
         global_options::check(&self.options, &command)?;
+
         match command {
             Command::Set { key, value, ttl, keep_ttl, nx, xx } => {
                 let expiry = ttl.map_or(Expiry::Never, after);
@@ -251,9 +258,15 @@ impl Session {
                 let number = self.client.increment(self.key(&key)?, by).await?;
                 Ok(Shown::text(number.to_string(), json!({ "value": number })))
             }
-            Command::Subscribe(it) => subscribe::run(&self.options, "subscribe", it).await,
-            Command::Psubscribe(it) => subscribe::run(&self.options, "psubscribe", it).await,
-            Command::Ssubscribe(it) => subscribe::run(&self.options, "ssubscribe", it).await,
+            Command::Subscribe(channels) => {
+                subscribe::run(&self.options, "subscribe", channels).await
+            }
+            Command::Psubscribe(channels) => {
+                subscribe::run(&self.options, "psubscribe", channels).await
+            }
+            Command::Ssubscribe(channels) => {
+                subscribe::run(&self.options, "ssubscribe", channels).await
+            }
             Command::Call { words, stale } if lacks_cursor(&words) => self.scan(words, stale).await,
             Command::Call { words, stale } => {
                 let words = self.with_keys(words)?;
@@ -318,10 +331,12 @@ impl Session {
         // An older node would close the connection, which reads like a failure of the network.
         let version = upgrade::version_at(&mut self.client).await;
         let needed = Feature::ReadReplicas.first_format();
-        if let Some(reason) = version.and_then(|it| it.program.explain_too_old("the node", needed))
+        if let Some(version) = version
+            && let Some(reason) = version.program.explain_too_old("the node", needed)
         {
             return Err(Failure::Condition(reason));
         }
+
         self.client.promote(name.clone()).await?;
         Ok(done(&format!("{name} is a voter; if it has --read-replica, remove that flag")))
     }
@@ -336,6 +351,7 @@ impl Session {
         if !self.can_ask() {
             return Err(Failure::Usage(format!("{warning} Add --yes to confirm that")));
         }
+
         eprint!("{warning} {question} [y/N] ");
         let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
         Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
@@ -350,6 +366,7 @@ impl Session {
         if !is_confirmed && !self.agrees(WARNING, &question)? {
             return Err(Failure::Condition("no cluster was bootstrapped".to_owned()));
         }
+
         self.client.found(without).await?;
         Ok(done(&format!("the cluster is bootstrapped without {names}")))
     }
@@ -364,6 +381,7 @@ impl Session {
         if name.is_empty() {
             eprintln!("cachecli: warning: the key is empty; is a shell variable unset?");
         }
+
         let shown_name = text(name);
         match self.client.set_with(self.key(name)?, value, expiry, condition).await? {
             SetOutcome::Stored { version } => Ok(Shown::text("OK", json!({ "version": version }))),
@@ -393,32 +411,35 @@ impl Session {
         };
         let items = answers.into_iter().map(item).collect::<Result<Vec<_>, _>>()?;
         let missing = items.iter().any(Option::is_none);
-        let json: serde_json::Map<String, Value> = names
-            .iter()
-            .zip(&items)
-            .map(|(name, item)| (text(name), item.as_ref().map_or(Value::Null, item_json)))
-            .collect();
-        let found = names.iter().zip(&items);
-        let raw = found.clone().filter_map(|(name, item)| Some((name, item.as_ref()?)));
-        let raw = raw.flat_map(|(name, item)| [&name[..], b"\t", &item.value, b"\n"].concat());
-        let row = |(name, item): (&Bytes, &Option<Item>)| {
-            let value = item.as_ref().map_or("(missing)".to_owned(), |item| escaped(&item.value));
-            vec![escaped(name), value]
-        };
-        let rows: Vec<Vec<String>> = found.clone().map(row).collect();
-        let shown = Shown::rows(&["key", "value"], &rows, json.into()).with_raw(raw.collect());
+
+        let mut json = serde_json::Map::new();
+        let mut rows = Vec::new();
+        let mut raw = Vec::new();
+        for (name, item) in names.iter().zip(&items) {
+            let Some(item) = item else {
+                json.insert(text(name), Value::Null);
+                rows.push(vec![escaped(name), "(missing)".to_owned()]);
+                continue;
+            };
+            json.insert(text(name), item_json(item));
+            rows.push(vec![escaped(name), escaped(&item.value)]);
+            raw.extend([&name[..], b"\t", &item.value, b"\n"].concat());
+        }
+
+        let shown = Shown::rows(&["key", "value"], &rows, json.into()).with_raw(raw);
         Ok(shown.exiting(u8::from(missing)))
     }
 
     /// Follows the cursor of SCAN to its end.
-    async fn scan(&mut self, mut words: Vec<Bytes>, stale: bool) -> Outcome {
-        words.splice(1..1, ["0", "COUNT", "1000"].map(Bytes::from));
-        let (db, mut keys) = (self.options.db, Vec::new());
+    async fn scan(&mut self, mut args: Vec<Bytes>, stale: bool) -> Outcome {
+        args.splice(1..1, ["0", "COUNT", "1000"].map(Bytes::from));
+        let db = self.options.db;
+        let mut keys = Vec::new();
         loop {
-            let page = self.client.run_call_with(db, &words, consistency(stale)).await?;
+            let page = self.client.run_call_with(db, &args, consistency(stale)).await?;
             keys.extend(page.elements().flat_map(request::Value::elements).cloned());
             match page.elements().next() {
-                Some(request::Value::Bytes(cursor)) if cursor != "0" => words[1] = cursor.clone(),
+                Some(request::Value::Bytes(cursor)) if cursor != "0" => args[1] = cursor.clone(),
                 _ => return Ok(Shown::result(&request::Value::List(keys))),
             }
         }
@@ -427,8 +448,7 @@ impl Session {
     async fn del(&mut self, names: Vec<Bytes>) -> Outcome {
         let commands = self.keys(&names)?.into_iter().map(request::Command::Delete).collect();
         let answers = across::run_batch(self, commands, Consistency::Linearizable).await?;
-        let removed = |answer: &Answer| matches!(answer, Answer::Integer(1));
-        let removed = answers.iter().filter(|answer| removed(answer)).count();
+        let removed = answers.iter().filter(|answer| matches!(answer, Answer::Integer(1))).count();
         let exit = u8::from(removed == 0);
         Ok(Shown::text(format!("{removed} removed"), json!({ "removed": removed })).exiting(exit))
     }
@@ -484,9 +504,9 @@ impl Options {
 }
 
 /// Whether these arguments are a SCAN with nothing but options.
-fn lacks_cursor(words: &[Bytes]) -> bool {
-    words[0].eq_ignore_ascii_case(b"scan")
-        && words.get(1).is_none_or(|word| word.iter().all(u8::is_ascii_alphabetic))
+fn lacks_cursor(args: &[Bytes]) -> bool {
+    args[0].eq_ignore_ascii_case(b"scan")
+        && args.get(1).is_none_or(|arg| arg.iter().all(u8::is_ascii_alphabetic))
 }
 
 fn consistency(stale: bool) -> Consistency {

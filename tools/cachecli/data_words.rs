@@ -58,15 +58,19 @@ pub fn arrange(program: &Command, mut args: Vec<OsString>) -> Result<Arranged, c
     if program.find_subcommand(&args[name_at]).is_none() && is_call(&args[name_at]) {
         args.insert(name_at, "call".into());
     }
-    let Some(command) = program.find_subcommand(&args[name_at]).filter(|it| takes_data(it)) else {
+    let Some(command) =
+        program.find_subcommand(&args[name_at]).filter(|command| takes_data(command))
+    else {
         return unchanged(args);
     };
+
     let positions = word_positions(&[program, command], &args, name_at + 1);
     let words: Vec<&OsStr> = positions.iter().map(|&at| args[at].as_os_str()).collect();
     let leading = leading_words(command, &words);
     if words.len() > leading && words[..leading].contains(&OsStr::new("-h")) {
         return Err(clap::Error::raw(ErrorKind::InvalidValue, HELP_OR_DATA));
     }
+
     // A word for which the command has no place stays an option, as in `get k -h`.
     let mut data = leading..words.len().min(max_words(command));
     let Some(first_dash) = data.find(|&i| is_like_short_option(words[i])) else {
@@ -98,12 +102,15 @@ fn command_position(program: &Command, args: &[OsString]) -> Option<usize> {
 }
 
 fn is_call(name: &OsStr) -> bool {
-    resp::find_declaration(name.as_encoded_bytes()).is_some_and(|it| !calls::needs_resp(it))
+    resp::find_declaration(name.as_encoded_bytes())
+        .is_some_and(|command| !calls::needs_resp(command))
 }
 
 /// Whether the command's arguments are keys, values or channels, which may be any bytes.
 fn takes_data(command: &Command) -> bool {
-    command.get_positionals().any(|it| it.get_value_parser().type_id() == TypeId::of::<Bytes>())
+    command
+        .get_positionals()
+        .any(|argument| argument.get_value_parser().type_id() == TypeId::of::<Bytes>())
 }
 
 /// The largest number of words that the command takes besides options.
@@ -121,12 +128,13 @@ fn leading_words(command: &Command, words: &[&OsStr]) -> usize {
     if command.get_name() != "call" {
         return 1;
     }
+
     // `acl setuser -h` asks for help, and doesn't create a user of that name.
     if let [name, second, last] = words
         && *last == "-h"
     {
         let names = [name, second].map(|word| Bytes::copy_from_slice(word.as_encoded_bytes()));
-        if calls::declaration_of(&names).is_some_and(|it| it.name.contains('|')) {
+        if calls::declaration_of(&names).is_some_and(|declaration| declaration.name.contains('|')) {
             return 3;
         }
     }
@@ -182,6 +190,7 @@ fn with_separator(commands: &[&Command], args: &[OsString], start: usize) -> Vec
         arranged.extend_from_slice(option);
         rest = after;
     }
+
     arranged.extend(data);
     arranged
 }

@@ -21,6 +21,7 @@ pub async fn explain_silence(options: &Options, address: &str) -> Option<String>
     if let Ok(()) | Err(Error::Refused(..)) = client.ping().await {
         return None;
     }
+
     match timeout(PROBE_TIMEOUT, speaks_resp(address)).await.ok()? {
         // After a failed handshake, a node would answer this probe just as Redis does.
         Ok(true) if options.trust.is_none() => Some(format!(

@@ -46,9 +46,13 @@ pub fn run(options: &Options, Export { file, server }: &Export) -> Outcome {
 
 /// Describes a complete export of this many shards. A single one was at this log index.
 pub fn describe(counts: Counts, index: u64, shards: usize) -> Shown {
-    let (Counts { keys, expired, libraries, bytes }, index) =
-        (counts, (shards == 1).then_some(index));
-    let source = index.map_or(format!("from {shards} shards"), |it| format!("at index {it}"));
+    let Counts { keys, expired, libraries, bytes } = counts;
+    let index = (shards == 1).then_some(index);
+    let source = match index {
+        Some(index) => format!("at index {index}"),
+        None => format!("from {shards} shards"),
+    };
+
     let text = format!(
         "the export is complete: {keys} keys and {libraries} function libraries in {}, {source}; \
          {expired} expired keys were left out",

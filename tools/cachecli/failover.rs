@@ -31,11 +31,13 @@ impl KnownMembers {
         if is_fresh || self.is_denied || !client.is_connected() {
             return;
         }
+
         self.asked_at = Some(Instant::now());
         match client.status().await {
             Ok(status) if [0, status.cluster].contains(&self.cluster) => {
                 self.cluster = status.cluster;
-                self.addresses = status.members.into_iter().map(|it| it.client_address).collect();
+                self.addresses =
+                    status.members.into_iter().map(|member| member.client_address).collect();
             }
             Err(Error::Refused(kind, _)) => self.is_denied = kind.denial_word().is_some(),
             _ => {}
@@ -46,7 +48,8 @@ impl KnownMembers {
     /// taken over an address meanwhile, so the node there has to name the same cluster.
     pub async fn find_living(&self, options: &Options, first: &str) -> Option<String> {
         let others = self.addresses.iter().map(String::as_str).filter(|&address| address != first);
-        for address in (self.cluster != 0).then_some(first).into_iter().chain(others) {
+        let preferred = (self.cluster != 0).then_some(first);
+        for address in preferred.into_iter().chain(others) {
             let mut client =
                 options.client(&[address]).with_timeout(options.timeout().min(PATIENCE));
             if client.status().await.is_ok_and(|status| status.cluster == self.cluster) {

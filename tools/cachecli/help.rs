@@ -29,15 +29,19 @@ them from a pipe or a file, the exit code is the highest of theirs.";
 
 /// Lists the commands under several headings. By itself, clap has only one.
 pub fn arrange(program: Command) -> Command {
-    let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
+    let header = program.get_styles().get_header();
+    let literal = program.get_styles().get_literal();
+
     let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     for command in program.get_subcommands() {
-        let (name, about) = (command.get_name(), command.get_about().unwrap_or_default());
+        let name = command.get_name();
+        let about = command.get_about().unwrap_or_default();
         if let Some((heading, _)) = HEADINGS.iter().find(|(_, first)| *first == name) {
             template += &format!("\n{header}{heading}:{header:#}\n");
         }
         template += &format!("  {literal}{name:<10}{literal:#} {about}\n");
     }
     template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+
     program.help_template(template).after_help(SHORT_END).after_long_help(LONG_END)
 }

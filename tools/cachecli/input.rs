@@ -41,9 +41,11 @@ pub fn parse(line: &[u8]) -> Result<Line, clap::Error> {
     let texts = words.iter().map(|word| word.text.clone()).collect();
     let program = Line::command();
     let Arranged { args: texts, may_have_password } = data_words::arrange(&program, texts)?;
+
     let values = LazyCell::new(|| values_in(&texts));
-    let mut quoted_dashes =
-        words.iter().filter(|it| it.is_quoted && it.text.as_encoded_bytes().starts_with(b"-"));
+    let mut quoted_dashes = words
+        .iter()
+        .filter(|word| word.is_quoted && word.text.as_encoded_bytes().starts_with(b"-"));
     match command_line::parse::<Line>(program, &texts) {
         Err(error) if error.use_stderr() => Err(with_tip(error)),
         _ if quoted_dashes.any(|word| !values.contains(&word.text)) => Err(refusal(LIKE_OPTION)),
@@ -66,16 +68,19 @@ fn values_in(line: &[OsString]) -> BTreeSet<OsString> {
 
 /// Splits a line at white space. Quotes enclose a whole word, or the value in `--option=value`.
 fn split(line: &[u8]) -> Result<Vec<Word>, &'static str> {
-    let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
+    let mut words = Vec::new();
+    let mut rest = line.trim_ascii();
     while !rest.is_empty() {
         let is_plain = |byte: &u8| !byte.is_ascii_whitespace() && !b"\"'".contains(byte);
         let mut text: Vec<u8> = rest.iter().copied().take_while(is_plain).collect();
         rest = &rest[text.len()..];
+
         let is_quoted = text.is_empty();
-        if let ([] | [b'-', b'-', .., b'='], [quote @ (b'"' | b'\''), inner @ ..]) = (&*text, rest)
-        {
+        let may_open_quote = matches!(text[..], [] | [b'-', b'-', .., b'=']);
+        if may_open_quote && let [quote @ (b'"' | b'\''), inner @ ..] = rest {
             rest = unquote(*quote, inner, &mut text)?;
         }
+
         if rest.first().is_some_and(|byte| !byte.is_ascii_whitespace()) {
             return Err(INNER_QUOTE);
         }
@@ -113,16 +118,20 @@ pub fn read_value(command: &mut Command, is_list: bool) -> Result<(), Failure> {
     if is_list {
         let tip = "put the value in the line, or write '-' to store a dash";
         return Err(Failure::Usage(format!("standard input holds commands: {tip}")));
-    } else if io::stdin().is_terminal() {
+    }
+    if io::stdin().is_terminal() {
         eprintln!("type the value, then Ctrl-D:");
     }
-    let (limit, mut bytes) = (Limits::default().value_bytes, Vec::new());
+
+    let limit = Limits::default().value_bytes;
+    let mut bytes = Vec::new();
     let read = io::stdin().take(limit as u64 + 1).read_to_end(&mut bytes);
     read.map_err(|error| Failure::Usage(format!("cannot read standard input: {error}")))?;
     if bytes.len() > limit {
         let reason = format!("the value on standard input is over the limit of {limit} bytes");
         return Err(Error::Refused(request::ErrorKind::Invalid, reason).into());
     }
+
     *value = bytes.into();
     Ok(())
 }

@@ -53,14 +53,22 @@ impl LoginFlags {
             true => Some((ask("Password: ")?, "the terminal".to_owned())),
             false => find(self.password_file.clone(), PASSWORD)?,
         };
+
         if found.is_none() {
             found = find(variable(NODE_PASSWORD_FILE).map(PathBuf::from), NODE_PASSWORD)?;
-            let of_node = variable(NODE_USER).filter(|_| found.is_some());
-            user = user.or(of_node.map(|name| name.to_string_lossy().into_owned()));
+            if found.is_some() && user.is_none() {
+                user = variable(NODE_USER).map(|name| name.to_string_lossy().into_owned());
+            }
         }
-        let found = found.or(user.as_ref().map(|_| (Password::of_file(b""), String::new())));
+
+        let (password, source) = match found {
+            Some(found) => found,
+            // A user with `nopass` needs only its name.
+            None if user.is_some() => (Password::of_file(b""), String::new()),
+            None => return Ok(None),
+        };
         let user = user.unwrap_or_else(|| DEFAULT_USER.to_owned());
-        Ok(found.map(|(password, source)| Login { user, password, source }))
+        Ok(Some(Login { user, password, source }))
     }
 }
 
@@ -91,6 +99,7 @@ pub fn read(input: io::Result<impl Read>, source: &str) -> Result<Password, Fail
         .map_err(|error| {
             Failure::Usage(format!("cannot read a password from {source}: {error}"))
         })?;
+
     let password = Password::of_file(&content);
     if !password.is_valid() {
         return Err(Failure::Usage(format!(

@@ -50,6 +50,7 @@ fn main() -> ExitCode {
     panics::abort_process();
     raftcache::mutants::read_choice();
     env_logger::init();
+
     let mut args = Args::read().unwrap_or_else(|error| args::with_tip(error).exit());
     // `cert` may be about to make the file that CACHECLI_TLS_CA names.
     if !matches!(args.command, Some(args::Command::Cert(_)))
@@ -57,6 +58,7 @@ fn main() -> ExitCode {
     {
         return failure.print(args.options.output).into();
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -68,7 +70,9 @@ fn main() -> ExitCode {
     if args.may_have_password {
         eprintln!("{}", data_words::PASSWORD_WARNING);
     }
-    let read = input::read_value(&mut command, false);
+
+    let is_list = false;
+    let read = input::read_value(&mut command, is_list);
     match read.and_then(|()| runtime.block_on(session.run(command))) {
         Ok(shown) => shown.print(args.options.output).into(),
         Err(failure) => failure.print(args.options.output).into(),

@@ -86,15 +86,17 @@ impl Shown {
         match output {
             Output::Table => self.table.clone(),
             Output::Raw => self.raw.clone(),
-            Output::Json => {
-                self.json.iter().flat_map(|it| format!("{it}\n").into_bytes()).collect()
-            }
+            Output::Json => match &self.json {
+                Some(json) => format!("{json}\n").into_bytes(),
+                None => Vec::new(),
+            },
         }
     }
 
     /// Prints the result and returns the exit code.
     pub fn print(&self, output: Output) -> u8 {
-        if write(|_| self.write(output)) { self.exit } else { NOT_WRITTEN }
+        let is_written = write(|_| self.write(output));
+        if is_written { self.exit } else { NOT_WRITTEN }
     }
 
     /// Writes the result to standard output.
@@ -191,6 +193,7 @@ fn columns(header: &[&str], rows: &[Vec<String>]) -> String {
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..header.len()).map(width).collect();
+
     let line = |row: &Vec<String>| {
         // `format!` panics if it has to pad to more than 65,535 characters.
         let pad = |(cell, width): (&String, usize)| {
@@ -233,6 +236,7 @@ mod tests {
         assert_eq!(shown(b"\x1b[2Jcleared\n"), "\\u{1b}[2Jcleared\n");
         assert_eq!(shown(b"a\xff\n").lines().next(), Some("a\\xff"));
         assert_eq!(shown(b"a\xff\n\n").lines().next(), Some("a\\xff\\n"));
+
         let binary = shown(&[&[0xff; 4999][..], b"\n"].concat());
         assert!(
             binary.len() < 2000 && binary.contains("(4999 bytes that are not text"),

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use crate::commands::{Failure, Outcome, Session};
 use crate::login::{self, Login};
 use crate::output::Shown;
+use crate::security::Anonymous;
 use crate::{across, security};
 
 #[derive(Debug, Clone, clap::Args)]
@@ -37,14 +38,22 @@ pub struct Passwd {
     watch: Duration,
 }
 
+/// Whether a command has changed the cluster's passwords or its login mode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Changed,
+    Unchanged,
+}
+
 /// Executes `passwd`.
 pub async fn run(session: &mut Session, plan: &Passwd) -> Outcome {
     // An older connection may still be logged in with a password that has since been removed.
     session.client.disconnect();
     let report = security::ask(&mut session.client).await?;
+
     match report.security.login {
         LoginMode::Required if plan.require => {
-            Ok(login_required("clients have to log in already", false))
+            Ok(login_required("clients have to log in already", Effect::Unchanged))
         }
         LoginMode::Required if plan.retire => retire(session).await,
         LoginMode::Required => add(session, plan).await,
@@ -59,7 +68,7 @@ pub async fn run(session: &mut Session, plan: &Passwd) -> Outcome {
             if session.options.login.is_some() && !report.has_password {
                 eprintln!("cachecli: warning: the password that you gave isn't the cluster's");
             }
-            show_clients(session, plan, false).await
+            show_clients(session, plan, Effect::Unchanged).await
         }
         LoginMode::Open | LoginMode::Optional => offer(session, plan).await,
     }
@@ -72,11 +81,12 @@ async fn offer(session: &mut Session, plan: &Passwd) -> Outcome {
         Some(password) if is_default && plan.new_password_file.is_none() => password,
         _ => new_password(session, plan)?,
     };
+
     session.client.secure(SecurityChange::OfferPassword(PasswordHash::of(&password.0))).await?;
     if is_default {
         log_in_with(session, password);
     }
-    show_clients(session, plan, true).await
+    show_clients(session, plan, Effect::Changed).await
 }
 
 /// The second step. Even `--force` needs a valid password, so that operators can't lock themselves
@@ -91,10 +101,11 @@ async fn require(session: &mut Session, plan: &Passwd) -> Outcome {
              correct one, or replace it with `cachecli passwd --new-password-file FILE`",
         );
     }
+
     let nodes = if plan.force { Vec::new() } else { watch_all(session, plan).await? };
     let obstacles = nodes.iter().filter_map(|(name, counts)| match counts {
-        Ok((0, 0)) => None,
-        Ok((clients, requests)) => Some(format!(
+        Ok(Anonymous { clients: 0, requests: 0 }) => None,
+        Ok(Anonymous { clients, requests }) => Some(format!(
             "\n  {name} serves clients without it (connected: {clients}, requests: {requests})"
         )),
         Err(error) => Some(format!("\n  {name} can't be asked ({error})")),
@@ -105,21 +116,24 @@ async fn require(session: &mut Session, plan: &Passwd) -> Outcome {
             "the password stays optional; correct this, or add --force:{obstacles}"
         ));
     }
+
     session.client.secure(SecurityChange::RequirePassword).await?;
-    Ok(login_required("clients have to log in now", true))
+    Ok(login_required("clients have to log in now", Effect::Changed))
 }
 
 /// Gives the user another password, in a cluster that requires authentication.
 async fn add(session: &mut Session, plan: &Passwd) -> Outcome {
-    let (name, password) = (user(session), new_password(session, plan)?);
+    let name = user(session);
+    let password = new_password(session, plan)?;
     let text = format!(
         "The user {name:?} has the new password, and the older ones still work. Give it to all \
          clients\nand nodes. Then log in with it, and run `cachecli passwd --retire`."
     );
+
     let rules = vec![Rule::AddPassword(PasswordHash::of(&password.0))];
     session.client.secure(SecurityChange::SetUser { name, rules }).await?;
     log_in_with(session, password);
-    Ok(login_required(&text, true))
+    Ok(login_required(&text, Effect::Changed))
 }
 
 /// Removes all passwords of the user but the one of the login.
@@ -127,26 +141,29 @@ async fn retire(session: &mut Session) -> Outcome {
     let Some(password) = given_password(session) else {
         return refuse("log in with the password that you want to keep");
     };
-    let (name, hash) = (user(session), PasswordHash::of(&password.0));
+    let name = user(session);
+    let hash = PasswordHash::of(&password.0);
     let text = format!("the user {name:?} has only the password that you logged in with");
+
     // The first rule makes the change fail if the user doesn't have this password.
     let rules = vec![Rule::RemovePassword(hash), Rule::ResetPasswords, Rule::AddPassword(hash)];
     session.client.secure(SecurityChange::SetUser { name, rules }).await?;
-    Ok(login_required(&text, true))
+    Ok(login_required(&text, Effect::Changed))
 }
 
 /// The name of a member, and the result of [`security::watch`].
-type Watched = (String, Result<(u64, u64), Error>);
+type Watched = (String, Result<Anonymous, Error>);
 
 async fn watch_all(session: &mut Session, plan: &Passwd) -> Result<Vec<Watched>, Error> {
     let mut members = session.client.members().await?;
     let (own, shards) = across::shards(session).await?;
-    for shard in shards.iter().filter(|it| it.id != own) {
+    for shard in shards.iter().filter(|shard| shard.id != own) {
         for mut member in across::members_of(&session.options, shard).await {
             member.name = format!("{}/{}", shard.name, member.name);
             members.push(member);
         }
     }
+
     // Its node would count this connection, if it has no valid password.
     session.client.disconnect();
     let mut watched = JoinSet::new();
@@ -155,23 +172,27 @@ async fn watch_all(session: &mut Session, plan: &Passwd) -> Result<Vec<Watched>,
         watched.spawn(async { (member.name, counts.await) });
     }
     let mut nodes = watched.join_all().await;
-    nodes.sort_by(|a, b| a.0.cmp(&b.0));
+    nodes.sort_by(|(name, _), (other, _)| name.cmp(other));
     Ok(nodes)
 }
 
-async fn show_clients(session: &mut Session, plan: &Passwd, is_changed: bool) -> Outcome {
-    let describe = |(name, counts): Watched| match counts {
-        Ok((clients, requests)) => (
-            json!({ "id": name, "clients": clients, "requests": requests }),
-            vec![name, clients.to_string(), requests.to_string()],
-        ),
-        Err(error) => (
-            json!({ "id": name, "error": error.to_string() }),
-            vec![name, "unreachable".to_owned(), "-".to_owned()],
-        ),
-    };
-    let (nodes, rows): (Vec<_>, Vec<_>) =
-        watch_all(session, plan).await?.into_iter().map(describe).unzip();
+async fn show_clients(session: &mut Session, plan: &Passwd, effect: Effect) -> Outcome {
+    let mut nodes = Vec::new();
+    let mut rows = Vec::new();
+    for (name, counts) in watch_all(session, plan).await? {
+        match counts {
+            Ok(Anonymous { clients, requests }) => {
+                nodes.push(json!({ "id": name, "clients": clients, "requests": requests }));
+                rows.push(vec![name, clients.to_string(), requests.to_string()]);
+            }
+            Err(error) => {
+                nodes.push(json!({ "id": name, "error": error.to_string() }));
+                rows.push(vec![name, "unreachable".to_owned(), "-".to_owned()]);
+            }
+        }
+    }
+
+    let is_changed = effect == Effect::Changed;
     let requests = format!("requests without it in {:?}", plan.watch);
     let json = json!({ "login": "optional", "changed": is_changed, "nodes": nodes });
     let state = if is_changed { "is set" } else { "was set before, and is unchanged" };
@@ -183,7 +204,8 @@ async fn show_clients(session: &mut Session, plan: &Passwd, is_changed: bool) ->
         .with_note(&note))
 }
 
-fn login_required(text: &str, is_changed: bool) -> Shown {
+fn login_required(text: &str, effect: Effect) -> Shown {
+    let is_changed = effect == Effect::Changed;
     Shown::text(text, json!({ "login": "required", "changed": is_changed }))
 }
 
@@ -196,7 +218,8 @@ fn user(session: &Session) -> String {
 }
 
 fn given_password(session: &Session) -> Option<Password> {
-    Some(session.options.login.as_ref()?.password.clone()).filter(|it| !it.0.is_empty())
+    let password = &session.options.login.as_ref()?.password;
+    if password.0.is_empty() { None } else { Some(password.clone()) }
 }
 
 /// Uses this password from now on, also for the next commands of the prompt.

@@ -35,12 +35,12 @@ pub fn run(runtime: &Runtime, session: &mut Session) -> u8 {
 /// Executes the lines of a file or a pipe, and returns the highest exit code. With that of the last
 /// line, a script would miss every earlier failure.
 fn run_list(runtime: &Runtime, session: &mut Session) -> u8 {
-    let (mut worst, limit) = (0, Limits::default().request_bytes);
+    let limit = Limits::default().request_bytes;
+    let mut worst = 0;
     for number in 1.. {
         let mut line = Vec::new();
-        if let Err(error) =
-            std::io::stdin().lock().take(limit as u64 + 1).read_until(b'\n', &mut line)
-        {
+        let read = std::io::stdin().lock().take(limit as u64 + 1).read_until(b'\n', &mut line);
+        if let Err(error) = read {
             eprintln!("cachecli: cannot read line {number}: {error}");
             return worst.max(WRONG_USAGE);
         }
@@ -81,8 +81,11 @@ fn converse(runtime: &Runtime, session: &mut Session) -> u8 {
         }
     };
     let history = history_file();
-    // The first start has no history file.
-    let _ = history.as_ref().map(|file| editor.load_history(file));
+    if let Some(file) = &history {
+        // The first start has no history file.
+        let _ = editor.load_history(file);
+    }
+
     let mut exit = 0;
     println!("Type help for the commands, exit to leave.");
     loop {
@@ -108,8 +111,11 @@ fn converse(runtime: &Runtime, session: &mut Session) -> u8 {
             Err(_) => break,
         }
     }
-    // The editor gives the file the mode 0600.
-    let _ = history.map(|file| editor.save_history(&file));
+
+    if let Some(file) = &history {
+        // The editor gives the file the mode 0600.
+        let _ = editor.save_history(file);
+    }
     exit
 }
 
@@ -120,8 +126,10 @@ fn may_hold_password(line: &str) -> bool {
         return true;
     };
     match command {
-        Command::Call { words, .. } => declaration_of(&words).is_none_or(|it| {
-            it.is_in(Category::Admin) || needs_resp(it) || matches!(it.name, "acl" | "config")
+        Command::Call { words, .. } => declaration_of(&words).is_none_or(|command| {
+            command.is_in(Category::Admin)
+                || needs_resp(command)
+                || matches!(command.name, "acl" | "config")
         }),
         Command::Import(_) => line.contains('@'),
         _ => false,
@@ -158,26 +166,32 @@ fn execute(runtime: &Runtime, session: &mut Session, line: &[u8], effect: Effect
     if line.trim_ascii().is_empty() {
         return 0;
     }
-    match input::parse(line) {
-        Ok(mut line) => {
-            if line.has_bare_dash
-                && let Err(failure) =
-                    input::read_value(&mut line.command, !std::io::stdin().is_terminal())
-            {
-                return failure.print(output);
-            }
-            if line.may_have_password {
-                eprintln!("{}", data_words::PASSWORD_WARNING);
-            }
-            let always_hex = session.options.key_hex;
-            session.options.key_hex |= line.key_hex;
-            let outcome = runtime.block_on(session.run(line.command));
-            session.options.key_hex = always_hex;
-            outcome.map_or_else(|failure| failure.print(output), |shown| shown.print(output))
-        }
+    let mut line = match input::parse(line) {
+        Ok(line) => line,
         Err(error) => {
             let _ = error.print();
-            if error.use_stderr() { WRONG_USAGE } else { 0 }
+            return if error.use_stderr() { WRONG_USAGE } else { 0 };
         }
+    };
+
+    if line.has_bare_dash {
+        let is_list = !std::io::stdin().is_terminal();
+        if let Err(failure) = input::read_value(&mut line.command, is_list) {
+            return failure.print(output);
+        }
+    }
+    if line.may_have_password {
+        eprintln!("{}", data_words::PASSWORD_WARNING);
+    }
+
+    // A `--key-hex` in the line applies only to that line.
+    let always_hex = session.options.key_hex;
+    session.options.key_hex |= line.key_hex;
+    let outcome = runtime.block_on(session.run(line.command));
+    session.options.key_hex = always_hex;
+
+    match outcome {
+        Ok(shown) => shown.print(output),
+        Err(failure) => failure.print(output),
     }
 }

@@ -27,6 +27,12 @@ pub struct Report {
     pub has_password: bool,
 }
 
+/// The numbers of a node's clients and requests that have no valid password.
+pub struct Anonymous {
+    pub clients: u64,
+    pub requests: u64,
+}
+
 /// Asks a node about its security.
 ///
 /// While the password is optional, a login succeeds with a wrong one too. But then the node counts
@@ -38,33 +44,38 @@ pub async fn ask(client: &mut Client) -> Result<Report, Error> {
             samples.push(*security);
         }
     }
+
     let has_password =
-        samples.windows(2).any(|it| it[0].anonymous_requests == it[1].anonymous_requests);
+        samples.windows(2).any(|pair| pair[0].anonymous_requests == pair[1].anonymous_requests);
     let mut security = samples.pop().expect("the replies are decoded as those to SECURITY");
-    security.anonymous_clients = security.anonymous_clients.saturating_sub((!has_password).into());
+    if !has_password {
+        security.anonymous_clients = security.anonymous_clients.saturating_sub(1);
+    }
     Ok(Report { security, has_password })
 }
 
 /// Returns a node's anonymous clients after `time`, and its anonymous requests during that time.
 /// Only the requests reveal clients that connect for a moment. This client counts in neither.
-pub async fn watch(mut client: Client, time: Duration) -> Result<(u64, u64), Error> {
+pub async fn watch(mut client: Client, time: Duration) -> Result<Anonymous, Error> {
     let before = ask(&mut client).await?.security.anonymous_requests;
     tokio::time::sleep(time).await;
     let Report { security, has_password } = ask(&mut client).await?;
+
     // The count is reset if the node has restarted.
     let requests = security.anonymous_requests;
     let requests = requests.checked_sub(before).unwrap_or(requests);
     let own = if has_password { 0 } else { SAMPLES as u64 };
-    Ok((security.anonymous_clients, requests.saturating_sub(own)))
+    Ok(Anonymous { clients: security.anonymous_clients, requests: requests.saturating_sub(own) })
 }
 
 /// Returns the lines below the status table, for the nodes with these names. `latest` is the report
 /// of the node that has applied most, or `None` if all are empty.
 pub fn summary(nodes: &[(String, Security)], latest: Option<Security>) -> String {
     let all = || nodes.iter().map(|(_, security)| security);
-    let any_is = |mode| all().any(|it| it.login == mode);
-    let clients = all().map(|it| it.anonymous_clients).fold(0, u64::saturating_add);
+    let any_is = |mode| all().any(|security| security.login == mode);
+    let clients = all().map(|security| security.anonymous_clients).fold(0, u64::saturating_add);
     let clients = format!("clients without a valid password: {clients}");
+
     // If a node lags behind, the weakest mode is the one that matters.
     let mut text = if nodes.is_empty() {
         String::new()
@@ -77,12 +88,17 @@ pub fn summary(nodes: &[(String, Security)], latest: Option<Security>) -> String
     } else {
         "login: required\n".to_owned()
     };
-    let days =
-        |(name, it): &(String, Security)| Some(format!("{name} {}", it.certificate_days_left?));
+
+    let days = |(name, security): &(String, Security)| {
+        Some(format!("{name} {}", security.certificate_days_left?))
+    };
     let days = nodes.iter().filter_map(days).collect::<Vec<_>>().join(", ");
     if !days.is_empty() {
-        let state = latest
-            .map_or("not known yet", |it| if it.requires_tls { "required" } else { "optional" });
+        let state = match latest {
+            Some(security) if security.requires_tls => "required",
+            Some(_) => "optional",
+            None => "not known yet",
+        };
         text += &format!("TLS between nodes: {state}; days left of certificates: {days}\n");
     }
     text
@@ -90,12 +106,13 @@ pub fn summary(nodes: &[(String, Security)], latest: Option<Security>) -> String
 
 /// Adds the fields about security to the JSON of a node. They are null if it didn't report them.
 pub fn add_fields(json: &mut Value, security: Option<Security>) {
-    json["login"] = json!(security.map(|it| it.login.name()));
-    json["anonymous_clients"] = json!(security.map(|it| it.anonymous_clients));
-    json["anonymous_requests"] = json!(security.map(|it| it.anonymous_requests));
-    json["failed_logins"] = json!(security.map(|it| it.failed_logins));
-    json["requires_tls"] = json!(security.map(|it| it.requires_tls));
-    json["certificate_days_left"] = json!(security.and_then(|it| it.certificate_days_left));
+    json["login"] = json!(security.map(|security| security.login.name()));
+    json["anonymous_clients"] = json!(security.map(|security| security.anonymous_clients));
+    json["anonymous_requests"] = json!(security.map(|security| security.anonymous_requests));
+    json["failed_logins"] = json!(security.map(|security| security.failed_logins));
+    json["requires_tls"] = json!(security.map(|security| security.requires_tls));
+    json["certificate_days_left"] =
+        json!(security.and_then(|security| security.certificate_days_left));
 }
 
 /// Executes `tls`.
@@ -105,6 +122,7 @@ pub async fn set_tls(session: &mut Session, is_required: bool) -> Outcome {
     if is_required {
         check_shards(&session.options, &shards).await?;
     }
+
     match session.client.secure(SecurityChange::RequireTls(is_required)).await {
         Err(Error::Unknown(_) | Error::Refused(ErrorKind::NoLeader, _))
             if !is_required && shards.len() > 1 =>
@@ -113,6 +131,7 @@ pub async fn set_tls(session: &mut Session, is_required: bool) -> Outcome {
         }
         result => _ = result?,
     }
+
     let state = if is_required { "required" } else { "optional" };
     Ok(done(&format!("TLS between nodes is {state}")))
 }
@@ -123,6 +142,7 @@ async fn check_shards(options: &Options, shards: &[Shard]) -> Result<(), Failure
     if shards.len() < 2 {
         return Ok(());
     }
+
     let mut nodes = Vec::new();
     for shard in shards {
         for member in across::members_of(options, shard).await {
@@ -130,6 +150,7 @@ async fn check_shards(options: &Options, shards: &[Shard]) -> Result<(), Failure
             nodes.push((name, options.client(&[member.client_address])));
         }
     }
+
     let refusal = |name: &str, problem: &str| {
         Failure::Condition(format!("TLS stays as it is: {name} {problem}"))
     };
@@ -140,6 +161,7 @@ async fn check_shards(options: &Options, shards: &[Shard]) -> Result<(), Failure
             Err(error) => return Err(refusal(name, &format!("can't be asked ({error})"))),
         }
     }
+
     for (name, client) in &mut nodes {
         if let Some(other) = shard_without_tls(client).await? {
             let problem =
@@ -178,6 +200,7 @@ async fn allow_in_each(session: &mut Session, shards: &[Shard]) -> Result<(), Er
             eprintln!("cachecli: shard {} can't be told: {why}", shard.name);
         }
     }
+
     let start = Instant::now();
     loop {
         match session.client.secure(allow.clone()).await {

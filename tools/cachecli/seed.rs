@@ -54,7 +54,8 @@ async fn sweep(
     request: impl Fn(u64) -> Command,
     mut check: impl FnMut(u64, Answer),
 ) -> Result<(), Error> {
-    let (bar, mut plain) = (progress(many.keys), options.client(&options.addr));
+    let bar = progress(many.keys);
+    let mut without_session = options.client(&options.addr);
     for ranges in batches(many).chunks(PIPELINE) {
         let batch = |range: &std::ops::Range<u64>| Request::Run {
             batch: Batch::all(range.clone().map(&request).collect()),
@@ -62,16 +63,20 @@ async fn sweep(
             session: None,
         };
         let results = client.call_many(ranges.iter().map(batch).collect()).await;
+
         for (range, result) in ranges.iter().zip(results) {
             let answers = match result {
                 Ok(Reply::Answers(answers)) => answers,
                 Ok(_) => continue,
                 Err(error) => {
                     let commands = range.clone().map(&request).collect();
-                    across::split(error, &mut plain, commands, Consistency::Linearizable).await?
+                    across::split(error, &mut without_session, commands, Consistency::Linearizable)
+                        .await?
                 }
             };
-            range.clone().zip(answers).for_each(|(number, answer)| check(number, answer));
+            for (number, answer) in range.clone().zip(answers) {
+                check(number, answer);
+            }
             bar.inc(range.end - range.start);
         }
     }
@@ -81,7 +86,8 @@ async fn sweep(
 
 /// Writes every key once.
 async fn prepare(session: &mut Session, many: &Many) -> Result<(), Error> {
-    let (size, db) = (many.value_bytes as usize, session.options.db);
+    let size = many.value_bytes as usize;
+    let db = session.options.db;
     let set = |number| {
         let name = name_of(number);
         let mut value = Vec::with_capacity(size);
@@ -105,10 +111,16 @@ pub async fn write(session: &mut Session, many: &Many) -> Outcome {
 pub async fn read(session: &mut Session, many: &Many) -> Outcome {
     let start = Instant::now();
     let db = session.options.db;
-    let (mut good, mut missing, mut wrong) = (0u64, 0u64, 0u64);
+
+    let mut good = 0u64;
+    let mut missing = 0u64;
+    let mut wrong = 0u64;
     let get = |number| Command::Get(Key { db, name: name_of(number).into() });
     sweep(session, many, get, |number, answer| {
-        let Answer::Item(Some(item)) = answer else { return missing += 1 };
+        let Answer::Item(Some(item)) = answer else {
+            missing += 1;
+            return;
+        };
         let has_size = item.value.len() == many.value_bytes as usize;
         match has_size && values::is_valid(&name_of(number), &item.value) {
             true => good += 1,
@@ -116,6 +128,7 @@ pub async fn read(session: &mut Session, many: &Many) -> Outcome {
         }
     })
     .await?;
+
     let seconds = start.elapsed().as_secs_f64();
     let text = format!("{good} keys verified in {seconds:.1} s, {missing} missing, {wrong} wrong");
     let json = json!({ "keys": good, "missing": missing, "wrong": wrong, "seconds": seconds });
@@ -128,7 +141,8 @@ pub async fn run_set(session: &mut Session) -> Outcome {
     let mut client = session.options.client(&[&address]).with_session();
     let mut pairs = Vec::new();
     for number in 0..10 {
-        let (key, value) = (format!("K_{number}"), format!("V_{number}"));
+        let key = format!("K_{number}");
+        let value = format!("V_{number}");
         let stored = Key { db: session.options.db, name: key.clone().into() };
         client.set(stored, Bytes::from(value.clone())).await?;
         pairs.push((key, value));
@@ -142,6 +156,7 @@ pub async fn run_get(session: &mut Session) -> Outcome {
         Err(Failure::Condition(_)) => find(session, RoleName::Leader).await?,
         found => found?,
     };
+
     let mut client = session.options.client(&[&address]);
     let mut pairs = Vec::new();
     for number in 0..10 {

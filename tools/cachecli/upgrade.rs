@@ -28,11 +28,13 @@ pub async fn version_at(client: &mut Client) -> Option<Version> {
 /// `upgrade`
 pub async fn run(session: &mut Session, check: bool) -> Outcome {
     refuse_first_version(session).await?;
-    let Upgrade { from, to } = match &across::shards(session).await?.1[..] {
+    let (_, shards) = across::shards(session).await?;
+    let Upgrade { from, to } = match &shards[..] {
         [] if check => session.client.check_upgrade().await?,
         [] => session.client.upgrade().await?,
         shards => upgrade_all(session, shards, check).await?,
     };
+
     let text = if from == to {
         format!("the cluster has {to}, the newest that its nodes read")
     } else if check {
@@ -48,26 +50,35 @@ async fn upgrade_all(session: &Session, shards: &[Shard], check: bool) -> Result
     let mut plans = Vec::new();
     for shard in shards {
         let plan = client_of(&session.options, shard).check_upgrade().await;
-        plans.push(plan.inspect_err(|_| eprintln!("cachecli: shard {} isn't ready", shard.name))?);
+        if plan.is_err() {
+            eprintln!("cachecli: shard {} isn't ready", shard.name);
+        }
+        plans.push(plan?);
     }
+
     let to = plans[0].to;
-    if let Some((Shard { name, .. }, plan)) = shards.iter().zip(&plans).find(|it| it.1.to != to) {
+    let differing = shards.iter().zip(&plans).find(|(_, plan)| plan.to != to);
+    if let Some((Shard { name, .. }, plan)) = differing {
         let reason =
             format!("shard {name} reads {}, and the first {to}: install one version", plan.to);
         return Err(Failure::Condition(reason));
     }
-    for shard in shards.iter().rev().filter(|_| !check) {
-        client_of(&session.options, shard).upgrade().await?;
+
+    if !check {
+        for shard in shards.iter().rev() {
+            client_of(&session.options, shard).upgrade().await?;
+        }
     }
-    Ok(Upgrade { from: plans.iter().map(|it| it.from).fold(to, Format::min), to })
+    Ok(Upgrade { from: plans.iter().map(|plan| plan.from).fold(to, Format::min), to })
 }
 
 /// A node of version 0.1 can't even refuse an upgrade, so this does it if the client is connected
 /// to one.
 async fn refuse_first_version(session: &mut Session) -> Result<(), Error> {
     let is_first = |version: &Option<Version>| {
-        version.as_ref().is_some_and(|it| it.program == Program::first())
+        version.as_ref().is_some_and(|version| version.program == Program::first())
     };
+
     // An administrator may lack the permission for PING.
     if let Err(error @ Error::Unreachable(_)) = session.client.ping().await {
         return Err(error);
@@ -76,6 +87,7 @@ async fn refuse_first_version(session: &mut Session) -> Result<(), Error> {
     if !is_first(&version_at(&mut session.options.client(&[&address])).await) {
         return Ok(());
     }
+
     let old = ask_all(session).await?.into_iter().filter(|node| is_first(&node.version));
     let mut names: Vec<_> = old.map(|node| node.member.name).collect();
     if names.is_empty() {
