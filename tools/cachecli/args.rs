@@ -367,7 +367,8 @@ pub enum Command {
     /// Bootstrap a cluster without the nodes that don't answer
     ///
     /// This is for a node that waits for the other nodes of its --join list.
-    Found {
+    #[command(alias = "found")]
+    Bootstrap {
         /// Addresses of that list, with commas or spaces. Their nodes must never have held data
         #[arg(long, required = true, value_name = "HOST:PORT")]
         #[arg(value_parser = |text: &str| list(text, node))]
@@ -573,6 +574,23 @@ mod tests {
     fn the_definition_is_consistent() {
         Args::command().debug_assert();
         Line::command().debug_assert();
+    }
+
+    #[test]
+    fn bootstrap_and_its_alias_found_parse_alike() {
+        for name in ["bootstrap", "found"] {
+            let args = ["cachecli", name, "--without", "a:1,b:2", "--yes"];
+            let of_shell = Args::try_parse_from(args).unwrap().command.unwrap();
+            let of_prompt = Line::try_parse_from(&args[1..]).unwrap().command;
+
+            for command in [of_shell, of_prompt] {
+                let Command::Bootstrap { without, yes } = &command else {
+                    panic!("{name} is parsed as {command:?}");
+                };
+                assert_eq!(without.concat(), ["a:1", "b:2"], "{name}");
+                assert!(*yes, "{name}");
+            }
+        }
     }
 
     #[test]

@@ -319,7 +319,7 @@ impl Session {
                 self.client.replace(old.clone(), peer_address.clone()).await?;
                 Ok(done(&format!("the node at {peer_address} takes the place of {old}")))
             }
-            Command::Found { without, yes } => self.bootstrap(without.concat(), yes).await,
+            Command::Bootstrap { without, yes } => self.bootstrap(without.concat(), yes).await,
             Command::Transfer { to } => {
                 self.client.transfer(to).await?;
                 Ok(done("leadership is handed over"))
