@@ -217,9 +217,9 @@ fix: ## format the code, and fix what the lints can fix
 	$(CARGO) fmt --manifest-path tools/bench/Cargo.toml
 	$(CARGO) fmt --manifest-path tools/soak/Cargo.toml
 
-docs: ## write the manual's tables of warnings, of metrics and of Redis' settings
+docs: ## write the manual's tables of flags, commands, warnings, metrics and Redis' settings
 	RECORD=1 $(CARGO) test --locked --test repository --test compatibility -- the_table_of_warnings the_table_of_metrics \
-		the_table_of_redis_settings
+		the_table_of_redis_settings generated::
 
 bench bench-build: PROFILE = packaged
 bench-build:

@@ -11,8 +11,8 @@ use crate::differential::{REDIS_8, Redis, ask, elements};
 use crate::support::processes::{Cluster, PATIENCE, cachecli_command, eventually};
 use crate::support::resp_client::RespClient;
 
-const METRICS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/docs/metrics.md");
-const COMMANDS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/docs/commands.md");
+const METRICS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/docs/reference/metrics.md");
+const COMMANDS_PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/docs/reference/commands.md");
 
 const TABLE_HEAD: &str = "| metric | type | labels | meaning |\n|---|---|---|---|\n";
 

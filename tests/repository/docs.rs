@@ -1,15 +1,26 @@
 //! Checks that the README and the manual in `src/docs` agree with the binaries and with each other.
+//! `generated.rs` checks the tables of flags and commands.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use raftcache::protocol::resp::RespCodec;
-use raftcache::protocol::{Codec, Decoded, Limits};
-
 /// A longer README hides the first commands from a new user.
 const README_LINES: usize = 150;
+
+/// The first page of the manual, which links to all others.
+const INDEX: &str = "src/docs/README.md";
+
+/// The most words that a newcomer reads on the way to production, commands included.
+const SHORT_PATH_WORDS: usize = 6000;
+
+/// The most words in the folder `start`.
+const START_WORDS: usize = 2500;
+
+/// The pages in `use` of which a newcomer reads one.
+const LANGUAGES: [&str; 8] =
+    ["python", "javascript", "ruby", "php", "go", "java", "dotnet", "rust"];
 
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -19,12 +30,26 @@ pub fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
+/// Every file below a folder, except installed packages and build results.
+fn files_below(folder: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        if !path.is_dir() {
+            files.push(path);
+        } else if !path.ends_with("node_modules") && !path.ends_with("target") {
+            files.extend(files_below(&path));
+        }
+    }
+    files
+}
+
 /// The README and every page of the manual, by their paths.
 pub fn pages() -> Vec<PathBuf> {
-    let entries = fs::read_dir(root().join("src/docs")).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
-    let pages = paths.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
-    [root().join("README.md")].into_iter().chain(pages).collect()
+    let mut pages = files_below(&root().join("src/docs"));
+    pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    pages.push(root().join("README.md"));
+    pages
 }
 
 /// The lines that aren't in a fenced code block.
@@ -72,7 +97,8 @@ fn problem(page: &Path, link: &str) -> Option<String> {
 
 #[test]
 fn links_lead_to_files_and_headings_that_exist() {
-    let (mut count, mut broken) = (0, Vec::new());
+    let mut count = 0;
+    let mut broken = Vec::new();
     for page in pages() {
         let text = fs::read_to_string(&page).unwrap();
         for link in links(&text) {
@@ -92,7 +118,7 @@ fn readme_is_short() {
     assert!(lines <= README_LINES, "README.md has {lines} lines; move details to src/docs");
 }
 
-fn help(binary: &str, flag: &str) -> String {
+pub fn help(binary: &str, flag: &str) -> String {
     let output = Command::new(binary).arg(flag).env("COLUMNS", "100").output().unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
@@ -109,60 +135,6 @@ fn the_short_help_has_one_line_of_a_terminal_for_each_flag_and_command() {
     }
 }
 
-/// The value behind `[name: ` in a line of the help.
-fn note<'a>(line: &'a str, name: &str) -> Option<&'a str> {
-    line.trim().strip_prefix(&format!("[{name}: "))?.strip_suffix(']')
-}
-
-#[test]
-fn every_flag_is_in_the_manual_with_its_variable_and_default() {
-    let (help, manual) =
-        (help(env!("CARGO_BIN_EXE_cached"), "--help"), read("src/docs/configuration.md"));
-    let (mut count, mut row) = (0, String::new());
-    for line in help.lines() {
-        let mut words = line.split_whitespace();
-        let is_flag = line.starts_with("      --") || line.starts_with("  -");
-        if let Some(flag) = words.find(|word| is_flag && word.starts_with("--")) {
-            count += 1;
-            let is_about_it =
-                |row: &&str| row.starts_with('|') && row.contains(&format!("`{flag}`"));
-            let found = manual.lines().find(is_about_it);
-            // The manual writes large numbers with commas.
-            row = found.unwrap_or_else(|| panic!("configuration.md lacks {flag}")).replace(',', "");
-        }
-        let variable = note(line, "env").map(|variable| variable.split('=').next().unwrap());
-        for text in variable.into_iter().chain(note(line, "default")) {
-            assert!(row.contains(text), "configuration.md lacks {text} in this row:\n{row}");
-        }
-    }
-    assert!(count > 10, "only {count} flags were found in:\n{help}");
-}
-
-#[test]
-fn every_command_of_cachecli_is_in_the_manual() {
-    let (help, manual) =
-        (help(env!("CARGO_BIN_EXE_cachecli"), "--help"), read("src/docs/cachecli.md"));
-    let commands = help.lines().take_while(|line| *line != "Options:");
-    let names: Vec<&str> =
-        commands.filter_map(|it| it.strip_prefix("  ")?.split(' ').next()).collect();
-    assert!(names.len() > 10, "only {names:?} were found in:\n{help}");
-    let has =
-        |name: &str| manual.contains(&format!("`{name}`")) || manual.contains(&format!("`{name} "));
-    let missing: Vec<&str> = names.into_iter().filter(|name| !has(name)).collect();
-    assert!(missing.is_empty(), "cachecli.md lacks {missing:?}");
-}
-
-/// The commands that COMMAND describes, such as `GET` and `CLIENT LIST`.
-fn redis_commands() -> Vec<String> {
-    let decoded = RespCodec::new(Limits::default(), 1, 1).decode(&mut "COMMAND\r\n".into());
-    let Ok(Some(Decoded::EncodedReply(reply))) = decoded else { panic!("{decoded:?}") };
-    let reply = String::from_utf8_lossy(&reply).replace('|', " ").to_uppercase();
-    // Each description has ten fields, of which the first is the name.
-    let names = reply.split("*10\r\n$").skip(1).filter_map(|fields| fields.lines().nth(1));
-    let has_subcommands = |name: &str| reply.contains(&format!("\n{name} HELP\r"));
-    names.filter(|name| !has_subcommands(name)).map(str::to_owned).collect()
-}
-
 /// The cells of each row of the first table below this heading, without the table's head.
 pub fn rows<'a>(page: &'a str, heading: &str) -> Vec<Vec<&'a str>> {
     let (_, section) = page.split_once(&format!("# {heading}\n")).unwrap();
@@ -171,56 +143,88 @@ pub fn rows<'a>(page: &'a str, heading: &str) -> Vec<Vec<&'a str>> {
     table.skip(2).map(|row| row.split('|').skip(1).map(str::trim).collect()).collect()
 }
 
-/// The texts between backticks.
-fn quoted(cell: &str) -> impl Iterator<Item = &str> {
-    cell.split('`').skip(1).step_by(2)
-}
-
-#[test]
-fn the_page_of_commands_has_each_command_of_a_node_once() {
-    let page = read("src/docs/commands.md");
-    let mut commands = redis_commands();
-    assert!(commands.len() > 100, "only {commands:?} were found");
-    // The page has one sentence for HELP of every command.
-    commands.retain(|command| !command.ends_with(" HELP"));
-    // This is the only command that has subcommands and also works without one.
-    commands.push("COMMAND".to_owned());
-
-    let available = rows(&page, "Available commands");
-    let listed: Vec<&str> = available.iter().flat_map(|row| quoted(row[2])).collect();
-    for command in &commands {
-        let count = listed.iter().filter(|name| *name == command).count();
-        assert_eq!(count, 1, "commands.md has to list {command} once");
-    }
-    let exists = |name: &str| commands.iter().any(|command| command == name);
-    for name in listed {
-        assert!(exists(name), "commands.md lists {name}, which a node doesn't have");
-    }
-    for name in rows(&page, "Missing commands").iter().flat_map(|row| quoted(row[0])) {
-        assert!(!exists(name), "commands.md calls {name} missing");
-    }
-}
-
-#[test]
-fn a_command_with_a_difference_is_marked_as_differing() {
-    let page = read("src/docs/commands.md");
-    let available = rows(&page, "Available commands");
-    let working = available.iter().filter(|row| row[1] == "works");
-    let working: BTreeSet<&str> = working.flat_map(|row| quoted(row[2])).collect();
-    for heading in ["Strings and keys", "Collections", "Transactions", "Connections and the server"]
-    {
-        for name in rows(&page, heading).iter().flat_map(|row| quoted(row[0])) {
-            assert!(!working.contains(name), "{name} has a difference under {heading}");
-        }
-    }
-}
-
 #[test]
 fn the_index_lists_every_page() {
-    let index = read("src/docs/README.md");
-    let linked = links(&index);
+    let index = read(INDEX);
+    let manual = root().join("src/docs");
+    let linked = BTreeSet::from_iter(links(&index).into_iter().map(|link| manual.join(link)));
+
     for page in pages() {
-        let name = page.file_name().unwrap().to_str().unwrap();
-        assert!(name == "README.md" || linked.contains(&name), "the index lacks {name}");
+        let is_listed = page.ends_with("README.md") || linked.contains(&page);
+        assert!(is_listed, "the index lacks {}", page.display());
     }
+}
+
+fn word_count(page: &Path) -> usize {
+    fs::read_to_string(page).unwrap().split_whitespace().count()
+}
+
+#[test]
+fn the_path_to_production_is_short() {
+    let manual = root().join("src/docs");
+    let start = pages().into_iter().filter(|page| page.starts_with(manual.join("start")));
+    let start_words: usize = start.map(|page| word_count(&page)).sum();
+    assert!(start_words <= START_WORDS, "`start` has {start_words} words");
+
+    // The path is what the index tells a newcomer to read, and the longest page of a language.
+    let index = read(INDEX);
+    let (directions, _) = index.split_once("**In an emergency").unwrap();
+    let path = links(directions);
+    for page in ["start/install.md", "operate/deploy.md", "operate/backup.md", "use/connect.md"] {
+        assert!(path.contains(&page), "the path lacks {page}");
+    }
+
+    let common_words: usize = path.iter().map(|page| word_count(&manual.join(page))).sum();
+    let language_words = LANGUAGES.map(|name| word_count(&manual.join(format!("use/{name}.md"))));
+    let words = common_words + language_words.into_iter().max().unwrap();
+    assert!(
+        words <= SHORT_PATH_WORDS,
+        "the path has {words} words; move exceptions to `reference`"
+    );
+}
+
+/// The pages that a text names, each as a link from the index, with its anchor if it has one.
+fn named_pages(text: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    for word in text.split(|c: char| !c.is_alphanumeric() && !"_/.#-".contains(c)) {
+        let word = word.trim_end_matches('.');
+        let is_page = word != ".md" && (word.ends_with(".md") || word.contains(".md#"));
+        if is_page {
+            // The folder is `src/docs` in a checkout, and `manual` in a package.
+            let parts = word.split_once("docs/").or_else(|| word.split_once("manual/"));
+            names.push(parts.map_or(word, |(_, name)| name));
+        }
+    }
+    names
+}
+
+#[test]
+fn names_of_pages_are_found() {
+    let text = "See `src/docs/a/b.md`, file:/usr/manual/c.md, *.md and d/e-f.md#g-h.";
+    assert_eq!(named_pages(text), ["a/b.md", "c.md", "d/e-f.md#g-h"]);
+}
+
+#[test]
+fn messages_units_and_the_chart_name_pages_and_headings_that_exist() {
+    let mut files = Vec::new();
+    for folder in ["src", "tools/cachecli", "tools/dist", "tools/clients", ".github"] {
+        files.extend(files_below(&root().join(folder)));
+    }
+    files.retain(|file| !file.starts_with(root().join("src/docs")));
+
+    let mut count = 0;
+    let mut broken = Vec::new();
+    for file in files {
+        // Images and archives aren't UTF-8.
+        let Ok(text) = fs::read_to_string(&file) else { continue };
+        for name in named_pages(&text) {
+            count += 1;
+            if let Some(problem) = problem(&root().join(INDEX), name) {
+                broken.push(format!("{}: {name}: {problem}", file.display()));
+            }
+        }
+    }
+
+    assert!(count > 30, "only {count} names were found");
+    assert!(broken.is_empty(), "\n{}\n", broken.join("\n"));
 }

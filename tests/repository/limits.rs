@@ -1,4 +1,4 @@
-//! Checks that each limit in `src/docs/limits.md` has the value that the code gives it.
+//! Checks that each limit in `src/docs/reference/limits.md` has the value that the code gives it.
 //!
 //! Most limits are private constants, so their values are read from the sources. `limits.txt` says
 //! where.
@@ -42,7 +42,7 @@ fn value_in_code(file: &str, text: &str) -> Option<u64> {
 
 #[test]
 fn every_limit_has_the_value_of_the_code() {
-    let page = read("src/docs/limits.md");
+    let page = read("src/docs/reference/limits.md");
     let limits = rows(&page, "Limits");
     let places = include_str!("limits.txt").lines().filter(|line| !line.starts_with('#'));
     let places: Vec<Vec<&str>> = places.map(|line| line.split(" | ").collect()).collect();

@@ -7,6 +7,7 @@
 mod compared_texts;
 mod dist;
 mod docs;
+mod generated;
 mod limits;
 mod mutants;
 mod pgo;

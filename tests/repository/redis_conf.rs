@@ -6,7 +6,7 @@ use raftcache::server::config::redis::rows_for_manual;
 
 use crate::docs::{read, root};
 
-const PAGE: &str = "src/docs/redis-conf.md";
+const PAGE: &str = "src/docs/use/redis-conf.md";
 const TABLE_HEAD: &str = "| setting | it is | meaning, reason or advice |\n|---|---|---|\n";
 
 #[test]

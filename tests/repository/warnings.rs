@@ -8,7 +8,7 @@ use raftcache::request::warnings::{CATALOGUE, Kind, Row, Warning};
 
 use crate::docs::{read, root};
 
-const PAGE: &str = "src/docs/warnings.md";
+const PAGE: &str = "src/docs/reference/warnings.md";
 const TABLE_HEAD: &str = "| code | severity | text | remedy |\n|---|---|---|---|\n";
 
 /// Replaces each `{value}` of a template.

@@ -51,7 +51,7 @@ END
 gzip -9n >"$docs/changelog.gz" <<END
 raftcache ($version) stable; urgency=medium
 
-  * manual/upgrading.md says what has changed, and how to upgrade a cluster.
+  * manual/operate/upgrade.md says what has changed, and how to upgrade.
 
  -- $maintainer  $(date --utc --rfc-email --date="@$SOURCE_DATE_EPOCH")
 END

@@ -2,23 +2,31 @@
 
 import re
 import sys
+from functools import partial
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = ROOT / "src/docs"
 # These files are installed in share/raftcache, and the pages in share/doc/raftcache/manual.
 INSTALLED = {"tools/dist/alerts.yml", "tools/dist/grafana.json"}
+UPWARD_LINK = re.compile(r"!?\[([^\]]*)\]\((\.\./[^)#]*)[^)]*\)")
 
 
-def installed_link(link: re.Match[str]) -> str:
-    text, target = link[1], (PAGES / link[2]).resolve().relative_to(ROOT)
+def installed_link(page: Path, link: re.Match[str]) -> str:
+    path = (page.parent / link[2]).resolve()
+    if path.is_relative_to(PAGES):
+        return link[0]
+
+    text, target = link[1], path.relative_to(ROOT)
     if str(target) in INSTALLED:
-        return f"[{text}](../../../raftcache/{target.name})"
+        to_manual = "../" * len(page.parent.relative_to(PAGES).parts)
+        return f"[{text}]({to_manual}../../../raftcache/{target.name})"
     return text if text == str(target) else f"{text} (`{target}` in the source)"
 
 
 folder = Path(sys.argv[1])
 folder.mkdir(parents=True)
-for page in PAGES.glob("*.md"):
-    outside = r"!?\[([^\]]*)\]\((\.\./[^)#]*)[^)]*\)"
-    (folder / page.name).write_text(re.sub(outside, installed_link, page.read_text()))
+for source in PAGES.rglob("*.md"):
+    copy = folder / source.relative_to(PAGES)
+    copy.parent.mkdir(parents=True, exist_ok=True)
+    copy.write_text(UPWARD_LINK.sub(partial(installed_link, source), source.read_text()))

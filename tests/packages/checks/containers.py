@@ -165,7 +165,7 @@ class Chart(Cluster):
             pod.remove()
 
     def create_secrets(self) -> None:
-        page = (ROOT / "src/docs/kubernetes.md").read_text()
+        page = (ROOT / "src/docs/operate/kubernetes.md").read_text()
         run("bash", "-ec", page.split("```sh")[1].split("kubectl")[0])
         run("install", "-Dt", "raftcache-password", "password")
         for key, file in ("ca.crt", "ca.crt"), ("tls.crt", "node.crt"), ("tls.key", "node.key"):

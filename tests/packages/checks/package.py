@@ -108,11 +108,12 @@ class Package(Network):
         Path("systemctl").write_text(SYSTEMCTL)
         self.machines = {name: self.machine(name, f"10.0.0.{i}") for i, name in enumerate("abc", 1)}
         self.shells = dict.fromkeys(self.machines, "cd /run; export PATH=/usr/bin:/usr/sbin\n")
-        commands = commands_in((ROOT / "src/docs/deploy.md").read_text())
+        commands = commands_in((ROOT / "src/docs/operate/deploy.md").read_text())
         self.assertIn(len(commands), range(10, 16))
         for name, command in commands:
-            if command.startswith("cachecli import"):
+            if command == "cachecli status":
                 self.wait_for_three_voters()
+            if command.startswith("cachecli import"):
                 command = BUSY_IMPORT.format(command=command.replace("//old:", "//127.0.0.1:"))
             self.follow([(name, command)])
             if command.startswith("apt install"):
@@ -122,7 +123,7 @@ class Package(Network):
     def undo_a_flush(self) -> None:
         self.sh("a", "cachecli set session:1 kept; cachecli flushall")
         find, rewind, restore = commands_in(
-            block("disasters.md", "Data was deleted by mistake", "console")
+            block("operate/recover.md", "Data was deleted by mistake", "console")
         )
         wait_for("the flush", lambda: self.sh(*find))
         index = self.sh(*find).split()[0]
@@ -136,7 +137,7 @@ class Package(Network):
         self.addCleanup(server.kill)
 
     def scrape(self) -> None:
-        settings = block("operations.md", "Alerts and metrics", "yaml")
+        settings = block("operate/monitor.md", "Alerts and metrics", "yaml")
         Path("prometheus.yml").write_text("global: {scrape_interval: 1s}\n" + settings)
         self.sh("a", "install -D certs/ca.crt /etc/prometheus/raftcache-ca.crt")
         self.serve(
@@ -159,11 +160,12 @@ class Package(Network):
             wait_for(panel["title"], partial(query, expression))
 
     def restart_behind_the_balancer(self) -> None:
-        Path("haproxy.cfg").write_text(block("operations.md", "Load balancers", "haproxy"))
+        settings = block("operate/load-balancers.md", "A check of /ready", "haproxy")
+        Path("haproxy.cfg").write_text(settings)
         self.serve("haproxy", "-db", "-f", f"{self.work}/haproxy.cfg")
         read = "cachecli --addr 127.0.0.1:6379 get session:1"
         wait_for("the balancer", lambda: self.sh("a", read) == "kept\n")
-        self.sh("a", block("operations.md", "A rolling restart", "sh"))
+        self.sh("a", block("operate/members.md", "A rolling restart", "sh"))
         for name in self.machines:
             self.assertIn("restart cached", self.sh(name, "cat calls"))
         self.wait_for_three_voters()
@@ -173,7 +175,7 @@ class Package(Network):
         for name in self.machines:
             self.sh(name, "systemctl stop cached; find /var/lib/cached -mindepth 1 -delete")
         self.sh("a", "rm cache.backup")
-        self.follow(commands_in(block("disasters.md", "All nodes are lost", "console")))
+        self.follow(commands_in(block("operate/recover.md", "All nodes are lost", "console")))
         self.wait_for_three_voters()
         self.assertEqual(self.sh("a", "cachecli get session:1"), "kept\n")
 
@@ -197,10 +199,10 @@ class Package(Network):
         self.assertIn("--peer-listen", a("man cached"))
 
         self.undo_a_flush()
-        self.follow(commands_in(block("disasters.md", "Backups", "console")))
+        self.follow(commands_in(block("operate/backup.md", "Backups", "console")))
         start_s3(self)
         a(f"cp {self.work}/rclone.conf .")
-        self.follow(commands_in(block("disasters.md", "Nightly backups", "console")))
+        self.follow(commands_in(block("operate/backup.md", "Nightly backups", "console")))
         self.scrape()
         self.restart_behind_the_balancer()
         self.lose_all_nodes()
@@ -218,10 +220,17 @@ class Package(Network):
         run("lintian", "--allow-root", "--fail-on=error", package)
         run("dpkg-deb", "--extract", package, "files")
         manual = Path("files/usr/share/doc/raftcache/manual")
-        text = "".join(page.read_text() for page in manual.iterdir())
-        links = set(re.findall(r"\]\(([\w./-]+)[#)]", text))
-        self.assertIn("../../../raftcache/alerts.yml", links)
-        self.assertEqual([link for link in links if not (manual / link).exists()], [])
+        source = ROOT / "src/docs"
+        pages = {page.relative_to(manual) for page in manual.rglob("*.md")}
+        self.assertEqual(pages, {page.relative_to(source) for page in source.rglob("*.md")})
+
+        targets = {
+            (manual / page.parent / link).resolve()
+            for page in pages
+            for link in re.findall(r"\]\(([\w./-]+)[#)]", (manual / page).read_text())
+        }
+        self.assertIn(Path("files/usr/share/raftcache/alerts.yml").resolve(), targets)
+        self.assertEqual([target for target in targets if not target.exists()], [])
 
     def test_the_tarball_has_stripped_programs_and_their_licences(self) -> None:
         [tarball] = BUILT.glob(f"raftcache-{VERSION}-*.tar.gz")

@@ -24,7 +24,8 @@ def start_s3(test: unittest.TestCase) -> Path:
     server = subprocess.Popen([program, "serve", "s3", *flags, "--config=", "s3"])
     test.addCleanup(server.wait)
     test.addCleanup(server.kill)
-    settings = (ROOT / "src/docs/disasters.md").read_text().split("```ini")[1].split("```")[0]
+    page = (ROOT / "src/docs/operate/backup.md").read_text()
+    settings = page.split("```ini")[1].split("```")[0]
     Path("rclone.conf").write_text(settings.replace("https://s3.example.com", ENDPOINT))
     probe = "rclone", "--config=rclone.conf", "--retries=1", "--low-level-retries=1", "lsd", "s3:"
     wait_for("the server of S3", lambda: run(*probe))

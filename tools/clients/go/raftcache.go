@@ -8,10 +8,10 @@
 //	outcomes := cache.Pipeline(raftcache.Incr(one, 1), raftcache.Incr(two, 1))
 //	added, err := cache.RunCall(0, "HSET", "user:1", "name", "Ada")
 //
-// It uses the binary protocol, which src/docs/binary.md describes. The functions of this
-// package create requests. A Client has a typed method for each, and sends many requests
-// at once with Pipeline. A Request also knows how to read its reply, because a reply
-// doesn't say which request it belongs to.
+// It uses the binary protocol, which src/docs/reference/binary-protocol.md describes. The
+// functions of this package create requests. A Client has a typed method for each, and sends
+// many requests at once with Pipeline. A Request also knows how to read its reply, because a
+// reply doesn't say which request it belongs to.
 //
 // Any node answers any request, so a client uses one connection. It tries the next address
 // only if nothing can be executed twice: the request was not sent, it is a read, or it is a

@@ -7,11 +7,11 @@
 //     await cache.runCall(['HSET', 'user:1', 'name', 'Ada']);
 //     cache.close();
 //
-// It uses the binary protocol, which src/docs/binary.md describes. The functions of
-// `request` create requests, and a Client has a method of the same name for each. A request
-// also knows how to read its reply, because a reply doesn't say which request it belongs to.
-// Calls that are made while others are under way are sent together, so `Promise.all` over
-// many calls is a pipeline too.
+// It uses the binary protocol, which src/docs/reference/binary-protocol.md describes. The
+// functions of `request` create requests, and a Client has a method of the same name for each.
+// A request also knows how to read its reply, because a reply doesn't say which request it
+// belongs to. Calls that are made while others are under way are sent together, so
+// `Promise.all` over many calls is a pipeline too.
 //
 // Any node answers any request, so a client uses one connection. It tries the next address
 // only if nothing can be executed twice: the request was not sent, it is a read, or it is a

@@ -6,10 +6,10 @@
         one, two = cache.pipeline([get("one"), incr("two")])
         cache.run_call("HSET", "user:1", "name", "Ada")
 
-It uses the binary protocol, which `src/docs/binary.md` describes. The functions of this
-module create requests (`get`, `set`, ...). A `Client` has a method of the same name for each,
-and sends many requests at once with `pipeline`. A `Request` also knows how to read its reply,
-because a reply doesn't say which request it belongs to.
+It uses the binary protocol, which `src/docs/reference/binary-protocol.md` describes. The
+functions of this module create requests (`get`, `set`, ...). A `Client` has a method of the
+same name for each, and sends many requests at once with `pipeline`. A `Request` also knows how
+to read its reply, because a reply doesn't say which request it belongs to.
 
 Any node answers any request, so a client uses one connection. **It tries the next address only
 if nothing can be executed twice**: the request was not sent, it is a read, or it is a write

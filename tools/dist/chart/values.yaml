@@ -2,10 +2,10 @@
 image: ""
 imagePullSecrets: []
 
-# The number of nodes in each shard. Change it by one at a time, as the manual's page kubernetes.md says.
+# The number of nodes in each shard. Change it by one at a time, as the manual's operate/kubernetes.md says.
 replicas: 3
 
-# The number of shards. Read shards.md before you raise it, and kubernetes.md before you lower it.
+# The number of shards. Read operate/shards.md before you raise it, and operate/kubernetes.md before you lower it.
 shards: 1
 
 # The Secret whose key `password` is the password of a new cluster. With an empty name, the cluster
@@ -84,7 +84,7 @@ backup:
   timeoutSeconds: 43200
 
 # With true, the pods keep their volumes but run no node, so that you can restore or repair them. The
-# manual's page kubernetes.md has the steps.
+# manual's page operate/kubernetes.md has the steps.
 maintenance: false
 
 # The chart refuses an upgrade that would take away a majority, unless this is the number of the

@@ -118,7 +118,7 @@ def sized(data: bytes) -> bytes:
 
 
 class Binary(Connection):
-    """The protocol of src/docs/binary.md, without authentication."""
+    """The protocol of src/docs/reference/binary-protocol.md, without authentication."""
 
     SUCCESS = (1, 3)
     TRANSIENT = (4, 5, 7, 8, 12)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# check.sh [STEP…]: follows src/docs/kubernetes.md in the cluster of cluster.sh, and runs its blocks as
+# check.sh [STEP…]: follows src/docs/operate/kubernetes.md in the cluster of cluster.sh, and runs its blocks as
 # printed. Each step goes on from the one before it.
 set -Eeuo pipefail
 here=$(realpath "$(dirname "$0")")
@@ -15,7 +15,7 @@ block() {
         /^```$/ { is_printing = 0 }
         is_printing { print; is_found = 1 }
         is_in_section && /^```sh$/ && ++count == wanted { is_printing = 1 }
-        END { exit !is_found }' "$ROOT/src/docs/kubernetes.md"
+        END { exit !is_found }' "$ROOT/src/docs/operate/kubernetes.md"
 }
 
 # follow HEADING [NUMBER]: runs that block.
@@ -192,7 +192,7 @@ grow_and_shrink() { under_writes add_and_remove_a_pod; }
 
 back_up() {
     sed -n '/^\[s3\]$/,/^secret_access_key/ { s,https://s3.example.com,http://10.0.0.254:9000,; p }' \
-        "$ROOT/src/docs/disasters.md" >rclone.conf
+        "$ROOT/src/docs/operate/backup.md" >rclone.conf
     follow Backups
     kubectl create job backup --from cronjob/cache-backup
     kubectl wait --for condition=Complete --timeout 5m job/backup
