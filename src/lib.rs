@@ -1,5 +1,25 @@
 //! A key-value cache that speaks Redis and never loses an acknowledged write.
 //!
+//! ```text
+//! ┌────────────┬─────────────────────────────────────────────────────────┐
+//! │ 4. I/O     │ server  frontend  client  tls  command_line             │
+//! │            │ (own threads, sockets, clocks and files)                │
+//! ╞════════════╪═════════════════════════════════════════════════════════╡
+//! │ 3. node    │ router  group  shards  lifecycle  storage  protocol     │
+//! │            │ (join the engines, and decide what a node does)         │
+//! ├────────────┼─────────────────────────────────────────────────────────┤
+//! │ 2. engines │ raft  wal  fsm  lua                                     │
+//! │            │ (agree on entries, store and apply them, run scripts)   │
+//! ├────────────┼─────────────────────────────────────────────────────────┤
+//! │ 1. base    │ commands  acl  request  types  slots  collection        │
+//! │            │ format  units  encoding                                 │
+//! │            │ (define requests, values and their bytes)               │
+//! └────────────┴─────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! No module imports from a higher tier, and the tiers below the double line are pure. The helpers
+//! `os`, `address` and `mutants` stand beside the tiers, and `old_paths` only re-exports.
+//!
 //! # For programs
 //!
 //! | item | what it is for |
@@ -21,8 +41,8 @@
 //! except [`os`], is pure: time, randomness and the disk are passed in as values. That lets the tests run whole
 //! clusters, faults included, from one seed, and repeat each run exactly.
 //!
-//! In `src/docs`, `design.md` is an overview, `README.md` has the glossary, and `contributing.md`
-//! shows how to add a command.
+//! In `src/docs`, `internals/design.md` is an overview, `internals/source-names.md` explains the
+//! project's own names, and `internals/contributing.md` shows how to add a command or a flag.
 //!
 //! # Modules, from the bottom up
 //!
@@ -152,45 +172,54 @@ mod properties;
 #[path = "../tests/support/templates.rs"]
 mod templates;
 
-pub mod acl;
-pub mod address;
+// Tier 4 does the I/O.
 pub mod client;
-pub mod collection;
 #[cfg(feature = "server")]
 pub mod command_line;
-mod commands;
-pub mod encoding;
-pub mod format;
 #[cfg(feature = "server")]
 pub mod frontend;
 #[cfg(feature = "server")]
-pub mod fsm;
+pub mod server;
+pub mod tls;
+
+// Tier 3 decides what a node does.
 #[cfg(feature = "server")]
 pub mod group;
 #[cfg(feature = "server")]
 pub mod lifecycle;
+pub mod protocol;
+#[cfg(feature = "server")]
+pub mod router;
+#[cfg(feature = "server")]
+mod shards;
+#[cfg(feature = "server")]
+pub mod storage;
+
+// Tier 2 has the engines.
+#[cfg(feature = "server")]
+pub mod fsm;
 #[cfg(feature = "server")]
 mod lua;
+#[cfg(feature = "server")]
+pub mod raft;
+#[cfg(feature = "server")]
+pub mod wal;
+
+// Tier 1 defines requests, values and their bytes.
+pub mod acl;
+pub mod collection;
+mod commands;
+pub mod encoding;
+pub mod format;
+pub mod request;
+mod slots;
+mod types;
+pub mod units;
+
+// These stand beside the tiers.
+pub mod address;
 pub mod mutants;
 #[cfg(feature = "server")]
 mod old_paths;
 #[cfg(feature = "server")]
 pub mod os;
-pub mod protocol;
-#[cfg(feature = "server")]
-pub mod raft;
-pub mod request;
-#[cfg(feature = "server")]
-pub mod router;
-#[cfg(feature = "server")]
-pub mod server;
-#[cfg(feature = "server")]
-mod shards;
-mod slots;
-#[cfg(feature = "server")]
-pub mod storage;
-pub mod tls;
-mod types;
-pub mod units;
-#[cfg(feature = "server")]
-pub mod wal;
