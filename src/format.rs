@@ -8,8 +8,8 @@
 //! other shards for their named connections. In format 5, shards tell each other their read
 //! replicas in their probes.
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("docs/formats.md"))]
-#![cfg_attr(any(doc, doctest), doc = include_str!("docs/upgrading.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("docs/internals/formats.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("docs/operate/upgrade.md"))]
 
 use std::fmt;
 

@@ -25,7 +25,7 @@
 //! careless programmer would have forgotten both, the mutant breaks both. Otherwise the tests show
 //! the second check at work, which is as good.
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("docs/testing.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("docs/internals/testing.md"))]
 
 mod list;
 mod replication;

@@ -31,7 +31,7 @@
 //! A folder has both plain data that `core` holds, and rules that work on `core`. So the order of
 //! imports is one of files, not of folders; `tests/repository/tidy.rs` lists it.
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/design.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/internals/design.md"))]
 
 pub(crate) mod admission;
 mod auth;

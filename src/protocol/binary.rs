@@ -6,9 +6,10 @@
 //!
 //! `binary_golden.txt` pins the bytes. Clients in other languages are tested against it, too.
 //!
-//! The rest of this text is the reference for programmers of clients, `src/docs/binary.md`.
+//! The rest of this text is the reference for programmers of clients,
+//! `src/docs/reference/binary-protocol.md`.
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/binary.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/binary-protocol.md"))]
 
 mod cashe;
 mod decode;

@@ -13,9 +13,9 @@
 //! | `json` | reads and writes JSON |
 //! | `page` | puts the page at `/ui` together |
 //!
-//! The rest of this text is the reference for users, `src/docs/http.md`.
+//! The rest of this text is the reference for users, `src/docs/reference/http.md`.
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/http.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/http.md"))]
 
 mod access;
 mod body;

@@ -6,10 +6,10 @@
 //!
 //! | module | protocol | reference |
 //! |---|---|---|
-//! | [`binary`] | length-prefixed frames, the native protocol | `src/docs/binary.md` |
-//! | [`resp`] | Redis' protocol, versions 2 and 3 | `src/docs/redis.md` |
-//! | [`http`] | HTTP/1.0 and HTTP/1.1 | `src/docs/http.md` |
-//! | [`text`] | a command per line | `src/docs/other-programs.md` |
+//! | [`binary`] | length-prefixed frames, the native protocol | `src/docs/reference/binary-protocol.md` |
+//! | [`resp`] | Redis' protocol, versions 2 and 3 | `src/docs/reference/redis-protocol.md` |
+//! | [`http`] | HTTP/1.0 and HTTP/1.1 | `src/docs/reference/http.md` |
+//! | [`text`] | a command per line | `src/docs/reference/text-protocol.md` |
 //! | [`peer`] | what nodes send to each other, on a port of its own | the module |
 //!
 //! The commands of Redis are in `commands`. The codec for RESP passes their arguments to a session

@@ -3,7 +3,9 @@
 //! The codec is a parser, which finds the arguments of each command, and a session of `commands`,
 //! which does everything else. The rest of this page is the reference for users.
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/redis.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/use/connect.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/use/errors.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/redis-protocol.md"))]
 
 mod parse;
 #[cfg(test)]

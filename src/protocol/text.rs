@@ -2,9 +2,9 @@
 //!
 //! Lines that need no node, such as HELP and wrong ones, are answered by the codec itself.
 //!
-//! The rest of this text is the reference for users, `src/docs/other-programs.md`.
+//! The rest of this text is the reference for users, `src/docs/reference/text-protocol.md`.
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/other-programs.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/text-protocol.md"))]
 
 #[cfg(test)]
 mod tests;

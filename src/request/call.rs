@@ -2,7 +2,7 @@
 //! collections.
 //!
 //! The log holds the arguments as the client sent them, and every node runs the same function on
-//! them. [`Call::parse`] makes a call. The reference for users is `src/docs/commands.md`.
+//! them. [`Call::parse`] makes a call. The reference for users is `src/docs/reference/commands.md`.
 
 pub mod pubsub;
 

@@ -31,7 +31,9 @@
 //! | [`offline`] | has the subcommands of `cached`; all but the demo work on a data directory |
 //! | [`event_loop`] | runs the turns; it also describes the path of a request |
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operations.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/members.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/node-health.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/use/rust.md"))]
 
 pub mod config;
 mod demo;

@@ -64,7 +64,7 @@
 //! Outside this folder, `slots` defines the map, `request/shards` defines the orders, and
 //! `fsm/sharding` applies them.
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/shards.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/shards.md"))]
 
 mod client_lists;
 mod compound;

@@ -10,7 +10,8 @@
 //! | `ca` | issues certificates, for `cachecli cert` |
 //! | this one | has the flags, and reads the files again when they change |
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/tls.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/tls.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/certificates.md"))]
 
 mod ca;
 mod credentials;
@@ -58,7 +59,7 @@ pub struct TlsError(String);
 pub struct TlsFlags {
     /// The certificate of this node, as PEM.
     ///
-    /// Any intermediate ones follow it in the file. With it, clients can use TLS on the usual port.
+    /// Any intermediate ones follow it in the file. With it, the client port accepts TLS.
     /// It is read again when it changes.
     #[arg(long, env = "CACHED_TLS_CERT", value_name = "FILE", requires = "tls_key")]
     #[arg(required_if_eq("tls", "only"))]

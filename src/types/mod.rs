@@ -3,7 +3,7 @@
 //! A *call* is a command that is replicated as its list of arguments. The log holds them as the
 //! client sent them, and every node runs the same function on them. The file of each type begins
 //! with the rows that declare its commands, and continues with their functions.
-//! `src/docs/contributing.md` shows how to add one.
+//! `src/docs/internals/contributing.md` shows how to add one.
 //!
 //! | part | contents |
 //! |---|---|

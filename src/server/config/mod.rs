@@ -2,7 +2,8 @@
 //!
 //! This folder reads the files that flags name. It listens on no port, and writes nothing.
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/configuration.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/reference/flags.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/reference/configuration.md"))]
 
 pub(super) mod addresses;
 mod clients;

@@ -15,7 +15,8 @@
 //! | [`rebuild`], [`rebuild_approval`] | replace this node's data with a copy, once a leader agrees |
 //! | [`from_backup`], [`old_members`] | create a cluster from restored data, and look for the old one |
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/deploy.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/operate/deploy.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/reference/node-startup.md"))]
 
 pub mod bootstrap;
 pub(super) mod directory;

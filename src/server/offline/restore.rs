@@ -3,7 +3,8 @@
 //! Both only write the seed, a file with the data. The next start bootstraps the cluster from it;
 //! see [`from_backup`]. Until then, deleting the file cancels the command.
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/disasters.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/operate/backup.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../docs/operate/recover.md"))]
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -47,7 +47,7 @@ pub fn explain_in_log(data_dir: PathBuf) {
             "cached: this node has panicked while it applied entry {index} ({reason}). Please \
              report that. If all nodes crash at this entry, even after a restart, run \
              `cached rewind --data-dir {} --before {index} --uncommitted FILE` and restore FILE; \
-             the manual has the steps under \"An entry crashes every node\"\n",
+             the manual has the steps in operate/recover.md#an-entry-crashes-every-node\n",
             data_dir.display()
         ));
     }));

@@ -1,5 +1,5 @@
-//! raftcache's binary protocol, as far as GET and SET need it. `src/docs/binary.md` shows the byte
-//! layout.
+//! raftcache's binary protocol, as far as GET and SET need it.
+//! `src/docs/reference/binary-protocol.md` shows the byte layout.
 
 use super::wire::{Reply, Wire, text};
 

@@ -20,7 +20,7 @@ const RESTRICTIONS: &str = "While the cluster has more than one shard:
 - MGET, MSET, DEL and flushes work as before, but are atomic only within a slot.
 - CLIENT TRACKING needs a client of Redis Cluster.
 - The databases 1 to 15 stay whole in the first shard.
-The manual's page on shards has the full list.";
+The manual's page operate/shards.md has the full list.";
 
 const NOTIFICATIONS: &str = "keyspace notifications are on, and a subscriber gets only those of its \
     node's shard: for those of all shards, run `CONFIG SET notify-all-shards yes`";

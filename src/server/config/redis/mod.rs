@@ -14,7 +14,7 @@
 //! | `tunables` | reads the settings that CONFIG SET changes |
 //! | `data` | refuses to hide the data of a Redis |
 //!
-#![cfg_attr(any(doc, doctest), doc = include_str!("../../../docs/redis-conf.md"))]
+#![cfg_attr(any(doc, doctest), doc = include_str!("../../../docs/use/redis-conf.md"))]
 
 mod arguments;
 pub(in crate::server) mod data;

@@ -11,7 +11,7 @@
 //! | [`enrol`] | gives the key to a new node |
 //! | [`key_rotation`] | gives a new key to the members |
 //!
-//! `src/docs/security.md` tells users how a node gets the key, and what the key doesn't protect.
+//! `src/docs/reference/node-key.md` says how a node gets the key, and what the key doesn't protect.
 
 pub mod accept;
 pub mod access;
