@@ -267,14 +267,14 @@ fn silence(answers: &[Answer], without: &[String]) -> Option<String> {
     let reasons = reasons.join("; ");
     if 2 * silent.len() >= answers.len() {
         Some(format!(
-            "{reasons}; start every node of --join; even `cachecli found` needs most nodes"
+            "{reasons}; start every node of --join; even `cachecli bootstrap` needs most nodes"
         ))
     } else if is_forced_elsewhere || silent.iter().all(|it| without.contains(&it.address)) {
         None
     } else {
         Some(format!(
             "{reasons}; start every node of --join, or, only if the missing ones never held data, \
-             run `cachecli found --without {}`",
+             run `cachecli bootstrap --without {}`",
             addresses(silent)
         ))
     }

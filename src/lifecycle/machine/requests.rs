@@ -12,8 +12,8 @@ use crate::raft::{ClusterId, Membership, NodeId, Time};
 use crate::request::warnings::Warning;
 use crate::router::Hold;
 
-/// The time for which `cachecli found --without` counts. A permission that stayed could bootstrap a
-/// second cluster long after the operator has forgotten it.
+/// The time for which `cachecli bootstrap --without` counts. A permission that stayed could
+/// bootstrap a second cluster long after the operator has forgotten it.
 const LEFT_OUT_FOR: Duration = Duration::from_secs(30);
 
 /// The calls that a node makes at once.
@@ -113,7 +113,7 @@ impl Lifecycle {
         warnings
     }
 
-    /// Serves `cachecli found --without`, after a survey with these answers.
+    /// Serves `cachecli bootstrap --without`, after a survey with these answers.
     pub fn leave_out(
         &mut self,
         facts: Facts,

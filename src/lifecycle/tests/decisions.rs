@@ -92,7 +92,7 @@ fn an_empty_node_decides_by_the_answers() {
         (2, &[&[one], &[two], &[three]], "Agree(\"a:1 will bootstrap the cluster"),
         (1, &[&[one], &[two], &[unready]], "Agree(\"c:1 isn't ready … x:1,y:1 … a:1,b:1,c:1"),
         (1, &[&[one], &[two], &[other]], "Wait(\"c:1 waits for other … x:1,y:1 … a:1,b:1,c:1"),
-        (1, &[&[one], &[two], &[]], "Wait(\"cannot reach c:1 … `cachecli found --without c:1`"),
+        (1, &[&[one], &[two], &[]], "Wait(\"cannot reach c:1 … `cachecli bootstrap --without c:1`"),
         (1, &[&[one], &[], &[]], "Wait … b:1 … c:1 … needs most nodes"),
         (1, &[&[one], &[two, three]], "Wait(\"b:1 leads to several nodes"),
         (1, &[&[one], &[two], &[two]], "Wait(\"b:1 and c:1 lead to the same node"),

@@ -198,7 +198,7 @@ fn one_command_bootstraps_without_a_silent_node() {
     wait_status(&cluster.nodes[0], |_| true);
     assert!(found(&cluster.nodes[0], &addresses[2]).unwrap_err().contains("needs most nodes"));
     cluster.nodes[1].start();
-    wait_warning(&cluster.nodes[0], &format!("`cachecli found --without {}`", addresses[2]));
+    wait_warning(&cluster.nodes[0], &format!("`cachecli bootstrap --without {}`", addresses[2]));
     assert!(found(&cluster.nodes[0], "127.0.0.1:1").unwrap_err().contains("is not in"));
     assert!(found(&cluster.nodes[0], &addresses[1]).unwrap_err().contains("a node answers"));
     found(&cluster.nodes[0], &addresses[2]).unwrap();
@@ -316,7 +316,7 @@ fn a_node_that_has_answered_is_not_left_out_any_more() {
     fs::create_dir(cluster.nodes[1].data_dir.join("node-key.tmp")).unwrap();
     cluster.nodes[0].flags.push("--request-timeout-ms=1000".to_owned());
     cluster.nodes[..2].iter_mut().for_each(Node::start);
-    wait_warning(&cluster.nodes[0], "cachecli found --without");
+    wait_warning(&cluster.nodes[0], "cachecli bootstrap --without");
     let without = vec![cluster.nodes[2].address.clone()];
     call(&cluster.nodes[0], Request::Found { without }).unwrap_err();
     wait_warning(&cluster.nodes[0], "cannot store the node key");
@@ -324,7 +324,7 @@ fn a_node_that_has_answered_is_not_left_out_any_more() {
     cluster.nodes[2].start();
     wait_warning(&cluster.nodes[0], "--bootstrap never");
     cluster.nodes[2].kill9();
-    wait_warning(&cluster.nodes[0], "cachecli found --without");
+    wait_warning(&cluster.nodes[0], "cachecli bootstrap --without");
 }
 
 #[test]

@@ -70,7 +70,7 @@ impl World {
         self.hosts[host].disk.seed = Some((seed, log.clone()));
     }
 
-    /// Sends `cachecli found --without`.
+    /// Sends `cachecli bootstrap --without`.
     fn leave_out(&mut self, host: usize, silent: usize) {
         let Some(process) = self.reach(host, host) else { return };
         let listed = HOSTS.filter(|&other| process.machine.addresses().contains(&address(other)));
