@@ -81,6 +81,7 @@ impl Origin {
         if call.kind != CallKind::Restored {
             return ![self.cluster, self.original].contains(&Some(call.cluster));
         }
+
         // The id of a restored cluster ends in the digest of its seed.
         let of_cluster = self.cluster.map(|cluster| cluster.0 as u64);
         let digest = of_cluster.or(self.seed.map(|seed| seed.backup));
@@ -110,6 +111,7 @@ impl Calls {
         if !origin.is_foreign(&call) {
             return;
         }
+
         let counts = match call.kind {
             CallKind::Tunnel => return self.shards.note(now, call.describe()),
             CallKind::Expecting | CallKind::Restored => true,

@@ -75,35 +75,48 @@ pub fn decide(
     if own.is_read_replica {
         return (join(answers).unwrap_or_else(|| await_voters(own, answers)), Stage::ReadReplica);
     }
-    let is_forced = !without.is_empty();
-    let voters = || voters(own, answers, without, caller);
-    let (decision, voters) = match join(answers).map_or_else(voters, Err) {
-        Ok(voters) => {
-            let nodes: Vec<_> = voters.voters().map(|node| node.0).collect();
-            (compare(own, answers, &nodes).unwrap_or(Decision::Found(voters)), nodes)
+
+    let candidates = match join(answers) {
+        Some(decision) => Err(decision),
+        None => initial_voters(own, answers, without, caller),
+    };
+    let (decision, voters) = match candidates {
+        Ok(members) => {
+            let voters: Vec<_> = members.voters().map(|node| node.0).collect();
+            let decision = await_peers(own, answers, &voters).unwrap_or(Decision::Found(members));
+            (decision, voters)
         }
         Err(decision) => (decision, Vec::new()),
     };
-    (decision, if own.is_willing { Stage::Waiting { voters, is_forced } } else { Stage::Unwilling })
+
+    if !own.is_willing {
+        return (decision, Stage::Unwilling);
+    }
+    (decision, Stage::Waiting { voters, is_forced: !without.is_empty() })
 }
 
 /// Returns an address of `without` at which a node is found. That ends the permission to leave it
 /// out, because it may hold data by the time that it falls silent again.
 pub fn first_present<'a>(answers: &'a [Answer], without: &[String]) -> Option<&'a String> {
-    let present = answers.iter().filter(|it| !matches!(it.nodes, Err(Failure::Silent(_))));
+    let present = answers.iter().filter(|answer| !matches!(answer.nodes, Err(Failure::Silent(_))));
     present.map(|answer| &answer.address).find(|address| without.contains(address))
 }
 
-/// Whether a node at this stage agrees to the new cluster that the node `founder` offers to
+/// Whether a node at this stage agrees to the new cluster that the node `sender` offers to
 /// bootstrap.
-pub fn agrees(stage: &Stage, founder: u128, offered: &[u128]) -> bool {
+pub fn agrees(stage: &Stage, sender: u128, offered: &[u128]) -> bool {
     matches!(stage, Stage::Waiting { voters, .. } if voters == offered)
-        && offered.first() == Some(&founder)
+        && offered.first() == Some(&sender)
 }
 
 /// Returns each node that has answered, with its address in the list.
 fn nodes(answers: &[Answer]) -> impl Iterator<Item = (&Answer, &Standing)> {
     answers.iter().flat_map(|answer| answer.nodes.iter().flatten().map(move |node| (answer, node)))
+}
+
+/// Whether this node has answered at one of the addresses.
+fn is_listed(own: Own, answers: &[Answer]) -> bool {
+    nodes(answers).any(|(_, node)| node.node == own.node)
 }
 
 fn addresses<'a>(answers: impl IntoIterator<Item = &'a Answer>) -> String {
@@ -119,21 +132,23 @@ fn refusal(answers: &[Answer]) -> Option<&String> {
 
 /// Returns the decision if any listed node belongs to a cluster.
 fn join(answers: &[Answer]) -> Option<Decision> {
-    let (mut clusters, mut led) = (BTreeMap::new(), Vec::new());
+    let mut clusters = BTreeMap::new();
+    let mut with_leader = Vec::new();
     for (answer, node) in nodes(answers) {
         if let Stage::Joined { cluster, has_leader, .. } = node.stage {
             clusters.entry(cluster).or_insert(&answer.address);
             if has_leader {
-                led.push(answer.address.clone());
+                with_leader.push(answer.address.clone());
             }
         }
     }
-    led.dedup();
+    with_leader.dedup();
+
     let describe = |(id, address)| format!("{address} belongs to cluster {}", ClusterId(id));
     let found: Vec<_> = clusters.into_iter().map(describe).collect();
     Some(match &found[..] {
         [] => return None,
-        [_] if !led.is_empty() => Decision::Join(led),
+        [_] if !with_leader.is_empty() => Decision::Join(with_leader),
         [only] => Decision::Wait(format!(
             "{only}, which has no majority: start its members; if most are lost permanently, \
              run `cached recover --unsafe-new-cluster --data-dir DIR` on one that is left"
@@ -147,35 +162,41 @@ fn join(answers: &[Answer]) -> Option<Decision> {
 
 /// Returns the decision of a read replica while no listed node belongs to a cluster.
 fn await_voters(own: Own, answers: &[Answer]) -> Decision {
-    if !nodes(answers).any(|(_, node)| node.node == own.node) {
+    if !is_listed(own, answers) {
         return Decision::Unlisted;
     }
+
     let reason =
         "this read replica joins once the other nodes of --join have a cluster: start them";
     Decision::Wait(refusal(answers).map_or(reason, String::as_str).to_owned())
 }
 
 /// Returns the voters with which this node would bootstrap a cluster, or why it wouldn't.
-fn voters(
+fn initial_voters(
     own: Own,
     answers: &[Answer],
     without: &[String],
     caller: Option<&str>,
 ) -> Result<Membership, Decision> {
-    if !nodes(answers).any(|(_, node)| node.node == own.node) {
+    if !is_listed(own, answers) {
         return Err(Decision::Unlisted);
     }
+
     let call = called(caller, "add that address to --join");
     if let Some(reason) = call.or_else(|| find_problem(own, answers)) {
         return Err(Decision::Wait(reason));
     }
+
     // A read replica counts for no majority of the list. A silent address may be a voter's.
-    let is_read_replica =
-        |answer: &Answer| answer.nodes.iter().flatten().any(|it| it.stage == Stage::ReadReplica);
-    let answers = &Vec::from_iter(answers.iter().filter(|it| !is_read_replica(it)).cloned());
+    let is_read_replica = |answer: &Answer| {
+        answer.nodes.iter().flatten().any(|node| node.stage == Stage::ReadReplica)
+    };
+    let of_voters = answers.iter().filter(|answer| !is_read_replica(answer));
+    let answers = &Vec::from_iter(of_voters.cloned());
     if let Some(reason) = silence(answers, without) {
         return Err(Decision::Wait(reason));
     }
+
     let add = |voters: Membership, (answer, node): (&Answer, &Standing)| {
         let member = Member {
             name: node.name.clone(),
@@ -186,6 +207,7 @@ fn voters(
         let node = NodeId(node.node);
         voters.with(&Change::AddLearner(node, member))?.with(&Change::Promote(node))
     };
+
     nodes(answers).try_fold(Membership::default(), add).map_err(|error| {
         Decision::Wait(match error {
             InvalidChange::NameTaken(name) => format!(
@@ -200,10 +222,10 @@ fn voters(
 /// Delays the bootstrap while another cluster calls, because the list may name only those of its
 /// members that have lost their data.
 fn called(caller: Option<&str>, way_in: &str) -> Option<String> {
+    let caller = caller?;
     Some(format!(
-        "{} calls this node. To join that cluster, {way_in}; to bootstrap a new one, restart its \
-         nodes without this address in --join, or stop them permanently, and wait {HOLD_FOR:?}",
-        caller?
+        "{caller} calls this node. To join that cluster, {way_in}; to bootstrap a new one, restart \
+         its nodes without this address in --join, or stop them permanently, and wait {HOLD_FOR:?}"
     ))
 }
 
@@ -211,6 +233,7 @@ fn called(caller: Option<&str>, way_in: &str) -> Option<String> {
 fn find_problem(own: Own, answers: &[Answer]) -> Option<String> {
     const UNWILLING: &str = "won't bootstrap a cluster, because it has --bootstrap never, lacks \
         its password or is being rebuilt";
+
     let mut seen = BTreeMap::new();
     for (answer, node) in nodes(answers) {
         let address = &answer.address;
@@ -220,73 +243,89 @@ fn find_problem(own: Own, answers: &[Answer]) -> Option<String> {
                  --join",
                 first.name, second.name
             ));
-        } else if let Some(other) = seen.insert(node.node, address) {
+        }
+        let earlier_address = seen.insert(node.node, address);
+        if let Some(other) = earlier_address {
             return Some(format!(
                 "{other} and {address} lead to the same node, or to copies of one data \
                  directory: name each node once in --join"
             ));
-        } else if matches!(node.stage, Stage::Restored { .. }) {
+        }
+        if matches!(node.stage, Stage::Restored { .. }) {
             return Some(format!(
                 "{address} will bootstrap the cluster from restored data; see its log"
             ));
-        } else if own.is_closed && !answer.is_proved {
+        }
+        if own.is_closed && !answer.is_proved {
             return Some(format!("{address} has no password: give all nodes the same one"));
         }
     }
-    let unwilling = nodes(answers).find(|(_, node)| node.stage == Stage::Unwilling);
+
     if answers.len() == 1 {
-        Some(
+        return Some(
             "--join names only this node, which may have lost its disk: name the other nodes too, \
              or start with an empty data directory and without --join to bootstrap a cluster alone"
                 .to_owned(),
-        )
-    } else if let Some(reason) = refusal(answers) {
-        Some(reason.clone())
-    } else if !own.is_willing {
-        Some(format!("no member of a cluster answers at --join, and this node {UNWILLING}"))
-    } else {
-        unwilling.map(|(answer, _)| format!("{} {UNWILLING}", answer.address))
+        );
     }
+    if let Some(reason) = refusal(answers) {
+        return Some(reason.clone());
+    }
+    if !own.is_willing {
+        return Some(format!(
+            "no member of a cluster answers at --join, and this node {UNWILLING}"
+        ));
+    }
+
+    let (unwilling, _) = nodes(answers).find(|(_, node)| node.stage == Stage::Unwilling)?;
+    Some(format!("{} {UNWILLING}", unwilling.address))
 }
 
 /// Names the addresses that don't answer, unless an operator has told this node or another listed
 /// one to leave them out. Most of the list has to remain, so that two separate parts of it can't
 /// each bootstrap a cluster.
 fn silence(answers: &[Answer], without: &[String]) -> Option<String> {
-    let (mut silent, mut reasons) = (Vec::new(), Vec::new());
+    let mut silent = Vec::new();
+    let mut reasons = Vec::new();
     for answer in answers {
         if let Err(Failure::Silent(reason)) = &answer.nodes {
             silent.push(answer);
             reasons.push(&reason[..]);
         }
     }
+    let reasons = reasons.join("; ");
+
+    if 2 * silent.len() >= answers.len() {
+        return Some(format!(
+            "{reasons}; start every node of --join; even `cachecli bootstrap` needs most nodes"
+        ));
+    }
+
     let present: BTreeSet<_> = nodes(answers).map(|(_, node)| node.node).collect();
     let is_forced_elsewhere = nodes(answers).any(|(_, node)| {
         matches!(&node.stage, Stage::Waiting { voters, is_forced: true } if present.iter().eq(voters))
     });
-    let reasons = reasons.join("; ");
-    if 2 * silent.len() >= answers.len() {
-        Some(format!(
-            "{reasons}; start every node of --join; even `cachecli bootstrap` needs most nodes"
-        ))
-    } else if is_forced_elsewhere || silent.iter().all(|it| without.contains(&it.address)) {
-        None
-    } else {
-        Some(format!(
-            "{reasons}; start every node of --join, or, only if the missing ones never held data, \
-             run `cachecli bootstrap --without {}`",
-            addresses(silent)
-        ))
+    if is_forced_elsewhere || silent.iter().all(|answer| without.contains(&answer.address)) {
+        return None;
     }
+
+    Some(format!(
+        "{reasons}; start every node of --join, or, only if the missing ones never held data, \
+         run `cachecli bootstrap --without {}`",
+        addresses(silent)
+    ))
 }
 
 /// Returns why this node doesn't bootstrap a cluster of these voters, if there is a reason.
-fn compare(own: Own, answers: &[Answer], expected: &[u128]) -> Option<Decision> {
+fn await_peers(own: Own, answers: &[Answer], expected: &[u128]) -> Option<Decision> {
     let mut unready = None;
     for (answer, node) in nodes(answers).filter(|(_, node)| node.node != own.node) {
         let Stage::Waiting { voters, .. } = &node.stage else { continue };
-        let (address, ours, theirs) = (&answer.address, addresses(answers), &node.list);
+        let address = &answer.address;
+        let ours = addresses(answers);
+        let theirs = &node.list;
         let lists = format!("it has --join {theirs}, and this node has --join {ours}");
+
         if voters.is_empty() {
             unready = Some(format!("{address} isn't ready, and its log says why; {lists}"));
         } else if voters != expected {
@@ -295,11 +334,17 @@ fn compare(own: Own, answers: &[Answer], expected: &[u128]) -> Option<Decision> 
             )));
         }
     }
-    let first = expected.first().filter(|&&first| first != own.node);
-    let bootstrapping = nodes(answers).find(|(_, node)| Some(&node.node) == first);
-    let reason_to_wait = bootstrapping
-        .map(|(answer, _)| format!("{} will bootstrap the cluster; see its log", answer.address));
-    unready.or(reason_to_wait).map(Decision::Agree)
+    if let Some(reason) = unready {
+        return Some(Decision::Agree(reason));
+    }
+
+    // The voter with the smallest identity bootstraps the cluster.
+    let first = *expected.first()?;
+    if first == own.node {
+        return None;
+    }
+    let (answer, _) = nodes(answers).find(|(_, node)| node.node == first)?;
+    Some(Decision::Agree(format!("{} will bootstrap the cluster; see its log", answer.address)))
 }
 
 /// The data that a node holds as a member of its cluster.
@@ -335,13 +380,14 @@ pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -
     };
     let is_abandoned = answers.len() > 1
         && answers.iter().all(|answer| answer.nodes.is_ok())
-        && nodes(answers).any(|(_, node)| node.node == own.node)
+        && is_listed(own, answers)
         && !nodes(answers).any(|(_, node)| has_log(node));
     if holdings == Holdings::Nothing && own.is_willing && is_abandoned {
         return Review::StartOver(
             "no node of --join has the first entry of its cluster".to_owned(),
         );
     }
+
     let foreign = nodes(answers).find_map(|(answer, node)| match node.stage {
         Stage::Joined { cluster: theirs, .. } if theirs != cluster => Some((answer, theirs)),
         _ => None,
@@ -356,7 +402,10 @@ pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -
             ClusterId(theirs),
         ));
     }
-    if let Some(reason) = refusal(answers).filter(|_| holdings == Holdings::UnusedCluster) {
+
+    if holdings == Holdings::UnusedCluster
+        && let Some(reason) = refusal(answers)
+    {
         return Review::Warn(warnings::join_refused(reason));
     }
     Review::Stay

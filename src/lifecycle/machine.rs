@@ -194,7 +194,10 @@ impl Lifecycle {
         let stage = match phase {
             // The digest follows once the seed is read. Until then, other restored nodes wait.
             Phase::Restored(_) => Restored::default().stage(0),
-            _ => decide(own, &[], &[], None).1,
+            _ => {
+                let (_, stage) = decide(own, &[], &[], None);
+                stage
+            }
         };
 
         Self {
@@ -371,12 +374,15 @@ impl Lifecycle {
 
         // Each pause is as long as all earlier ones together. While many nodes start, a survey for
         // each new link would delay the other links.
-        if let Some(last) = surveyed_at.filter(|_| holdings == Holdings::Data) {
+        if holdings == Holdings::Data
+            && let Some(last) = surveyed_at
+        {
             let pause = last.since(self.since).clamp(LONGEST_WAIT, LONGEST_WAIT_WITH_DATA);
             if facts.now < last + pause {
                 return None;
             }
         }
+
         self.phase = Phase::Member(Some(facts.now));
         Some(Action::Survey)
     }
@@ -411,7 +417,12 @@ impl Lifecycle {
 
     fn log_warning(&mut self) {
         let Some(warning) = &self.warning else { return };
-        if self.logged.len() < MAX_LOGGED_WARNINGS && self.logged.insert(warning.to_string()) {
+        if self.logged.len() >= MAX_LOGGED_WARNINGS {
+            return;
+        }
+
+        let is_new = self.logged.insert(warning.to_string());
+        if is_new {
             log::warn!("{}: {warning}", self.beginning.flags.name);
         }
     }

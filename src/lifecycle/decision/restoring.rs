@@ -71,20 +71,25 @@ impl Restored {
                 *answered_at = now;
             }
         }
+
         let obstacle = || self.obstacle(answers, caller).map(Restoring::Wait);
         if let Some(step) = self.meet_clusters(answers, seen, now).or_else(obstacle) {
             return (step, self.stage(0));
         }
+
         let rivals = || {
-            nodes(answers)
-                .filter(|(_, it)| it.node != own && matches!(it.stage, Stage::Restored { .. }))
+            nodes(answers).filter(|(_, peer)| {
+                peer.node != own && matches!(peer.stage, Stage::Restored { .. })
+            })
         };
-        let founder = rivals().map(|(_, it)| it.node).fold(own, u128::min);
+        let chosen = rivals().map(|(_, peer)| peer.node).fold(own, u128::min);
+
         // A node that hasn't chosen this one may have missed its start, and be bootstrapping
         // already.
-        let rival = rivals().find(|(_, it)| it.node == founder);
-        let unready = rivals().find(|(_, it)| it.stage != self.stage(own));
+        let rival = rivals().find(|(_, peer)| peer.node == chosen);
+        let unready = rivals().find(|(_, peer)| peer.stage != self.stage(own));
         let silent = seen.answered_at.iter().find(|&(_, &at)| at < now && now < at + HOLD_FOR);
+
         let step = match (rival.or(unready), silent) {
             (Some((Answer { address, .. }, _)), _) => Restoring::Wait(format!(
                 "{address} has restored the same data, and may bootstrap the cluster; see its log"
@@ -95,7 +100,7 @@ impl Restored {
             )),
             (None, None) => Restoring::Found,
         };
-        (step, self.stage(founder))
+        (step, self.stage(chosen))
     }
 
     /// Returns the step if a member of a cluster answers, other than the original of a copy.
@@ -105,30 +110,36 @@ impl Restored {
         seen: &mut Sightings,
         now: Duration,
     ) -> Option<Restoring> {
-        let (mut clusters, mut led) = (BTreeMap::<_, BTreeMap<_, _>>::new(), BTreeSet::new());
+        let mut clusters = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let mut with_leader = BTreeSet::new();
         for (answer, node) in nodes(answers) {
             if let Stage::Joined { cluster, has_leader, .. } = node.stage
                 && !(self.is_copy && cluster == self.original)
             {
                 clusters.entry(cluster).or_default().insert(&node.name, &answer.address);
                 if has_leader {
-                    led.insert(cluster);
+                    with_leader.insert(cluster);
                 }
             }
         }
+
         let is_foreign = |cluster: &u128| *cluster as u64 != self.backup;
         // If a cluster with authentication refuses a node, it doesn't say whether it has a leader.
-        let may_be_led = led.iter().any(is_foreign) || refusal(answers).is_some();
-        seen.led_since = may_be_led.then(|| seen.led_since.unwrap_or(now));
-        let holds = !self.is_held && seen.led_since.is_some_and(|since| now >= since + LED_FOR);
-        let Some((&cluster, members)) = clusters.iter().max_by_key(|(it, _)| is_foreign(it)) else {
-            return holds.then_some(Restoring::Hold);
+        let may_be_led = with_leader.iter().any(is_foreign) || refusal(answers).is_some();
+        seen.led_since = if may_be_led { seen.led_since.or(Some(now)) } else { None };
+        let must_hold = !self.is_held && seen.led_since.is_some_and(|since| now >= since + LED_FOR);
+
+        // A cluster with other data takes precedence over one with the data of this seed.
+        let Some((&cluster, members)) = clusters.iter().max_by_key(|(id, _)| is_foreign(id)) else {
+            return must_hold.then_some(Restoring::Hold);
         };
-        if !is_foreign(&cluster) && clusters.len() == 1 && !led.is_empty() {
+        if !is_foreign(&cluster) && clusters.len() == 1 && !with_leader.is_empty() {
             return Some(Restoring::Join);
-        } else if holds {
+        }
+        if must_hold {
             return Some(Restoring::Hold);
         }
+
         let members: Vec<_> =
             members.iter().map(|(name, at)| format!("{name:?} at {at}")).collect();
         let (which, copy) = match cluster == self.original {
@@ -155,6 +166,7 @@ impl Restored {
                  {TAKE_BACK}"
             ));
         }
+
         let others = nodes(answers).filter_map(|(Answer { address, .. }, node)| match &node.stage {
             Stage::Restored { backup, index, .. } if *backup != self.backup => Some(format!(
                 "{:?} at {address} has restored different data, up to index {index}, and this node \
@@ -166,6 +178,7 @@ impl Restored {
             )),
             _ => None,
         });
+
         let others = others.reduce(|all, next| format!("{all}; {next}"));
         others.or_else(|| refusal(answers).cloned()).or_else(|| called(caller, TAKE_BACK))
     }

@@ -126,6 +126,7 @@ impl Lifecycle {
         if self.own.is_read_replica {
             return Err("a read replica bootstraps no cluster: ask one of the other nodes".into());
         }
+
         let list = &self.list.addresses;
         if let Some(address) = addresses.iter().find(|address| !list.contains(address)) {
             return Err(format!("{address:?} is not in this node's list, {}", list.join(",")));
@@ -135,7 +136,8 @@ impl Lifecycle {
         }
 
         let caller = self.calls.caller(self.origin, facts);
-        match decide(self.own, answers, &addresses, caller.as_deref()).0 {
+        let (decision, _) = decide(self.own, answers, &addresses, caller.as_deref());
+        match decision {
             Decision::Found(_) | Decision::Agree(_) => {}
             Decision::Join(at) => return Err(format!("this node joins the cluster of {}", at[0])),
             Decision::Unlisted => return Err("--join doesn't name this node itself".to_owned()),

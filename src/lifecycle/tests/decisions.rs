@@ -64,11 +64,13 @@ fn a_read_replica_takes_no_part_in_bootstrapping() {
     let [two, three] = &[2, 3].map(|node| waiting(node, &[2, 3]));
     let [replica, other] = &[1, 4].map(|node| standing(node, Stage::ReadReplica));
     let decide_as = |own, nodes: Nodes| decide(own, &list(nodes), &[], None);
+
     // The read replica has the smallest identity.
     let all: Nodes = &[&[replica], &[two], &[three]];
     assert_says(decide_as(own(2), all), "Found … voters: [2, 3]");
     assert_says(decide_as(own(3), all), "Agree(\"b:1 will bootstrap");
     assert_says(decide_as(own(2), &[&[replica], &[two]]), "Found … voters: [2]");
+
     // Read replicas make no majority of the list, whatever the operator says.
     let mostly_replicas = list(&[&[replica], &[other], &[two], &[]]);
     assert_says(decide(own(2), &mostly_replicas, &[address(3)], None), "needs most nodes");
@@ -82,10 +84,14 @@ fn a_read_replica_takes_no_part_in_bootstrapping() {
 #[test]
 fn an_empty_node_decides_by_the_answers() {
     let [one, two, three] = &[1, 2, 3].map(|node| waiting(node, &[1, 2, 3]));
-    let (unready, other) = (&waiting(3, &[]), &waiting(3, &[1, 3, 4]));
-    let (twin, never) =
-        (&Standing { name: "n2".into(), ..three.clone() }, &standing(3, Stage::Unwilling));
-    let (led, unled, foreign) = (&member(2, 7, true), &member(2, 7, false), &member(3, 8, true));
+    let unready = &waiting(3, &[]);
+    let other = &waiting(3, &[1, 3, 4]);
+    let twin = &Standing { name: "n2".into(), ..three.clone() };
+    let never = &standing(3, Stage::Unwilling);
+    let led = &member(2, 7, true);
+    let unled = &member(2, 7, false);
+    let foreign = &member(3, 8, true);
+
     let table: [(u128, Nodes, &str); 18] = [
         (1, &[&[one], &[two], &[three]], "Found … \"a:2\" … \"b:1\" … \"c:2\""),
         (1, &[&[three], &[one], &[two]], "Found"),
@@ -106,6 +112,7 @@ fn an_empty_node_decides_by_the_answers() {
         (1, &[&[one], &[unled], &[three]], "Wait(\"b:1 … no majority … cached recover"),
         (1, &[&[one], &[led], &[foreign]], "Wait(\"b:1 … 007 and c:1 … 008 … neither"),
     ];
+
     for (node, nodes, expected) in table {
         let (decision, stage) = decide(own(node), &list(nodes), &[], None);
         let is_ready = expected.starts_with("Found")
@@ -124,11 +131,13 @@ fn a_bootstrap_needs_all_nodes_to_be_willing_and_to_have_the_password() {
     let never = Own { is_willing: false, ..own(1) };
     assert_says(decide(never, &answers, &[], None), "Wait … --bootstrap never … Unwilling");
     assert_says(decide(never, &list(&[&[one], &[&member(2, 7, true)]]), &[], None), "Join");
+
     let with_password = Own { is_closed: true, ..own(1) };
     answers[0].is_proved = true;
     assert_says(decide(with_password, &answers, &[], None), "Wait(\"b:1 has no password");
     answers[1].is_proved = true;
     assert_says(decide(with_password, &answers, &[], None), "Found");
+
     answers.push(Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(2, vec![]) });
     assert_says(decide(with_password, &answers, &[address(2)], None), "Wait(\"wrong");
 }
@@ -149,6 +158,7 @@ fn only_a_silent_minority_is_left_out() {
         let without: Vec<_> = without.iter().copied().map(address).collect();
         assert_says(decide(own(1), &list(nodes), &without, None), expected);
     }
+
     let answers = list(&[&[one], &[two], &[]]);
     assert_eq!(first_present(&answers, &[address(2)]), None);
     assert_eq!(first_present(&answers, &[address(2), address(1)]), Some(&address(1)));
@@ -157,7 +167,10 @@ fn only_a_silent_minority_is_left_out() {
 #[test]
 fn a_member_leaves_only_a_cluster_in_which_it_has_nothing() {
     let bare = &standing(1, Stage::Joined { cluster: 7, has_log: false, has_leader: false });
-    let (empty, ours, foreign) = (&waiting(2, &[]), &member(2, 7, false), &member(2, 8, true));
+    let empty = &waiting(2, &[]);
+    let ours = &member(2, 7, false);
+    let foreign = &member(2, 8, true);
+
     let table: [(Holdings, Nodes, &str); 10] = [
         (Holdings::Nothing, &[&[bare], &[foreign]], "StartOver"),
         (Holdings::UnusedCluster, &[&[foreign]], "StartOver"),
@@ -173,6 +186,7 @@ fn a_member_leaves_only_a_cluster_in_which_it_has_nothing() {
     for (holdings, nodes, expected) in table {
         assert_says(review(own(1), 7, holdings, &list(nodes)), expected);
     }
+
     let with_password = Own { is_closed: true, ..own(1) };
     assert_says(review(with_password, 7, Holdings::UnusedCluster, &list(&[&[foreign]])), "Warn");
     let refused = [Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(0, vec![]) }];
@@ -185,12 +199,15 @@ const BACKUP: Restored =
 
 #[test]
 fn a_restored_node_decides_by_the_answers() {
-    let (copy, held) = (Restored { is_copy: true, ..BACKUP }, Restored { is_held: true, ..BACKUP });
+    let copy = Restored { is_copy: true, ..BACKUP };
+    let held = Restored { is_held: true, ..BACKUP };
     let [smaller, agreed, unaware] =
         &[(1, 2), (3, 2), (3, 3)].map(|(node, to)| standing(node, BACKUP.stage(to)));
     let different = &standing(3, Restored { backup: 6, ..BACKUP }.stage(0));
-    let (old, unled, same) =
-        (&member(3, 7, true), &member(3, 7, false), &member(4, (1 << 64) | 5, true));
+    let old = &member(3, 7, true);
+    let unled = &member(3, 7, false);
+    let same = &member(4, (1 << 64) | 5, true);
+
     // The number is the time in milliseconds for which the node has received these answers.
     let table: [(Restored, Nodes, u64, &str); 16] = [
         (BACKUP, &[], 0, "Found"),
@@ -215,6 +232,7 @@ fn a_restored_node_decides_by_the_answers() {
         let at = |ms| restored.decide(2, &list(nodes), None, &mut seen, Duration::from_millis(ms));
         assert_says(&[1, 1 + ms].map(at)[1], expected);
     }
+
     let refused = [Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(0, vec![]) }];
     let seen = &mut Sightings::default();
     assert_says(BACKUP.decide(2, &[], Some("x"), seen, HOLD_FOR), "Wait(\"x calls");

@@ -47,8 +47,14 @@ struct Model {
 
 impl Model {
     fn new(rng: SmallRng, count: usize) -> Self {
-        let ((disks, bootstrapped, stored), processes) = (Default::default(), vec![None; count]);
-        let mut model = Self { rng, disks, listed: count, processes, bootstrapped, stored };
+        let mut model = Self {
+            rng,
+            disks: Vec::new(),
+            listed: count,
+            processes: vec![None; count],
+            bootstrapped: BTreeMap::new(),
+            stored: BTreeMap::new(),
+        };
         model.disks = (0..count).map(|_| model.new_disk()).collect();
         model
     }
@@ -75,12 +81,16 @@ impl Model {
             true => Stage::Joined { cluster: key, has_log, has_leader: self.has_leader(key) },
             false => process.stage.clone(),
         };
-        answer(place, self.processes[place].iter().map(|it| standing(node, stage(it))).collect())
+        answer(
+            place,
+            self.processes[place].iter().map(|process| standing(node, stage(process))).collect(),
+        )
     }
 
     fn step(&mut self, place: usize) {
         let Some(mut process) = self.processes[place].clone() else { return };
         let Disk { node, key, is_bound, has_log, .. } = self.disks[place];
+
         if let Some((cluster, voters, agreed)) = process.offer.take() {
             if agreed < voters.len() {
                 let found = self.running().find(|(_, disk)| disk.node == voters[agreed]);
@@ -100,11 +110,13 @@ impl Model {
             let holdings = if has_log { Holdings::Data } else { Holdings::Nothing };
             let answers = std::mem::take(&mut process.answers);
             if let Review::StartOver(_) = review(own(node), key, holdings, &answers) {
-                (self.disks[place], process) = (self.new_disk(), Process::default());
+                self.disks[place] = self.new_disk();
+                process = Process::default();
             }
         } else {
             self.decide(place, &mut process);
         }
+
         self.processes[place] = Some(process);
     }
 
@@ -113,12 +125,14 @@ impl Model {
         if first_present(&answers, &process.without).is_some() {
             process.without.clear();
         }
-        let caller = self.running().find(|it| it.0 >= self.listed && it.1.has_log).map(|_| "x");
+        let is_called = self.running().any(|(other, disk)| other >= self.listed && disk.has_log);
+        let caller = is_called.then_some("x");
+
         let disk = &mut self.disks[place];
         if let Some(seed) = &mut disk.seed {
-            let step;
-            (step, process.stage) =
+            let (step, stage) =
                 seed.decide(disk.node, &answers, caller, &mut process.seen, process.uptime);
+            process.stage = stage;
             match step {
                 Restoring::Found => {
                     disk.key = (self.rng.random::<u128>() << 64) | u128::from(seed.backup);
@@ -130,6 +144,7 @@ impl Model {
             }
             return;
         }
+
         let (decision, stage) = decide(own(disk.node), &answers, &process.without, caller);
         process.stage = stage;
         match decision {
@@ -141,7 +156,8 @@ impl Model {
             Decision::Join(at) => {
                 let Disk { key, .. } = self.disks[usize::from(at[0].as_bytes()[0] - b'a')];
                 if self.has_leader(key) {
-                    (self.disks[place].key, self.disks[place].is_bound) = (key, true);
+                    self.disks[place].key = key;
+                    self.disks[place].is_bound = true;
                 }
             }
             _ => {}
@@ -165,7 +181,8 @@ impl Model {
 
     fn store(&mut self, place: usize) {
         let disk = &mut self.disks[place];
-        (disk.is_bound, disk.has_log) = (true, true);
+        disk.is_bound = true;
+        disk.has_log = true;
         self.stored.entry(disk.key).or_default().insert(disk.node);
     }
 
@@ -181,7 +198,10 @@ impl Model {
     }
 
     fn work(&mut self) {
-        self.processes.iter_mut().flatten().for_each(|it| it.uptime += Duration::from_millis(10));
+        for process in self.processes.iter_mut().flatten() {
+            process.uptime += Duration::from_millis(10);
+        }
+
         let [from, to] = [(); 2].map(|()| self.rng.random_range(0..self.disks.len()));
         if self.rng.random_bool(0.9) { self.step(from) } else { self.link(from, to) }
     }
@@ -191,10 +211,14 @@ impl Model {
 /// left out by an operator until then. Returns the number of first entries that were written.
 fn play(seed: u64) -> usize {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let (count, late_until) = (rng.random_range(3..=5), rng.random_range(-1500..1500));
-    let (fragile, kill_rate) = (rng.random_range(0..count), rng.random_range(0.0..0.02));
+    let count = rng.random_range(3..=5);
+    let late_until = rng.random_range(-1500..1500);
+    let fragile = rng.random_range(0..count);
+    let kill_rate = rng.random_range(0.0..0.02);
     let mut model = Model::new(rng, count);
-    let (mut unmounted, loses_disks) = (model.new_disk(), !seed.is_multiple_of(4));
+    let mut unmounted = model.new_disk();
+    let loses_disks = !seed.is_multiple_of(4);
+
     for step in 0..2000 {
         let place = model.rng.random_range(0..count);
         // Most faults matter only in the short time before a majority has the first entry.
@@ -211,15 +235,24 @@ fn play(seed: u64) -> usize {
             let is_told = step < late_until && model.rng.random_bool(0.02);
             if model.processes[place].is_some() || model.rng.random_bool(0.2) {
                 let process = model.processes[place].get_or_insert_default();
-                process.without.extend(is_told.then(|| address(count - 1)));
+                if is_told {
+                    process.without.push(address(count - 1));
+                }
             }
         }
+
         model.work();
         assert!(model.committed() <= 1, "two clusters");
     }
-    model.processes.iter_mut().for_each(|process| _ = process.get_or_insert_default());
-    (0..3000).for_each(|_| model.work());
+
+    for process in &mut model.processes {
+        process.get_or_insert_default();
+    }
+    for _ in 0..3000 {
+        model.work();
+    }
     assert!(model.committed() <= 1, "two clusters");
+
     // Without a cluster, only a first entry that lacks its majority may be in the way.
     let has_logs = model.disks.iter().filter(|disk| disk.has_log).count();
     assert!(has_logs > 0 && (loses_disks || model.committed() == 1), "no cluster");
@@ -229,7 +262,9 @@ fn play(seed: u64) -> usize {
 /// An operator restores or empties nodes of a working cluster. A step takes 10 ms.
 fn play_restore(seed: u64) {
     let mut model = Model::new(SmallRng::seed_from_u64(seed), 5);
-    let (same, other) = (Some(BACKUP), Some(Restored { backup: 6, ..BACKUP }));
+    let same = Some(BACKUP);
+    let other = Some(Restored { backup: 6, ..BACKUP });
+
     // Each row has the working cluster, the new disks, the step by which their nodes have started,
     // the steps during which the other nodes are down, and the number of new clusters to expect.
     let (cluster, seeds, started_by, down, expected): (_, &[_], _, _, _) = match seed % 8 {
@@ -242,6 +277,7 @@ fn play_restore(seed: u64) {
         6 => (7, &[same], 100, 700..2500, 0),
         _ => (7, &[None, None], 500, 0..0, 0),
     };
+
     model.listed = if seeds[0].is_none() { 2 } else { 5 };
     model.bootstrapped.insert(cluster, model.disks.iter().map(|disk| disk.node).collect());
     for place in 0..5 {
@@ -251,24 +287,29 @@ fn play_restore(seed: u64) {
             model.disks[place] = Disk { seed, ..model.new_disk() };
         }
     }
+
     let starts: Vec<_> = seeds.iter().map(|_| model.rng.random_range(0..started_by)).collect();
     for step in 0..3000 {
         for (place, process) in model.processes.iter_mut().enumerate() {
             let is_killed = step > 700 && step < 1500 && model.rng.random_bool(0.001);
             let is_up =
                 starts.get(place).map_or(!down.contains(&step), |&at| step >= at && !is_killed);
-            let stage = model.disks[place].seed.map_or(Stage::Unwilling, |it| it.stage(0));
-            *process =
-                is_up.then(|| process.take().unwrap_or(Process { stage, ..Process::default() }));
+            let stage = model.disks[place].seed.map_or(Stage::Unwilling, |seed| seed.stage(0));
+            if is_up {
+                process.get_or_insert(Process { stage, ..Process::default() });
+            } else {
+                *process = None;
+            }
         }
         model.work();
     }
+
     assert_eq!(model.bootstrapped.len() - 1, expected);
-    assert!(expected == 0 || model.disks.iter().all(|it| it.is_bound && it.key as u64 == 5));
+    assert!(expected == 0 || model.disks.iter().all(|disk| disk.is_bound && disk.key as u64 == 5));
 }
 
 fn with_seeds<T>(count: u64, play: fn(u64) -> T) -> Vec<T> {
-    let first = std::env::var("FUZZ_SEED").map_or(0, |it| it.parse::<u64>().unwrap());
+    let first = std::env::var("FUZZ_SEED").map_or(0, |seed| seed.parse::<u64>().unwrap());
     let play = |seed| {
         let played = std::panic::catch_unwind(|| play(seed));
         played.unwrap_or_else(|_| panic!("FUZZ_SEED={seed} cargo test --lib bootstraps_two"))

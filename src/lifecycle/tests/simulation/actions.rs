@@ -77,7 +77,8 @@ impl World {
             Action::GiveUpSeed(_) => return self.give_up_seed(host),
             Action::HoldSeed(_) => {
                 self.note(host, "holds its seed");
-                self.hosts[host].disk.seed.as_mut().unwrap().0.is_held = true;
+                let (seed, _) = self.hosts[host].disk.seed.as_mut().unwrap();
+                seed.is_held = true;
             }
         }
         Ok(Task::Waiting(self.arrival(), Event::Done))
@@ -217,7 +218,8 @@ impl World {
 
     fn delete_seed(&mut self, host: usize) {
         let disk = &mut self.hosts[host].disk;
-        if std::mem::take(&mut disk.dir.is_rebuilt) {
+        if disk.dir.is_rebuilt {
+            disk.dir.is_rebuilt = false;
             disk.dir.was_read_replica = None;
         }
         disk.seed = None;
