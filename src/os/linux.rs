@@ -119,10 +119,12 @@ pub fn return_free_memory() {
 pub unsafe fn release_pages(block: *mut u8, bytes: usize) {
     /// A multiple of every size of pages.
     const PIECE_BYTES: usize = 256 << 10;
+
     // SAFETY: the call takes a number and no pointer.
     let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.cast_unsigned() as usize;
     let start = block.align_offset(page_bytes).min(bytes);
     let end = bytes - (bytes - start) % page_bytes;
+
     for offset in (start..end).step_by(PIECE_BYTES) {
         let length = PIECE_BYTES.min(end - offset);
         // SAFETY: the piece consists of whole pages within the block.
@@ -168,6 +170,7 @@ pub fn is_open_here_only(file: &File) -> bool {
     // The system grants a write lease only if nothing else has the file open.
     // SAFETY: the call takes a descriptor, open for as long as `file` is, and two numbers.
     let lease = |kind: i32| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) } == 0;
+
     // If another process opens the file at this moment, the system sends a signal that would
     // terminate this process by default.
     // SAFETY: ignoring a signal runs no code of this program.
@@ -204,7 +207,14 @@ pub fn zeros_from(file: &File) -> Option<u64> {
     let mut end = 0;
     loop {
         match seek(file, SeekFrom::Data(end)) {
-            Ok(data) => end = seek(file, SeekFrom::Hole(data)).ok().filter(|&it| it > end)?,
+            Ok(data) => {
+                let hole = seek(file, SeekFrom::Hole(data)).ok()?;
+                if hole <= end {
+                    return None;
+                }
+                end = hole;
+            }
+            // `NXIO` means that no data follows.
             Err(error) => return (error == Errno::NXIO).then_some(end),
         }
     }
@@ -235,9 +245,11 @@ mod tests {
             assert!(real.is_none_or(|flags| (flags & libc::O_DSYNC != 0) == syncs));
             file.try_clone().ok()
         };
+
         let temp = tempfile::tempdir().unwrap();
         let disk = StdDisk::open_with(temp.path(), SystemCalls { open_direct, ..file_calls() });
         let disk = disk.unwrap();
+
         // u: uncached write, w: cached write, p: part of a sector, r: reserve, s: sync.
         for (steps, is_left_out) in [
             ("su", true),
@@ -262,6 +274,7 @@ mod tests {
                 }
                 .unwrap();
             }
+
             let (pipe, _writer) = std::io::pipe().unwrap();
             // SAFETY: `file` keeps the descriptor open, and only what it refers to changes.
             unsafe { libc::dup2(pipe.as_raw_fd(), LAST_OPENED.load(Ordering::Relaxed)) };

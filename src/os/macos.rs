@@ -34,10 +34,13 @@ pub fn monotonic_micros() -> u64 {
 
 /// Reads a value of the kernel that has exactly `N` bytes.
 fn sysctl<const N: usize>(name: &CStr) -> Option<[u8; N]> {
-    let (mut value, mut length) = ([0; N], N);
+    let mut value = [0; N];
+    let mut length = N;
+
     // SAFETY: the call writes at most `length` bytes, and changes nothing without a new value.
     let result = unsafe {
-        let (into, no_new_value) = (value.as_mut_ptr().cast(), std::ptr::null_mut());
+        let into = value.as_mut_ptr().cast();
+        let no_new_value = std::ptr::null_mut();
         libc::sysctlbyname(name.as_ptr(), into, &raw mut length, no_new_value, 0)
     };
     (result == 0 && length == N).then_some(value)
@@ -76,12 +79,15 @@ pub fn reserve(file: &File, end: u64, bytes: u64) -> io::Result<bool> {
         fst_length: bytes.try_into().map_err(io::Error::other)?,
         fst_bytesalloc: 0,
     };
+
     // SAFETY: the descriptor is open for as long as `file` is, and the call writes only the struct.
-    if unsafe { libc::fcntl(file.as_raw_fd(), libc::F_PREALLOCATE, &raw mut request) } == -1 {
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_PREALLOCATE, &raw mut request) };
+    if result == -1 {
         let error = io::Error::last_os_error();
         // After any other error the journal writes zeros, which reports a real failure.
         return if error.kind() == io::ErrorKind::StorageFull { Err(error) } else { Ok(false) };
     }
+
     file.set_len(end + bytes).map(|()| true)
 }
 
@@ -97,8 +103,11 @@ pub fn inherit_keep_alive(listener: &SockRef<'_>, accepted: &SockRef<'_>) -> io:
 pub fn limit_unacknowledged(socket: &SockRef<'_>, patience: Duration) -> io::Result<()> {
     /// The option of `netinet/tcp.h`, in seconds. The crate `libc` lacks it.
     const TCP_RXT_CONNDROPTIME: c_int = 0x80;
+
     let seconds = c_int::try_from(patience.as_secs()).unwrap_or(c_int::MAX);
-    let (value, length) = ((&raw const seconds).cast(), size_of::<c_int>() as libc::socklen_t);
+    let value = (&raw const seconds).cast();
+    let length = size_of::<c_int>() as libc::socklen_t;
+
     // SAFETY: the descriptor is open, and the call reads one number of this length.
     let result = unsafe {
         libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, TCP_RXT_CONNDROPTIME, value, length)

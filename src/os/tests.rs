@@ -20,11 +20,14 @@ fn the_clock_advances_like_real_time() {
 #[test]
 #[cfg(any(target_os = "linux", target_os = "macos", windows))]
 fn the_statistics_are_plausible() {
-    let (total, resident) = (total_memory_bytes().unwrap(), resident_bytes().unwrap());
+    let total = total_memory_bytes().unwrap();
+    let resident = resident_bytes().unwrap();
     assert!((1 << 20..total).contains(&resident), "{resident} of {total} bytes");
+
     let space = disk_space(&std::env::temp_dir()).unwrap();
     assert!((1..=space.size_bytes).contains(&space.free_bytes), "{space:?}");
     assert!(raise_descriptor_limit().is_none_or(|limit| limit > 256));
+
     while thread_time() < Duration::from_millis(50) {}
     let (user, kernel) = processor_times();
     assert!(user + kernel >= Duration::from_millis(30), "{user:?} and {kernel:?}");
@@ -37,12 +40,15 @@ fn a_rename_replaces_its_target_and_a_new_file_does_not() {
     let dir = temp.path().join("d".repeat(150)).join("e".repeat(150));
     create_private_dir(&dir).unwrap();
     let [old, new] = ["old", "new"].map(|name| dir.join(name));
+
     fs::write(&old, "old").unwrap();
     let refusal = create_new(&old, Readers::Owner).unwrap_err();
     assert_eq!(refusal.kind(), io::ErrorKind::AlreadyExists);
+
     create_new(&new, Readers::Owner).unwrap().write_all(b"new").unwrap();
     let id = file_id(&new).unwrap();
     assert_ne!(file_id(&old).unwrap(), id);
+
     rename(&new, &old).unwrap();
     sync_file(&old).unwrap();
     sync_directory(&dir).unwrap();
@@ -57,6 +63,7 @@ fn a_lock_keeps_out_other_locks_but_no_reader() {
     let mut file = create_new(&path, Readers::Owner).unwrap();
     try_lock(&file, Lock::Exclusive).unwrap();
     file.write_all(b"data").unwrap();
+
     assert_eq!(fs::read(&path).unwrap(), b"data");
     let second = try_lock(&File::open(&path).unwrap(), Lock::Shared);
     assert!(matches!(second, Err(TryLockError::WouldBlock)), "{second:?}");
@@ -67,6 +74,7 @@ fn a_port_has_one_listener() {
     let new = || Socket::new(Domain::IPV4, Type::STREAM, None);
     let first = bind(new, ([127, 0, 0, 1], 0).into()).unwrap();
     first.listen(1).unwrap();
+
     let address = first.local_addr().unwrap().as_socket().unwrap();
     assert_eq!(bind(new, address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     assert!(TcpListener::bind(address).is_err());

@@ -174,9 +174,11 @@ pub fn give_to(file: &File, user: User) -> io::Result<()> {
 
 /// Gives a file to the owner of a directory, if root works for another user.
 pub fn hand_over(path: &Path, dir: &Path) -> io::Result<()> {
-    if user_and_group().0 != 0 {
+    let (user, _) = user_and_group();
+    if user != 0 {
         return Ok(());
     }
+
     let owner = dir.metadata()?;
     lchown(path, Some(owner.uid()), Some(owner.gid()))
 }
@@ -191,7 +193,9 @@ pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
     const SETGID: u32 = 0o2000;
     const GROUP: u32 = 0o070;
     const OTHERS: u32 = 0o007;
-    let (found, (user, group)) = (dir.metadata()?, user_and_group());
+
+    let found = dir.metadata()?;
+    let (user, group) = user_and_group();
     let is_assigned = found.mode() & SETGID != 0 || (found.uid(), found.gid()) != (user, group);
     let shared_with = (is_assigned && found.mode() & GROUP != 0).then_some(found.gid());
     if let Some(group) = shared_with {
@@ -201,6 +205,7 @@ pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
             dir.display()
         );
     }
+
     let restrict = |path: &Path, found: Metadata| {
         let unwanted = if shared_with == Some(found.gid()) { OTHERS } else { GROUP | OTHERS };
         if found.uid() != user || found.is_symlink() || found.mode() & unwanted == 0 {
@@ -208,6 +213,7 @@ pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
         }
         fs::set_permissions(path, Permissions::from_mode(found.mode() & !unwanted))
     };
+
     restrict(dir, found)?;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -248,7 +254,9 @@ pub fn descriptor(socket: &mio::net::TcpStream) -> i32 {
 pub fn raise_descriptor_limit_to(most: Option<u64>) -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let wanted = limit.maximum.into_iter().chain(most).min();
-    if setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum: limit.maximum }).is_err() {
+
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum: limit.maximum });
+    if raised.is_err() {
         let current = limit.current.map_or("unlimited".to_owned(), |limit| limit.to_string());
         log::warn!(
             "cannot raise the limit on open files above {current}; raise it for this process \
@@ -307,6 +315,7 @@ pub fn survive_signals() {
     extern "C" fn note_hangup(_: i32) {
         HANGUP.store(true, Ordering::Relaxed);
     }
+
     // SAFETY: the handler only stores a flag, which is allowed at any point of any thread.
     unsafe {
         libc::signal(libc::SIGHUP, note_hangup as extern "C" fn(i32) as libc::sighandler_t);
@@ -340,9 +349,10 @@ pub fn start_over() -> io::Error {
 /// returns only if it fails.
 pub fn replace_process(prepare: impl FnOnce(&mut Command)) -> io::Error {
     let mut command = match std::env::current_exe() {
-        Ok(program) => Command::new(program),
+        Ok(binary) => Command::new(binary),
         Err(error) => return error,
     };
+
     command.arg0(std::env::args_os().next().unwrap_or_default());
     prepare(&mut command);
     command.exec()
@@ -356,6 +366,7 @@ pub fn processor_times() -> (Duration, Duration) {
         libc::getrusage(libc::RUSAGE_SELF, &raw mut usage);
         usage
     };
+
     let duration =
         |time: libc::timeval| Duration::new(time.tv_sec as u64, time.tv_usec as u32 * 1000);
     (duration(usage.ru_utime), duration(usage.ru_stime))

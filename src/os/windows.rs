@@ -64,8 +64,11 @@ pub fn disk_space(dir: &Path) -> Option<DiskSpace> {
     if !dir.as_encoded_bytes().ends_with(b"\\") {
         dir.push("\\");
     }
-    let (dir, mut space) = (terminated(&dir), DiskSpace { free_bytes: 0, size_bytes: 0 });
-    let (free, size) = (&raw mut space.free_bytes, &raw mut space.size_bytes);
+    let dir = terminated(&dir);
+
+    let mut space = DiskSpace { free_bytes: 0, size_bytes: 0 };
+    let free = &raw mut space.free_bytes;
+    let size = &raw mut space.size_bytes;
     // SAFETY: the name ends with a zero, and the call fills the two numbers.
     check(unsafe { GetDiskFreeSpaceExW(dir.as_ptr(), free, size, std::ptr::null_mut()) }).ok()?;
     Some(space)
@@ -75,7 +78,8 @@ fn memory_status() -> Option<MEMORYSTATUSEX> {
     let mut status =
         MEMORYSTATUSEX { dwLength: size_of::<MEMORYSTATUSEX>() as u32, ..Default::default() };
     // SAFETY: the struct states its own length, and the call only fills it.
-    check(unsafe { GlobalMemoryStatusEx(&raw mut status) }).ok().map(|()| status)
+    check(unsafe { GlobalMemoryStatusEx(&raw mut status) }).ok()?;
+    Some(status)
 }
 
 pub fn total_memory_bytes() -> Option<u64> {
@@ -105,6 +109,7 @@ fn times(get: GetTimes, subject: unsafe extern "system" fn() -> HANDLE) -> (Dura
     let [mut start, mut end, mut kernel, mut user] = [FILETIME::default(); 4];
     // SAFETY: the subject is this process or this thread, and the call only fills the four structs.
     unsafe { get(subject(), &raw mut start, &raw mut end, &raw mut kernel, &raw mut user) };
+
     let duration = |time: FILETIME| {
         let ticks = u64::from(time.dwHighDateTime) << 32 | u64::from(time.dwLowDateTime);
         // A tick has 100 ns.

@@ -36,9 +36,13 @@ pub fn free_memory_bytes() -> Option<u64> {
 /// The number that follows a word at the beginning of a line of a file.
 fn number_in(file: &Path, word: &str) -> Option<u64> {
     let text = read_to_string(file).ok()?;
-    let mut lines = text.lines().map(str::split_whitespace);
-    lines
-        .find_map(|mut words| words.next().filter(|&it| it == word).and(words.next()?.parse().ok()))
+    text.lines().find_map(|line| {
+        let mut words = line.split_whitespace();
+        if words.next()? != word {
+            return None;
+        }
+        words.next()?.parse().ok()
+    })
 }
 
 /// A control group with a limit on memory.
@@ -48,6 +52,17 @@ struct LimitedCgroup {
 }
 
 impl LimitedCgroup {
+    /// Reads a file that may hold the limit of its group. Returns `None` if it holds no number.
+    fn read(file: &Path) -> Option<Self> {
+        let limit_bytes = if file.ends_with("memory.stat") {
+            // This includes the groups above that are out of sight, such as that of a task in ECS.
+            number_in(file, "hierarchical_memory_limit")?
+        } else {
+            read_to_string(file).ok()?.trim().parse().ok()?
+        };
+        Some(Self { folder: file.parent()?.to_owned(), limit_bytes })
+    }
+
     fn free_bytes(&self) -> u64 {
         let stat = |word| number_in(&self.folder.join("memory.stat"), word);
         // The second name is the one that cgroups v1 uses.
@@ -57,6 +72,8 @@ impl LimitedCgroup {
     }
 }
 
+/// Finds the limits of a process' groups and of their ancestors. `groups` has the lines of
+/// `/proc/self/cgroup`, each of the form `ID:CONTROLLERS:PATH`.
 fn limited_cgroups(root: &Path, groups: &str) -> Vec<LimitedCgroup> {
     let mut files = Vec::new();
     for line in groups.lines() {
@@ -64,25 +81,18 @@ fn limited_cgroups(root: &Path, groups: &str) -> Vec<LimitedCgroup> {
         let (mount, names): (_, &[_]) = match controllers {
             "" => ("", &["memory.max", "memory.high"]),
             // In version 1, each controller has a tree of its own.
-            _ if controllers.split(',').any(|it| it == "memory") => {
+            _ if controllers.split(',').any(|controller| controller == "memory") => {
                 ("memory", &["memory.limit_in_bytes", "memory.stat"])
             }
             _ => continue,
         };
+
         for group in Path::new(path.trim_start_matches('/')).ancestors() {
             files.extend(names.iter().map(|name| root.join(mount).join(group).join(name)));
         }
     }
-    let limited = |file: PathBuf| {
-        let limit_bytes = if file.ends_with("memory.stat") {
-            // This includes the groups above that are out of sight, such as that of a task in ECS.
-            number_in(&file, "hierarchical_memory_limit")?
-        } else {
-            read_to_string(&file).ok()?.trim().parse().ok()?
-        };
-        Some(LimitedCgroup { folder: file.parent()?.to_owned(), limit_bytes })
-    };
-    files.into_iter().filter_map(limited).collect()
+
+    files.iter().filter_map(|file| LimitedCgroup::read(file)).collect()
 }
 
 #[cfg(test)]
@@ -109,6 +119,7 @@ mod tests {
             write("memory/memory.limit_in_bytes", &NO_LIMIT.to_string());
             let stat = format!("cache 7\nhierarchical_memory_limit {of_parents}\ntotal_rss 9\n");
             write("memory/memory.stat", &stat);
+
             let groups = "4:memory:/ecs/task/container\n";
             let found = container_limit(&root.path().join("meminfo"), root.path(), groups);
             assert_eq!(found, expected, "{meminfo} {of_parents}");
@@ -129,6 +140,7 @@ mod tests {
             std::fs::create_dir_all(file.parent().unwrap()).unwrap();
             std::fs::write(file, format!("{limit}\n")).unwrap();
         }
+
         for (groups, expected) in [
             ("0::/pod/a\n", 500),
             ("0::/pod/b\n", 400),

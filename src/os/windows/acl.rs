@@ -48,13 +48,18 @@ impl User {
 
     /// The user as which this process acts.
     fn current() -> io::Result<Self> {
+        let mut token = null_mut();
         // The buffer has room for the struct and for the SID to which it points.
-        let (mut token, mut buffer, mut length) = (null_mut(), [0_u64; 16], 0);
+        let mut buffer = [0_u64; 16];
+        let mut length = 0;
+
         // SAFETY: the token is closed once. The buffer is aligned, and is read after it was filled.
         unsafe {
             check(OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &raw mut token))?;
             let _token = OwnedHandle::from_raw_handle(token);
-            let (room, into) = (size_of_val(&buffer) as u32, buffer.as_mut_ptr().cast());
+
+            let room = size_of_val(&buffer) as u32;
+            let into = buffer.as_mut_ptr().cast();
             check(GetTokenInformation(token, TokenUser, into, room, &raw mut length))?;
             Self::copy_of((*into.cast::<TOKEN_USER>()).User.Sid)
         }
@@ -82,20 +87,28 @@ impl Drop for Allocated {
     }
 }
 
+/// What a security descriptor is for.
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    File,
+    Directory,
+}
+
 /// A security descriptor that admits only this process' user, and perhaps a second one.
 struct Private(Allocated);
 
 impl Private {
     /// The entries of a directory inherit its list.
-    fn new(is_directory: bool, second: Option<User>) -> io::Result<Self> {
+    fn new(kind: Kind, second: Option<User>) -> io::Result<Self> {
         let own = User::current()?;
         let mut admitted = vec![own.text()?, "SY".to_owned(), "BA".to_owned()];
         if let Some(second) = second.filter(|&second| second != own) {
             admitted.push(second.text()?);
         }
+
         // In this language, O: is the owner, D:P a list that inherits nothing, and FA full access.
         let mut text = format!("O:{}D:P", admitted[0]);
-        let inheritance = if is_directory { "OICI" } else { "" };
+        let inheritance = if kind == Kind::Directory { "OICI" } else { "" };
         for user in admitted {
             text += &format!("(A;{inheritance};FA;;;{user})");
         }
@@ -103,7 +116,9 @@ impl Private {
     }
 
     fn parse(text: &str) -> io::Result<Self> {
-        let (text, mut descriptor) = (terminated(text.as_ref()), null_mut());
+        let text = terminated(text.as_ref());
+        let mut descriptor = null_mut();
+
         // SAFETY: the text ends with a zero, and the call allocates the descriptor.
         check(unsafe {
             ConvertStringSecurityDescriptorToSecurityDescriptorW(
@@ -125,12 +140,18 @@ impl Private {
     /// Replaces the list of a file that was opened with `WRITE_DAC`.
     fn apply_to(&self, file: &File) -> io::Result<()> {
         const PARTS: u32 = DACL_SECURITY_INFORMATION | PROTECTED_DACL_SECURITY_INFORMATION;
-        let (mut is_present, mut list, mut is_default) = (0, null_mut(), 0);
+        let mut is_present = 0;
+        let mut list = null_mut();
+        let mut is_default = 0;
+
         // SAFETY: the list lies within the descriptor, which outlives both calls.
         unsafe {
-            let (is_present, is_default) = (&raw mut is_present, &raw mut is_default);
+            let is_present = &raw mut is_present;
+            let is_default = &raw mut is_default;
             check(GetSecurityDescriptorDacl(self.0.0, is_present, &raw mut list, is_default))?;
-            let (handle, same) = (file.as_raw_handle(), null_mut());
+
+            let handle = file.as_raw_handle();
+            let same = null_mut();
             check_code(SetSecurityInfo(handle, SE_FILE_OBJECT, PARTS, same, same, list, null_mut()))
         }
     }
@@ -144,11 +165,16 @@ fn check_code(code: WIN32_ERROR) -> io::Result<()> {
 pub fn create_new(path: &Path, readers: Readers) -> io::Result<File> {
     const ACCESS: u32 = GENERIC_WRITE | FILE_READ_ATTRIBUTES | WRITE_DAC;
     const SHARING: u32 = FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE;
+
     if readers != Readers::Owner {
         return File::create_new(path);
     }
-    let (path, private) = (long_path(path)?, Private::new(false, None)?);
-    let (attributes, flags) = (private.attributes(), FILE_FLAG_OPEN_REPARSE_POINT);
+
+    let path = long_path(path)?;
+    let private = Private::new(Kind::File, None)?;
+    let attributes = private.attributes();
+    let flags = FILE_FLAG_OPEN_REPARSE_POINT;
+
     // SAFETY: the name ends with a zero, and the file becomes the only owner of the new handle.
     unsafe {
         let handle =
@@ -171,7 +197,9 @@ pub fn open_or_create(
 
 /// Creates a directory and its missing parents for this user alone.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
-    let (dir, private) = (std::path::absolute(dir)?, Private::new(true, None)?);
+    let dir = std::path::absolute(dir)?;
+    let private = Private::new(Kind::Directory, None)?;
+
     let missing = Vec::from_iter(dir.ancestors().take_while(|dir| !dir.is_dir()));
     for dir in missing.into_iter().rev() {
         let name = long_path(dir)?;
@@ -197,7 +225,9 @@ pub fn share_with_group(file: File, _dir: &Path) -> io::Result<File> {
 
 pub fn owner_of(path: &Path) -> io::Result<User> {
     let file = open_any(path, READ_CONTROL)?;
-    let (mut owner, mut descriptor) = (null_mut(), null_mut());
+    let mut owner = null_mut();
+    let mut descriptor = null_mut();
+
     // SAFETY: the SID lies within the descriptor, which is freed after the SID is copied.
     unsafe {
         check_code(GetSecurityInfo(
@@ -211,6 +241,7 @@ pub fn owner_of(path: &Path) -> io::Result<User> {
             &raw mut descriptor,
         ))?;
         let _descriptor = Allocated(descriptor);
+
         // A file system without ACLs has no owners.
         if owner.is_null() { Err(io::ErrorKind::Unsupported.into()) } else { User::copy_of(owner) }
     }
@@ -218,7 +249,7 @@ pub fn owner_of(path: &Path) -> io::Result<User> {
 
 /// Admits a user to a private file from [`create_new`].
 pub fn give_to(file: &File, user: User) -> io::Result<()> {
-    Private::new(false, Some(user))?.apply_to(file)
+    Private::new(Kind::File, Some(user))?.apply_to(file)
 }
 
 /// Admits the owner of a directory to a file, if an administrator works for another user.
@@ -228,13 +259,15 @@ pub fn hand_over(path: &Path, dir: &Path) -> io::Result<()> {
 }
 
 fn make_private(path: &Path, owner: User) -> io::Result<()> {
-    let private = Private::new(path.is_dir(), Some(owner))?;
+    let kind = if path.is_dir() { Kind::Directory } else { Kind::File };
+    let private = Private::new(kind, Some(owner))?;
     private.apply_to(&open_any(path, READ_CONTROL | WRITE_DAC)?)
 }
 
 /// Makes a directory private, and those of its entries that aren't exempt.
 pub fn restrict(dir: &Path, is_exempt: fn(&str) -> bool) -> io::Result<()> {
     make_private(dir, owner_of(dir)?)?;
+
     // An entry that was moved here has kept the list of its old place.
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -256,14 +289,20 @@ mod tests {
     fn list_of(path: &Path) -> String {
         const PART: u32 = DACL_SECURITY_INFORMATION;
         let file = open_any(path, READ_CONTROL).unwrap();
-        let (mut descriptor, mut text, none) = (null_mut(), null_mut(), null_mut());
+        let mut descriptor = null_mut();
+        let mut text = null_mut();
+        let none = null_mut();
+
         // SAFETY: each call allocates its result, and the text ends with a zero.
         unsafe {
-            let (handle, into, no_list) = (file.as_raw_handle(), &raw mut descriptor, null_mut());
+            let handle = file.as_raw_handle();
+            let into = &raw mut descriptor;
+            let no_list = null_mut();
             let code =
                 GetSecurityInfo(handle, SE_FILE_OBJECT, PART, none, none, no_list, no_list, into);
             check_code(code).unwrap();
             let descriptor = Allocated(descriptor);
+
             let to_text = ConvertSecurityDescriptorToStringSecurityDescriptorA;
             check(to_text(descriptor.0, SDDL_REVISION_1, PART, &raw mut text, null_mut())).unwrap();
             let text = Allocated(text.cast());

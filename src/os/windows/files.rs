@@ -42,16 +42,15 @@ pub(super) fn long_path(path: &Path) -> io::Result<Vec<u16>> {
     let Some(Component::Prefix(prefix)) = path.components().next() else {
         return Err(io::ErrorKind::InvalidFilename.into());
     };
+
     let (marker, skipped) = match prefix.kind() {
         Prefix::Disk(_) => (r"\\?\", 0),
         // The marker replaces the two backslashes before the name of the server.
         Prefix::UNC(..) => (r"\\?\UNC\", 2),
         _ => ("", 0),
     };
-    Ok(marker
-        .encode_utf16()
-        .chain(terminated(path.as_os_str()).into_iter().skip(skipped))
-        .collect())
+    let rest = terminated(path.as_os_str()).into_iter().skip(skipped);
+    Ok(marker.encode_utf16().chain(rest).collect())
 }
 
 /// Opens a file or a directory with this access mask.
@@ -76,11 +75,14 @@ pub fn check_durability(directory: &File) -> io::Result<()> {
     let mut name = [0; 32];
     // SAFETY: the handle is open, and the call writes at most the given number of characters.
     check(unsafe {
-        let (handle, unused) = (directory.as_raw_handle(), null_mut());
-        let (into, length) = (name.as_mut_ptr(), name.len() as u32);
+        let handle = directory.as_raw_handle();
+        let unused = null_mut();
+        let into = name.as_mut_ptr();
+        let length = name.len() as u32;
         GetVolumeInformationByHandleW(handle, null_mut(), 0, unused, unused, unused, into, length)
     })?;
     check_file_system(String::from_utf16_lossy(&name).trim_end_matches('\0'))?;
+
     // A file server may call its share NTFS, and still refuse the flush.
     directory.sync_all().map_err(|error| not_durable(&error.to_string()))
 }
@@ -131,6 +133,7 @@ fn despite_readers(operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let start = Instant::now();
     loop {
         let Err(error) = operation() else { return Ok(()) };
+
         // A file that is open and would be replaced causes the second error.
         let may_be_open =
             has_code(&error, ERROR_SHARING_VIOLATION) || has_code(&error, ERROR_ACCESS_DENIED);
@@ -144,7 +147,9 @@ fn despite_readers(operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
 /// Renames a file, and replaces one that has the new name.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     const FLAGS: u32 = MOVEFILE_REPLACE_EXISTING | MOVEFILE_WRITE_THROUGH;
-    let (old, new) = (long_path(from)?, long_path(to)?);
+    let old = long_path(from)?;
+    let new = long_path(to)?;
+
     despite_readers(|| {
         // SAFETY: both names end with a zero.
         match check(unsafe { MoveFileExW(old.as_ptr(), new.as_ptr(), FLAGS) }) {
@@ -171,6 +176,7 @@ pub fn try_lock(file: &File, lock: Lock) -> Result<(), TryLockError> {
     let mut place = OVERLAPPED::default();
     place.Anonymous.Anonymous.OffsetHigh = LOCKED_OFFSET_HIGH;
     let flags = kind | LOCKFILE_FAIL_IMMEDIATELY;
+
     // SAFETY: the handle is open and synchronous, so the call doesn't keep the struct.
     match check(unsafe { LockFileEx(file.as_raw_handle(), flags, 0, 1, 0, &raw mut place) }) {
         Err(error) if has_code(&error, ERROR_LOCK_VIOLATION) => Err(TryLockError::WouldBlock),
@@ -227,6 +233,7 @@ mod tests {
         fs::write(&from, "text").unwrap();
         let scanner = File::options().read(true).share_mode(0).open(&from).unwrap();
         let scanner = std::cell::Cell::new(Some(scanner));
+
         // The scanner closes the file after the first attempt.
         despite_readers(|| fs::rename(&from, &to).inspect_err(|_| drop(scanner.take()))).unwrap();
         assert!(scanner.take().is_none(), "the first attempt has failed");

@@ -50,14 +50,18 @@ pub fn interrupts() -> io::Result<Interrupts> {
 /// Waits until the process is asked to stop: by Ctrl-C or Ctrl-Break, or because its console is
 /// closed or the machine shuts down.
 pub async fn stop_signal() -> io::Result<()> {
-    let (mut interrupt, mut broken) = (ctrl_c()?, ctrl_break()?);
-    let (mut closed, mut shutdown) = (ctrl_close()?, ctrl_shutdown()?);
+    let mut interrupt = ctrl_c()?;
+    let mut broken = ctrl_break()?;
+    let mut closed = ctrl_close()?;
+    let mut shutdown = ctrl_shutdown()?;
+
     tokio::select! {
         _ = interrupt.recv() => {}
         _ = broken.recv() => {}
         _ = closed.recv() => {}
         _ = shutdown.recv() => {}
     }
+
     // Without a listener, a second Ctrl-C would terminate the process in the middle of its
     // handover.
     std::mem::forget((interrupt, broken, closed, shutdown));
@@ -86,13 +90,17 @@ pub fn ask_to_stop(child: &Child) -> io::Result<()> {
 /// Runs this binary in child processes until one exits for good, and returns its exit code. In such
 /// a child, it returns `None`.
 pub fn supervise() -> Option<io::Result<ExitCode>> {
-    std::env::var_os(IS_CHILD).is_none().then(run_children)
+    if std::env::var_os(IS_CHILD).is_some() {
+        return None;
+    }
+    Some(run_children())
 }
 
 fn run_children() -> io::Result<ExitCode> {
     kill_children_at_exit()?;
     // SAFETY: the handler uses no data.
     check(unsafe { SetConsoleCtrlHandler(Some(leave_to_child), 1) })?;
+
     let mut command = Command::new(std::env::current_exe()?);
     command.args(std::env::args_os().skip(1)).env(IS_CHILD, "1");
     loop {
@@ -112,6 +120,7 @@ extern "system" fn leave_to_child(event: u32) -> BOOL {
     if matches!(event, CTRL_C_EVENT | CTRL_BREAK_EVENT) {
         return 1;
     }
+
     // After any other event, Windows terminates the process as soon as this function returns.
     loop {
         std::thread::park();
@@ -123,7 +132,9 @@ extern "system" fn leave_to_child(event: u32) -> BOOL {
 fn kill_children_at_exit() -> io::Result<()> {
     let mut limits = JOBOBJECT_EXTENDED_LIMIT_INFORMATION::default();
     limits.BasicLimitInformation.LimitFlags = JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE;
-    let (value, length) = ((&raw const limits).cast(), size_of_val(&limits) as u32);
+    let value = (&raw const limits).cast();
+    let length = size_of_val(&limits) as u32;
+
     // SAFETY: the handle is checked and never closed, and the struct has the given length.
     unsafe {
         let job = CreateJobObjectW(null(), null());

@@ -22,7 +22,8 @@ pub const REFUSAL_DELAY: Duration = Duration::from_secs(2);
 pub const LIST_LISTENERS: &str = "netstat -ano";
 
 fn set_option(socket: &Socket, level: i32, name: i32, value: u32) -> io::Result<()> {
-    let (socket, bytes) = (socket.as_raw_socket() as SOCKET, value.to_ne_bytes());
+    let socket = socket.as_raw_socket() as SOCKET;
+    let bytes = value.to_ne_bytes();
     // SAFETY: the socket is open, and the call reads the given number of bytes.
     let result = unsafe { setsockopt(socket, level, name, bytes.as_ptr(), bytes.len() as i32) };
     check((result == 0).into())
@@ -38,6 +39,7 @@ pub fn bind(new: impl Fn() -> io::Result<Socket>, address: SocketAddr) -> io::Re
     if exclusive.bind(&address.into()).is_ok() {
         return Ok(exclusive);
     }
+
     // Lingering connections of an earlier process can prevent an exclusive bind for minutes, and a
     // node has to restart at once. An ordinary bind fails only if another socket has the address.
     let ordinary = new()?;
