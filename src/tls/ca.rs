@@ -44,7 +44,9 @@ impl Holder {
         if has_node_mark(&certificate) {
             return Some(Self::Node);
         }
-        let usage = certificate.extended_key_usage().ok()??.value;
+
+        let extension = certificate.extended_key_usage().ok().flatten()?;
+        let usage = extension.value;
         (usage.client_auth && !usage.server_auth).then_some(Self::Client)
     }
 }
@@ -64,6 +66,7 @@ impl Authority {
         let key = KeyPair::generate()?;
         // The number tells the CAs of two clusters apart.
         let name = format!("raftcache CA {:08x}", crc32fast::hash(key.public_key_raw()));
+
         let mut params = params(&name, &[], CA_DAYS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyCertSign, CrlSign];
@@ -75,12 +78,14 @@ impl Authority {
         let files = Files::read_pair(certificate, key)?;
         let (certified, key) = files.certified_key()?;
         let own = &certified.cert[0];
-        let end = parse(own).filter(|own| own.is_ca()).map(|own| own.validity().not_after);
-        if end.is_none_or(|end| end.timestamp() < now_s()) {
-            return Err(files
-                .certificate
-                .error("has expired or isn't a CA certificate: make a new one"));
+
+        let is_usable = parse(own)
+            .is_some_and(|own| own.is_ca() && own.validity().not_after.timestamp() >= now_s());
+        if !is_usable {
+            let problem = "has expired or isn't a CA certificate: make a new one";
+            return Err(files.certificate.error(problem));
         }
+
         Ok(Self(Issuer::from_ca_cert_der(own, KeyPair::try_from(&key)?)?))
     }
 
@@ -109,7 +114,9 @@ impl Authority {
 }
 
 fn params(name: &str, hosts: &[String], days: u16) -> Result<CertificateParams, TlsError> {
-    let (now, day) = (SystemTime::now(), Duration::from_secs(DAY_S.unsigned_abs()));
+    let now = SystemTime::now();
+    let day = Duration::from_secs(DAY_S.unsigned_abs());
+
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name.push(DnType::CommonName, name);
     // The clock of another machine may be behind.

@@ -37,6 +37,7 @@ impl Files {
         let (Some(certificate), Some(key)) = (&flags.tls_cert, &flags.tls_key) else {
             return Err(TlsError("TLS needs both --tls-cert and --tls-key".to_owned()));
         };
+
         let mut files = Self::read_pair(certificate, key)?;
         files.ca = flags.tls_ca.as_deref().map(PemFile::read).transpose()?;
         files.client_ca = client_ca.map(PemFile::read).transpose()?;
@@ -53,7 +54,9 @@ impl Files {
     /// Returns the key with its chain, and as PKCS#8. The key's own certificate is first, wherever
     /// it was saved.
     pub fn certified_key(&self) -> Result<(CertifiedKey, PrivateKeyDer<'static>), TlsError> {
-        let (mut chain, saved) = (self.certificate.certificates()?, self.key.key()?);
+        let mut chain = self.certificate.certificates()?;
+        let saved = self.key.key()?;
+
         let found = chain.iter().enumerate().find_map(|(position, der)| {
             let certificate = parse(der)?;
             let pkcs8 = complete(&saved, &certificate)?;
@@ -66,8 +69,42 @@ impl Files {
             let other = self.certificate.error("(name the key that it was issued for)");
             return Err(self.key.error(format!("doesn't match the certificate {other}")));
         };
+
         chain[..=own].rotate_right(1);
         Ok((CertifiedKey::new(chain, key), pkcs8))
+    }
+}
+
+/// The settings for both ends of a link between nodes.
+pub struct NodeConfigs {
+    pub accept: Arc<ServerConfig>,
+    pub dial: Arc<ClientConfig>,
+}
+
+impl NodeConfigs {
+    fn new(verifier: Arc<Verifier>, own: &Arc<SingleCertAndKey>) -> Self {
+        let mut dial = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .expect("ring supports it")
+            .dangerous()
+            .with_custom_certificate_verifier(verifier.clone())
+            .with_client_cert_resolver(own.clone());
+        // Nodes resume no session, because that would skip the check of a certificate.
+        dial.resumption = Resumption::disabled();
+
+        Self { accept: Arc::new(server_config(verifier, own)), dial: Arc::new(dial) }
+    }
+}
+
+/// A certificate on the path from that of the node to its root CA.
+struct PathEntry {
+    expires_at_s: i64,
+    issuer: String,
+}
+
+impl PathEntry {
+    fn of(certificate: &X509Certificate<'_>) -> Self {
+        Self { expires_at_s: end_s(certificate), issuer: certificate.issuer().to_string() }
     }
 }
 
@@ -77,36 +114,30 @@ pub struct Credentials {
     pub accept_clients: Arc<ServerConfig>,
     /// Checks the certificates of clients, if the node demands them.
     pub client_verifier: Option<Verifier>,
-    pub nodes: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
+    pub nodes: Option<NodeConfigs>,
     read_at_s: i64,
     begins_at_s: i64,
     pub expires_at_s: i64,
     /// The names of the certificate or CA that expires first.
     pub first_to_expire: String,
     /// The expiry and the issuer of each certificate, from the node's own upwards.
-    path: Vec<(i64, String)>,
+    path: Vec<PathEntry>,
 }
 
 impl Credentials {
     pub fn new(files: Files) -> Result<Self, TlsError> {
         let (key, _) = files.certified_key()?;
         let ca_certificates = files.ca.as_ref().map(PemFile::certificates).transpose()?;
+
         let all = key.cert.iter().chain(ca_certificates.iter().flatten());
         let all: Vec<_> = all.filter_map(parse).collect();
-        let first = path(&all).min_by_key(|one| end_s(one)).expect("a chain isn't empty");
-        let path = path(&all).map(|one| (end_s(one), one.issuer().to_string())).collect();
-        let (begins_at_s, expires_at_s) = (all[0].validity().not_before.timestamp(), end_s(first));
+        let earliest = path(&all).min_by_key(|one| end_s(one)).expect("a chain isn't empty");
+        let path = path(&all).map(PathEntry::of).collect();
+        let begins_at_s = all[0].validity().not_before.timestamp();
+        let expires_at_s = end_s(earliest);
+        let first_to_expire = names(earliest);
+
         let own = Arc::new(SingleCertAndKey::from(key.clone()));
-        let accept = |verifier: Arc<dyn ClientCertVerifier>| {
-            let builder = ServerConfig::builder_with_provider(provider())
-                .with_safe_default_protocol_versions()
-                .expect("ring supports them")
-                .with_client_cert_verifier(verifier);
-            let mut config = builder.with_cert_resolver(own.clone());
-            config.session_storage = Arc::new(NoServerSessionStorage {});
-            config.send_tls13_tickets = 0;
-            config
-        };
         let mut nodes = None;
         if let Some(ca) = &files.ca {
             let verifier = Arc::new(Verifier::new(ca.ca_certificates()?, Peer::Node)?);
@@ -120,31 +151,13 @@ impl Credentials {
                     reason(&error)
                 ))
             })?;
-            let mut dial = ClientConfig::builder_with_provider(provider())
-                .with_protocol_versions(&[&rustls::version::TLS13])
-                .expect("ring supports it")
-                .dangerous()
-                .with_custom_certificate_verifier(verifier.clone())
-                .with_client_cert_resolver(own.clone());
-            // Nodes resume no session, because that would skip the check of a certificate.
-            dial.resumption = Resumption::disabled();
-            nodes = Some((Arc::new(accept(verifier)), Arc::new(dial)));
+            nodes = Some(NodeConfigs::new(verifier, &own));
         }
 
         let client_cas = files.client_ca.as_ref().map(PemFile::ca_certificates).transpose()?;
         let client_verifier = client_cas.map(|cas| Verifier::new(cas, Peer::Client)).transpose()?;
-        let clients = if let Some(verifier) = &client_verifier {
-            // These clients get no ticket. It would carry their old certificate past a renewal.
-            accept(Arc::new(verifier.key_check()))
-        } else {
-            // Tickets take no memory here. Their key is new, so they end with the old certificate.
-            let mut config = accept(Arc::new(NoClientAuth));
-            config.ticketer = Ticketer::new().map_err(|error| TlsError(reason(&error)))?;
-            config.send_tls13_tickets = 1;
-            config
-        };
+        let accept_clients = Arc::new(config_for_clients(client_verifier.as_ref(), &own)?);
 
-        let (accept_clients, first_to_expire) = (Arc::new(clients), names(first));
         Ok(Self {
             files,
             accept_clients,
@@ -162,7 +175,7 @@ impl Credentials {
     /// cross-signature, if its valid part leads to the CA that they have to trust already.
     pub fn can_replace(&self, old: &Self, now_s: i64) -> bool {
         let is_as_good = self.nodes.is_none() && self.last_issuer(now_s) == old.last_issuer(now_s);
-        let end_s = if is_as_good { self.path[0].0 } else { self.expires_at_s };
+        let end_s = if is_as_good { self.path[0].expires_at_s } else { self.expires_at_s };
         (self.begins_at_s..=end_s).contains(&now_s)
     }
 
@@ -170,13 +183,47 @@ impl Credentials {
     /// before the files were read counts as a cross-signature that clients ignore.
     pub fn usable_until_s(&self) -> i64 {
         let counts = |end_s: &i64| self.nodes.is_some() || *end_s >= self.read_at_s;
-        self.path[1..].iter().map(|it| it.0).take_while(counts).fold(self.path[0].0, i64::min)
+        let of_cas = self.path[1..].iter().map(|ca| ca.expires_at_s);
+        of_cas.take_while(counts).fold(self.path[0].expires_at_s, i64::min)
     }
 
     /// The issuer at which the path ends, or reaches an expired CA.
     fn last_issuer(&self, now_s: i64) -> &str {
-        &self.path[self.path[1..].iter().take_while(|(end_s, _)| now_s <= *end_s).count()].1
+        let valid_cas = self.path[1..].iter().take_while(|ca| now_s <= ca.expires_at_s).count();
+        &self.path[valid_cas].issuer
     }
+}
+
+/// Returns settings for accepting connections, with which no session can be resumed.
+fn server_config(
+    verifier: Arc<dyn ClientCertVerifier>,
+    own: &Arc<SingleCertAndKey>,
+) -> ServerConfig {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports them")
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(own.clone());
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config
+}
+
+/// Returns the settings for accepting clients. With a verifier, they are asked for a certificate.
+fn config_for_clients(
+    verifier: Option<&Verifier>,
+    own: &Arc<SingleCertAndKey>,
+) -> Result<ServerConfig, TlsError> {
+    if let Some(verifier) = verifier {
+        // These clients get no ticket. It would carry their old certificate past a renewal.
+        return Ok(server_config(Arc::new(verifier.key_check()), own));
+    }
+
+    // Tickets take no memory here. Their key is new, so they end with the old certificate.
+    let mut config = server_config(Arc::new(NoClientAuth), own);
+    config.ticketer = Ticketer::new().map_err(|error| TlsError(reason(&error)))?;
+    config.send_tls13_tickets = 1;
+    Ok(config)
 }
 
 fn end_s(certificate: &X509Certificate<'_>) -> i64 {
@@ -189,5 +236,6 @@ fn path<'a>(all: &'a [X509Certificate<'a>]) -> impl Iterator<Item = &'a X509Cert
     let path = std::iter::successors(all.first(), |below| {
         all.iter().filter(|one| one.subject() == below.issuer()).max_by_key(|one| end_s(one))
     });
+    // A root CA is its own issuer, so the path would never end.
     path.take(all.len())
 }

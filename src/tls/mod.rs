@@ -183,27 +183,31 @@ impl Tls {
 
     /// The settings for accepting another node, if the certificate serves nodes.
     pub fn accept_nodes(&self) -> Option<Arc<ServerConfig>> {
-        Some(Arc::clone(&self.current().nodes.as_ref()?.0))
+        Some(Arc::clone(&self.current().nodes.as_ref()?.accept))
     }
 
     /// The settings for connecting to another node, if the certificate serves nodes. The name is
     /// only there because rustls needs one: it is neither sent nor checked.
     pub fn dial_nodes(&self) -> Option<(Arc<ClientConfig>, ServerName<'static>)> {
         let name = std::net::Ipv4Addr::UNSPECIFIED.into();
-        Some((Arc::clone(&self.current().nodes.as_ref()?.1), name))
+        Some((Arc::clone(&self.current().nodes.as_ref()?.dial), name))
     }
 
     /// Starts a thread that loads changed files and warns of expiry, until this value is dropped.
     pub fn watch(self: &Arc<Self>) -> io::Result<()> {
-        let (weak, mut watch) = (Arc::downgrade(self), Watch::default());
+        let weak = Arc::downgrade(self);
+        let mut watch = Watch::default();
         let run = move || {
             while let Some(tls) = weak.upgrade() {
-                for warning in [watch.reload(&tls), watch.expiry(&tls)].into_iter().flatten() {
+                let of_files = watch.reload(&tls);
+                let of_expiry = watch.expiry(&tls);
+                for warning in [of_files, of_expiry].into_iter().flatten() {
                     log::warn!("{warning}");
                 }
                 thread::sleep(WATCH_INTERVAL);
             }
         };
+
         thread::Builder::new().name("certificates".to_owned()).spawn(run).map(drop)
     }
 }
@@ -222,13 +226,15 @@ impl Watch {
         let files = tls.read_files();
         // Files count only if two checks find them the same, because they may be half written.
         if self.seen.as_ref() != Some(&files) {
-            (self.seen, self.has_warned_of_files) = (Some(files), false);
+            self.seen = Some(files);
+            self.has_warned_of_files = false;
             return None;
         }
         if files.as_ref() == Ok(&tls.current().files) {
             tls.set_files_problem(None);
             return None;
         }
+
         let problem = match files.and_then(Credentials::new) {
             Ok(new) if new.can_replace(&tls.current(), now_s()) => {
                 *tls.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
@@ -242,15 +248,23 @@ impl Watch {
             Err(error) => error.0,
         };
         tls.set_files_problem(Some(problem.clone()));
-        let is_news = !std::mem::replace(&mut self.has_warned_of_files, true);
-        is_news.then(|| format!("keeping the old TLS certificate: {problem}"))
+
+        if self.has_warned_of_files {
+            return None;
+        }
+        self.has_warned_of_files = true;
+        Some(format!("keeping the old TLS certificate: {problem}"))
     }
 
     fn expiry(&mut self, tls: &Tls) -> Option<String> {
         let days = (tls.current().expires_at_s - now_s()).div_euclid(DAY_S);
-        let is_new_day = self.days_left.replace(days) != Some(days);
+        let is_new_day = self.days_left != Some(days);
+        self.days_left = Some(days);
+        if !is_new_day || days > WARNING_DAYS {
+            return None;
+        }
+
         let state = match days {
-            _ if !is_new_day || days > WARNING_DAYS => return None,
             ..0 => "has expired".to_owned(),
             0 | 1 => "expires within 48 hours".to_owned(),
             _ => format!("expires in {days} days"),

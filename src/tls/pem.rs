@@ -29,16 +29,20 @@ impl PemFile {
         File::open(path)
             .and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes))
             .map_err(|error| TlsError(format!("cannot read {}: {error}", path.display())))?;
-        // The dashes meet if files without a last line end are concatenated.
+
         let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
+        // The dashes meet if files without a last line end are concatenated.
         let text = text.replace("----------", "-----\n-----");
         let text = text.lines().flat_map(|line| [line.trim(), "\n"]).collect();
         let file = Self { path: path.to_owned(), text };
+
         if bytes.len() > MAX_FILE_BYTES {
             return Err(file.error("is larger than 4 MiB: name a PEM file"));
         }
-        let Some((format, command)) = other_format(&bytes, &file.text) else { return Ok(file) };
-        Err(file.error(format!("is {format}: convert it with `{command}`")))
+        if let Some((format, command)) = other_format(&bytes, &file.text) {
+            return Err(file.error(format!("is {format}: convert it with `{command}`")));
+        }
+        Ok(file)
     }
 
     /// Makes an error of a sentence that continues the name of the file.
@@ -60,10 +64,11 @@ impl PemFile {
     /// Returns the certificates, if rustls can use each of them as a CA.
     pub fn ca_certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let all = self.certificates()?;
-        let added = all.iter().try_for_each(|der| RootCertStore::empty().add(der.clone()));
-        added
-            .map(|()| all)
-            .map_err(|why| self.error(format!("has an unusable CA certificate: {why}")))
+        for der in &all {
+            let added = RootCertStore::empty().add(der.clone());
+            added.map_err(|why| self.error(format!("has an unusable CA certificate: {why}")))?;
+        }
+        Ok(all)
     }
 
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
@@ -78,14 +83,17 @@ impl PemFile {
 
 /// Recognises a format that has to be converted. Returns its name and the command for that.
 fn other_format(bytes: &[u8], text: &str) -> Option<(&'static str, &'static str)> {
+    if text.contains("BEGIN CERTIFICATE") || text.contains("PRIVATE KEY") {
+        return None;
+    }
+    if text.contains("BEGIN PKCS7") {
+        return Some(("PKCS#7", "openssl pkcs7 -print_certs -in OLD -out NEW"));
+    }
+    if text.contains("BEGIN TRUSTED") {
+        return Some(("in OpenSSL's own format", "openssl x509 -in OLD -out NEW"));
+    }
+
     Some(match bytes {
-        _ if text.contains("BEGIN CERTIFICATE") || text.contains("PRIVATE KEY") => return None,
-        _ if text.contains("BEGIN PKCS7") => {
-            ("PKCS#7", "openssl pkcs7 -print_certs -in OLD -out NEW")
-        }
-        _ if text.contains("BEGIN TRUSTED") => {
-            ("in OpenSSL's own format", "openssl x509 -in OLD -out NEW")
-        }
         [0xfe, 0xed, 0xfe, 0xed, ..] => (
             "a Java keystore",
             "keytool -importkeystore -srckeystore OLD -destkeystore NEW.p12 -deststoretype pkcs12 \
@@ -109,32 +117,38 @@ pub fn complete(
     key: &PrivateKeyDer<'_>,
     owner: &X509Certificate<'_>,
 ) -> Option<PrivateKeyDer<'static>> {
-    let octets = |der: &[u8]| parse_der(der, |it| it.read_bytes()).ok();
+    let octets = |der: &[u8]| parse_der(der, |reader| reader.read_bytes()).ok();
     let [algorithm, point] = &fields(owner.public_key().raw)?[..] else { return None };
+
+    // PKCS#8 is a sequence of a version, the algorithm, and the secret as octets.
     let mut secret = match key {
         PrivateKeyDer::Pkcs8(_) => octets(fields(key.secret_der())?.get(2)?)?,
         _ => key.secret_der().to_vec(),
     };
+
     // Only the key of an elliptic curve has octets as its second field (RFC 5915).
     if let Some([version, scalar, ..]) = fields(&secret).as_deref()
         && octets(scalar).is_some()
     {
-        let point = construct_der(|it| it.write_tagged(Tag::context(1), |it| it.write_der(point)));
+        let point = construct_der(|writer| {
+            writer.write_tagged(Tag::context(1), |writer| writer.write_der(point))
+        });
         secret = sequence(&[version, scalar, &point]);
     }
-    let version = construct_der(|it| it.write_u8(0));
-    let secret = construct_der(|it| it.write_bytes(&secret));
+
+    let version = construct_der(|writer| writer.write_u8(0));
+    let secret = construct_der(|writer| writer.write_bytes(&secret));
     Some(PrivateKeyDer::Pkcs8(sequence(&[&version, algorithm, &secret]).into()))
 }
 
 /// Splits a sequence of ASN.1 into its encoded fields.
 pub fn fields(der: &[u8]) -> Option<Vec<Vec<u8>>> {
-    parse_der(der, |it| it.collect_sequence_of(|field| field.read_der())).ok()
+    parse_der(der, |reader| reader.collect_sequence_of(|field| field.read_der())).ok()
 }
 
 /// Joins encoded fields to a sequence of ASN.1.
 pub fn sequence(fields: &[&[u8]]) -> Vec<u8> {
-    construct_der(|it| it.write_sequence(|it| it.next().write_der(&fields.concat())))
+    construct_der(|writer| writer.write_sequence(|items| items.next().write_der(&fields.concat())))
 }
 
 /// Reads the fields of a certificate, without verifying it.

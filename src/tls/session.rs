@@ -16,8 +16,16 @@ const HEADER_BYTES: usize = 5;
 pub struct Session {
     connection: Box<rustls::Connection>,
     has_peer_closed: bool,
-    /// The bytes that have arrived of an incomplete record, and the length in its header.
-    record: (usize, u16),
+    record: PartialRecord,
+}
+
+/// The record that is being received.
+#[derive(Debug, Default)]
+struct PartialRecord {
+    /// The bytes that have arrived, including those of the header; 0 between two records.
+    arrived: usize,
+    /// The length in its header, once that is complete.
+    length: u16,
 }
 
 impl Session {
@@ -25,7 +33,7 @@ impl Session {
     pub fn new(connection: impl Into<rustls::Connection>) -> Self {
         let mut connection = Box::new(connection.into());
         connection.set_buffer_limit(None);
-        Self { connection, has_peer_closed: false, record: (0, 0) }
+        Self { connection, has_peer_closed: false, record: PartialRecord::default() }
     }
 
     /// Whether the handshake is incomplete.
@@ -50,19 +58,22 @@ impl Session {
 
     /// Whether the received bytes end inside a record.
     pub(crate) fn has_partial_record(&self) -> bool {
-        self.record.0 > 0
+        self.record.arrived > 0
     }
 
     /// Follows the boundaries of the records, because rustls doesn't report them.
     fn count_records(&mut self, mut received: &[u8]) {
-        let (arrived, length) = &mut self.record;
+        let PartialRecord { arrived, length } = &mut self.record;
         while let Some(&byte) = received.first() {
             let count = if *arrived < HEADER_BYTES {
+                // Earlier bytes are shifted out, so the last two of the header remain.
                 *length = (*length << 8) | u16::from(byte);
                 1
             } else {
                 received.len().min(HEADER_BYTES + usize::from(*length) - *arrived)
             };
+
+            // The count returns to 0 at the end of the record.
             *arrived = (*arrived + count) % (HEADER_BYTES + usize::from(*length));
             received = &received[count..];
         }
@@ -71,15 +82,18 @@ impl Session {
     /// Takes all received bytes, and appends the data in them to `plain`, also that before an error.
     pub fn decrypt(&mut self, mut received: &[u8], plain: &mut impl BufMut) -> io::Result<()> {
         self.count_records(received);
+
         while !received.is_empty() && !self.has_peer_closed {
             self.connection.read_tls(&mut received)?;
             let state = self.connection.process_new_packets();
+
             let mut reader = self.connection.reader();
             while let Ok(data @ [_, ..]) = reader.fill_buf() {
                 let count = data.len();
                 plain.put_slice(data);
                 reader.consume(count);
             }
+
             let state =
                 state.map_err(|why| io::Error::new(ErrorKind::InvalidData, reason(&why)))?;
             self.has_peer_closed = state.peer_has_closed();

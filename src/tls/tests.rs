@@ -11,21 +11,26 @@ use super::pem::{fields, sequence};
 use super::*;
 
 /// A directory with a CA, and the files of one node.
-struct Site(tempfile::TempDir, Authority);
+struct Site {
+    dir: tempfile::TempDir,
+    ca: Authority,
+}
 
 impl Site {
     fn new() -> Self {
-        let (dir, new) = (tempfile::tempdir().unwrap(), Authority::create().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let new = Authority::create().unwrap();
         let [certificate, key] = ["ca.crt", "ca.key"].map(|name| dir.path().join(name));
         fs::write(&certificate, new.certificate).unwrap();
         fs::write(&key, new.key).unwrap();
-        let site = Self(dir, Authority::load(&certificate, &key).unwrap());
+
+        let site = Self { dir, ca: Authority::load(&certificate, &key).unwrap() };
         site.install(&site.issue(100));
         site
     }
 
     fn issue(&self, days: u16) -> Issued {
-        self.1.issue("node1", &["far.example".to_owned()], days).unwrap()
+        self.ca.issue("node1", &["far.example".to_owned()], days).unwrap()
     }
 
     /// Issues a certificate without the mark.
@@ -33,12 +38,12 @@ impl Site {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(["shop.example".to_owned()]).unwrap();
         params.not_after = date_time_ymd(last_year, 1, 1);
-        let certificate = params.signed_by(&key, &self.1.0).unwrap().pem();
+        let certificate = params.signed_by(&key, &self.ca.0).unwrap().pem();
         Issued { certificate, key: key.serialize_pem() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn install(&self, issued: &Issued) {
@@ -47,7 +52,8 @@ impl Site {
     }
 
     fn load(&self, for_nodes: bool) -> Result<Arc<Tls>, TlsError> {
-        let (tls_cert, tls_key) = (Some(self.path("crt")), Some(self.path("key")));
+        let tls_cert = Some(self.path("crt"));
+        let tls_key = Some(self.path("key"));
         let tls_ca = for_nodes.then(|| self.path("ca.crt"));
         Tls::load(TlsFlags { tls_cert, tls_key, tls_ca, tls: TlsMode::Only }).map(Option::unwrap)
     }
@@ -78,7 +84,8 @@ fn talk(client: Session, server: Arc<ServerConfig>) -> String {
 fn talk_to(mut client: Session, server: &mut Session) -> String {
     let mut data = Vec::new();
     for text in ["hello", "", ""] {
-        let (mut there, mut back) = (Vec::new(), Vec::new());
+        let mut there = Vec::new();
+        let mut back = Vec::new();
         client.encrypt(text.as_bytes(), &mut there).unwrap();
         let result = there.chunks(1).try_for_each(|byte| server.decrypt(byte, &mut data));
         server.encrypt(&[], &mut back).unwrap();
@@ -92,14 +99,18 @@ fn talk_to(mut client: Session, server: &mut Session) -> String {
 #[test]
 fn both_ends_of_a_link_check_ca_mark_and_key() {
     let site = Site::new();
-    let (node, good, foreign) = (site.load(true).unwrap(), site.key(), Site::new().key());
-    let ((dial, name), accept) = (node.dial_nodes().unwrap(), node.accept_nodes().unwrap());
+    let node = site.load(true).unwrap();
+    let good = site.key();
+    let foreign = Site::new().key();
+    let (dial, name) = node.dial_nodes().unwrap();
+    let accept = node.accept_nodes().unwrap();
     let begin = |config| Session::new(ClientConnection::new(config, name.clone()).unwrap());
     let copied = CertifiedKey::new(good.cert.clone(), foreign.key.clone());
     let [ordinary, expired] = [3000, 2000].map(|year| {
         site.install(&site.ordinary(year));
         site.key()
     });
+
     for (key, parts) in [
         (good, &["hello"][..]),
         (foreign, &["trusted CA", "CN=node1", "DNS:far.example"]),
@@ -108,7 +119,8 @@ fn both_ends_of_a_link_check_ca_mark_and_key() {
         (copied, &["signature"]),
     ] {
         let key = Arc::new(SingleCertAndKey::from(key));
-        let (mut client, mut server) = ((*dial).clone(), (*accept).clone());
+        let mut client = (*dial).clone();
+        let mut server = (*accept).clone();
         client.client_auth_cert_resolver = key.clone();
         server.cert_resolver = key;
         for (client, server) in [(client.into(), accept.clone()), (dial.clone(), server.into())] {
@@ -116,6 +128,7 @@ fn both_ends_of_a_link_check_ca_mark_and_key() {
             assert!(parts.iter().all(|part| result.contains(part)), "{result}");
         }
     }
+
     let client = Trust::authority(site.path("ca.crt")).unwrap().begin("far.example:1").unwrap();
     assert_eq!(talk(client, accept), "the other side showed no certificate");
 }
@@ -125,7 +138,9 @@ fn an_ordinary_certificate_serves_only_clients_of_its_host() {
     let site = Site::new();
     site.install(&site.ordinary(3000));
     assert!(site.load(true).unwrap_err().0.contains("leave --tls-ca out"));
-    let (tls, trust) = (site.load(false).unwrap(), Trust::authority(site.path("ca.crt")).unwrap());
+
+    let tls = site.load(false).unwrap();
+    let trust = Trust::authority(site.path("ca.crt")).unwrap();
     assert!(!tls.serves_nodes() && tls.accept_nodes().is_none());
     assert_eq!(talk(trust.begin("shop.example:1").unwrap(), tls.accept_clients()), "hello");
     let error = talk(trust.begin("[::1]:1").unwrap(), tls.accept_clients());
@@ -141,6 +156,7 @@ fn untidy_files_are_read_and_wrong_ones_explained() {
     site.install(&Issued { certificate: all.clone(), key: all });
     let days = site.load(true).unwrap().days_left();
     assert!((7299..=7300).contains(&days), "the CA expires first, not in {days} days");
+
     for (certificate, key, problem) in [
         (&key[..], &key[..], "has no certificate"),
         (&certificate[..200], &key, "incomplete"),
@@ -157,8 +173,10 @@ fn untidy_files_are_read_and_wrong_ones_explained() {
 #[test]
 fn bad_files_keep_the_old_certificate_and_each_warning_comes_once() {
     let site = Site::new();
-    let (tls, mut watch) = (site.load(false).unwrap(), Watch::default());
+    let tls = site.load(false).unwrap();
+    let mut watch = Watch::default();
     let half = Issued { key: String::new(), ..site.issue(20) };
+
     for (files, warning, days) in [
         (half, "keeping the old", 100),
         (site.ordinary(2000), "the new one has expired", 100),
@@ -168,6 +186,7 @@ fn bad_files_keep_the_old_certificate_and_each_warning_comes_once() {
         let warnings: Vec<_> = (0..4).filter_map(|_| watch.reload(&tls)).collect();
         assert!((days - 1..=days).contains(&tls.days_left()));
         assert_eq!(tls.files_problem().is_some(), days == 100, "{warning}");
+
         // This moves the expiry to the middle of a day, so that no day ends during the test.
         Arc::get_mut(&mut tls.current.write().unwrap()).unwrap().expires_at_s -= 3600;
         let warnings = [warnings, (0..4).filter_map(|_| watch.expiry(&tls)).collect()].concat();
@@ -192,7 +211,9 @@ fn to_pem(label: &str, der: &[u8]) -> String {
 #[test]
 fn a_self_signed_certificate_needs_trust_dates_purpose_and_name() {
     use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-    let (site, key) = (Site::new(), KeyPair::generate().unwrap());
+
+    let site = Site::new();
+    let key = KeyPair::generate().unwrap();
     let ask = |certificate: String, is_trusted: bool| {
         if is_trusted {
             fs::write(site.path("ca.crt"), &certificate).unwrap();
@@ -207,16 +228,23 @@ fn a_self_signed_certificate_needs_trust_dates_purpose_and_name() {
         let said = ask(params.self_signed(&key).unwrap().pem(), is_trusted);
         assert!(said.contains(expected), "{said}");
     };
+
     check(|_| (), false, "name it in --tls-ca");
     check(|_| (), true, "hello");
     assert!(site.load(true).is_ok());
-    check(|it| it.extended_key_usages = vec![ServerAuth], true, "hello");
+    check(|cert| cert.extended_key_usages = vec![ServerAuth], true, "hello");
     assert!(site.load(true).is_err());
-    check(|it| it.extended_key_usages = vec![ClientAuth], true, "meant for servers");
-    check(|it| it.key_usages = vec![rcgen::KeyUsagePurpose::CrlSign], true, "meant for servers");
-    check(|it| it.not_after = date_time_ymd(2000, 1, 1), true, "expired");
-    check(|it| it.not_before = date_time_ymd(2999, 1, 1), true, "not valid yet");
-    check(|it| it.subject_alt_names.clear(), true, "subjectAltName");
+
+    check(|cert| cert.extended_key_usages = vec![ClientAuth], true, "meant for servers");
+    check(
+        |cert| cert.key_usages = vec![rcgen::KeyUsagePurpose::CrlSign],
+        true,
+        "meant for servers",
+    );
+    check(|cert| cert.not_after = date_time_ymd(2000, 1, 1), true, "expired");
+    check(|cert| cert.not_before = date_time_ymd(2999, 1, 1), true, "not valid yet");
+    check(|cert| cert.subject_alt_names.clear(), true, "subjectAltName");
+
     let namesake = Issuer::new(ca_params("own", 3000), KeyPair::generate().unwrap());
     let issued = ca_params("own", 3000).signed_by(&key, &namesake).unwrap();
     assert!(ask(issued.pem(), true).contains("CA:FALSE"));
@@ -229,11 +257,14 @@ fn a_key_needs_no_public_point_but_the_right_certificate() {
         let keys = [(); 2].map(|()| KeyPair::generate_for(curve).unwrap());
         let params = ca_params("own", 3000);
         let [own, other] = keys.each_ref().map(|key| params.self_signed(key).unwrap().pem());
+
         let outer = fields(keys[0].serialized_der()).unwrap();
-        let inner = fields(&yasna::parse_der(&outer[2], |it| it.read_bytes()).unwrap()).unwrap();
+        let inner =
+            fields(&yasna::parse_der(&outer[2], |reader| reader.read_bytes()).unwrap()).unwrap();
         let sec1 = sequence(&[&inner[0], &inner[1]]);
-        let wrapped = yasna::construct_der(|it| it.write_bytes(&sec1));
+        let wrapped = yasna::construct_der(|writer| writer.write_bytes(&sec1));
         let pkcs8 = sequence(&[&outer[0], &outer[1], &wrapped]);
+
         for key in [to_pem("EC PRIVATE KEY", &sec1), to_pem("PRIVATE KEY", &pkcs8)] {
             site.install(&Issued { certificate: format!("{other}{own}"), key: key.clone() });
             assert!(site.key().keys_match().is_ok());
@@ -263,19 +294,25 @@ fn other_formats_are_refused_with_the_command_that_converts_them() {
 
 #[test]
 fn an_expired_ca_stops_a_renewal_only_if_clients_may_need_it() {
-    let (site, key) = (Site::new(), KeyPair::generate().unwrap());
-    let cross = |year| ca_params("new", year).signed_by(&key, &site.1.0).unwrap().pem();
-    let (valid, expired) = (cross(3000), cross(2000));
+    let site = Site::new();
+    let key = KeyPair::generate().unwrap();
+    let cross = |year| ca_params("new", year).signed_by(&key, &site.ca.0).unwrap().pem();
+    let valid = cross(3000);
+    let expired = cross(2000);
     let ca = Authority(Issuer::new(ca_params("new", 3000), key));
     let install = |chain: &str| {
         let Issued { certificate, key } = ca.issue("node1", &[], 90).unwrap();
         site.install(&Issued { certificate: certificate + chain, key });
     };
+
     for (old_chain, is_renewed) in [("", true), (&expired, true), (&valid, false)] {
         install(old_chain);
-        let (tls, mut watch) = (site.load(false).unwrap(), Watch::default());
+        let tls = site.load(false).unwrap();
+        let mut watch = Watch::default();
         install(&expired);
-        (0..2).for_each(|_| drop(watch.reload(&tls)));
+        for _ in 0..2 {
+            watch.reload(&tls);
+        }
         assert_eq!(tls.current().files == tls.read_files().unwrap(), is_renewed);
         assert!((89..=90).contains(&tls.days_left()));
     }
@@ -284,8 +321,10 @@ fn an_expired_ca_stops_a_renewal_only_if_clients_may_need_it() {
 #[test]
 fn only_clients_resume_and_only_until_the_files_are_loaded_again() {
     let site = Site::new();
-    let (tls, trust) = (site.load(true).unwrap(), Trust::authority(site.path("ca.crt")).unwrap());
+    let tls = site.load(true).unwrap();
+    let trust = Trust::authority(site.path("ca.crt")).unwrap();
     let ask = |config| talk(trust.begin("far.example:1").unwrap(), config);
+
     for (next, expected) in [(&tls, "hello"), (&site.load(true).unwrap(), "trusted CA")] {
         assert_eq!(ask(tls.accept_clients()), "hello");
         // Only a full handshake shows this certificate.
@@ -293,6 +332,7 @@ fn only_clients_resume_and_only_until_the_files_are_loaded_again() {
         config.cert_resolver = Arc::new(SingleCertAndKey::from(Site::new().key()));
         assert!(ask(config.into()).contains(expected));
     }
+
     let nodes = tls.accept_nodes().unwrap();
     assert!(!nodes.ticketer.enabled() && !nodes.session_storage.can_cache());
 }
@@ -315,12 +355,12 @@ fn a_client_certificate_needs_the_client_ca_its_dates_and_its_purpose() {
     let with_key = |certificate: String| Issued { certificate, key: key.serialize_pem() };
     let mut for_servers = CertificateParams::default();
     for_servers.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
-    let for_servers = for_servers.signed_by(&key, &clients.1.0).unwrap().pem();
+    let for_servers = for_servers.signed_by(&key, &clients.ca.0).unwrap().pem();
     let self_signed = ca_params("own", 3000).self_signed(&key).unwrap().pem();
     for (issued, expected) in [
-        (clients.1.issue_client("app", 1).unwrap(), "served"),
+        (clients.ca.issue_client("app", 1).unwrap(), "served"),
         (clients.ordinary(3000), "served"),
-        (site.1.issue_client("app", 1).unwrap(), "isn't from a CA in the node's --tls-client-ca"),
+        (site.ca.issue_client("app", 1).unwrap(), "isn't from a CA in the node's --tls-client-ca"),
         (site.issue(1), "(found: CN=node1"),
         (clients.ordinary(2000), "expired"),
         (with_key(for_servers), "client authentication"),
@@ -380,7 +420,7 @@ fn a_client_has_to_own_the_key_in_both_versions_of_tls() {
 fn a_client_certificate_of_the_same_ca_is_neither_a_node_nor_a_server() {
     let site = Site::new();
     let tls = site.load_demanding(site.path("ca.crt"));
-    let issued = site.1.issue_client("far.example", 1).unwrap();
+    let issued = site.ca.issue_client("far.example", 1).unwrap();
     let client = site.client(&issued);
     assert_eq!(verdict(&tls, &client), "served");
 
@@ -400,7 +440,8 @@ fn the_client_ca_is_loaded_again_unless_its_file_is_unusable() {
     let next = Site::new();
     let file = site.path("clients.crt");
     let [old_ca, new_ca] = [&site, &next].map(|ca| fs::read_to_string(ca.path("ca.crt")).unwrap());
-    let clients = [&site, &next].map(|ca| site.client(&ca.1.issue_client("app", 1).unwrap()));
+    let clients =
+        [&site, &next].map(|issuer| site.client(&issuer.ca.issue_client("app", 1).unwrap()));
     fs::write(&file, &old_ca).unwrap();
     let tls = site.load_demanding(file.clone());
     assert!(!tls.accept_clients().ticketer.enabled());
@@ -412,7 +453,9 @@ fn the_client_ca_is_loaded_again_unless_its_file_is_unusable() {
         (new_ca, [false, true]),
     ] {
         fs::write(&file, &content).unwrap();
-        (0..2).for_each(|_| drop(watch.reload(&tls)));
+        for _ in 0..2 {
+            watch.reload(&tls);
+        }
         assert_eq!(tls.files_problem().is_some(), content.is_empty());
         assert_eq!(clients.each_ref().map(|client| verdict(&tls, client) == "served"), are_served);
     }

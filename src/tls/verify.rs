@@ -86,6 +86,7 @@ impl Verifier {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
         let roots = Arc::new(roots);
+
         let standard = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
             .build()
             .map_err(|_| TlsError("this system trusts no CA: name one (--tls-ca)".into()))?;
@@ -102,16 +103,18 @@ impl Verifier {
         // This refuses unknown critical extensions.
         let parsed = ParsedCertificate::try_from(leaf)?;
         if self.trusted.contains(leaf)
-            && parse(leaf).is_some_and(|it| self.is_valid_alone(&it, now))
+            && parse(leaf).is_some_and(|certificate| self.is_valid_alone(&certificate, now))
         {
             return Ok(());
         }
+
         if self.peer != Peer::Server {
             self.standard.verify_client_cert(leaf, chain, now)?;
         }
         if self.peer == Peer::Client {
             return Ok(());
         }
+
         let algorithms = provider().signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, algorithms)
     }
@@ -124,14 +127,18 @@ impl Verifier {
             Peer::Node => is_for_servers && is_for_clients,
             Peer::Client => is_for_clients,
         };
-        let has_purpose = certificate.extensions().iter().all(|it| match it.parsed_extension() {
-            ParsedExtension::KeyUsage(it) => it.digital_signature(),
-            ParsedExtension::ExtendedKeyUsage(usage) => fits(usage.server_auth, usage.client_auth),
-            ParsedExtension::NSCertType(kind) => fits(kind.ssl_server(), kind.ssl_client()),
-            other => other.error().is_none(),
-        });
-        let dates = certificate.validity().not_before.timestamp()
-            ..certificate.validity().not_after.timestamp();
+        let has_purpose =
+            certificate.extensions().iter().all(|extension| match extension.parsed_extension() {
+                ParsedExtension::KeyUsage(usage) => usage.digital_signature(),
+                ParsedExtension::ExtendedKeyUsage(usage) => {
+                    fits(usage.server_auth, usage.client_auth)
+                }
+                ParsedExtension::NSCertType(kind) => fits(kind.ssl_server(), kind.ssl_client()),
+                other => other.error().is_none(),
+            });
+
+        let validity = certificate.validity();
+        let dates = validity.not_before.timestamp()..validity.not_after.timestamp();
         has_purpose
             && dates.contains(&now.as_secs().cast_signed())
             && certificate.subject() == certificate.issuer()
@@ -150,6 +157,7 @@ impl Verifier {
             Ok(()) => format!("the certificate lacks the mark of a node, URI:{NODE_MARK}"),
             Err(error) => reason(&error),
         };
+
         let error = TlsError(format!("{problem} (found: {})", names(&certificate)));
         Err(CertificateError::Other(OtherError(Arc::new(error))).into())
     }
@@ -278,16 +286,23 @@ fn alternative_names<'a>(certificate: &'a X509Certificate<'a>) -> &'a [GeneralNa
 /// Lists the subject, the issuer and the alternative names, escaped for the log.
 pub fn names(certificate: &X509Certificate<'_>) -> String {
     let mut text = format!("{}, issued by {}", certificate.subject(), certificate.issuer());
-    text.extend(alternative_names(certificate).iter().filter_map(|name| match *name {
+    text.extend(alternative_names(certificate).iter().filter_map(list_item));
+    text.escape_debug().take(MAX_NAMES_CHARS).collect()
+}
+
+/// Formats a host name, a URI or an IP address for [`names`]. Returns `None` for any other name.
+fn list_item(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
         GeneralName::DNSName(name) => Some(format!(", DNS:{name}")),
         GeneralName::URI(uri) => Some(format!(", URI:{uri}")),
         GeneralName::IPAddress(bytes) => {
             let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            Some(format!(", IP:{}", v4.or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?))
+            let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
+            let address = v4.or(v6).ok()?;
+            Some(format!(", IP:{address}"))
         }
         _ => None,
-    }));
-    text.escape_debug().take(MAX_NAMES_CHARS).collect()
+    }
 }
 
 /// Says which check failed, if the error wraps one of rustls. Other errors keep their text.
