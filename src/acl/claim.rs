@@ -179,7 +179,8 @@ const SYNONYMS: [(&Declaration, &Declaration); 3] =
 
 /// The Redis command with the same effect.
 pub(crate) fn command_like(command: &Command) -> &'static Declaration {
-    meaning_of(command).0
+    let (declaration, _) = meaning_of(command);
+    declaration
 }
 
 /// The Redis command with the same effect, and its access to the first key.
@@ -228,33 +229,39 @@ impl User {
                                 client|setname cluster command dbsize discard echo exec hello \
                                 info lastsave leader multi ping quit readonly readwrite reset \
                                 role select sentinel time unwatch wait waitaof";
+
         let is_harmless = |name: &str| {
             if matches!(name, "subscribe" | "unsubscribe") {
                 return self.has_only_sentinel_channels();
             }
             let (command, subcommand) = name.split_once('|').unwrap_or_default();
-            subcommand == "help" || HARMLESS.split(' ').any(|it| it == name || it == command)
+            subcommand == "help" || HARMLESS.split(' ').any(|word| word == name || word == command)
         };
+
         // A rule may also name a command that only RESP has, such as MGET.
-        !(self.named_commands().all(is_harmless) && self.commands().all(|it| is_harmless(it.name)))
+        self.named_commands().any(|name| !is_harmless(name))
+            || self.commands().any(|command| !is_harmless(command.name))
     }
 
     /// The native commands, the operations and the calls that the user may run.
     fn commands(&self) -> impl Iterator<Item = &'static Declaration> {
         let operations = definitions().map(|definition| &definition.declaration);
         let calls = crate::types::definitions().map(|definition| &definition.declaration);
-        NATIVE_COMMANDS.iter().copied().chain(operations).chain(calls).filter(|it| self.may_run(it))
+        let all = NATIVE_COMMANDS.iter().copied().chain(operations).chain(calls);
+        all.filter(|command| self.may_run(command))
     }
 
     fn may_write(&self) -> bool {
-        let writes = |it: &Declaration| self.has_writable_keys() && it.is_in(Category::Write);
-        let publishes = |it: &Declaration| self.has_channels() && it.name.ends_with("publish");
-        self.commands().any(|it| writes(it) || publishes(it))
+        let writes =
+            |command: &Declaration| self.has_writable_keys() && command.is_in(Category::Write);
+        let publishes =
+            |command: &Declaration| self.has_channels() && command.name.ends_with("publish");
+        self.commands().any(|command| writes(command) || publishes(command))
     }
 
     /// Checks that the user has the permissions that a request needs.
     pub fn check_request(&self, calls: &Calls, request: &Request) -> Result<(), Denial> {
-        self.check_command(match (request, calls) {
+        let needed: &Declaration = match (request, calls) {
             (Request::Run { batch, .. }, _) => return self.check_batch(calls, batch),
             (_, Calls::One(command)) => command,
             (Request::Version | Request::Login { .. }, _) => return Ok(()),
@@ -272,7 +279,10 @@ impl User {
             (Request::AwaitDurable { .. }, Calls::Many(_)) => return Ok(()),
             (Request::AwaitDurable { .. }, _) => WAIT,
             (Request::Join { .. } | Request::Found { .. } | Request::Shards(_), _) => JOIN,
-            (Request::Replace { .. }, _) => self.check_command(LEAVE).map(|()| JOIN)?,
+            (Request::Replace { .. }, _) => {
+                self.check_command(LEAVE)?;
+                JOIN
+            }
             (Request::Promote { .. }, _) => JOIN,
             (Request::Backup(_), _) => BACKUP,
             (Request::Leave { .. } | Request::Rebuild { .. }, _) => LEAVE,
@@ -281,10 +291,12 @@ impl User {
             (Request::Configure(_), _) => CONFIG_SET,
             (Request::Secure(SecurityChange::DeleteUsers(_)), _) => DELUSER,
             (Request::Secure(_), _) => SETUSER,
-        })
+        };
+        self.check_command(needed)
     }
 
     fn check_batch(&self, calls: &Calls, batch: &Batch) -> Result<(), Denial> {
+        // Channels come first, because even an unrestricted user may lack some.
         for step in batch.commands.iter().flat_map(Command::steps) {
             if let Command::Call(call) = step {
                 self.check_channels(call.declaration(), call.args().from(1))?;
@@ -293,6 +305,8 @@ impl User {
         if self.is_unrestricted() {
             return Ok(());
         }
+
+        // Each Redis command that the client has called covers the next `count` commands of the batch.
         let mut rest = &batch.commands[..];
         let calls = match calls {
             Calls::One(command) => &[(*command, u32::MAX)][..],
@@ -300,23 +314,38 @@ impl User {
             Calls::Implied | Calls::Exempt => &[],
         };
         for &(call, count) in calls {
-            let commands;
-            (commands, rest) = rest.split_at(rest.len().min(count as usize));
-            self.check_command(call)?;
-            // The client's node may have made EVAL_RO of an EVAL whose script has `no-writes`.
-            let is_read_only = |call: &Call| call.definition().has(Flags::READ_ONLY);
-            let is_read_only_script =
-                matches!(commands, [Command::Call(only)] if is_read_only(only));
-            if call.is_in(Category::Scripting) && !is_read_only_script {
-                self.check_effects(commands, &SYNONYMS)?;
-            }
-            // STRLEN and WATCH read a value, but don't reveal it.
-            let inspects = matches!(call.keys, [keys] if keys.access == Access::INSPECT);
-            commands.iter().try_for_each(|command| self.check_keys(command, inspects))?;
+            let (commands, later) = rest.split_at(rest.len().min(count as usize));
+            self.check_call(call, commands)?;
+            rest = later;
         }
+
+        // The remaining commands are authorised by their effects.
         self.check_effects(rest, &[])?;
-        rest.iter().try_for_each(|command| self.check_keys(command, false))?;
-        batch.guards.iter().try_for_each(|it| self.check_key(&it.key.name, KeyAccess::INSPECT))
+        let inspects = false;
+        for command in rest {
+            self.check_keys(command, inspects)?;
+        }
+
+        for guard in &batch.guards {
+            self.check_key(&guard.key.name, KeyAccess::INSPECT)?;
+        }
+        Ok(())
+    }
+
+    /// Checks a Redis command that the client has called, and the commands that were made of it.
+    fn check_call(&self, call: &Declaration, commands: &[Command]) -> Result<(), Denial> {
+        self.check_command(call)?;
+
+        // The client's node may have made EVAL_RO of an EVAL whose script has `no-writes`.
+        let is_read_only = |call: &Call| call.definition().has(Flags::READ_ONLY);
+        let is_read_only_script = matches!(commands, [Command::Call(only)] if is_read_only(only));
+        if call.is_in(Category::Scripting) && !is_read_only_script {
+            self.check_effects(commands, &SYNONYMS)?;
+        }
+
+        // STRLEN and WATCH read a value, but don't reveal it.
+        let inspects = matches!(call.keys, [keys] if keys.access == Access::INSPECT);
+        commands.iter().try_for_each(|command| self.check_keys(command, inspects))
     }
 
     /// Checks that the user may run the Redis commands that have the same effects as these
@@ -328,13 +357,16 @@ impl User {
     ) -> Result<(), Denial> {
         commands.iter().flat_map(Command::steps).try_for_each(|step| {
             let (needed, _) = meaning_of(step);
-            let has_other = synonyms.iter().any(|&(it, other)| it == needed && self.may_run(other));
-            let is_own =
+            let has_synonym =
+                synonyms.iter().any(|&(one, other)| one == needed && self.may_run(other));
+            let is_internal =
                 matches!(step, Command::Call(call) if call.definition().has(Flags::INTERNAL));
-            if has_other || is_own { Ok(()) } else { self.check_command(needed) }
+            if has_synonym || is_internal { Ok(()) } else { self.check_command(needed) }
         })
     }
 
+    /// Checks the access to each key of a command. With `inspects`, a command that declares no access
+    /// of its own needs only [`KeyAccess::INSPECT`].
     fn check_keys(&self, command: &Command, inspects: bool) -> Result<(), Denial> {
         let mut needed = if inspects { KeyAccess::INSPECT } else { meaning_of(command).1 };
         match command {
@@ -361,9 +393,11 @@ impl User {
                 keys.try_for_each(|(name, _)| self.check_key(name, needed))
             }
             _ => {
-                let mut denial = None;
+                let mut denial: Option<Denial> = None;
                 command.each_key(&mut |key| {
-                    denial = denial.take().or_else(|| self.check_key(&key.name, needed).err());
+                    if denial.is_none() {
+                        denial = self.check_key(&key.name, needed).err();
+                    }
                     // A second key is the target of RENAME or COPY.
                     needed = KeyAccess::WRITE;
                 });

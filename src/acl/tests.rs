@@ -24,8 +24,8 @@ const WORDS: &str = "on on off reset nopass resetpass >one >two <one ~* ~a* %R~a
 
 fn for_seeds(test: fn(&mut SmallRng)) {
     let number = |name| std::env::var(name).map_or(0, |text| text.parse::<u64>().unwrap());
-    let (first, end) =
-        (number("FUZZ_SEED"), Instant::now() + Duration::from_secs(number("FUZZ_SECONDS")));
+    let first = number("FUZZ_SEED");
+    let end = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS"));
     let seeds = (first..).take_while(|seed| seed - first < 3000 || Instant::now() < end);
     for seed in seeds {
         let result = catch_unwind(|| test(&mut SmallRng::seed_from_u64(seed)));
@@ -65,8 +65,14 @@ impl Model {
 
     fn may_run(&self, command: &Declaration) -> bool {
         let mut names = vec!["@all", command.name, command.name.split('|').next().unwrap()];
-        names.extend(Category::ALL.iter().filter(|it| command.is_in(it.0)).map(|it| it.1));
-        self.0.iter().find(|word| names.contains(&&word[1..])).is_some_and(|it| it.starts_with('+'))
+        for (category, name) in Category::ALL {
+            if command.is_in(category) {
+                names.push(name);
+            }
+        }
+
+        let newest = self.0.iter().find(|word| names.contains(&&word[1..]));
+        newest.is_some_and(|word| word.starts_with('+'))
     }
 
     fn may_use(&self, key: &str, needed: KeyAccess) -> bool {
@@ -88,7 +94,8 @@ impl Model {
 
 #[test]
 fn rules_have_the_effects_of_the_obvious_model() {
-    let (rng, mut users) = (&mut SmallRng::seed_from_u64(1), Users::default());
+    let rng = &mut SmallRng::seed_from_u64(1);
+    let mut users = Users::default();
     let mut model = Model(Vec::new());
     for index in 1..5000 {
         let word = random_word(rng);
@@ -97,23 +104,31 @@ fn rules_have_the_effects_of_the_obvious_model() {
             continue;
         };
         users = changed;
-        model.0.insert(0, word);
-        model.0.retain(|_| word != "reset");
-        let (user, words) = (users.find(b"u").unwrap(), &model.0);
+        if word == "reset" {
+            model.0.clear();
+        } else {
+            model.0.insert(0, word);
+        }
+
+        let user = users.find(b"u").unwrap();
+        let words = &model.0;
         for name in "get getdel set ping keys config|get config|set config|help".split(' ') {
             let command = find_declaration(name.as_bytes()).unwrap();
             assert_eq!(user.may_run(command), model.may_run(command), "{name} {words:?}");
         }
+
         for key in ["", "a", "a*", "ab", "b", "bb"] {
             for needed in [KeyAccess::INSPECT, KeyAccess::READ, KeyAccess::WRITE, KeyAccess::ALL] {
                 let may_use = user.check_key(key.as_bytes(), needed).is_ok();
                 assert_eq!(may_use, model.may_use(key, needed), "{key} {needed:?} {words:?}");
             }
         }
+
         for password in ["one", "two", "three"] {
             let login = users.log_in(b"u", PasswordHash::of(password.as_bytes()));
             assert_eq!(login.is_ok(), model.accepts(password), "{password} {words:?}");
         }
+
         assert_eq!(decoded::<Users>(users.encoded()).as_ref(), Some(&users), "{words:?}");
     }
 }
@@ -143,6 +158,7 @@ fn entries_and_users_keep_their_bytes() {
         (SecurityChange::NewNodeKey, vec![4]),
         (SecurityChange::RequireTls(true), vec![5, 1]),
     ];
+
     for (change, bytes) in &changes {
         let action = Action::Secure { change: change.clone(), by: Some("me".into()) };
         let entry = Proposal { stamp_ms: 7, action }.encode();
@@ -152,6 +168,7 @@ fn entries_and_users_keep_their_bytes() {
         );
         assert_eq!(Proposal::security_change(&entry).as_ref(), Some(change));
     }
+
     let expected = [
         b"\0\x01\x01\x05\0\0\0\0\0\0\0\x02\0\0\0",
         &b"\0\0\0\0\0\0\0\0\x07\0\0\0default\x05\0\0\0\0\x01\x04"[..],
@@ -167,14 +184,15 @@ fn entries_and_users_keep_their_bytes() {
 fn only_format_3_stores_how_often_a_user_was_turned_off() {
     let off = |format| Users::default().changed_in(format, 1, &set("default", "off")).unwrap();
     let mut expected = off(Format::V2).encoded();
-    assert_eq!(std::mem::replace(&mut expected[2], 2), 0);
+    assert_eq!(expected[2], 0);
+    expected[2] = 2;
     expected.extend(1_u64.to_le_bytes());
     assert_eq!(off(Format::V3).encoded(), expected);
 }
 
 #[test]
 fn a_session_needs_a_write_and_a_backup_all_keys_or_a_rule_of_its_own() {
-    let backup = NATIVE_COMMANDS.iter().find(|it| it.name == "backup").unwrap();
+    let backup = NATIVE_COMMANDS.iter().find(|command| command.name == "backup").unwrap();
     for (words, expected) in [
         ("~a* +@read", (false, false)),
         ("~a* +increx", (true, false)),
@@ -198,6 +216,7 @@ fn users_have_limits() {
         let mut users = Users::default();
         (1..2000).map_while(|n| users.changed(n, &change(n)).map(|new| users = new).ok()).count()
     };
+
     assert_eq!(accepted(&|n| set(&n.to_string(), "")), 1023);
     assert_eq!(accepted(&|n| set(&"u".repeat(n as usize), "")), 256);
     assert_eq!(accepted(&|n| set("u", &"on ".repeat(n as usize))), 512);
@@ -206,6 +225,7 @@ fn users_have_limits() {
     for name in ["", "a b", "a\n", "a\x1b", "a\u{2028}"] {
         assert_eq!(accepted(&|_| set(name, "")), 0, "{name:?}");
     }
+
     // The binary protocol brings rules that were never parsed from text.
     let rules = vec![Rule::Channels(vec![b'c'; 4097].into())];
     assert_eq!(
@@ -227,6 +247,7 @@ fn a_cluster_counts_as_requiring_login_only_if_anonymous_clients_can_only_check_
     ] {
         assert_eq!(mode(words), LoginMode::Required, "{words}");
     }
+
     for words in [
         "on",
         "-@admin",
@@ -248,6 +269,7 @@ fn a_command_on_many_keys_needs_permission_for_each_key() {
         let request = Request::run(Command::Many(Many::new(verb, 0, words).unwrap()));
         users.find(b"u").unwrap().check_request(&Calls::Implied, &request).is_ok()
     };
+
     for (verb, reads) in
         [(Verb::Get, true), (Verb::Exists, true), (Verb::Delete, false), (Verb::Set, false)]
     {
@@ -278,7 +300,8 @@ fn a_new_user_of_the_same_name_inherits_no_login() {
 
 #[test]
 fn native_commands_have_the_categories_of_resp() {
-    let categories = |command: &Declaration| Category::ALL.map(|it| command.is_in(it.0));
+    let categories =
+        |command: &Declaration| Category::ALL.map(|(category, _)| command.is_in(category));
     for native in NATIVE_COMMANDS {
         match find_declaration(native.name.as_bytes()) {
             Some(resp) => assert_eq!(categories(native), categories(resp), "{}", native.name),

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
+use super::claim::{BACKUP, LEADER, UPGRADE};
 use crate::request::glob::{Pattern, first_special};
 use crate::request::security::{KeyAccess, PasswordHash, Rule, Target};
 use crate::request::{Declaration, ErrorKind, KEYS_WITHHELD, Reply};
@@ -37,7 +38,7 @@ pub enum Denial {
     #[error("User {0} has no permissions to access the '{key}' key", key = .1.escape_debug())]
     Key(String, String),
     /// The user with this name may not use this channel or pattern.
-    #[error("User {0} has no permissions to access the '{it}' channel", it = .1.escape_debug())]
+    #[error("User {0} has no permissions to access the '{name}' channel", name = .1.escape_debug())]
     Channel(String, String),
 }
 
@@ -101,6 +102,7 @@ impl User {
     /// Applies a rule. Patterns are copied, because they may be slices of a large buffer.
     pub(super) fn apply(&mut self, rule: &Rule) -> Result<(), &'static str> {
         rule.check()?;
+
         match rule {
             Rule::Enable(is_on) => self.is_on = *is_on,
             Rule::Reset => {
@@ -130,7 +132,8 @@ impl User {
             Rule::Channels(pattern) => self.channels.push(Bytes::copy_from_slice(pattern)),
             Rule::ResetChannels => self.channels.clear(),
             Rule::Commands(permits, Target::All) => {
-                (self.permits_all, self.exceptions) = (*permits, Vec::new());
+                self.permits_all = *permits;
+                self.exceptions = Vec::new();
             }
             Rule::Commands(permits, target) => {
                 self.exceptions.retain(|(_, known)| known != target);
@@ -144,10 +147,13 @@ impl User {
         if self.has_all_keys() && (access, pattern) != (KeyAccess::ALL, b"*") {
             return Err("The user has all keys: put 'resetkeys' before this pattern");
         }
+
         match self.keys.iter_mut().find(|(_, known)| known == pattern) {
             Some((known, _)) => *known = known.with(access),
             None => self.keys.push((access, Bytes::copy_from_slice(pattern))),
         }
+
+        // Full access to all keys makes the other patterns redundant.
         let all = (KeyAccess::ALL, Bytes::from_static(b"*"));
         if self.keys.contains(&all) {
             self.keys = vec![all];
@@ -158,13 +164,21 @@ impl User {
     /// The rules that make this user of a new one, in the order of ACL LIST.
     pub fn rules(&self) -> Vec<Rule> {
         let mut rules = vec![Rule::Enable(self.is_on)];
-        rules.extend(self.needs_no_password.then_some(Rule::NoPassword));
+        if self.needs_no_password {
+            rules.push(Rule::NoPassword);
+        }
         rules.extend(self.passwords.iter().copied().map(Rule::AddPassword));
-        rules.extend(self.keys.iter().map(|(access, it)| Rule::Keys(*access, it.clone())));
-        rules.extend((self.channels != ["*"]).then_some(Rule::ResetChannels));
+
+        rules.extend(self.keys.iter().map(|(access, keys)| Rule::Keys(*access, keys.clone())));
+        if self.channels != ["*"] {
+            rules.push(Rule::ResetChannels);
+        }
         rules.extend(self.channels.iter().cloned().map(Rule::Channels));
+
         rules.push(Rule::Commands(self.permits_all, Target::All));
-        rules.extend(self.exceptions.iter().map(|(sign, it)| Rule::Commands(*sign, it.clone())));
+        for (permits, target) in &self.exceptions {
+            rules.push(Rule::Commands(*permits, target.clone()));
+        }
         rules
     }
 
@@ -202,25 +216,29 @@ impl User {
     /// Whether the user may run a command, provided that it may access the command's keys.
     pub fn may_run(&self, command: &Declaration) -> bool {
         let last = self.exceptions.iter().rfind(|(_, target)| target.includes(command));
-        // A backup holds all keys, and rules that were written for Redis can't have forbidden it.
-        let is_in_all =
-            || command.name != "backup" || self.has_keys_with_prefix(b"", KeyAccess::READ);
-        // With the map, the tools that list, back up or upgrade members find those of all shards.
-        let needs_map = |it: &&Declaration| matches!(it.name, "backup" | "leader" | "upgrade");
-        let mut tools = super::claim::NATIVE_COMMANDS.iter().copied().filter(needs_map);
-        let is_implied = match command.name {
-            "shards|map" | "shards|overview" => tools.any(|it| self.may_run(it)),
+        if let Some(&(permits, _)) = last {
+            return permits;
+        }
+
+        match command.name {
+            // A backup holds all keys, and rules that were written for Redis can't have forbidden it.
+            "backup" => self.permits_all && self.has_keys_with_prefix(b"", KeyAccess::READ),
+            // With the map, the tools that list, back up or upgrade members find those of all shards.
+            "shards|map" | "shards|overview" => {
+                self.permits_all || [BACKUP, LEADER, UPGRADE].iter().any(|tool| self.may_run(tool))
+            }
             // A backup needs the slots to stay where they are.
-            "shards|hold" => self.may_run(super::claim::BACKUP),
-            _ => false,
-        };
-        last.map_or_else(|| is_implied || (self.permits_all && is_in_all()), |it| it.0)
+            "shards|hold" => self.permits_all || self.may_run(BACKUP),
+            _ => self.permits_all,
+        }
     }
 
     /// Checks that the user may run a command.
     pub fn check_command(&self, command: &Declaration) -> Result<(), Denial> {
-        let denial = || Denial::Command(self.name.clone(), command.name);
-        self.may_run(command).then_some(()).ok_or_else(denial)
+        if self.may_run(command) {
+            return Ok(());
+        }
+        Err(Denial::Command(self.name.clone(), command.name))
     }
 
     /// Whether one pattern permits this access to every key with a prefix. If not, each key may
@@ -228,7 +246,7 @@ impl User {
     pub fn has_keys_with_prefix(&self, prefix: &[u8], needed: KeyAccess) -> bool {
         self.keys.iter().any(|(access, pattern)| {
             access.with(needed) == *access
-                && plain_prefix(pattern).is_some_and(|it| prefix.starts_with(it))
+                && plain_prefix(pattern).is_some_and(|permitted| prefix.starts_with(permitted))
         })
     }
 
@@ -268,8 +286,10 @@ impl User {
         let permits = |rule: &Bytes| {
             if is_pattern { rule == "*" || rule == name } else { matches(rule, name) }
         };
-        let denial = || Denial::Channel(self.name.clone(), shown(name));
-        self.channels.iter().any(permits).then_some(()).ok_or_else(denial)
+        if self.channels.iter().any(permits) {
+            return Ok(());
+        }
+        Err(Denial::Channel(self.name.clone(), shown(name)))
     }
 
     /// Checks that the user may use the channels among the arguments of a command.
@@ -283,9 +303,12 @@ impl User {
             "subscribe" | "psubscribe" | "ssubscribe" => usize::MAX,
             _ => 0,
         };
-        arguments
-            .take(count)
-            .try_for_each(|it| self.check_channel(it, command.name == "psubscribe"))
+
+        for channel in arguments.take(count) {
+            let is_pattern = command.name == "psubscribe";
+            self.check_channel(channel, is_pattern)?;
+        }
+        Ok(())
     }
 }
 

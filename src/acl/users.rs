@@ -62,7 +62,8 @@ impl Login {
 
     /// Whether the client has given a password of this user.
     pub fn is_proved_for(self, user: &User) -> bool {
-        let is_given = |it: &PasswordHash| self.password.map(u64::from) == Some(it.fingerprint());
+        let is_given =
+            |hash: &PasswordHash| self.password.map(u64::from) == Some(hash.fingerprint());
         self == Self::lasting(user)
             || (self != Self::ANONYMOUS && user.passwords.iter().any(is_given))
     }
@@ -101,18 +102,17 @@ impl Default for Users {
         for rule in Rule::FULL_ACCESS.into_iter().chain([Rule::NoPassword]) {
             user.apply(&rule).expect("these rules are valid");
         }
-        let (is_password_optional, had_password, requires_tls) = (false, false, false);
-        let (users, key_epoch, hash, size_bytes) = (vec![Arc::new(user)], 0, 0, 0);
+
         Self {
-            users,
-            is_password_optional,
-            had_password,
-            requires_tls,
-            key_epoch,
+            users: vec![Arc::new(user)],
+            is_password_optional: false,
+            had_password: false,
+            requires_tls: false,
+            key_epoch: 0,
             is_provisional: false,
             awaited_password: None,
-            hash,
-            size_bytes,
+            hash: 0,
+            size_bytes: 0,
         }
     }
 }
@@ -218,6 +218,7 @@ impl Users {
         let accepts = |user: &User| {
             self.accepts_foreign_password(user, fingerprint) || user.passwords.contains(&password)
         };
+
         match self.find(name).filter(|user| user.is_on && accepts(user)) {
             Some(user) => Ok(Login { user: user.id, password: fingerprint }),
             // An operator who has edited `requirepass` has to learn why it doesn't work.
@@ -251,14 +252,18 @@ impl Users {
 
     /// Checks the number of rules or names in a change.
     pub fn check_count(count: usize) -> Result<(), String> {
-        let explain = || format!("a change can have {MAX_RULES} rules or names: split it");
-        (count <= MAX_RULES).then_some(()).ok_or_else(explain)
+        if count > MAX_RULES {
+            return Err(format!("a change can have {MAX_RULES} rules or names: split it"));
+        }
+        Ok(())
     }
 
     /// Checks the size of a change, before it is proposed or applied.
     pub fn check_size(change: &SecurityChange) -> Result<(), String> {
+        if change.size_bytes() > MAX_BYTES {
+            return Err("a change can have 1 MiB: split it".into());
+        }
         match change {
-            _ if change.size_bytes() > MAX_BYTES => Err("a change can have 1 MiB: split it".into()),
             SecurityChange::SetUser { rules, .. } => Self::check_count(rules.len()),
             SecurityChange::DeleteUsers(names) => Self::check_count(names.len()),
             _ => Ok(()),
@@ -278,13 +283,16 @@ impl Users {
         change: &SecurityChange,
     ) -> Result<Self, String> {
         Self::check_size(change)?;
+
         let mut new = self.clone();
         match change {
             SecurityChange::SetUser { name, rules } => new.set_user(index, name, rules)?,
-            SecurityChange::DeleteUsers(names) if names.iter().any(|it| it == DEFAULT_USER) => {
+            SecurityChange::DeleteUsers(names) if names.iter().any(|name| name == DEFAULT_USER) => {
                 return Err("The 'default' user cannot be removed".into());
             }
-            SecurityChange::DeleteUsers(names) => new.users.retain(|it| !names.contains(&it.name)),
+            SecurityChange::DeleteUsers(names) => {
+                new.users.retain(|user| !names.contains(&user.name))
+            }
             SecurityChange::OfferPassword(_) if self.user_of(Login::ANONYMOUS).is_err() => {
                 return Err("the cluster requires a password already".into());
             }
@@ -300,16 +308,16 @@ impl Users {
             SecurityChange::NewNodeKey => new.key_epoch = index,
             SecurityChange::RequireTls(is_required) => new.requires_tls = *is_required,
         }
-        let counts = format.has(Feature::EndedLogins);
-        for user in new.users.iter_mut().filter(|user| counts && !user.is_on) {
-            if self.get(user.id).is_some_and(|old| old.is_on) {
-                Arc::make_mut(user).times_off = user.times_off.wrapping_add(1);
-            }
+
+        if format.has(Feature::EndedLogins) {
+            new.count_turned_off(self);
         }
+
         // Any client may have obtained the node key while authentication was off.
         if self.admits_any_node() && !new.admits_any_node() {
             new.key_epoch = index;
         }
+
         new.seal();
         if new.users.len() > MAX_USERS || new.size_bytes > MAX_BYTES {
             return Err(format!("a cluster can have {MAX_USERS} users with 1 MiB: delete some"));
@@ -317,8 +325,18 @@ impl Users {
         Ok(new)
     }
 
+    /// Increments `times_off` of each user that is off now and was on before. That ends its logins.
+    fn count_turned_off(&mut self, before: &Self) {
+        for user in self.users.iter_mut().filter(|user| !user.is_on) {
+            if before.get(user.id).is_some_and(|old| old.is_on) {
+                Arc::make_mut(user).times_off = user.times_off.wrapping_add(1);
+            }
+        }
+    }
+
     fn set_user(&mut self, new_id: u64, name: &str, rules: &[Rule]) -> Result<(), String> {
         use Rule::{AddPassword, NoPassword, RemovePassword, Reset, ResetPasswords};
+
         let has_blanks = name.contains(|c: char| c.is_whitespace() || c.is_control());
         if has_blanks || !(1..=MAX_NAME_BYTES).contains(&name.len()) {
             let length = format!("need 1 to {MAX_NAME_BYTES} bytes");
@@ -326,21 +344,29 @@ impl Users {
                 "Usernames can't contain spaces or control characters, and {length}"
             ));
         }
+
         let place = self.iter().position(|user| user.name == name).unwrap_or(self.users.len());
         if place == self.users.len() {
             self.users.push(Arc::new(User::new(new_id, name.to_owned())));
         }
+        let is_default = place == 0;
         let user = Arc::make_mut(&mut self.users[place]);
+
         for rule in rules {
             user.apply(rule)
                 .map_err(|why| format!("Error in ACL SETUSER modifier '{rule}': {why}"))?;
+
             // As in Redis, a password that is set in this way is required at once.
-            if let (0, AddPassword(_) | RemovePassword(_) | NoPassword | ResetPasswords | Reset) =
-                (place, rule)
-            {
-                (self.is_password_optional, self.had_password) = (false, true);
+            let sets_passwords = matches!(
+                rule,
+                AddPassword(_) | RemovePassword(_) | NoPassword | ResetPasswords | Reset
+            );
+            if is_default && sets_passwords {
+                self.is_password_optional = false;
+                self.had_password = true;
             }
         }
+
         if user.rules().len() > MAX_RULES {
             return Err(format!("a user can have {MAX_RULES} rules: use categories and patterns"));
         }
@@ -355,7 +381,8 @@ impl Users {
     fn seal(&mut self) {
         let encoded = self.encoded();
         let counts_bytes = if self.has_times_off() { 8 * self.users.len() } else { 0 };
-        (self.hash, self.size_bytes) = (digest(&encoded).max(1), encoded.len() - counts_bytes);
+        self.hash = digest(&encoded).max(1);
+        self.size_bytes = encoded.len() - counts_bytes;
     }
 
     /// Returns a copy of these users with another shard's key epoch, because each shard has its own
@@ -373,33 +400,44 @@ impl Wire for Users {
             + u8::from(self.has_times_off()) * HAS_TIMES_OFF;
         (self.is_password_optional, self.had_password, flags).encode(buffer);
         self.key_epoch.encode(buffer);
+
         let users = self.iter().map(|user| (user.id, user.name.clone(), user.rules()));
         users.collect::<Vec<_>>().encode(buffer);
         if self.has_times_off() {
-            self.iter().for_each(|user| user.times_off.encode(buffer));
+            for user in self.iter() {
+                user.times_off.encode(buffer);
+            }
         }
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
         const INVALID: Malformed = Malformed("invalid users");
+
         let (is_password_optional, had_password, flags) = <(bool, bool, u8)>::decode(reader)?;
         let mut new = Self { users: Vec::new(), key_epoch: reader.u64()?, ..Self::default() };
         let users = Vec::<(u64, String, Vec<Rule>)>::decode(reader)?;
+
         if !matches!(users.first(), Some((0, name, _)) if name == DEFAULT_USER)
-            || !users.is_sorted_by(|a, b| a.0 < b.0)
+            || !users.is_sorted_by(|(id, ..), (next_id, ..)| id < next_id)
             || flags > REQUIRES_TLS + HAS_TIMES_OFF
             || users.len() > MAX_USERS
             || users.iter().any(|(_, _, rules)| rules.len() > MAX_RULES)
         {
             return Err(INVALID);
         }
+
         for (id, name, rules) in users {
             new.set_user(id, &name, &rules).map_err(|_| INVALID)?;
         }
-        for user in new.users.iter_mut().filter(|_| flags & HAS_TIMES_OFF != 0) {
-            Arc::make_mut(user).times_off = reader.u64()?;
+        if flags & HAS_TIMES_OFF != 0 {
+            for user in &mut new.users {
+                Arc::make_mut(user).times_off = reader.u64()?;
+            }
         }
-        (new.is_password_optional, new.had_password) = (is_password_optional, had_password);
+
+        // The flags come last, because the password rules of `default` change two of them.
+        new.is_password_optional = is_password_optional;
+        new.had_password = had_password;
         new.requires_tls = flags & REQUIRES_TLS != 0;
         new.seal();
         Ok(new)

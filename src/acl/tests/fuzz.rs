@@ -61,12 +61,15 @@ fn fuzz_rules() {
             // This turns a password into its hash.
             word = Rule::parse(&word).unwrap().unwrap().to_word();
         }
+
         let Ok(Some(rule)) = Rule::parse(&damaged(rng, &word)) else { return };
         assert!(rule.to_string().bytes().all(|byte| byte.is_ascii_graphic()));
         assert_eq!(decoded::<Rule>(rule.encoded()).as_ref(), Some(&rule));
         assert_eq!(Rule::parse(&rule.to_word()), Ok(Some(rule.clone())));
+
         if let Rule::Keys(access, pattern) = &rule {
-            let (mut user, key) = (User::default(), damaged(rng, pattern));
+            let mut user = User::default();
+            let key = damaged(rng, pattern);
             user.apply(&rule).unwrap();
             assert_eq!(user.check_key(&key, *access).is_ok(), Pattern::new(pattern).matches(&key));
         }
@@ -86,7 +89,10 @@ fn fuzz_changes_and_users() {
                 users = changed;
             }
         }
-        decoded::<Users>(damaged(rng, &users.encoded())).inspect(assert_round_trips);
+
+        if let Some(users) = decoded::<Users>(damaged(rng, &users.encoded())) {
+            assert_round_trips(&users);
+        }
     });
 }
 
@@ -99,8 +105,11 @@ fn fuzz_binary_frames() {
             1 => (Request::Security, Reply::Security(Box::default())),
             _ => (Request::Secure(random_change(rng)), Denial::NoLogin.into()),
         };
-        let (limits, mut codec) = (Limits::default(), BinaryCodec::default());
-        let (mut frame, mut output) = (BytesMut::new(), BytesMut::new());
+        let limits = Limits::default();
+        let mut codec = BinaryCodec::default();
+        let mut frame = BytesMut::new();
+        let mut output = BytesMut::new();
+
         let awaited = encode_request(&request, &limits, &mut frame).unwrap();
         assert_eq!(codec.decode(&mut frame.clone()), Ok(Some(Decoded::Request(request))));
         codec.encode(&reply, &mut output);
@@ -146,14 +155,16 @@ fn fuzz_authorization_header() {
             at @ 0..3 => format!("Basic {}", basic[at]),
             _ => format!("Bearer {}", pick(rng, &["se:same", pairs[0], pairs[1]])),
         };
+
         let value = damaged(rng, valid.as_bytes());
         let head = [b"GET /status HTTP/1.0\r\nAuthorization: ", &value[..], b"\r\n\r\n"].concat();
         let decoded =
             HttpCodec::default().decode_with(&mut head[..].into(), &mut ClosedNode::default());
+
         let text = String::from_utf8_lossy(&value);
         match decoded.unwrap() {
             Some(Decoded::Request(_)) => {
-                assert!(text.contains("se:same") || basic.iter().any(|it| text.contains(it)));
+                assert!(text.contains("se:same") || basic.iter().any(|pair| text.contains(pair)));
             }
             _ => assert_ne!(text, valid),
         }
