@@ -147,7 +147,8 @@ impl Client {
     /// Makes the client use TLS, and closes its current connection. A node's certificate has to be
     /// signed by a trusted CA, and has to name the host in the node's address.
     pub fn with_tls(mut self, trust: Trust) -> Self {
-        (self.trust, self.connection) = (Some(trust), None);
+        self.trust = Some(trust);
+        self.connection = None;
         self
     }
 
@@ -155,8 +156,10 @@ impl Client {
     /// password of a cluster belongs to the user `default`. If a node refuses the login, the call
     /// fails with `ErrorKind::WrongPassword`, and no other address is tried.
     pub fn with_login(mut self, user: impl Into<String>, password: impl AsRef<[u8]>) -> Self {
-        let (user, password) = (user.into(), Password(password.as_ref().to_vec().into()));
-        (self.login, self.connection) = (Some(Request::Login { user, password }), None);
+        let user = user.into();
+        let password = Password(password.as_ref().to_vec().into());
+        self.login = Some(Request::Login { user, password });
+        self.connection = None;
         self
     }
 
@@ -198,11 +201,8 @@ impl Client {
     pub async fn call_many(&mut self, requests: Vec<Request>) -> Vec<Result<Reply, Error>> {
         let mut calls: Vec<_> =
             requests.into_iter().map(Frame::Request).map(PendingCall::new).collect();
-        let is_sent_alone = |call: &PendingCall| call.is_stamped() || self.needs_stamp(call);
-        let alone: Vec<bool> = calls.iter().map(is_sent_alone).collect();
-        let mut ends: Vec<_> =
-            (1..alone.len()).filter(|&index| alone[index - 1] || alone[index]).collect();
-        ends.push(calls.len());
+
+        let ends = self.pipeline_ends(&calls);
         let mut begin = 0;
         for end in ends {
             self.run_stamped(&mut calls[begin..end]).await;
@@ -211,9 +211,24 @@ impl Client {
                 break;
             }
         }
+
         let unsent = Error::Unreachable("not sent, because a request before it failed".to_owned());
-        calls[begin..].iter_mut().for_each(|call| call.note_error(unsent.clone()));
+        for call in &mut calls[begin..] {
+            call.note_error(unsent.clone());
+        }
         calls.into_iter().map(|call| call.result).collect()
+    }
+
+    /// Divides requests into pipelines, and returns the index at which each ends. A write that has or
+    /// needs a stamp is a pipeline of its own.
+    fn pipeline_ends(&self, calls: &[PendingCall]) -> Vec<usize> {
+        let is_sent_alone = |call: &PendingCall| call.is_stamped() || self.needs_stamp(call);
+        let alone: Vec<bool> = calls.iter().map(is_sent_alone).collect();
+
+        let mut ends: Vec<_> =
+            (1..alone.len()).filter(|&index| alone[index - 1] || alone[index]).collect();
+        ends.push(calls.len());
+        ends
     }
 
     /// Stamps and runs requests. If the session has expired, it does so again with a new one.
@@ -227,30 +242,31 @@ impl Client {
                 }
                 return;
             }
+
             self.run(calls).await;
             if !calls.iter().any(PendingCall::needs_new_session) {
                 return;
             }
+
             self.session = None;
-            calls
-                .iter_mut()
-                .filter(|call| call.needs_new_session())
-                .for_each(|it| it.set_stamp(None));
+            for call in calls.iter_mut().filter(|call| call.needs_new_session()) {
+                call.set_stamp(None);
+            }
         }
     }
 
     /// Stamps the writes that are still to be sent, if this client stamps its writes.
     async fn stamp(&mut self, calls: &mut [PendingCall]) -> Result<(), Error> {
         for call in unsettled(calls) {
-            if self.needs_stamp(call) {
-                match self.next_stamp().await {
-                    Ok(stamp) => call.set_stamp(Some(stamp)),
-                    // Only the first shard opens sessions, and the write's own shard may work. Without
-                    // a stamp, the write is sent only once.
-                    Err(Error::Refused(_, reason)) if Reason::ShardUnreachable.matches(&reason) => {
-                    }
-                    Err(error) => return Err(error),
-                }
+            if !self.needs_stamp(call) {
+                continue;
+            }
+            match self.next_stamp().await {
+                Ok(stamp) => call.set_stamp(Some(stamp)),
+                // Only the first shard opens sessions, and the write's own shard may work. Without
+                // a stamp, the write is sent only once.
+                Err(Error::Refused(_, reason)) if Reason::ShardUnreachable.matches(&reason) => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(())
@@ -265,6 +281,7 @@ impl Client {
             Some(session) => session,
             None => Session { id: self.open_session().await?, next: 1 },
         };
+
         let stamp = SessionStamp { session: session.id, sequence: session.next };
         session.next += 1;
         self.session = Some(session);
@@ -275,14 +292,13 @@ impl Client {
         let mut calls = [PendingCall::new(Frame::Request(Request::OpenSession))];
         self.run(&mut calls).await;
         let [call] = calls;
-        // The write itself wasn't sent, whether or not the session was opened.
-        let opened = call.result.map_err(|error| match error {
-            Error::Unknown(reason) => Error::Unreachable(reason),
-            error => error,
-        });
-        match opened? {
-            Reply::SessionOpened { session } => Ok(session),
-            other => Err(calls::unexpected(&other)),
+
+        match call.result {
+            Ok(Reply::SessionOpened { session }) => Ok(session),
+            Ok(other) => Err(calls::unexpected(&other)),
+            // The write itself wasn't sent, whether or not the session was opened.
+            Err(Error::Unknown(reason)) => Err(Error::Unreachable(reason)),
+            Err(error) => Err(error),
         }
     }
 
@@ -293,13 +309,19 @@ impl Client {
             match self.take_or_connect().await {
                 Ok(connection) => self.exchange(connection, calls).await,
                 Err(Error::Unreachable(reason)) => {
-                    unsettled(calls).for_each(|call| call.note_unreachable(&reason))
+                    for call in unsettled(calls) {
+                        call.note_unreachable(&reason);
+                    }
                 }
                 // All nodes have the same users, so the next one would refuse the login too.
                 Err(error) => {
-                    return unsettled(calls).for_each(|call| call.note_error(error.clone()));
+                    for call in unsettled(calls) {
+                        call.note_error(error.clone());
+                    }
+                    return;
                 }
             }
+
             give_up_before_last_write(calls);
             if unsettled(calls).next().is_none() {
                 return;
@@ -323,26 +345,30 @@ impl Client {
             }
         }
 
-        let mut failure = None;
+        let mut failure: Option<String> = None;
         let mut needs_login = false;
         let mut cannot_serve = false;
         for call in unsettled(calls) {
-            if failure.is_none() {
-                let extensions = if call.is_repeatable() { 0 } else { self.extensions };
-                match self.receive_from(&mut connection, call.wait(), extensions).await {
-                    Ok(reply) => {
-                        needs_login |= matches!(reply, Reply::Error(ErrorKind::NoAuth, _));
-                        cannot_serve |= matches!(
-                            reply,
-                            Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _)
-                        );
-                        call.note_reply(reply);
-                        continue;
-                    }
-                    Err(reason) => failure = Some(reason),
+            if let Some(reason) = &failure {
+                call.note_lost(reason);
+                continue;
+            }
+
+            let extensions = if call.is_repeatable() { 0 } else { self.extensions };
+            match self.receive_from(&mut connection, call.wait(), extensions).await {
+                Ok(reply) => {
+                    needs_login |= matches!(reply, Reply::Error(ErrorKind::NoAuth, _));
+                    cannot_serve |= matches!(
+                        reply,
+                        Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _)
+                    );
+                    call.note_reply(reply);
+                }
+                Err(reason) => {
+                    call.note_lost(&reason);
+                    failure = Some(reason);
                 }
             }
-            call.note_lost(failure.as_deref().unwrap_or_default());
         }
 
         // A login is valid only as long as its user is. The next call logs in again, on a new
@@ -367,6 +393,7 @@ impl Client {
             if let Ok(result) = timeout(limit, connection.receive(&self.limits)).await {
                 return result.map_err(|error| format!("{}: {error}", self.address()));
             }
+
             waited = waited.saturating_add(limit);
             if extensions == 0 || timeout(PING_TIMEOUT, self.answers_ping()).await != Ok(true) {
                 return Err(format!("{}: no reply in {} ms", self.address(), waited.as_millis()));
@@ -380,8 +407,10 @@ impl Client {
     /// missing login.
     async fn answers_ping(&self) -> bool {
         let Ok(mut connection) = self.open().await else { return false };
-        connection.send(&Request::Ping, &self.limits).is_ok()
-            && connection.receive(&self.limits).await.is_ok()
+        if connection.send(&Request::Ping, &self.limits).is_err() {
+            return false;
+        }
+        connection.receive(&self.limits).await.is_ok()
     }
 
     /// Takes the connection out of the client, or opens a new one. If the caller drops a call
@@ -405,7 +434,8 @@ impl Client {
 
     async fn open(&self) -> Result<Connection, String> {
         let address = self.addresses.get(self.address_index).ok_or("no address")?;
-        let found = sockets::look_up(address).await.map_err(|it| format!("{address}: {it}"))?;
+        let found =
+            sockets::look_up(address).await.map_err(|error| format!("{address}: {error}"))?;
         match timeout(self.timeout, Connection::open(address, &found, self.trust.as_ref())).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(format!("{address}: {error}")),
@@ -419,6 +449,7 @@ impl Client {
         let Some(login @ Request::Login { user, .. }) = &self.login else { return Ok(()) };
         let sent = connection.send(login, &self.limits);
         sent.map_err(|error| Error::Refused(ErrorKind::Invalid, error.to_string()))?;
+
         match self.receive_from(connection, Duration::ZERO, 0).await {
             Ok(Reply::Error(kind @ ErrorKind::WrongPassword, reason)) => {
                 Err(Error::Refused(kind, format!("cannot log in as {user:?}: {reason}")))
@@ -454,6 +485,7 @@ impl Client {
         if self.connection.is_none() {
             self.reach().await?;
         }
+
         let connection = self.connection.as_mut().ok_or(Error::Unreachable(String::new()))?;
         let sent = connection.send(request, &self.limits);
         sent.map_err(|error| Error::Refused(ErrorKind::Invalid, error.to_string()))
@@ -472,6 +504,7 @@ impl Client {
             self.receive_from(&mut connection, Duration::ZERO, 0).await.map_err(Error::Unknown)?;
         self.is_suspect = false;
         self.connection = Some(connection);
+
         match reply {
             Reply::Error(ErrorKind::Unknown, reason) => Err(Error::Unknown(reason)),
             Reply::Error(kind, reason) => Err(Error::Refused(kind, reason)),

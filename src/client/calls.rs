@@ -204,6 +204,7 @@ impl Client {
         // A command of a later version may do anything, so it is sent only once.
         let allowed = Effect::of(&args).unwrap_or(Effect::Other);
         let call = Standalone { db, consistency, allowed, session: None, args };
+
         let mut call = PendingCall::new(Frame::Call(call));
         self.run_stamped(std::slice::from_mut(&mut call)).await;
         value_of(call.result?)

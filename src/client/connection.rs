@@ -50,11 +50,17 @@ impl Connection {
     ) -> Result<Self> {
         let stream = sockets::connect(found).await?;
         stream.set_nodelay(true)?;
-        let (input, output) = (BytesMut::new(), BytesMut::new());
+
         let tls = trust.map(|trust| trust.begin(address)).transpose()?;
-        let tls = tls.map(|session| (session, BytesMut::new()));
-        let (awaited, last_used_at) = (VecDeque::new(), Instant::now());
-        let mut connection = Self { stream, tls, input, output, awaited, last_used_at };
+        let mut connection = Self {
+            stream,
+            tls: tls.map(|session| (session, BytesMut::new())),
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            awaited: VecDeque::new(),
+            last_used_at: Instant::now(),
+        };
+
         connection.shake_hands().await.map_err(|error| {
             let tip = match error.kind() {
                 ErrorKind::InvalidData => "",
@@ -69,11 +75,14 @@ impl Connection {
     /// the outcome of a write unknown.
     async fn shake_hands(&mut self) -> Result<()> {
         while self.tls.as_ref().is_some_and(|(session, _)| session.is_handshaking()) {
-            let result = self.exchange().await;
+            let exchanged = self.exchange().await;
             let Some((session, unsent)) = &mut self.tls else { break };
+
             // After a failure, this tells the node the reason.
             session.encrypt(&[], unsent)?;
-            result.and(self.stream.write_all_buf(unsent).await)?;
+            let written = self.stream.write_all_buf(unsent).await;
+            exchanged?;
+            written?;
         }
         Ok(())
     }
@@ -85,6 +94,7 @@ impl Connection {
             // This lets the runtime learn what has happened to its sockets.
             tokio::task::yield_now().await;
         }
+
         let is_open = match self.stream.try_read(&mut [0]) {
             Ok(_) => false,
             Err(error) => error.kind() == ErrorKind::WouldBlock,
@@ -109,7 +119,8 @@ impl Connection {
         call: &Standalone,
         limits: &Limits,
     ) -> std::result::Result<(), ProtocolError> {
-        self.awaited.push_back(encode_call(call, limits, &mut self.output)?);
+        let awaited = encode_call(call, limits, &mut self.output)?;
+        self.awaited.push_back(awaited);
         Ok(())
     }
 
@@ -126,6 +137,7 @@ impl Connection {
                 self.last_used_at = Instant::now();
                 return Ok(reply);
             }
+
             self.exchange().await?;
         }
     }
@@ -145,7 +157,8 @@ impl Connection {
             if let Some(strings) = take_strings(&mut rest) {
                 self.input.advance(self.input.len() - rest.len());
                 return Ok(strings);
-            } else if self.input.len() > limits.reply_bytes {
+            }
+            if self.input.len() > limits.reply_bytes {
                 return Err(Error::new(ErrorKind::InvalidData, "a message is too large"));
             }
             self.exchange().await?;
@@ -160,27 +173,37 @@ impl Connection {
             output.clear();
             output = unsent;
         }
+
         let interest = if output.is_empty() {
             Interest::READABLE
         } else {
             Interest::READABLE | Interest::WRITABLE
         };
         let ready = self.stream.ready(interest).await?;
+
         if ready.is_writable() && !output.is_empty() {
             let written = unless_blocked(self.stream.try_write(output))?;
             output.advance(written.unwrap_or(0));
         }
         if ready.is_readable() {
-            self.input.reserve(READ_BYTES);
-            let before = self.input.len();
-            if unless_blocked(self.stream.try_read_buf(&mut self.input))? == Some(0) {
-                return Err(Error::new(ErrorKind::UnexpectedEof, CLOSED));
-            }
-            if let Some((session, _)) = &mut self.tls {
-                let received = self.input[before..].to_vec();
-                self.input.truncate(before);
-                session.decrypt(&received, &mut self.input)?;
-            }
+            self.read_available()?;
+        }
+        Ok(())
+    }
+
+    /// Appends the bytes that have arrived to the input, decrypted if the connection has TLS.
+    fn read_available(&mut self) -> Result<()> {
+        self.input.reserve(READ_BYTES);
+        let before = self.input.len();
+        let count = unless_blocked(self.stream.try_read_buf(&mut self.input))?;
+        if count == Some(0) {
+            return Err(Error::new(ErrorKind::UnexpectedEof, CLOSED));
+        }
+
+        if let Some((session, _)) = &mut self.tls {
+            let received = self.input[before..].to_vec();
+            self.input.truncate(before);
+            session.decrypt(&received, &mut self.input)?;
         }
         Ok(())
     }
@@ -188,15 +211,19 @@ impl Connection {
 
 /// Removes a reply from the front, or returns `None` if it is incomplete.
 fn take_strings(resp: &mut &[u8]) -> Option<Strings> {
-    let (mut strings, mut missing) = (Vec::new(), 1_usize);
+    let mut strings = Vec::new();
+    let mut missing = 1_usize;
     while missing > 0 {
-        let line = resp.split_off(..=resp.iter().position(|&byte| byte == b'\n')?)?;
+        let line_end = resp.iter().position(|&byte| byte == b'\n')?;
+        let line = resp.split_off(..=line_end)?;
         let text = String::from_utf8_lossy(line[1..].trim_ascii_end());
         missing -= 1;
+
         match (line[0], text.parse::<usize>()) {
             (b'*', Ok(count)) => missing = count,
             (b'$', Ok(length)) => {
-                strings.push(resp.split_off(..length.checked_add(2)?)?[..length].to_vec().into());
+                let with_crlf = resp.split_off(..length.checked_add(2)?)?;
+                strings.push(with_crlf[..length].to_vec().into());
             }
             (b'+' | b':', _) => {}
             _ => {

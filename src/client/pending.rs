@@ -38,6 +38,7 @@ impl PendingCall {
             Frame::Request(request) => request,
             Frame::Call(call) => return call.allowed != Effect::Read,
         };
+
         match request {
             Request::Run { batch, .. } => batch.is_write(),
             Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. } => true,
@@ -88,7 +89,9 @@ impl PendingCall {
         if let Frame::Request(Request::Run { session, .. })
         | Frame::Call(Standalone { session, .. }) = &mut self.frame
         {
-            (*session, self.has_own_stamp, self.is_settled) = (stamp, true, false);
+            *session = stamp;
+            self.has_own_stamp = true;
+            self.is_settled = false;
         }
     }
 
@@ -111,13 +114,15 @@ impl PendingCall {
     pub fn note_lost(&mut self, reason: &str) {
         self.may_have_run |= self.is_write();
         self.is_settled = !self.is_repeatable();
-        self.note_error(Error::Unreachable(match &self.frame {
+
+        let explained = match &self.frame {
             Frame::Request(request) => explain_loss(request, reason),
             Frame::Call(_) if Reason::Closed.matches(reason) => {
                 format!("{reason}; if it runs version 0.2 or older, update it for this command")
             }
             Frame::Call(_) => reason.to_owned(),
-        }));
+        };
+        self.note_error(Error::Unreachable(explained));
     }
 
     /// Records the reply of a node.
@@ -127,6 +132,7 @@ impl PendingCall {
             self.is_settled = true;
             return;
         };
+
         self.may_have_run |= kind == ErrorKind::Unknown;
         let another_node_may_help =
             matches!(kind, ErrorKind::NoLeader | ErrorKind::NotServing | ErrorKind::Unknown);
@@ -171,7 +177,10 @@ pub(super) fn unsettled(calls: &mut [PendingCall]) -> impl Iterator<Item = &mut 
 /// would take effect after that write.
 pub(super) fn give_up_before_last_write(calls: &mut [PendingCall]) {
     let last = calls.iter().rposition(|call| call.is_write() && call.may_have_taken_effect());
-    unsettled(&mut calls[..last.unwrap_or(0)]).for_each(|call| call.is_settled = true);
+    let Some(last) = last else { return };
+    for call in unsettled(&mut calls[..last]) {
+        call.is_settled = true;
+    }
 }
 
 /// Adds the likely cause if a node has closed the connection at a request about security.

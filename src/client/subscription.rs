@@ -17,18 +17,18 @@ pub struct Subscription {
 impl Client {
     /// Sends `["SUBSCRIBE", "news"]`, or a PSUBSCRIBE or SSUBSCRIBE, to the first node that serves.
     pub async fn subscribe(mut self, args: &[impl AsRef<[u8]>]) -> Result<Subscription, Error> {
-        let mut last = Error::Unreachable("no address".to_owned());
+        let mut last_error = Error::Unreachable("no address".to_owned());
         for _ in 0..self.addresses.len() {
             match self.subscribe_here(args).await {
                 Ok(connection) => return Ok(Subscription { client: self, connection }),
-                Err(it @ (Error::Unreachable(_) | Error::Refused(ErrorKind::NoLeader, _))) => {
-                    last = it
+                Err(error @ (Error::Unreachable(_) | Error::Refused(ErrorKind::NoLeader, _))) => {
+                    last_error = error
                 }
                 Err(refusal) => return Err(refusal),
             }
             self.use_next_address();
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn subscribe_here(&self, args: &[impl AsRef<[u8]>]) -> Result<Connection, Error> {
@@ -36,6 +36,7 @@ impl Client {
         if let Some(Request::Login { user, password }) = &self.login {
             self.ask(&mut connection, &[b"AUTH", user.as_bytes(), &password.0]).await?;
         }
+
         let args: Vec<_> = args.iter().map(AsRef::as_ref).collect();
         self.ask(&mut connection, &args).await?;
         Ok(connection)
@@ -51,13 +52,13 @@ impl Client {
 
     /// Returns the strings of the next reply or message, or `None` after the timeout.
     async fn listen(&self, connection: &mut Connection) -> Option<Result<Vec<Bytes>, Error>> {
-        let reason =
-            match timeout(self.timeout, connection.receive_resp(&self.limits)).await.ok()? {
-                Ok(Ok(strings)) => return Some(Ok(strings)),
-                Ok(Err((ErrorKind::Unknown, reason))) => reason,
-                Ok(Err((kind, reason))) => return Some(Err(Error::Refused(kind, reason))),
-                Err(error) => error.to_string(),
-            };
+        let received = timeout(self.timeout, connection.receive_resp(&self.limits)).await.ok()?;
+        let reason = match received {
+            Ok(Ok(strings)) => return Some(Ok(strings)),
+            Ok(Err((ErrorKind::Unknown, reason))) => reason,
+            Ok(Err((kind, reason))) => return Some(Err(Error::Refused(kind, reason))),
+            Err(error) => error.to_string(),
+        };
         Some(Err(Error::Unreachable(format!("{}: {reason}", self.address()))))
     }
 }
@@ -73,6 +74,7 @@ impl Subscription {
                 // Any reply shows that the node is alive, even a refusal.
                 None => client.ask(connection, &[b"PING"]).await,
             };
+
             match result.as_deref() {
                 Ok([kind, .., channel, content]) if kind.ends_with(b"message") => {
                     return Ok((channel.clone(), content.clone()));
