@@ -75,16 +75,17 @@ fn names_no_host(host: &str) -> bool {
 /// Returns the address from which this machine reaches others, or a loopback address if it has no
 /// network. Connecting a UDP socket sends nothing.
 fn own_ip() -> IpAddr {
-    let speaks_from = |from: IpAddr, to: IpAddr| {
+    let source_ip = |from: IpAddr, to: IpAddr| {
         let socket = UdpSocket::bind((from, 0)).ok()?;
         socket.connect((to, 9)).ok()?;
         Some(socket.local_addr().ok()?.ip())
     };
+
     // These addresses are reserved for documentation, so they belong to no machine.
     let somewhere = Ipv4Addr::new(192, 0, 2, 1);
     let somewhere_v6 = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
-    speaks_from(Ipv4Addr::UNSPECIFIED.into(), somewhere.into())
-        .or_else(|| speaks_from(Ipv6Addr::UNSPECIFIED.into(), somewhere_v6.into()))
+    source_ip(Ipv4Addr::UNSPECIFIED.into(), somewhere.into())
+        .or_else(|| source_ip(Ipv6Addr::UNSPECIFIED.into(), somewhere_v6.into()))
         .unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
 
@@ -105,6 +106,7 @@ mod tests {
             assert!(is_known_as(empty, "node1:4001"));
             assert!(!is_known_as(empty, "node1:4002"));
         }
+
         for full in ["node1:4001", "127.0.0.1:4001", "[::1]:4001", "no port"] {
             assert_eq!(with_host(full, v4), full);
             assert_eq!(with_host_of(full, "node1:1"), full);
@@ -112,12 +114,14 @@ mod tests {
             assert!(is_known_as(full, full));
             assert!(!is_known_as(full, "node2:4001"));
         }
+
         assert!(!with_own_host("0.0.0.0:4001").starts_with("0.0.0.0"));
         let local = |address| with_host(address, Ipv6Addr::LOCALHOST.into());
         assert_eq!(
             [":1", "0.0.0.0:1", "[::]:1"].map(local),
             ["127.0.0.1:1", "127.0.0.1:1", "[::1]:1"]
         );
+
         assert_eq!(with_port("a:0", 7), "a:7");
         assert_eq!(with_port("a:10", 7), "a:10");
     }

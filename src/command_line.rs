@@ -21,28 +21,51 @@ pub fn parse<T: FromArgMatches>(command: Command, args: &[OsString]) -> Result<T
         && flag == "--generate"
     {
         let failed = |error| format!("cannot write to {} (--generate): {error}\n", dir.display());
-        generate(command, dir.as_ref()).map_err(|it| clap::Error::raw(Io, failed(it)))?;
+        generate(command, dir.as_ref()).map_err(|error| clap::Error::raw(Io, failed(error)))?;
         std::process::exit(0);
     }
+
     let options = args.split(|arg| arg == "--").next().unwrap_or_default();
-    let is_short = options.iter().any(|arg| arg == "-h");
+    let wants_short_help = options.iter().any(|arg| arg == "-h");
     let has_subcommand = args.get(1).is_some_and(|arg| command.find_subcommand(arg).is_some());
-    let variable_of = |flag: &Arg| flag.get_env().and_then(variable);
-    let secret = |it: OsString| Some(it.display().to_string()).filter(|it| has_password(it));
     let given = command.get_arguments().filter_map(variable_of).chain(args.iter().cloned());
-    let secrets: Vec<_> = given.filter_map(secret).collect();
-    let adjust = |flag: Arg| {
-        let has_secret = variable_of(&flag).and_then(secret).is_some();
-        let flag = if has_secret { flag.hide_env_values(true) } else { flag };
-        // A wrong variable must not stop a subcommand that doesn't use it.
-        let is_unused = has_subcommand && !flag.is_global_set();
-        let flag = if is_unused { flag.env(None) } else { flag };
-        let hides_values = is_short && flag.get_action().takes_values();
-        flag.hide_env(is_short).hide_default_value(hides_values).hide_possible_values(hides_values)
-    };
-    let command = without_empty_variables(command).max_term_width(100).mut_args(adjust);
-    let matches = command.try_get_matches_from(args).map_err(|it| unless_false_help(it, options));
-    T::from_arg_matches_mut(&mut matches.map_err(|error| without_secrets(error, &secrets))?)
+    let secrets: Vec<_> = given.filter_map(text_if_secret).collect();
+
+    let command = without_empty_variables(command)
+        .max_term_width(100)
+        .mut_args(|flag| adjust_flag(flag, wants_short_help, has_subcommand));
+    let mut matches = command.try_get_matches_from(args).map_err(|error| {
+        let error = unless_false_help(error, options);
+        without_secrets(error, &secrets)
+    })?;
+    T::from_arg_matches_mut(&mut matches)
+}
+
+/// Decides whether a flag reads its variable, and what the help shows of it.
+fn adjust_flag(mut flag: Arg, wants_short_help: bool, has_subcommand: bool) -> Arg {
+    if variable_of(&flag).and_then(text_if_secret).is_some() {
+        flag = flag.hide_env_values(true);
+    }
+
+    // A wrong variable must not stop a subcommand that doesn't use it.
+    if has_subcommand && !flag.is_global_set() {
+        flag = flag.env(None);
+    }
+
+    let hides_values = wants_short_help && flag.get_action().takes_values();
+    flag.hide_env(wants_short_help)
+        .hide_default_value(hides_values)
+        .hide_possible_values(hides_values)
+}
+
+/// Returns a value as text if it looks like a URL with a password.
+fn text_if_secret(value: OsString) -> Option<String> {
+    let text = value.display().to_string();
+    has_password(&text).then_some(text)
+}
+
+fn variable_of(flag: &Arg) -> Option<OsString> {
+    flag.get_env().and_then(variable)
 }
 
 /// Returns the value of a variable, unless it is empty.
@@ -74,10 +97,12 @@ fn unless_false_help(error: clap::Error, options: &[OsString]) -> clap::Error {
     if error.kind() != DisplayHelp || has_help_option || ends_with_help {
         return error;
     }
+
     // The subcommand `help` needs no option.
     if !options.iter().any(|word| word.as_encoded_bytes().starts_with(b"-h")) {
         return error;
     }
+
     // The argument isn't shown, because it may be an address with a password.
     let text = "an argument that only begins with -h isn't an option: write -h alone for help, or \
                 put -- before a key or a name that begins with a dash\n";
@@ -88,7 +113,8 @@ fn unless_false_help(error: clap::Error, options: &[OsString]) -> clap::Error {
 /// for them if that is a folder such as `/usr/share`.
 fn generate(command: Command, share: &Path) -> io::Result<()> {
     let name = command.get_name().to_owned();
-    let folder = |path| fs::create_dir_all(share.join(path)).map(|()| share.join(path));
+    let create_folder = |path| fs::create_dir_all(share.join(path)).map(|()| share.join(path));
+
     for (shell, path, file) in [
         (Shell::Bash, "bash-completion/completions", name.clone()),
         (Shell::Zsh, "zsh/site-functions", format!("_{name}")),
@@ -96,27 +122,32 @@ fn generate(command: Command, share: &Path) -> io::Result<()> {
     ] {
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut command.clone(), &name, &mut script);
-        fs::write(folder(path)?.join(file), script)?;
+        fs::write(create_folder(path)?.join(file), script)?;
     }
-    clap_mangen::generate_to(command, folder("man/man1")?)
+
+    clap_mangen::generate_to(command, create_folder("man/man1")?)
 }
 
 /// Hides the argument that an error quotes, if it has a password or is a part of `secrets`. A comma
 /// in a password splits the URL like a list.
 fn without_secrets(error: clap::Error, secrets: &[String]) -> clap::Error {
-    let parts = || secrets.iter().filter(|it| it.contains(',')).flat_map(|it| it.split(','));
-    let is_part = |word: &str| !word.is_empty() && parts().any(|it| it.ends_with(word));
+    let parts = || secrets.iter().filter(|url| url.contains(',')).flat_map(|url| url.split(','));
+    let is_part = |word: &str| !word.is_empty() && parts().any(|part| part.ends_with(word));
+
     let quoted = error.context().find_map(|(kind, value)| {
         let ContextValue::String(word) = value else { return None };
         // In a list, the password may come before the first scheme.
         let url = word.split_once("://").filter(|(scheme, _)| !scheme.contains(':'));
         let rest = url.map_or(&word[..], |(_, rest)| rest);
-        (has_password(word) || (kind == ContextKind::InvalidValue && is_part(rest))).then_some(rest)
+        let is_secret = has_password(word) || (kind == ContextKind::InvalidValue && is_part(rest));
+        is_secret.then_some(rest)
     });
     let Some(word) = quoted else { return error };
-    let escaped = format!("{word:?}");
-    let text =
-        error.to_string().replace(word, "***").replace(&escaped[1..escaped.len() - 1], "***");
+
+    // The message may also have the argument in the escaped form of `{:?}`.
+    let with_quotes = format!("{word:?}");
+    let escaped = &with_quotes[1..with_quotes.len() - 1];
+    let text = error.to_string().replace(word, "***").replace(escaped, "***");
     clap::Error::raw(error.kind(), text.trim_start_matches("error: "))
 }
 
@@ -131,6 +162,7 @@ mod tests {
             let flag = Arg::new("addr").long("addr").value_delimiter(',').value_parser(refuse);
             let args = ["program".into(), format!("--addr={url}").into()];
             let error = parse::<()>(Command::new("program").arg(flag), &args).unwrap_err();
+
             let text = error.to_string();
             assert!(!text.contains("sesame") && text.contains("***\" is wrong"), "{text}");
             assert_eq!(error.exit_code(), 2);

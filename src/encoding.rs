@@ -25,6 +25,8 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', ..] => {}
         _ => return None,
     }
+
+    // Each digit is added with the sign, because `i64::MIN` has no positive counterpart.
     digits.iter().try_fold(0i64, |value, digit| {
         let digit = digit.wrapping_sub(b'0');
         let is_digit = digit < 10;
@@ -174,6 +176,7 @@ impl Arena {
             large.shrink_to_fit();
             return large.into();
         }
+
         if self.rest.capacity() < self.scratch.len() {
             self.rest = BytesMut::with_capacity(Self::PIECE_BYTES);
         }
@@ -197,8 +200,10 @@ pub fn put_bytes(buffer: &mut impl BufMut, bytes: &[u8]) {
 /// `encode` has to return the encoding with a stand-in in the place of that string. It is called
 /// with two that differ in their length, so the first difference shows where the string belongs.
 pub fn encode_around(length: usize, encode: impl Fn(Bytes) -> Vec<u8>) -> (Vec<u8>, Vec<u8>) {
-    let (mut before, other) = (encode(Bytes::new()), encode(Bytes::from_static(&[0])));
+    let mut before = encode(Bytes::new());
+    let other = encode(Bytes::from_static(&[0]));
     let at = before.iter().zip(&other).position(|(a, b)| a != b).expect("the lengths differ");
+
     let after = before.split_off(at + size_of::<u32>());
     before.truncate(at);
     before.put_u32_le(u32::try_from(length).expect("all limits on sizes are far below 4 GiB"));
@@ -223,7 +228,9 @@ pub trait Wire: Sized {
     /// Reads a value that has to fill its input.
     fn decode_all(bytes: Bytes) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
-        Self::decode(&mut reader).and_then(|value| reader.finish().map(|()| value))
+        let value = Self::decode(&mut reader)?;
+        reader.finish()?;
+        Ok(value)
     }
 }
 
@@ -305,11 +312,14 @@ macro_rules! wire_options {
         impl Wire for Option<$type> {
             fn encode(&self, buffer: &mut Vec<u8>) {
                 self.is_some().encode(buffer);
-                self.iter().for_each(|value| value.encode(buffer));
+                if let Some(value) = self {
+                    value.encode(buffer);
+                }
             }
 
             fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-                reader.bool()?.then(|| $type::decode(reader)).transpose()
+                let is_present = reader.bool()?;
+                if is_present { $type::decode(reader).map(Some) } else { Ok(None) }
             }
         }
     )+ };
@@ -416,6 +426,7 @@ mod tests {
         buffer.put_u8(1);
         buffer.put_u64_le(u64::MAX);
         put_bytes(&mut buffer, b"key");
+
         let mut reader = Reader::new(buffer.into());
         assert_eq!(reader.bool(), Ok(true));
         assert_eq!(reader.u64(), Ok(u64::MAX));
@@ -431,6 +442,7 @@ mod tests {
         let stored: Vec<Bytes> =
             (0..2000).map(|i| arena.write(|buffer| buffer.extend(of(i)))).collect();
         assert!(stored.iter().enumerate().all(|(i, bytes)| *bytes == of(i)));
+
         let [small, next] = [1, 2].map(|byte| arena.write(|buffer| buffer.push(byte)));
         assert_eq!(small.as_ptr().wrapping_add(1), next.as_ptr(), "adjacent in memory");
     }
@@ -448,6 +460,7 @@ mod tests {
         for number in [0, 1, -1, 10, i64::MAX, i64::MIN] {
             assert_eq!(parse_i64(number.to_string().as_bytes()), Some(number));
         }
+
         let invalid =
             ["", "+1", "01", "-0", " 1", "1 ", "1.0", "0x1", "9223372036854775808", "-", "-+1"];
         for text in invalid {

@@ -323,10 +323,13 @@ impl Program {
 
     /// Tells the operator what to do with the node `name` if this version doesn't read a format.
     pub fn explain_too_old(&self, name: &str, format: Format) -> Option<String> {
-        let (version, readers) = (&self.version, format.readers());
-        (self.reads < format).then(|| {
-            format!("{name} runs {version}, which can't read {format}: start it with {readers}")
-        })
+        if self.reads >= format {
+            return None;
+        }
+
+        let version = &self.version;
+        let readers = format.readers();
+        Some(format!("{name} runs {version}, which can't read {format}: start it with {readers}"))
     }
 
     /// Appends `reads u8 | length u32 | version …`.
@@ -337,7 +340,9 @@ impl Program {
 
     /// Reads what [`Program::encode`] wrote. The version is safe to print in a log or a table.
     pub fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let (reads, version) = (Format(reader.u8()?), reader.string()?);
+        let reads = Format(reader.u8()?);
+        let version = reader.string()?;
+
         let is_printable = version.bytes().all(|byte| byte.is_ascii_graphic());
         if reads < Format::OLDEST || version.len() > VERSION_LIMIT_BYTES || !is_printable {
             return Err(Malformed("invalid version of a node"));
@@ -363,7 +368,8 @@ impl Secret {
 
     /// Reads what [`Secret::encode`] wrote.
     pub fn decode(reader: &mut Reader) -> Result<Option<Self>, Malformed> {
-        reader.bool()?.then(|| reader.u128().map(Self)).transpose()
+        let is_present = reader.bool()?;
+        if is_present { Ok(Some(Self(reader.u128()?))) } else { Ok(None) }
     }
 }
 

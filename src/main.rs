@@ -23,6 +23,7 @@ fn main() -> ExitCode {
         }
         error.exit()
     });
+
     if let Some(command) = command {
         panics::abort_process();
         print_warnings();
@@ -33,15 +34,18 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
+
     // On Windows, the node runs in a child of this process, so that it can start over.
     if let Some(result) = os::supervise() {
         return result.unwrap_or_else(|error| fail(&format!("cannot start the node: {error}")));
     }
+
     flags.hide_passwords();
     os::return_freed_blocks();
     ALLOCATOR.start();
     os::survive_signals();
     exit_with_stdin();
+
     let log_file = flags.log_file.clone();
     if let Err(error) = start_log(&flags) {
         let file = log_file.unwrap_or_default();
@@ -49,16 +53,7 @@ fn main() -> ExitCode {
     }
     panics::explain_in_log(flags.data_dir.clone());
     panics::abort_process();
-    for warning in variables::warnings_of_node() {
-        log::warn!("{warning}");
-    }
-    for warning in flags.warnings_about_redis() {
-        log::warn!("{warning}");
-        // An operator who waits for a daemon to detach looks at the terminal.
-        if log_file.is_some() {
-            eprintln!("cached: warning: {warning}");
-        }
-    }
+    log_warnings(&flags);
 
     let run = |settings| run_with(settings).map_err(|error| error.to_string());
     let Err(reason) = Settings::try_from(flags).and_then(run) else {
@@ -67,6 +62,21 @@ fn main() -> ExitCode {
     };
     logging::finish(format!("cached: {reason}\n"));
     if log_file.is_some() { fail(&reason) } else { ExitCode::FAILURE }
+}
+
+/// Logs the warnings about variables and about settings of Redis.
+fn log_warnings(flags: &Flags) {
+    for warning in variables::warnings_of_node() {
+        log::warn!("{warning}");
+    }
+
+    for warning in flags.warnings_about_redis() {
+        log::warn!("{warning}");
+        // An operator who waits for a daemon to detach looks at the terminal.
+        if flags.log_file.is_some() {
+            eprintln!("cached: warning: {warning}");
+        }
+    }
 }
 
 /// Prints the warnings about variables, in a process that has no log.
@@ -84,6 +94,7 @@ fn start_log(flags: &Flags) -> std::io::Result<()> {
     {
         os::create_private_dir(folder)?;
     }
+
     if flags.clients.logs_json() {
         logging::use_json();
     }
@@ -97,6 +108,7 @@ fn exit_with_stdin() {
     if command_line::variable(EXIT_WITH_STDIN).is_none() {
         return;
     }
+
     std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         std::process::exit(1);

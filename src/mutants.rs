@@ -120,6 +120,7 @@ mod chosen {
         {
             panic!("this build has no hook for {}: use `make mutants`", mutant.name());
         }
+
         let chosen = mutant.map_or(NONE, |mutant| FIRST + mutant as usize);
         CHOSEN.store(chosen, Ordering::Relaxed);
     }

@@ -47,6 +47,11 @@ pub enum Error {
 
 /// Reads a duration, which may have several parts, as in `1h30m`. A number alone is in seconds.
 pub fn duration(text: &str) -> Result<Duration, Error> {
+    if text.is_empty() {
+        return Err(Error::NoDuration);
+    }
+
+    // A new part begins wherever a digit follows a unit.
     let parts = text.as_bytes().chunk_by(|a, b| a.is_ascii_digit() || !b.is_ascii_digit());
     let mut total_ms: u64 = 0;
     for part in parts.map(String::from_utf8_lossy) {
@@ -57,11 +62,11 @@ pub fn duration(text: &str) -> Result<Duration, Error> {
         let ms = with_unit(&part, &MILLISECONDS, Error::NoDuration)?;
         total_ms = total_ms.checked_add(ms).ok_or(Error::TooLarge)?;
     }
-    match total_ms {
-        _ if text.is_empty() => Err(Error::NoDuration),
-        0 => Err(Error::Zero),
-        ms => Ok(Duration::from_millis(ms)),
+
+    if total_ms == 0 {
+        return Err(Error::Zero);
     }
+    Ok(Duration::from_millis(total_ms))
 }
 
 /// Reads a size in bytes.
@@ -71,9 +76,13 @@ pub fn bytes(text: &str) -> Result<u64, Error> {
 
 fn with_unit(text: &str, units: &[(&str, u64)], otherwise: Error) -> Result<u64, Error> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    if digits == 0 {
+        return Err(otherwise);
+    }
+
     let (number, unit) = text.split_at(digits);
-    let is_its_name = |(name, _): &&(&str, u64)| unit.eq_ignore_ascii_case(name);
-    let &(_, factor) = units.iter().find(is_its_name).filter(|_| digits > 0).ok_or(otherwise)?;
+    let known = units.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name));
+    let &(_, factor) = known.ok_or(otherwise)?;
     let number: u64 = number.parse().map_err(|_| Error::TooLarge)?;
     number.checked_mul(factor).ok_or(Error::TooLarge)
 }
@@ -88,6 +97,7 @@ mod tests {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
         assert_eq!(duration("1h30m0s5ms"), Ok(Duration::from_millis(5_400_005)));
+
         for text in ["", "s", "-1s", "+1s", "1.5s", "10 s", "60 seconds", "1h30", "1h 5m", "1w"] {
             assert_eq!(duration(text), Err(Error::NoDuration), "{text}");
         }
@@ -104,6 +114,7 @@ mod tests {
             assert_eq!(bytes(text), Ok(size), "{text}");
         }
         assert_eq!(bytes("2GiB"), Ok(2 << 30));
+
         for text in ["", "gb", "-1", "1.5gb", "1 gb", "1tb"] {
             assert_eq!(bytes(text), Err(Error::NoSize), "{text}");
         }
