@@ -175,6 +175,7 @@ impl Core {
     pub fn new(config: Config, raft: Raft, fsm: Fsm) -> Self {
         let applied = raft.applied();
         assert_eq!(applied.index.0, fsm.applied(), "Raft and the state start from one snapshot");
+
         Self {
             applied,
             early_users: EarlyUsers::at_start(&config, &raft, &fsm),
@@ -276,15 +277,18 @@ impl Core {
     pub fn note_memory(&mut self) {
         let bytes = self.fsm.memory_bytes();
         self.counts.peak_memory_bytes = self.counts.peak_memory_bytes.max(bytes);
+
         if let Some(limit) = self.fsm.memory_settings().map(|settings| settings.limit()) {
             if limit.eviction != self.config.memory.eviction {
                 self.evictions.set_policy(limit.eviction);
             }
-            (self.config.memory, self.config.default_memory_bytes) = (limit, None);
+            self.config.memory = limit;
+            self.config.default_memory_bytes = None;
         } else if let Some(default_bytes) = self.config.default_memory_bytes {
             // Eviction begins as soon as not one more byte fits.
             self.config.memory.bytes = default_bytes.max(bytes + 1);
         }
+
         self.backlog.release(self.applied.index);
         self.ceiling.follow(&self.config, bytes, self.fsm.sessions_bytes());
         if bytes <= self.config.memory.bytes && self.backlog.wanted_bytes.is_none() {
@@ -303,6 +307,7 @@ impl Core {
         if self.log_holder.is_some() {
             return None;
         }
+
         let proposal = Proposal { stamp_ms: self.log_time_ms(now), action };
         let is_bundle = false;
         let (entry, _) = self.append(None, proposal, is_bundle).ok()?;
@@ -330,6 +335,7 @@ impl Core {
             })
         };
         let command = self.draft.finish(origin, &proposal).unwrap_or_else(encode);
+
         let entry = self.raft.propose(command.clone())?;
         self.clock.last_stamp_ms = self.clock.last_stamp_ms.max(proposal.stamp_ms);
         Ok((entry, command))

@@ -79,6 +79,7 @@ impl Group {
         let mut core = Core::new(config, raft, fsm);
         let memory = Memory::new(&core);
         core.note_memory();
+
         Self {
             agreement: Agreement::of(core.raft.applied_membership()),
             instances: ProcessInstances::new(core.raft.seed()),
@@ -173,15 +174,20 @@ impl Group {
                 Ok(job) => self.speculation.on_worked(job),
                 Err(work) => {
                     let done = self.queues.long_calls.on_done(&mut core.fsm, now.time, work);
-                    done.into_iter().for_each(|(ticket, reply)| core.reply(ticket, reply));
+                    if let Some((ticket, reply)) = done {
+                        core.reply(ticket, reply);
+                    }
                 }
             },
             Input::MemoryLimit(limit) => {
-                let bytes = Some(limit.bytes).filter(|&it| it != core.config.memory.bytes);
-                self.memory
-                    .change_own(core, MemoryChange { bytes, eviction: Some(limit.eviction) });
+                let is_resized = limit.bytes != core.config.memory.bytes;
+                let bytes = is_resized.then_some(limit.bytes);
+                let change = MemoryChange { bytes, eviction: Some(limit.eviction) };
+                self.memory.change_own(core, change);
             }
-            Input::ClockSynchronised(is) => self.wall_clocks.is_unsynchronised = !is,
+            Input::ClockSynchronised(is_synchronised) => {
+                self.wall_clocks.is_unsynchronised = !is_synchronised
+            }
             Input::AwaitLink(awaits_link) => {
                 // `shards relink` takes a cluster without a shard name for the first shard too.
                 core.config.shard = awaits_link.then(|| FIRST_NAME.to_owned());
@@ -208,9 +214,11 @@ impl Group {
     fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
         let core = &mut self.core;
         self.lag.on_message(core, now.time, from, &message);
+
         match message {
             PeerMessage::Raft { envelope, .. } if envelope.from != from => {
-                let (sender, claimed) = (core.raft.name_of(from), core.raft.name_of(envelope.from));
+                let sender = core.raft.name_of(from);
+                let claimed = core.raft.name_of(envelope.from);
                 log::warn!("dropped a message of {sender} that claims to be from {claimed}");
             }
             PeerMessage::Raft { .. } | PeerMessage::Snapshot(_)
@@ -222,8 +230,11 @@ impl Group {
                 if matches!(envelope.message, Message::HeartbeatResponse(_) | Message::PreVote(_)) {
                     removal::tell_if_removed(core, from);
                 }
+
                 core.raft.receive(now.time, envelope);
-                if let Some(reading) = clock.filter(|_| term == core.raft.term()) {
+                if let Some(reading) = clock
+                    && term == core.raft.term()
+                {
                     ticks::on_clock_reading(core, now, from, reading);
                 }
             }
@@ -235,7 +246,9 @@ impl Group {
             PeerMessage::PasswordTag(tag) => {
                 self.passwords.tags.insert(from, tag);
             }
-            PeerMessage::WallClock(it) => self.wall_clocks.on_reading(core, now.time, from, it),
+            PeerMessage::WallClock(reading) => {
+                self.wall_clocks.on_reading(core, now.time, from, reading)
+            }
             PeerMessage::Memory(report) => self.memory.on_report(core, from, report),
             PeerMessage::Report(report) => {
                 removal::tell_if_removed(core, from);
@@ -247,8 +260,8 @@ impl Group {
             PeerMessage::RunQuestion(_) if self.disk_check.evidence().is_lost => {}
             PeerMessage::RunQuestion(number) => core.send(from, PeerMessage::RunAnswer(number)),
             PeerMessage::RunAnswer(number) => self.instances.on_answer(now.time, from, number),
-            PeerMessage::ReadKeys(it) => {
-                core.evictions.note_read_keys(&it, &mut core.fsm, now.time)
+            PeerMessage::ReadKeys(hashes) => {
+                core.evictions.note_read_keys(&hashes, &mut core.fsm, now.time)
             }
             PeerMessage::Removed => core.raft.note_removed(),
             PeerMessage::KeyProofs(_)
@@ -285,8 +298,11 @@ impl Group {
         if leads && !core.leads {
             ticks::start_leading(core, now);
         }
+
         if !leads && core.leads {
-            if core.clock.undecided_until.take().is_none() {
+            let knows_log_time = core.clock.undecided_until.is_none();
+            core.clock.undecided_until = None;
+            if knows_log_time {
                 core.clock.leader_log_time = (core.raft.term(), core.log_time_ms(now));
             }
             core.outputs.push_back(Output::SteppedDown);
@@ -294,6 +310,7 @@ impl Group {
                 self.stopping = Some(Stopping::HandedOver(now.time));
             }
         }
+
         core.leads = leads;
         if leads {
             ticks::lead(core, now);
@@ -309,8 +326,10 @@ impl Group {
         if let Some(stopping) = &mut self.stopping {
             stopping.advance(core, now.time);
         }
+
         self.instances.advance(core, now.time);
         self.disk_check.restrain_raft(core, &self.instances, now.time);
+
         key_rotation::begin_turn(core);
         let stops = self.stopping == Some(Stopping::NoSuccessor);
         self.tasks.advance(core, now.time, &self.memory, stops);
@@ -320,6 +339,7 @@ impl Group {
         self.memory.advance(core, now);
         ticks::tick(core, &self.queues.reads, now);
         victims::evict(core, now);
+
         core.backlog.forecast.end_turn();
         self.speculation.on_decided();
         Turn { ready: core.raft.ready(now.time), has_more_work: false }
@@ -335,12 +355,14 @@ impl Group {
             agreement.on_state_replaced(core);
             core.early_users.take_if(|early| early.are_outdated(&core.raft));
         }
+
         core.fsm.listen(core.interests.any());
         core.fsm.set_own_classes(core.config.own_classes);
         // A leader that doesn't know log time yet applies nothing, so reads and writes wait.
         if core.clock.undecided_until.is_none() {
             turn.has_more_work |= self.applier.apply(core, queues, agreement, now, listener);
         }
+
         core.note_memory();
         snapshots.outgrown.advance(core);
         self.lag.advance(core, now.time);
@@ -348,16 +370,22 @@ impl Group {
         if let Some(timeout) = core.fsm.election_timeout() {
             core.raft.set_election_timeout(now.time, timeout.duration());
         }
+
         if core.fault.is_none() {
             let has_keys = !core.raft.is_loading();
-            turn.has_more_work |= has_keys && queues.serve_ready(core, now);
+            if has_keys {
+                turn.has_more_work |= queues.serve_ready(core, now);
+            }
             snapshots.backups.advance(core, &mut snapshots.own, queues.confirmed);
             snapshots.send_snapshots(core, now.time, &turn.ready.snapshot_to);
             snapshots.skip_backlog(core, now.time, &self.lag);
             turn.has_more_work |= snapshots.advance(core, now);
         } else {
-            turn.ready.snapshot_to.iter().for_each(|&node| core.raft.snapshot_ended(node));
+            for &node in &turn.ready.snapshot_to {
+                core.raft.snapshot_ended(node);
+            }
         }
+
         if core.wanted_snapshot.replaces_state() {
             snapshots.advance_receiving(core, now.time);
         }
@@ -369,33 +397,36 @@ impl Group {
     pub(crate) fn listen(&mut self, interests: Interests) {
         self.core.fsm.omit_changes(!interests.keys);
         self.core.interests = interests;
-        self.core
-            .raft
-            .watch_commits(interests.any() && self.core.fsm.format().has(Feature::PubSub));
+        let watches_commits = interests.any() && self.core.fsm.format().has(Feature::PubSub);
+        self.core.raft.watch_commits(watches_commits);
     }
 
     /// Removes the events of the finished entries.
     pub(crate) fn take_events(&mut self) -> Vec<Event> {
         let mut events = self.core.fsm.take_events();
-        if std::mem::take(&mut self.core.has_gap) {
+        if self.core.has_gap {
+            self.core.has_gap = false;
             events.insert(0, Event::Gap);
         }
         events
     }
 
     /// The last step: returns the effects, to which the router adds replies and messages.
-    pub(crate) fn end_turn(&mut self, now: Now, Turn { ready, has_more_work }: Turn) -> Effects {
+    pub(crate) fn end_turn(&mut self, now: Now, turn: Turn) -> Effects {
+        let Turn { ready, mut has_more_work } = turn;
         let core = &mut self.core;
-        let has_more_work = core.fsm.reclaim(RECLAIM_KEYS_PER_TURN) || has_more_work;
+        has_more_work |= core.fsm.reclaim(RECLAIM_KEYS_PER_TURN);
         if self.speculation.is_turn_full() {
             core.draft.keep();
         }
-        let has_more_work = core.draft.end_turn() || has_more_work;
-        let has_more_work = self.speculation.end_turn(core, RECLAIM_KEYS_PER_TURN) || has_more_work;
-        let has_more_work = victims::is_due(core, now) || has_more_work;
-        let has_more_work =
-            (core.raft.has_new_reads() && core.raft.fault().is_none()) || has_more_work;
-        core.out.work.extend(self.queues.long_calls.end_turn(now.time));
+        has_more_work |= core.draft.end_turn();
+        has_more_work |= self.speculation.end_turn(core, RECLAIM_KEYS_PER_TURN);
+        has_more_work |= victims::is_due(core, now);
+        has_more_work |= core.raft.has_new_reads() && core.raft.fault().is_none();
+        if let Some(query) = self.queues.long_calls.end_turn(now.time) {
+            core.out.work.push(query);
+        }
+
         if let Some(fault) = core.raft.fault() {
             core.fault.get_or_insert_with(|| fault.to_string());
         }
@@ -408,14 +439,20 @@ impl Group {
             self.queues.end_all(core, &error);
             core.outputs.push_back(Output::Unavailable(error));
         }
+
+        // The leader chooses the keys to evict, but doesn't see the reads of its followers.
         if let Some(hashes) = core.evictions.take_read_keys(now.time)
-            && let Some(leader) = core.raft.leader().filter(|_| !core.leads)
+            && let Some(leader) = core.raft.leader()
+            && !core.leads
             && core.fsm.format().has(Feature::FollowerReadHints)
         {
             core.send(leader, PeerMessage::ReadKeys(hashes));
         }
         self.disk_check.send_reports(core, &self.instances, now.time, &ready.messages);
-        ready.messages.into_iter().for_each(|envelope| ticks::send(core, now, envelope));
+        for envelope in ready.messages {
+            ticks::send(core, now, envelope);
+        }
+
         let has_stopped = self.stopping.is_some_and(|stopping| stopping.is_done(core, now.time));
         Effects {
             truncated: ready.truncated,

@@ -43,7 +43,8 @@ impl SharedPush {
 
 impl From<&SharedPush> for Push {
     fn from(push: &SharedPush) -> Self {
-        let (resp2, resp3) = (push.joined(false), push.joined(true));
+        let resp2 = push.joined(false);
+        let resp3 = push.joined(true);
         Self { to: push.to.clone(), resp2, resp3, confirms: push.confirms }
     }
 }

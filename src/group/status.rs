@@ -54,7 +54,8 @@ impl Group {
     /// Whether all entries of the log are applied, apart from memory settings that this node has
     /// just proposed by itself.
     pub fn has_applied_all_requests(&self) -> bool {
-        let (applied, last) = (self.core.raft.applied(), self.core.raft.last());
+        let applied = self.core.raft.applied();
+        let last = self.core.raft.last();
         applied == last || (last == self.memory.proposed && applied.index == last.index.prev())
     }
 
@@ -153,10 +154,12 @@ impl Group {
     /// A process instance that has subscriptions, but is no member's present instance or has been
     /// silent for the request timeout. Only a leader finds any.
     pub(crate) fn ended_subscriber_instance(&self, now: Time) -> Option<u64> {
-        let (core, raft) = (&self.core, &self.core.raft);
+        let core = &self.core;
+        let raft = &core.raft;
         if !core.leads || core.fsm.is_applying() {
             return None;
         }
+
         let runs = pubsub::runs(|key| Some(core.fsm.find(key)?.object()));
         runs.into_iter().find_map(|(node, run)| {
             let node = NodeId(node);
@@ -182,8 +185,10 @@ impl Group {
         if let Some(reason) = explain_too_small(&self.core, name, *machine_limit_bytes) {
             log::warn!("{reason}");
         }
+
         let Config { name, memory, default_memory_bytes, .. } = &mut self.core.config;
-        if let Some(default_bytes) = default_memory_bytes.take().filter(|&it| memory.bytes > it) {
+        let Some(default_bytes) = default_memory_bytes.take() else { return };
+        if memory.bytes > default_bytes {
             log::warn!(
                 "{name} holds more data than the default limit of {default_bytes} bytes, so its \
                  limit is {} bytes: give it more memory, or set --max-memory-bytes",
@@ -249,7 +254,7 @@ impl Group {
             expiring_collections: self.core.fsm.expiring_collections(),
             format: self.core.fsm.format(),
             election_timeout: self.core.raft.election_timeout(),
-            shards: self.core.fsm.standing().map_or(0, |it| it.map.shards.len()),
+            shards: self.core.fsm.standing().map_or(0, |own| own.map.shards.len()),
             is_sharded: self.core.fsm.is_sharded(),
             notifies_all_shards: self.core.fsm.notifies_all_shards(),
             noted_backup_ms: self.core.fsm.last_backup_ms(),
@@ -343,13 +348,16 @@ impl Group {
     /// The note for the next start. `None` in format 1, and while this node isn't up to date.
     pub fn clock_note(&self, now: Now) -> Option<ClockNote> {
         let core = &self.core;
-        let is_known = core.is_current() && core.fsm.format().has(Feature::ClockOffset);
+        if !core.is_current() || !core.fsm.format().has(Feature::ClockOffset) {
+            return None;
+        }
+
         // A clock that went back must not be trusted after the next start either.
-        let doubted = core.config.clock_note.filter(|_| core.clock.ignores_wall);
+        let earlier_note = core.config.clock_note.filter(|_| core.clock.ignores_wall);
         Some(ClockNote {
-            log_ms: core.clock.estimate_ms(now).filter(|_| is_known)?,
+            log_ms: core.clock.estimate_ms(now)?,
             offset_ms: core.fsm.wall_offset_ms(),
-            wall_ms: now.wall_ms.max(doubted.map_or(0, |note| note.wall_ms)),
+            wall_ms: now.wall_ms.max(earlier_note.map_or(0, |note| note.wall_ms)),
             boot: core.config.boot,
             boot_ms: now.time.micros() / 1000,
         })
@@ -373,7 +381,9 @@ impl Group {
         if percent >= MEMORY_WARNING_PERCENT && may_refuse {
             warnings.push(warnings::memory_nearly_full(percent));
         }
-        if let Some(mode) = self.core.fsm.import_mode().filter(|_| self.core.leads) {
+        if let Some(mode) = self.core.fsm.import_mode()
+            && self.core.leads
+        {
             let effect = match mode {
                 Mode::Merge => "no slot moves",
                 Mode::Copy => "no key is evicted",
@@ -422,12 +432,14 @@ impl Group {
             let reason = "this node is loading a snapshot: retry later";
             return Reply::Error(crate::request::ErrorKind::NotServing, reason.to_owned());
         }
+
         let now_ms = self.core.log_time_ms(now);
         let is_found = self.core.fsm.find(key).is_some_and(|item| item.is_live(now_ms));
         self.core.counts.count_lookup(is_found);
         if !is_found {
             return Reply::Answers(vec![Answer::Item(None)]);
         }
+
         let usage = self.core.evictions.usage_of(key, &self.core.fsm, now.time);
         Reply::Answers(usage.map(|number| Answer::Integer(number.into())).into())
     }

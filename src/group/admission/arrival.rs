@@ -21,12 +21,13 @@ impl Group {
             let reason = "this node is stopping, not applied: use another node";
             return Err((ErrorKind::NoLeader, reason.to_owned()));
         }
+
         let is_full = count + self.pending_requests() >= self.core.config.max_pending_requests
             || bytes + self.queues.reads.bytes() >= self.core.config.max_pending_bytes;
         if is_full || self.tasks.is_too_many(request) {
-            let reason = TOO_MANY_PENDING;
-            return Err((ErrorKind::Busy, reason.to_owned()));
+            return Err((ErrorKind::Busy, TOO_MANY_PENDING.to_owned()));
         }
+
         match request {
             Request::Run { batch, .. } => {
                 self.core.fsm.check(batch).map_err(|reason| (ErrorKind::Invalid, reason))

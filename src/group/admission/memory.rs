@@ -58,6 +58,7 @@ pub fn check_write(core: &Core, now: Now, cost: Cost) -> Verdict {
     if is_busy {
         return Verdict::WaitForWork;
     }
+
     match check_memory(core, cost) {
         Verdict::Admit if cost.may_exceed_limit => Verdict::Try,
         verdict => verdict,
@@ -74,6 +75,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
     if core.backlog.wanted_bytes.is_some() && reserve < Reserve::Whole {
         return Verdict::WaitForMemory;
     }
+
     let limit_bytes = core.config.memory.bytes;
     let used_bytes = core.fsm.memory_bytes();
     let pending = core.backlog.growth();
@@ -105,6 +107,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
             return Verdict::WaitForMemory;
         }
     }
+
     if basis == Basis::Sources && most_bytes > usual_bytes {
         return Verdict::Try;
     }
@@ -116,6 +119,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
     if basis != Basis::Final && used_bytes + max_bytes > ceiling_bytes {
         return Verdict::Try;
     }
+
     // Keys are evicted for the likely growth only, so the rest has to fit above the limit.
     let unsure_bytes = max_bytes.saturating_sub(likely_bytes);
     let fits_after_evictions =

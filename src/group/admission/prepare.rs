@@ -67,6 +67,7 @@ impl Group {
             self.await_own_removals(pending)?;
         }
         check_last_cost(&mut self.core, now, pending, position)?;
+
         if batch_of(&pending.request).is_some_and(Batch::has_script) {
             self.admit_scripts(now, pending)
         } else {
@@ -230,11 +231,13 @@ fn refusal_for_import(core: &Core, request: &Request) -> Option<String> {
     if batch.many().is_some_and(|many| many.count() == 0) {
         return None;
     }
+
     // A leader of an older version wouldn't keep them out.
     if !core.fsm.format().has(Feature::ImportGuard) {
         return is_read_only_step(batch)
             .then(|| explain_format(core, Feature::ImportGuard.first_format()));
     }
+
     // A retry only gets the reply to a write that has had its effect.
     let is_retry = || session.is_some_and(|stamp| core.fsm.is_retry(stamp));
     (is_kept_out(core.fsm.import_mode(), batch) && !is_retry()).then(|| READ_ONLY.to_owned())

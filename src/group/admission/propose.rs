@@ -56,7 +56,9 @@ impl Group {
         admission: Admission,
     ) {
         match admission {
-            Admission::Estimated(cost) => _ = self.start(now, pending, origin, cost, None),
+            Admission::Estimated(cost) => {
+                self.start(now, pending, origin, cost, None);
+            }
             Admission::Tried { cost, stamp_ms } => {
                 // The write of a session may be a retry, which has no effect.
                 let is_certain = matches!(&pending.request, Request::Run { batch, session: None, .. }
@@ -81,9 +83,9 @@ impl Group {
         stamp_ms: Option<u64>,
     ) -> Option<EntryId> {
         let mut write = Write::of(&pending, origin, cost);
-        let reads =
+        let writes_and_reads =
             |batch: &Batch| batch.is_write() && batch.commands.iter().any(Command::has_read_key);
-        if batch_of(&pending.request).is_some_and(reads) {
+        if batch_of(&pending.request).is_some_and(writes_and_reads) {
             write.reader = Some(Box::new(pending.claim.clone()));
         }
 
@@ -92,6 +94,7 @@ impl Group {
             self.core.refuse(write.ticket, kind, reason);
             return None;
         }
+
         victims::choose_for_write(&mut self.core, now, cost.growth.likely_bytes);
         let stamp_ms = stamp_ms.unwrap_or_else(|| self.core.log_time_ms(now));
         self.append_write(now, write, Proposal { stamp_ms, action })
@@ -107,6 +110,7 @@ impl Group {
             self.core.reply(ticket, denial.into());
             return None;
         }
+
         match pending.request {
             Request::Run { batch, consistency, .. } if is_read => {
                 self.queues.start_read(
@@ -140,6 +144,7 @@ impl Group {
                     self.core.reply(ticket, error);
                     return None;
                 }
+
                 match self.wall_clocks.check_absolute_expiry(&self.core, now, &batch, session) {
                     Ok(()) => return Some(Action::Run { batch, session }),
                     Err(reason) => self.core.refuse(ticket, ErrorKind::Refused, &reason),
@@ -154,10 +159,9 @@ impl Group {
             }
             Request::OpenSession => return Some(Action::OpenSession(user)),
             Request::Secure(change) => {
-                let user = self.core.users().get(user);
-                let by = user
-                    .filter(|_| pending.claim.calls != Calls::Exempt)
-                    .map(|user| user.name.clone());
+                let is_of_client = pending.claim.calls != Calls::Exempt;
+                let author = self.core.users().get(user).filter(|_| is_of_client);
+                let by = author.map(|author| author.name.clone());
                 return Some(Action::Secure { change, by });
             }
             Request::Configure(change) if self.core.fsm.memory_settings().is_none() => {
@@ -190,6 +194,7 @@ impl Group {
         let is_certain = batch.guards.is_empty();
         let mut write = Write::of(&pending, origin, cost);
         write.scripts = Some(Box::new(pending.request));
+
         let entry = match self.wall_clocks.check_absolute_expiry(&self.core, now, batch, None) {
             Ok(()) => self.append_write(now, write, proposal),
             Err(reason) => {
@@ -210,6 +215,7 @@ impl Group {
         let changes_slots = matches!(&proposal.action, Action::Shard(change)
             if matches!(**change, Change::Link { .. } | Change::Map(..) | Change::Doubt(_)));
         let is_removal = may_remove(&proposal.action);
+
         let (entry, command) = match core.append(origin, proposal, is_bundle).map_err(explain) {
             Ok(appended) => appended,
             Err((kind, reason)) => {
@@ -225,12 +231,14 @@ impl Group {
             core.last_slot_change = entry;
         }
         core.backlog.add(entry.index, now.time, cost);
+
         let queue = queues.open(ticket);
         queue.last_write = entry;
         if is_removal {
             queue.last_removal = entry;
         }
         queues.last_appended = entry;
+
         let entry_bytes = command.len();
         let original = scripts.map_or(Original::Entry(command), Original::Scripts);
         let original = claim.map(|claim| (original, claim));

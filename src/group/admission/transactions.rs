@@ -30,14 +30,17 @@ pub fn is_transaction(batch: &Batch, calls: &Calls) -> bool {
         [only] => only.steps().len() > 1,
         commands => !commands.is_empty(),
     };
-    has_several
-        && match calls {
-            Calls::Implied => true,
-            Calls::One(_) => false,
-            Calls::Many(_) => !calls.is_bundle(),
-            // With shards, a node sends each shard its part of an import's transaction.
-            Calls::Exempt => step_of(&batch.commands[0]).is_some(),
-        }
+    if !has_several {
+        return false;
+    }
+
+    match calls {
+        Calls::Implied => true,
+        Calls::One(_) => false,
+        Calls::Many(_) => !calls.is_bundle(),
+        // With shards, a node sends each shard its part of an import's transaction.
+        Calls::Exempt => step_of(&batch.commands[0]).is_some(),
+    }
 }
 
 /// The size of the largest reply that the sender of a write can get. Only RESP takes more than the
@@ -62,14 +65,13 @@ pub fn estimate(core: &mut Core, batch: &Batch, calls: &Calls) -> Cost {
 pub fn check_reply(core: &Core, calls: &Calls, reply: &Reply) -> Result<(), Reply> {
     let limit_bytes = reply_limit_bytes(core, calls);
     // Without guards, a batch fails as a whole only because of the size of its answers.
-    let (Reply::Answers(answers), true) = (reply, reply.size_bytes() <= limit_bytes) else {
-        return Err(Reply::too_large_to_answer(limit_bytes));
+    let answers = match reply {
+        Reply::Answers(answers) if reply.size_bytes() <= limit_bytes => answers,
+        _ => return Err(Reply::too_large_to_answer(limit_bytes)),
     };
-    let Some(error) =
-        limit_errors::find_in(answers).or_else(|| answer_limits::find_in(calls, answers))
-    else {
-        return Ok(());
-    };
+
+    let error = limit_errors::find_in(answers).or_else(|| answer_limits::find_in(calls, answers));
+    let Some(error) = error else { return Ok(()) };
     let reason = error.trim_start_matches("ERR ");
     Err(Reply::Error(ErrorKind::Invalid, format!("{reason}; the transaction was not applied")))
 }

@@ -60,6 +60,7 @@ impl Group {
         if pending.claim.calls == Calls::Exempt || always_has_effect(batch) || !batch.is_write() {
             return None;
         }
+
         Some(Box::new(Shortcut {
             read_id: self.core.raft.next_read(),
             last_appended: self.queues.last_appended,
@@ -89,6 +90,7 @@ impl Group {
         if shortcut.kept.is_some() {
             return self.release_kept_reply(now, pending);
         }
+
         // Only running a script shows whether it changes anything. It sees all appended writes.
         if batch.has_script() && self.core.leads {
             if older == Older::Queued && !batch.only_reads() {
@@ -133,8 +135,10 @@ impl Group {
             if batch.has_script() {
                 self.speculation.check_turn()?;
             }
-            let reply = self.reply_without_effect(now, pending, batch);
-            return reply.map_or(Ok(()), |reply| Err(NotTaken::Answered(reply)));
+            return match self.reply_without_effect(now, pending, batch) {
+                Some(reply) => Err(NotTaken::Answered(reply)),
+                None => Ok(()),
+            };
         }
 
         // Both waits run side by side, so that the write needs no second round trip.
@@ -163,10 +167,11 @@ impl Group {
         pending: &mut PendingRequest,
         reply: Reply,
     ) -> Stage<Reply> {
-        let is_next = self.is_next_in_queue(pending);
-        let Some(shortcut) = pending.shortcut.as_mut().filter(|_| is_next) else {
+        if !self.is_next_in_queue(pending) {
             return Ok(reply);
-        };
+        }
+        let Some(shortcut) = &mut pending.shortcut else { return Ok(reply) };
+
         // The speculative state contains all entries of the log, so they needn't be applied.
         let is_due = self.is_confirmed(shortcut.read_id) || self.core.raft.has_read_lease(now.time);
         if !is_due && reply.size_bytes() > MAX_KEPT_BYTES {
@@ -185,6 +190,7 @@ impl Group {
     fn release_kept_reply(&mut self, now: Now, pending: &mut PendingRequest) -> Stage {
         let mut shortcut = pending.shortcut.take().expect("the caller has found a kept reply");
         let kept = shortcut.kept.take().expect("the caller has found a kept reply");
+
         // A later leader's read index may include entries that the script hasn't seen.
         let is_valid = self.core.leads && self.core.raft.term() == kept.term;
         if is_valid && self.is_confirmed(shortcut.read_id) {
@@ -246,11 +252,13 @@ impl Group {
         if !has_memory || !is_allowed || batch.format() > core.fsm.format() {
             return None;
         }
-        let leader_time_ms = if core.leads { 0 } else { core.clock.leader_log_time.1 };
+
+        let leader_time_ms = if core.leads { 0 } else { core.clock.leader_time_ms() };
         let until_ms = core.log_time_ms(now).max(leader_time_ms);
         if batch.has_script() {
             return speculation.run_at_follower(core, now, pending, batch, until_ms);
         }
+
         let short_rows = core.config.short_rows();
         core.fsm.lookups().begin();
         let reply = queues.long_calls.try_write(&core.fsm, batch, until_ms, short_rows);

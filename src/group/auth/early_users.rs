@@ -25,15 +25,29 @@ impl EarlyUsers {
     /// A newcomer knows only the password that it was started with. A member uses all changes of
     /// users in its log, because it can't tell which of them it had applied.
     pub fn at_start(config: &Config, raft: &Raft, fsm: &Fsm) -> Option<Self> {
-        let adds_node = |entry: &Entry| matches!(&entry.payload, Payload::Membership(it) if it.contains(raft.id()));
-        if !raft.applied_membership().contains(raft.id()) && !raft.unapplied().any(adds_node) {
-            let mut users = Users::default();
-            for (change, id) in config.founding_changes().iter().zip(1..) {
-                users = users.changed(id, change).unwrap_or(users);
-            }
-            return Some(Self { users: Arc::new(users.provisional()), until: None });
+        let adds_node = |entry: &Entry| match &entry.payload {
+            Payload::Membership(membership) => membership.contains(raft.id()),
+            _ => false,
+        };
+        let is_member =
+            raft.applied_membership().contains(raft.id()) || raft.unapplied().any(adds_node);
+        if is_member { Self::of_log(raft, fsm) } else { Some(Self::of_flags(config)) }
+    }
+
+    /// The users that a cluster would have if this node bootstrapped it.
+    fn of_flags(config: &Config) -> Self {
+        let mut users = Users::default();
+        for (change, id) in config.founding_changes().iter().zip(1..) {
+            users = users.changed(id, change).unwrap_or(users);
         }
-        let (mut users, mut until, mut format) = (Arc::clone(fsm.users()), None, fsm.format());
+        Self { users: Arc::new(users.provisional()), until: None }
+    }
+
+    /// The users after all entries of the log; `None` if no unapplied entry changes them.
+    fn of_log(raft: &Raft, fsm: &Fsm) -> Option<Self> {
+        let mut users = Arc::clone(fsm.users());
+        let mut until = None;
+        let mut format = fsm.format();
         for entry in raft.unapplied() {
             if let Payload::Format { format: raised, .. } = entry.payload {
                 format = raised;
@@ -41,7 +55,8 @@ impl EarlyUsers {
                 && let Some(change) = Proposal::security_change(command)
                 && let Ok(changed) = users.changed_in(format, entry.id.index.0, &change)
             {
-                (users, until) = (Arc::new(changed), Some(entry.id));
+                users = Arc::new(changed);
+                until = Some(entry.id);
             }
         }
         until.is_some().then_some(Self { users, until })
@@ -50,7 +65,8 @@ impl EarlyUsers {
     /// The users of a new node that knows no password and joins a cluster with authentication. They
     /// admit no client.
     pub fn locked() -> Self {
-        let (name, rules) = (DEFAULT_USER.to_owned(), vec![Rule::ResetPasswords]);
+        let name = DEFAULT_USER.to_owned();
+        let rules = vec![Rule::ResetPasswords];
         let users = Users::default().changed(1, &SecurityChange::SetUser { name, rules });
         Self { users: Arc::new(users.expect("the rule is valid").provisional()), until: None }
     }

@@ -57,24 +57,28 @@ pub struct KeyHolders {
 impl KeyHolders {
     /// Records the end of a visit.
     pub fn note(&mut self, node: NodeId, now: Time, visit: Visit) {
-        self.confirmed.extend(visit.stored.iter().map(|&stamp| (node, stamp)));
+        if let Ok(stamp) = visit.stored {
+            self.confirmed.insert(node, stamp);
+        }
         self.visits.insert(node, (now, visit));
     }
 
     /// Whether a node has yet to confirm a change of this ring.
     pub fn lags(&self, node: NodeId, ring: &KeyRing) -> bool {
-        let is_outdated = self.confirmed.get(&node).is_some_and(|&it| it != ring.stamp);
+        let is_outdated = self.confirmed.get(&node).is_some_and(|&stamp| stamp != ring.stamp);
         is_outdated || (ring.is_changing() && self.stamp_of(node).is_none())
     }
 
     /// The stamp that a node has confirmed at its last visit.
     pub fn stamp_of(&self, node: NodeId) -> Option<Stamp> {
-        self.visits.get(&node)?.1.stored.as_ref().ok().copied()
+        let (_, visit) = self.visits.get(&node)?;
+        visit.stored.as_ref().ok().copied()
     }
 
     /// Why the last visit to a node has failed, if it has.
     pub fn failure_of(&self, node: NodeId) -> Option<&String> {
-        self.visits.get(&node)?.1.stored.as_ref().err()
+        let (_, visit) = self.visits.get(&node)?;
+        visit.stored.as_ref().err()
     }
 }
 
@@ -85,7 +89,8 @@ mod tests {
     #[test]
     fn a_member_lags_until_it_has_dropped_the_old_key() {
         let ring = KeyRing { stamp: (1, 2), ..KeyRing::default() };
-        let (mut holders, down) = (KeyHolders::default(), || Err("down".to_owned()));
+        let mut holders = KeyHolders::default();
+        let down = || Err("down".to_owned());
         let lags = [Ok((1, 1)), down(), Ok((1, 2)), down()].map(|stored| {
             let visit = Visit { offered: ring.stamp, stored, tls_problem: None };
             holders.note(NodeId(1), Time::ZERO, visit);

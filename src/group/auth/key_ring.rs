@@ -88,23 +88,33 @@ impl KeyRing {
         epoch: u64,
         others: &[Option<Stamp>],
     ) -> Option<KeyChange> {
-        let is_overtaken = others.iter().any(|&other| other > Some(self.stamp));
-        if self.stamp.0 > term {
-            None
-        } else if self.keys.is_empty() || (!self.is_changing() && self.epoch != epoch) {
-            Some(KeyChange::Draw(epoch))
-        } else if self.stamp.0 < term && (self.is_changing() || !self.is_demanded || is_overtaken) {
-            Some(KeyChange::Restamp)
-        } else {
-            let is_confirmed = others.iter().all(|&other| other == Some(self.stamp));
-            (self.is_changing() && is_confirmed).then_some(KeyChange::Retire)
+        // A leader must not change the ring of a later leader.
+        let (ring_term, _) = self.stamp;
+        if ring_term > term {
+            return None;
         }
+        if self.keys.is_empty() || (!self.is_changing() && self.epoch != epoch) {
+            return Some(KeyChange::Draw(epoch));
+        }
+
+        // The old key may be dropped only from a ring of this term. And a member with a higher
+        // stamp would refuse this ring.
+        let is_overtaken = others.iter().any(|&other| other > Some(self.stamp));
+        if ring_term < term && (self.is_changing() || !self.is_demanded || is_overtaken) {
+            return Some(KeyChange::Restamp);
+        }
+
+        let is_confirmed = others.iter().all(|&other| other == Some(self.stamp));
+        (self.is_changing() && is_confirmed).then_some(KeyChange::Retire)
     }
 
     /// Makes a change as the leader of `term`. `random` becomes the new key, if the change adds
     /// one.
     pub fn change(&mut self, change: KeyChange, term: u64, random: [u8; 32]) {
-        self.stamp = (term, if self.stamp.0 == term { self.stamp.1.saturating_add(1) } else { 1 });
+        let (ring_term, last_number) = self.stamp;
+        let number = if ring_term == term { last_number.saturating_add(1) } else { 1 };
+        self.stamp = (term, number);
+
         match change {
             KeyChange::Draw(epoch) => {
                 self.keys.push(NodeKey(random));
@@ -122,6 +132,7 @@ impl KeyRing {
         if other.is_changing() && other.keys.last() == self.keys.first() {
             other.keys.remove(0);
         }
+
         let is_same_cluster = self.cluster == other.cluster;
         let is_demanded = other.is_demanded || (is_same_cluster && self.is_demanded);
         if !is_same_cluster || other.stamp >= self.stamp {

@@ -70,12 +70,9 @@ fn next_change(core: &Core, ring: &KeyRing) -> Option<KeyChange> {
 
 /// Whether all other shards accept the newest key.
 fn is_known_to_shards(core: &Core, ring: &KeyRing) -> bool {
-    let own = core
-        .fsm
-        .standing()
-        .filter(|it| it.is_listed() && it.map.revision > 0)
-        .and_then(|it| it.map.get(ring.cluster));
-    own.is_none_or(|it| it.keys_are_spread && it.keys.last() == ring.public_keys().last())
+    let linked = core.fsm.standing().filter(|own| own.is_listed() && own.map.revision > 0);
+    let Some(shard) = linked.and_then(|own| own.map.get(ring.cluster)) else { return true };
+    shard.keys_are_spread && shard.keys.last() == ring.public_keys().last()
 }
 
 pub fn work(core: &Core, now: Time) -> Option<KeyWork> {
@@ -83,6 +80,7 @@ pub fn work(core: &Core, now: Time) -> Option<KeyWork> {
     if let Some(change) = next_change(core, ring) {
         return Some(KeyWork::Change(change, core.raft.term().0, ring.stamp));
     }
+
     let checks_tls = core.config.has_certificate && !core.users().requires_tls;
     let is_due = |node| {
         core.keys.visits.get(&node).is_none_or(|(at, visit)| {
@@ -90,12 +88,15 @@ pub fn work(core: &Core, now: Time) -> Option<KeyWork> {
             visit.offered != ring.stamp || (is_repeated && now >= *at + VISIT_INTERVAL)
         })
     };
+
     // An address that a connection has announced isn't used, because the old key is enough for that.
-    let members = core.raft.membership().iter().map(|(node, it)| {
-        (node, Recipient { address: it.peer_address.clone(), newcomer: None, is_invited: false })
+    let members = core.raft.membership().iter().map(|(node, member)| {
+        let address = member.peer_address.clone();
+        (node, Recipient { address, newcomer: None, is_invited: false })
     });
     let nodes = members.chain(core.keys.newcomers.clone());
-    Some(KeyWork::Visit(nodes.filter(|it| it.0 != core.raft.id() && is_due(it.0)).collect()))
+    let due = nodes.filter(|&(node, _)| node != core.raft.id() && is_due(node));
+    Some(KeyWork::Visit(due.collect()))
 }
 
 /// The stamp of the leader's ring, unless that is about to change.
@@ -111,8 +112,9 @@ pub fn await_newcomer(core: &mut Core, node: NodeId, recipient: Recipient) -> Op
     if let Some(failure) = core.keys.failure_of(node) {
         return Some(refused(format!("the node can't be given the node key: {failure}")));
     }
+
     core.keys.newcomers.insert(node, recipient);
-    let has_ring = settled_stamp(core).is_some_and(|it| core.keys.stamp_of(node) == Some(it));
+    let has_ring = settled_stamp(core).is_some_and(|stamp| core.keys.stamp_of(node) == Some(stamp));
     (!has_ring).then_some(Step::Wait)
 }
 
@@ -120,6 +122,7 @@ pub fn await_newcomer(core: &mut Core, node: NodeId, recipient: Recipient) -> Op
 pub fn await_members(core: &mut Core) -> Option<Step> {
     core.keys.ring.as_ref()?;
     core.keys.is_upgrading = true;
+
     let missing = match settled_stamp(core) {
         Some(stamp) => list(core, |node| core.keys.stamp_of(node) != Some(stamp))?,
         None => core.config.name.clone(),
@@ -144,14 +147,18 @@ fn joined(mut names: Vec<String>) -> Option<String> {
 /// Names the members that keep an old key valid.
 pub fn warning(core: &Core) -> Option<Warning> {
     let ring = leaders_ring(core)?;
-    let is_undrawn = !ring.is_changing() && ring.epoch != core.fsm.users().key_epoch;
-    let own = || (is_undrawn || ring.is_changing()).then(|| core.config.name.clone());
-    let names = list(core, |node| is_undrawn || core.keys.lags(node, ring));
-    if names.is_none() && ring.is_changing() && !is_known_to_shards(core, ring) {
+    let needs_new_key = !ring.is_changing() && ring.epoch != core.fsm.users().key_epoch;
+    let lagging = list(core, |node| needs_new_key || core.keys.lags(node, ring));
+    if lagging.is_none() && ring.is_changing() && !is_known_to_shards(core, ring) {
         let condition = "all shards have the new one: see `cachecli shards`";
         return Some(warnings::old_node_key_valid(condition));
     }
-    let names = names.or_else(own)?;
+
+    let names = match lagging {
+        Some(names) => names,
+        None if needs_new_key || ring.is_changing() => core.config.name.clone(),
+        None => return None,
+    };
     let condition = format!("these members have confirmed the new one, or are removed: {names}");
     Some(warnings::old_node_key_valid(condition))
 }
@@ -162,6 +169,7 @@ pub fn check_certificates(core: &Core) -> Stage {
     if core.keys.ring.is_none() || core.users().requires_tls {
         return Ok(());
     }
+
     let mut problems = Vec::new();
     if !core.config.has_certificate {
         problems.push(format!("{} (it was started without --tls-ca)", core.config.name));
@@ -170,8 +178,9 @@ pub fn check_certificates(core: &Core) -> Stage {
         let Some((_, visit)) = core.keys.visits.get(&node) else {
             return Err(Wait::Certificates.into());
         };
-        let problem = visit.tls_problem.as_ref();
-        problems.extend(problem.map(|problem| format!("{} ({problem})", core.raft.name_of(node))));
+        if let Some(problem) = &visit.tls_problem {
+            problems.push(format!("{} ({problem})", core.raft.name_of(node)));
+        }
     }
 
     let Some(names) = joined(problems) else { return Ok(()) };

@@ -43,13 +43,12 @@ impl Passwords {
         }
         self.next_at = now.time + INTERVAL;
         self.log_changes(core);
+
         let Some((password, tag)) = own_candidate(core) else { return };
-        let members: Vec<_> = core.raft.membership().iter().map(|(node, _)| node).collect();
-        for node in members {
-            if node != core.raft.id() {
-                core.send(node, PeerMessage::PasswordTag(tag));
-            }
+        for node in core.other_members() {
+            core.send(node, PeerMessage::PasswordTag(tag));
         }
+
         // The first shard decides the users of all.
         let decides = core.leads && core.fsm.standing().is_none_or(|own| own.is_first());
         if decides && self.offered <= core.applied && self.differing(core, tag).is_empty() {
@@ -61,23 +60,19 @@ impl Passwords {
     }
 
     fn log_changes(&mut self, core: &Core) {
-        let (name, mode) = (&core.config.name, core.users().login_mode());
-        match mode {
-            _ if self.logged_mode.replace(mode) == Some(mode) => {}
-            LoginMode::Open => log::info!(
-                "{name}: the cluster has no authentication, so any client can use it without a \
-                 password; `cachecli passwd` enables authentication"
-            ),
-            LoginMode::Optional => log::info!(
-                "{name}: the cluster still serves clients without its password; `cachecli passwd \
-                 --require` makes the password mandatory"
-            ),
-            LoginMode::Required => log::info!("{name}: clients have to log in"),
+        let name = &core.config.name;
+        let mode = core.users().login_mode();
+        if self.logged_mode != Some(mode) {
+            self.logged_mode = Some(mode);
+            log_login_mode(name, mode);
         }
+
         let withheld = awaited(core).map(|_| warnings::keys_withheld(name));
         let warning = withheld.or_else(|| self.warning(core));
         if warning != self.logged_warning {
-            warning.iter().for_each(|warning| log::warn!("{name}: {warning}"));
+            if let Some(warning) = &warning {
+                log::warn!("{name}: {warning}");
+            }
             self.logged_warning = warning;
         }
     }
@@ -97,21 +92,41 @@ impl Passwords {
     /// Says why a password that was given at startup has no effect, if so.
     pub fn warning(&self, core: &Core) -> Option<Warning> {
         let tag = own_candidate(core).map(|(_, tag)| tag).or(self.tags.values().next().copied());
-        if let Some(tag) = tag.filter(|_| awaits_password(core)) {
-            let names = Some(self.differing(core, tag).join(", ")).filter(|it| !it.is_empty())?;
+        if let Some(tag) = tag
+            && awaits_password(core)
+        {
+            let names = self.differing(core, tag).join(", ");
+            if names.is_empty() {
+                return None;
+            }
             return Some(warnings::authentication_off(format!(
                 "these members are down or weren't started with the same password: {names}"
             )));
         }
+
         let (name, password) = core.config.credentials.as_ref()?;
         let user = core.users().find(name.as_bytes());
         if user.is_some_and(|user| user.passwords.contains(password)) {
-            None
-        } else if !core.latest_format().has(Feature::Users) {
-            Some(warnings::authentication_off("a password needs `cachecli upgrade`"))
-        } else {
-            Some(warnings::password_unknown(format!("{name:?}")))
+            return None;
         }
+        if !core.latest_format().has(Feature::Users) {
+            return Some(warnings::authentication_off("a password needs `cachecli upgrade`"));
+        }
+        Some(warnings::password_unknown(format!("{name:?}")))
+    }
+}
+
+fn log_login_mode(name: &str, mode: LoginMode) {
+    match mode {
+        LoginMode::Open => log::info!(
+            "{name}: the cluster has no authentication, so any client can use it without a \
+             password; `cachecli passwd` enables authentication"
+        ),
+        LoginMode::Optional => log::info!(
+            "{name}: the cluster still serves clients without its password; `cachecli passwd \
+             --require` makes the password mandatory"
+        ),
+        LoginMode::Required => log::info!("{name}: clients have to log in"),
     }
 }
 
@@ -137,7 +152,11 @@ fn awaits_password(core: &Core) -> bool {
 /// This node's password and its tag, if the cluster could take it.
 fn own_candidate(core: &Core) -> Option<(PasswordHash, u64)> {
     let (name, password) = core.config.credentials.as_ref()?;
-    let salted = [&core.config.cluster?.0.to_le_bytes()[..], &password.0].concat();
-    let candidate = || (*password, PasswordHash::of(&salted).fingerprint());
-    (name == DEFAULT_USER && awaits_password(core)).then(candidate)
+    let cluster = core.config.cluster?;
+    if name != DEFAULT_USER || !awaits_password(core) {
+        return None;
+    }
+
+    let salted = [&cluster.0.to_le_bytes()[..], &password.0].concat();
+    Some((*password, PasswordHash::of(&salted).fingerprint()))
 }

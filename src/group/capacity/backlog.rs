@@ -98,8 +98,8 @@ impl Backlog {
 
     /// Removes the entries that are applied.
     pub fn release(&mut self, applied: Index) {
-        while let Some(Proposed { cost, .. }) = self.entries.pop_front_if(|it| it.index <= applied)
-        {
+        let is_applied = |proposed: &mut Proposed| proposed.index <= applied;
+        while let Some(Proposed { cost, .. }) = self.entries.pop_front_if(is_applied) {
             self.growth -= cost.growth;
             if cost.basis == Basis::Sources {
                 self.result_bytes -= cost.growth.max_bytes;

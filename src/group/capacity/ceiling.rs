@@ -53,7 +53,8 @@ impl Ceiling {
     /// The size above which writes that add data wait for evictions.
     pub fn eviction_bytes(&self, config: &Config) -> u64 {
         let eighth_bytes = self.base_bytes.saturating_add(self.base_bytes / RESERVE_DIVISOR);
-        eighth_bytes.min(self.bytes_for(config, Reserve::None, true))
+        let can_evict = true;
+        eighth_bytes.min(self.bytes_for(config, Reserve::None, can_evict))
     }
 
     /// The most that a script or a transaction may add while it runs on the speculative state: the

@@ -85,7 +85,7 @@ struct Victim {
     hash: u64,
     version: u64,
     memory_bytes: u64,
-    has_deadline: bool,
+    has_expiry_time: bool,
 }
 
 /// The victims of an entry that is not applied yet.
@@ -243,12 +243,15 @@ impl Evictions {
         if !self.is_by_usage() {
             return;
         }
+
         if !fsm.format().has(Feature::ReadHintsWithSlots) {
             if self.read_elsewhere.len() >= MAX_READ_ELSEWHERE {
                 self.read_elsewhere.clear();
             }
-            return self.read_elsewhere.extend(hashes);
+            self.read_elsewhere.extend(hashes);
+            return;
         }
+
         for &hint in hashes {
             if let Some(bits) = fsm.hinted_usage_mut(hint) {
                 *bits = Usage(*bits).after_use(now, self.rng.random()).0;
@@ -263,7 +266,8 @@ impl Evictions {
         let usage = Usage(fsm.store().usage(key).unwrap_or(0));
         let mut idle_s = usage.idle(now) / 4;
         if !self.is_by_usage() {
-            let known_s = now.since(*self.asked_at.get_or_insert(now)).as_secs();
+            let asked_at = *self.asked_at.get_or_insert(now);
+            let known_s = now.since(asked_at).as_secs();
             idle_s = idle_s.min(u32::try_from(known_s).unwrap_or(u32::MAX));
         }
         [idle_s, usage.frequency(now).into()]
@@ -280,13 +284,16 @@ impl Evictions {
                 samples += 1;
                 self.take_sample(fsm, now);
             }
-            let candidate = self.sample.pop();
-            let Some(victim) = candidate.and_then(|it| self.victim_for(it, fsm)) else { continue };
+
+            let Some(candidate) = self.sample.pop() else { continue };
+            let Some(victim) = self.victim_for(candidate, fsm) else { continue };
             // Followers may have read all keys, so the last sample gives a victim anyway.
-            if self.read_elsewhere.remove(&victim.hash) && samples < MAX_SAMPLES {
+            let was_read_elsewhere = self.read_elsewhere.remove(&victim.hash);
+            if was_read_elsewhere && samples < MAX_SAMPLES {
                 self.note_use_of(&victim.key, fsm, now);
                 continue;
             }
+
             self.victims_left -= 1;
             self.victim_hashes.insert(victim.hash);
             self.victim_bytes += victim.memory_bytes;
@@ -305,6 +312,7 @@ impl Evictions {
         };
         // A larger sample of a small data set would only have the same keys more often.
         let wanted_keys = most_keys.min(keys_per_victim + fsm.keys() as usize);
+
         let mut candidates = std::mem::take(&mut self.sample).into_vec();
         candidates.clear();
         while candidates.len() < wanted_keys {
@@ -317,6 +325,7 @@ impl Evictions {
                 break;
             }
         }
+
         self.victims_left = candidates.len().div_ceil(keys_per_victim);
         self.sample = candidates.into();
     }
@@ -347,7 +356,7 @@ impl Evictions {
                     hash,
                     version: item.version(),
                     memory_bytes: item.memory_bytes(),
-                    has_deadline: item.deadline_ms() != NEVER,
+                    has_expiry_time: item.deadline_ms() != NEVER,
                 });
             }
         }
@@ -377,7 +386,8 @@ impl Evictions {
 
     /// The batch that deletes the chosen victims, if there are any.
     pub fn batch(&self) -> Option<Batch> {
-        let commands: Vec<Command> = self.chosen.iter().map(|it| self.eviction_of(it)).collect();
+        let commands: Vec<Command> =
+            self.chosen.iter().map(|victim| self.eviction_of(victim)).collect();
         (!commands.is_empty()).then_some(Batch::all(commands))
     }
 
@@ -388,7 +398,7 @@ impl Evictions {
         let was_spared = self.spared.contains(&victim.hash);
         let (condition, removal) = if was_spared && !is_volatile {
             (Condition::Always, Command::Delete(key.clone()))
-        } else if was_spared && victim.has_deadline {
+        } else if was_spared && victim.has_expiry_time {
             // A pending write may remove the expiry time, and the key then has to stay.
             let only = Only::IfAny;
             let removal =
@@ -421,8 +431,9 @@ impl Evictions {
                 self.spared.clear();
             }
             for (&hash, answer) in proposed.hashes.iter().zip(answers) {
-                if matches!(answer, Answer::Nested(Some(steps)) if steps[..] == [Answer::Integer(1)])
-                {
+                let is_deleted = matches!(answer, Answer::Nested(Some(steps))
+                    if steps[..] == [Answer::Integer(1)]);
+                if is_deleted {
                     self.evicted += 1;
                     self.spared.remove(&hash);
                 } else {
@@ -430,6 +441,7 @@ impl Evictions {
                 }
             }
         }
+
         self.on_skipped(entry);
     }
 
@@ -482,11 +494,14 @@ mod tests {
             if self.fsm.find(&key).is_some() {
                 return true;
             }
-            let (value, condition) = (Bytes::from_static(&[7; 100]), Condition::Always);
-            let set = Command::Set { key, value, expiry: Expiry::Never, condition };
+
+            let value = Bytes::from_static(&[7; 100]);
+            let set =
+                Command::Set { key, value, expiry: Expiry::Never, condition: Condition::Always };
             let set = Batch::of(set);
             self.apply(set.clone());
             self.evictions.note_writes(&set.commands, &mut self.fsm, now);
+
             while self.fsm.memory_bytes() - self.evictions.victim_bytes > self.limit_bytes {
                 assert!(self.evictions.choose_victim(&mut self.fsm, now));
             }
@@ -508,7 +523,9 @@ mod tests {
     impl Exact {
         fn look_up(&mut self, key: u32, room: usize) -> bool {
             let found = self.order.iter().rposition(|&other| other == key);
-            found.and_then(|at| self.order.remove(at));
+            if let Some(position) = found {
+                self.order.remove(position);
+            }
             self.order.push_back(key);
             if self.order.len() > room {
                 self.order.pop_front();
@@ -542,11 +559,13 @@ mod tests {
         const KEYS: usize = 10_000;
         const ROOM: usize = 1000;
         let mut sums = Vec::new();
-        (1..=KEYS).fold(0.0, |sum, rank| {
-            sums.push(sum + 1.0 / rank as f64);
-            sum + 1.0 / rank as f64
-        });
+        let mut sum = 0.0;
+        for rank in 1..=KEYS {
+            sum += 1.0 / rank as f64;
+            sums.push(sum);
+        }
         let names: Vec<Bytes> = (0..KEYS).map(|i| name_of(i).into()).collect();
+
         let cache = |policy| Cache {
             fsm: Fsm::new(Limits::default()),
             evictions: Evictions::new(policy, 1),
@@ -555,16 +574,20 @@ mod tests {
         let policies =
             [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu, EvictionPolicy::AllKeysRandom];
         let mut caches = policies.map(cache);
-        let (mut exact, mut rng) = (Exact::default(), Xoshiro256PlusPlus::seed_from_u64(7));
+
+        let mut exact = Exact::default();
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(7);
         let mut found = [0; 4];
         for step in 0..100_000 {
-            let (key, now) = (skewed(&mut rng, &sums), Time::from_millis(step * 10));
+            let key = skewed(&mut rng, &sums);
+            let now = Time::from_millis(step * 10);
             let is_counted = usize::from(step >= 20_000);
             found[3] += is_counted * usize::from(exact.look_up(key, ROOM));
             for (cache, found) in caches.iter_mut().zip(&mut found) {
                 *found += is_counted * usize::from(cache.look_up(&names[key as usize], now));
             }
         }
+
         let [lru, lfu, random, exact] = found.map(|found| found / 80);
         println!(
             "found of 1000 look-ups: exact order {exact}, lru {lru}, lfu {lfu}, random {random}"
@@ -583,8 +606,11 @@ mod tests {
             limit_bytes: u64::MAX,
         };
         let names = Vec::from_iter((0..50_000).map(|i| Bytes::from(i.to_string())));
-        names.iter().for_each(|name| _ = cache.look_up(name, Time::ZERO));
+        for name in &names {
+            cache.look_up(name, Time::ZERO);
+        }
         let hashes = Vec::from_iter(names.iter().map(|name| hash_of(&cache.fsm, 0, name)));
+
         for _ in 0..20 {
             cache.evictions.note_read_keys(&hashes, &mut cache.fsm, Time::ZERO);
             assert!(cache.evictions.choose_victim(&mut cache.fsm, Time::ZERO));
@@ -604,6 +630,7 @@ mod tests {
             let name = Bytes::from(vec![i; 60_000]);
             cache.look_up(&name, Time::ZERO);
         }
+
         while !cache.evictions.is_full() {
             assert!(cache.evictions.choose_victim(&mut cache.fsm, Time::ZERO));
         }

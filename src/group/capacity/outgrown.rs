@@ -33,6 +33,7 @@ impl Outgrown {
             stop_serving(core, held_bytes(core));
             self.index = Some(core.applied.index);
         }
+
         // A node that replays its own log after a start may have no message from the leader yet.
         if let Some(index) = self.index
             && let Some(leader_commit) = core.raft.leader_commit()
@@ -50,8 +51,11 @@ impl Outgrown {
         if core.fault.is_none() {
             stop_serving(core, memory_bytes);
             self.index = Some(index);
-        } else if core.wanted_snapshot.since(core.applied.index).is_some_and(|since| index >= since)
-        {
+            return;
+        }
+
+        let wanted_since = core.wanted_snapshot.since(core.applied.index);
+        if wanted_since.is_some_and(|since| index >= since) {
             // This is the requested snapshot, so the present state doesn't fit either.
             stop_serving(core, memory_bytes);
         }
@@ -60,7 +64,8 @@ impl Outgrown {
 
 /// The largest data set that this node holds, if it is a read replica.
 pub(in crate::group) fn replica_machine_bytes(core: &Core) -> Option<u64> {
-    let (own, membership) = (core.raft.id(), core.raft.membership());
+    let own = core.raft.id();
+    let membership = core.raft.membership();
     // A new node gets the entry that adds it only after all earlier ones.
     let is_read_replica = if membership.contains(own) {
         membership.is_read_replica(own)

@@ -41,8 +41,10 @@ pub struct Memory {
     reports: BTreeMap<NodeId, MemoryReport>,
     /// The entry by which this node has last proposed settings.
     pub proposed: EntryId,
-    /// The term of the last report or check, and the time of the next one in that term.
-    next: (Term, Time),
+    /// The term of the last report or check.
+    last_term: Term,
+    /// The time of the next report or check in that term.
+    next_at: Time,
 }
 
 impl Memory {
@@ -56,7 +58,8 @@ impl Memory {
             own_values: flags,
             reports: BTreeMap::new(),
             proposed: EntryId::ZERO,
-            next: (Term(0), Time::ZERO),
+            last_term: Term(0),
+            next_at: Time::ZERO,
         }
     }
 
@@ -65,21 +68,26 @@ impl Memory {
         if core.fsm.memory_settings().is_some() {
             return;
         }
+
         self.own_values = self.own_values.changed(change);
         // A change of the policy alone leaves the default limit in force.
-        core.config.default_memory_bytes.take_if(|_| change.bytes.is_some());
-        core.config.memory.bytes = change.bytes.unwrap_or(core.config.memory.bytes);
+        if let Some(bytes) = change.bytes {
+            core.config.default_memory_bytes = None;
+            core.config.memory.bytes = bytes;
+        }
         core.config.memory.eviction = self.own_values.eviction;
         core.evictions.set_policy(self.own_values.eviction);
     }
 
     /// Notes the report of a member. A new one is checked in this turn.
     pub fn on_report(&mut self, core: &Core, from: NodeId, report: MemoryReport) {
-        if core.leads
-            && core.raft.membership().contains(from)
-            && self.reports.insert(from, report) != Some(report)
-        {
-            self.next.1 = Time::ZERO;
+        if !core.leads || !core.raft.membership().contains(from) {
+            return;
+        }
+
+        let previous = self.reports.insert(from, report);
+        if previous != Some(report) {
+            self.next_at = Time::ZERO;
         }
     }
 
@@ -90,7 +98,7 @@ impl Memory {
 
     /// As a follower, sends this node's report. As the leader, proposes settings that have changed.
     pub fn advance(&mut self, core: &mut Core, now: Now) {
-        let is_due = self.next.0 != core.raft.term() || self.next.1 <= now.time;
+        let is_due = self.last_term != core.raft.term() || self.next_at <= now.time;
         // The first settings follow the entry of an upgrade at once, so that they are those of the
         // leader that was asked for it.
         let format = || if core.leads { core.latest_format() } else { core.fsm.format() };
@@ -101,18 +109,25 @@ impl Memory {
         {
             return;
         }
-        if !core.leads {
+
+        if core.leads {
+            // The new settings are computed from the applied ones, so only one entry is in flight.
+            if self.proposed > core.applied {
+                return;
+            }
+            if let Some(settings) = self.new_settings(core) {
+                let Some(entry) = core.propose(now, Action::UpdateMemory(settings)) else { return };
+                self.proposed = entry;
+            }
+        } else {
             self.reports.clear();
             if let Some(leader) = core.raft.leader() {
                 core.send(leader, PeerMessage::Memory(self.own));
             }
-        } else if self.proposed > core.applied {
-            return;
-        } else if let Some(settings) = self.new_settings(core) {
-            let Some(entry) = core.propose(now, Action::UpdateMemory(settings)) else { return };
-            self.proposed = entry;
         }
-        self.next = (core.raft.term(), now.time + INTERVAL);
+
+        self.last_term = core.raft.term();
+        self.next_at = now.time + INTERVAL;
     }
 
     fn report_of(&self, core: &Core, node: NodeId) -> Option<MemoryReport> {
@@ -127,6 +142,7 @@ impl Memory {
             flags: self.own.flags,
             machine_bytes: self.own.machine_bytes.max(core.config.memory.bytes),
         };
+
         let members = core.raft.membership().iter().map(|(node, _)| node);
         let counted = members.filter(|&node| counts_for_settings(core, node));
         let reports: Vec<_> = counted.map(|node| self.report_of(core, node)).collect();
@@ -147,11 +163,13 @@ impl Memory {
         let Some(settings) = core.fsm.memory_settings() else { return Vec::new() };
         let mut warnings = Vec::new();
         for (node, member) in core.raft.membership().iter() {
-            let (Some(report), name) = (self.report_of(core, node), &member.name) else { continue };
+            let Some(report) = self.report_of(core, node) else { continue };
             if !counts_for_settings(core, node) {
                 // A read replica that is too small says so itself.
                 continue;
             }
+
+            let name = &member.name;
             if report.flags != settings.flags {
                 warnings.push(warnings::memory_flags_differ(name, report.flags, settings.flags));
             }
@@ -164,6 +182,7 @@ impl Memory {
                 warnings.push(warnings::machine_limits_memory(name, report.machine_bytes, bytes));
             }
         }
+
         warnings.sort();
         warnings
     }
@@ -194,10 +213,8 @@ fn explain_much_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option
 /// Says what to do if the limit of a machine is too small for the data set.
 pub fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<Warning> {
     let held_bytes = held_bytes(core);
-    core.fsm
-        .memory_settings()?
-        .is_too_small(machine_bytes, held_bytes)
-        .then(|| warnings::machine_too_small(name, machine_bytes, held_bytes))
+    let is_too_small = core.fsm.memory_settings()?.is_too_small(machine_bytes, held_bytes);
+    is_too_small.then(|| warnings::machine_too_small(name, machine_bytes, held_bytes))
 }
 
 /// The size of the data set once the pending writes are applied.
@@ -214,24 +231,30 @@ fn by_reports(
 ) -> MemorySettings {
     // A machine that is too small or unknown keeps the limit from rising, so that it doesn't run
     // out of memory.
-    let limit_of = |report: &Option<MemoryReport>| match report.map(|it| it.machine_bytes) {
-        Some(bytes) if !old.is_too_small(bytes, held_bytes) => bytes,
+    let limit_of = |report: &Option<MemoryReport>| match report {
+        Some(report) if !old.is_too_small(report.machine_bytes, held_bytes) => report.machine_bytes,
         _ => old.machine_bytes,
     };
     let machine_bytes = reports.iter().map(limit_of).min().unwrap_or(old.machine_bytes);
+
+    // A flag changes only if all members are known to have the same value.
     let Some(reports) = reports.iter().copied().collect::<Option<Vec<_>>>() else {
         return MemorySettings { machine_bytes, ..old };
     };
+    let bytes = common(reports.iter().map(|report| report.flags.bytes));
+    let eviction = common(reports.iter().map(|report| report.flags.eviction));
     let flags = MemoryValues {
-        bytes: common(reports.iter().map(|it| it.flags.bytes)).unwrap_or(old.flags.bytes),
-        eviction: common(reports.iter().map(|it| it.flags.eviction)).unwrap_or(old.flags.eviction),
+        bytes: bytes.unwrap_or(old.flags.bytes),
+        eviction: eviction.unwrap_or(old.flags.eviction),
     };
     MemorySettings { flags, machine_bytes, ..old }
 }
 
 /// The value that all have, if they have the same.
 fn common<T: PartialEq>(mut values: impl Iterator<Item = T>) -> Option<T> {
-    values.next().filter(|first| values.all(|it| it == *first))
+    let first = values.next()?;
+    let are_equal = values.all(|value| value == first);
+    are_equal.then_some(first)
 }
 
 #[cfg(test)]
@@ -255,7 +278,7 @@ mod tests {
             ([Some(50), Some(50), Some(50)], 60, 100, "all machines are too small"),
         ] {
             let report = |machine_bytes| MemoryReport { flags: FLAGS, machine_bytes };
-            let new = by_reports(OLD, &machines.map(|it| it.map(report)), held_bytes);
+            let new = by_reports(OLD, &machines.map(|bytes| bytes.map(report)), held_bytes);
             assert_eq!(new, MemorySettings { machine_bytes: expected, ..OLD }, "{why}");
         }
     }
@@ -265,7 +288,8 @@ mod tests {
         let report = |bytes, eviction| {
             Some(MemoryReport { flags: MemoryValues { bytes, eviction }, machine_bytes: 100 })
         };
-        let (both, policy) = (report(Some(7), AllKeysLru), report(None, AllKeysLru));
+        let both = report(Some(7), AllKeysLru);
+        let policy = report(None, AllKeysLru);
         let flags = |reports: &[_]| by_reports(OLD, reports, 0).flags;
         assert_eq!(flags(&[both, both, report(None, NoEviction)]), FLAGS);
         assert_eq!(flags(&[both, both, None]), FLAGS);

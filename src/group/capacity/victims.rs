@@ -66,6 +66,7 @@ fn may_choose(core: &Core) -> bool {
     let awaits_expiry = is_any_due(core);
     // Sessions can't be evicted. If they fill the memory alone, it helps nothing to evict keys.
     let may_fit = core.fsm.sessions_bytes() < core.config.memory.bytes;
+
     is_current
         && can_propose
         && may_fit
@@ -80,7 +81,9 @@ fn choose(core: &mut Core, now: Now, growth_bytes: u64, max_victims: usize) {
         if !is_allowed(core) || fits(core, growth_bytes) || !may_choose(core) {
             return;
         }
-        if !core.evictions.choose_victim(&mut core.fsm, now.time) {
+
+        let is_found = core.evictions.choose_victim(&mut core.fsm, now.time);
+        if !is_found {
             core.evictions.no_victims_at = Some(core.applied);
         } else if core.evictions.is_full() {
             propose(core, now);

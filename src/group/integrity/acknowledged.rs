@@ -91,8 +91,8 @@ mod tests {
 
     #[test]
     fn a_tail_that_a_later_leader_has_replaced_is_no_loss() {
-        let is_lost = |term, last: (u64, u64)| {
-            acknowledged(3, 10, 1).is_missing_from(Term(term), EntryId::new(last.0, last.1))
+        let is_lost = |term, (last_term, last_index): (u64, u64)| {
+            acknowledged(3, 10, 1).is_missing_from(Term(term), EntryId::new(last_term, last_index))
         };
         assert!(is_lost(3, (3, 9)) && is_lost(3, (2, 15)) && is_lost(2, (2, 15)));
         assert!(!is_lost(3, (3, 10)) && !is_lost(3, (3, 11)));
@@ -101,11 +101,13 @@ mod tests {
 
     #[test]
     fn the_highest_acknowledgement_stays_with_the_instance_that_made_it_first() {
-        let (mut evidence, members) = (Evidence::default(), Membership::default());
+        let mut evidence = Evidence::default();
+        let members = Membership::default();
         for (term, index, run) in [(2, 20, 1), (3, 10, 2), (3, 10, 3), (2, 30, 4)] {
             evidence.note(NodeId(1), acknowledged(term, index, run), &members);
         }
         assert_eq!(evidence.acknowledged[&NodeId(1)], acknowledged(3, 10, 2));
+
         for node in 0..200 {
             evidence.note(NodeId(node), acknowledged(1, 1, 1), &members);
             assert!(evidence.acknowledged.len() <= Evidence::LIMIT);

@@ -96,23 +96,24 @@ impl ProcessInstances {
     fn named_by_leader(&self, core: &Core, node: NodeId) -> Option<Run> {
         let (term, runs) = &self.named;
         let follows = *term == core.raft.term() && core.raft.leader().is_some();
-        runs.iter().find(|it| follows && it.0 == node).map(|&(_, run)| run)
+        if !follows {
+            return None;
+        }
+        runs.iter().find(|&&(named, _)| named == node).map(|&(_, run)| run)
     }
 
     pub fn verdict(&self, core: &Core, node: NodeId, run: Run) -> RunVerdict {
         let is_checked = core.latest_format().has(Feature::CloneCheck) && run != Run::default();
         // A probe can find a clone of this node itself.
         let own = (node == core.raft.id()).then_some(core.config.run);
-        let counted = own.or(self.named_by_leader(core, node)).or(self.of(node));
-        if !is_checked || counted.is_none_or(|counted| counted == run) {
-            RunVerdict::Admitted
-        } else if own.is_some()
-            || self.questions.get(&node).is_some_and(|question| question.is_answered)
-        {
-            RunVerdict::Refused
-        } else {
-            RunVerdict::Pending
+        let admitted = own.or(self.named_by_leader(core, node)).or(self.of(node));
+        if !is_checked || admitted.is_none_or(|admitted| admitted == run) {
+            return RunVerdict::Admitted;
         }
+
+        let is_admitted_alive =
+            own.is_some() || self.questions.get(&node).is_some_and(|question| question.is_answered);
+        if is_admitted_alive { RunVerdict::Refused } else { RunVerdict::Pending }
     }
 
     /// Whether any node refuses this process instance.
@@ -124,11 +125,14 @@ impl ProcessInstances {
         match event {
             RunEvent::Connected(run) => {
                 self.forget(node);
-                self.connected.extend((run != Run::default()).then_some((node, run)));
+                if run != Run::default() {
+                    self.connected.insert(node, run);
+                }
             }
             RunEvent::Appeared(run) => self.ask_earlier_instance(core, now, node, run),
             RunEvent::Refuses => {
-                if self.refused_by.insert(node, now + REFUSAL_LIFETIME).is_none() {
+                let is_new = self.refused_by.insert(node, now + REFUSAL_LIFETIME).is_none();
+                if is_new {
                     log::error!("{}: {}", core.config.name, explain_refusal(core, node));
                 }
             }
@@ -137,20 +141,26 @@ impl ProcessInstances {
 
     fn ask_earlier_instance(&mut self, core: &mut Core, now: Time, node: NodeId, newcomer: Run) {
         let decides = self.named_by_leader(core, node).is_none();
-        if decides && self.verdict(core, node, newcomer) == RunVerdict::Pending {
-            let (deadline, is_answered) = (now + ANSWER_TIMEOUT, false);
-            let new =
-                || Question { number: self.rng.random(), deadline, repeat_at: now, is_answered };
-            let question = self.questions.entry(node).or_insert_with(new);
-            if now >= question.repeat_at {
-                question.repeat_at = now + REPEAT_INTERVAL;
-                core.send(node, PeerMessage::RunQuestion(question.number));
-            }
+        if !decides || self.verdict(core, node, newcomer) != RunVerdict::Pending {
+            return;
+        }
+
+        let question = self.questions.entry(node).or_insert_with(|| Question {
+            number: self.rng.random(),
+            deadline: now + ANSWER_TIMEOUT,
+            repeat_at: now,
+            is_answered: false,
+        });
+        if now >= question.repeat_at {
+            question.repeat_at = now + REPEAT_INTERVAL;
+            core.send(node, PeerMessage::RunQuestion(question.number));
         }
     }
 
     pub fn on_answer(&mut self, now: Time, from: NodeId, number: u64) {
-        if let Some(question) = self.questions.get_mut(&from).filter(|it| it.number == number) {
+        if let Some(question) = self.questions.get_mut(&from)
+            && question.number == number
+        {
             question.is_answered = true;
             self.doubled.insert(from, now + REFUSAL_LIFETIME);
         }
@@ -161,6 +171,7 @@ impl ProcessInstances {
         if report.runs.contains(&(core.raft.id(), core.config.run)) {
             self.refused_by.remove(&from);
         }
+
         // The leader's first report arrives before its first heartbeat.
         if !report.leads || report.term < core.raft.term() {
             return;
@@ -179,16 +190,23 @@ impl ProcessInstances {
         if self.questions.is_empty() && self.refused_by.is_empty() && self.doubled.is_empty() {
             return;
         }
-        let expired: Vec<_> = self.questions.extract_if(.., |_, it| now >= it.deadline).collect();
-        for (node, _) in expired.into_iter().filter(|(_, question)| !question.is_answered) {
-            self.close(core, node);
+
+        let expired: Vec<_> =
+            self.questions.extract_if(.., |_, question| now >= question.deadline).collect();
+        for (node, question) in expired {
+            if !question.is_answered {
+                self.close(core, node);
+            }
         }
+
         self.refused_by.retain(|_, until| now < *until);
         self.doubled.retain(|_, until| now < *until);
     }
 
     fn close(&mut self, core: &mut Core, node: NodeId) {
-        core.out.closed_runs.extend(self.of(node).map(|run| (node, run)));
+        if let Some(run) = self.of(node) {
+            core.out.closed_runs.push((node, run));
+        }
         self.forget(node);
     }
 

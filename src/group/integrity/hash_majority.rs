@@ -21,6 +21,7 @@ pub fn compare_hashes(hashes: &[Option<u64>]) -> Comparison {
     for hash in hashes.iter().flatten() {
         *counts.entry(*hash).or_default() += 1;
     }
+
     let unknown = hashes.iter().filter(|hash| hash.is_none()).count();
     let majority = hashes.len() / 2 + 1;
     match counts.iter().max_by_key(|&(_, count)| *count) {
@@ -37,7 +38,7 @@ mod tests {
 
     #[test]
     fn only_a_majority_of_all_voters_decides() {
-        let (a, b, c) = (Some(1), Some(2), Some(3));
+        let [a, b, c] = [1, 2, 3].map(Some);
         let cases: [(&[Option<u64>], Comparison); 10] = [
             (&[a], Comparison::Majority(1)),
             (&[a, a, None], Comparison::Majority(1)),

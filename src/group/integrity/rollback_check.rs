@@ -56,6 +56,14 @@ const WITNESS_LIFETIME: Duration = Duration::from_millis(300);
 /// After this time without reports from enough voters, the status has a warning.
 const WAIT_WARNING_AFTER: Duration = Duration::from_secs(3);
 
+/// What is known about the log of a member.
+#[derive(Debug, Clone, Copy)]
+struct MemberLog {
+    last: EntryId,
+    /// Whether the member has left consensus, because its committed entries conflict with a leader's.
+    has_diverged: bool,
+}
+
 /// The check of this node's disk, and what it knows about the disks of the others.
 #[derive(Debug)]
 pub struct DiskCheck {
@@ -70,8 +78,8 @@ pub struct DiskCheck {
     /// The other nodes that have said that their disks are stale, and whether that was since they
     /// last connected.
     stale: BTreeMap<NodeId, bool>,
-    /// The last entry that each other member has reported, and whether its log has diverged.
-    logs: BTreeMap<NodeId, (EntryId, bool)>,
+    /// The log of each other member, as of its last report.
+    logs: BTreeMap<NodeId, MemberLog>,
     /// The advice that was last logged, while too few usable voters are left for a majority.
     logged_advice: Option<Warning>,
     /// The times of the first and of the last report to all members.
@@ -95,6 +103,7 @@ impl DiskCheck {
             reported_at: None,
             reported: Report::default(),
         };
+
         // The journal may have been rolled back, but not the file with the acknowledged indexes.
         let own = check.evidence.acknowledged.get(&core.raft.id());
         check.evidence.is_lost |= own.is_some_and(|own| check.proves_loss(core, own));
@@ -110,7 +119,7 @@ impl DiskCheck {
     /// report its acknowledged indexes first. Otherwise this process could acknowledge new entries.
     /// That would overwrite the index which proves that its disk is stale.
     pub fn accepts_from(&self, node: NodeId) -> bool {
-        !self.evidence.is_lost && self.witnesses.as_ref().is_none_or(|it| it.contains(&node))
+        !self.evidence.is_lost && self.witnesses.as_ref().is_none_or(|nodes| nodes.contains(&node))
     }
 
     fn proves_loss(&self, core: &Core, own: &Acknowledged) -> bool {
@@ -125,10 +134,14 @@ impl DiskCheck {
     }
 
     fn add_witnesses(&mut self, nodes: &[NodeId], voters: &[NodeId]) {
-        self.witnesses.take_if(|witnesses| {
-            witnesses.extend(nodes);
-            reached_by_majority(voters.iter().map(|voter| witnesses.contains(voter))) == Some(true)
-        });
+        let Some(witnesses) = &mut self.witnesses else { return };
+        witnesses.extend(nodes);
+
+        let have_reported = voters.iter().map(|voter| witnesses.contains(voter));
+        let are_enough = reached_by_majority(have_reported) == Some(true);
+        if are_enough {
+            self.witnesses = None;
+        }
     }
 
     /// Notes the acknowledgement in a message to this leader, if it has one.
@@ -143,7 +156,8 @@ impl DiskCheck {
             Message::HeartbeatResponse(response) => response.matched,
             _ => return,
         };
-        if let Some(run) = instances.of(envelope.from).filter(|_| envelope.term == core.raft.term())
+        if let Some(run) = instances.of(envelope.from)
+            && envelope.term == core.raft.term()
         {
             self.note_as_leader(core, envelope.from, run, matched);
         }
@@ -167,18 +181,15 @@ impl DiskCheck {
         from: NodeId,
         report: Report,
     ) {
-        let (id, members) = (core.raft.id(), core.raft.membership());
-        for (&node, acknowledged) in &report.evidence.acknowledged {
-            if node == id && !self.evidence.is_lost && self.proves_loss(core, acknowledged) {
-                // The others are told at once.
-                (self.evidence.is_lost, self.reported_at) = (true, None);
-            }
-            self.evidence.note(node, *acknowledged, members);
-        }
-        self.logs.insert(from, (report.last, !report.leads && report.silent.contains(&from)));
+        self.merge_acknowledged(core, &report.evidence);
+
+        let members = core.raft.membership();
+        let has_diverged = !report.leads && report.silent.contains(&from);
+        self.logs.insert(from, MemberLog { last: report.last, has_diverged });
         self.logs.retain(|&node, _| members.contains(node));
+
         // A report that was made before this process connected may be older than the loss.
-        let knows_this_instance = report.runs.contains(&(id, core.config.run));
+        let knows_this_instance = report.runs.contains(&(core.raft.id(), core.config.run));
         if !report.evidence.is_lost {
             self.last_report_at.insert(from, now);
             self.last_report_at.retain(|&node, _| members.contains(node));
@@ -189,16 +200,10 @@ impl DiskCheck {
                 self.add_witnesses(&[&report.witnesses[..], &[from]].concat(), &voters);
             }
         } else if members.contains(from) {
-            self.stale.retain(|&node, _| members.contains(node));
-            if self.stale.insert(from, true).is_none() {
-                log::error!(
-                    "{}",
-                    explain_loss(core, from, self.explain_no_majority(core).is_none())
-                );
-            }
-            core.raft.set_rolled_back(from, true);
+            self.note_stale_member(core, from);
         }
         self.log_lost_majority(core);
+
         // A node that still waits for reports replies without being asked, because the leader may
         // not be in its configuration.
         if report.wants_reply || (self.witnesses.is_some() && !knows_this_instance) {
@@ -207,10 +212,37 @@ impl DiskCheck {
         }
     }
 
+    /// Merges the acknowledged indexes that another node knows, and checks this disk against them.
+    fn merge_acknowledged(&mut self, core: &Core, reported: &Evidence) {
+        let id = core.raft.id();
+        let members = core.raft.membership();
+        for (&node, acknowledged) in &reported.acknowledged {
+            if node == id && !self.evidence.is_lost && self.proves_loss(core, acknowledged) {
+                self.evidence.is_lost = true;
+                // The other members are told at once.
+                self.reported_at = None;
+            }
+            self.evidence.note(node, *acknowledged, members);
+        }
+    }
+
+    /// Stops counting a member that has reported its own disk as stale.
+    fn note_stale_member(&mut self, core: &mut Core, member: NodeId) {
+        self.stale.retain(|&node, _| core.raft.membership().contains(node));
+        let is_new = self.stale.insert(member, true).is_none();
+        if is_new {
+            let can_rebuild = self.explain_no_majority(core).is_none();
+            log::error!("{}", explain_loss(core, member, can_rebuild));
+        }
+        core.raft.set_rolled_back(member, true);
+    }
+
     /// Notes that a node has reconnected, perhaps as another process instance with an intact disk.
     /// If the disk is still stale, that will be noticed again.
     pub fn on_connected(&mut self, core: &mut Core, node: NodeId) {
-        self.stale.entry(node).and_modify(|is_current| *is_current = false);
+        if let Some(is_current) = self.stale.get_mut(&node) {
+            *is_current = false;
+        }
         if core.latest_format().has(Feature::RollbackCheck) {
             core.raft.set_rolled_back(node, false);
         }
@@ -218,7 +250,9 @@ impl DiskCheck {
 
     fn log_lost_majority(&mut self, core: &Core) {
         let advice = self.explain_no_majority(core);
-        if let Some(new) = advice.as_ref().filter(|_| advice != self.logged_advice) {
+        if let Some(new) = &advice
+            && advice != self.logged_advice
+        {
             log::error!("{}: {new}", core.config.name);
         }
         self.logged_advice = advice;
@@ -230,9 +264,12 @@ impl DiskCheck {
         if self.evidence.is_lost {
             core.raft.note_lost_entries(now);
         }
+
         // If a leader has replaced the entry that raised the format, no node keeps acknowledged
         // indexes.
-        self.witnesses.take_if(|_| !core.latest_format().has(Feature::RollbackCheck));
+        if self.witnesses.is_some() && !core.latest_format().has(Feature::RollbackCheck) {
+            self.witnesses = None;
+        }
         core.raft.set_abstaining(now, self.witnesses.is_some() || instances.is_refused());
     }
 
@@ -244,8 +281,11 @@ impl DiskCheck {
         now: Time,
         messages: &[Envelope],
     ) {
-        let is_due = if core.leads {
+        if core.leads {
             self.note_as_leader(core, core.raft.id(), core.config.run, core.raft.durable_index());
+        }
+
+        let is_due = if core.leads {
             messages.iter().any(|envelope| matches!(envelope.message, Message::Heartbeat(_)))
                 && core.latest_format().has(Feature::RollbackCheck)
                 && self.reported_at.is_none_or(|(_, last)| now >= last + LEADER_INTERVAL)
@@ -255,12 +295,15 @@ impl DiskCheck {
         if !is_due {
             return;
         }
+
         let report = self.report(core, instances, now, None);
         let is_recent = self.reported_at.is_some_and(|(_, last)| now < last + REPEAT_INTERVAL);
         if core.leads && is_recent && report == self.reported {
             return;
         }
-        self.reported_at = Some((self.reported_at.map_or(now, |(first, _)| first), now));
+
+        let first_at = self.reported_at.map_or(now, |(first, _)| first);
+        self.reported_at = Some((first_at, now));
         self.reported = report;
         self.log_lost_majority(core);
         for node in core.other_members() {
@@ -277,17 +320,19 @@ impl DiskCheck {
         asked_by: Option<NodeId>,
     ) -> Report {
         let members = core.raft.membership();
-        let stranger = asked_by.filter(|&node| !members.contains(node));
-        let nodes = members.iter().map(|(node, _)| node).chain(stranger);
+        let non_member = asked_by.filter(|&node| !members.contains(node));
+        let nodes = members.iter().map(|(node, _)| node).chain(non_member);
+
         let mut evidence = self.evidence.clone();
-        evidence.acknowledged.retain(|&node, acknowledged| {
+        evidence.acknowledged.retain(|&node, _| !core.raft.has_removed(node));
+        for (&node, acknowledged) in &mut evidence.acknowledged {
             // A machine that was restored with its memory continues as the same process instance,
             // but has forgotten what that instance did since.
             if core.raft.has_rolled_back(node) && instances.of(node) == Some(acknowledged.run) {
                 acknowledged.run = Run::default();
             }
-            !core.raft.has_removed(node)
-        });
+        }
+
         let witnesses = self.last_report_at.iter().filter(|&(_, &at)| now < at + WITNESS_LIFETIME);
         Report {
             witnesses: witnesses.map(|(&node, _)| node).collect(),
@@ -311,6 +356,7 @@ impl DiskCheck {
         {
             return None;
         }
+
         let interval = if self.evidence.is_lost { STALE_INTERVAL } else { ASKING_INTERVAL };
         Some(self.reported_at.map_or(Time::ZERO, |(_, last)| last + interval))
     }
@@ -320,27 +366,36 @@ impl DiskCheck {
         is_own || self.stale.get(&node) == Some(&true) || core.raft.has_rolled_back(node)
     }
 
-    /// The last entry of a member, and whether it has left consensus because its log has diverged.
-    fn log_of(&self, core: &Core, node: NodeId) -> (EntryId, bool) {
+    fn log_of(&self, core: &Core, node: NodeId) -> MemberLog {
         if node == core.raft.id() {
-            return (core.raft.last(), has_diverged(core));
+            return MemberLog { last: core.raft.last(), has_diverged: has_diverged(core) };
         }
+
         let acknowledged =
-            self.evidence.acknowledged.get(&node).map_or(EntryId::ZERO, |it| it.entry);
-        let (last, has_diverged) = self.logs.get(&node).copied().unwrap_or((acknowledged, false));
+            self.evidence.acknowledged.get(&node).map_or(EntryId::ZERO, |known| known.entry);
+        let Some(&reported) = self.logs.get(&node) else {
+            return MemberLog { last: acknowledged, has_diverged: false };
+        };
+        if self.is_stale(core, node) {
+            return reported;
+        }
+
         // A follower sends no reports while it has a leader, so its last one may be old.
-        (if self.is_stale(core, node) { last } else { last.max(acknowledged) }, has_diverged)
+        MemberLog { last: reported.last.max(acknowledged), ..reported }
     }
 
     /// Tells the operator what to do if too many voters have left consensus, for whatever reasons.
     fn explain_no_majority(&self, core: &Core) -> Option<Warning> {
         let voters = || core.raft.membership().voters();
-        let counts = |voter| !self.is_stale(core, voter) && !self.log_of(core, voter).1;
-        if reached_by_majority(voters().map(counts))? {
+        let is_usable =
+            |voter| !self.is_stale(core, voter) && !self.log_of(core, voter).has_diverged;
+        if reached_by_majority(voters().map(is_usable))? {
             return None;
         }
-        let best =
-            voters().max_by_key(|&it| (self.log_of(core, it).0, !self.is_stale(core, it)))?;
+
+        // The newest log is the best one to recover from. Among equals, an intact disk is preferred.
+        let rank = |&voter: &NodeId| (self.log_of(core, voter).last, !self.is_stale(core, voter));
+        let best = voters().max_by_key(rank)?;
         let option = if self.is_stale(core, best) { " with --force" } else { "" };
         Some(warnings::majority_disks_stale(option, core.raft.name_of(best)))
     }
@@ -349,7 +404,7 @@ impl DiskCheck {
         let no_majority = self.explain_no_majority(core);
         let mut warnings = Vec::new();
         for (node, member) in core.raft.membership().iter() {
-            if self.log_of(core, node).1 {
+            if self.log_of(core, node).has_diverged {
                 let advice = match no_majority {
                     Some(_) => {
                         "recover it to keep these writes instead of the other nodes' later ones"
@@ -361,6 +416,7 @@ impl DiskCheck {
                 warnings.push(explain_loss(core, node, no_majority.is_none()));
             }
         }
+
         let has_waited = self.reported_at.is_some_and(|(at, _)| now >= at + WAIT_WARNING_AFTER);
         if let Some(warning) = no_majority {
             warnings.push(warning);

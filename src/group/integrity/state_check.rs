@@ -91,13 +91,53 @@ impl StateCheck {
         }
     }
 
-    fn wake_at(&self) -> Time {
-        match (self.is_closed, self.let_node_resume) {
-            (false, _) => self.sent + RESEND_INTERVAL,
-            (true, true) => self.begun + CHECK_INTERVAL,
-            (true, false) => self.begun + IDLE_INTERVAL,
+    /// Notes the verdict that is about to be sent to `recipients`, and closes the check if nothing
+    /// more is expected of it. `majority` is `None` if no majority has the same hash.
+    fn conclude(
+        &mut self,
+        core: &Core,
+        now: Time,
+        majority: Option<u64>,
+        recipients: &[NodeId],
+        is_late: bool,
+    ) {
+        let raft = &core.raft;
+        // A read replica that is down or doesn't serve must not delay the next check of the voters.
+        let is_awaited =
+            |&node: &NodeId| !raft.membership().is_read_replica(node) || is_up(core, now, node);
+        let awaited = Vec::from_iter(recipients.iter().copied().filter(is_awaited));
+
+        let has_majority = majority.is_some();
+        self.majority = majority;
+        self.let_node_resume |= has_majority && awaited.iter().any(|&node| !raft.is_serving(node));
+
+        // An open check repeats its verdict. A member that can't be reached gets it in a later one.
+        if !awaited.is_empty() {
+            let is_reachable =
+                awaited.iter().any(|&node| node == raft.id() || raft.heard_lately(node, now));
+            let gives_up = now.since(self.begun) >= IDLE_INTERVAL || !is_reachable;
+            self.is_closed = has_majority && is_late && gives_up;
+            return;
         }
+
+        let members = raft.membership().iter().map(|(node, _)| node);
+        let has_answered = |node: NodeId| node == raft.id() || self.answers.contains_key(&node);
+        let all_answered = members.filter(is_awaited).all(has_answered);
+        self.is_closed |= is_late || (all_answered && has_majority);
     }
+
+    fn wake_at(&self) -> Time {
+        if !self.is_closed {
+            return self.sent + RESEND_INTERVAL;
+        }
+        let interval = if self.let_node_resume { CHECK_INTERVAL } else { IDLE_INTERVAL };
+        self.begun + interval
+    }
+}
+
+/// Whether a member responds to this leader, and serves clients.
+fn is_up(core: &Core, now: Time, node: NodeId) -> bool {
+    core.raft.heard_lately(node, now) && core.raft.is_serving(node)
 }
 
 /// Why this node doesn't trust its state.
@@ -167,8 +207,9 @@ impl Agreement {
         if !index.0.is_multiple_of(SAMPLE_EVERY) && !is_due {
             return;
         }
+
         self.note_sample(index, self.state_hash(core));
-        if let Some((to, asked)) = self.deferred_answer.take_if(|_| is_due) {
+        if is_due && let Some((to, asked)) = self.deferred_answer.take() {
             self.answer_state_check(core, to, asked);
         }
     }
@@ -197,7 +238,8 @@ impl Agreement {
                 {
                     check.note(from, hash);
                     // More answers may already have arrived in this turn, so it isn't late yet.
-                    self.evaluate_check(core, now.time, false);
+                    let is_late = false;
+                    self.evaluate_check(core, now.time, is_late);
                 }
             }
             StateMessage::Verdict { index, hash } => {
@@ -210,8 +252,11 @@ impl Agreement {
 
     /// The hash of the state at an index, if it is still known.
     fn hash_at(&self, core: &Core, index: Index) -> Option<u64> {
-        let current = (index == core.applied.index).then(|| self.state_hash(core));
-        current.or_else(|| self.sample_at(index))
+        if index == core.applied.index {
+            Some(self.state_hash(core))
+        } else {
+            self.sample_at(index)
+        }
     }
 
     fn answer_state_check(&mut self, core: &mut Core, to: NodeId, index: Index) {
@@ -230,18 +275,21 @@ impl Agreement {
             self.check = None;
             return;
         }
-        match &self.check {
-            Some(check) if check.is_closed => self.start_next_check(core, now),
-            Some(check) if now.since(check.sent) < RESEND_INTERVAL => {}
-            Some(check) => {
-                let is_late = now.since(check.begun) >= ANSWER_TIMEOUT;
-                self.evaluate_check(core, now, is_late);
-                let is_open = |check: &StateCheck| !check.is_closed && check.sent < now;
-                if self.check.as_ref().is_some_and(is_open) {
-                    self.ask_members(core, now);
-                }
-            }
-            None => self.start_next_check(core, now),
+
+        let Some(check) = self.check.as_ref().filter(|check| !check.is_closed) else {
+            return self.start_next_check(core, now);
+        };
+        if now.since(check.sent) < RESEND_INTERVAL {
+            return;
+        }
+
+        let is_late = now.since(check.begun) >= ANSWER_TIMEOUT;
+        self.evaluate_check(core, now, is_late);
+
+        // That may have closed the check, or have started a new one, which has just asked.
+        let is_open = |check: &StateCheck| !check.is_closed && check.sent < now;
+        if self.check.as_ref().is_some_and(is_open) {
+            self.ask_members(core, now);
         }
     }
 
@@ -249,12 +297,13 @@ impl Agreement {
     /// the current state. On an idle cluster, all nodes have applied the same index then.
     fn start_next_check(&mut self, core: &mut Core, now: Time) {
         let last = self.check.as_ref();
-        let (asked, rested) =
-            last.map_or((Index(0), IDLE_INTERVAL), |last| (last.index, now.since(last.begun)));
+        let last_index = last.map_or(Index(0), |last| last.index);
+        let elapsed = last.map_or(IDLE_INTERVAL, |last| now.since(last.begun));
         let let_node_resume = last.is_some_and(|last| last.let_node_resume);
-        let sample = self.sample_after(asked).filter(|_| !let_node_resume);
+
+        let sample = self.sample_after(last_index).filter(|_| !let_node_resume);
         let has_reason = let_node_resume || sample.is_some();
-        if rested >= IDLE_INTERVAL || (rested >= CHECK_INTERVAL && has_reason) {
+        if elapsed >= IDLE_INTERVAL || (elapsed >= CHECK_INTERVAL && has_reason) {
             self.start_check(core, now, sample, now);
         }
     }
@@ -289,68 +338,56 @@ impl Agreement {
     /// because some voters had forgotten their hashes before they were asked, starts a new check.
     fn evaluate_check(&mut self, core: &mut Core, now: Time, is_late: bool) {
         let Some(check) = &self.check else { return };
-        let (index, own, id) = (check.index, check.own, core.raft.id());
+        let StateCheck { index, own, open_since, .. } = *check;
+        let id = core.raft.id();
         let hash_of = |node: NodeId| match node == id {
             true => Some(own).filter(|_| !self.is_wrong()),
             false => check.answers.get(&node).copied().flatten(),
         };
-        let others = core.other_members();
-        // A read replica that is down or doesn't serve must not delay the next check of the voters.
-        let is_awaited = |&node: &NodeId| {
-            let raft = &core.raft;
-            !raft.membership().is_read_replica(node)
-                || (raft.heard_lately(node, now) && raft.is_serving(node))
-        };
-        let all_answered =
-            others.iter().all(|it| check.answers.contains_key(it) || !is_awaited(it));
         let hashes: Vec<Option<u64>> = core.raft.membership().voters().map(hash_of).collect();
         let finding = check.majority.map_or_else(|| compare_hashes(&hashes), Comparison::Majority);
-        let can_answer = |&voter: &NodeId| {
-            let raft = &core.raft;
-            let is_up = raft.heard_lately(voter, now) && raft.is_serving(voter);
-            hash_of(voter).is_none() && is_up && !raft.needs_snapshot(voter)
-        };
-        let awaited: Vec<NodeId> = core.raft.membership().voters().filter(can_answer).collect();
-        let open_since = check.open_since;
-        let can_ask_again =
-            self.doubt.is_none() && now.since(open_since) < IDLE_INTERVAL && !awaited.is_empty();
-        let was_closed = check.is_closed;
-        let (verdict, recipients) = match finding {
-            Comparison::Majority(hash) => {
-                // Nodes that stopped serving although they are right are told as well.
-                let needs_verdict = |node: &NodeId| {
-                    hash_of(*node).is_some_and(|theirs| theirs != hash)
-                        || !core.raft.is_serving(*node)
-                };
-                let mut recipients = others;
-                recipients.push(id);
-                recipients.retain(needs_verdict);
-                (Some(hash), recipients)
+
+        // While the unknown hashes will decide, the leader waits for the voters that can tell theirs.
+        if finding == Comparison::Pending {
+            if !is_late {
+                return;
             }
-            Comparison::Equal => (None, Vec::new()),
-            Comparison::Pending if !is_late => return,
-            Comparison::Pending if can_ask_again => {
-                if awaited.iter().any(|voter| check.answers.contains_key(voter)) {
+            let can_answer = |&voter: &NodeId| {
+                hash_of(voter).is_none()
+                    && is_up(core, now, voter)
+                    && !core.raft.needs_snapshot(voter)
+            };
+            let awaited: Vec<NodeId> = core.raft.membership().voters().filter(can_answer).collect();
+            let can_ask_again =
+                self.is_trusted() && now.since(open_since) < IDLE_INTERVAL && !awaited.is_empty();
+            if can_ask_again {
+                let has_forgotten = awaited.iter().any(|voter| check.answers.contains_key(voter));
+                if has_forgotten {
                     self.start_check(core, now, self.sample_after(index), open_since);
                 }
                 return;
             }
-            Comparison::NoMajority | Comparison::Pending => (None, [others, vec![id]].concat()),
-        };
-        let awaited_recipients = Vec::from_iter(recipients.iter().copied().filter(is_awaited));
-        let lets_resume = awaited_recipients.iter().any(|&node| !core.raft.is_serving(node));
-        // A member that can't be reached gets its verdict in a later check.
-        let is_in_touch = |&node: &NodeId| node == id || core.raft.heard_lately(node, now);
-        let is_delivered = awaited_recipients.is_empty()
-            || (verdict.is_some()
-                && is_late
-                && (now.since(check.begun) >= IDLE_INTERVAL
-                    || !awaited_recipients.iter().any(is_in_touch)));
+        }
+
+        let mut recipients = core.other_members();
+        recipients.push(id);
+        let mut verdict = None;
+        match finding {
+            Comparison::Majority(hash) => {
+                verdict = Some(hash);
+                // Nodes that stopped serving although they are right are told as well.
+                recipients.retain(|&node| {
+                    hash_of(node).is_some_and(|theirs| theirs != hash)
+                        || !core.raft.is_serving(node)
+                });
+            }
+            Comparison::Equal => recipients.clear(),
+            // All nodes have to stop serving.
+            Comparison::NoMajority | Comparison::Pending => {}
+        }
+
         if let Some(check) = &mut self.check {
-            check.majority = verdict;
-            check.let_node_resume |= verdict.is_some() && lets_resume;
-            check.is_closed =
-                is_delivered && (was_closed || is_late || (all_answered && verdict.is_some()));
+            check.conclude(core, now, verdict, &recipients, is_late);
         }
         for node in recipients {
             if node == id {
@@ -376,6 +413,7 @@ impl Agreement {
         if !can_compare || self.is_wrong() || (own.is_none() && !stopped_earlier) {
             return;
         }
+
         match majority {
             Some(hash) if own == Some(hash) => {
                 self.resume_serving(core, "its state agrees with a majority's")
@@ -424,7 +462,8 @@ impl Agreement {
 
     /// Serves clients again, because the state agrees with a majority's or was replaced.
     fn resume_serving(&mut self, core: &mut Core, reason: &str) {
-        if self.doubt.take().is_some() || core.wanted_snapshot.replaces_state() {
+        if self.doubt.is_some() || core.wanted_snapshot.replaces_state() {
+            self.doubt = None;
             core.wanted_snapshot.wish = None;
             log::warn!("{} serves clients again: {reason}", core.config.name);
             core.fault = None;

@@ -23,11 +23,13 @@ impl DiskProbe {
         nodes: &[NodeId],
         needed: usize,
     ) -> Option<Step> {
-        let term = core.raft.term();
-        if let Some((entry, since)) = self.awaited.filter(|(entry, _)| entry.term == term) {
+        if let Some((entry, since)) = self.awaited
+            && entry.term == core.raft.term()
+        {
             let lacks = |node: &&NodeId| core.raft.durable_at(**node) < Some(entry.index);
             let lacking = nodes.iter().filter(lacks);
-            if nodes.len() - lacking.clone().count() < needed {
+            let stored = nodes.len() - lacking.clone().count();
+            if stored < needed {
                 let mut names: Vec<_> = lacking.map(|&node| core.raft.name_of(node)).collect();
                 names.sort();
                 return Some(Step::Blocked(format!(
@@ -36,11 +38,13 @@ impl DiskProbe {
                     names.join(", ")
                 )));
             }
+
             // After a long wait, the disks that were first may have failed, so they are asked again.
             if now.since(since) <= core.config.request_timeout {
                 return None;
             }
         }
+
         self.awaited = core.raft.propose_noop().map(|entry| (entry, now));
         Some(Step::Wait)
     }

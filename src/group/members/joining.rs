@@ -42,20 +42,16 @@ impl Joining {
         if let Some(step) = self.check_node(core, peer) {
             return step;
         }
-        let member = Member {
-            name: peer.name.clone(),
-            peer_address: self.address.clone(),
-            client_address: peer.client_address.clone(),
-            voter: false,
-        };
+
         let membership = core.raft.membership();
         let old = match self.predecessor(membership, peer) {
             Ok(old) => old,
             Err(reason) => return refused(reason),
         };
         // If only the node itself has the name, the request was carried out before.
-        if let (None, Some(name)) = (old, &self.replaces)
-            && !membership.get(peer.node).is_some_and(|it| is_called(peer.node, it, name))
+        if old.is_none()
+            && let Some(name) = &self.replaces
+            && !membership.get(peer.node).is_some_and(|member| is_called(peer.node, member, name))
         {
             return no_member(name);
         }
@@ -66,6 +62,12 @@ impl Joining {
             return refused(reason);
         }
 
+        let member = Member {
+            name: peer.name.clone(),
+            peer_address: self.address.clone(),
+            client_address: peer.client_address.clone(),
+            voter: false,
+        };
         if let Some(old) = old {
             return self.replace(core, now, peer, member, old);
         }
@@ -105,9 +107,11 @@ impl Joining {
     fn predecessor(&self, membership: &Membership, peer: &Peer) -> Result<Option<NodeId>, String> {
         if let Some(name) = &self.replaces {
             return member_called(membership, name, Some(peer.node));
-        } else if membership.contains(peer.node) {
+        }
+        if membership.contains(peer.node) {
             return Ok(None);
         }
+
         let by_address = self.is_unnamed();
         let fits = |_, member: &Member| {
             member.name == peer.name || (by_address && member.peer_address == self.address)
@@ -145,6 +149,7 @@ impl Joining {
         if let Some(reason) = peer.program.explain_too_old(&peer.name, core.latest_format()) {
             return Some(refused(reason));
         }
+
         if core.raft.membership().contains(peer.node) {
             return None;
         }
@@ -152,6 +157,7 @@ impl Joining {
         if core.raft.is_changing() {
             return Some(Step::Wait);
         }
+
         // A removed node asks until it learns of its removal. If it became a member again, it would
         // stop at that entry of the log, perhaps as a voter that the majority needs.
         let is_removed = core.raft.has_removed(peer.node);
@@ -214,9 +220,11 @@ impl Joining {
         }
 
         // An earlier replacement may have lost its disk, too. It has to go first.
-        let unfinished = membership.replacements().contains_key(&old).then_some(old);
-        let earlier = membership.replacement_of(old).filter(|&earlier| earlier != node);
-        let earlier = earlier.or(unfinished.filter(|_| self.replaces.is_none()));
+        let mut earlier = membership.replacement_of(old).filter(|&earlier| earlier != node);
+        let is_old_a_replacement = membership.replacements().contains_key(&old);
+        if earlier.is_none() && is_old_a_replacement && self.replaces.is_none() {
+            earlier = Some(old);
+        }
         for displaced in [old].into_iter().chain(earlier) {
             if !self.may_displace(core, peer, displaced)
                 && let Some(step) = await_silence(core, now, displaced, peer, &self.address)
@@ -243,7 +251,8 @@ impl Joining {
         if core.raft.membership().contains(node) {
             return None;
         }
-        let (address, newcomer) = (self.address.clone(), Some(member.name.clone()));
+        let address = self.address.clone();
+        let newcomer = Some(member.name.clone());
         await_newcomer(core, node, Recipient { address, newcomer, is_invited: self.is_invited })
     }
 }
@@ -260,27 +269,30 @@ pub fn explain_read_replica_format() -> String {
 /// Refuses to replace a member with the node `new` at `address`, unless it has been silent for long
 /// enough.
 fn await_silence(core: &Core, now: Time, node: NodeId, new: &Peer, address: &str) -> Option<Step> {
-    let (name, lost_after) = (core.raft.name_of(node), core.config.lost_after);
-    // A member whose address leads to the new node is no longer running, however recently it has
-    // responded.
+    let name = core.raft.name_of(node);
+    let lost_after = core.config.lost_after;
     let known = &core.raft.membership().get(node)?.peer_address;
     if !core.raft.is_settled(now) {
-        Some(Step::Wait)
-    } else if core.raft.heard_lately(node, now) && known != address {
-        Some(refused(format!(
+        return Some(Step::Wait);
+    }
+
+    // A member whose address leads to the new node is no longer running, however recently it has
+    // responded.
+    if core.raft.heard_lately(node, now) && known != address {
+        return Some(refused(format!(
             "a member called \"{name}\" is alive at {}; to keep both, give this node an empty data \
              directory and a name of its own with --id; to replace that member, use `cachecli replace`",
             known.escape_debug()
-        )))
-    } else if !new.rebuild && core.raft.silence_of(node, now) < lost_after {
-        Some(refused(format!(
+        )));
+    }
+    if !new.rebuild && core.raft.silence_of(node, now) < lost_after {
+        return Some(refused(format!(
             "a member called \"{name}\" doesn't respond, and is replaced once it has been silent \
              for {} s; to do that at once, start this node with --rebuild, or use `cachecli replace`",
             lost_after.as_secs()
-        )))
-    } else {
-        None
+        )));
     }
+    None
 }
 
 fn update_addresses(core: &mut Core, now: Time, node: NodeId, found: Member) -> Step {
@@ -294,6 +306,7 @@ fn update_addresses(core: &mut Core, now: Time, node: NodeId, found: Member) -> 
         && membership.iter().count() > 1
         && is_loopback(&peer_address)
         && !is_loopback(&known.peer_address);
+
     if is_unchanged || is_own_loopback {
         return finish_when_committed(core);
     }

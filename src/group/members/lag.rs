@@ -82,6 +82,7 @@ impl Pursuit {
             *self = Self::default();
             return;
         }
+
         if let Some(reached) = self.goal.take_if(|goal| goal.index <= applied) {
             self.last_took = now.since(reached.set_at);
         }
@@ -144,8 +145,10 @@ impl Lag {
                 self.note_applied(core, from, last.index);
             }
             PeerMessage::Problems(problems) if core.raft.membership().contains(from) => {
-                let is_own = |it: &Problem| {
-                    [it.node, it.peer] == [from.0; 2] && it.severity != Severity::Warning
+                let is_own = |problem: &Problem| {
+                    problem.node == from.0
+                        && problem.peer == from.0
+                        && problem.severity != Severity::Warning
                 };
                 let is_unfit = problems.iter().any(is_own);
                 let until = if is_unfit { now + PROBLEM_LIFETIME } else { Time::ZERO };
@@ -158,7 +161,8 @@ impl Lag {
     /// Notes what the leader had applied when it replied to a forwarded request.
     pub fn on_leader_reply(&mut self, core: &Core, applied: Index) {
         if !core.fsm.format().has(Feature::AppliedReports)
-            && let Some(leader) = core.raft.leader().filter(|_| !core.leads)
+            && let Some(leader) = core.raft.leader()
+            && !core.leads
         {
             self.note_applied(core, leader, applied);
         }
@@ -184,6 +188,7 @@ impl Lag {
             return;
         }
         self.look_at = now + LOOK_INTERVAL;
+
         let applied = core.applied.index;
         self.others.retain(|&node, _| core.raft.membership().contains(node));
         // A new leader that waits for log time applies nothing. Another one would have to wait too.
@@ -192,11 +197,13 @@ impl Lag {
         for other in self.others.values_mut() {
             other.pursuit.advance(now, applied, pursued(other.applied));
         }
+
         // If loading a snapshot counted as lag, a slow machine would request the next one at once.
         // A node that its own snapshot has paced would lose that one.
         let commit =
             if core.raft.is_loading() || core.is_paced() { applied } else { core.raft.commit() };
         self.of_commit.advance(now, applied, pursued(commit));
+
         self.is_behind_leader = self.is_too_far_behind_leader(core, now);
         core.raft.set_lagging(core.raft.id(), self.lets_others_campaign(core, now));
         if !core.leads {
@@ -212,6 +219,7 @@ impl Lag {
         {
             return;
         }
+
         let has_others = core.raft.membership().iter().any(|(node, _)| node != core.raft.id());
         self.tell_at = has_others.then(|| now + TELL_INTERVAL);
         let is_sound = core.fault.is_none() && !core.raft.is_loading() && !core.raft.is_removed();
@@ -229,7 +237,8 @@ impl Lag {
         let leader = core.raft.leader().filter(|_| core.raft.has_room());
         let Some(leader) = leader.and_then(|leader| self.others.get(&leader)) else { return false };
         let limit = (core.config.request_timeout / 2).max(YIELD_AFTER);
-        leader.pursuit.lag(now) >= if self.is_behind_leader { limit / 2 } else { limit }
+        let limit = if self.is_behind_leader { limit / 2 } else { limit };
+        leader.pursuit.lag(now) >= limit
     }
 
     /// Whether another voter can be expected to serve a second earlier as the next leader.
@@ -238,9 +247,11 @@ impl Lag {
     /// wait, little is lost, because a new leader serves only after it has applied its log.
     fn lets_others_campaign(&self, core: &Core, now: Time) -> bool {
         let raft = &core.raft;
-        let is_long = |it: &Pursuit| it.expected_lag(now, core.applied.index) >= YIELD_AFTER;
+        let is_long =
+            |pursuit: &Pursuit| pursuit.expected_lag(now, core.applied.index) >= YIELD_AFTER;
         let is_rival = |&voter: &NodeId| voter != raft.id() && Some(voter) != raft.leader();
         let mut rivals = raft.membership().voters().filter(is_rival);
+
         if !core.fsm.format().has(Feature::AppliedReports) {
             return rivals.next().is_some() && is_long(&self.of_commit);
         }
@@ -250,12 +261,12 @@ impl Lag {
     /// Tells Raft which followers should be the last choice for a handover, and begins one if this
     /// leader is too slow or withholds its keys.
     fn choose_successor(&mut self, core: &mut Core, now: Time) {
-        let leads_by = |other: &Other, time| other.pursuit.lag(now) >= time;
+        let is_ahead = |other: &Other| other.pursuit.lag(now) >= YIELD_AFTER;
         let is_voter = |node| core.raft.membership().is_voter(node);
         let is_any_ahead =
-            self.others.iter().any(|(&node, other)| is_voter(node) && leads_by(other, YIELD_AFTER));
+            self.others.iter().any(|(&node, other)| is_voter(node) && is_ahead(other));
         for (&node, other) in &self.others {
-            let shares_lag = is_any_ahead && !leads_by(other, YIELD_AFTER);
+            let shares_lag = is_any_ahead && !is_ahead(other);
             core.raft.set_lagging(node, shares_lag || now < other.is_unfit_until);
         }
 
@@ -264,7 +275,12 @@ impl Lag {
         }
         let Some(successor) = core.raft.successor(now) else { return };
         let Some(reason) = self.reason_to_hand_over(core, now, successor) else { return };
-        if core.raft.keeps_up(successor, now) && core.raft.transfer_leadership(now, successor) {
+        if !core.raft.keeps_up(successor, now) {
+            return;
+        }
+
+        let has_started = core.raft.transfer_leadership(now, successor);
+        if has_started {
             let successor = core.raft.name_of(successor);
             log::warn!("{} hands leadership to {successor}: {reason}", core.config.name);
             self.hand_over_at = now + core.raft.election_timeout() * TIMEOUTS_BETWEEN_HANDOVERS;

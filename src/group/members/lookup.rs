@@ -9,9 +9,10 @@ use crate::raft::{Member, Membership, NodeId};
 /// Whether a text is the identity, the name or an address of a member.
 pub fn is_called(node: NodeId, member: &Member, text: &str) -> bool {
     let identity = format!("{:032x}", node.0);
-    [&identity, &member.name, &member.peer_address, &member.client_address]
-        .iter()
-        .any(|it| *it == text)
+    identity == text
+        || member.name == text
+        || member.peer_address == text
+        || member.client_address == text
 }
 
 /// Returns the only member that fits, which is the old one if its replacement fits too. The error
@@ -26,6 +27,7 @@ pub fn find_member(
     if candidates.len() <= 1 {
         return Ok(candidates.first().map(|&(node, _)| node));
     }
+
     let describe = |(node, member): (NodeId, &Member)| {
         let address = member.client_address.escape_debug();
         format!("{:?} at {address} (identity {:032x})", member.name, node.0)

@@ -47,6 +47,7 @@ pub fn promote(
     if !membership.is_read_replica(node) {
         return refused(format!("{name} is not a read replica: it votes once it has caught up"));
     }
+
     // A new leader doesn't know yet which members respond.
     if !core.raft.is_settled(now) {
         return Step::Wait;
@@ -60,12 +61,14 @@ pub fn promote(
     if let Some(step) = memory.check_promotion(core, node) {
         return step;
     }
+
     // The new voter has to store entries, and so has a majority of all voters, to commit the change.
     let voters = Vec::from_iter(core.raft.membership().voters().chain([node]));
-    for (nodes, needed) in [(&[node][..], 1), (&voters, voters.len() / 2 + 1)] {
-        if let Some(step) = disks.await_stored(core, now, nodes, needed) {
-            return step;
-        }
+    if let Some(step) = disks.await_stored(core, now, &[node], 1) {
+        return step;
+    }
+    if let Some(step) = disks.await_stored(core, now, &voters, voters.len() / 2 + 1) {
+        return step;
     }
     propose_change(core, now, &Change::Promote(node))
 }
@@ -86,8 +89,12 @@ fn explain_unfit(core: &Core, now: Time, node: NodeId) -> Option<String> {
 /// Warns if this node's role differs from the one that its flag asks for.
 pub fn flag_warning(core: &Core) -> Option<Warning> {
     // A node that replays its log passes through its earlier roles.
-    let membership = Some(core.raft.membership()).filter(|_| core.is_current())?;
-    match (membership.is_read_replica(core.raft.id()), core.config.has_read_replica_flag) {
+    if !core.is_current() {
+        return None;
+    }
+
+    let is_read_replica = core.raft.membership().is_read_replica(core.raft.id());
+    match (is_read_replica, core.config.has_read_replica_flag) {
         (true, false) => Some(warnings::read_replica_flag_missing()),
         (false, true) => Some(warnings::read_replica_flag_ignored()),
         _ => None,

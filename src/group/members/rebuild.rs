@@ -82,6 +82,8 @@ impl Rebuild {
             }
             (RebuildReason::Damaged, _) => named,
         };
+
+        // The other voters have to show that they store entries without this node.
         let others: Vec<_> = membership.voters().filter(|&voter| Some(voter) != node).collect();
         let majority = membership.voters().count() / 2 + 1;
         if others.len() < majority {
@@ -92,19 +94,18 @@ impl Rebuild {
         if let Some(step) = self.removal.disks.await_stored(core, now, &others, needed) {
             return step;
         }
-        match node.filter(|_| matches!(self.reason, RebuildReason::Unwanted(_))) {
-            // The node is admitted again by its key, which the removal could retire.
-            Some(node)
-                if core
-                    .keys
-                    .ring
-                    .as_ref()
-                    .is_some_and(|ring| node != core.raft.id() && core.keys.lags(node, ring)) =>
-            {
-                Step::Wait
-            }
-            Some(node) => self.removal.advance(core, now, node),
-            None => Step::Finished(Reply::Done),
+
+        // Only a node that still takes part is removed first.
+        let (RebuildReason::Unwanted(_), Some(node)) = (self.reason, node) else {
+            return Step::Finished(Reply::Done);
+        };
+        // The node is admitted again by its key, which the removal could retire.
+        if let Some(ring) = &core.keys.ring
+            && node != core.raft.id()
+            && core.keys.lags(node, ring)
+        {
+            return Step::Wait;
         }
+        self.removal.advance(core, now, node)
     }
 }

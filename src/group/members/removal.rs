@@ -29,36 +29,40 @@ impl Removal {
         if core.raft.is_changing() || core.raft.is_transferring() {
             return Step::Wait;
         }
-        let remaining: Vec<_> = core.raft.membership().voters().filter(|&it| it != node).collect();
+        let remaining: Vec<_> =
+            core.raft.membership().voters().filter(|&voter| voter != node).collect();
         if remaining.is_empty() {
             return refused(InvalidChange::LastVoter.to_string());
         }
+
         // A leader can't remove itself. It hands over leadership, and the next leader removes it.
-        let successor = match core.raft.successor(now) {
-            _ if node != core.raft.id() => None,
-            None => return Step::Blocked(NO_SUCCESSOR.to_owned()),
-            successor => successor,
-        };
+        let is_own_removal = node == core.raft.id();
+        let successor = if is_own_removal { core.raft.successor(now) } else { None };
+        if is_own_removal && successor.is_none() {
+            return Step::Blocked(NO_SUCCESSOR.to_owned());
+        }
+
         if core.raft.membership().is_voter(node)
             && let Some(step) =
                 self.disks.await_stored(core, now, &remaining, remaining.len() / 2 + 1)
         {
             return step;
         }
+
         if let Some(successor) = successor {
             core.raft.transfer_leadership(now, successor);
-            Step::Wait
-        } else if core.latest_format().has(Feature::RecordedRemovals) {
-            propose_change(core, now, &Change::RemoveAndRecord(node))
-        } else {
-            propose_change(core, now, &Change::Remove(node))
+            return Step::Wait;
         }
+        let is_recorded = core.latest_format().has(Feature::RecordedRemovals);
+        let change = if is_recorded { Change::RemoveAndRecord(node) } else { Change::Remove(node) };
+        propose_change(core, now, &change)
     }
 }
 
 /// Proposes a change of the members.
 pub fn propose_change(core: &mut Core, now: Time, change: &Change) -> Step {
-    match core.raft.change_membership(now, change, false) {
+    let force = false;
+    match core.raft.change_membership(now, change, force) {
         Ok(_) => Step::Proposed,
         Err(ChangeError::Invalid(reason @ InvalidChange::Full)) => {
             refuse_as_full(core, now, &reason.to_string())

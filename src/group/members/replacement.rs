@@ -26,7 +26,7 @@ use crate::request::warnings::{self, Warning};
 
 /// The leader's progress with one replacement.
 #[derive(Debug, Default)]
-struct Progress {
+struct ReplacementProgress {
     removal: Removal,
     /// Why the next step couldn't be taken at the last attempt.
     obstacle: Option<String>,
@@ -34,7 +34,7 @@ struct Progress {
 
 /// The replacements that this leader works on, by the id of the new member.
 #[derive(Debug, Default)]
-pub struct Replacements(BTreeMap<NodeId, Progress>);
+pub struct Replacements(BTreeMap<NodeId, ReplacementProgress>);
 
 impl Replacements {
     /// Tries to take the next step of each replacement in the configuration.
@@ -44,6 +44,7 @@ impl Replacements {
             return;
         }
         self.0.retain(|new, _| core.leads && recorded.contains_key(new));
+
         // A new leader doesn't know yet which members live.
         if !core.raft.is_settled(now) {
             return;
@@ -87,9 +88,13 @@ fn take_step(
         }
         return step;
     }
+
     if !core.raft.keeps_up(new, now) {
         return Step::Wait;
     }
+
+    // The majority may need a living member until the new one votes. Beside a dead one, a further
+    // voter would only enlarge the majority.
     let lives = responds && core.raft.durable_at(old).is_some();
     if is_learner && lives && !core.raft.membership().is_read_replica(new) {
         propose_change(core, now, &Change::Promote(new))

@@ -34,8 +34,12 @@ impl Stopping {
         if !core.leads || *self == Self::NoSuccessor || core.raft.is_transferring() {
             return;
         }
-        let successor = core.raft.successor(now);
-        if !successor.is_some_and(|node| core.raft.transfer_leadership(now, node)) {
+
+        let has_started = match core.raft.successor(now) {
+            Some(successor) => core.raft.transfer_leadership(now, successor),
+            None => false,
+        };
+        if !has_started {
             *self = Self::NoSuccessor;
             let error = Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned());
             core.outputs.push_back(Output::Unavailable(error));

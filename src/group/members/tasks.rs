@@ -95,18 +95,22 @@ impl Tasks {
 
     /// Starts to work on a request, on the leader.
     pub fn start(&mut self, core: &Core, now: Time, pending: PendingRequest) {
-        let (is_invited, removal) = (pending.claim.calls != Calls::Exempt, Removal::default());
-        let member = |name, address, replaces, removal| {
+        let is_invited = pending.claim.calls != Calls::Exempt;
+        let member = |name, address, replaces| {
+            let removal = Removal::default();
             let joining = Joining { name, address, replaces, is_invited, removal };
             Goal::Member { joining, found: None, probe: None }
         };
+
         let goal = match pending.request.clone() {
-            Request::Join { name, peer_address } => member(name, peer_address, None, removal),
+            Request::Join { name, peer_address } => member(name, peer_address, None),
             Request::Replace { old, peer_address } => {
-                member(String::new(), peer_address, Some(old), removal)
+                member(String::new(), peer_address, Some(old))
             }
             Request::Promote { name } => Goal::Voter { name, disks: DiskProbe::default() },
-            Request::Leave { name } => Goal::Absent { name, nodes: Vec::new(), removal },
+            Request::Leave { name } => {
+                Goal::Absent { name, nodes: Vec::new(), removal: Removal::default() }
+            }
             Request::Rebuild { name, reason } => Goal::Spared(Rebuild::new(name, reason)),
             Request::Transfer { to } => Goal::Transferred { to, has_started: false },
             Request::Upgrade { check } => {
@@ -120,19 +124,21 @@ impl Tasks {
             }
             _ => unreachable!("all other requests are reads or writes"),
         };
+
         self.0.push(Task { pending, goal, obstacle: None, has_effect: false });
     }
 
     /// Forgets the `AwaitDurable` requests of a closed connection. Its other tasks continue.
     pub fn drop_waits(&mut self, connection: u64) {
-        self.0.retain(|it| {
-            it.pending.ticket.connection != connection || is_admin(&it.pending.request)
+        self.0.retain(|task| {
+            task.pending.ticket.connection != connection || is_admin(&task.pending.request)
         });
     }
 
     /// Handles the result of a probe. Refuses the join request if no node was found.
     pub fn on_probed(&mut self, core: &mut Core, id: u64, result: Result<Peer, String>) {
-        let waits = |it: &Task| matches!(it.goal, Goal::Member { probe, .. } if probe == Some(id));
+        let waits =
+            |task: &Task| matches!(task.goal, Goal::Member { probe, .. } if probe == Some(id));
         let Some(place) = self.0.iter().position(waits) else { return };
         match result {
             Ok(peer) => {
@@ -153,6 +159,7 @@ impl Tasks {
         if !core.leads {
             return;
         }
+
         for mut task in std::mem::take(&mut self.0) {
             match take_step(core, now, &mut task, memory, stops) {
                 Step::Finished(reply) => finish_task(core, &task, reply),
@@ -184,7 +191,8 @@ impl Tasks {
 
     /// Ends the tasks whose deadline has passed.
     pub fn expire(&mut self, core: &mut Core, now: Time) {
-        let is_late = |it: &mut Task| it.pending.deadline <= now && is_admin(&it.pending.request);
+        let is_late =
+            |task: &mut Task| task.pending.deadline <= now && is_admin(&task.pending.request);
         for mut task in self.0.extract_if(.., is_late) {
             task.has_effect |= task.is_transferring();
             let reason = task.obstacle.take().unwrap_or_else(|| TIMED_OUT.to_owned());
@@ -222,9 +230,11 @@ fn take_step(core: &mut Core, now: Time, task: &mut Task, memory: &Memory, stops
     match &mut task.goal {
         Goal::Member { joining, found: Some(peer), .. } => joining.advance(core, now, peer),
         Goal::Member { joining, probe, .. } => {
-            let invites = joining.is_invited && joining.replaces.is_none();
-            let name = || invites.then(|| joining.name.clone());
-            probe.get_or_insert_with(|| core.probe(joining.address.clone(), name()));
+            if probe.is_none() {
+                let invites = joining.is_invited && joining.replaces.is_none();
+                let invited_name = invites.then(|| joining.name.clone());
+                *probe = Some(core.probe(joining.address.clone(), invited_name));
+            }
             Step::Wait
         }
         Goal::Upgraded { check, progress } => upgrade(core, now, *check, progress),
@@ -254,10 +264,14 @@ fn remove_members(
             Ok(None) => return no_member(name),
             Err(reason) => return refused(reason),
         };
-        let fits = |&new: &NodeId| membership.get(new).is_some_and(|it| is_called(new, it, name));
         nodes.push(node);
-        nodes.extend(membership.replacement_of(node).filter(fits));
+        if let Some(new) = membership.replacement_of(node)
+            && membership.get(new).is_some_and(|member| is_called(new, member, name))
+        {
+            nodes.push(new);
+        }
     }
+
     match nodes.iter().rfind(|&&node| membership.contains(node)) {
         Some(&node) => removal.advance(core, now, node),
         None => finish_when_committed(core),
@@ -273,6 +287,7 @@ fn transfer_leadership(
     if *has_started {
         return if core.raft.is_transferring() { Step::Wait } else { refused(GIVEN_UP) };
     }
+
     let successor = match to {
         None => core.raft.successor(now),
         Some(name) => match core.raft.membership().by_name(name) {
@@ -282,6 +297,7 @@ fn transfer_leadership(
         },
     };
     let Some(node) = successor else { return refused(NO_SUCCESSOR) };
+
     *has_started = core.raft.transfer_leadership(now, node);
     if *has_started { Step::Wait } else { refused(CANNOT_LEAD) }
 }

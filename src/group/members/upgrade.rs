@@ -51,6 +51,7 @@ pub fn note_program(core: &mut Core, node: NodeId, program: Option<Program>) {
         Some(program) => core.programs.insert(node, program),
         None => core.programs.remove(&node),
     };
+
     if was_too_old {
         // Messages to it were dropped.
         core.raft.link_lost(node);
@@ -152,6 +153,7 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     if core.raft.is_changing() || core.latest_format() > from || !core.raft.is_settled(now) {
         return Step::Wait;
     }
+
     let members = || core.raft.membership().iter().map(|(node, _)| node);
     // Before the proposal, this shows that all disks work. Afterwards, it lets all members mark
     // their identities before the operator is told.
@@ -159,12 +161,14 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     if now < until && members().any(|node| core.raft.durable_at(node) < Some(index)) {
         return Step::Wait;
     }
+
     let programs = members().filter_map(|node| program_of(core, node));
     let to = programs.map(|program| program.reads).fold(from, Format::max);
     let upgrade = progress.proposed.unwrap_or(Upgrade { from, to });
     if upgrade.to <= from {
         return Step::Finished(Reply::Upgrade(upgrade));
     }
+
     let mut obstacles: Vec<_> =
         members().filter_map(|node| obstacle(core, now, node, to, index)).collect();
     if !obstacles.is_empty() {
@@ -174,6 +178,7 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     if check {
         return Step::Finished(Reply::Upgrade(upgrade));
     }
+
     if let Some(step) = await_members(core) {
         return step;
     }
@@ -195,15 +200,19 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
 fn obstacle(core: &Core, now: Time, node: NodeId, format: Format, index: Index) -> Option<String> {
     let name = core.raft.name_of(node);
     if program_of(core, node).is_none() || !core.raft.heard_lately(node, now) {
-        Some(format!("{name} doesn't respond: start it, or remove it with `cachecli leave`"))
-    } else if let Some(reason) = explain_too_old(core, node, format) {
-        Some(reason)
-    } else if core.raft.is_full(node) {
-        // It needs space to mark its identity.
-        Some(format!("{name} has a full disk: free space"))
-    } else if core.raft.durable_at(node) < Some(index) {
-        Some(format!("{name} lags behind: wait until it has caught up, or check its disk"))
-    } else {
-        None
+        return Some(format!(
+            "{name} doesn't respond: start it, or remove it with `cachecli leave`"
+        ));
     }
+    if let Some(reason) = explain_too_old(core, node, format) {
+        return Some(reason);
+    }
+    // The member needs space to mark its identity.
+    if core.raft.is_full(node) {
+        return Some(format!("{name} has a full disk: free space"));
+    }
+    if core.raft.durable_at(node) < Some(index) {
+        return Some(format!("{name} lags behind: wait until it has caught up, or check its disk"));
+    }
+    None
 }

@@ -56,12 +56,17 @@ impl Applier {
         let usual_bytes = core.config.applied_bytes_per_turn;
         let max_bytes =
             (core.raft.memory_bytes() / 32).clamp(usual_bytes, CATCH_UP_FACTOR * usual_bytes);
+
         // A snapshot may have replaced the state in the middle of an entry.
-        self.unfinished.take_if(|_| !core.fsm.is_applying());
+        if self.unfinished.is_some() && !core.fsm.is_applying() {
+            self.unfinished = None;
+        }
         // A turn that finishes a long entry begins no other. Otherwise, under a steady load of long
         // entries, no turn would end between two of them, and reads and snapshots would starve.
         let resumes = self.unfinished.is_some();
-        let (mut work_bytes, mut prefetched) = (0, 0);
+
+        let mut work_bytes = 0;
+        let mut prefetched = 0;
         while work_bytes < max_bytes && core.raft.has_committed() && !core.fsm.awaits_job() {
             if core.holds_entries() {
                 core.allowance.paced_until = core.raft.commit();
@@ -71,6 +76,7 @@ impl Applier {
                 prefetched = prefetch_committed(core);
             }
             prefetched -= 1;
+
             let _applying = Applying::begin(core.applied.index.next());
             // The events of a resumed entry are the only ones that aren't taken yet.
             let first_event = if resumes { 0 } else { core.fsm.events().len() };
@@ -78,18 +84,9 @@ impl Applier {
             let Some(reply) = self.apply_next(core, queues, now, max_bytes, listener) else {
                 break;
             };
-            let entry = core.raft.first_committed().expect("the entry was just applied");
-            let (id, entry_bytes) = (entry.id, entry.size());
-            if let Payload::Membership(membership) = &entry.payload {
-                agreement.note_membership(membership);
-            }
-            core.raft.mark_applied();
-            work_bytes += entry_bytes + core.fsm.last_work_bytes();
-            core.replay_time.add_work(entry_bytes, core.fsm.last_work_bytes());
-            core.applied = id;
-            core.early_users.take_if(|early| early.are_outdated(&core.raft));
-            core.counts.expired += core.fsm.last_expired_count() as u64;
-            core.counts.expired_members += core.fsm.last_expired_members() as u64;
+
+            work_bytes += mark_applied(core, agreement);
+            let id = core.applied;
             core.evictions.on_applied(id, &reply);
             agreement.sample_state(core, id.index);
             queues.on_applied(core, reply);
@@ -102,13 +99,17 @@ impl Applier {
             }
         }
         core.raft.trim_log();
+
         // After a restart, the log may contain a later stamp than this leader's estimate.
         let is_behind = |estimate: u64| estimate < core.fsm.log_time_ms();
         if core.leads && core.clock.estimate_ms(now).is_some_and(is_behind) {
             core.clock.follow(now, core.fsm.log_time_ms());
         }
+
         core.out.slowest_commit = self.take_slowest_commit(core, now.time);
-        core.out.work.extend(queues.long_calls.next_for_entry(&mut core.fsm));
+        if let Some(work) = queues.long_calls.next_for_entry(&mut core.fsm) {
+            core.out.work.push(work);
+        }
         core.replay_time.end_turn(now.time, core.fsm.awaits_job());
         core.raft.has_committed()
             && core.fault.is_none()
@@ -138,9 +139,12 @@ impl Applier {
                 return Some(Reply::Done);
             }
         };
-        let proposal =
-            self.unfinished.take().or_else(|| begin(core, queues, now, id, command, listener))?;
-        let first = core.fsm.finished_commands().unwrap_or_default();
+
+        let proposal = match self.unfinished.take() {
+            Some(unfinished) => unfinished,
+            None => begin(core, queues, now, id, command, listener)?,
+        };
+        let finished_before = core.fsm.finished_commands().unwrap_or_default();
         // A long list of keys enlarges the log by itself, which is no reason to catch up. Its keys
         // are rarely in the CPU's caches, so even the usual limit would make a long turn.
         let max_bytes = match &proposal.action {
@@ -149,6 +153,7 @@ impl Applier {
             }
             _ => max_bytes,
         };
+
         let reader = core.writes.get(id).and_then(|write| write.reader.clone());
         if reader.is_some() {
             core.fsm.lookups().begin();
@@ -159,6 +164,7 @@ impl Applier {
             core.config.planted_panic.as_ref().is_none_or(|key| core.fsm.find(key).is_none()),
             "the key for which a test has planted a panic is written"
         );
+
         match &proposal.action {
             Action::Run { batch, .. } | Action::Scripted { batch, .. } => {
                 if let Some(claim) = reader {
@@ -166,11 +172,12 @@ impl Applier {
                     core.count_lookups(now.time, &lookups, batch, &claim);
                 }
                 if matches!(reply, None | Some(Reply::Answers(_))) {
-                    note_use(core, now.time, &batch.commands, first);
+                    note_use(core, now.time, &batch.commands, finished_before);
                 }
             }
             action => log_change(core, id.index, action, reply.as_ref()),
         }
+
         if reply.is_none() {
             core.replay_time.add_work(0, core.fsm.last_work_bytes());
             self.unfinished = Some(proposal);
@@ -214,26 +221,60 @@ fn begin(
     command: Bytes,
     listener: &mut dyn Listener,
 ) -> Option<Proposal> {
-    let explain =
-        |error| format!("can't decode entry {id} ({error}): run one version on all nodes");
-    let is_own = |it: &Origin| (it.node, it.run) == (core.raft.id().0, core.config.run.0);
-    let own = Origin::of(&command).filter(is_own);
-    let proposal = Proposal::decode(command).map_err(|error| core.fail(explain(error))).ok()?;
+    let is_own =
+        |origin: &Origin| origin.node == core.raft.id().0 && origin.run == core.config.run.0;
+    let own_forward = Origin::of(&command).filter(is_own);
+    let proposal = match Proposal::decode(command) {
+        Ok(proposal) => proposal,
+        Err(error) => {
+            core.fail(format!("can't decode entry {id} ({error}): run one version on all nodes"));
+            return None;
+        }
+    };
+
     queues.serve_reads_before(core, now, id, proposal.stamp_ms);
-    if let Some(reclaimed) = own.and_then(|origin| listener.reclaim(origin.number, id)) {
+    if let Some(origin) = own_forward
+        && let Some(reclaimed) = listener.reclaim(origin.number, id)
+    {
         queues.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
     }
-    let local = || {
-        let Ticket { connection, number } = core.writes.get(id)?.ticket;
-        Some(Writer::Request { connection, number })
-    };
-    let writer = || own.map(|origin| Writer::Forward(origin.number)).or_else(local);
-    let writer = core.interests.writers.then(writer).flatten();
+
+    let writer = if core.interests.writers { writer_of(core, id, own_forward) } else { None };
     core.fsm.set_writer(writer);
     if core.interests.entries {
         core.fsm.mark_entry(id.index.0, proposal.stamp_ms);
     }
     Some(proposal)
+}
+
+/// The request that has made an entry, if this node has forwarded or proposed it.
+fn writer_of(core: &Core, id: EntryId, own_forward: Option<Origin>) -> Option<Writer> {
+    if let Some(origin) = own_forward {
+        return Some(Writer::Forward(origin.number));
+    }
+    let Ticket { connection, number } = core.writes.get(id)?.ticket;
+    Some(Writer::Request { connection, number })
+}
+
+/// Advances the applied index to the entry that the state machine has just finished. Returns the
+/// work that counts for this turn, in bytes.
+#[inline]
+fn mark_applied(core: &mut Core, agreement: &mut Agreement) -> usize {
+    let entry = core.raft.first_committed().expect("the entry was just applied");
+    let id = entry.id;
+    let entry_bytes = entry.size();
+    if let Payload::Membership(membership) = &entry.payload {
+        agreement.note_membership(membership);
+    }
+
+    core.raft.mark_applied();
+    core.applied = id;
+    core.early_users.take_if(|early| early.are_outdated(&core.raft));
+
+    core.replay_time.add_work(entry_bytes, core.fsm.last_work_bytes());
+    core.counts.expired += core.fsm.last_expired_count() as u64;
+    core.counts.expired_members += core.fsm.last_expired_members() as u64;
+    entry_bytes + core.fsm.last_work_bytes()
 }
 
 /// Writes a line to the log if an applied entry has changed users or settings.
@@ -256,7 +297,8 @@ fn log_change(core: &Core, index: Index, action: &Action, reply: Option<&Reply>)
     if let Action::UpdateMemory(_) | Action::Configure(_) = action
         && let Some(limit) = core.fsm.memory_settings().map(|settings| settings.limit())
     {
-        let (bytes, policy) = (limit.bytes, limit.eviction.name());
+        let bytes = limit.bytes;
+        let policy = limit.eviction.name();
         log::info!("{name}: at index {index}, the memory limit is {bytes} bytes, with {policy}");
     }
 }
@@ -267,8 +309,11 @@ fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (
     if !core.evictions.notes_use() {
         return;
     }
+
     let (last, last_at) = core.fsm.finished_commands().unwrap_or((commands.len(), 0));
     core.evictions.note_writes(&commands[first..last], &mut core.fsm, now);
+
+    // The keys of a `Many` are noted one by one. The command `last` is applied up to `last_at`.
     for (place, command) in (first..last + 1).zip(&commands[first..]) {
         while let Command::Many(many) = command
             && (place < last || at < last_at)

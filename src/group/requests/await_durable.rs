@@ -29,6 +29,7 @@ impl Wait {
         let holds = |node| node != raft.id() && raft.durable_at(node) >= Some(self.upto);
         let others: u32 = raft.membership().iter().map(|(node, _)| u32::from(holds(node))).sum();
         let own = raft.durable_index() >= self.upto;
+
         let is_durable = others >= self.others && (own || !self.own);
         if !is_durable && now < self.until && !stops {
             return Step::Wait;

@@ -128,6 +128,7 @@ impl Cutoff {
         if !self.applies_to(pending) {
             return None;
         }
+
         // A client that repeated the transaction at another node would lose the protection of its WATCH.
         if !batch.guards.is_empty() {
             return Some(Reply::GuardFailed);
@@ -135,6 +136,7 @@ impl Cutoff {
         if let Some(slot) = first_slot(batch) {
             return Some(Moved { slot, ..first }.reply());
         }
+
         // A blocking command may begin with empty reads, which wait for the earlier requests.
         let blocks =
             matches!(pending.claim.calls, Calls::One(command) if command.is_in(Category::Blocking));

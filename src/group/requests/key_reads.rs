@@ -67,7 +67,8 @@ impl Core {
         for of_command in lookups.chunk_by(|first, second| first.position == second.position) {
             let position = of_command[0].position;
             let Some(command) = batch.commands.get(position) else { break };
-            let row = self.row_of(command, calls.nth(position - next_position).flatten());
+            let called = calls.nth(position - next_position).flatten();
+            let row = self.row_of(command, called);
             next_position = position + 1;
 
             // All named keys of a write count as used anyway, and must not count twice.

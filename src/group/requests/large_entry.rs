@@ -33,12 +33,15 @@ impl Draft {
         if list.len() <= COPIED_BYTES {
             return false;
         }
+
         if self.list.is_empty() {
             self.list = list.clone();
             self.entry = Vec::with_capacity(list.len() + 2 * MARGIN_BYTES);
             self.entry.resize(MARGIN_BYTES, 0);
         }
-        if self.is_for(list) && !std::mem::replace(&mut self.has_grown, true) {
+
+        if self.is_for(list) && !self.has_grown {
+            self.has_grown = true;
             let rest = &list[self.entry.len() - MARGIN_BYTES..];
             self.entry.extend_from_slice(&rest[..rest.len().min(COPIED_BYTES)]);
         }
@@ -63,6 +66,7 @@ impl Draft {
     pub fn finish(&mut self, origin: Option<Origin>, proposal: &Proposal) -> Option<Bytes> {
         let Action::Run { batch, .. } = &proposal.action else { return None };
         let many = batch.many().filter(|many| self.has_all_of(many.list()))?;
+
         let (before, after) = encode_around(many.list().len(), |stand_in| {
             let mut proposal = proposal.clone();
             if let Action::Run { batch, .. } = &mut proposal.action {
@@ -72,6 +76,7 @@ impl Draft {
             proposal.encode_after(origin, &mut buffer);
             buffer
         });
+
         let start = MARGIN_BYTES.checked_sub(before.len())?;
         let mut entry = std::mem::take(&mut self.entry);
         self.list = Bytes::new();
@@ -111,18 +116,22 @@ mod tests {
 
     #[test]
     fn a_turn_copies_one_piece_and_the_result_is_the_usual_encoding() {
-        let (mut draft, many) = (Draft::default(), many(0));
+        let mut draft = Draft::default();
+        let many = many(0);
         let forwarded = (
             Some(SessionStamp { session: 5, sequence: 6 }),
             Some(Origin { node: 1, run: 2, number: 3 }),
         );
+
         for (session, origin) in [(None, None), forwarded] {
-            let (proposal, mut usual) = (proposal(&many, session), Vec::new());
+            let proposal = proposal(&many, session);
+            let mut usual = Vec::new();
             proposal.encode_after(origin, &mut usual);
             for _ in 0..2 {
                 assert!(draft.prepare(many.list()) && draft.prepare(many.list()));
                 assert!(draft.finish(None, &proposal).is_none() && draft.end_turn());
             }
+
             assert!(!draft.prepare(many.list()));
             assert!(draft.finish(origin, &proposal) == Some(usual.into()));
             assert!(draft.end_turn() && !draft.end_turn());
@@ -131,13 +140,16 @@ mod tests {
 
     #[test]
     fn another_list_waits_until_the_first_is_given_up() {
-        let (mut draft, first, second) = (Draft::default(), many(0), many(9));
+        let mut draft = Draft::default();
+        let first = many(0);
+        let second = many(9);
         for is_last in [false, false, true] {
             assert_eq!(draft.prepare(first.list()), !is_last);
             assert!(draft.prepare(second.list()));
             assert!(draft.finish(None, &proposal(&second, None)).is_none());
             assert_eq!(draft.end_turn(), !is_last);
         }
+
         let turns = (1..9).find(|_| !(draft.prepare(second.list()) && draft.end_turn()));
         assert_eq!(turns, Some(4));
         assert!(

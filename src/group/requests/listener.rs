@@ -49,6 +49,7 @@ impl<'a> BetweenEntries<'a> {
         if self.long_calls.is_turn_full(rows) {
             return None;
         }
+
         let reply = self.long_calls.query(&core.fsm, batch, 0, rows).ok()?;
         self.long_calls.note_reply(reply.size_bytes());
         Some(reply)

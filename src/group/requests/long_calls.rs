@@ -67,11 +67,18 @@ impl Work {
     }
 }
 
+/// A long query that waits for the worker.
+#[derive(Debug)]
+struct QueuedQuery {
+    ticket: Ticket,
+    deadline: Time,
+    job: Box<Job>,
+}
+
 /// The long calls of a node.
 #[derive(Debug, Default)]
 pub(in crate::group) struct LongCalls {
-    /// The queries that wait for the worker, with their deadlines.
-    queries: VecDeque<(Ticket, Time, Box<Job>)>,
+    queries: VecDeque<QueuedQuery>,
     /// The connection of the query that the worker runs, and the time at which that began.
     running: Option<(u64, Time)>,
     last_entry_job: u64,
@@ -109,10 +116,14 @@ impl LongCalls {
         if self.is_turn_full(short_rows) {
             return None;
         }
+
         let mut left = short_rows;
         let reply = fsm.reply_without_effect(batch, until_ms, &mut left);
         self.rows_in_turn += short_rows - left;
-        reply.inspect(|reply| self.note_reply(reply.size_bytes()))
+        if let Some(reply) = &reply {
+            self.note_reply(reply.size_bytes());
+        }
+        reply
     }
 
     /// Counts a reply that this turn has made.
@@ -129,7 +140,7 @@ impl LongCalls {
 
     /// Lets a long query wait for the worker.
     pub fn queue(&mut self, ticket: Ticket, deadline: Time, job: Box<Job>) {
-        self.queries.push_back((ticket, deadline, job));
+        self.queries.push_back(QueuedQuery { ticket, deadline, job });
     }
 
     /// The number of queries that have no reply yet.
@@ -143,10 +154,10 @@ impl LongCalls {
         let is_running = |ticket: &Ticket| {
             self.running.is_some_and(|(connection, _)| connection == ticket.connection)
         };
-        let is_late =
-            |(ticket, deadline, _): &(_, Time, _)| *deadline <= now && !is_running(ticket);
+        let is_late = |query: &QueuedQuery| query.deadline <= now && !is_running(&query.ticket);
         let place = self.queries.iter().position(is_late)?;
-        let (ticket, ..) = self.queries.remove(place)?;
+
+        let QueuedQuery { ticket, .. } = self.queries.remove(place)?;
         let reason = "too many long reads are waiting: retry later".to_owned();
         Some((ticket, Reply::Error(ErrorKind::Busy, reason)))
     }
@@ -163,7 +174,11 @@ impl LongCalls {
     pub fn end_turn(&mut self, now: Time) -> Option<Work> {
         self.rows_in_turn = 0;
         self.reply_bytes_in_turn = 0;
-        let (ticket, _, job) = self.queries.pop_front_if(|_| self.running.is_none())?;
+
+        if self.running.is_some() {
+            return None;
+        }
+        let QueuedQuery { ticket, job, .. } = self.queries.pop_front()?;
         self.running = Some((ticket.connection, now));
         Some(Work { owner: Owner::Query(ticket), job })
     }
@@ -178,9 +193,10 @@ impl LongCalls {
         match owner {
             Owner::Query(ticket) => {
                 let took = self.running.take().map(|(_, began_at)| now.since(began_at));
-                for (later, deadline, _) in &mut self.queries {
-                    if later.connection == ticket.connection {
-                        *deadline = *deadline + took.unwrap_or_default();
+                // The time behind a query of the same connection doesn't count for a deadline.
+                for later in &mut self.queries {
+                    if later.ticket.connection == ticket.connection {
+                        later.deadline = later.deadline + took.unwrap_or_default();
                     }
                 }
                 return Some((ticket, job.into_reply()));

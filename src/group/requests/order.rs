@@ -48,8 +48,8 @@ impl Group {
 
     /// Removes the pending reads before a request that has to be forwarded.
     pub(crate) fn take_back_reads(&mut self, ticket: Ticket) -> Vec<PendingRequest> {
-        let queue = self.queues.active.get_mut(&ticket.connection);
-        let count = queue.map_or(0, |queue| std::mem::take(&mut queue.pending_reads));
+        let Some(queue) = self.queues.active.get_mut(&ticket.connection) else { return Vec::new() };
+        let count = std::mem::take(&mut queue.pending_reads);
         self.queues.reads.take_last(count as usize).into_iter().map(Read::into_forward).collect()
     }
 
@@ -59,12 +59,15 @@ impl Group {
         if !self.core.writes.is_empty() {
             return Vec::new();
         }
+
         let ConnectionQueues { reads, active, .. } = &mut self.queues;
         let is_open =
             |connection| Source::of(connection).is_own_client() && active.contains_key(&connection);
         let mut reads = reads.take(|read| is_open(read.ticket.connection));
         reads.sort_by_key(|read| read.ticket);
-        reads.iter().for_each(|read| self.queues.forget_read(&self.core, read.ticket));
+        for read in &reads {
+            self.queues.forget_read(&self.core, read.ticket);
+        }
         reads.into_iter().map(Read::into_forward).collect()
     }
 

@@ -39,12 +39,14 @@ impl Group {
     /// Records the large writes among the entries that were appended since the last call and aren't
     /// applied yet.
     fn find_large_writes(&mut self) {
-        let (raft, large_writes) = (&self.core.raft, &mut self.queues.large_writes);
+        let raft = &self.core.raft;
+        let large_writes = &mut self.queues.large_writes;
         let applied = self.core.applied.index.0;
         let seen = large_writes.skip_applied(applied);
         if seen >= raft.last().index.0 {
             return;
         }
+
         for entry in raft.entries_after(Index(seen)) {
             if let Payload::Command(command) = &entry.payload {
                 large_writes.note(entry.id.index.0, command);
@@ -65,10 +67,13 @@ impl Group {
         let Some(first) = numbers.take_while(|number| waiting.contains(number)).last() else {
             return Vec::new();
         };
+
         let taken = Ticket { connection, number: first }..=Ticket { connection, number: u64::MAX };
         let mut reads = self.queues.reads.take(|read| taken.contains(&read.ticket));
         reads.sort_by_key(|read| read.ticket);
-        reads.iter().for_each(|read| self.queues.forget_read(&self.core, read.ticket));
+        for read in &reads {
+            self.queues.forget_read(&self.core, read.ticket);
+        }
         reads.into_iter().map(Read::into_request).collect()
     }
 }

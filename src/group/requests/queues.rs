@@ -100,7 +100,8 @@ impl ConnectionQueues {
             || (queue.needs_read_index && queue.pending_reads > 1);
         let uses_read_index = queue.needs_read_index;
         let after = queue.last_write;
-        let read_id = uses_read_index.then(|| core.raft.read());
+
+        let read_id = if uses_read_index { Some(core.raft.read()) } else { None };
         let bytes = batch.size_bytes();
         let read = Read { ticket, batch, claim, read_id, after, stamp_ms: 0, deadline, bytes };
         if uses_read_index {
@@ -139,6 +140,7 @@ impl ConnectionQueues {
             let batch = reads_of(&request).expect("the router passes only reads");
             self.query(core, now, (ticket, deadline), batch, &claim, stamp_ms);
         }
+
         let PendingRequest { ticket, deadline, .. } = write;
         let queue = self.open(ticket);
         queue.last_write = queue.last_write.max(entry);
@@ -155,6 +157,7 @@ impl ConnectionQueues {
         if core.fsm.is_applying() {
             return false;
         }
+
         if let Some(upto) = core.raft.released_reads() {
             self.reads.confirm(upto);
             self.confirmed = Some(upto);
@@ -167,6 +170,7 @@ impl ConnectionQueues {
         self.reads.release_by_log_time(core.applied, |read| {
             fsm.log_time_ms() >= read.stamp_ms || !fsm.has_deadline_by(&read.batch, read.stamp_ms)
         });
+
         let mut commands = 0;
         while commands < READ_COMMANDS_PER_TURN
             && !self.long_calls.is_turn_full(core.config.short_rows())
@@ -185,6 +189,7 @@ impl ConnectionQueues {
             self.reads.wait_for_log(read);
             return;
         }
+
         // If the read has waited for log time before, it keeps that time.
         let at_ms = match read.stamp_ms {
             0 => read_time_ms(core, now, &read),
@@ -199,6 +204,7 @@ impl ConnectionQueues {
             self.reads.wait_for_log(read);
             return;
         }
+
         self.execute_read(core, now, &read, at_ms);
     }
 
@@ -241,7 +247,7 @@ impl ConnectionQueues {
         }
         if let Some(ticket) = settled.done {
             core.reply(ticket, reply);
-            self.update(core, ticket, |_| ());
+            self.forget_if_idle(core, ticket);
         }
         self.reads.note_applied(core.applied);
     }
@@ -257,8 +263,8 @@ impl ConnectionQueues {
                 // The reads of the connection have to keep their places before and behind the
                 // write.
                 if self.pending_reads(ticket) > 0 {
-                    for read in self.reads.take(|read| read.ticket.connection == ticket.connection)
-                    {
+                    let reads = self.reads.take(|read| read.ticket.connection == ticket.connection);
+                    for read in reads {
                         self.forget_read(core, ticket);
                         core.outputs.push_back(Output::Returned(Box::new(read.into_request())));
                     }
@@ -271,7 +277,7 @@ impl ConnectionQueues {
             // served before a retry of it.
             None => core.end_request(ticket, Outcome::Overtaken),
         }
-        self.update(core, ticket, |_| ());
+        self.forget_if_idle(core, ticket);
     }
 
     /// Ends the writes whose entries a snapshot has replaced, and the reads sent before them.
@@ -292,6 +298,7 @@ impl ConnectionQueues {
         while let Some((ticket, reply)) = self.long_calls.next_expired(now) {
             core.reply(ticket, reply);
         }
+
         // The time behind a write of its own connection doesn't count for a read. That write is
         // committed or has a deadline of its own.
         let later = now + core.config.request_timeout;
@@ -351,7 +358,14 @@ impl ConnectionQueues {
 
     /// Notes that a read of a connection waits here no longer.
     pub fn forget_read(&mut self, core: &Core, ticket: Ticket) {
-        self.update(core, ticket, |it| it.pending_reads = it.pending_reads.saturating_sub(1));
+        self.update(core, ticket, |queue| {
+            queue.pending_reads = queue.pending_reads.saturating_sub(1)
+        });
+    }
+
+    #[inline]
+    fn forget_if_idle(&mut self, core: &Core, ticket: Ticket) {
+        self.update(core, ticket, |_| ());
     }
 
     /// Changes the queue of a request that has ended, and forgets the queue if it is idle then.
@@ -369,7 +383,7 @@ impl ConnectionQueues {
 /// disagree on whether a key has expired.
 fn read_time_ms(core: &Core, now: Now, read: &Read) -> u64 {
     match read.read_id {
-        Some(_) if !core.leads => core.clock.leader_log_time.1,
+        Some(_) if !core.leads => core.clock.leader_time_ms(),
         // After a restart, this node has no estimate until a leader has sent it log time. By the
         // stamps in its log, keys would still be there that expired while it was down.
         None if core.clock.estimate_ms(now).is_none() => core.clock_reading(now).wall_ms,

@@ -53,8 +53,8 @@ impl Read {
 
     /// The request that lets the leader serve this read.
     pub fn into_forward(self) -> PendingRequest {
-        let (batch, consistency) = (self.batch, Consistency::Linearizable);
-        let request = Request::Run { batch, consistency, session: None };
+        let consistency = Consistency::Linearizable;
+        let request = Request::Run { batch: self.batch, consistency, session: None };
         PendingRequest::new(self.ticket, request, self.claim, self.deadline)
     }
 }
@@ -105,10 +105,13 @@ impl Reads {
 
     /// Notes that all entries up to this one are applied.
     pub fn note_applied(&mut self, applied: EntryId) {
-        while let Some(first) = self.for_entry.first_entry()
-            && first.key().0 <= applied
-        {
-            self.ready.extend([with_position(first.remove())]);
+        while let Some(first) = self.for_entry.first_entry() {
+            let &(awaited, _) = first.key();
+            if awaited > applied {
+                break;
+            }
+            let (position, read) = with_position(first.remove());
+            self.ready.insert(position, read);
         }
     }
 
@@ -138,15 +141,16 @@ impl Reads {
     /// that is true for a read. A read also waits if an earlier one of its connection does. The
     /// result can change only when an entry is applied, so nothing is checked until then.
     pub fn release_by_log_time(&mut self, applied: EntryId, is_decided: impl Fn(&Read) -> bool) {
-        if self.for_log_time.is_empty()
-            || std::mem::replace(&mut self.log_time_checked_at, applied) == applied
-        {
+        if self.for_log_time.is_empty() || self.log_time_checked_at == applied {
             return;
         }
-        let mut waits = None;
+        self.log_time_checked_at = applied;
+
+        // The map is ordered by ticket, so the reads of a connection follow each other.
+        let mut blocked_connection = None;
         let decided = self.for_log_time.extract_if(.., |ticket, read| {
-            let is_decided = waits != Some(ticket.connection) && is_decided(read);
-            waits = if is_decided { None } else { Some(ticket.connection) };
+            let is_decided = blocked_connection != Some(ticket.connection) && is_decided(read);
+            blocked_connection = if is_decided { None } else { Some(ticket.connection) };
             is_decided
         });
         self.ready.extend(decided.map(|(_, read)| with_position(read)));
@@ -161,21 +165,34 @@ impl Reads {
     /// to be applied. The connection has `count` unserved reads. None of them waits for an entry:
     /// they could only wait for earlier writes, which are applied by now.
     pub fn take_before(&mut self, ticket: Ticket, count: u32) -> Vec<Read> {
+        let is_own = |other: Ticket| other.connection == ticket.connection;
+
+        // The reads that wait for log time are ordered by ticket, so they need no search.
         let own = first_of(ticket.connection)..ticket;
         let after_log_time = self.for_log_time.extract_if(own, |_, _| true);
         let mut before: Vec<Read> = after_log_time.map(|(_, read)| read).collect();
-        let is_own = |other: Ticket| other.connection == ticket.connection;
         let mut remaining = (count as usize).saturating_sub(before.len());
-        let end = end_of_own(self.ready.keys().map(|&(_, other)| other), ticket, &mut remaining);
+
+        let ready = self.ready.keys().map(|&(_, other)| other);
+        let end = end_of_own(ready, ticket, &mut remaining);
         let places = self.ready.keys().take(end).filter(|(_, other)| is_own(*other));
         let places: Vec<_> = places.copied().collect();
-        before.extend(places.iter().filter_map(|place| self.ready.remove(place)));
-        let end =
-            end_of_own(self.for_read_index.iter().map(|read| read.ticket), ticket, &mut remaining);
+        for place in &places {
+            if let Some(read) = self.ready.remove(place) {
+                before.push(read);
+            }
+        }
+
+        // The reads of other connections return to the front of the queue, in their order.
+        let unconfirmed = self.for_read_index.iter().map(|read| read.ticket);
+        let end = end_of_own(unconfirmed, ticket, &mut remaining);
         let (taken, others): (Vec<Read>, Vec<Read>) =
             self.for_read_index.drain(..end).partition(|read| is_own(read.ticket));
-        others.into_iter().rev().for_each(|read| self.for_read_index.push_front(read));
+        for read in others.into_iter().rev() {
+            self.for_read_index.push_front(read);
+        }
         before.extend(taken);
+
         self.deduct(before)
     }
 
@@ -186,6 +203,7 @@ impl Reads {
             let last = last.entry(connection).or_default();
             *last = (*last).max(number);
         }
+
         let is_before = |ticket: Ticket| {
             last.get(&ticket.connection).is_some_and(|&number| ticket.number < number)
         };
@@ -215,6 +233,7 @@ impl Reads {
         if !self.due.is_reached(now) {
             return Vec::new();
         }
+
         // Once a read fails, the later ones of its connection are postponed no more.
         let failing = self.iter().filter(|read| read.deadline <= now && postponed(read).is_none());
         let failing = BTreeSet::from_iter(failing.map(|read| read.ticket.connection));
@@ -224,6 +243,7 @@ impl Reads {
                 read.deadline = postponed(read).unwrap_or(read.deadline);
             }
         }
+
         let taken = self.take(|read| read.deadline <= now);
         // Later reads may have waited for these.
         self.log_time_checked_at = EntryId::ZERO;
@@ -248,9 +268,13 @@ impl Reads {
             self.for_read_index.drain(..).partition(&is_taken);
         self.for_read_index = rest;
         let mut taken = Vec::from(taken);
-        taken.extend(self.for_entry.extract_if(.., |_, r| is_taken(r)).map(|(_, read)| read));
-        taken.extend(self.for_log_time.extract_if(.., |_, r| is_taken(r)).map(|(_, read)| read));
-        taken.extend(self.ready.extract_if(.., |_, r| is_taken(r)).map(|(_, read)| read));
+
+        let for_entry = self.for_entry.extract_if(.., |_, read| is_taken(read));
+        taken.extend(for_entry.map(|(_, read)| read));
+        let for_log_time = self.for_log_time.extract_if(.., |_, read| is_taken(read));
+        taken.extend(for_log_time.map(|(_, read)| read));
+        let ready = self.ready.extract_if(.., |_, read| is_taken(read));
+        taken.extend(ready.map(|(_, read)| read));
         self.deduct(taken)
     }
 
@@ -287,7 +311,8 @@ fn end_of_own(queue: impl Iterator<Item = Ticket>, ticket: Ticket, remaining: &m
             break;
         }
         if other.connection == ticket.connection {
-            (end, *remaining) = (place, *remaining - 1);
+            end = place;
+            *remaining -= 1;
         }
     }
     end

@@ -72,6 +72,7 @@ impl Writes {
     pub fn insert(&mut self, entry: EntryId, write: PendingWrite) {
         self.entry_bytes += write.entry_bytes;
         self.due.note(write.deadline);
+
         // The new entry is the last one, unless this node has led before and a later leader has
         // replaced entries that it had proposed then.
         let is_before = |(other, _): &(EntryId, PendingWrite)| key_of(*other) < key_of(entry);
@@ -88,8 +89,10 @@ impl Writes {
         if let Some((_, write)) = self.by_entry.front().filter(|(first, _)| *first == entry) {
             return Some(write);
         }
+
         let place = self.by_entry.binary_search_by_key(&key_of(entry), |(other, _)| key_of(*other));
-        Some(&self.by_entry[place.ok()?].1)
+        let (_, write) = &self.by_entry[place.ok()?];
+        Some(write)
     }
 
     /// Removes the writes whose outcome is known now that `entry` is applied. These are all writes
@@ -106,6 +109,7 @@ impl Writes {
                 self.take(|other, _| other.index > entry.index && other.term < entry.term);
             settled.replaced = replaced.into_iter().map(|(_, write)| write).collect();
         }
+
         let is_taken = |(other, _): &mut (EntryId, PendingWrite)| other.index <= entry.index;
         while let Some((other, write)) = self.by_entry.pop_front_if(is_taken) {
             self.entry_bytes -= write.entry_bytes;
@@ -135,6 +139,7 @@ impl Writes {
         if !self.due.is_reached(now) {
             return Vec::new();
         }
+
         let taken = self.take(|entry, write| write.deadline <= now && !is_committed(entry));
         let waiting = self.by_entry.iter().filter(|(entry, _)| !is_committed(*entry));
         self.due = waiting.map(|(_, write)| write.deadline).collect();
@@ -208,7 +213,8 @@ mod tests {
     use super::*;
 
     fn write(number: u64) -> PendingWrite {
-        let (ticket, deadline) = (Ticket { connection: 1, number }, Time::from_millis(number));
+        let ticket = Ticket { connection: 1, number };
+        let deadline = Time::from_millis(number);
         PendingWrite { ticket, deadline, entry_bytes: 1, original: None, reader: None }
     }
 
@@ -221,18 +227,24 @@ mod tests {
     #[test]
     fn a_write_has_the_outcome_of_its_own_entry() {
         let mut writes = Writes::default();
-        (3..=8).for_each(|index| writes.insert(EntryId::new(2, index), write(index)));
-        (5..=6).for_each(|index| writes.insert(EntryId::new(5, index), write(10 * index)));
+        for index in 3..=8 {
+            writes.insert(EntryId::new(2, index), write(index));
+        }
+        for index in 5..=6 {
+            writes.insert(EntryId::new(5, index), write(10 * index));
+        }
         assert_eq!(writes.get(EntryId::new(5, 6)).unwrap().ticket.number, 60);
         assert_eq!(writes.get(EntryId::new(2, 6)).unwrap().ticket.number, 6);
         assert!(writes.get(EntryId::new(5, 7)).is_none());
 
         let settled = writes.take_settled(EntryId::new(2, 3));
         assert_eq!((settled.done.unwrap().number, settled.replaced.len()), (3, 0));
+
         // The no-op of term 5 has the index of a write of term 2.
         let settled = writes.take_settled(EntryId::new(5, 4));
         assert_eq!((settled.done, numbers(&settled.replaced)), (None, vec![5, 6, 7, 8, 4]));
         assert_eq!(writes.take_settled(EntryId::new(5, 5)).done.unwrap().number, 50);
+
         let expired = writes.take_expired(Time::from_millis(60), |_| false);
         let expired = Vec::from_iter(expired.iter().map(|(entry, write)| (*entry, write.ticket)));
         assert_eq!(expired, [(EntryId::new(5, 6), Ticket { connection: 1, number: 60 })]);

@@ -27,6 +27,7 @@ const IDLE_LIMIT: Duration = Duration::from_secs(600);
 const NOT_BEGUN: &str =
     "this connection has no backup, or it made no progress for ten minutes: begin again";
 const DISK_FULL: &str = "this node's disk has no room for a snapshot: back up from another node";
+const DISK_HANGS: &str = "this node's disk hangs: back up from another node";
 
 #[derive(Debug, Clone, Copy)]
 enum Stage {
@@ -74,7 +75,8 @@ impl Backups {
 
     /// Starts a step of a client.
     pub fn submit(&mut self, core: &mut Core, now: Now, step: BackupStep, pending: PendingRequest) {
-        let (ticket, connection) = (pending.ticket, pending.ticket.connection);
+        let ticket = pending.ticket;
+        let connection = ticket.connection;
         if self.0.get(&connection).is_some_and(|backup| !backup.takes(step)) {
             let reason = "wait for the reply to each step of a backup, or to every 16 reads";
             return core.refuse(ticket, ErrorKind::Invalid, reason);
@@ -82,6 +84,7 @@ impl Backups {
         if step == BackupStep::Begin {
             return self.begin(core, now.time, pending);
         }
+
         let Some(backup) = self.0.get_mut(&connection) else {
             return core.refuse(ticket, ErrorKind::Refused, NOT_BEGUN);
         };
@@ -111,14 +114,15 @@ impl Backups {
         self.end(core, ticket.connection);
         if self.0.len() >= MAX_BACKUPS {
             let reason = format!("this node serves {MAX_BACKUPS} backups already: retry later");
-            core.refuse(ticket, ErrorKind::Busy, &reason);
-        } else if !core.raft.has_room() {
-            core.refuse(ticket, ErrorKind::DiskFull, DISK_FULL);
-        } else {
-            let stage = Stage::CatchingUp(core.raft.read());
-            let pending = [pending].into();
-            self.0.insert(ticket.connection, Backup { stage, pending, advanced_at: now });
+            return core.refuse(ticket, ErrorKind::Busy, &reason);
         }
+        if !core.raft.has_room() {
+            return core.refuse(ticket, ErrorKind::DiskFull, DISK_FULL);
+        }
+
+        let stage = Stage::CatchingUp(core.raft.read());
+        let pending = [pending].into();
+        self.0.insert(ticket.connection, Backup { stage, pending, advanced_at: now });
     }
 
     /// Ends the backup of a connection, if it has one.
@@ -141,24 +145,28 @@ impl Backups {
             {
                 // Like a read, a backup is checked against the permissions in the state that it
                 // copies.
-                let (stage, reply) = match claim.check(core.users(), &request) {
-                    Ok(()) => (Stage::Preparing(core.applied.index), Reply::Done),
-                    Err(denial) => (Stage::Failed(ErrorKind::Refused, NOT_BEGUN), denial.into()),
-                };
-                backup.stage = stage;
-                core.reply(ticket, reply);
+                match claim.check(core.users(), &request) {
+                    Ok(()) => {
+                        backup.stage = Stage::Preparing(core.applied.index);
+                        core.reply(ticket, Reply::Done);
+                    }
+                    Err(denial) => {
+                        backup.stage = Stage::Failed(ErrorKind::Refused, NOT_BEGUN);
+                        core.reply(ticket, denial.into());
+                    }
+                }
             }
+
             let Stage::Preparing(since) = backup.stage else { continue };
-            match (own.newest.filter(|newest| newest.last.index >= since), failure) {
-                (Some(newest), _) => backup.stage = Stage::Copying(newest),
-                (_, Some(ErrorKind::DiskFull)) => {
-                    backup.stage = Stage::Failed(ErrorKind::DiskFull, DISK_FULL);
-                }
-                (_, Some(kind)) => {
-                    let reason = "this node's disk hangs: back up from another node";
-                    backup.stage = Stage::Failed(kind, reason);
-                }
-                _ => own.backup_since = own.backup_since.max(since),
+            if let Some(newest) = own.newest
+                && newest.last.index >= since
+            {
+                backup.stage = Stage::Copying(newest);
+            } else if let Some(kind) = failure {
+                let reason = if kind == ErrorKind::DiskFull { DISK_FULL } else { DISK_HANGS };
+                backup.stage = Stage::Failed(kind, reason);
+            } else {
+                own.backup_since = own.backup_since.max(since);
             }
         }
     }
@@ -175,11 +183,13 @@ impl Backups {
         let Some(backup) = self.0.get_mut(&connection) else { return };
         let Stage::Copying(SnapshotInfo { size_bytes, .. }) = backup.stage else { return };
         backup.advanced_at = now;
+
         let is_asked =
-            |it: &mut PendingRequest| it.request == Request::Backup(BackupStep::Read(offset));
+            |step: &mut PendingRequest| step.request == Request::Backup(BackupStep::Read(offset));
         let Some(PendingRequest { ticket, .. }) = backup.pending.pop_front_if(is_asked) else {
             return;
         };
+
         match bytes {
             Some(bytes) => {
                 core.reply(ticket, Reply::Backup(Box::new(BackupChunk { size_bytes, bytes })));
@@ -194,8 +204,11 @@ impl Backups {
 
     /// Notes that the node has written a piece of a snapshot, which backups may wait for.
     pub fn on_piece_written(&mut self, now: Time) {
-        let waiting = self.0.values_mut().filter(|it| matches!(it.stage, Stage::Preparing(_)));
-        waiting.for_each(|backup| backup.advanced_at = now);
+        for backup in self.0.values_mut() {
+            if matches!(backup.stage, Stage::Preparing(_)) {
+                backup.advanced_at = now;
+            }
+        }
     }
 
     /// Answers the steps that are late, and ends the backups that stand still.
@@ -215,6 +228,9 @@ impl Backups {
                 ended.push(connection);
             }
         }
-        ended.into_iter().for_each(|connection| self.end(core, connection));
+
+        for connection in ended {
+            self.end(core, connection);
+        }
     }
 }

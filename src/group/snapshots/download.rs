@@ -108,6 +108,7 @@ impl Download {
         if let Some(check) = offset.checked_sub(self.size_bytes) {
             return self.repeat_requests_before(check);
         }
+
         let length = bytes.len() as u64;
         let chunk_bytes = self.chunk_bytes.unwrap_or(length);
         if length == 0 || length != chunk_bytes.min(self.size_bytes - offset) {
@@ -115,7 +116,8 @@ impl Download {
         }
         let Some(request) = self.requested.remove(&offset) else { return };
 
-        if self.chunk_bytes.replace(chunk_bytes).is_none() {
+        if self.chunk_bytes.is_none() {
+            self.chunk_bytes = Some(chunk_bytes);
             self.window = TransferWindow::new(chunk_bytes);
             self.next_offset = chunk_bytes;
         }

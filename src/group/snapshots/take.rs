@@ -96,10 +96,11 @@ impl OwnSnapshots {
     /// possible, it could run out of memory at each start.
     fn is_journal_large(&self, core: &Core) -> bool {
         let uncompressed_bytes = self.uncompressed.map_or(0, |(_, bytes)| bytes);
-        let last_bytes = self.newest.map_or(0, |it| it.size_bytes.max(uncompressed_bytes));
+        let last_bytes = self.newest.map_or(0, |newest| newest.size_bytes.max(uncompressed_bytes));
         let max_bytes = core.config.memory.bytes.max(core.fsm.memory_bytes()) / 2;
         let limit_bytes = core.config.snapshot_log_bytes.max(last_bytes.min(max_bytes));
         let limit_bytes = limit_bytes - limit_bytes / 100 * self.percent_early;
+
         // A snapshot covers only applied entries. Without the second condition, a node with a large
         // backlog would take one after the other.
         let applied_bytes = || self.journal_bytes.saturating_sub(core.raft.backlog_bytes() as u64);
@@ -125,6 +126,7 @@ impl OwnSnapshots {
             let mut rng = Xoshiro256PlusPlus::seed_from_u64(core.raft.seed() ^ newest.0);
             self.percent_early = rng.random_range(0..=MAX_PERCENT_EARLY);
         }
+
         let is_needed = newest < self.backup_since
             || (newest < self.needed_since && self.needed_since <= core.applied.index);
         let is_due = is_needed || self.is_journal_large(core) || self.is_replay_long(core);
@@ -142,6 +144,7 @@ impl OwnSnapshots {
         if !core.raft.has_room() && core.raft.durable_index() < last.index {
             return;
         }
+
         let membership = core.raft.applied_membership().clone();
         let meta = SnapshotMeta { last, membership };
         let head = Box::new(core.fsm.begin_snapshot());
@@ -163,6 +166,7 @@ impl OwnSnapshots {
         if self.pieces_in_flight == 0 && !is_finishing {
             self.disk_worked_at = now;
         }
+
         let usage_before = core.allowance.usage(&core.fsm);
         let mut max_in_flight = core.config.snapshot_pieces_under_way;
         if is_sending {
@@ -273,6 +277,7 @@ impl OwnSnapshots {
         self.disk_worked_at = now;
         core.counts.snapshots_written += 1;
         core.counts.last_snapshot_took = now.since(own.begun);
+
         // A snapshot that was received in the meantime may be newer.
         if self.newest.is_none_or(|newest| newest.last.index < last.index) {
             self.newest = Some(SnapshotInfo { last, size_bytes });
@@ -284,7 +289,8 @@ impl OwnSnapshots {
 
     pub fn on_not_written(&mut self, core: &mut Core, now: Time) {
         core.fsm.abandon_snapshot();
-        (self.current, self.failure) = (None, Some(ErrorKind::DiskFull));
+        self.current = None;
+        self.failure = Some(ErrorKind::DiskFull);
         self.rest_until = now + RETRY_DELAY;
     }
 }

@@ -24,12 +24,13 @@ mod loading;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::backups::Backups;
 use super::download::Download;
 use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
 use super::skip;
 use super::take::OwnSnapshots;
-use super::wanted::Wish;
 use crate::fsm::Restore;
 use crate::group::capacity::outgrown::{Outgrown, replica_machine_bytes};
 use crate::group::core::Core;
@@ -37,7 +38,7 @@ use crate::group::integrity::state_check::Agreement;
 use crate::group::members::lag::Lag;
 use crate::group::messages::PeerMessage;
 use crate::group::time::log_clock::Now;
-use crate::raft::{EntryId, Index, NodeId, Term, Time};
+use crate::raft::{EntryId, Index, NodeId, SnapshotMeta, Term, Time};
 use crate::request::warnings::{self, Warning};
 
 /// How long to wait for the other node before an offer is sent again.
@@ -54,7 +55,7 @@ const FIRST_REFUSAL: Duration = Duration::from_secs(2);
 /// a complete one.
 #[derive(Debug, Clone, Copy)]
 struct Sending {
-    what: SnapshotInfo,
+    snapshot: SnapshotInfo,
     /// How far the file was sent. The first chunk doesn't count, unless it is the whole file.
     sent_bytes: u64,
     /// Whether the follower has the snapshot. Then the journal still keeps the entries after it,
@@ -69,9 +70,15 @@ struct Sending {
 
 impl Sending {
     /// Creates a transfer. The snapshot is offered in this turn.
-    fn new(what: SnapshotInfo, is_repair: bool, now: Time) -> Self {
-        let (sent_bytes, has_arrived, offered_at) = (0, false, Time::ZERO);
-        Self { what, sent_bytes, has_arrived, is_repair, last_contact_at: now, offered_at }
+    fn new(snapshot: SnapshotInfo, is_repair: bool, now: Time) -> Self {
+        Self {
+            snapshot,
+            sent_bytes: 0,
+            has_arrived: false,
+            is_repair,
+            last_contact_at: now,
+            offered_at: Time::ZERO,
+        }
     }
 }
 
@@ -90,7 +97,7 @@ struct Receiving {
 /// The last snapshot that didn't fit on the disk, and the time in which offers are refused.
 #[derive(Debug, Clone, Copy)]
 struct Refusal {
-    what: SnapshotInfo,
+    snapshot: SnapshotInfo,
     since: Time,
     length: Duration,
 }
@@ -118,27 +125,29 @@ impl Snapshots {
 
     /// The journal has to keep the entries after this index, for followers that get a snapshot.
     pub fn pinned(&self) -> Option<Index> {
-        self.sending.values().map(|sending| sending.what.last.index).min()
+        self.sending.values().map(|sending| sending.snapshot.last.index).min()
     }
 
     /// Says that this node needs a snapshot which doesn't fit on its disk, if so.
     pub fn warning(&self) -> Option<Warning> {
-        let Refusal { what, length, .. } = self.refusal?;
-        Some(warnings::snapshot_too_large(what.size_bytes, length.as_secs()))
+        let Refusal { snapshot, length, .. } = self.refusal?;
+        Some(warnings::snapshot_too_large(snapshot.size_bytes, length.as_secs()))
     }
 
     /// Does the work that is due for all snapshots. Returns whether there is more for the next
     /// turn.
     pub fn advance(&mut self, core: &mut Core, now: Now) -> bool {
         // Another leader may still have had the entries.
-        self.refusal.take_if(|refusal| refusal.what.last.index < core.applied.index);
+        self.refusal.take_if(|refusal| refusal.snapshot.last.index < core.applied.index);
+
         self.own.start(core, now.time);
         let is_sending =
             self.sending.values().any(|sending| !sending.has_arrived) || self.backups.are_reading();
-        let more = self.own.advance(core, now.time, is_sending);
+        let has_more = self.own.advance(core, now.time, is_sending);
+
         self.advance_sending(core, now.time);
         self.advance_receiving(core, now.time);
-        more
+        has_more
     }
 
     /// Decides whether a snapshot is quicker than applying this follower's backlog.
@@ -159,8 +168,9 @@ impl Snapshots {
     pub fn send_snapshots(&mut self, core: &mut Core, now: Time, nodes: &[NodeId]) {
         for &node in nodes {
             match self.own.newest {
-                Some(what) => {
-                    self.sending.insert(node, Sending::new(what, false, now));
+                Some(snapshot) => {
+                    let is_repair = false;
+                    self.sending.insert(node, Sending::new(snapshot, is_repair, now));
                 }
                 None => core.raft.snapshot_ended(node),
             }
@@ -173,16 +183,20 @@ impl Snapshots {
         if !core.leads || core.fault.is_some() || !core.raft.membership().contains(from) {
             return;
         }
-        match self.own.newest {
-            Some(what) if what.last.index >= since => {
-                let new = Sending::new(what, true, now);
-                let sending = self.sending.entry(from).or_insert(new);
-                match sending.what.last.index >= since {
-                    true => sending.is_repair = true,
-                    false => *sending = new,
-                }
-            }
-            _ => self.own.needed_since = since,
+
+        let Some(newest) = self.own.newest.filter(|newest| newest.last.index >= since) else {
+            self.own.needed_since = since;
+            return;
+        };
+
+        // A transfer in flight continues if its snapshot is new enough.
+        let is_repair = true;
+        let new = Sending::new(newest, is_repair, now);
+        let sending = self.sending.entry(from).or_insert(new);
+        if sending.snapshot.last.index >= since {
+            sending.is_repair = true;
+        } else {
+            *sending = new;
         }
     }
 
@@ -192,13 +206,15 @@ impl Snapshots {
             let has_snapshot = !sending.is_repair && !core.raft.needs_snapshot(node);
             if has_snapshot {
                 sending.offered_at = now;
-                if !std::mem::replace(&mut sending.has_arrived, true) {
+                if !sending.has_arrived {
+                    sending.has_arrived = true;
                     core.out.snapshots.push(SnapshotJob::Close(node));
                 }
                 if core.raft.heard_lately(node, now) {
                     sending.last_contact_at = now;
                 }
             }
+
             // The journal keeps the entries behind the snapshot until the follower needs none of
             // them. It falls behind while it loads the keys.
             let is_done =
@@ -207,12 +223,15 @@ impl Snapshots {
                 ended.push(node);
             } else if !has_snapshot && now.since(sending.offered_at) >= RESEND_DELAY {
                 sending.offered_at = now;
-                let SnapshotInfo { last, size_bytes } = sending.what;
+                let SnapshotInfo { last, size_bytes } = sending.snapshot;
                 let offer = SnapshotMessage::Offer { last, size_bytes };
                 core.send(node, PeerMessage::Snapshot(offer));
             }
         }
-        ended.into_iter().for_each(|node| self.end_sending(core, node));
+
+        for node in ended {
+            self.end_sending(core, node);
+        }
     }
 
     fn end_sending(&mut self, core: &mut Core, node: NodeId) {
@@ -224,8 +243,12 @@ impl Snapshots {
     /// Ends all transfers. It keeps receiving a snapshot that has to replace its state.
     pub fn give_up_transfers(&mut self, core: &mut Core) {
         let nodes: Vec<NodeId> = self.sending.keys().copied().collect();
-        nodes.into_iter().for_each(|node| self.end_sending(core, node));
-        self.receiving.take_if(|_| !core.wanted_snapshot.replaces_state());
+        for node in nodes {
+            self.end_sending(core, node);
+        }
+        if !core.wanted_snapshot.replaces_state() {
+            self.receiving = None;
+        }
     }
 
     /// Requests the wanted snapshot, and the next chunks.
@@ -304,26 +327,32 @@ impl Snapshots {
         last: EntryId,
         offset: u64,
     ) {
-        let newest = self.own.newest;
         let Some(sending) = self.sending.get_mut(&from) else { return };
         if sending.has_arrived && !sending.is_repair {
             return;
         }
         sending.last_contact_at = now;
-        let is_same = sending.what.last == last;
-        let newer = newest.filter(|&newest| newest != sending.what);
-        if let Some(newer) = newer.filter(|_| is_same && offset == 0 && sending.sent_bytes > 0) {
-            // The follower starts again at the first byte, so it can as well get the newest
-            // snapshot. The last one may be damaged, so that no state can be built from it.
-            *sending = Sending::new(newer, sending.is_repair, now);
-            core.out.snapshots.push(SnapshotJob::Close(from));
-        } else if is_same {
-            sending.offered_at = now;
-            core.out.snapshots.push(SnapshotJob::Read { to: from, last, offset });
-        } else {
-            // The follower doesn't know yet which snapshot it gets now.
+
+        // The follower doesn't know yet which snapshot it gets now, so the offer is repeated.
+        if sending.snapshot.last != last {
             sending.offered_at = Time::ZERO;
+            return;
         }
+
+        // A follower that starts again at the first byte can as well get the newest snapshot. The
+        // last one may be damaged, so that no state can be built from it.
+        let starts_again = offset == 0 && sending.sent_bytes > 0;
+        if starts_again
+            && let Some(newest) = self.own.newest
+            && newest != sending.snapshot
+        {
+            *sending = Sending::new(newest, sending.is_repair, now);
+            core.out.snapshots.push(SnapshotJob::Close(from));
+            return;
+        }
+
+        sending.offered_at = now;
+        core.out.snapshots.push(SnapshotJob::Read { to: from, last, offset });
     }
 
     /// Starts or continues to receive an offered snapshot.
@@ -367,21 +396,14 @@ impl Snapshots {
             SnapshotReport::Damaged(last) if self.own.is_taking(last) => agreement.on_damage(core),
             SnapshotReport::Damaged(_) => {}
             SnapshotReport::Read { to, last, offset, bytes: Some(bytes) } => {
-                if let Some(sending) = self.sending.get_mut(&to)
-                    && sending.what.last == last
-                    && !bytes.is_empty()
-                    && (offset > 0 || bytes.len() as u64 == sending.what.size_bytes)
-                {
-                    sending.sent_bytes = sending.sent_bytes.max(offset + bytes.len() as u64);
-                }
-                let chunk = SnapshotMessage::Chunk { last, offset, bytes };
-                core.send(to, PeerMessage::Snapshot(chunk));
+                self.send_chunk(core, to, last, offset, bytes);
             }
             SnapshotReport::Read { to, last, bytes: None, .. } => {
                 // The file was replaced by a newer snapshot, which is offered in this turn.
                 if let Some(sending) = self.sending.get_mut(&to)
-                    && let Some(newest) = self.own.newest.filter(|&it| it != sending.what)
-                    && sending.what.last == last
+                    && let Some(newest) = self.own.newest
+                    && newest != sending.snapshot
+                    && sending.snapshot.last == last
                 {
                     *sending = Sending::new(newest, sending.is_repair, now.time);
                 }
@@ -397,26 +419,7 @@ impl Snapshots {
                 }
             }
             SnapshotReport::Complete { meta, size_bytes, restore } => {
-                let last = meta.last;
-                self.refusal = None;
-                // If this node has reached that entry by itself meanwhile, the file has replaced
-                // its own.
-                if let Some(own) = self.own.newest.as_mut().filter(|own| own.last == last) {
-                    own.size_bytes = size_bytes;
-                }
-                let receiving = self.receiving.take_if(|it| it.last == last);
-                let term = receiving.filter(|_| !core.raft.is_loading()).map(|it| it.term);
-                let is_taken_over = term.is_some_and(|term| {
-                    core.raft.snapshot_received(now.time, term, meta.clone())
-                        || (core.wanted_snapshot.skips_backlog()
-                            && core.raft.skip_to_snapshot(meta))
-                });
-                if is_taken_over {
-                    core.wanted_snapshot.wish.take_if(|wish| matches!(wish, Wish::Skip(_)));
-                    self.own.newest = Some(SnapshotInfo { last, size_bytes });
-                    self.loading = Some(restore);
-                    core.raft.set_loading(now.time, true);
-                }
+                self.on_complete(core, now.time, meta, size_bytes, restore);
             }
             SnapshotReport::Loaded { pieces, is_last } => {
                 self.load(core, agreement, now.time, pieces, is_last);
@@ -424,7 +427,7 @@ impl Snapshots {
             SnapshotReport::NotReceived(last) => {
                 self.receiving.take_if(|receiving| receiving.last == last);
             }
-            SnapshotReport::NoSpace(what) => self.refuse_offers(core, now.time, what),
+            SnapshotReport::NoSpace(snapshot) => self.refuse_offers(core, now.time, snapshot),
             SnapshotReport::NoMemory { last, memory_bytes } => {
                 self.receiving.take_if(|receiving| receiving.last == last);
                 self.outgrown.on_large_snapshot(core, last.index, memory_bytes);
@@ -432,13 +435,77 @@ impl Snapshots {
         }
     }
 
-    fn refuse_offers(&mut self, core: &Core, now: Time, what: SnapshotInfo) {
-        if self.receiving.take_if(|receiving| receiving.last == what.last).is_none() {
+    fn send_chunk(
+        &mut self,
+        core: &mut Core,
+        to: NodeId,
+        last: EntryId,
+        offset: u64,
+        bytes: Bytes,
+    ) {
+        let length = bytes.len() as u64;
+        if let Some(sending) = self.sending.get_mut(&to)
+            && sending.snapshot.last == last
+            && length > 0
+            && (offset > 0 || length == sending.snapshot.size_bytes)
+        {
+            sending.sent_bytes = sending.sent_bytes.max(offset + length);
+        }
+
+        let chunk = SnapshotMessage::Chunk { last, offset, bytes };
+        core.send(to, PeerMessage::Snapshot(chunk));
+    }
+
+    /// Hands a received snapshot to Raft, and prepares to load it if Raft takes it over.
+    fn on_complete(
+        &mut self,
+        core: &mut Core,
+        now: Time,
+        meta: SnapshotMeta,
+        size_bytes: u64,
+        restore: Box<Restore>,
+    ) {
+        let last = meta.last;
+        self.refusal = None;
+        // If this node has reached that entry by itself meanwhile, the file has replaced its own.
+        if let Some(own) = &mut self.own.newest
+            && own.last == last
+        {
+            own.size_bytes = size_bytes;
+        }
+
+        let receiving = self.receiving.take_if(|receiving| receiving.last == last);
+        let Some(Receiving { term, .. }) = receiving else { return };
+        if core.raft.is_loading() {
             return;
         }
+
+        // A snapshot that the log doesn't need may still spare this node its backlog.
+        let mut is_taken_over = core.raft.snapshot_received(now, term, meta.clone());
+        if !is_taken_over && core.wanted_snapshot.skips_backlog() {
+            is_taken_over = core.raft.skip_to_snapshot(meta);
+        }
+        if !is_taken_over {
+            return;
+        }
+
+        if core.wanted_snapshot.skips_backlog() {
+            core.wanted_snapshot.wish = None;
+        }
+        self.own.newest = Some(SnapshotInfo { last, size_bytes });
+        self.loading = Some(restore);
+        core.raft.set_loading(now, true);
+    }
+
+    fn refuse_offers(&mut self, core: &Core, now: Time, snapshot: SnapshotInfo) {
+        let ended = self.receiving.take_if(|receiving| receiving.last == snapshot.last);
+        if ended.is_none() {
+            return;
+        }
+
         let length = self.refusal.map_or(FIRST_REFUSAL, |last| 2 * last.length);
         let length = length.min(core.config.longest_snapshot_refusal);
-        self.refusal = Some(Refusal { what, since: now, length });
+        self.refusal = Some(Refusal { snapshot, since: now, length });
         if let Some(warning) = self.warning() {
             log::error!("{}: {warning}", core.config.name);
         }

@@ -71,11 +71,13 @@ impl Speculation {
 
         self.attempts.is_warm = !matches!(ending, Ending::Stopped);
         match ending {
-            Ending::Answered(answers) => return Some(Reply::Answers(answers)),
-            Ending::NeedsLeader => {}
-            Ending::Stopped => self.attempts.paused_until = now.time + PAUSE_AFTER_STOP,
+            Ending::Answered(answers) => Some(Reply::Answers(answers)),
+            Ending::NeedsLeader => None,
+            Ending::Stopped => {
+                self.attempts.paused_until = now.time + PAUSE_AFTER_STOP;
+                None
+            }
         }
-        None
     }
 
     /// Executes the commands of the script on the applied state, until the script ends.
@@ -88,13 +90,15 @@ impl Speculation {
         at_ms: u64,
     ) -> Ending {
         let stack = self.stack.as_mut().expect("the caller has opened the stack");
-        let (place, clock) = (place_of(core, batch), Rc::<ScriptClock>::default());
+        let place = place_of(core, batch);
+        let clock = Rc::<ScriptClock>::default();
         let setting = setting_of(core, pending, at_ms, &clock);
-        let mut with = Resume::Begin(batch.commands.clone(), setting);
+        let mut input = Resume::Begin(batch.commands.clone(), setting);
+
         // A script whose result is of no use still runs to its end, which keeps the Lua state.
         let mut needs_leader = false;
         loop {
-            let (commands, claim) = match stack.resume(with) {
+            let (commands, claim) = match stack.resume(input) {
                 Need::Reply(commands, claim) if !stack.slice.is_over() => (commands, claim),
                 Need::Reply(..) | Need::Turn => break,
                 Need::Batch(Err(_)) => return Ending::Stopped,
@@ -106,21 +110,24 @@ impl Speculation {
             if check_commands(core, &commands, place).is_err() {
                 break;
             }
+
             let mut rows = core.config.short_rows();
             if commands.is_write() {
                 // Only the calls that store a script's source come here, and their reply is OK.
                 needs_leader |= !core.fsm.changes_nothing(&commands, at_ms, rows);
-                with = Resume::With(Ok(Reply::Answers(vec![Answer::Value(ok())])));
+                input = Resume::With(Ok(Reply::Answers(vec![Answer::Value(ok())])));
                 continue;
             }
+
             needs_leader |= core.fsm.may_see_expiry(&commands, at_ms);
             self.count += 1;
             core.begin_query(&commands);
             let reply = core.fsm.try_query(&commands, at_ms, self.count, &mut rows).ok();
             core.count_query(now.time, &commands, &claim, reply.as_ref());
             let Some(reply) = reply else { break };
-            with = Resume::With(Ok(reply));
+            input = Resume::With(Ok(reply));
         }
+
         stack.stop();
         Ending::Stopped
     }

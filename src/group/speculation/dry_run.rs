@@ -63,6 +63,7 @@ impl Speculation {
         };
         turn.was_continued = true;
         stopwatch.resume(now.time);
+
         if dry_run.stamp_ms.is_none() {
             preview.release(&core.fsm);
             dry_run.stamp_ms = preview.begin(&core.fsm, core.log_time_ms(now));
@@ -86,11 +87,13 @@ impl Speculation {
                 turn.wants_next = true;
                 return None;
             }
+
             let work_before = preview.changes.work_bytes + preview.changes.opening_bytes;
             let result = preview.dry_run(&core.fsm, &mut dry_run.run, turn_bytes);
-            turn.tried_bytes +=
-                preview.changes.work_bytes + preview.changes.opening_bytes - work_before;
+            let work_after = preview.changes.work_bytes + preview.changes.opening_bytes;
+            turn.tried_bytes += work_after - work_before;
             turn.has_tried_enough = turn.tried_bytes >= turn_bytes.saturating_mul(TURNS_OF_WORK);
+
             match result {
                 Ok(reply) => break reply,
                 // The result of the last command may be larger, because nothing follows it.

@@ -19,11 +19,11 @@ pub const OUT_OF_MEMORY: &str = "OOM the script's writes exceed 'maxmemory', not
 
 /// Checks the commands of one call by a script that may use only the data of `place`.
 pub fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Result<(), Stop> {
-    if place.is_some_and(|it| it.and(Place::of(batch)) != it || core.fsm.refuses(batch)) {
+    if place.is_some_and(|place| place.and(Place::of(batch)) != place || core.fsm.refuses(batch)) {
         let reason = "CROSSSLOT a script reaches only the slot of its declared keys, not applied";
         return Err(Stop(reason.to_owned()));
     }
-    if batch.commands.iter().any(|it| matches!(it, Command::Clear { .. })) {
+    if batch.commands.iter().any(|command| matches!(command, Command::Clear { .. })) {
         return Err(Stop("ERR FLUSHDB and FLUSHALL can't run with a script, not applied".into()));
     }
     if is_kept_out(core.fsm.import_mode(), batch) {
@@ -50,19 +50,23 @@ pub fn check_changes(core: &Core, preview: &Preview) -> Result<(), Stop> {
         Err(Stop(format!("ERR the script {what}, not applied: split its work into several calls")))
     };
     if changes.parts > MAX_PARTS {
-        exceeds(format!("has more than {MAX_PARTS} writes"))
-    } else if changes.deleted_keys > MAX_KEYS {
-        exceeds(format!("deletes more than {MAX_KEYS} keys"))
-    } else if changes.keys.len() > MAX_OPENED_KEYS || changes.key_bytes > MAX_OPENED_BYTES {
-        let most_mib = MAX_OPENED_BYTES >> 20;
-        exceeds(format!(
-            "tries to write more than {MAX_OPENED_KEYS} keys or {most_mib} MiB of names"
-        ))
-    } else if changes.bytes > MAX_ENTRY_BYTES {
-        Err(too_large())
-    } else if is_too_large(core, preview) {
-        Err(Stop(OUT_OF_MEMORY.to_owned()))
-    } else {
-        Ok(())
+        return exceeds(format!("has more than {MAX_PARTS} writes"));
     }
+    if changes.deleted_keys > MAX_KEYS {
+        return exceeds(format!("deletes more than {MAX_KEYS} keys"));
+    }
+    if changes.keys.len() > MAX_OPENED_KEYS || changes.key_bytes > MAX_OPENED_BYTES {
+        let most_mib = MAX_OPENED_BYTES >> 20;
+        return exceeds(format!(
+            "tries to write more than {MAX_OPENED_KEYS} keys or {most_mib} MiB of names"
+        ));
+    }
+
+    if changes.bytes > MAX_ENTRY_BYTES {
+        return Err(too_large());
+    }
+    if is_too_large(core, preview) {
+        return Err(Stop(OUT_OF_MEMORY.to_owned()));
+    }
+    Ok(())
 }

@@ -156,7 +156,9 @@ impl Speculation {
         let mut budget_bytes = core.config.applied_bytes_per_turn;
         for entry in core.raft.entries_after(Index(self.preview.seen())) {
             match &entry.payload {
-                Payload::Command(it) => self.preview.follow(&core.fsm, Some(it), &mut budget_bytes),
+                Payload::Command(command) => {
+                    self.preview.follow(&core.fsm, Some(command), &mut budget_bytes)
+                }
                 // The same command may have another effect in the next format.
                 Payload::Format { .. } => self.preview.follow_blindly(),
                 _ => self.preview.follow(&core.fsm, None, &mut budget_bytes),
@@ -169,8 +171,8 @@ impl Speculation {
     /// speculative state.
     pub fn finish(&mut self, core: &mut Core, entry: Option<EntryId>, is_certain: bool) {
         let Some(running) = self.running.take() else { return };
-        if let Running::Script(ScriptState { need: Some(Need::Turn | Need::Reply(..)), .. }) =
-            running
+        if let Running::Script(script) = &running
+            && matches!(script.need, Some(Need::Turn | Need::Reply(..)))
             && let Some(stack) = &mut self.stack
         {
             stack.stop();
@@ -195,7 +197,8 @@ impl Speculation {
 
     /// Forgets the batch and the predictions of an earlier term.
     pub fn follow_term(&mut self, core: &mut Core) {
-        if std::mem::replace(&mut self.term, core.raft.term()) != self.term {
+        if self.term != core.raft.term() {
+            self.term = core.raft.term();
             self.abandon(core);
             self.preview.reset();
             self.clock = Rc::default();
@@ -215,6 +218,7 @@ impl Speculation {
         if !self.is_in_use {
             return false;
         }
+
         let mut wants_next = self.turn.wants_next || self.is_turn_full();
         let turn = std::mem::take(&mut self.turn);
         if let Some(stack) = &self.stack {
@@ -227,7 +231,9 @@ impl Speculation {
             self.abandon(core);
             wants_next = true;
         }
-        if let Some(job) = self.job.take_if(|_| !self.is_worker_busy) {
+        if !self.is_worker_busy
+            && let Some(job) = self.job.take()
+        {
             self.is_worker_busy = true;
             core.out.work.push(Work::of_script(job));
         }

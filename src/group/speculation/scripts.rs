@@ -72,8 +72,10 @@ impl Speculation {
         let Some(interpreter) = core.config.interpreter else {
             return Err(Reply::Error(ErrorKind::Invalid, "this node runs no scripts".to_owned()));
         };
+
         let stack = Stack::new(interpreter).map_err(|stop| refusal(batch, stop))?;
-        self.stack.insert(stack).slice.left.set(slice_of(core));
+        stack.slice.left.set(slice_of(core));
+        self.stack = Some(stack);
         Ok(())
     }
 
@@ -107,7 +109,8 @@ impl Speculation {
         let Some(Running::Script(running)) = &self.running else {
             unreachable!("the batch holds back other writes")
         };
-        proposal_of(core, &mut self.preview, batch, running, reply).map_err(|it| refusal(batch, it))
+        proposal_of(core, &mut self.preview, batch, running, reply)
+            .map_err(|stop| refusal(batch, stop))
     }
 
     /// Serves the needs of the stack, until the batch has its reply or has to wait.
@@ -132,6 +135,7 @@ impl Speculation {
         let limit = time_limit(core);
         stopwatch.resume(now.time);
         stack.slice.read();
+
         loop {
             let is_done = matches!(running.need, Some(Need::Batch(_)));
             if !is_done && stack.slice.is_over() {
@@ -140,20 +144,15 @@ impl Speculation {
                 self.turn.wants_next = true;
                 return Ok(None);
             }
-            let with = match &mut running.need {
+
+            let input = match &mut running.need {
                 None => {
                     preview.release(&core.fsm);
                     let Some(stamp_ms) = preview.begin(&core.fsm, core.log_time_ms(now)) else {
                         return Ok(None);
                     };
-                    if core.fsm.refuses(batch) {
-                        return Err(Stop(ELSEWHERE.to_owned()));
-                    }
-                    // Every entry that seals a table is applied by now, and none can come before
-                    // that of this batch.
-                    if running.write_id.is_some_and(|stamp| !core.fsm.accepts_write_id(stamp)) {
-                        return Err(Stop(TABLE_ENDED.to_owned()));
-                    }
+                    check_at_start(core, batch, running.write_id)?;
+
                     running.place = place_of(core, batch);
                     running.stamp_ms = stamp_ms;
                     preview.seed = running.seed;
@@ -199,9 +198,21 @@ impl Speculation {
                     return Ok(Some(Reply::Answers(answers)));
                 }
             };
-            running.need = Some(stack.resume(with));
+            running.need = Some(stack.resume(input));
         }
     }
+}
+
+/// Checks that this shard serves a batch whose scripts are about to run, and accepts its write id.
+fn check_at_start(core: &Core, batch: &Batch, write_id: Option<SessionStamp>) -> Result<(), Stop> {
+    if core.fsm.refuses(batch) {
+        return Err(Stop(ELSEWHERE.to_owned()));
+    }
+    // Every entry that seals a table is applied by now, and none can come before that of this batch.
+    if write_id.is_some_and(|stamp| !core.fsm.accepts_write_id(stamp)) {
+        return Err(Stop(TABLE_ENDED.to_owned()));
+    }
+    Ok(())
 }
 
 /// Runs or continues the commands of one call by a script, and counts the keys that they use.
@@ -287,12 +298,14 @@ fn proposal_of(
     if batch.size_bytes() + reply.len() > MAX_ENTRY_BYTES {
         return Err(too_large());
     }
+
     // The growth is known, but later estimates need to know which keys have it.
     let estimate = core.backlog.forecast.cost(&core.fsm, &batch, Measuring::NEVER);
     let reserve =
         if changes.drains() { Reserve::Whole } else { estimate.reserve.max(Reserve::Half) };
+
     let uses_random =
-        |command: &Command| matches!(command, Command::Call(it) if it.definition().uses_random);
+        |command: &Command| matches!(command, Command::Call(call) if call.definition().uses_random);
     let seed = if batch.commands.iter().any(uses_random) { seed } else { 0 };
     let action = Action::Scripted { batch, reply: reply.into(), seed, write_id };
     Ok((Proposal { stamp_ms, action }, changes.cost(reserve)))
@@ -305,10 +318,14 @@ pub fn out_of_memory(batch: &Batch) -> Reply {
 
 /// The reply to a batch that was stopped. A transaction fails as a whole.
 fn refusal(batch: &Batch, Stop(text): Stop) -> Reply {
-    match batch.commands.len() {
-        _ if Reason::Elsewhere.matches(&text) => elsewhere(),
-        _ if Reason::TableEnded.matches(&text) => Reply::Error(ErrorKind::SessionExpired, text),
-        1 => Reply::Answers(vec![Answer::Value(Value::Error(text))]),
-        _ => Reply::Error(ErrorKind::Refused, text.trim_start_matches("ERR ").to_owned()),
+    if Reason::Elsewhere.matches(&text) {
+        return elsewhere();
     }
+    if Reason::TableEnded.matches(&text) {
+        return Reply::Error(ErrorKind::SessionExpired, text);
+    }
+    if batch.commands.len() == 1 {
+        return Reply::Answers(vec![Answer::Value(Value::Error(text))]);
+    }
+    Reply::Error(ErrorKind::Refused, text.trim_start_matches("ERR ").to_owned())
 }

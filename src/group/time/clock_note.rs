@@ -27,10 +27,12 @@ wire_structs! { ClockNote { log_ms, offset_ms, wall_ms, boot, boot_ms } }
 impl ClockNote {
     /// Guesses log time. The machine's present `boot` tells whether the monotonic clock has run on.
     pub fn guess_ms(&self, now: Now, boot: u128) -> u64 {
-        let same_boot = (boot != 0 && boot == self.boot).then_some(now.time.micros() / 1000);
-        if let Some(elapsed_ms) = same_boot.and_then(|ms| ms.checked_sub(self.boot_ms)) {
+        let is_same_boot = boot != 0 && boot == self.boot;
+        let boot_ms = now.time.micros() / 1000;
+        if is_same_boot && let Some(elapsed_ms) = boot_ms.checked_sub(self.boot_ms) {
             return self.log_ms.saturating_add(elapsed_ms);
         }
+
         // If the wall clock was wrong, it may be as wrong as before or may have been set right. The
         // earlier result counts, because a key that has expired too early can't be brought back.
         let if_unchanged = self.log_ms.saturating_add(now.wall_ms.saturating_sub(self.wall_ms));

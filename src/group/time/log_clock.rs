@@ -110,6 +110,13 @@ impl LogClock {
         self.estimate_us(now).map(|us| us / 1000)
     }
 
+    /// The last log time that a leader has sent, in milliseconds.
+    #[inline]
+    pub(in crate::group) fn leader_time_ms(&self) -> u64 {
+        let (_, log_ms) = self.leader_log_time;
+        log_ms
+    }
+
     /// Sets log time to what the leader has sent.
     pub fn follow(&mut self, now: Now, log_ms: u64) {
         self.floor_us = self.estimate_us(now).unwrap_or(0);
@@ -133,6 +140,7 @@ impl LogClock {
         if elapsed_us < ADJUST_INTERVAL_US {
             return;
         }
+
         let unadjusted_us = anchor.read_us(now);
         let offset_ms = offset_ms.saturating_add(self.wall_error_ms);
         let wall_us = now.wall_ms.saturating_sub_signed(offset_ms).saturating_mul(1000);
@@ -142,6 +150,7 @@ impl LogClock {
             unadjusted_us - max_adjustment_us,
             unadjusted_us.saturating_add(max_adjustment_us),
         );
+
         self.floor_us = self.floor_us.max(unadjusted_us);
         *anchor = Anchor { at: now.time, log_us: adjusted_us };
     }
@@ -178,6 +187,7 @@ mod tests {
         let mut clock = LogClock::default();
         clock.start_leading(at(0, YEAR), &[wall(YEAR), wall(1000)], 0);
         assert_eq!(clock.estimate_ms(at(5, YEAR)), Some(1005));
+
         let mut clock = LogClock::default();
         clock.start_leading(at(0, YEAR), &[wall(YEAR), wall(1000), wall(1010)], 0);
         assert_eq!(clock.estimate_ms(at(0, YEAR)), Some(1010));
@@ -189,6 +199,7 @@ mod tests {
         let with_estimate = ClockReading { estimate_ms: Some(7000), wall_ms: 1 };
         clock.start_leading(at(0, 99_000), &[wall(99_000), with_estimate], 6000);
         assert_eq!(clock.estimate_ms(at(0, 0)), Some(7000));
+
         clock.start_leading(at(0, 0), &[with_estimate], 8000);
         assert_eq!(
             clock.estimate_ms(at(0, 0)),
@@ -206,6 +217,7 @@ mod tests {
         }
         let after = clock.estimate_ms(at(1000, 0)).unwrap();
         assert_eq!(after, 11_005, "log time gained 5 ms in a second");
+
         for step in 1000..=2000 {
             clock.adjust_to_wall_clock(at(step, 0), 0);
         }
@@ -224,6 +236,7 @@ mod tests {
             Some(1600),
             "the estimate continues with the leader"
         );
+
         clock.follow(at(900, 0), 2000);
         clock.follow(at(900, 0), 1500);
         assert_eq!(clock.estimate_ms(at(900, 0)), Some(2000));

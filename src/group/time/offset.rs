@@ -74,25 +74,32 @@ impl WallClocks {
         if now.time < self.next_at && own.offset_ms.abs_diff(self.last_offset_ms) <= STEP_MS {
             return;
         }
-        (self.last_offset_ms, self.next_at) = (own.offset_ms, now.time + INTERVAL);
+        self.last_offset_ms = own.offset_ms;
+        self.next_at = now.time + INTERVAL;
+
         // Machines without a battery start in 1970.
         let is_possible = now.wall_ms >= core.config.built_ms;
         let voters: Vec<NodeId> = core.raft.membership().voters().collect();
         // Each voter follows the agreement, so that the probation survives a change of the leader.
-        for &node in voters.iter().filter(|_| is_possible) {
-            match node == core.raft.id() {
-                true => self.on_reading(core, now.time, node, own),
-                false => core.send(node, PeerMessage::WallClock(own)),
+        if is_possible {
+            for &node in &voters {
+                if node == core.raft.id() {
+                    self.on_reading(core, now.time, node, own);
+                } else {
+                    core.send(node, PeerMessage::WallClock(own));
+                }
             }
         }
         self.readings.retain(|node, (at, _)| voters.contains(node) && now.time < *at + LIFETIME);
+
         let trusted = self.trusted_offsets(core, now.time);
         let agreed = agreed(core, trusted.iter().copied());
         // A leader whose own clock is far off would otherwise pull log time away from the others.
-        let error_ms = agreed.map_or(0, |it| own.offset_ms.saturating_sub(it));
+        let error_ms = agreed.map_or(0, |agreed_ms| own.offset_ms.saturating_sub(agreed_ms));
         core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_possible);
         core.clock.wall_error_ms =
             if error_ms.unsigned_abs() > AGREEMENT_MS { error_ms } else { 0 };
+
         if let Some(offset_ms) = agreed_far_off(core, trusted.into_iter())
             && self.proposed <= core.applied
             && let Some(entry) = core.propose(now, Action::SetWallOffset(offset_ms))
@@ -116,10 +123,12 @@ impl WallClocks {
         {
             return Ok(());
         }
+
         // This node's clock may have been set since its last turn.
         let own = self.own_reading(core, now).filter(|_| now.wall_ms >= core.config.built_ms);
         let others = self.readings.iter().filter(|&(&node, _)| node != core.raft.id());
-        let offsets = others.map(|(_, &(_, reading))| reading).chain(own).map(|it| it.offset_ms);
+        let readings = others.map(|(_, &(_, reading))| reading).chain(own);
+        let offsets = readings.map(|reading| reading.offset_ms);
         let Some(offset_ms) = agreed_far_off(core, offsets) else { return Ok(()) };
         Err(format!(
             "the cluster's time is {} s off its nodes' clocks, not applied: use a TTL instead of \
@@ -140,20 +149,22 @@ impl WallClocks {
     /// The offsets by those clocks that may change the cluster's time.
     fn trusted_offsets(&mut self, core: &Core, now: Time) -> Vec<i64> {
         let readings = || self.readings.values().map(|(_, reading)| reading);
-        let of_all = agreed(core, readings().map(|it| it.offset_ms));
+        let of_all = agreed(core, readings().map(|reading| reading.offset_ms));
         let since = |offset_ms: i64| match self.agreement {
             Some((before_ms, since)) if before_ms.abs_diff(offset_ms) <= AGREEMENT_MS => since,
             _ => now,
         };
         self.agreement = of_all.map(|offset_ms| (offset_ms, since(offset_ms)));
+
         let has_proved = self.agreement.is_some_and(|(_, since)| now.since(since) >= PROBATION);
-        readings().filter(|it| has_proved || !it.is_doubted).map(|it| it.offset_ms).collect()
+        let trusted = readings().filter(|reading| has_proved || !reading.is_doubted);
+        trusted.map(|reading| reading.offset_ms).collect()
     }
 }
 
 /// The offset that a majority agrees on, if each of its clocks finds the cluster's too far off.
 fn agreed_far_off(core: &Core, offsets: impl Iterator<Item = i64>) -> Option<i64> {
-    agreed(core, offsets.filter(|it| it.abs_diff(core.fsm.wall_offset_ms()) > TOLERATED_MS))
+    agreed(core, offsets.filter(|offset| offset.abs_diff(core.fsm.wall_offset_ms()) > TOLERATED_MS))
 }
 
 /// The median of a majority of the voters' offsets that lie close together, if there is one.
@@ -161,6 +172,6 @@ fn agreed(core: &Core, offsets: impl Iterator<Item = i64>) -> Option<i64> {
     let majority = core.raft.membership().voters().count() / 2 + 1;
     let mut offsets: Vec<i64> = offsets.collect();
     offsets.sort_unstable();
-    let is_close = |it: &&[i64]| it[0].abs_diff(it[majority - 1]) <= AGREEMENT_MS;
+    let is_close = |window: &&[i64]| window[0].abs_diff(window[majority - 1]) <= AGREEMENT_MS;
     offsets.windows(majority).find(is_close).map(|close| close[majority / 2])
 }

@@ -55,6 +55,7 @@ pub fn lead(core: &mut Core, now: Now) {
     let Some(until) = core.clock.undecided_until else {
         return core.clock.adjust_to_wall_clock(now, core.fsm.wall_offset_ms());
     };
+
     let of_term = core.clock.readings.values().filter(|&&(term, ..)| term == core.raft.term());
     let aged = of_term.map(|&(_, at, ClockReading { estimate_ms, wall_ms })| {
         // A guess that has waited for a third one is older than that.
@@ -62,21 +63,29 @@ pub fn lead(core: &mut Core, now: Now) {
         ClockReading { estimate_ms, wall_ms: wall_ms.saturating_add(age_ms) }
     });
     let readings: Vec<ClockReading> = aged.chain([core.clock_reading(now)]).collect();
+
     // Of two guesses that differ, either can be the wrong one.
-    let is_disputed = matches!(readings[..], [a, b]
-        if a.estimate_ms.or(b.estimate_ms).is_none() && a.wall_ms.abs_diff(b.wall_ms) > AGREEMENT_MS);
+    let is_disputed = match readings[..] {
+        [other, own] if other.estimate_ms.is_none() && own.estimate_ms.is_none() => {
+            other.wall_ms.abs_diff(own.wall_ms) > AGREEMENT_MS
+        }
+        _ => false,
+    };
     let has_third = core.raft.membership().voters().count() > 2;
     // Only in format 2 do writes wait until the leader has applied an entry of its term.
     let can_wait = core.latest_format().has(Feature::WritesAwaitNewTerm);
-    if !(is_disputed && has_third && can_wait && now.time < until) {
-        core.clock.undecided_until = None;
-        core.clock.start_leading(now, &readings, core.fsm.log_time_ms());
+    if is_disputed && has_third && can_wait && now.time < until {
+        return;
     }
+
+    core.clock.undecided_until = None;
+    core.clock.start_leading(now, &readings, core.fsm.log_time_ms());
 }
 
 /// Handles the clock reading that came with a message of the current term.
 pub fn on_clock_reading(core: &mut Core, now: Now, from: NodeId, reading: ClockReading) {
-    let (term, membership) = (core.raft.term(), core.raft.membership());
+    let term = core.raft.term();
+    let membership = core.raft.membership();
     if core.raft.leader() != Some(from) {
         core.clock.readings.insert(from, (term, now.time, reading));
         core.clock.readings.retain(|&node, _| membership.is_voter(node));
@@ -89,6 +98,7 @@ pub fn on_clock_reading(core: &mut Core, now: Now, from: NodeId, reading: ClockR
 /// Sends a message of Raft, with the clock reading that its receiver needs.
 pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
     let is_undecided = core.clock.undecided_until.is_some();
+    let (log_time_term, _) = core.clock.leader_log_time;
     let clock = match envelope.message {
         // The follower would serve the read as of an old time. It asks again.
         Message::ReadIndexResponse(_) if is_undecided => return,
@@ -98,7 +108,7 @@ pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
         }
         Message::VoteResponse(VoteResponse { granted: true }) => Some(core.clock_reading(now)),
         // A leader that has named no log time yet waits for this reading.
-        Message::HeartbeatResponse(_) if core.clock.leader_log_time.0 < envelope.term => {
+        Message::HeartbeatResponse(_) if log_time_term < envelope.term => {
             Some(core.clock_reading(now))
         }
         _ => None,
@@ -111,21 +121,24 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     if !core.leads || core.clock.undecided_until.is_some() || core.log_holder.is_some() {
         return;
     }
+
     let log_time = core.log_time_ms(now);
     let newest_stamp = unapplied_stamp_ms(core);
-    let awaited = reads.earliest_stamp_ms().filter(|&stamp| stamp > newest_stamp);
+    let is_read_waiting = reads.earliest_stamp_ms().is_some_and(|stamp| stamp > newest_stamp);
     let is_key_due = next_tick_ms(core).is_some_and(|due| due <= log_time);
-    if awaited.is_none() && !is_key_due {
+    if !is_read_waiting && !is_key_due {
         return;
     }
+
     let has_waited = now.time.since(core.clock.ticked_at) >= tick_interval(core, now);
     let has_room = core.raft.majority_has_room(now.time);
     // Writes may wait for the memory of the expired keys.
     let is_urgent = is_key_due && has_room && is_short_of_memory(core);
     let expires = is_urgent || (is_key_due && has_waited);
-    if awaited.is_none() && !expires {
+    if !is_read_waiting && !expires {
         return;
     }
+
     let mut count = 1;
     if expires && has_room {
         let work_bytes = std::mem::take(&mut core.backlog.work_since_ticks_bytes);
@@ -133,6 +146,7 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
         let most = if is_urgent { MAX_TICKS } else { (USUAL_TICKS + for_writes).min(MAX_TICKS) };
         count = core.fsm.entries_to_expire(log_time).clamp(1, most);
     }
+
     core.clock.ticked_at = now.time;
     for _ in 0..count {
         if let Some(entry) = core.propose(now, Action::Tick) {

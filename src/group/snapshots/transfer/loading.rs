@@ -18,10 +18,12 @@ impl Snapshots {
     pub fn restore(&mut self, core: &mut Core, last: EntryId) {
         let fsm = self.loading.as_ref().expect("a snapshot comes with its head").stand_in();
         assert_eq!(fsm.applied(), last.index.0, "Raft asks for the snapshot that was received");
+
         self.own.abandon(core);
         self.own.covered_replay_time = core.replay_time.total();
         core.counts.snapshots_installed += 1;
         log::info!("{} has installed the snapshot at {last}, and loads it", core.config.name);
+
         let old = std::mem::replace(&mut core.fsm, fsm);
         core.out.snapshots.extend([SnapshotJob::Drop(Box::new(old)), SnapshotJob::Load(last)]);
         core.applied = last;
@@ -38,10 +40,17 @@ impl Snapshots {
         pieces: Vec<Bytes>,
         is_last: bool,
     ) {
-        self.loading.take_if(|state| pieces.into_iter().any(|piece| state.push(piece).is_err()));
+        for piece in pieces {
+            let Some(state) = &mut self.loading else { break };
+            let is_valid = state.push(piece).is_ok();
+            if !is_valid {
+                self.loading = None;
+            }
+        }
         if !is_last {
             return core.out.snapshots.push(SnapshotJob::Load(core.applied));
         }
+
         core.raft.set_loading(now, false);
         match self.loading.take().and_then(|state| state.finish().ok()) {
             Some(fsm) => core.fsm = fsm,
