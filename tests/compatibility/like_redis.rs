@@ -244,7 +244,9 @@ fn assert_keys_withheld(site: &Site, password: &str) {
     let output = site.cachecli(password, &["--timeout-ms", "300", "backup", "stolen"]);
     assert!(!output.status.success() && !site.path("stolen").exists(), "{output:?}");
     let status = site.cachecli(password, &["status"]);
-    assert!(String::from_utf8_lossy(&status.stdout).contains("keys are withheld"), "{status:?}");
+    let status = String::from_utf8_lossy(&status.stdout);
+    assert!(status.contains("keys are withheld"), "{status}");
+    assert!(!status.contains("can reach keys"), "{status}");
     eventually("the log warns", || {
         if site.stderr().contains("keys are withheld") { Ok(()) } else { Err(site.stderr()) }
     });

@@ -70,21 +70,28 @@ pub async fn watch(mut client: Client, time: Duration) -> Result<Anonymous, Erro
 
 /// Returns the lines below the status table, for the nodes with these names. `latest` is the report
 /// of the node that has applied most, or `None` if all are empty.
-pub fn summary(nodes: &[(String, Security)], latest: Option<Security>) -> String {
+pub fn summary(
+    nodes: &[(String, Security)],
+    latest: Option<Security>,
+    are_keys_withheld: bool,
+) -> String {
     let all = || nodes.iter().map(|(_, security)| security);
     let any_is = |mode| all().any(|security| security.login == mode);
     let clients = all().map(|security| security.anonymous_clients).fold(0, u64::saturating_add);
     let clients = format!("clients without a valid password: {clients}");
+    let access = if are_keys_withheld {
+        "only nodes with a requirepass keep them out"
+    } else {
+        "they can reach keys"
+    };
 
     // If a node lags behind, the weakest mode is the one that matters.
     let mut text = if nodes.is_empty() {
         String::new()
     } else if any_is(LoginMode::Open) {
-        format!("login: open; {clients}; they can reach keys; `cachecli passwd` sets one\n")
+        format!("login: open; {clients}; {access}; `cachecli passwd` sets one\n")
     } else if any_is(LoginMode::Optional) {
-        format!(
-            "login: optional; {clients}; they can reach keys; `cachecli passwd --require` is next\n"
-        )
+        format!("login: optional; {clients}; {access}; `cachecli passwd --require` is next\n")
     } else {
         "login: required\n".to_owned()
     };

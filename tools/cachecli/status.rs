@@ -333,7 +333,11 @@ pub async fn show(session: &mut Session) -> Outcome {
         let home = shard.map_or_else(|| home(nodes), |shard| shard.id);
         table.add(nodes, home);
     }
-    let note = security::summary(&table.security, table.latest_security)
+
+    let warnings = nodes.iter().flat_map(Node::warnings);
+    let kinds: Vec<_> = warnings.map(|warning| warning.row().kind).collect();
+    let are_keys_withheld = kinds.contains(&Kind::KeysWithheld);
+    let note = security::summary(&table.security, table.latest_security, are_keys_withheld)
         + &optional_tls(&nodes)
         + &loading(&nodes)
         + &histories(&nodes)
@@ -343,9 +347,8 @@ pub async fn show(session: &mut Session) -> Outcome {
 
     let is_split = warn_of_several_clusters(&session.options, &nodes, &shards).await;
     let serves_all_slots = shards.len() < 2 || reach_all_slots(&session.options, &nodes).await;
-    let mut kinds = nodes.iter().flat_map(Node::warnings).map(|warning| warning.row().kind);
     let meets_other_cluster =
-        kinds.any(|kind| matches!(kind, Kind::CalledByOtherCluster | Kind::BlockedByOtherCluster));
+        kinds.contains(&Kind::CalledByOtherCluster) || kinds.contains(&Kind::BlockedByOtherCluster);
     let is_unhealthy = table.lacks_leader || !serves_all_slots || is_split || meets_other_cluster;
 
     let exit = if is_unhealthy { UNHEALTHY } else { 0 };
