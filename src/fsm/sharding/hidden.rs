@@ -61,11 +61,14 @@ impl Fsm {
     /// The stored scripts and libraries. While an entry is applied in part, they may already have its
     /// changes, or lack the collection that it is changing.
     pub(crate) fn script_sources(&self) -> ScriptSources {
-        let scripts = self.hidden_rows(scripts::HIDDEN[0]);
-        ScriptSources::new(scripts, self.hidden_rows(functions::HIDDEN[0]))
+        let rows_of = |name| {
+            let is_lent = self.store.find(&hidden(name)).is_some_and(|item| item.is_lent());
+            if is_lent { Rows::default() } else { self.hidden_rows(name) }
+        };
+        ScriptSources::new(rows_of(scripts::HIDDEN[0]), rows_of(functions::HIDDEN[0]))
     }
 
-    /// The rows of a hidden collection. They are exact only if no entry is applied in part.
+    /// The rows of a hidden collection. No entry may be applied in part, because its job may have them.
     pub(crate) fn hidden_rows(&self, name: &'static str) -> Rows {
         match self.store.find(&hidden(name)).map(|item| item.object().content) {
             Some(Content::Rows(_, rows)) => rows,

@@ -232,3 +232,29 @@ fn a_query_leaves_bitmaps_beyond_its_rows_to_a_job() {
     job.run();
     assert_eq!(job.into_reply(), expected);
 }
+
+/// A node with I/O threads asks after each turn, so a large FUNCTION LOAD would crash it.
+#[test]
+fn script_sources_can_be_asked_for_while_a_job_has_them() {
+    let source = "x".repeat(2000);
+    let put = |digest: &str| {
+        let args = ["_putscript", digest, source.as_str(), "load"];
+        Command::Call(Call::internal(args.map(str::as_bytes)))
+    };
+    let digest = "a".repeat(40);
+    let evalsha = Call::parse(0, &["EVALSHA", digest.as_str(), "0"]).unwrap();
+    let mut node = node();
+    node.run(1, put(&digest));
+
+    let action = Action::Run { batch: Batch::of(put(&"b".repeat(40))), session: None };
+    let proposal = Proposal { stamp_ms: 2, action };
+    let index = node.fsm.applied() + 1;
+    assert_eq!(node.fsm.apply_part(index, &proposal, 1), None);
+    let mut job = node.fsm.take_job().expect("the call is long");
+    assert_eq!(node.fsm.script_sources().source_of(&evalsha), None);
+
+    job.run();
+    node.fsm.finish_job(job);
+    node.fsm.apply(index, &proposal);
+    assert_eq!(node.fsm.script_sources().source_of(&evalsha), Some(source.as_bytes()));
+}
