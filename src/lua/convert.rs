@@ -227,10 +227,11 @@ unsafe fn encode_table(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
         if push_field(state, c"big_number", LUA_TSTRING) {
             return Token::Bytes(line().as_bytes()).encode(out);
         }
-        if push_field(state, c"verbatim_string", LUA_TTABLE)
-            && push_field(state, c"string", LUA_TSTRING)
-        {
-            return Token::Bytes(string_at(state, -1)).encode(out);
+        if push_field(state, c"verbatim_string", LUA_TTABLE) {
+            if push_field(state, c"string", LUA_TSTRING) {
+                return Token::Bytes(string_at(state, -1)).encode(out);
+            }
+            ffi::lua_pop(state, 1);
         }
 
         if level == MAX_LEVELS {

@@ -299,3 +299,11 @@ fn a_state_that_keeps_much_memory_is_replaced() {
         FCALL | keep | 0 => 1",
     );
 }
+
+#[test]
+fn a_verbatim_string_without_its_text_is_ignored() {
+    Leader::default().check(
+        "return {verbatim_string={format='txt', string='hi'}} => hi
+        return {1, 2, verbatim_string={7}} => [1 2]",
+    );
+}
