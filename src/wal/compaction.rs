@@ -6,10 +6,10 @@
 //! 1. The snapshot's file is durable. The journal doesn't list it yet, so the next start deletes
 //!    it.
 //! 2. A `kept` record that lists the two newest snapshots is durable. All older files still exist.
-//! 3. Segments are deleted from the front. Each removal is synced before the next one, so that the
-//!    remaining segments have no gap.
-//! 4. Snapshot files older than both are deleted, in any order. A newer file stays, because the
+//! 3. Snapshot files older than both are deleted, in any order. A newer file stays, because the
 //!    journal may be about to list it.
+//! 4. Segments are deleted from the front. Each removal is synced before the next one, so that the
+//!    remaining segments have no gap.
 //!
 //! Every start repeats steps 3 and 4. It also deletes all snapshot files that the journal doesn't
 //! list, whatever their index is.
