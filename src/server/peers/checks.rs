@@ -6,6 +6,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::dial::dial_member;
 use super::{Peers, names};
-use crate::group::Run;
+use crate::group::{Peer, Run};
 use crate::protocol::peer::LinkClass;
 use crate::raft::{Index, NodeId};
 use crate::request::released::Reason;
@@ -43,6 +44,16 @@ struct Check {
     has_connected: bool,
 }
 
+/// The checks of this node's disk.
+struct DiskCheck {
+    file: PathBuf,
+    sync: Option<JoinHandle<io::Result<()>>>,
+    /// When the last check began.
+    begun_at: Instant,
+    /// The log's durable index at that time.
+    durable: Index,
+}
+
 /// Runs until the node stops. `file` is one in the data directory that is written regularly.
 pub async fn run(
     router: Rc<RefCell<Router>>,
@@ -50,13 +61,17 @@ pub async fn run(
     tls: Option<Arc<Tls>>,
     file: PathBuf,
 ) {
-    let (own, mut checks) = (peers.own(), BTreeMap::<NodeId, Check>::new());
-    let (mut sync, mut synced_at, mut durable) = (None::<JoinHandle<_>>, Instant::now(), Index(0));
+    let own = peers.own();
+    let mut checks = BTreeMap::<NodeId, Check>::new();
+    let mut disk = DiskCheck { file, sync: None, begun_at: Instant::now(), durable: Index(0) };
+
     while !peers.lifecycle.is_stopping() {
         let members: Vec<_> =
-            router.borrow().group().raft().membership().iter().map(|it| it.0).collect();
+            router.borrow().group().raft().membership().iter().map(|(node, _)| node).collect();
         checks.retain(|node, _| members.contains(node));
-        let (mut problems, mut linked) = (Vec::new(), Vec::new());
+
+        let mut problems = Vec::new();
+        let mut linked = Vec::new();
         for node in members.into_iter().filter(|&node| node != own.node) {
             let check = checks.entry(node).or_default();
             check.advance(&peers, node).await;
@@ -65,27 +80,57 @@ pub async fn run(
                 linked.push(node);
             }
         }
-        if sync.as_ref().is_some_and(|it| !it.is_finished()) {
-            let hangs = synced_at.elapsed() >= STALLED_AFTER;
-            problems.extend(hangs.then(|| stalled(router.borrow().group().raft(), own.node)));
-        } else if synced_at.elapsed() >= CHECK_INTERVAL {
-            let (file, latest) = (file.clone(), router.borrow().group().raft().durable_index());
-            sync = (latest == durable).then(|| spawn_blocking(move || os::sync_file(&file)));
-            (synced_at, durable) = (Instant::now(), latest);
+
+        if let Some(problem) = disk.advance(&router.borrow(), own.node) {
+            problems.push(problem);
         }
-        if let Some(tls) = tls.as_ref().filter(|tls| tls.days_left() < 0) {
-            let is_needed = tls.serves_nodes() && peers.access.requires_tls();
-            let severity = if is_needed { Severity::Broken } else { Severity::Warning };
-            let warning = warnings::certificate_expired(&own.name);
-            problems.push(Problem::new([own.node.0; 2], severity, warning.text()));
+        if let Some(tls) = &tls {
+            problems.extend(check_certificate(tls, &own, &peers));
         }
-        if let Some(why) = tls.as_ref().and_then(|tls| tls.files_problem()) {
-            let warning = warnings::certificate_files_unusable(&own.name, why);
-            problems.push(Problem::new([own.node.0; 2], Severity::Warning, warning.text()));
-        }
+
         router.borrow_mut().set_checked(problems);
         router.borrow_mut().set_linked(os::now().time, &linked);
         sleep(LOOK_INTERVAL).await;
+    }
+}
+
+fn check_certificate(tls: &Tls, own: &Peer, peers: &Peers) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if tls.days_left() < 0 {
+        let is_needed = tls.serves_nodes() && peers.access.requires_tls();
+        let severity = if is_needed { Severity::Broken } else { Severity::Warning };
+        let warning = warnings::certificate_expired(&own.name);
+        problems.push(Problem::new([own.node.0; 2], severity, warning.text()));
+    }
+    if let Some(why) = tls.files_problem() {
+        let warning = warnings::certificate_files_unusable(&own.name, why);
+        problems.push(Problem::new([own.node.0; 2], Severity::Warning, warning.text()));
+    }
+    problems
+}
+
+impl DiskCheck {
+    /// Begins the next sync if it is due. Returns a problem if the last one hangs.
+    fn advance(&mut self, router: &Router, own: NodeId) -> Option<Problem> {
+        let raft = router.group().raft();
+        if self.sync.as_ref().is_some_and(|sync| !sync.is_finished()) {
+            let hangs = self.begun_at.elapsed() >= STALLED_AFTER;
+            return hangs.then(|| stalled(raft, own));
+        }
+        if self.begun_at.elapsed() < CHECK_INTERVAL {
+            return None;
+        }
+
+        // A log that has advanced shows that the disk works.
+        let durable = raft.durable_index();
+        self.sync = None;
+        if durable == self.durable {
+            let file = self.file.clone();
+            self.sync = Some(spawn_blocking(move || os::sync_file(&file)));
+        }
+        self.begun_at = Instant::now();
+        self.durable = durable;
+        None
     }
 }
 
@@ -93,12 +138,16 @@ impl Check {
     /// Takes the result of a check, and begins the next one if it is due. It is due at once if the
     /// member has connected or disconnected.
     async fn advance(&mut self, peers: &Rc<Peers>, node: NodeId) {
-        if let Some(task) = self.task.take_if(|it| it.is_finished()) {
+        if let Some(task) = self.task.take_if(|task| task.is_finished()) {
             self.found = task.await.unwrap_or_default();
-            self.has_connected = self.found.iter().all(|it| it.severity != Severity::Broken);
+            self.has_connected =
+                self.found.iter().all(|problem| problem.severity != Severity::Broken);
         }
-        let run = peers.announced.borrow().get(&node).map(|it| it.run);
-        let is_due = self.begun.is_none_or(|(at, it)| it != run || at.elapsed() >= CHECK_INTERVAL);
+
+        let run = peers.announced.borrow().get(&node).map(|announcement| announcement.run);
+        let is_due = self
+            .begun
+            .is_none_or(|(at, checked_run)| checked_run != run || at.elapsed() >= CHECK_INTERVAL);
         if is_due && self.task.is_none() {
             self.begun = Some((Instant::now(), run));
             self.task = Some(spawn_local(check_member(Rc::clone(peers), node)));
@@ -112,15 +161,19 @@ async fn check_member(peers: Rc<Peers>, node: NodeId) -> Vec<Problem> {
     let hello = peers.hello(LinkClass::Urgent, None);
     let patience = peers.patience(peers.limits.dial_timeout);
     let dialled = dial_member(node, &address, &hello, &peers.access, patience);
-    let (own, name) = (&hello.sender, peers.describe(node));
+    let own = &hello.sender;
+    let name = peers.describe(node);
     let problem =
         |severity, warning: Warning| Problem::new([own.node.0, node.0], severity, warning.text());
+
     let of_link = match dialled.await {
         Ok((opened, _)) => {
             if !peers.lifecycle.is_stopping() {
                 let links =
-                    [LinkClass::Urgent, LinkClass::Entries].map(|it| peers.link_to(node, it));
-                links.iter().flatten().for_each(|link| link.open());
+                    [LinkClass::Urgent, LinkClass::Entries].map(|class| peers.link_to(node, class));
+                for link in links.iter().flatten() {
+                    link.open();
+                }
             }
             let why = opened.tls_problem.filter(|why| Reason::TlsFailed.matches(why));
             why.map(|why| {
@@ -129,6 +182,7 @@ async fn check_member(peers: Rc<Peers>, node: NodeId) -> Vec<Problem> {
         }
         Err(why) => Some(problem(Severity::Broken, warnings::link_down(&own.name, &name, why))),
     };
+
     let of_name = names::error(&address).map(|why| {
         problem(Severity::Warning, warnings::address_unresolved(&own.name, &address, &name, why))
     });

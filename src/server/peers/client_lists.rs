@@ -33,16 +33,24 @@ fn receivers(group: &Group) -> Vec<NodeId> {
 
 /// Sends the list whenever a name has changed, and regularly while the list isn't empty.
 pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>, shared: Arc<Shared>) {
-    let (mut pause, mut refresh_at) = (PAUSE, None);
+    let mut pause = PAUSE;
+    let mut refresh_at = None;
     loop {
         tokio::time::sleep(pause).await;
-        let (mut router, now) = (router.borrow_mut(), Instant::now());
+
+        let mut router = router.borrow_mut();
+        let now = Instant::now();
         let receivers = receivers(router.group());
-        let is_due = || shared.named.take_change() || refresh_at.is_some_and(|at| at <= now);
         let is_alone = receivers.is_empty() && !router.group().fsm().is_sharded();
-        if is_alone || !is_due() {
+        if is_alone {
             continue;
         }
+        let has_changed = shared.named.take_change();
+        let is_due = has_changed || refresh_at.is_some_and(|at| at <= now);
+        if !is_due {
+            continue;
+        }
+
         let clients = shared.named_clients(now);
         pause = PAUSE + PAUSE_PER_CLIENT * clients.len() as u32;
         let interval = REFRESH_AFTER.max(pause);
@@ -50,6 +58,7 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>, shared: Arc<Shar
         let valid_ms = (interval * VALID_REFRESHES).as_millis() as u32;
         let list = Arc::new(ClientList { valid_ms, clients });
         router.set_own_clients(Arc::clone(&list));
+
         let message = PeerMessage::Clients(list);
         let readers = receivers.into_iter().filter(|&to| router.group().may_send(to, &message));
         let messages = readers.map(|to| (to, message.clone())).collect();

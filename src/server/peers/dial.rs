@@ -68,6 +68,7 @@ pub async fn dial(
 ) -> Result<(Opened, Peer), DialError> {
     let negotiated = negotiate(address, hello, access, patience).await;
     let opened = negotiated.map_err(|error| DialError::Failed(explain_failure(address, &error)))?;
+
     let reason = match opened.welcome.clone() {
         Welcome::Accepted(peer) => {
             let is_newcomer = hello.to.is_none() && peer.cluster.is_none();
@@ -81,6 +82,7 @@ pub async fn dial(
         Welcome::Refused(refusal) => format!("{address} refuses this node: {refusal}"),
         Welcome::Challenge(_) => explain_failure(address, &out_of_turn()),
     };
+
     let is_other_instance =
         opened.is_proved && opened.welcome == Welcome::Refused(Refusal::OtherRun);
     Err(if is_other_instance { DialError::OtherRun(reason) } else { DialError::Failed(reason) })
@@ -96,8 +98,9 @@ pub(super) async fn dial_member(
 ) -> Result<(Opened, Peer), DialError> {
     let dialled = dial(address, hello, access, patience).await.and_then(|(opened, found)| {
         // A new member learns its cluster from its first link, and not from a probe.
-        let is_ours =
-            found.cluster.map_or(hello.to.is_none(), |it| Some(it) == hello.sender.cluster);
+        let is_ours = found
+            .cluster
+            .map_or(hello.to.is_none(), |cluster| Some(cluster) == hello.sender.cluster);
         if found.node == node && is_ours {
             return Ok((opened, found));
         }
@@ -106,11 +109,12 @@ pub(super) async fn dial_member(
             "{address} answers as {name}, but it is another node, or has a new disk"
         )))
     });
+
     let socket = dialled.as_ref().ok().map(|(opened, _)| match &opened.talk.stream {
         Stream::Left(socket) => socket,
         Stream::Right(tls) => tls.get_ref().0,
     });
-    names::note_attempt(address, socket.and_then(|it| it.peer_addr().ok()));
+    names::note_attempt(address, socket.and_then(|socket| socket.peer_addr().ok()));
     dialled
 }
 
@@ -126,9 +130,11 @@ async fn negotiate(
     if first.welcome != IS_OLD {
         return Ok(first);
     }
+
     let mut old_hello = hello.clone();
     old_hello.sender.program = Program::first();
     let fallback = open(address, &old_hello, Intent::Link, access, patience).await?;
+
     // The node may have been replaced by a newer one between the two attempts. It would take this
     // node for an old one as long as the connection lasts, so the new form gets another try.
     let again = open(address, hello, Intent::Link, access, patience).await?;
@@ -148,6 +154,7 @@ pub async fn open(
     let found = names::resolve(address).await?;
     let mut opened = greet(&found, hello, access, patience).await?;
     let Welcome::Challenge(challenge) = opened.welcome else { return Ok(opened) };
+
     let talk = &mut opened.talk;
     let binding = talk.exchange_keys(hello, Some(challenge)).await?;
     talk.send(Step::Open(intent, binding.prove(Side::Dialer, &access.ring()))).await?;
@@ -159,6 +166,7 @@ pub async fn open(
     });
     let Step::Proofs(proofs) = answer? else { return Err(out_of_turn()) };
     opened.is_proved = binding.verify(Side::Acceptor, &access.ring(), &proofs);
+
     if intent == Intent::Link {
         let Step::Welcome(bytes) = talk.receive().await? else { return Err(out_of_turn()) };
         let welcome = Welcome::decode(&mut bytes.into()).map_err(io::Error::other)?;
@@ -184,6 +192,7 @@ async fn greet(
         let welcome = talk.read(Welcome::decode).await?;
         io::Result::Ok(Opened { talk, is_proved: false, tls_problem, welcome })
     };
+
     let mut problem = format!("TLS wasn't tried, because {} has no --tls-ca", hello.sender.name);
     if let Some((config, name)) = access.tls.as_ref().and_then(|tls| tls.dial_nodes()) {
         let socket = connect().await?;
@@ -202,6 +211,7 @@ async fn greet(
             Err(_) => "it doesn't accept TLS".to_owned(),
         };
     }
+
     if access.requires_tls() {
         return Err(denied(format!("the cluster requires TLS between nodes, but {problem}")));
     }

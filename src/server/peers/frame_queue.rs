@@ -51,7 +51,9 @@ impl FrameQueue {
         self.parts_bytes = self.size_bytes() + frame.size_bytes();
         let earlier = Bytes::from(std::mem::take(&mut self.buffer)).slice(self.written..);
         self.written = 0;
-        self.parts.extend((!earlier.is_empty()).then_some(Part::Ready(earlier)));
+        if !earlier.is_empty() {
+            self.parts.push_back(Part::Ready(earlier));
+        }
         self.parts.push_back(Part::Large(Box::new(frame)));
     }
 
@@ -62,10 +64,12 @@ impl FrameQueue {
             self.worked_bytes = PIECE_BYTES;
             if let Some(parts) = finished {
                 self.parts.pop_front();
-                let parts = parts.into_iter().rev().filter(|part| !part.is_empty());
-                parts.for_each(|part| self.parts.push_front(Part::Ready(part)));
+                for part in parts.into_iter().rev().filter(|part| !part.is_empty()) {
+                    self.parts.push_front(Part::Ready(part));
+                }
             }
         }
+
         match self.parts.front() {
             Some(Part::Ready(bytes)) => &bytes[..bytes.len().min(PIECE_BYTES - self.worked_bytes)],
             Some(Part::Large(_)) => &[],
@@ -75,7 +79,11 @@ impl FrameQueue {
 
     /// Removes this many bytes of those that [`Self::front`] has returned.
     pub fn advance(&mut self, count: usize) {
-        let Some(Part::Ready(bytes)) = self.parts.front_mut() else { return self.written += count };
+        let Some(Part::Ready(bytes)) = self.parts.front_mut() else {
+            self.written += count;
+            return;
+        };
+
         bytes.advance(count);
         if bytes.is_empty() {
             self.parts.pop_front();
@@ -119,7 +127,9 @@ mod tests {
         let endpoints = Endpoints::new(ClusterId(9), NodeId(1), NodeId(2));
         let sizes = [150_000, LARGE_FRAME_BYTES, LARGE_FRAME_BYTES + 1, 5, LARGE_FRAME_BYTES, 7];
         let mut messages = sizes.into_iter().map(append);
-        let (mut queue, mut expected, mut sent) = (FrameQueue::default(), Vec::new(), Vec::new());
+        let mut queue = FrameQueue::default();
+        let mut expected = Vec::new();
+        let mut sent = Vec::new();
         let mut pauses = 0;
         while messages.len() + queue.size_bytes() > 0 {
             if let Some(message) = messages.next() {
@@ -129,9 +139,11 @@ mod tests {
                     None => drop(encode_frame(&endpoints, &message, &mut queue.buffer)),
                 }
             }
+
             // The socket takes a part of each write, and at first only one write.
             let before = sent.len();
-            for _ in 0..if pauses == 0 { 1 } else { 100 } {
+            let writes = if pauses == 0 { 1 } else { 100 };
+            for _ in 0..writes {
                 let count = queue.front().len().min(50_000);
                 sent.extend_from_slice(&queue.front()[..count]);
                 queue.advance(count);
@@ -141,6 +153,7 @@ mod tests {
             assert!(sent.len() - before <= PIECE_BYTES);
             assert_eq!(queue.size_bytes(), expected.len() - sent.len());
         }
+
         assert!(sent == expected);
         let pieces = 3 * LARGE_FRAME_BYTES / PIECE_BYTES;
         assert!(pauses >= pieces + pieces / CHECKSUM_SPEEDUP, "checksums need pauses too");

@@ -69,7 +69,14 @@ impl CloseRequest {
 
 /// Connections in one stage of their handshake, the oldest first.
 #[derive(Default)]
-struct Stage(RefCell<Vec<(IpAddr, oneshot::Sender<()>)>>);
+struct Stage(RefCell<Vec<Place>>);
+
+/// One connection in a [`Stage`].
+struct Place {
+    source: IpAddr,
+    /// Dropping this displaces the connection. It is closed once the connection has left the stage.
+    displace: oneshot::Sender<()>,
+}
 
 impl Stage {
     /// Runs `work`, a connection's part of this stage, unless a newer connection displaces it
@@ -81,23 +88,31 @@ impl Stage {
         source: IpAddr,
         work: impl Future<Output = T>,
     ) -> Result<T, LinkError> {
-        let (place, displaced) = oneshot::channel();
-        {
-            let mut places = self.0.borrow_mut();
-            places.retain(|(_, place)| !place.is_closed());
-            if places.len() >= limit {
-                let mut counts = BTreeMap::<_, usize>::new();
-                places.iter().for_each(|place| *counts.entry(place.0).or_default() += 1);
-                let oldest = (0..places.len()).rev().max_by_key(|&at| counts[&places[at].0]);
-                drop(oldest.map(|at| places.remove(at)));
-            }
-            places.push((source, place));
-        }
+        let (displace, displaced) = oneshot::channel();
+        self.enter(limit, Place { source, displace });
         tokio::select! {
             biased;
             result = work => Ok(result),
             _ = displaced => Err(LinkError::Displaced),
         }
+    }
+
+    fn enter(&self, limit: usize, new: Place) {
+        let mut places = self.0.borrow_mut();
+        places.retain(|place| !place.displace.is_closed());
+
+        if places.len() >= limit {
+            let mut counts = BTreeMap::<IpAddr, usize>::new();
+            for place in places.iter() {
+                *counts.entry(place.source).or_default() += 1;
+            }
+            // `max_by_key` returns the last of equal elements, which is the oldest after `rev`.
+            let oldest = (0..places.len()).rev().max_by_key(|&at| counts[&places[at].source]);
+            if let Some(at) = oldest {
+                places.remove(at);
+            }
+        }
+        places.push(new);
     }
 }
 
@@ -118,9 +133,13 @@ struct ConnectionQuotas {
 
 /// Accepts connections of other nodes. This never ends.
 pub async fn accept(listener: TcpListener, peers: Rc<Peers>) {
-    let links = Arc::new(Semaphore::new(peers.limits.incoming_connections));
-    let [silent, greeting, unproved, proved] = Default::default();
-    let quotas = Rc::new(ConnectionQuotas { silent, greeting, unproved, proved, links });
+    let quotas = Rc::new(ConnectionQuotas {
+        silent: Stage::default(),
+        greeting: Stage::default(),
+        unproved: Stage::default(),
+        proved: Stage::default(),
+        links: Arc::new(Semaphore::new(peers.limits.incoming_connections)),
+    });
     let serve = |stream, source: SocketAddr| {
         tokio::task::spawn_local(serve(stream, source.ip(), Rc::clone(&peers), Rc::clone(&quotas)));
     };
@@ -141,6 +160,7 @@ async fn serve(stream: TcpStream, source: IpAddr, peers: Rc<Peers>, quotas: Rc<C
     }
 }
 
+/// Takes a connection through the stages of the handshake, and then serves it.
 async fn exchange(
     stream: TcpStream,
     source: IpAddr,
@@ -148,20 +168,26 @@ async fn exchange(
     quotas: &ConnectionQuotas,
 ) -> Result<(), LinkError> {
     configure_socket(&stream, peers.limits.stall_timeout)?;
-    let (limit, mut first) = (peers.limits.unidentified_connections, [0]);
+    let limit = peers.limits.unidentified_connections;
+
+    // The first byte shows whether the connection uses TLS.
+    let mut first = [0];
     let first_byte = timeout(peers.patience(peers.limits.hello_timeout), stream.peek(&mut first));
     let in_time = quotas.silent.run(limit, source, first_byte).await?;
     let peeked = in_time.map_err(|_| LinkError::Unidentified)?;
     peeked?;
+
     let greeting = accept::greet(stream, first[0], peers);
     let (mut talk, hello) = quotas.greeting.run(limit, source, greeting).await??;
     let opening = accept::open(&mut talk, &hello, source, peers);
     let opening = quotas.unproved.run(limit, source, opening).await??;
+
     if opening.intent == Intent::Tunnel {
         let admission = tunnels::admit(&mut talk, &hello, peers);
         let sender = quotas.unproved.run(limit, source, admission).await??;
         return Ok(tunnels::serve(talk, sender, &hello, peers).await?);
     }
+
     let stage = if opening.is_proved { &quotas.proved } else { &quotas.unproved };
     let handshake = async {
         let Some(proofs) = accept::check(&mut talk, &hello, opening, source, peers).await? else {
@@ -172,6 +198,19 @@ async fn exchange(
     };
     let accepted = stage.run(limit, source, handshake).await??;
     let Some((talk, hello, proofs, (endpoints, _permit))) = accepted else { return Ok(()) };
+
+    receive_messages(talk, &hello, proofs, endpoints, source, peers).await
+}
+
+/// Hands an established link to the event loop, and waits until it ends.
+async fn receive_messages(
+    talk: Conversation,
+    hello: &Hello,
+    proofs: Vec<Proof>,
+    endpoints: Endpoints,
+    source: IpAddr,
+    peers: &Rc<Peers>,
+) -> Result<(), LinkError> {
     let credentials = Rc::new(Credentials {
         binding: talk.binding(),
         has_tls: talk.has_tls(),
@@ -180,7 +219,8 @@ async fn exchange(
     let mut input = BytesMut::with_capacity(READ_BYTES);
     input.extend_from_slice(&talk.input);
     let socket = Socket::new(talk.stream, &mut input)?;
-    let close_requested = peers.register_incoming(&hello, source);
+
+    let close_requested = peers.register_incoming(hello, source);
     let mut reader = LinkReader {
         from: hello.sender.node,
         input,
@@ -195,10 +235,19 @@ async fn exchange(
     };
     // The keys may have changed during the handshake.
     reader.changes.mark_changed();
+
     let mut changes = peers.access.changes();
-    let outdated =
-        async { while credentials.are_valid(peers) && changes.changed().await.is_ok() {} };
-    let receive = async { peers.sockets.add(socket, move |it| reader.receive(it))?.ended().await };
+    let outdated = async {
+        while credentials.are_valid(peers) {
+            if changes.changed().await.is_err() {
+                break;
+            }
+        }
+    };
+    let receive = async {
+        let registration = peers.sockets.add(socket, move |socket| reader.receive(socket))?;
+        registration.ended().await
+    };
     // The reader itself checks for outdated credentials and for a request to close, but only when
     // bytes arrive. The first two branches also close a connection on which nothing arrives.
     let ended = tokio::select! {
@@ -207,7 +256,8 @@ async fn exchange(
         () = close_requested.sent.notified() => Ok(()),
         ended = receive => ended,
     };
-    peers.unregister_incoming(&hello, &close_requested);
+
+    peers.unregister_incoming(hello, &close_requested);
     if let Err(LinkError::Outdated) = ended {
         peers.forget_probed_addresses();
     }
@@ -229,19 +279,26 @@ async fn welcome(
     if matches!(checked, Ok(Some(_))) {
         checked = peers.admit_run(&hello.sender).await.and(checked);
     }
+
     let mut own = peers.own();
     if !hello.sender.program.reads.has(Feature::VersionInHandshake) {
         // Version 0.1 understands only a welcome in its own form.
         own.program = Program::first();
     }
     own.read_replica &= hello.sender.program.reads.has(Feature::ReadReplicas);
-    let welcome = checked.as_ref().err().map_or(Welcome::Accepted(own), |&it| Welcome::Refused(it));
+    let welcome = match &checked {
+        Ok(_) => Welcome::Accepted(own),
+        Err(refusal) => Welcome::Refused(*refusal),
+    };
     match talk.channel {
         Some(_) => talk.send(Step::Welcome(welcome.encode().into())).await?,
         None => talk.write(&welcome.encode()).await?,
     }
+
     peers.lifecycle.on_link_answered(hello, source, peers);
-    if let Some(member) = hello.to.filter(|_| is_own_process(hello, peers)) {
+    if let Some(member) = hello.to
+        && is_own_process(hello, peers)
+    {
         return Err(LinkError::ReachedItself(peers.describe(member)));
     }
     let name = hello.sender.name.escape_debug();
@@ -314,8 +371,10 @@ impl Credentials {
     /// Whether the connection still meets the cluster's current requirements for the node key and
     /// TLS.
     fn are_valid(&self, peers: &Peers) -> bool {
-        let (ring, proofs) = (peers.access.ring(), self.proofs.borrow());
-        let is_proved = self.binding.is_some_and(|it| it.verify(Side::Dialer, &ring, &proofs));
+        let ring = peers.access.ring();
+        let proofs = self.proofs.borrow();
+        let is_proved =
+            self.binding.is_some_and(|binding| binding.verify(Side::Dialer, &ring, &proofs));
         (is_proved || !ring.is_demanded) && (self.has_tls || !peers.access.requires_tls())
     }
 }
@@ -370,6 +429,7 @@ impl LinkReader {
         if self.close_requested.is_sent.get() {
             return Ok(Progress::Ended);
         }
+
         loop {
             self.decode()?;
             // The inbox has no limit, so the next turn has to empty it first.
@@ -378,6 +438,7 @@ impl LinkReader {
                 self.peers.inbox.request_turn();
                 return Ok(Progress::Pauses);
             }
+
             if !socket.is_readable() {
                 return Ok(Progress::Waits);
             }
@@ -393,7 +454,10 @@ impl LinkReader {
 
     fn note_received(&mut self, bytes: usize) {
         self.bytes_this_turn += bytes;
-        if self.arrivals.as_mut().is_some_and(|arrivals| arrivals.add(bytes)) {
+
+        let Some(arrivals) = &mut self.arrivals else { return };
+        let is_report_due = arrivals.add(bytes);
+        if is_report_due {
             self.peers.inbox.submit(Input::BytesArrived(self.from));
         }
     }
@@ -408,14 +472,14 @@ impl LinkReader {
                 message => self.peers.inbox.submit(Input::Peer { from: self.from, message }),
             }
         }
-        self.count(self.input.len())
+        self.set_partial_frame_bytes(self.input.len())
     }
 
     /// Reserves memory for the next read. A frame's declared size is trusted only once enough of
     /// the frame has arrived, so a header alone can't make this node reserve much memory.
     fn make_room(&mut self) {
         let arrived = self.input.len();
-        let length = self.input.first_chunk().map_or(0, |&it| u32::from_le_bytes(it)) as usize;
+        let length = self.input.first_chunk().map_or(0, |&head| u32::from_le_bytes(head)) as usize;
         if length >= 2 * PIECE_BYTES && arrived >= PIECE_BYTES {
             // A buffer that grows may be copied, so a large frame gets its room in one step.
             let rest = FRAME_HEAD_BYTES + length - arrived;
@@ -426,14 +490,15 @@ impl LinkReader {
         self.input.reserve(if arrived >= FRAME_HEAD_BYTES { READ_BYTES } else { 1 });
     }
 
-    /// Records that this connection holds `now` bytes of an incomplete frame, and checks the limit
+    /// Records that this connection holds `bytes` of an incomplete frame, and checks the limit
     /// on the total of all connections.
-    fn count(&mut self, now: usize) -> Result<(), LinkError> {
-        let before = std::mem::replace(&mut self.partial_frame_bytes, now);
-        let total = self.peers.partial_frame_bytes.get() + now - before;
+    fn set_partial_frame_bytes(&mut self, bytes: usize) -> Result<(), LinkError> {
+        let before = std::mem::replace(&mut self.partial_frame_bytes, bytes);
+        let total = self.peers.partial_frame_bytes.get() + bytes - before;
         self.peers.partial_frame_bytes.set(total);
+
         let limit = self.peers.limits.partial_frames_total_bytes;
-        if total > limit && now > before && now > READ_BYTES {
+        if total > limit && bytes > before && bytes > READ_BYTES {
             return Err(LinkError::PartialFrames(limit));
         }
         Ok(())
@@ -443,7 +508,7 @@ impl LinkReader {
 impl Drop for LinkReader {
     fn drop(&mut self) {
         // This can't fail, because only a growing share can exceed the limit.
-        let _ = self.count(0);
+        let _ = self.set_partial_frame_bytes(0);
     }
 }
 
@@ -456,11 +521,14 @@ mod tests {
 
     #[test]
     fn a_flood_displaces_its_own_oldest_connections() {
-        let (stage, mut context) = (Stage::default(), Context::from_waker(Waker::noop()));
+        let stage = Stage::default();
+        let mut context = Context::from_waker(Waker::noop());
         let enter = |host| Box::pin(stage.run(3, [127, 0, 0, host].into(), pending::<()>()));
         let mut all = [1, 2, 2, 2, 2].map(enter);
-        assert!(all.iter_mut().all(|it| it.as_mut().poll(&mut context).is_pending()));
-        let displaced = all.map(|mut it| it.as_mut().poll(&mut context).is_ready());
+        assert!(
+            all.iter_mut().all(|connection| connection.as_mut().poll(&mut context).is_pending())
+        );
+        let displaced = all.map(|mut connection| connection.as_mut().poll(&mut context).is_ready());
         assert_eq!(displaced, [false, true, true, false, false]);
     }
 }

@@ -177,11 +177,14 @@ impl Peers {
             self.probed_addresses.borrow_mut().retain(|node, _| new.get(node) == known.get(node));
             known.extend(new.clone());
         }
+
         self.send(messages);
+
         if let Some(new) = new {
             self.peer_addresses.replace(new);
             self.update_links();
         }
+
         for probe in probes {
             tokio::task::spawn_local(Rc::clone(self).probe(probe));
         }
@@ -195,6 +198,7 @@ impl Peers {
                 link.send(&message);
                 continue;
             }
+
             let Some(link) = self.link_to(to, class) else {
                 log::debug!(
                     "{}: the address of {} is unknown",
@@ -207,7 +211,10 @@ impl Peers {
             link.send(&message);
             touched.push(link);
         }
-        touched.iter().for_each(|link| link.flush_queue());
+
+        for link in &touched {
+            link.flush_queue();
+        }
     }
 
     fn link_to(self: &Rc<Self>, to: NodeId, class: LinkClass) -> Option<Rc<Link>> {
@@ -215,6 +222,7 @@ impl Peers {
         if let Some(link) = links.get(&(to, class)) {
             return Some(Rc::clone(link));
         }
+
         self.address_of(to)?;
         let own = self.own.borrow();
         let endpoints = Endpoints::new(own.cluster?, own.node, to);
@@ -281,16 +289,21 @@ impl Peers {
 
     /// Closes all connections with a process instance of a node.
     pub fn close_run(&self, node: NodeId, run: Run) {
-        self.close_instances(node, |it| it == run);
+        self.close_instances(node, |connected| connected == run);
     }
 
     fn close_instances(&self, node: NodeId, has_ended: impl Fn(Run) -> bool + Copy) {
         if self.announced.borrow().get(&node).is_some_and(|known| has_ended(known.run)) {
-            let incoming = self.incoming.borrow();
-            incoming.iter().filter(|(key, _)| key.0 == node).for_each(|(_, it)| it.send());
+            for (&(sender, _), close_requested) in self.incoming.borrow().iter() {
+                if sender == node {
+                    close_requested.send();
+                }
+            }
         }
-        let links = self.links.borrow();
-        links.values().filter(|it| it.to == node).for_each(|it| it.leave_run(has_ended));
+
+        for link in self.links.borrow().values().filter(|link| link.to == node) {
+            link.leave_run(has_ended);
+        }
     }
 
     /// The time for a step of a handshake. An operator raises the election timeout for a slow network.
@@ -303,6 +316,7 @@ impl Peers {
         let address = self.address_of(link.to).ok_or("its address is unknown")?;
         let hello = self.hello(link.class, Some(link.to));
         let patience = self.patience(self.limits.dial_timeout);
+
         match dial_member(link.to, &address, &hello, &self.access, patience).await {
             Ok((opened, found)) => {
                 self.admit_run(&found).await.map_err(|_| explain_duplicate(&address, &found))?;
@@ -314,9 +328,10 @@ impl Peers {
             }
             Err(DialError::Failed(reason)) => {
                 // The node may have moved since a probe found it there.
-                self.probed_addresses
-                    .borrow_mut()
-                    .retain(|&n, found| (n, &*found) != (link.to, &address));
+                let mut probed = self.probed_addresses.borrow_mut();
+                if probed.get(&link.to) == Some(&address) {
+                    probed.remove(&link.to);
+                }
                 Err(reason)
             }
         }
@@ -369,6 +384,7 @@ impl Peers {
         let hello = self.hello(LinkClass::Urgent, None);
         let patience = self.patience(self.limits.probe_timeout);
         let (opened, peer) = dial(address, &hello, &self.access, patience).await?;
+
         let is_member = (self.member_name)(peer.node).is_some();
         if is_member && !opened.is_proved && self.access.ring().is_demanded {
             return Err(format!("the node at {address} has a member's id, but not the node key"));
@@ -376,11 +392,13 @@ impl Peers {
         if self.is_peer(&peer) && self.admit_run(&peer).await.is_err() {
             return Err(explain_duplicate(address, &peer));
         }
+
         // If the probe has found a member, its links use this address from now on.
         if self.peer_addresses.borrow().contains_key(&peer.node) && self.is_peer(&peer) {
             self.probed_addresses.borrow_mut().insert(peer.node, address.to_owned());
             self.update_links();
         }
+
         let client_address = address::with_host_of(&peer.client_address, address);
         Ok(Peer { client_address, ..peer })
     }
@@ -390,17 +408,23 @@ impl Peers {
     /// joins that of the sender.
     pub fn check_hello(&self, hello: &Hello) -> Result<Option<Endpoints>, Refusal> {
         let Some(to) = hello.to else { return Ok(None) };
-        let (from, own) = (hello.sender.node, self.own());
+        let from = hello.sender.node;
+        let own = self.own();
         // The sender has this node's identity if its data directory is a copy.
         if to != own.node || from == own.node {
             return Err(Refusal::WrongAddressee(own.node));
         }
+
         let theirs = hello.sender.cluster.ok_or(Refusal::NoCluster)?;
-        match own.cluster {
-            Some(ours) if ours != theirs => Err(Refusal::ForeignCluster(ours)),
-            None if !self.join_cluster(theirs, &hello.sender.name) => Err(Refusal::NoCluster),
-            _ => Ok(Some(Endpoints::new(theirs, from, to))),
+        let has_cluster = match own.cluster {
+            Some(ours) if ours != theirs => return Err(Refusal::ForeignCluster(ours)),
+            Some(_) => true,
+            None => self.join_cluster(theirs, &hello.sender.name),
+        };
+        if !has_cluster {
+            return Err(Refusal::NoCluster);
         }
+        Ok(Some(Endpoints::new(theirs, from, to)))
     }
 
     fn join_cluster(&self, cluster: ClusterId, member: &str) -> bool {
@@ -430,8 +454,10 @@ impl Peers {
     pub fn register_incoming(&self, hello: &Hello, source: IpAddr) -> Rc<CloseRequest> {
         let close_requested = Rc::<CloseRequest>::default();
         let from = hello.sender.node;
-        let (program, run) = (hello.sender.program.clone(), hello.sender.run);
-        self.close_instances(from, |it| it != run);
+        let program = hello.sender.program.clone();
+        let run = hello.sender.run;
+        self.close_instances(from, |connected| connected != run);
+
         // The group knows one version per node, so this closes connections that named another.
         let mut announced = self.announced.borrow_mut();
         let has_changed = announced.get(&from).is_some_and(|known| known.program != program);
@@ -441,12 +467,14 @@ impl Peers {
             }
         }
         self.incoming.borrow_mut().insert((from, hello.class), Rc::clone(&close_requested));
+
         if announced.len() < MAX_ANNOUNCED || announced.contains_key(&from) {
             let address = address::with_host(&hello.peer_address, source);
             let name = hello.sender.name.clone();
             announced.insert(from, Announcement { name, address, program, run });
         }
         drop(announced);
+
         self.inbox.submit(Input::PeerConnected(from, hello.sender.program.clone()));
         self.inbox.submit(Input::Run(from, RunEvent::Connected(run)));
         self.update_links();
@@ -456,7 +484,9 @@ impl Peers {
 
     /// Lets the links to a node connect without their usual pause.
     pub fn retry_links_to(&self, node: NodeId) {
-        self.links.borrow().values().filter(|it| it.to == node).for_each(|it| it.retry_soon());
+        for link in self.links.borrow().values().filter(|link| link.to == node) {
+            link.retry_soon();
+        }
     }
 
     /// Removes a connection that was closed.
@@ -480,6 +510,7 @@ impl Peers {
             log::debug!("{subject}: {problem}");
             return;
         }
+
         log::log!(level, "{subject}: {problem}");
         if warnings.len() >= MAX_WARNINGS {
             warnings.clear();
@@ -492,8 +523,13 @@ impl Peers {
     /// learn that it was executed.
     pub async fn close(&self, patience: Duration) {
         let links = self.links.take();
-        links.values().for_each(|link| link.close());
-        self.incoming.borrow().values().for_each(|close_requested| close_requested.send());
+        for link in links.values() {
+            link.close();
+        }
+        for close_requested in self.incoming.borrow().values() {
+            close_requested.send();
+        }
+
         let written = async {
             for link in links.values() {
                 link.wait_flushed().await;

@@ -39,9 +39,13 @@ impl Name {
     /// Each failure puts another one first, because a wrong process may accept the connection.
     fn candidates(&self) -> Vec<SocketAddr> {
         let mut all = self.found.clone();
-        all.sort_by_key(|&it| Some(it) != self.worked);
+        all.sort_by_key(|&address| Some(address) != self.worked);
         all.rotate_left(self.failures % self.found.len().max(1));
-        all.extend(self.worked.filter(|it| !self.found.contains(it)));
+        if let Some(worked) = self.worked
+            && !self.found.contains(&worked)
+        {
+            all.push(worked);
+        }
         all
     }
 }
@@ -50,8 +54,8 @@ fn entry(address: &str) -> Sender<Name> {
     static NAMES: Mutex<BTreeMap<String, Sender<Name>>> = Mutex::new(BTreeMap::new());
     let mut names = NAMES.lock();
     if names.len() >= MAX_NAMES && !names.contains_key(address) {
-        let least_needed = names.iter().min_by_key(|(_, it)| it.borrow().worked.is_some());
-        let forgotten = least_needed.map(|(name, _)| name.clone()).unwrap_or_default();
+        let least_needed = names.iter().min_by_key(|(_, name)| name.borrow().worked.is_some());
+        let forgotten = least_needed.map(|(address, _)| address.clone()).unwrap_or_default();
         names.remove(&forgotten);
     }
     names.entry(address.to_owned()).or_default().clone()
@@ -70,23 +74,39 @@ async fn renew(
     name: &Sender<Name>,
     look_up: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Send + 'static,
 ) -> io::Result<Vec<SocketAddr>> {
-    let finish = |name: &Sender<Name>, result: io::Result<_>| {
-        name.send_modify(|it| {
-            it.error = result.map(|found| it.found = found).err().map(|error| error.to_string());
-            it.is_pending = false;
-        });
-    };
-    if name.send_if_modified(|it| !mem::replace(&mut it.is_pending, true)) {
-        let (shared, thread) = (name.clone(), thread::Builder::new().name("lookup".to_owned()));
-        if let Err(error) = thread.spawn(move || finish(&shared, look_up())) {
-            finish(name, Err(error));
+    // Only one lookup of a name is in flight at a time.
+    let was_idle = name.send_if_modified(|name| !mem::replace(&mut name.is_pending, true));
+    if was_idle {
+        let shared = name.clone();
+        let thread = thread::Builder::new().name("lookup".to_owned());
+        if let Err(error) = thread.spawn(move || finish_lookup(&shared, look_up())) {
+            finish_lookup(name, Err(error));
         }
     }
+
     let patience = if name.borrow().found.is_empty() { LOOKUP_TIMEOUT } else { RENEWAL_TIMEOUT };
-    timeout(patience, name.subscribe().wait_for(|it| !it.is_pending)).await.ok();
+    timeout(patience, name.subscribe().wait_for(|name| !name.is_pending)).await.ok();
+
     let name = name.borrow();
-    let error = || io::Error::other(name.error.as_deref().unwrap_or(NO_ANSWER));
-    Some(name.candidates()).filter(|all| !all.is_empty()).ok_or_else(error)
+    let candidates = name.candidates();
+    if candidates.is_empty() {
+        return Err(io::Error::other(name.error.as_deref().unwrap_or(NO_ANSWER)));
+    }
+    Ok(candidates)
+}
+
+/// Stores the result of a lookup. After an error, the earlier addresses stay in use.
+fn finish_lookup(name: &Sender<Name>, result: io::Result<Vec<SocketAddr>>) {
+    name.send_modify(|name| {
+        match result {
+            Ok(found) => {
+                name.found = found;
+                name.error = None;
+            }
+            Err(error) => name.error = Some(error.to_string()),
+        }
+        name.is_pending = false;
+    });
 }
 
 /// Connects to `host:port`.
@@ -96,9 +116,12 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
 
 /// Notes where the member of this name has answered; `None` if it hasn't.
 pub fn note_attempt(address: &str, worked: Option<SocketAddr>) {
-    entry(address).send_modify(|it| match worked {
-        Some(_) => (it.worked, it.failures) = (worked, 0),
-        None => it.failures = it.failures.wrapping_add(1),
+    entry(address).send_modify(|name| match worked {
+        Some(_) => {
+            name.worked = worked;
+            name.failures = 0;
+        }
+        None => name.failures = name.failures.wrapping_add(1),
     });
 }
 
@@ -119,15 +142,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_late_answer_is_kept_and_survives_a_resolver_that_hangs_or_fails() {
-        let (name, (answer, awaited)) = (Sender::default(), channel());
+        let name = Sender::default();
+        let (answer, awaited) = channel();
         let first = renew(&name, move || awaited.recv().unwrap());
         assert!(timeout(Duration::ZERO, first).await.is_err());
         answer.send(Ok(at([1]))).unwrap();
-        name.subscribe().wait_for(|it| !it.is_pending).await.unwrap();
+        name.subscribe().wait_for(|name| !name.is_pending).await.unwrap();
+
         let (answer, awaited) = channel();
         assert_eq!(renew(&name, move || awaited.recv().unwrap()).await.unwrap(), at([1]));
         answer.send(Err(io::Error::other("down"))).unwrap();
-        name.subscribe().wait_for(|it| it.error.is_some()).await.unwrap();
+        name.subscribe().wait_for(|name| name.error.is_some()).await.unwrap();
         assert_eq!(name.borrow().candidates(), at([1]));
     }
 

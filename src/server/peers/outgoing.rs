@@ -31,8 +31,8 @@ use super::Peers;
 use super::auth::handshake::Conversation;
 use super::frame_queue::FrameQueue;
 use super::sockets::Encryption;
-use crate::group::{Input, PeerMessage, Run};
-use crate::protocol::peer::{Endpoints, LargeFrame, LinkClass, Side, encode_frame};
+use crate::group::{Input, NodeKey, PeerMessage, Run};
+use crate::protocol::peer::{Binding, Endpoints, LargeFrame, LinkClass, Side, encode_frame};
 use crate::raft::NodeId;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
 
@@ -111,8 +111,16 @@ impl Link {
     /// Creates a link that connects as soon as it has something to send.
     pub fn new(to: NodeId, class: LinkClass, endpoints: Endpoints, peers: Rc<Peers>) -> Self {
         let state = RefCell::new(State::new(false));
-        let [wake, idle, retry] = Default::default();
-        Self { to, class, endpoints, peers, state, wake, idle, retry }
+        Self {
+            to,
+            class,
+            endpoints,
+            peers,
+            state,
+            wake: Notify::new(),
+            idle: Notify::new(),
+            retry: Notify::new(),
+        }
     }
 
     /// Makes one attempt to connect, unless the link is connected.
@@ -134,11 +142,15 @@ impl Link {
         if queued == 0 {
             state.stalled_since = Instant::now();
         }
-        let (start, large) = (state.output.buffer.len(), LargeFrame::of(&self.endpoints, message));
+
+        // The size of an ordinary frame is known only once it is encoded, so it is queued first.
+        let start = state.output.buffer.len();
+        let large = LargeFrame::of(&self.endpoints, message);
         let size = match &large {
             Some(frame) => frame.size_bytes(),
             None => encode_frame(&self.endpoints, message, &mut state.output.buffer),
         };
+
         let limits = &self.peers.limits;
         let is_reply = matches!(message.content(), PeerMessage::ForwardReply { .. });
         let queue_bytes = match self.class {
@@ -148,18 +160,22 @@ impl Link {
         };
         let is_full = queued > 0 && queued + size > queue_bytes;
         if !is_full && size <= limits.frame_bytes {
-            return large.into_iter().for_each(|frame| state.output.push_large(frame));
-        }
-        state.output.buffer.truncate(start);
-        match is_reply.then(|| without_reply(message)).flatten() {
-            // A client waits for this reply, so it is queued even if the queue is full.
-            Some(shorter) => _ = encode_frame(&self.endpoints, &shorter, &mut state.output.buffer),
-            None => {
-                state.dropped += 1;
-                if state.dropped == 1 {
-                    self.peers.inbox.submit(Input::LinkLost(self.to));
-                }
+            if let Some(frame) = large {
+                state.output.push_large(frame);
             }
+            return;
+        }
+
+        // The frame doesn't fit, so it is taken back.
+        state.output.buffer.truncate(start);
+        if is_reply && let Some(shorter) = without_reply(message) {
+            // A client waits for this reply, so it is queued even if the queue is full.
+            encode_frame(&self.endpoints, &shorter, &mut state.output.buffer);
+            return;
+        }
+        state.dropped += 1;
+        if state.dropped == 1 {
+            self.peers.inbox.submit(Input::LinkLost(self.to));
         }
     }
 
@@ -189,11 +205,13 @@ impl Link {
                 }
             }
         }
+
         state.output.pause();
         if state.queued_bytes() == 0 {
             self.idle.notify_one();
             // The router knows only of the first dropped frame.
-            if std::mem::take(&mut state.dropped) > 1 {
+            let dropped = std::mem::take(&mut state.dropped);
+            if dropped > 1 {
                 self.peers.inbox.submit(Input::LinkLost(self.to));
             }
         }
@@ -244,7 +262,8 @@ impl Link {
     /// Connects when there is something to send, and again whenever the connection breaks, until
     /// the link is closed.
     pub async fn run(self: Rc<Self>) {
-        let (peers, limits) = (&self.peers, &self.peers.limits);
+        let peers = &self.peers;
+        let limits = &peers.limits;
         let mut backoff = limits.backoff_min;
         while self.wait_until_needed().await {
             let started_at = Instant::now();
@@ -252,11 +271,14 @@ impl Link {
                 Ok((talk, address, run)) => self.use_connection(talk, address, run).await,
                 Err(reason) => reason,
             };
-            if self.reset() {
+
+            let is_closed = self.reset();
+            if is_closed {
                 return;
             }
             let subject = format!("no connection to {}", peers.describe(self.to));
             peers.log_rate_limited(subject, log::Level::Info, &reason);
+
             // A connection that lasted this long didn't fail to connect, so the next frame
             // opens a new one. A pause could cause an election although the leader lives.
             if started_at.elapsed() > limits.backoff_max + limits.dial_timeout {
@@ -281,27 +303,19 @@ impl Link {
 
     /// Uses a connection until it breaks, and returns the reason.
     async fn use_connection(&self, mut talk: Conversation, address: String, run: Run) -> String {
-        let (access, binding, has_tls) = (&self.peers.access, talk.binding(), talk.has_tls());
-        let (mut changes, mut keys) = (access.changes(), Vec::new());
+        let binding = talk.binding();
+        let has_tls = talk.has_tls();
+        let mut proved_keys = Vec::new();
+        let mut changes = self.peers.access.changes();
         // The keys may have changed during the handshake.
         changes.mark_changed();
+
         let (stream, encryption) = Encryption::split(talk.stream, &mut talk.input);
         let stream = Rc::new(stream);
-        {
-            let mut state = self.state.borrow_mut();
-            // This tells the operator that a node is reachable, after the log may have said that it
-            // isn't. One line for all classes is enough.
-            let level = match self.class {
-                LinkClass::Urgent => log::Level::Info,
-                _ => log::Level::Debug,
-            };
-            log::log!(level, "connected to {} at {address}", self.peers.describe(self.to));
-            (state.stream, state.encryption) = (Some(Rc::clone(&stream)), encryption);
-            (state.address, state.run, state.stalled_since) = (address, run, Instant::now());
-            self.flush(&mut state);
-        }
+        self.on_connected(Rc::clone(&stream), encryption, address, run);
+
         loop {
-            let (waits, stalled_since) = {
+            let (has_queued, stalled_since) = {
                 let mut state = self.state.borrow_mut();
                 if let Some(reason) = state.broken.take() {
                     return reason;
@@ -311,8 +325,12 @@ impl Link {
                 }
                 (state.queued_bytes() > 0, state.stalled_since)
             };
-            let interest =
-                if waits { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
+
+            let interest = if has_queued {
+                Interest::READABLE | Interest::WRITABLE
+            } else {
+                Interest::READABLE
+            };
             let patience = self.peers.limits.stall_timeout;
             tokio::select! {
                 ready = stream.ready(interest) => match ready {
@@ -328,26 +346,71 @@ impl Link {
                 },
                 () = self.wake.notified() => {}
                 _ = changes.changed() => {
-                    let ring = access.ring();
-                    if !has_tls && access.requires_tls() {
-                        return "the cluster now requires TLS".to_owned();
-                    } else if let Some(binding) = binding.filter(|_| keys != ring.keys) {
-                        self.send(&PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring)));
-                    } else if binding.is_none() && ring.is_demanded {
-                        return "the cluster now requires the node key".to_owned();
+                    if let Err(reason) = self.renew_proofs(binding, has_tls, &mut proved_keys) {
+                        return reason.to_owned();
                     }
-                    if ring.keys.len() < keys.len() {
-                        self.peers.forget_probed_addresses();
-                    }
-                    keys = ring.keys;
                 }
-                () = sleep_until(stalled_since + patience), if waits => {
+                () = sleep_until(stalled_since + patience), if has_queued => {
                     if self.state.borrow().stalled_since == stalled_since {
                         return format!("it has accepted no data for {patience:?}");
                     }
                 }
             }
         }
+    }
+
+    /// Takes a new connection into use, and writes the frames that have waited for it.
+    fn on_connected(
+        &self,
+        stream: Rc<TcpStream>,
+        encryption: Encryption,
+        address: String,
+        run: Run,
+    ) {
+        // This tells the operator that a node is reachable, after the log may have said that it
+        // isn't. One line for all classes is enough.
+        let level = match self.class {
+            LinkClass::Urgent => log::Level::Info,
+            _ => log::Level::Debug,
+        };
+        log::log!(level, "connected to {} at {address}", self.peers.describe(self.to));
+
+        let mut state = self.state.borrow_mut();
+        state.stream = Some(stream);
+        state.encryption = encryption;
+        state.address = address;
+        state.run = run;
+        state.stalled_since = Instant::now();
+        self.flush(&mut state);
+    }
+
+    /// Proves the node keys to the peer if they have changed. Fails if the connection can't meet what
+    /// the cluster now requires.
+    fn renew_proofs(
+        &self,
+        binding: Option<Binding>,
+        has_tls: bool,
+        proved_keys: &mut Vec<NodeKey>,
+    ) -> Result<(), &'static str> {
+        let ring = self.peers.access.ring();
+        if !has_tls && self.peers.access.requires_tls() {
+            return Err("the cluster now requires TLS");
+        }
+        if binding.is_none() && ring.is_demanded {
+            return Err("the cluster now requires the node key");
+        }
+
+        if let Some(binding) = binding
+            && *proved_keys != ring.keys
+        {
+            self.send(&PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring)));
+        }
+        let has_retired_key = ring.keys.len() < proved_keys.len();
+        if has_retired_key {
+            self.peers.forget_probed_addresses();
+        }
+        *proved_keys = ring.keys;
+        Ok(())
     }
 
     /// Drops the queued frames and tells the router. Returns whether the link is closed.

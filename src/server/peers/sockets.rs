@@ -46,6 +46,7 @@ impl Encryption {
                 }
             },
         };
+
         let mut decrypted = Vec::new();
         // The read ends with `WouldBlock`. The next read of the socket notices any other end.
         let _ = connection.reader().read_to_end(&mut decrypted);
@@ -70,6 +71,7 @@ impl Encryption {
             self.unsent.advance(write(&self.unsent)?);
             return Ok(0);
         }
+
         let count = plain.len().min(TLS_CHUNK_BYTES);
         session.encrypt(&plain[..count], &mut self.unsent).map(|()| count)
     }
@@ -116,6 +118,7 @@ impl Socket {
         if !self.is_readable {
             return Ok(Received::Nothing);
         }
+
         let target = if self.encryption.session.is_some() {
             self.received.clear();
             self.received.reserve(TLS_CHUNK_BYTES);
@@ -126,6 +129,7 @@ impl Socket {
         let room = most.min(target.capacity() - target.len());
         let count = unless_blocked(receive(&self.stream, target, room))?;
         self.is_readable = is_still_readable(count, room, self.has_hung_up);
+
         match (count, &mut self.encryption.session) {
             (None, _) => Ok(Received::Nothing),
             (Some(0), _) => Ok(Received::End),
@@ -212,19 +216,24 @@ impl Sockets {
         mut handler: impl FnMut(&mut Socket) -> Result<Progress, E> + 'static,
     ) -> io::Result<Registration<'_, E>> {
         let registry = self.registry.as_ref().ok_or(io::ErrorKind::Unsupported)?;
-        let token = FIRST_PEER_TOKEN + self.added.replace(self.added.get() + 1);
+        let token = FIRST_PEER_TOKEN + self.added.get();
+        self.added.update(|count| count + 1);
         let interest = Interest::READABLE | Interest::WRITABLE;
         registry.register(&mut socket.stream, Token(token), interest)?;
+
         let (end, ended) = oneshot::channel();
         let mut end = Some(end);
         let handler = Box::new(move |socket: &mut Socket| match handler(socket) {
             Ok(progress @ (Progress::Waits | Progress::Pauses)) => progress,
             result => {
-                // The task may have stopped waiting.
-                drop(end.take().map(|end| end.send(result.map(drop))));
+                if let Some(end) = end.take() {
+                    // The task may have stopped waiting.
+                    let _ = end.send(result.map(drop));
+                }
                 Progress::Ended
             }
         });
+
         self.open.borrow_mut().insert(token, Rc::new(RefCell::new(Entry { socket, handler })));
         self.wake(token);
         Ok(Registration { sockets: self, token, ended })
@@ -260,6 +269,7 @@ impl Sockets {
         if self.is_awaited.take() {
             self.polled.notify_waiters();
         }
+
         for (token, ready) in events {
             if let Some(entry) = self.open.borrow().get(&token) {
                 let socket = &mut entry.borrow_mut().socket;
@@ -268,10 +278,14 @@ impl Sockets {
                 self.wake(token);
             }
         }
+
+        // A handler that pauses stays due.
         let mut due = self.due.take();
         due.retain(|&token| self.call_handler(token) == Progress::Pauses);
         let woken_meanwhile = self.due.replace(due);
-        woken_meanwhile.into_iter().for_each(|token| self.wake(token));
+        for token in woken_meanwhile {
+            self.wake(token);
+        }
     }
 
     fn call_handler(&self, token: usize) -> Progress {

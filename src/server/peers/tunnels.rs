@@ -61,7 +61,7 @@ pub struct Tunnels {
 
 impl Tunnels {
     fn keys_of(&self, shard: ShardId) -> Vec<Bytes> {
-        self.standing.borrow().map.get(shard).map(|it| it.keys.clone()).unwrap_or_default()
+        self.standing.borrow().map.get(shard).map(|shard| shard.keys.clone()).unwrap_or_default()
     }
 }
 
@@ -70,30 +70,45 @@ pub fn dispatch(peers: &Rc<Peers>, standing: Option<&Arc<Standing>>, events: Vec
     if let Some(standing) = standing {
         peers.tunnels.standing.borrow_mut().clone_from(standing);
     }
+
     let mut outputs = peers.tunnels.outputs.borrow_mut();
     for (id, event) in events {
         if let Tunnel::Open(shard, address) = event {
-            let (output, peers) = (Rc::clone(outputs.entry(id).or_default()), Rc::clone(peers));
-            spawn_local(async move {
-                let work = async {
-                    let (talk, keys) = connect(&peers, id, shard, &address).await?;
-                    carry(&peers, id, &output, talk, (shard, keys)).await
-                };
-                if let Err(error) = until_closed(&peers, id, &output, work).await {
-                    let subject = format!("no tunnel to {}", address.escape_debug());
-                    peers.log_rate_limited(subject, log::Level::Info, &error.to_string());
-                }
-            });
-        } else if let Some(output) = outputs.get(&id).cloned() {
-            let bytes = &mut output.bytes.borrow_mut();
-            if event == Tunnel::Closed || bytes.len() > peers.limits.replies_queue_bytes {
-                outputs.remove(&id);
-                output.closed.notify_one();
-            } else {
-                encode_tunnel(&event, peers.limits.frame_bytes, bytes);
-                output.token.get().into_iter().for_each(|token| peers.sockets.wake(token));
-            }
+            let output = Rc::clone(outputs.entry(id).or_default());
+            spawn_local(run_outgoing(Rc::clone(peers), id, output, shard, address));
+            continue;
         }
+
+        let Some(output) = outputs.get(&id).cloned() else { continue };
+        let bytes = &mut output.bytes.borrow_mut();
+        if event == Tunnel::Closed || bytes.len() > peers.limits.replies_queue_bytes {
+            outputs.remove(&id);
+            output.closed.notify_one();
+            continue;
+        }
+
+        encode_tunnel(&event, peers.limits.frame_bytes, bytes);
+        if let Some(token) = output.token.get() {
+            peers.sockets.wake(token);
+        }
+    }
+}
+
+/// Opens a tunnel to a node of another shard, and serves it until it closes.
+async fn run_outgoing(
+    peers: Rc<Peers>,
+    id: u64,
+    output: Rc<Output>,
+    shard: ShardId,
+    address: String,
+) {
+    let work = async {
+        let (talk, keys) = connect(&peers, id, shard, &address).await?;
+        carry(&peers, id, &output, talk, shard, keys).await
+    };
+    if let Err(error) = until_closed(&peers, id, &output, work).await {
+        let subject = format!("no tunnel to {}", address.escape_debug());
+        peers.log_rate_limited(subject, log::Level::Info, &error.to_string());
     }
 }
 
@@ -127,8 +142,11 @@ async fn connect(
     let hello = peers.hello(LinkClass::Entries, None);
     let patience = peers.patience(peers.limits.dial_timeout);
     let mut talk = dial::open(address, &hello, Intent::Tunnel, &peers.access, patience).await?.talk;
-    let (binding, shards) = (talk.channel()?.binding, [peers.access.ring().cluster, shard]);
+
+    let binding = talk.channel()?.binding;
+    let shards = [peers.access.ring().cluster, shard];
     talk.send(Step::Signatures(sign(peers, &binding.to_sign(Side::Dialer, shards)))).await?;
+
     let text = binding.to_sign(Side::Acceptor, shards);
     match talk.receive().await? {
         Step::Signatures(signatures) => {
@@ -141,7 +159,8 @@ async fn connect(
         }
         Step::Dismissal(encoded, signatures) => {
             let text = [&text[..], &encoded].concat();
-            if !verify(peers, shard, text, signatures).await?.is_empty()
+            let keys = verify(peers, shard, text, signatures).await?;
+            if !keys.is_empty()
                 && let Ok(view) = Testimony::decode_all(encoded)
             {
                 submit(peers, id, Tunnel::Dismissed(view));
@@ -159,9 +178,11 @@ pub async fn admit(
     peers: &Peers,
 ) -> io::Result<(ShardId, Vec<Bytes>)> {
     let sender = hello.sender.cluster.map_or(0, |cluster| cluster.0);
-    let (binding, shards) = (talk.channel()?.binding, [sender, peers.access.ring().cluster]);
+    let binding = talk.channel()?.binding;
+    let shards = [sender, peers.access.ring().cluster];
     let own_text = binding.to_sign(Side::Acceptor, shards);
     let Step::Signatures(signatures) = talk.receive().await? else { return Err(out_of_turn()) };
+
     if hello.sender.program.reads.has(Feature::ShardDismissals)
         && let Some(view) = dismissal_of(peers, sender)
     {
@@ -170,6 +191,7 @@ pub async fn admit(
         talk.send(Step::Dismissal(encoded.into(), signatures)).await?;
         return Err(denied(UNKNOWN_SHARD));
     }
+
     let keys = verify(peers, sender, binding.to_sign(Side::Dialer, shards), signatures).await?;
     if keys.is_empty() {
         return talk.fail(UNKNOWN_SHARD).await;
@@ -177,6 +199,7 @@ pub async fn admit(
     if peers.tunnels.outputs.borrow().len() >= MAX_TUNNELS {
         return talk.fail("it has too many tunnels").await;
     }
+
     talk.send(Step::Signatures(sign(peers, &own_text))).await?;
     Ok((sender, keys))
 }
@@ -193,16 +216,17 @@ fn dismissal_of(peers: &Peers, sender: ShardId) -> Option<Testimony> {
 /// Serves a sending node that was admitted.
 pub async fn serve(
     talk: Conversation,
-    sender: (ShardId, Vec<Bytes>),
+    (shard, keys): (ShardId, Vec<Bytes>),
     hello: &Hello,
     peers: &Rc<Peers>,
 ) -> io::Result<()> {
     peers.tunnels.accepted.update(|count| count + 1);
     let id = TunnelEnd::Host.number(peers.tunnels.accepted.get());
     let output = Rc::clone(peers.tunnels.outputs.borrow_mut().entry(id).or_default());
-    submit(peers, id, Tunnel::Open(sender.0, String::new()));
+
+    submit(peers, id, Tunnel::Open(shard, String::new()));
     submit(peers, id, Tunnel::Reads(hello.sender.program.reads));
-    until_closed(peers, id, &output, carry(peers, id, &output, talk, sender)).await
+    until_closed(peers, id, &output, carry(peers, id, &output, talk, shard, keys)).await
 }
 
 /// Signs a text with each key of this shard.
@@ -232,9 +256,11 @@ async fn carry(
     id: u64,
     output: &Rc<Output>,
     talk: Conversation,
-    (shard, keys): (ShardId, Vec<Bytes>),
+    shard: ShardId,
+    keys: Vec<Bytes>,
 ) -> io::Result<()> {
-    let (has_tls, mut input) = (talk.has_tls(), talk.input);
+    let has_tls = talk.has_tls();
+    let mut input = talk.input;
     let socket = Socket::new(talk.stream, &mut input)?;
     let mut carrier = Carrier {
         peers: Rc::clone(peers),
@@ -245,6 +271,7 @@ async fn carry(
     };
     let registration = peers.sockets.add(socket, move |socket| carrier.serve(socket))?;
     output.token.set(Some(registration.token));
+
     let check = async {
         while peers.tunnels.keys_of(shard).iter().any(|key| keys.contains(key))
             && (has_tls || !peers.access.requires_tls())
@@ -278,13 +305,16 @@ impl Carrier {
             return Ok(Progress::Ended);
         }
         let has_more_to_write = self.write(socket)?;
+
         if socket.is_readable() {
             self.input.reserve(READ_BYTES);
         }
         let received = socket.read(&mut self.input, READ_BYTES)?;
-        if received != Received::Nothing || !self.input.is_empty() {
-            self.decode(received != Received::Nothing)?;
+        let has_received = received != Received::Nothing;
+        if has_received || !self.input.is_empty() {
+            self.decode(has_received)?;
         }
+
         Ok(match received {
             Received::End => Progress::Ended,
             _ if has_more_to_write || socket.is_readable() => Progress::Pauses,
@@ -301,6 +331,7 @@ impl Carrier {
         let count = socket.write(part)?;
         let has_room = count == part.len();
         self.sending.advance(count);
+
         if self.sending.is_empty() {
             // This frees the memory of the frames.
             self.sending = Bytes::new();
@@ -314,10 +345,12 @@ impl Carrier {
         while let Some(event) = decode_tunnel(&mut self.input, limit).map_err(io::Error::other)? {
             submit(&self.peers, self.id, event);
         }
+
         if has_received && self.input.len() > READ_BYTES {
             // A large frame is a sign of life too.
             submit(&self.peers, self.id, Tunnel::Alive);
         } else if self.input.is_empty() && self.input.try_reclaim(8 * READ_BYTES) {
+            // This frees a buffer that a large frame has grown.
             self.input = BytesMut::new();
         }
         Ok(())

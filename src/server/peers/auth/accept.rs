@@ -60,11 +60,14 @@ pub async fn greet(
         None if first == tls::FIRST_BYTE => return Err(io::ErrorKind::Unsupported.into()),
         _ => Stream::Left(socket),
     };
+
     let mut talk = Conversation::new(stream, patience);
     let error = match talk.read(Hello::decode).await {
         Ok(hello) => return Ok((talk, hello)),
         Err(error) => error,
     };
+
+    // A node of another version, or a client at the wrong port, gets a refusal that it can read.
     let answer = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(PeerError::OtherVersion(_)) => Welcome::Refused(Refusal::UnknownVersion).encode(),
         Some(_) if recognise(&talk.input) == Recognition::Protocol(Protocol::Http) => {
@@ -102,16 +105,19 @@ pub async fn open(
         if admits_unproved(hello, talk.has_tls(), peers) && may_be_added {
             return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
         }
+
         talk.write(&Welcome::Refused(Refusal::UnknownVersion).encode()).await?;
         peers.lifecycle.on_link_answered(hello, source, peers);
         return Err(denied(if is_waiting(peers) { NEEDS_JOIN } else { &too_old }));
     }
+
     let binding = talk.exchange_keys(hello, None).await?;
     let Step::Open(intent, proofs) = talk.receive().await? else { return Err(out_of_turn()) };
     peers.lifecycle.on_hello(hello, intent, source);
     if access.requires_tls() && !talk.has_tls() && intent != Intent::Inspect {
         return talk.fail(NEEDS_TLS).await;
     }
+
     let is_proved = binding.verify(Side::Dialer, &access.ring(), &proofs);
     let own = if is_proved { binding.prove(Side::Acceptor, &access.ring()) } else { Vec::new() };
     talk.send(Step::Proofs(own)).await?;
@@ -146,12 +152,14 @@ pub async fn check(
     source: IpAddr,
     peers: &Peers,
 ) -> io::Result<Option<Vec<Proof>>> {
-    let (access, binding) = (&peers.access, talk.binding());
+    let access = &peers.access;
+    let binding = talk.binding();
     let has_tls = talk.has_tls();
     let is_trusted = || {
-        binding.is_some_and(|it| it.verify(Side::Dialer, &access.ring(), &proofs))
+        binding.is_some_and(|binding| binding.verify(Side::Dialer, &access.ring(), &proofs))
             || admits_unproved(hello, has_tls, peers)
     };
+
     match intent {
         Intent::Link | Intent::Deliver if peers.lifecycle.is_restored() => {
             talk.fail(IS_RESTORED).await
@@ -161,26 +169,18 @@ pub async fn check(
         }
         Intent::Link if is_trusted() => Ok(Some(proofs)),
         Intent::Link => {
-            let reason = match hello.to {
-                Some(to) if access.cluster().is_none() && to != peers.own().node => {
-                    IN_PLACE_OF_MEMBER
-                }
-                _ if is_waiting(peers) => NEEDS_JOIN,
-                _ if access.trusts_unproved(hello) && access.awaited_password.get().is_some() => {
-                    NEEDS_UPGRADE
-                }
-                _ => NO_COMMON_KEY,
-            };
-            let refused = talk.fail(reason).await;
+            let refused = talk.fail(explain_refused_link(hello, peers)).await;
             peers.lifecycle.on_link_answered(hello, source, peers);
             refused
         }
         Intent::Join => serve_join(talk, hello, is_proved, source, peers).await.map(|()| None),
         Intent::Inspect => {
-            let (last, cluster) = (access.last_entry.get(), hello.sender.cluster);
-            let step = match cluster.is_some() && cluster == access.cluster() {
-                true => Step::LastEntry(last.term.0, last.index.0),
-                false => Step::Failed(NO_COMMON_KEY.to_owned()),
+            let last = access.last_entry.get();
+            let cluster = hello.sender.cluster;
+            let step = if cluster.is_some() && cluster == access.cluster() {
+                Step::LastEntry(last.term.0, last.index.0)
+            } else {
+                Step::Failed(NO_COMMON_KEY.to_owned())
             };
             talk.send(step).await.map(|()| None)
         }
@@ -191,6 +191,21 @@ pub async fn check(
         }
         Intent::Tunnel => Err(out_of_turn()),
     }
+}
+
+/// The reason for refusing the link of a sender that isn't trusted.
+fn explain_refused_link(hello: &Hello, peers: &Peers) -> &'static str {
+    let access = &peers.access;
+    if access.cluster().is_none() && hello.to.is_some_and(|to| to != peers.own().node) {
+        return IN_PLACE_OF_MEMBER;
+    }
+    if is_waiting(peers) {
+        return NEEDS_JOIN;
+    }
+    if access.trusts_unproved(hello) && access.awaited_password.get().is_some() {
+        return NEEDS_UPGRADE;
+    }
+    NO_COMMON_KEY
 }
 
 async fn serve_join(
@@ -205,18 +220,21 @@ async fn serve_join(
     if access.cluster().is_none() {
         return talk.send(Step::Failed(NOT_A_MEMBER.to_owned())).await;
     }
+
     if let Some(application) = application {
         let epoch = access.users().key_epoch;
         enrol::admit(talk, access, application).await?;
-        let name = Some(&hello.sender.name).filter(|name| !name.is_empty());
-        let name = name.unwrap_or(&hello.sender.client_address);
+        let sender = &hello.sender;
+        let name = if sender.name.is_empty() { &sender.client_address } else { &sender.name };
         log::info!("admitted the newcomer {name:?} from {source}");
+
         // The leader's probe has to find the key on the newcomer.
         let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
         if access.users().key_epoch != epoch {
             return talk.fail("the node key has changed during the admission").await;
         }
     }
+
     let peer_address = address::with_host(&hello.peer_address, source);
     let request = Request::Join { name: hello.sender.name.clone(), peer_address };
     match access.requests.call(request).await {
@@ -237,15 +255,18 @@ async fn take_ring(
         let is_new = access.cluster().is_none();
         return talk.fail(if is_new { IN_PLACE_OF_MEMBER } else { NO_COMMON_KEY }).await;
     }
+
     if needs_password {
         // The sender could be an attacker that is guessing this node's password.
         enrol::wait_for_turn(access).await;
-        enrol::apply(talk, access, false).await?;
+        let accepts_no_auth = false;
+        enrol::apply(talk, access, accepts_no_auth).await?;
     } else {
         talk.send(Step::Done).await?;
     }
+
     let Step::Ring(ring) = talk.receive().await? else { return Err(out_of_turn()) };
-    let before = access.ring().keys;
+    let keys_before = access.ring().keys;
     let mut checked = Ok(());
     // The sender's key may have been dropped while this waited.
     let stored = access.update(|file| {
@@ -257,8 +278,9 @@ async fn take_ring(
     if let Err(reason) = stored.await.and(checked) {
         return talk.fail(&reason).await;
     }
+
     let ring = access.ring();
-    if ring.keys.last() != before.last() {
+    if ring.keys.last() != keys_before.last() {
         sleep(PROVING_TIME).await;
     }
     talk.send(Step::Stored(ring.stamp)).await

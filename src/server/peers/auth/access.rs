@@ -112,14 +112,16 @@ impl Access {
 
     /// Checks that a delivered ring can be the leader's. A leader that is refused tries again.
     pub fn check_delivery(&self, ring: &KeyRing) -> Result<(), String> {
-        let own = self.ring();
-        if self.first_refused_term.get().is_some_and(|term| ring.stamp.0 >= term) {
-            Err("it doesn't follow the leader that offers the node key".to_owned())
-        } else if own.is_demanded && !own.keys.iter().any(|key| ring.keys.contains(key)) {
-            Err("the offered node keys include none of its own".to_owned())
-        } else {
-            Ok(())
+        let (term, _) = ring.stamp;
+        if self.first_refused_term.get().is_some_and(|first_refused| term >= first_refused) {
+            return Err("it doesn't follow the leader that offers the node key".to_owned());
         }
+
+        let own = self.ring();
+        if own.is_demanded && !own.keys.iter().any(|key| ring.keys.contains(key)) {
+            return Err("the offered node keys include none of its own".to_owned());
+        }
+        Ok(())
     }
 
     /// Signals each change after which open connections have to be checked again.
@@ -137,9 +139,11 @@ impl Access {
 
     /// Follows the replicated state, after each turn.
     pub fn observe(&self, group: &Group) {
-        let (users, raft) = (group.users(), group.raft());
+        let users = group.users();
+        let raft = group.raft();
         self.last_entry.set(raft.last());
         self.awaited_password.set(group.awaited_password());
+
         // The entry that adds a learner may be lost. Then no leader tells it of later terms.
         let is_member = raft.applied_membership().contains(raft.id())
             || raft.membership().get(raft.id()).is_some_and(|own| own.voter);
@@ -148,14 +152,19 @@ impl Access {
             Some(_) => raft.term().0.saturating_add(1),
             None => raft.term().0,
         }));
-        if self.users.borrow().hash() != users.hash()
-            && self.users.replace(Arc::clone(users)).requires_tls != users.requires_tls
-        {
-            self.ring.send_modify(|_| {});
+
+        if self.users.borrow().hash() != users.hash() {
+            let previous = self.users.replace(Arc::clone(users));
+            if previous.requires_tls != users.requires_tls {
+                // Open connections watch the ring, so this makes them check their TLS again.
+                self.ring.send_modify(|_| {});
+            }
         }
+
         // A change of the users in the log shows that format 2 is committed, even before a replay.
-        let has_users =
-            || !users.is_initial() && raft.format().is_some_and(|it| it.has(Feature::Users));
+        let has_users = || {
+            !users.is_initial() && raft.format().is_some_and(|format| format.has(Feature::Users))
+        };
         if !self.ring.borrow().is_demanded
             && (group.fsm().format().has(Feature::NodeKey) || has_users())
         {
@@ -185,10 +194,13 @@ impl Access {
         if new == *saved {
             return Ok(());
         }
+
         let access = Rc::clone(self);
         // A task of its own finishes the write even if the caller stops waiting.
         let write = spawn_local(async move {
-            if let Some(disk) = access.disk.clone().filter(|_| !new.ring.keys.is_empty()) {
+            if let Some(disk) = access.disk.clone()
+                && !new.ring.keys.is_empty()
+            {
                 let content = new.clone();
                 spawn_blocking(move || content.save(&disk)).await??;
             }
@@ -229,7 +241,8 @@ mod tests {
     use crate::server::peers::{Peers, dial, incoming};
 
     fn ring(byte: u8) -> KeyRing {
-        let (keys, stamp) = (vec![NodeKey([byte; 32])], (byte.into(), 0));
+        let keys = vec![NodeKey([byte; 32])];
+        let stamp = (byte.into(), 0);
         KeyRing { cluster: 9, keys, stamp, is_demanded: true, ..KeyRing::default() }
     }
 
@@ -240,6 +253,7 @@ mod tests {
         let enable_auth = SecurityChange::administrator("default", PasswordHash::of(b"right"));
         access.users.replace(Arc::new(Users::default().changed(1, &enable_auth).unwrap()));
         access.publish(ring(1));
+
         let own = Peer {
             node: NodeId(1),
             cluster: Some(ClusterId(9)),
@@ -252,10 +266,12 @@ mod tests {
             machine_limit_bytes: None,
             read_replica: false,
         };
+
         let reports = Default::default();
         let journal = Rc::new(Journal::new(None, reports, Durations::default().sync));
         let mut peers =
             Peers::new(own, String::new(), PeerLimits::default(), inbox, journal, access, |_| None);
+
         let beginning = Beginning {
             flags: Default::default(),
             course: Default::default(),
@@ -272,8 +288,10 @@ mod tests {
     async fn try_as_stranger(rng: &mut SmallRng, member: &Peers, address: &str) -> bool {
         let mut hello = member.hello(LinkClass::Urgent, rng.random_bool(0.7).then_some(NodeId(1)));
         hello.sender.node = NodeId(2);
-        let (access, patience) = (Access::default(), Duration::from_secs(60));
+        let access = Access::default();
+        let patience = Duration::from_secs(60);
         access.publish(ring(2));
+
         let intents = [
             Intent::Link,
             Intent::Join,
@@ -288,11 +306,13 @@ mod tests {
             Ok(opened) if intent != Intent::Link => opened.talk,
             other => return other.is_err() && intent == Intent::Link,
         };
+
         for place in 0..5 {
             let mut bytes = Bytes::from([&b"A"[..], &rng.random::<[u8; 32]>()].concat());
             bytes.truncate(rng.random_range(0..200));
             let user = ["default", "other"][rng.random_range(0..2)].to_owned();
-            let step = match if rng.random_bool(0.7) { place } else { rng.random_range(0..7) } {
+            let kind = if rng.random_bool(0.7) { place } else { rng.random_range(0..7) };
+            let step = match kind {
                 0 => Step::Apply(user, rng.random(), vec![bytes; rng.random_range(0..6)]),
                 1 => Step::Chosen(rng.random_range(0..6)),
                 2 => Step::Password(bytes),
@@ -304,6 +324,7 @@ mod tests {
             // The member may have closed the connection already.
             let _ = talk.send(step).await;
         }
+
         let _ = talk.stream.shutdown().await;
         loop {
             match talk.receive().await {
@@ -320,28 +341,33 @@ mod tests {
         member.access.ring.send_modify(|ring| ring.is_demanded = false);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
+
         let newcomer = async {
             spawn_local(incoming::accept(listener, Rc::clone(&member)));
-            let (hello, access) = (member.hello(LinkClass::Urgent, None), Rc::default());
+            let hello = member.hello(LinkClass::Urgent, None);
+            let access = Rc::default();
             let opened =
                 dial::open(&address, &hello, Intent::Join, &access, Duration::from_secs(60));
             enrol::apply(&mut opened.await?.talk, &access, true).await
         };
+
         let tasks = tokio::task::LocalSet::new();
         tokio::select! {
             result = tasks.run_until(newcomer) => panic!("the member didn't wait: {result:?}"),
             () = member.inbox.turn_requested() => {}
         }
-        assert!(member.inbox.open().iter().any(|it| matches!(it, Input::CatchUp { .. })));
+        assert!(member.inbox.open().iter().any(|input| matches!(input, Input::CatchUp { .. })));
     }
 
     #[tokio::test]
     async fn fuzz_a_member_that_has_auth_with_the_steps_of_strangers() {
-        let number = |name| std::env::var(name).map_or(0, |it| it.parse::<u64>().unwrap());
-        let (first, member) = (number("FUZZ_SEED"), member_with_auth());
+        let number = |name| std::env::var(name).map_or(0, |text| text.parse::<u64>().unwrap());
+        let first = number("FUZZ_SEED");
+        let member = member_with_auth();
         let until = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
+
         let strangers = async {
             spawn_local(incoming::accept(listener, Rc::clone(&member)));
             for seed in (first..).take_while(|seed| seed - first < 100 || Instant::now() < until) {
@@ -350,6 +376,7 @@ mod tests {
                 assert!(is_safe, "FUZZ_SEED={seed} cargo test --lib fuzz");
             }
         };
+
         let replica = async {
             loop {
                 member.inbox.turn_requested().await;
@@ -363,6 +390,7 @@ mod tests {
                 }
             }
         };
+
         let tasks = tokio::task::LocalSet::new();
         tokio::select! {
             () = tasks.run_until(strangers) => {}

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::access::Access;
 use super::handshake::{Conversation, aside, out_of_turn};
-use crate::protocol::peer::{Binding, Step};
+use crate::protocol::peer::{Binding, Proof, Step};
 use crate::request::security::{DEFAULT_USER, PasswordHash};
 use crate::server::system::os;
 
@@ -51,7 +51,8 @@ type Start = fn(&Password, &Identity, &Identity) -> (Exchange, Vec<u8>);
 
 /// Starts SPAKE2 for one connection only, so that it can't be relayed.
 fn start(side: Start, hash: PasswordHash, user: &str, binding: Binding) -> (Exchange, Bytes) {
-    let (user, connection) = (Identity::new(user.as_bytes()), binding.confirm(b"admission"));
+    let user = Identity::new(user.as_bytes());
+    let connection = binding.confirm(b"admission");
     let (exchange, share) = side(&Password::new(hash.0), &user, &Identity::new(&connection));
     (exchange, share.into())
 }
@@ -88,36 +89,59 @@ pub async fn log_in(
     access: &Access,
     accepts_no_auth: bool,
 ) -> io::Result<(Step, bool)> {
-    let (binding, credentials) = (talk.channel()?.binding, access.credentials.as_ref());
-    let user = credentials.map_or(DEFAULT_USER, |it| &it.user).to_owned();
-    let password = credentials.map(|it| it.password.0.clone());
-    let (name, hash) = (user.clone(), password.as_deref().map(PasswordHash::of));
-    let hashes = [hash; PASSWORDS].into_iter().flatten();
-    let started = hashes.map(move |hash| start(Exchange::start_a, hash, &name, binding));
-    let (exchanges, shares): (Vec<_>, _) = match hash {
-        Some(_) => in_fixed_time(async { Ok(started.unzip()) }).await?,
-        None => Default::default(),
+    let binding = talk.channel()?.binding;
+    let credentials = access.credentials.as_ref();
+    let user = credentials.map_or(DEFAULT_USER, |credentials| &credentials.user).to_owned();
+    let password = credentials.map(|credentials| credentials.password.0.clone());
+
+    // The time that the exchanges take must not reveal the password.
+    let (exchanges, shares) = match password.as_deref().map(PasswordHash::of) {
+        Some(hash) => {
+            let user = user.clone();
+            in_fixed_time(async move { Ok(start_exchanges(hash, &user, binding)) }).await?
+        }
+        None => (Vec::new(), Vec::new()),
     };
     talk.send(Step::Apply(user, accepts_no_auth, shares)).await?;
-    match (talk.receive().await?, password) {
-        (Step::Answers(answers), Some(password)) => {
-            let pairs = exchanges.into_iter().zip(answers).zip(0..);
-            let mut proved = pairs.filter_map(move |((exchange, (share, proof)), position)| {
-                let key = exchange.finish(&share).ok()?;
-                bool::from(binding.confirm(&key).ct_eq(&proof)).then_some((position, key))
-            });
-            let Some((position, key)) = in_fixed_time(async move { Ok(proved.next()) }).await?
-            else {
-                return talk.fail(WRONG_PASSWORD).await;
-            };
-            talk.send(Step::Chosen(position)).await?;
-            talk.channel()?.mix(&key);
-            talk.send(Step::Password(password)).await?;
-            Ok((talk.receive().await?, true))
+
+    let (answers, password) = match (talk.receive().await?, password) {
+        (Step::Answers(answers), Some(password)) => (answers, password),
+        (step, _) if accepts_no_auth => return Ok((step, false)),
+        _ => return talk.fail(UNPROVED).await,
+    };
+    let proved = in_fixed_time(async move { Ok(find_proved(exchanges, answers, binding)) }).await?;
+    let Some((position, key)) = proved else { return talk.fail(WRONG_PASSWORD).await };
+
+    // The member knows the hash, so it gets the password, encrypted with the exchange's key.
+    talk.send(Step::Chosen(position)).await?;
+    talk.channel()?.mix(&key);
+    talk.send(Step::Password(password)).await?;
+    Ok((talk.receive().await?, true))
+}
+
+/// Starts one exchange for each password that the member tries. Returns them and their shares.
+fn start_exchanges(
+    hash: PasswordHash,
+    user: &str,
+    binding: Binding,
+) -> (Vec<Exchange>, Vec<Bytes>) {
+    (0..PASSWORDS).map(|_| start(Exchange::start_a, hash, user, binding)).unzip()
+}
+
+/// Returns the position and the key of the first exchange in which the member has proved the hash.
+fn find_proved(
+    exchanges: Vec<Exchange>,
+    answers: Vec<(Bytes, Proof)>,
+    binding: Binding,
+) -> Option<(u8, Vec<u8>)> {
+    let answered = exchanges.into_iter().zip(answers);
+    for (position, (exchange, (share, proof))) in (0..).zip(answered) {
+        let Ok(key) = exchange.finish(&share) else { continue };
+        if bool::from(binding.confirm(&key).ct_eq(&proof)) {
+            return Some((position, key));
         }
-        (step, _) if accepts_no_auth => Ok((step, false)),
-        _ => talk.fail(UNPROVED).await,
     }
+    None
 }
 
 /// The member's side: answers an application, and sends the ring if the newcomer may have it.
@@ -132,6 +156,7 @@ pub async fn admit(talk: &mut Conversation, access: &Access, application: Step) 
             return talk.fail("there is no leader to admit a node").await;
         }
     }
+
     check_application(talk, access, application).await?;
     talk.send(Step::Ring(ring)).await
 }
@@ -192,16 +217,26 @@ async fn check_password(
     if shares.is_empty() {
         return talk.fail(NO_PASSWORD).await;
     }
+
+    // Random hashes fill the list, so that the answers don't show how many passwords the user has.
     let binding = talk.channel()?.binding;
-    let decoys = std::iter::repeat_with(|| PasswordHash(os::random_key()));
-    let pairs = hashes.into_iter().rev().chain(decoys).zip(shares).take(PASSWORDS);
-    let finished = pairs.map(move |(hash, theirs)| {
-        let (exchange, share) = start(Exchange::start_b, hash, &user, binding);
-        let key = exchange.finish(&theirs).map_err(|_| out_of_turn())?;
-        Ok(((share, binding.confirm(&key)), (hash, key)))
-    });
-    let (answers, secrets): (Vec<_>, Vec<_>) = in_fixed_time(async { finished.collect() }).await?;
+    let answer_shares = async move {
+        let decoys = std::iter::repeat_with(|| PasswordHash(os::random_key()));
+        let candidates = hashes.into_iter().rev().chain(decoys);
+        let mut answers = Vec::new();
+        let mut secrets = Vec::new();
+        for (hash, their_share) in candidates.zip(shares).take(PASSWORDS) {
+            let (exchange, share) = start(Exchange::start_b, hash, &user, binding);
+            let key = exchange.finish(&their_share).map_err(|_| out_of_turn())?;
+            answers.push((share, binding.confirm(&key)));
+            secrets.push((hash, key));
+        }
+        io::Result::Ok((answers, secrets))
+    };
+    let (answers, secrets) = in_fixed_time(answer_shares).await?;
     talk.send(Step::Answers(answers)).await?;
+
+    // The hash is also in snapshots, so the caller has to show the password itself.
     let Step::Chosen(position) = talk.receive().await? else { return Err(out_of_turn()) };
     let (hash, key) = secrets.get(usize::from(position)).ok_or_else(out_of_turn)?;
     talk.channel()?.mix(key);

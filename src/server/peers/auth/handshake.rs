@@ -37,6 +37,7 @@ pub async fn aside<T: Send + 'static>(
         let run = move || runtime.block_on(std::future::pending::<()>());
         std::thread::Builder::new().name("handshakes".to_owned()).spawn(run).map(|_| handle)
     });
+
     let Ok(thread) = &*THREAD else { return work.await };
     let mut task = JoinSet::new();
     task.spawn_on(work, thread);
@@ -132,6 +133,7 @@ impl Conversation {
         };
         let (public, private) = aside(generate).await?;
         let own: [u8; 32] = public.as_ref().try_into().expect("an X25519 key has 32 bytes");
+
         let (side, theirs, [challenge, response]) = if let Some(theirs) = challenge {
             self.write(&own).await?;
             (Side::Dialer, theirs, [theirs, own])
@@ -141,6 +143,7 @@ impl Conversation {
             self.input = self.input.split_off(theirs.len());
             (Side::Acceptor, theirs, [own, theirs])
         };
+
         let theirs = UnparsedPublicKey::new(&X25519, theirs);
         let agree =
             async move { agree_ephemeral(private, &theirs, <[u8]>::to_vec).map_err(failed) };
@@ -160,8 +163,9 @@ impl Conversation {
         let mut channel = self.channel.take().ok_or_else(out_of_turn)?;
         let step = self.read(|input| channel.open(input)).await?;
         self.channel = Some(channel);
+
         let Step::Failed(reason) = step else { return Ok(step) };
-        let shown = reason.chars().filter(|it| !it.is_control()).take(REASON_CHARS);
+        let shown = reason.chars().filter(|character| !character.is_control()).take(REASON_CHARS);
         Err(denied(shown.collect::<String>()))
     }
 

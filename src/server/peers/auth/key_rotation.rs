@@ -31,6 +31,7 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
     let mut visits: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
     loop {
         sleep(INTERVAL).await;
+
         visits.retain(|_, visit| !visit.is_finished());
         let work = router.borrow().group().key_work(os::now());
         if let Some(KeyWork::Visit(nodes)) = &work {
@@ -39,6 +40,7 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
                 visits.entry(node).or_insert_with(start);
             }
         }
+
         let mut made = None;
         let updated = peers.access.update(|file| {
             note_cluster(file, router.borrow().group());
@@ -88,40 +90,51 @@ pub(crate) async fn replace_exposed_key(router: Rc<RefCell<Router>>, requests: R
 /// Notes what a rebuilt node has to know before it has a log.
 fn note_cluster(file: &mut KeyFile, group: &Group) {
     if group.is_current() {
-        let others = group.raft().membership().iter().filter(|it| it.0 != group.raft().id());
+        let others =
+            group.raft().membership().iter().filter(|(node, _)| *node != group.raft().id());
         file.addresses = others.map(|(_, member)| member.client_address.clone()).collect();
         file.ring.is_closed = !group.users().admits_any_node();
     }
 }
 
 async fn visit(peers: Rc<Peers>, node: NodeId, to: Recipient) {
-    let (hello, offered) = (peers.hello(LinkClass::Urgent, Some(node)), peers.access.ring().stamp);
+    let hello = peers.hello(LinkClass::Urgent, Some(node));
+    let offered = peers.access.ring().stamp;
     let patience = peers.patience(peers.limits.dial_timeout);
     let opened = open(&to.address, &hello, Intent::Deliver, &peers.access, patience);
+
     let explain = |error| explain_failure(&to.address, &error);
     let (tls_problem, stored) = match opened.await.map_err(explain) {
-        Ok(it) => (it.tls_problem.clone(), deliver(it, &peers, &to).await.map_err(explain)),
+        Ok(opened) => {
+            let tls_problem = opened.tls_problem.clone();
+            let stored = deliver(opened, &peers, &to).await.map_err(explain);
+            (tls_problem, stored)
+        }
         Err(reason) => (Some(reason.clone()), Err(reason)),
     };
+
     let report = KeyReport::Visited(node, Visit { offered, stored, tls_problem });
     peers.inbox.submit(Input::NodeKey(Box::new(report)));
 }
 
 /// Hands over the ring. A newcomer whose key is outdated asks again, and needs a new admission.
 async fn deliver(opened: Opened, peers: &Peers, to: &Recipient) -> io::Result<Stamp> {
-    let (Opened { mut talk, is_proved, .. }, ring) = (opened, peers.access.ring_to_send());
+    let Opened { mut talk, is_proved, .. } = opened;
+    let ring = peers.access.ring_to_send();
     if !to.is_invited && !is_proved && ring.is_demanded {
         return Err(denied(NO_COMMON_KEY));
     }
     if let Some(name) = &to.newcomer {
         log::info!("offering the node key to the newcomer {name:?} at {:?}", to.address);
     }
+
     // The node has to write to its disk.
     talk.patience = peers.limits.stall_timeout;
     match talk.receive().await? {
         Step::Done => {}
         application => enrol::admit(&mut talk, &peers.access, application).await?,
     }
+
     talk.send(Step::Ring(ring)).await?;
     let Step::Stored(stamp) = talk.receive().await? else { return Err(out_of_turn()) };
     Ok(stamp)
